@@ -13,23 +13,23 @@ const ALIGN: usize = 8;
 /// without padding.
 const CLASSES: usize = 66;
 /// Number of freed blocks cached per size class, which adds up to at most 70 kB.
-const KEPT: usize = 4;
+const CACHED_BLOCKS: usize = 4;
 
-struct Freed {
+struct FreeList {
     count: Cell<usize>,
-    blocks: [Cell<*mut u8>; KEPT],
+    blocks: [Cell<*mut u8>; CACHED_BLOCKS],
 }
 
 thread_local! {
-    static FREED: [Freed; CLASSES] = const {
-        [const { Freed { count: Cell::new(0), blocks: [const { Cell::new(null_mut()) }; KEPT] } }; CLASSES]
+    static FREE_LISTS: [FreeList; CLASSES] = const {
+        [const { FreeList { count: Cell::new(0), blocks: [const { Cell::new(null_mut()) }; CACHED_BLOCKS] } }; CLASSES]
     };
 }
 
-struct Caching;
+struct CachingAllocator;
 
 #[global_allocator]
-static ALLOCATOR: Caching = Caching;
+static ALLOCATOR: CachingAllocator = CachingAllocator;
 
 /// Returns the size class of a small allocation and the layout shared by that class, or `None` if
 /// it is not cached.
@@ -40,11 +40,11 @@ fn class_of(layout: Layout) -> Option<(usize, Layout)> {
 
 // SAFETY: every block is allocated from and returned to `System` with its class's layout, whose
 // size and alignment suffice for any request in that class. A cached block is handed out only once.
-unsafe impl GlobalAlloc for Caching {
+unsafe impl GlobalAlloc for CachingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let Some((class, layout)) = class_of(layout) else { return unsafe { System.alloc(layout) } };
-        FREED.with(|all| {
-            let Freed { count, blocks } = &all[class];
+        FREE_LISTS.with(|all| {
+            let FreeList { count, blocks } = &all[class];
             let Some(last) = count.get().checked_sub(1) else { return unsafe { System.alloc(layout) } };
             count.set(last);
             blocks[last].get()
@@ -53,8 +53,8 @@ unsafe impl GlobalAlloc for Caching {
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
         let Some((class, layout)) = class_of(layout) else { return unsafe { System.dealloc(block, layout) } };
-        FREED.with(|all| {
-            let Freed { count, blocks } = &all[class];
+        FREE_LISTS.with(|all| {
+            let FreeList { count, blocks } = &all[class];
             let Some(free) = blocks.get(count.get()) else { return unsafe { System.dealloc(block, layout) } };
             free.set(block);
             count.set(count.get() + 1);

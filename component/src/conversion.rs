@@ -49,13 +49,13 @@ impl From<lifecycle::Config> for config::Config {
 
 impl From<outbox::Receipt> for effect::Receipt {
     fn from(receipt: outbox::Receipt) -> Self {
-        let outbox::Receipt { id, verdict } = receipt;
-        let verdict = match verdict {
-            outbox::Verdict::Confirmed => effect::Verdict::Confirmed,
-            outbox::Verdict::Unroutable => effect::Verdict::Unroutable,
-            outbox::Verdict::Failed => effect::Verdict::Failed,
+        let outbox::Receipt { id, verdict: outcome } = receipt;
+        let outcome = match outcome {
+            outbox::Verdict::Confirmed => effect::PublishOutcome::Confirmed,
+            outbox::Verdict::Unroutable => effect::PublishOutcome::Unroutable,
+            outbox::Verdict::Failed => effect::PublishOutcome::Failed,
         };
-        Self { id: effect::FrameId(id), verdict }
+        Self { id: effect::FrameId(id), verdict: outcome }
     }
 }
 

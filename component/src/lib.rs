@@ -21,14 +21,14 @@ use bindings::exports::dayfly::replica::{
     access, api, bursts, calls, changes, checkpoint, folding, idempotency, inbox, journal, leases, lifecycle,
     log_check, moving, outbox, overlay,
 };
-use dayfly_core::api::{Gate, Pass};
+use dayfly_core::api::{AuthGate, Authorized};
 use dayfly_core::config::KeyLimits;
 use dayfly_core::effect::{Part, Receipt};
 use dayfly_core::keys::{ClusterKeys, TokenKeys};
 use dayfly_core::replica::{KeyState, Replica};
 use dayfly_core::time::{Timestamp, Turn};
-use dayfly_core::triggers::call::{Call, Reply};
-use dayfly_core::triggers::url::Hosts;
+use dayfly_core::triggers::call::{TriggerCall, TriggerCallReply};
+use dayfly_core::triggers::url::TriggerHosts;
 use wasi::clocks::wall_clock;
 use wasi::random::random::get_random_u64;
 
@@ -37,25 +37,25 @@ thread_local! {
     /// and its calls never overlap, so borrows cannot conflict.
     static REPLICA: RefCell<Option<Box<Replica>>> = const { RefCell::new(None) };
     /// The access token verifier, or `None` if authentication is disabled.
-    static GATE: RefCell<Option<Gate>> = const { RefCell::new(None) };
+    static GATE: RefCell<Option<AuthGate>> = const { RefCell::new(None) };
     /// Whether the host has asked this replica to block folding in the cluster.
     static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
     /// This setting and the next two are held here until the replica starts.
     static KEY_LIMITS: Cell<Option<KeyLimits>> = const { Cell::new(None) };
-    static TRIGGER_HOSTS: RefCell<Option<Hosts>> = const { RefCell::new(None) };
+    static TRIGGER_HOSTS: RefCell<Option<TriggerHosts>> = const { RefCell::new(None) };
     static CLUSTER_KEYS: RefCell<Option<ClusterKeys>> = const { RefCell::new(None) };
 }
 
 /// Implements the WIT exports. They take no `self`, so their state lives in [`REPLICA`].
-struct Component;
+struct ReplicaComponent;
 
 // Native linkers reject the export names. On those targets the crate is compiled only for linting.
 #[cfg(target_family = "wasm")]
-bindings::export!(Component with_types_in bindings);
+bindings::export!(ReplicaComponent with_types_in bindings);
 
-impl lifecycle::Guest for Component {
+impl lifecycle::Guest for ReplicaComponent {
     fn start(config: lifecycle::Config) -> Result<lifecycle::Started, String> {
-        begin(|turn| Replica::start(config.into(), turn).map_err(|error| error.to_string()))
+        install_replica(|turn| Replica::start(config.into(), turn).map_err(|error| error.to_string()))
     }
 
     fn wake(awake_until: u64) -> Effects {
@@ -75,51 +75,51 @@ impl lifecycle::Guest for Component {
     }
 }
 
-impl inbox::Guest for Component {
+impl inbox::Guest for ReplicaComponent {
     fn receive(bodies: Vec<Vec<u8>>) -> Effects {
         with_replica(|replica, turn| replica.receive(&bodies, turn)).into()
     }
 }
 
-impl outbox::Guest for Component {
+impl outbox::Guest for ReplicaComponent {
     fn settle(receipts: Vec<outbox::Receipt>) -> Effects {
         let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
         with_replica(|replica, turn| replica.settle(&receipts, turn)).into()
     }
 }
 
-impl bursts::Guest for Component {
+impl bursts::Guest for ReplicaComponent {
     fn send() -> Effects {
         with_replica(Replica::send_burst).into()
     }
 }
 
-impl moving::Guest for Component {
+impl moving::Guest for ReplicaComponent {
     fn pack() -> Option<Vec<Vec<u8>>> {
         with_replica(|replica, turn| replica.pack(turn.now))
     }
 
     fn unpack(config: lifecycle::Config, pieces: Vec<Vec<u8>>) -> Result<Effects, String> {
-        begin(|turn| Replica::unpack(config.into(), &pieces, turn)).map(|started| started.effects)
+        install_replica(|turn| Replica::unpack(config.into(), &pieces, turn)).map(|started| started.effects)
     }
 }
 
-impl api::Guest for Component {
+impl api::Guest for ReplicaComponent {
     fn invoke(request: api::Request) -> api::Response {
         with_replica(|replica, turn| replica.invoke(&request.into(), turn)).into()
     }
 }
 
-impl access::Guest for Component {
+impl access::Guest for ReplicaComponent {
     fn set_keys(cluster: String, token_keys: Option<String>, cluster_keys: Option<String>) -> Result<(), String> {
         if REPLICA.with_borrow(Option::is_some) {
             return Err("keys must be set before the replica starts".to_owned());
         }
         let token_keys = token_keys.as_deref().map(TokenKeys::parse).transpose();
-        let token_keys = token_keys.map_err(|fault| format!("token-keys {fault}"))?;
+        let token_keys = token_keys.map_err(|reason| format!("token-keys {reason}"))?;
         let cluster_keys = cluster_keys.as_deref().map(ClusterKeys::parse).transpose();
-        CLUSTER_KEYS.set(cluster_keys.map_err(|fault| format!("cluster-keys {fault}"))?);
-        GATE.set(token_keys.map(|keys| Gate::new(cluster, keys)));
+        CLUSTER_KEYS.set(cluster_keys.map_err(|reason| format!("cluster-keys {reason}"))?);
+        GATE.set(token_keys.map(|keys| AuthGate::new(cluster, keys)));
         Ok(())
     }
 
@@ -127,8 +127,8 @@ impl access::Guest for Component {
     fn check(request: api::Request) -> Result<access::Pass, api::Response> {
         GATE.with_borrow_mut(|gate| {
             let Some(gate) = gate else { return Ok(access::Pass { query: request.query, until: None }) };
-            let Pass { query, until } =
-                with_turn(|turn| gate.check(request.into(), turn.now)).map_err(|refusal| *refusal)?;
+            let Authorized { query, until } =
+                with_turn(|turn| gate.check(request.into(), turn.now)).map_err(|response| *response)?;
             Ok(access::Pass { query, until: until.map(|at| at.0) })
         })
     }
@@ -142,7 +142,7 @@ impl access::Guest for Component {
     }
 }
 
-impl changes::Guest for Component {
+impl changes::Guest for ReplicaComponent {
     fn watch(request: api::Request) -> u64 {
         with_replica(|replica, _| replica.watch(&request.into()))
     }
@@ -156,7 +156,7 @@ impl changes::Guest for Component {
     }
 }
 
-impl checkpoint::Guest for Component {
+impl checkpoint::Guest for ReplicaComponent {
     fn save(since: u64) -> checkpoint::Saved {
         with_replica(|replica, turn| {
             let mut saved = replica.save(since);
@@ -177,7 +177,7 @@ impl checkpoint::Guest for Component {
     }
 }
 
-impl journal::Guest for Component {
+impl journal::Guest for ReplicaComponent {
     fn reset() {
         with_replica(|replica, _| replica.reset_journal());
     }
@@ -191,7 +191,7 @@ impl journal::Guest for Component {
     }
 }
 
-impl folding::Guest for Component {
+impl folding::Guest for ReplicaComponent {
     fn hold() {
         HOLDS_FOLDING.set(true);
         REPLICA.with_borrow_mut(|replica| replica.as_deref_mut().map(Replica::hold_folding));
@@ -206,7 +206,7 @@ impl folding::Guest for Component {
     }
 }
 
-impl idempotency::Guest for Component {
+impl idempotency::Guest for ReplicaComponent {
     fn set_limits(window_ms: u64, budget_bytes: Option<u64>) -> Result<(), String> {
         if REPLICA.with_borrow(Option::is_some) {
             return Err("idempotency key limits must be set before the replica starts".to_owned());
@@ -217,40 +217,41 @@ impl idempotency::Guest for Component {
     }
 }
 
-impl leases::Guest for Component {
+impl leases::Guest for ReplicaComponent {
     fn reconnected() {
         with_replica(|replica, _| replica.reconnected());
     }
 }
 
-impl log_check::Guest for Component {
+impl log_check::Guest for ReplicaComponent {
     fn doubt() -> Effects {
         with_replica(Replica::doubt_log).into()
     }
 }
 
-impl calls::Guest for Component {
+impl calls::Guest for ReplicaComponent {
     fn allow(hosts: String) -> Result<(), String> {
         if REPLICA.with_borrow(Option::is_some) {
             return Err("trigger-hosts must be set before the replica starts".to_owned());
         }
-        Hosts::parse(&hosts).map(|hosts| TRIGGER_HOSTS.set(Some(hosts)))
+        TriggerHosts::parse(&hosts).map(|hosts| TRIGGER_HOSTS.set(Some(hosts)))
     }
 
     fn take() -> Vec<calls::Call> {
         let calls =
             REPLICA.with_borrow_mut(|replica| replica.as_deref_mut().map(Replica::take_calls)).unwrap_or_default();
-        let convert = |Call { id, url, headers, body, aws_region }| calls::Call { id, url, headers, body, aws_region };
+        let convert =
+            |TriggerCall { id, url, headers, body, aws_region }| calls::Call { id, url, headers, body, aws_region };
         calls.into_iter().map(convert).collect()
     }
 
     fn settle(id: u64, outcome: Result<calls::Reply, String>) -> Effects {
-        let outcome = outcome.map(|calls::Reply { status, location }| Reply { status, location });
+        let outcome = outcome.map(|calls::Reply { status, location }| TriggerCallReply { status, location });
         with_replica(|replica, turn| replica.settle_call(id, outcome, turn)).into()
     }
 }
 
-impl overlay::Guest for Component {
+impl overlay::Guest for ReplicaComponent {
     fn set_neighbours(neighbours: Vec<String>, interval_ms: u32) -> Result<Effects, String> {
         let set = with_replica(|replica, turn| replica.set_neighbours(&neighbours, interval_ms, turn));
         set.map(Effects::from).map_err(|error| error.to_string())
@@ -263,7 +264,7 @@ impl overlay::Guest for Component {
 
 /// Creates this instance's replica with `make`, and applies the settings that the host supplied
 /// earlier.
-fn begin(
+fn install_replica(
     make: impl FnOnce(&mut Turn<'_>) -> Result<(Replica, dayfly_core::effect::Effects), String>,
 ) -> Result<lifecycle::Started, String> {
     REPLICA.with_borrow_mut(|cell| {

@@ -12,9 +12,9 @@ fn main() {
 /// Writes the table of URL paths and file contents that `src/console.rs` includes.
 fn list_page_files(root: &Path) -> std::io::Result<()> {
     let mut rows = Vec::new();
-    for (served, folder) in [("/page", "crates/server/page"), ("/client", "clients/js/src")] {
-        println!("cargo:rerun-if-changed={}", root.join(folder).display());
-        for file in fs::read_dir(root.join(folder))? {
+    for (served, directory) in [("/page", "crates/server/page"), ("/client", "clients/js/src")] {
+        println!("cargo:rerun-if-changed={}", root.join(directory).display());
+        for file in fs::read_dir(root.join(directory))? {
             let file = file?;
             if file.path().extension().is_some_and(|it| ["html", "css", "js", "svg"].iter().any(|kind| it == *kind)) {
                 rows.push(format!("(\"{served}/{}\", include_str!({:?})),", file.file_name().display(), file.path()));

@@ -29,42 +29,42 @@ const THIRD: usize = 2;
 
 /// A replica state or a delta: the causal context and the dots that are still live.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Chunk {
+struct ModelChunk {
     seen: Set,
     live: Set,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Sum {
+struct ModelSum {
     anchor: Set,
     amount: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Proposal {
+struct ModelProposal {
     writers: Set,
     /// The dots of `writers` that the proposer has seen.
     seen: Set,
     /// The replicas that have checked the proposal and not withdrawn it.
-    looked: Set,
+    agreed: Set,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Link {
+enum ModelConnectivity {
     Awake,
     Frozen,
-    CutOff,
+    Disconnected,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct State {
-    replicas: [Chunk; 3],
-    third: Link,
+struct FoldingModelState {
+    replicas: [ModelChunk; 3],
+    third: ModelConnectivity,
     /// The proposal to fold the two oldest writers, and the proposal to fold all three.
-    proposals: [Option<Proposal>; 2],
-    sums: [Sum; 2],
+    proposals: [Option<ModelProposal>; 2],
+    sums: [ModelSum; 2],
     /// Frames in the network, indexed by the constants below. An empty frame has not been sent yet.
-    frames: [Chunk; 6],
+    frames: [ModelChunk; 6],
 }
 
 /// Index in `frames` of the second writer's delayed total. Indexes 0 and 1 hold the two folds.
@@ -74,13 +74,13 @@ const RETIRING: usize = 4;
 const CHECKPOINT: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Action {
+enum FoldingModelAction {
     Receive {
         at: usize,
         frame: usize,
     },
     /// The replica creates a proposal, agrees with it, or withdraws it.
-    Look {
+    CheckProposal {
         at: usize,
         proposal: usize,
     },
@@ -91,12 +91,12 @@ enum Action {
     Retire,
     Delete,
     Save,
-    Become(Link),
+    Become(ModelConnectivity),
 }
 
 #[derive(Clone, Copy, PartialEq)]
-enum Protocol {
-    Right,
+enum ProtocolVariant {
+    Correct,
     FoldsBeforeAllHaveSeen,
     FoldsTwice,
 }
@@ -105,107 +105,119 @@ fn amount(totals: Set) -> u16 {
     (0..3).filter(|writer| totals >> writer & 1 == 1).map(|writer| 1 << (3 * writer)).sum()
 }
 
-impl Protocol {
-    fn sums_in_force(self, state: &State, live: Set) -> impl Iterator<Item = (Set, Sum)> + use<> {
+impl ProtocolVariant {
+    fn sums_in_force(self, state: &FoldingModelState, live: Set) -> impl Iterator<Item = (Set, ModelSum)> + use<> {
         let [first, second] = [0, 1].map(|nth| {
             Some((SUMS[nth], state.sums[nth])).filter(|(dot, sum)| live & dot != 0 && live & sum.anchor != 0)
         });
-        let is_double = self != Self::FoldsTwice && first.is_some_and(|(_, sum)| sum.anchor == state.sums[1].anchor);
-        first.into_iter().chain(second.filter(|_| !is_double))
+        let is_duplicate = self != Self::FoldsTwice && first.is_some_and(|(_, sum)| sum.anchor == state.sums[1].anchor);
+        first.into_iter().chain(second.filter(|_| !is_duplicate))
     }
 
-    fn value(self, state: &State, live: Set) -> u16 {
+    fn value(self, state: &FoldingModelState, live: Set) -> u16 {
         amount(live) + self.sums_in_force(state, live).map(|(_, sum)| sum.amount).sum::<u16>()
     }
 
-    fn join(self, state: &State, one: Chunk, other: Chunk) -> Chunk {
+    fn join(self, state: &FoldingModelState, one: ModelChunk, other: ModelChunk) -> ModelChunk {
         let seen = one.seen | other.seen;
         let live = one.live & other.live | one.live & !other.seen | other.live & !one.seen;
         let live = self.sums_in_force(state, live).fold(live, |live, (_, sum)| live & !(sum.anchor - 1));
         let forgotten = Set::from(live & RETIREMENT != 0);
-        Chunk { seen: seen & !forgotten, live: live & !forgotten }
+        ModelChunk { seen: seen & !forgotten, live: live & !forgotten }
     }
 
-    fn write(self, state: &mut State, at: usize, frame: usize, removed: Set, live: Set) -> Option<()> {
-        (state.frames[frame] == Chunk::default()).then_some(())?;
-        state.frames[frame] = Chunk { seen: removed | live, live };
+    fn write(self, state: &mut FoldingModelState, at: usize, frame: usize, removed: Set, live: Set) -> Option<()> {
+        (state.frames[frame] == ModelChunk::default()).then_some(())?;
+        state.frames[frame] = ModelChunk { seen: removed | live, live };
         state.replicas[at] = self.join(state, state.replicas[at], state.frames[frame]);
         Some(())
     }
 
     /// Returns the counter value that `replica` reads after merging all frames and replica states.
-    fn outcome(self, state: &State, replica: Chunk) -> u16 {
+    fn converged_value(self, state: &FoldingModelState, replica: ModelChunk) -> u16 {
         let all = state.frames.iter().chain(&state.replicas);
         self.value(state, all.fold(replica, |all, chunk| self.join(state, all, *chunk)).live)
     }
 }
 
 /// Returns the dots of `writers` that the replica has seen. A retired writer's dot counts as seen.
-fn seen_of(replica: Chunk, writers: Set) -> Set {
+fn seen_of(replica: ModelChunk, writers: Set) -> Set {
     (replica.seen | Set::from(replica.live & RETIREMENT != 0)) & writers
 }
 
-impl Model for Protocol {
-    type State = State;
-    type Action = Action;
+impl Model for ProtocolVariant {
+    type State = FoldingModelState;
+    type Action = FoldingModelAction;
 
-    fn init_states(&self) -> Vec<State> {
-        let with = |dots| Chunk { seen: dots, live: dots };
-        let mut frames = [Chunk::default(); 6];
+    fn init_states(&self) -> Vec<FoldingModelState> {
+        let with = |dots| ModelChunk { seen: dots, live: dots };
+        let mut frames = [ModelChunk::default(); 6];
         frames[LATE_TOTAL] = with(0b010);
         let replicas = [0b101, 0b101, TOTALS].map(with);
-        vec![State { replicas, third: Link::Awake, proposals: [None; 2], sums: Default::default(), frames }]
+        vec![FoldingModelState {
+            replicas,
+            third: ModelConnectivity::Awake,
+            proposals: [None; 2],
+            sums: Default::default(),
+            frames,
+        }]
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        for at in (0..3).filter(|at| *at != THIRD || state.third == Link::Awake) {
-            actions.extend((0..state.frames.len()).map(|frame| Action::Receive { at, frame }));
-            actions.extend((0..2).map(|proposal| Action::Look { at, proposal }));
-            actions.extend((0..2).filter(|_| at != THIRD).map(|proposal| Action::Fold { at, proposal }));
+    fn actions(&self, state: &FoldingModelState, actions: &mut Vec<FoldingModelAction>) {
+        for at in (0..3).filter(|at| *at != THIRD || state.third == ModelConnectivity::Awake) {
+            actions.extend((0..state.frames.len()).map(|frame| FoldingModelAction::Receive { at, frame }));
+            actions.extend((0..2).map(|proposal| FoldingModelAction::CheckProposal { at, proposal }));
+            actions.extend((0..2).filter(|_| at != THIRD).map(|proposal| FoldingModelAction::Fold { at, proposal }));
         }
-        if state.third != Link::Frozen {
-            actions.extend([Action::Delete, Action::Save]);
+        if state.third != ModelConnectivity::Frozen {
+            actions.extend([FoldingModelAction::Delete, FoldingModelAction::Save]);
         }
-        actions.push(Action::Retire);
-        actions.extend([Link::Awake, Link::Frozen, Link::CutOff].map(Action::Become));
+        actions.push(FoldingModelAction::Retire);
+        actions.extend(
+            [ModelConnectivity::Awake, ModelConnectivity::Frozen, ModelConnectivity::Disconnected]
+                .map(FoldingModelAction::Become),
+        );
     }
 
-    fn next_state(&self, before: &State, action: Action) -> Option<State> {
+    fn next_state(&self, before: &FoldingModelState, action: FoldingModelAction) -> Option<FoldingModelState> {
         let mut state = before.clone();
         match action {
-            Action::Receive { at, frame } => {
+            FoldingModelAction::Receive { at, frame } => {
                 state.replicas[at] = self.join(before, before.replicas[at], before.frames[frame])
             }
-            Action::Look { at, proposal } => {
+            FoldingModelAction::CheckProposal { at, proposal } => {
                 let writers = [0b011, TOTALS][proposal];
                 let seen = seen_of(before.replicas[at], writers);
-                let looked = before.proposals[proposal].filter(|it| it.seen == seen).map_or(0, |it| it.looked);
-                state.proposals[proposal] = Some(Proposal { writers, seen, looked: looked | 1 << at });
+                let agreed = before.proposals[proposal].filter(|it| it.seen == seen).map_or(0, |it| it.agreed);
+                state.proposals[proposal] = Some(ModelProposal { writers, seen, agreed: agreed | 1 << at });
             }
-            Action::Fold { at, proposal } => {
-                let (Proposal { writers, seen, looked }, replica) = (before.proposals[proposal]?, before.replicas[at]);
-                let has_stood = looked == 0b111 || *self == Self::FoldsBeforeAllHaveSeen;
+            FoldingModelAction::Fold { at, proposal } => {
+                let (ModelProposal { writers, seen, agreed }, replica) =
+                    (before.proposals[proposal]?, before.replicas[at]);
+                let has_stood = agreed == 0b111 || *self == Self::FoldsBeforeAllHaveSeen;
                 let totals = replica.live & writers;
                 (has_stood && seen == seen_of(replica, writers) && totals.count_ones() > 1).then_some(())?;
                 let (anchor, old) = (1 << totals.ilog2(), replica.live & (writers | !TOTALS));
-                state.sums[at] = Sum { anchor, amount: self.value(before, old) - amount(anchor) };
+                state.sums[at] = ModelSum { anchor, amount: self.value(before, old) - amount(anchor) };
                 let replaced = self.sums_in_force(before, old).fold(totals, |all, (dot, _)| all | dot);
                 self.write(&mut state, at, at, replaced, SUMS[at] | anchor)?;
             }
-            Action::Retire => {
+            FoldingModelAction::Retire => {
                 // A replica that still has a live entry of this writer would withdraw the proposal.
                 before.replicas.iter().all(|replica| replica.live & 1 == 0).then_some(())?;
                 self.write(&mut state, 0, RETIRING, 0, RETIREMENT)?;
             }
-            Action::Delete => self.write(&mut state, THIRD, DELETION, before.replicas[THIRD].live & !RETIREMENT, 0)?,
-            Action::Save => state.frames[CHECKPOINT] = before.replicas[THIRD],
-            Action::Become(link) => state.third = link,
+            FoldingModelAction::Delete => {
+                self.write(&mut state, THIRD, DELETION, before.replicas[THIRD].live & !RETIREMENT, 0)?
+            }
+            FoldingModelAction::Save => state.frames[CHECKPOINT] = before.replicas[THIRD],
+            FoldingModelAction::Become(link) => state.third = link,
         }
         (state != *before).then_some(state)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        fn is_deleted(state: &State) -> bool {
+        fn is_deleted(state: &FoldingModelState) -> bool {
             state.frames[DELETION].seen != 0
         }
         vec![
@@ -213,13 +225,14 @@ impl Model for Protocol {
                 state.replicas.iter().all(|replica| model.value(state, replica.live) & !ALL_ONCE == 0)
             }),
             Property::<Self>::always("nothing is lost", |model, state| {
-                is_deleted(state) || state.replicas.iter().all(|replica| model.outcome(state, *replica) >= ALL_ONCE)
+                is_deleted(state)
+                    || state.replicas.iter().all(|replica| model.converged_value(state, *replica) >= ALL_ONCE)
             }),
             Property::<Self>::always("a deletion wins", |model, state| {
-                !is_deleted(state) || state.replicas.iter().all(|replica| model.outcome(state, *replica) == 0)
+                !is_deleted(state) || state.replicas.iter().all(|replica| model.converged_value(state, *replica) == 0)
             }),
             Property::<Self>::sometimes("two different folds merge, and all forget a writer", |_, state| {
-                let is_done = |replica: &Chunk| replica.live == 0b100 | SUMS[0] | SUMS[1] | RETIREMENT;
+                let is_done = |replica: &ModelChunk| replica.live == 0b100 | SUMS[0] | SUMS[1] | RETIREMENT;
                 state.sums[0] != state.sums[1] && state.replicas.iter().all(is_done)
             }),
         ]
@@ -228,22 +241,22 @@ impl Model for Protocol {
 
 #[test]
 fn folding_is_exact_in_every_state() {
-    let checked = Protocol::Right.checker().spawn_bfs().join();
+    let checked = ProtocolVariant::Correct.checker().spawn_bfs().join();
     println!("{} states", checked.unique_state_count());
     checked.assert_properties();
 }
 
-fn assert_violates(protocol: Protocol, property: &'static str) {
+fn assert_violates(protocol: ProtocolVariant, property: &'static str) {
     let checked = protocol.checker().finish_when(HasDiscoveries::AnyOf([property].into())).spawn_bfs().join();
     println!("{:?}", checked.assert_any_discovery(property).into_actions());
 }
 
 #[test]
-fn folding_before_all_have_seen_a_writer_loses_its_count() {
-    assert_violates(Protocol::FoldsBeforeAllHaveSeen, "nothing is lost");
+fn premature_folding_loses_increments() {
+    assert_violates(ProtocolVariant::FoldsBeforeAllHaveSeen, "nothing is lost");
 }
 
 #[test]
 fn folding_twice_counts_twice() {
-    assert_violates(Protocol::FoldsTwice, "nothing counts twice");
+    assert_violates(ProtocolVariant::FoldsTwice, "nothing counts twice");
 }

@@ -2,20 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use dayfly_conformance::act::RouteKind;
+use dayfly_conformance::control::RouteKind;
 use dayfly_core::config::Config;
-use dayfly_core::effect::{FrameId, Verdict};
+use dayfly_core::effect::{FrameId, PublishOutcome};
 use dayfly_core::time::Timestamp;
 
-use crate::broker::Message;
-use crate::life::Life;
+use crate::broker::VirtualBrokerMessage;
+use crate::instance::SimInstance;
 
 /// The default awake period of an actor, in milliseconds. It is renewed when half has passed.
-pub const LEASE_MS: u64 = 3_600_000;
+pub const AWAKE_PERIOD_MS: u64 = 3_600_000;
 
 /// The lifecycle phase of an actor.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum ActorPhase {
     /// The actor receives frames, handles requests and is ticked.
     Awake,
     /// The actor has suspended, and only receives the publish outcomes of its frames.
@@ -37,14 +37,14 @@ pub struct Actor {
     /// The capacity of the replica's inbox in bytes.
     pub inbox_bytes: usize,
     /// The current lifecycle phase.
-    pub phase: Phase,
+    pub phase: ActorPhase,
     /// The offset of the replica's clock from the true time, in milliseconds. Positive is ahead.
     pub clock_ms: i64,
-    /// The announced awake period in milliseconds. `None` means [`LEASE_MS`], renewed
+    /// The announced awake period in milliseconds. `None` means [`AWAKE_PERIOD_MS`], renewed
     /// automatically.
-    pub lease_ms: Option<u64>,
+    pub awake_period_ms: Option<u64>,
     /// The replica instance under test.
-    pub(crate) life: Box<dyn Life>,
+    pub(crate) instance: Box<dyn SimInstance>,
     /// The time at which the awake period is next renewed.
     pub(crate) renew: Timestamp,
     /// The time of the tick that the replica requested, by the replica's clock.
@@ -58,7 +58,7 @@ pub struct Actor {
     /// The number of frames passed to `receive` since the start.
     pub(crate) received: u64,
     /// Unacknowledged messages from the `combiner` queue, each with its value of `received`.
-    pub(crate) taken: VecDeque<(u64, Message)>,
+    pub(crate) unacknowledged: VecDeque<(u64, VirtualBrokerMessage)>,
     /// The ids of all frames that the replica has emitted.
     pub(crate) ids: BTreeSet<FrameId>,
     /// Published frames whose outcome the broker has not reported yet.
@@ -68,35 +68,35 @@ pub struct Actor {
     /// Frames that a response waits for, and that are published but not yet confirmed.
     pub(crate) unconfirmed: BTreeSet<FrameId>,
     /// The publish outcomes received so far, by frame.
-    pub verdicts: BTreeMap<FrameId, Verdict>,
+    pub outcomes: BTreeMap<FrameId, PublishOutcome>,
     /// The route and body of every frame that the replica has published, oldest first.
     pub published: Vec<(RouteKind, Vec<u8>)>,
 }
 
 impl Actor {
     /// Wraps a newly started instance. The actor begins frozen, with a correct clock.
-    pub(crate) fn new(label: &str, life: Box<dyn Life>, config: Config, inbox_bytes: usize) -> Self {
+    pub(crate) fn new(label: &str, instance: Box<dyn SimInstance>, config: Config, inbox_bytes: usize) -> Self {
         Self {
             label: label.to_owned(),
-            name: life.name(),
+            name: instance.name(),
             config,
             inbox_bytes,
-            phase: Phase::Frozen,
+            phase: ActorPhase::Frozen,
             clock_ms: 0,
-            lease_ms: None,
-            life,
+            awake_period_ms: None,
+            instance,
             renew: Timestamp(u64::MAX),
             next_tick: None,
             ticked: None,
             serves_anyone: false,
             quiet: false,
             received: 0,
-            taken: VecDeque::new(),
+            unacknowledged: VecDeque::new(),
             ids: BTreeSet::new(),
             outstanding: BTreeSet::new(),
             awaited: BTreeSet::new(),
             unconfirmed: BTreeSet::new(),
-            verdicts: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
             published: Vec::new(),
         }
     }

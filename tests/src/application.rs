@@ -10,14 +10,14 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use dayfly_conformance::http::{Answer, Request};
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
-use crate::client::Client;
+use crate::client::RawHttpClient;
 use crate::node::broker_url;
-use crate::status::Status;
+use crate::status::StatusResponse;
 use dayfly_test_support::port::free_port;
 
 /// The environment variable with the directory of the Spin 4.1 package. Set by xtask/src/spin.rs.
@@ -28,16 +28,16 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// The runtime that hosts a Spin application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Platform {
+pub enum SpinRuntime {
     /// This repository's `spin-emulator`.
-    Ours,
+    Emulator,
     /// The real Spin, started with `spin up`.
     Real,
 }
 
-impl Platform {
+impl SpinRuntime {
     /// Returns the reason why this runtime is unavailable, or `None` if it can be used.
-    pub fn absence(self) -> Option<&'static str> {
+    pub fn unavailable_reason(self) -> Option<&'static str> {
         (self == Self::Real && env::var_os(SPIN_VARIABLE).is_none()).then_some("no spin: set DAYFLY_SPIN")
     }
 
@@ -45,7 +45,7 @@ impl Platform {
     /// drops the instance's background work, as Spin 4.0 does.
     pub fn recycling_after(self, requests: &str) -> Vec<&str> {
         match self {
-            Self::Ours => vec!["--drop-background-work", "--max-requests", requests],
+            Self::Emulator => vec!["--drop-background-work", "--max-requests", requests],
             Self::Real => vec!["--max-instance-reuse-count", requests],
         }
     }
@@ -59,9 +59,9 @@ pub struct StateFolder(ScratchPath);
 impl StateFolder {
     /// Creates an empty state directory.
     pub fn new() -> Result<Self> {
-        let folder = ScratchPath::new("spin");
-        fs::create_dir_all(folder.join("state"))?;
-        Ok(Self(folder))
+        let directory = ScratchPath::new("spin");
+        fs::create_dir_all(directory.join("state"))?;
+        Ok(Self(directory))
     }
 
     /// Returns the path of the key-value store.
@@ -76,22 +76,27 @@ impl StateFolder {
 
 /// A running Spin application. Dropping it kills the runtime process and all its instances.
 #[derive(Debug)]
-pub struct Application {
+pub struct SpinApplication {
     child: Child,
     url: String,
     control: Option<String>,
 }
 
-impl Application {
+impl SpinApplication {
     /// Starts an application that joins `cluster` on the test broker, and waits until it listens.
     /// `variables` sets additional Spin variables.
-    pub fn start(platform: Platform, cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Result<Self> {
+    pub fn start(
+        platform: SpinRuntime,
+        cluster: &str,
+        state: &StateFolder,
+        variables: &[(&str, &str)],
+    ) -> Result<Self> {
         Self::start_in_cluster(platform, cluster, state, variables, &[])
     }
 
     /// Like [`Self::start`], with additional command-line arguments for the Spin runtime.
     pub fn start_in_cluster(
-        platform: Platform,
+        platform: SpinRuntime,
         cluster: &str,
         state: &StateFolder,
         variables: &[(&str, &str)],
@@ -99,38 +104,38 @@ impl Application {
     ) -> Result<Self> {
         let broker = broker_url()?;
         let address = broker_address(&broker)?;
-        let usual = [("broker", &*broker), ("broker_address", &*address), ("cluster", cluster)];
-        Self::start_with(platform, state, &[&usual[..], variables].concat(), arguments)
+        let defaults = [("broker", &*broker), ("broker_address", &*address), ("cluster", cluster)];
+        Self::start_with(platform, state, &[&defaults[..], variables].concat(), arguments)
     }
 
     /// Starts an application with only the given variables and runtime arguments, and waits until
     /// it listens.
     pub fn start_with(
-        platform: Platform,
+        platform: SpinRuntime,
         state: &StateFolder,
         variables: &[(&str, &str)],
         arguments: &[&str],
     ) -> Result<Self> {
         let log = fs::File::options().create(true).append(true).open(state.log())?;
         let (mut command, port) = match platform {
-            Platform::Ours => (ours()?, 0),
-            Platform::Real => real()?,
+            SpinRuntime::Emulator => (emulator_command()?, 0),
+            SpinRuntime::Real => spin_up_command()?,
         };
         command.args(["--listen", &format!("127.0.0.1:{port}"), "--state-dir"]).arg(state.state()).args(arguments);
         for (name, value) in variables {
             command.args(["--variable", &format!("{name}={value}")]);
         }
-        let (told, stderr) = (state.0.join("platform.told"), log);
-        command.stdin(Stdio::null()).stdout(fs::File::create(&told)?).stderr(stderr);
+        let (stdout_path, stderr) = (state.0.join("platform.told"), log);
+        command.stdin(Stdio::null()).stdout(fs::File::create(&stdout_path)?).stderr(stderr);
         // `spin up` spawns a child process. A process group lets one signal reach both.
         let child = command.process_group(0).spawn().with_context(|| format!("{:?}", command.get_program()))?;
         let mut application = Self { child, url: format!("http://127.0.0.1:{port}"), control: None };
         // Allow extra time, because the first start compiles the application.
         let until = Instant::now() + 5 * TIMEOUT;
         let log = || fs::read_to_string(state.log()).unwrap_or_default();
-        while !application.is_served(platform, &told, port)? {
-            if let Some(ended) = application.child.try_wait()? {
-                bail!("the Spin runtime exited: {ended}: {}", log());
+        while !application.is_listening(platform, &stdout_path, port)? {
+            if let Some(exit_status) = application.child.try_wait()? {
+                bail!("the Spin runtime exited: {exit_status}: {}", log());
             }
             ensure!(Instant::now() < until, "the Spin runtime is not listening: {}", log());
             thread::sleep(POLL);
@@ -140,12 +145,12 @@ impl Application {
 
     /// Returns whether the application is listening. For the emulator, also records the addresses
     /// that it printed.
-    fn is_served(&mut self, platform: Platform, told: &Path, port: u16) -> Result<bool> {
-        if platform == Platform::Real {
+    fn is_listening(&mut self, platform: SpinRuntime, stdout: &Path, port: u16) -> Result<bool> {
+        if platform == SpinRuntime::Real {
             return Ok(TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok());
         }
-        let told = fs::read_to_string(told)?;
-        let Some((first, _)) = told.split_once('\n') else { return Ok(false) };
+        let stdout = fs::read_to_string(stdout)?;
+        let Some((first, _)) = stdout.split_once('\n') else { return Ok(false) };
         let line: Value = serde_json::from_str(first).with_context(|| format!("no JSON: {first}"))?;
         let address = |name: &str| line[name].as_str().with_context(|| format!("no {name}: {first}"));
         self.url = format!("http://{}", address("listening")?);
@@ -165,36 +170,36 @@ impl Application {
     }
 
     /// Returns the runtime's exit status, or `None` if it is still running.
-    pub fn ended(&mut self) -> Result<Option<std::process::ExitStatus>> {
+    pub fn exit_status(&mut self) -> Result<Option<std::process::ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
 
     /// Creates an HTTP client for the application.
-    pub fn client(&self) -> Result<Client> {
-        Client::new(&self.url)
+    pub fn client(&self) -> Result<RawHttpClient> {
+        RawHttpClient::new(&self.url)
     }
 
     /// Sends `request` to the application and returns the response.
-    pub fn ask(&self, request: &Request) -> Result<Answer> {
-        self.client()?.ask(request)
+    pub fn request(&self, request: &TestRequest) -> Result<TestResponse> {
+        self.client()?.request(request)
     }
 
     /// Sends a GET request for `path` to the application.
-    pub fn get(&self, path: &str) -> Result<Answer> {
+    pub fn get(&self, path: &str) -> Result<TestResponse> {
         self.client()?.get(path)
     }
 
     /// Sends a POST request with a JSON body to the application.
-    pub fn post(&self, path: &str, body: &Value) -> Result<Answer> {
+    pub fn post(&self, path: &str, body: &Value) -> Result<TestResponse> {
         let headers = [("content-type".to_owned(), b"application/json".to_vec())];
         self.client()?.send("POST", path, &headers, body.to_string().as_bytes())
     }
 
     /// Returns the status of whichever instance handles the request.
-    pub fn status(&self) -> Result<Status> {
-        let answer = self.get("/v1/status")?;
-        ensure!(answer.status == 200, "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
+    pub fn status(&self) -> Result<StatusResponse> {
+        let response = self.get("/v1/status")?;
+        ensure!(response.status == 200, "{} {}", response.status, String::from_utf8_lossy(&response.body));
+        serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
 
     /// Keeps an instance awake for `seconds` with a linger request, and returns the status lines
@@ -212,7 +217,7 @@ impl Application {
     }
 
     /// Waits until one of the application's replicas reports that it has finished bootstrapping.
-    pub fn await_filled(&self) -> Result<()> {
+    pub fn await_bootstrap(&self) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         while !self.status()?.complete {
             ensure!(Instant::now() < until, "the replica did not finish bootstrapping: {:?}", self.status()?);
@@ -223,20 +228,20 @@ impl Application {
 
     /// Returns the runtime's metrics. Only the emulator supports this.
     pub fn stats(&self) -> Result<Value> {
-        let answer = self.control()?.get("/stats")?;
-        ensure!(answer.status == 200, "{answer:?}");
-        Ok(serde_json::from_slice(&answer.body)?)
+        let response = self.control()?.get("/stats")?;
+        ensure!(response.status == 200, "{response:?}");
+        Ok(serde_json::from_slice(&response.body)?)
     }
 
     /// Makes the runtime drop all instances. Only the emulator supports this.
     pub fn evict(&self) -> Result<()> {
-        let answer = self.control()?.send("POST", "/evict", &[], b"")?;
-        ensure!(answer.status < 300, "{answer:?}");
+        let response = self.control()?.send("POST", "/evict", &[], b"")?;
+        ensure!(response.status < 300, "{response:?}");
         Ok(())
     }
 
-    fn control(&self) -> Result<Client> {
-        Client::new(self.control.as_deref().context("only the emulator has a control server")?)
+    fn control(&self) -> Result<RawHttpClient> {
+        RawHttpClient::new(self.control.as_deref().context("only the emulator has a control server")?)
     }
 
     /// Freezes the runtime and all its instances with SIGSTOP.
@@ -264,7 +269,7 @@ impl Application {
     }
 }
 
-impl Drop for Application {
+impl Drop for SpinApplication {
     fn drop(&mut self) {
         // Do not signal a process that has already exited.
         if matches!(self.child.try_wait(), Ok(None)) {
@@ -286,25 +291,25 @@ pub fn broker_address(url: &str) -> Result<String> {
     Ok(addresses.next().with_context(|| format!("{host:?} has no address"))?.to_string())
 }
 
-fn linger(client: &mut Client, seconds: u64) -> Result<Vec<Value>> {
-    let answer = client.get(&format!("/v1/linger?seconds={seconds}"))?;
-    let body = String::from_utf8_lossy(&answer.body);
-    ensure!(answer.status == 200, "{} {body}", answer.status);
+fn linger(client: &mut RawHttpClient, seconds: u64) -> Result<Vec<Value>> {
+    let response = client.get(&format!("/v1/linger?seconds={seconds}"))?;
+    let body = String::from_utf8_lossy(&response.body);
+    ensure!(response.status == 200, "{} {body}", response.status);
     body.lines().map(|line| serde_json::from_str(line).with_context(|| format!("no status line: {line}"))).collect()
 }
 
 fn package() -> Result<PathBuf> {
-    let told = env::var_os(PACKAGE_VARIABLE);
-    Ok(told
+    let value = env::var_os(PACKAGE_VARIABLE);
+    Ok(value
         .with_context(|| format!("{PACKAGE_VARIABLE} is not set: run the tests by `cargo xtask test --all`"))?
         .into())
 }
 
 /// Returns the command for `spin-emulator`, which cargo builds next to the test's directory.
-fn ours() -> Result<Command> {
-    let own = env::current_exe()?;
-    let mut folders = own.ancestors().skip(1).take(2);
-    let file = folders.find_map(|folder| Some(folder.join("spin-emulator")).filter(|file| file.is_file()));
+fn emulator_command() -> Result<Command> {
+    let test_binary = env::current_exe()?;
+    let mut directories = test_binary.ancestors().skip(1).take(2);
+    let file = directories.find_map(|directory| Some(directory.join("spin-emulator")).filter(|file| file.is_file()));
     let file =
         file.context("no program `spin-emulator` beside this test: run the tests by `cargo xtask test --all`")?;
     let mut command = Command::new(file);
@@ -314,15 +319,15 @@ fn ours() -> Result<Command> {
 }
 
 /// Returns the `spin up` command for the package that matches the installed Spin, and a free port.
-fn real() -> Result<(Command, u16)> {
+fn spin_up_command() -> Result<(Command, u16)> {
     let spin = env::var_os(SPIN_VARIABLE).with_context(|| format!("{SPIN_VARIABLE} names no program"))?;
     let version = Command::new(&spin).arg("--version").output().with_context(|| format!("{spin:?}"))?;
     let version = String::from_utf8_lossy(&version.stdout).into_owned();
     let newer = package()?;
-    let folder = if version.contains(" 4.0") { newer.with_file_name("dayfly-spin-4.0") } else { newer };
+    let directory = if version.contains(" 4.0") { newer.with_file_name("dayfly-spin-4.0") } else { newer };
     let port = free_port()?;
     let mut command = Command::new(spin);
-    command.args(["up", "--quiet", "--from"]).arg(folder.join("spin.toml"));
+    command.args(["up", "--quiet", "--from"]).arg(directory.join("spin.toml"));
     Ok((command, port))
 }
 
@@ -331,7 +336,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_address_of_a_broker_is_that_of_its_host() -> Result<()> {
+    fn broker_address_is_taken_from_the_url() -> Result<()> {
         ensure!(broker_address("amqp://u:p@127.0.0.1:5690/v?heartbeat=1")? == "127.0.0.1:5690");
         ensure!(broker_address("amqp://127.0.0.1:5690")? == "127.0.0.1:5690");
         ensure!(broker_address("127.0.0.1:5690").is_err());

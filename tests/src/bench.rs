@@ -6,7 +6,7 @@ use clap::Parser;
 
 /// How a benchmark is run; `cargo xtask bench` passes this on.
 #[derive(Debug, Parser)]
-pub struct Arguments {
+pub struct BenchmarkArguments {
     /// Only measurements whose name contains this. A name begins with the benchmark's own.
     filter: Option<String>,
     /// Measure less: to see whether all works, not how fast.
@@ -20,9 +20,9 @@ pub struct Arguments {
     bench: bool,
 }
 
-impl Arguments {
+impl BenchmarkArguments {
     /// Returns whether the measurement called `name` passes the filter.
-    pub fn takes(&self, name: &str) -> bool {
+    pub fn is_selected(&self, name: &str) -> bool {
         self.filter.as_ref().is_none_or(|filter| name.contains(filter.as_str()))
     }
 }

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use dayfly_conformance::act::{Fault, Mood, Partition, RouteKind};
-use dayfly_core::effect::{Frame, Route, Verdict};
+use dayfly_conformance::control::{DeliveryFault, Partition, RouteKind, ScenarioBrokerMode};
+use dayfly_core::effect::{Frame, PublishOutcome, Route};
 use dayfly_core::time::Timestamp;
 
 /// The index of an actor (one incarnation of a replica) in the simulated cluster.
@@ -14,9 +14,9 @@ pub struct ActorId(pub usize);
 
 /// Identifies a queue on the broker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Queue {
+pub enum BrokerQueue {
     /// The inbox of the replica with this name.
-    Inbox(String),
+    SimulatedInbox(String),
     /// The queue whose messages go to any one of its competing consumers.
     Anyone,
     /// The combiner's queue, which has a single active consumer.
@@ -25,7 +25,7 @@ pub enum Queue {
 
 /// A message that is in flight or queued.
 #[derive(Clone, Debug)]
-pub struct Message {
+pub struct VirtualBrokerMessage {
     /// The actor that published the message.
     pub from: ActorId,
     /// The publisher's label in the scenario.
@@ -33,7 +33,7 @@ pub struct Message {
     /// The cluster that owns the destination queue.
     pub cluster: String,
     /// The destination queue.
-    pub queue: Queue,
+    pub queue: BrokerQueue,
     /// The route on which the frame was published.
     pub route: RouteKind,
     /// The encoded frame.
@@ -44,7 +44,7 @@ pub struct Message {
 
 /// The effect of the injected faults on one delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum DeliveryEffect {
     /// The message is delivered normally.
     Arrives,
     /// The message is dropped.
@@ -57,8 +57,8 @@ pub enum Fate {
     Held,
 }
 
-struct Inbox {
-    ready: VecDeque<Message>,
+struct SimulatedInbox {
+    ready: VecDeque<VirtualBrokerMessage>,
     bytes: usize,
     bytes_max: usize,
     expiry_ms: u64,
@@ -66,13 +66,13 @@ struct Inbox {
 }
 
 /// A simulated broker: its inboxes, its logs and the active faults.
-pub struct Broker {
+pub struct VirtualTimeBroker {
     /// The fault mode, which decides whether publishes are accepted and confirmed.
-    pub mood: Mood,
-    inboxes: BTreeMap<(String, String), Inbox>,
-    faults: Vec<(Fault, u64)>,
+    pub fault_mode: ScenarioBrokerMode,
+    inboxes: BTreeMap<(String, String), SimulatedInbox>,
+    faults: Vec<(DeliveryFault, u64)>,
     partition: Option<Partition>,
-    held: Vec<Message>,
+    held: Vec<VirtualBrokerMessage>,
     /// The frames in each cluster's broker log, oldest first.
     logs: BTreeMap<String, Vec<Vec<u8>>>,
 }
@@ -80,10 +80,10 @@ pub struct Broker {
 /// The delay between the two deliveries of a duplicated message, in milliseconds.
 const DUPLICATE_MS: u64 = 50;
 
-impl Default for Broker {
+impl Default for VirtualTimeBroker {
     fn default() -> Self {
         Self {
-            mood: Mood::Fine,
+            fault_mode: ScenarioBrokerMode::Fine,
             inboxes: BTreeMap::new(),
             faults: Vec::new(),
             partition: None,
@@ -93,10 +93,10 @@ impl Default for Broker {
     }
 }
 
-impl Broker {
+impl VirtualTimeBroker {
     /// Creates an inbox unless it exists, and marks it as in use.
     pub fn declare(&mut self, cluster: &str, name: &str, bytes_max: usize, expiry_ms: u64) {
-        let inbox = self.inboxes.entry((cluster.to_owned(), name.to_owned())).or_insert_with(|| Inbox {
+        let inbox = self.inboxes.entry((cluster.to_owned(), name.to_owned())).or_insert_with(|| SimulatedInbox {
             ready: VecDeque::new(),
             bytes: 0,
             bytes_max,
@@ -137,38 +137,38 @@ impl Broker {
         cluster: &str,
         frame: &Frame,
         now: Timestamp,
-    ) -> (Vec<Message>, Option<Verdict>) {
+    ) -> (Vec<VirtualBrokerMessage>, Option<PublishOutcome>) {
         self.expire(now);
-        let (takes, answer) = match self.mood {
-            Mood::Fine => (true, Some(Verdict::Confirmed)),
-            Mood::Refusing => (false, Some(Verdict::Failed)),
-            Mood::Silent => (true, None),
-            Mood::Hanging => (false, None),
+        let (accepts, outcome) = match self.fault_mode {
+            ScenarioBrokerMode::Fine => (true, Some(PublishOutcome::Confirmed)),
+            ScenarioBrokerMode::Refusing => (false, Some(PublishOutcome::Failed)),
+            ScenarioBrokerMode::Silent => (true, None),
+            ScenarioBrokerMode::Hanging => (false, None),
         };
-        let queues: Vec<Queue> = match &frame.route {
+        let queues: Vec<BrokerQueue> = match &frame.route {
             Route::Everyone => {
                 let here = self.inboxes.keys().filter(|(other, _)| other == cluster);
-                here.map(|(_, name)| Queue::Inbox(name.clone())).collect()
+                here.map(|(_, name)| BrokerQueue::SimulatedInbox(name.clone())).collect()
             }
             Route::One(name) if self.inboxes.contains_key(&(cluster.to_owned(), name.clone())) => {
-                vec![Queue::Inbox(name.clone())]
+                vec![BrokerQueue::SimulatedInbox(name.clone())]
             }
             Route::One(_) => Vec::new(),
-            Route::Anyone => vec![Queue::Anyone],
-            Route::Combiner => vec![Queue::Combiner],
+            Route::Anyone => vec![BrokerQueue::Anyone],
+            Route::Combiner => vec![BrokerQueue::Combiner],
             Route::Log => Vec::new(),
         };
-        if !takes {
-            return (Vec::new(), answer);
+        if !accepts {
+            return (Vec::new(), outcome);
         }
         if matches!(frame.route, Route::Everyone | Route::Log) {
             self.logs.entry(cluster.to_owned()).or_default().push(frame.body.clone());
         }
         if queues.is_empty() && frame.route != Route::Log {
-            return (Vec::new(), answer.map(|_| Verdict::Unroutable));
+            return (Vec::new(), outcome.map(|_| PublishOutcome::Unroutable));
         }
         let body: Arc<[u8]> = frame.body.as_slice().into();
-        let message = |queue| Message {
+        let message = |queue| VirtualBrokerMessage {
             from,
             sender: sender.to_owned(),
             cluster: cluster.to_owned(),
@@ -177,65 +177,65 @@ impl Broker {
             body: body.clone(),
             expires: frame.ttl_ms.map(|ttl_ms| now.plus_ms(u64::from(ttl_ms))),
         };
-        (queues.into_iter().map(message).collect(), answer)
+        (queues.into_iter().map(message).collect(), outcome)
     }
 
     /// Applies the partition and the pending faults to the delivery of `message` to `receiver`.
-    pub fn fate(&mut self, message: &Message, receiver: &str) -> Fate {
-        if !self.hears(&message.sender, receiver) {
+    pub fn delivery_effect(&mut self, message: &VirtualBrokerMessage, receiver: &str) -> DeliveryEffect {
+        if !self.can_reach(&message.sender, receiver) {
             return if self.partition.as_ref().is_some_and(|partition| partition.lose) {
-                Fate::Lost
+                DeliveryEffect::Lost
             } else {
-                Fate::Held
+                DeliveryEffect::Held
             };
         }
-        let matches = |fault: &Fault| {
+        let matches = |fault: &DeliveryFault| {
             fault.from.as_ref().is_none_or(|from| *from == message.sender)
                 && fault.to.as_ref().is_none_or(|to| to == receiver)
                 && fault.route.is_none_or(|route| route == message.route)
         };
         let Some((fault, left)) = self.faults.iter_mut().find(|(fault, left)| *left > 0 && matches(fault)) else {
-            return Fate::Arrives;
+            return DeliveryEffect::Arrives;
         };
         *left -= 1;
         if fault.drop.is_some() {
-            Fate::Lost
+            DeliveryEffect::Lost
         } else if fault.duplicate.is_some() {
-            Fate::Twice(DUPLICATE_MS)
+            DeliveryEffect::Twice(DUPLICATE_MS)
         } else {
-            Fate::Late(fault.by_ms)
+            DeliveryEffect::Late(fault.by_ms)
         }
     }
 
     /// Returns whether frames from the replica labelled `from` reach `to` under the current
     /// partition. A replica always reaches itself.
-    pub fn hears(&self, from: &str, to: &str) -> bool {
+    pub fn can_reach(&self, from: &str, to: &str) -> bool {
         let Some(partition) = &self.partition else { return true };
         let has = |group: &Vec<String>, label: &str| group.iter().any(|other| other == label);
         from == to || partition.groups.iter().any(|group| has(group, from) && has(group, to))
     }
 
     /// Holds a message until the partition heals.
-    pub fn hold(&mut self, message: Message) {
+    pub fn hold(&mut self, message: VirtualBrokerMessage) {
         self.held.push(message);
     }
 
     /// Replaces the current partition. Returns the held messages, which the caller must route
     /// again.
     #[must_use]
-    pub fn part(&mut self, partition: Partition) -> Vec<Message> {
+    pub fn set_partition(&mut self, partition: Partition) -> Vec<VirtualBrokerMessage> {
         self.partition = Some(partition);
         std::mem::take(&mut self.held)
     }
 
     /// Adds a fault that applies to the next matching deliveries.
-    pub fn add_fault(&mut self, fault: Fault) {
+    pub fn add_fault(&mut self, fault: DeliveryFault) {
         let count = fault.drop.or(fault.duplicate).or(fault.delay).unwrap_or(0);
         self.faults.push((fault, count));
     }
 
     /// Removes the partition and all faults, and returns the held messages.
-    pub fn heal(&mut self) -> Vec<Message> {
+    pub fn heal(&mut self) -> Vec<VirtualBrokerMessage> {
         self.partition = None;
         self.faults.clear();
         std::mem::take(&mut self.held)
@@ -243,8 +243,8 @@ impl Broker {
 
     /// Appends a message to its inbox, dropping the oldest messages if the inbox overflows.
     /// Discards the message if the inbox does not exist.
-    pub fn store(&mut self, message: Message) {
-        let Queue::Inbox(name) = &message.queue else { return };
+    pub fn store(&mut self, message: VirtualBrokerMessage) {
+        let BrokerQueue::SimulatedInbox(name) = &message.queue else { return };
         let Some(inbox) = self.inboxes.get_mut(&(message.cluster.clone(), name.clone())) else { return };
         inbox.bytes += message.body.len();
         inbox.ready.push_back(message);
@@ -257,10 +257,10 @@ impl Broker {
     }
 
     /// Removes and returns up to `limit` messages from an inbox, discarding expired ones.
-    pub fn take(&mut self, cluster: &str, name: &str, most: usize, now: Timestamp) -> Vec<Message> {
+    pub fn take(&mut self, cluster: &str, name: &str, limit: usize, now: Timestamp) -> Vec<VirtualBrokerMessage> {
         let mut taken = Vec::new();
         let Some(inbox) = self.inboxes.get_mut(&(cluster.to_owned(), name.to_owned())) else { return taken };
-        while taken.len() < most {
+        while taken.len() < limit {
             let Some(message) = inbox.ready.pop_front() else { break };
             inbox.bytes -= message.body.len();
             if message.expires.is_none_or(|expires| expires >= now) {
@@ -289,7 +289,7 @@ impl Broker {
         for label in labels {
             if left.remove(label) {
                 let mut group = vec![label.clone()];
-                group.extend(left.iter().filter(|other| self.hears(label, other)).map(|other| (*other).clone()));
+                group.extend(left.iter().filter(|other| self.can_reach(label, other)).map(|other| (*other).clone()));
                 left.retain(|other| !group.contains(other));
                 groups.push(group);
             }

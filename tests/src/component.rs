@@ -7,36 +7,36 @@ use std::sync::OnceLock;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use dayfly_core::config::Config;
-use dayfly_core::effect::{Effects, Frame, FrameId, Receipt, Route, Verdict};
+use dayfly_core::effect::{Effects, Frame, FrameId, PublishOutcome, Receipt, Route};
 use dayfly_core::http::{Request, Response};
 use dayfly_core::replica::{Part, Saved};
 use dayfly_core::time::Timestamp;
 use dayfly_engine::contract;
 use dayfly_engine::{CallError, Instance, Limits, Runtime, VirtualClock, World};
 
-use crate::chance::Chance;
-use crate::life::{CoreMaker, Life, Maker, Started};
+use crate::instance::{CoreFactory, InstanceFactory, SimInstance, StartResult};
+use crate::rng::SimRng;
 use crate::stepped::SteppedRunner;
 
 /// Returns the compiled component. It is compiled once per process.
 pub fn runtime() -> Result<Runtime> {
     static RUNTIME: OnceLock<Result<Runtime, String>> = OnceLock::new();
-    let made = RUNTIME.get_or_init(|| {
+    let result = RUNTIME.get_or_init(|| {
         Runtime::new(dayfly_embed::COMPONENT, Limits { call_ms: 30_000, ..Limits::default() })
             .map_err(|error| error.to_string())
     });
-    made.clone().map_err(|error| anyhow!(error))
+    result.clone().map_err(|error| anyhow!(error))
 }
 
 /// Creates component instances, each paired with a native core to compare against.
-pub struct ComponentMaker {
+pub struct ComponentFactory {
     runtime: Runtime,
 }
 
-impl SteppedRunner<ComponentMaker> {
+impl SteppedRunner<ComponentFactory> {
     /// Returns a runner that tests the Wasm component in virtual time.
     pub fn component() -> Self {
-        Self::new("component", || Ok(ComponentMaker { runtime: runtime()? }), 3)
+        Self::new("component", || Ok(ComponentFactory { runtime: runtime()? }), 3)
     }
 }
 
@@ -45,7 +45,7 @@ pub struct SteppedWorld {
     /// The instance's virtual clock.
     pub clock: VirtualClock,
     /// The instance's seeded RNG.
-    pub chance: Chance,
+    pub rng: SimRng,
 }
 
 impl World for SteppedWorld {
@@ -54,43 +54,43 @@ impl World for SteppedWorld {
     }
 
     fn random_u64(&mut self) -> u64 {
-        self.chance.number()
+        self.rng.number()
     }
 }
 
-impl Maker for ComponentMaker {
-    fn start(&self, config: &Config, now: Timestamp, chance: Chance) -> Result<Started> {
-        let twin = CoreMaker.start(config, now, chance.clone())?;
+impl InstanceFactory for ComponentFactory {
+    fn start(&self, config: &Config, now: Timestamp, rng: SimRng) -> Result<StartResult> {
+        let twin = CoreFactory.start(config, now, rng.clone())?;
         let clock = VirtualClock::at_ms(now.0);
-        let world = SteppedWorld { clock: clock.clone(), chance };
+        let world = SteppedWorld { clock: clock.clone(), rng };
         let mut instance = self.runtime.instantiate(world)?;
         let (started, (twin, twin_effects)) = match (instance.start(&from_config(config)), twin) {
             (Ok(started), Ok(twin)) => (started, twin),
-            (Err(CallError::Refused(refusal)), Err(twin)) => {
-                same("start", &refusal, &twin)?;
-                return Ok(Err(refusal));
+            (Err(CallError::Refused(error)), Err(twin)) => {
+                ensure_same("start", &error, &twin)?;
+                return Ok(Err(error));
             }
             (Err(CallError::Lost(lost)), _) => bail!("start: {lost}"),
-            (Ok(_), Err(refusal)) => bail!("the core refuses what the component takes: {refusal}"),
-            (Err(CallError::Refused(refusal)), Ok(_)) => bail!("the component refuses what the core takes: {refusal}"),
+            (Ok(_), Err(error)) => bail!("the core refuses what the component takes: {error}"),
+            (Err(CallError::Refused(error)), Ok(_)) => bail!("the component refuses what the core takes: {error}"),
         };
         let effects = to_effects(started.effects);
-        same("start", &effects, &twin_effects)?;
-        same("the name", &started.name, &twin.name())?;
-        same("the incarnation", &started.incarnation, &twin.incarnation())?;
-        Ok(Ok((Box::new(TwinLife { instance, clock, twin, name: started.name }), effects)))
+        ensure_same("start", &effects, &twin_effects)?;
+        ensure_same("the name", &started.name, &twin.name())?;
+        ensure_same("the incarnation", &started.incarnation, &twin.incarnation())?;
+        Ok(Ok((Box::new(LockstepInstance { instance, clock, twin, name: started.name }), effects)))
     }
 }
 
 /// A component instance and a native core that get the same calls and must return the same results.
-struct TwinLife {
+struct LockstepInstance {
     instance: Instance,
     clock: VirtualClock,
-    twin: Box<dyn Life>,
+    twin: Box<dyn SimInstance>,
     name: String,
 }
 
-fn same<T: PartialEq + std::fmt::Debug>(call: &str, component: &T, core: &T) -> Result<()> {
+fn ensure_same<T: PartialEq + std::fmt::Debug>(call: &str, component: &T, core: &T) -> Result<()> {
     ensure!(
         component == core,
         "{call}: component and core differ (is the component built from this source?)\ncomponent: {}\ncore:      {}",
@@ -104,22 +104,22 @@ fn shorten(text: &str) -> String {
     text.chars().take(1_000).collect()
 }
 
-impl TwinLife {
+impl LockstepInstance {
     fn effects(
         &mut self,
         call: &str,
         now: Timestamp,
         on_component: impl FnOnce(&mut Instance) -> Result<contract::Effects, dayfly_engine::Lost>,
-        on_core: impl FnOnce(&mut dyn Life) -> Result<Effects>,
+        on_core: impl FnOnce(&mut dyn SimInstance) -> Result<Effects>,
     ) -> Result<Effects> {
         self.clock.set_ms(now.0);
         let effects = to_effects(on_component(&mut self.instance).with_context(|| call.to_owned())?);
-        same(call, &effects, &on_core(&mut *self.twin)?)?;
+        ensure_same(call, &effects, &on_core(&mut *self.twin)?)?;
         Ok(effects)
     }
 }
 
-impl Life for TwinLife {
+impl SimInstance for LockstepInstance {
     fn hold_folding(&mut self) -> Result<()> {
         self.instance.hold_folding()?;
         self.twin.hold_folding()
@@ -169,7 +169,7 @@ impl Life for TwinLife {
             after: response.after.map(FrameId),
             effects: to_effects(response.effects),
         };
-        same("invoke", &response, &self.twin.invoke(now, request)?)?;
+        ensure_same("invoke", &response, &self.twin.invoke(now, request)?)?;
         Ok(response)
     }
 
@@ -178,7 +178,7 @@ impl Life for TwinLife {
         let saved = self.instance.save(since).context("save")?;
         let parts = saved.parts.into_iter().map(|part| Part { key: part.key, chunk: part.chunk }).collect();
         let saved = Saved { version: saved.version, parts };
-        same("save", &saved, &self.twin.save(now, since)?)?;
+        ensure_same("save", &saved, &self.twin.save(now, since)?)?;
         Ok(saved)
     }
 
@@ -187,10 +187,10 @@ impl Life for TwinLife {
         let part = contract::Part { key: "any".to_owned(), chunk: chunk.to_vec() };
         let loaded = match self.instance.load(&part) {
             Ok(effects) => Ok(to_effects(effects)),
-            Err(CallError::Refused(refusal)) => Err(refusal),
+            Err(CallError::Refused(error)) => Err(error),
             Err(CallError::Lost(lost)) => bail!("load: {lost}"),
         };
-        same("load", &loaded, &self.twin.load(now, chunk)?)?;
+        ensure_same("load", &loaded, &self.twin.load(now, chunk)?)?;
         Ok(loaded)
     }
 
@@ -203,16 +203,16 @@ impl Life for TwinLife {
         self.clock.set_ms(now.0);
         let set = match self.instance.set_neighbours(neighbours, interval_ms) {
             Ok(effects) => Ok(to_effects(effects)),
-            Err(CallError::Refused(refusal)) => Err(refusal),
+            Err(CallError::Refused(error)) => Err(error),
             Err(CallError::Lost(lost)) => bail!("set-neighbours: {lost}"),
         };
-        same("set-neighbours", &set, &self.twin.set_neighbours(now, neighbours, interval_ms)?)?;
+        ensure_same("set-neighbours", &set, &self.twin.set_neighbours(now, neighbours, interval_ms)?)?;
         Ok(set)
     }
 
     fn replay(&mut self, now: Timestamp, bodies: &[Vec<u8>], end: bool) -> Result<Effects> {
         let borrowed: Vec<&[u8]> = bodies.iter().map(Vec::as_slice).collect();
-        let on_core = |twin: &mut dyn Life| twin.replay(now, bodies, end);
+        let on_core = |twin: &mut dyn SimInstance| twin.replay(now, bodies, end);
         self.effects("replay", now, |instance| instance.replay(&borrowed, end), on_core)
     }
 }
@@ -252,12 +252,12 @@ pub fn from_request(request: &Request) -> contract::Request {
 
 /// Converts a core receipt to the engine's type.
 pub fn from_receipt(receipt: &Receipt) -> contract::Receipt {
-    let verdict = match receipt.verdict {
-        Verdict::Confirmed => contract::Verdict::Confirmed,
-        Verdict::Unroutable => contract::Verdict::Unroutable,
-        Verdict::Failed => contract::Verdict::Failed,
+    let outcome = match receipt.verdict {
+        PublishOutcome::Confirmed => contract::Verdict::Confirmed,
+        PublishOutcome::Unroutable => contract::Verdict::Unroutable,
+        PublishOutcome::Failed => contract::Verdict::Failed,
     };
-    contract::Receipt { id: receipt.id.0, verdict }
+    contract::Receipt { id: receipt.id.0, verdict: outcome }
 }
 
 /// Converts the engine's effects to the core's type.

@@ -13,13 +13,13 @@ pub fn control(arguments: &[&str]) -> Result<String> {
     let program = env::var_os(CONTROL_VARIABLE)
         .with_context(|| format!("{CONTROL_VARIABLE} names no program: run the tests by `cargo xtask test`"))?;
     let output = Command::new(&program).args(arguments).output().with_context(|| format!("{program:?}"))?;
-    let told = String::from_utf8_lossy(&output.stdout).into_owned();
-    ensure!(output.status.success(), "{arguments:?}: {told}{}", String::from_utf8_lossy(&output.stderr));
-    Ok(told)
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    ensure!(output.status.success(), "{arguments:?}: {stdout}{}", String::from_utf8_lossy(&output.stderr));
+    Ok(stdout)
 }
 
 /// Returns the names of all queues on the test broker.
 pub fn queues() -> Result<Vec<String>> {
-    let told = control(&["-q", "list_queues", "name", "--no-table-headers"])?;
-    Ok(told.lines().map(str::to_owned).collect())
+    let stdout = control(&["-q", "list_queues", "name", "--no-table-headers"])?;
+    Ok(stdout.lines().map(str::to_owned).collect())
 }

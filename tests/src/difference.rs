@@ -10,7 +10,7 @@ use serde::Deserialize;
 /// A scenario that is expected to fail on one runner.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Difference {
+pub struct KnownDifference {
     /// The name of the runner.
     pub runner: String,
     /// The name of the scenario.
@@ -25,39 +25,43 @@ pub struct Difference {
 #[serde(deny_unknown_fields)]
 struct DifferencesFile {
     #[serde(default)]
-    difference: Vec<Difference>,
+    difference: Vec<KnownDifference>,
 }
 
 /// Reads the known differences from a file. Fails if an entry names an unknown runner or scenario,
 /// is a duplicate, or lacks its error or reason.
-pub fn read_differences(file: &Path, runners: &[&str], scenarios: &[&str]) -> Result<Vec<Difference>> {
+pub fn read_differences(file: &Path, runners: &[&str], scenarios: &[&str]) -> Result<Vec<KnownDifference>> {
     let text = fs::read_to_string(file).with_context(|| file.display().to_string())?;
     parse(&text, runners, scenarios).with_context(|| format!("in {}", file.display()))
 }
 
-fn parse(text: &str, runners: &[&str], scenarios: &[&str]) -> Result<Vec<Difference>> {
+fn parse(text: &str, runners: &[&str], scenarios: &[&str]) -> Result<Vec<KnownDifference>> {
     let differences = toml::from_str::<DifferencesFile>(text)?.difference;
     for (at, difference) in differences.iter().enumerate() {
-        let Difference { runner, scenario, error, reason } = difference;
+        let KnownDifference { runner, scenario, error, reason } = difference;
         ensure!(runners.contains(&runner.as_str()), "no runner is called {runner:?}: {}", runners.join(", "));
         ensure!(scenarios.contains(&scenario.as_str()), "no scenario is called {scenario:?}");
         ensure!(!error.trim().is_empty(), "{runner}::{scenario}: `error` is empty");
         ensure!(!reason.trim().is_empty(), "{runner}::{scenario}: `reason` is empty");
-        let is_twin = |other: &Difference| other.runner == *runner && other.scenario == *scenario;
-        ensure!(!differences[..at].iter().any(is_twin), "{runner}::{scenario} is listed twice");
+        let is_duplicate = |other: &KnownDifference| other.runner == *runner && other.scenario == *scenario;
+        ensure!(!differences[..at].iter().any(is_duplicate), "{runner}::{scenario} is listed twice");
     }
     Ok(differences)
 }
 
-impl Difference {
+impl KnownDifference {
     /// Checks that a scenario failed as recorded. Returns an error if it passed or failed
     /// differently.
-    pub fn judge(&self, played: Result<()>) -> Result<()> {
-        match played {
+    pub fn check(&self, result: Result<()>) -> Result<()> {
+        match result {
             Ok(()) => bail!("mended: it passes, so remove it from tests/known-differences.toml ({})", self.reason),
             Err(error) => {
-                let told = format!("{error:#}");
-                ensure!(told.contains(&self.error), "it fails otherwise than known, without {:?}: {told}", self.error);
+                let message = format!("{error:#}");
+                ensure!(
+                    message.contains(&self.error),
+                    "it fails otherwise than known, without {:?}: {message}",
+                    self.error
+                );
                 Ok(())
             }
         }
@@ -73,28 +77,28 @@ mod tests {
     const ONE: &str =
         "[[difference]]\nrunner = 'node'\nscenario = 's'\nerror = 'status 431'\nreason = 'heads are bounded'\n";
 
-    fn read(text: &str) -> Result<Vec<Difference>> {
+    fn read(text: &str) -> Result<Vec<KnownDifference>> {
         parse(text, &["core", "node"], &["s", "t"])
     }
 
     #[test]
-    fn a_known_difference_must_fail_as_it_is_known() {
+    fn scenario_must_fail_with_the_recorded_error() {
         let difference = &read(ONE).expect("valid file")[0];
         let context = |error: anyhow::Error| Err(error.context("step 3"));
-        assert!(difference.judge(context(anyhow!("status 431 in place of 400"))).is_ok());
-        let mended = difference.judge(Ok(())).expect_err("it passed").to_string();
-        assert!(mended.starts_with("mended: it passes, so remove it"), "{mended}");
-        let other = difference.judge(context(anyhow!("status 500 in place of 400"))).expect_err("another failure");
+        assert!(difference.check(context(anyhow!("status 431 in place of 400"))).is_ok());
+        let fixed = difference.check(Ok(())).expect_err("it passed").to_string();
+        assert!(fixed.starts_with("mended: it passes, so remove it"), "{fixed}");
+        let other = difference.check(context(anyhow!("status 500 in place of 400"))).expect_err("another failure");
         assert!(other.to_string().contains("otherwise than known"), "{other}");
     }
 
     #[test]
-    fn an_empty_file_knows_none() {
+    fn empty_file_has_no_differences() {
         assert_eq!(read("# none\n").expect("valid file"), []);
     }
 
     #[test]
-    fn what_names_nothing_or_says_too_little_is_refused() {
+    fn invalid_entries_are_rejected() {
         for (from, to) in [
             ("'node'", "'mode'"),
             ("'s'", "'u'"),

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dayfly_conformance::http::{Answer, Request};
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_engine::{Limits, Runtime, Target};
 use dayfly_test_support::poll::TIMEOUT;
 use lambda_simulator::process::{ManagedProcess, ProcessConfig, ProcessRole};
@@ -21,12 +21,12 @@ use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime as Tokio;
 
 use crate::node::broker_url;
-use crate::status::Status;
+use crate::status::StatusResponse;
 
 /// The time limit of an invocation, including lingering. Lambda allows up to 15 minutes.
-const INVOCATION: Duration = Duration::from_secs(120);
+const INVOCATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The grace period between SIGTERM and SIGKILL that Lambda grants a function with an extension.
-const SHUTDOWN: Duration = Duration::from_millis(500);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// The polling interval while waiting for the function to change state.
 const POLL: Duration = Duration::from_millis(2);
 
@@ -45,12 +45,12 @@ pub fn tokio() -> &'static Tokio {
 /// Returns the path of the `bootstrap` binary: `DAYFLY_BOOTSTRAP` if set, otherwise the binary that
 /// cargo built next to the test's directory.
 pub fn bootstrap_file() -> Result<PathBuf> {
-    if let Some(told) = env::var_os("DAYFLY_BOOTSTRAP") {
-        return Ok(told.into());
+    if let Some(path) = env::var_os("DAYFLY_BOOTSTRAP") {
+        return Ok(path.into());
     }
-    let own = env::current_exe()?;
-    let mut folders = own.ancestors().skip(1).take(2);
-    let file = folders.find_map(|folder| Some(folder.join("bootstrap")).filter(|file| file.is_file()));
+    let test_binary = env::current_exe()?;
+    let mut directories = test_binary.ancestors().skip(1).take(2);
+    let file = directories.find_map(|directory| Some(directory.join("bootstrap")).filter(|file| file.is_file()));
     file.context(
         "no program `bootstrap` beside this test: build it with `cargo xtask test`, or name it in DAYFLY_BOOTSTRAP",
     )
@@ -58,64 +58,64 @@ pub fn bootstrap_file() -> Result<PathBuf> {
 
 /// Returns a directory with the precompiled component. Uses the directory of `bootstrap` if it has
 /// one, as a release package does. Otherwise compiles the component once per process.
-fn component_folder(bootstrap: &Path) -> Result<PathBuf> {
-    static FOLDER: OnceLock<Result<PathBuf, String>> = OnceLock::new();
-    let packaged = bootstrap.parent().filter(|folder| folder.join("replica.cwasm").is_file());
-    if let Some(folder) = packaged {
-        return Ok(folder.to_owned());
+fn component_directory(bootstrap: &Path) -> Result<PathBuf> {
+    static DIRECTORY: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    let packaged = bootstrap.parent().filter(|directory| directory.join("replica.cwasm").is_file());
+    if let Some(directory) = packaged {
+        return Ok(directory.to_owned());
     }
     let make = || -> Result<PathBuf> {
         let bytes = dayfly_embed::COMPONENT;
         let artefact = Runtime::precompile(bytes, Limits { instances: 2, ..Limits::default() }, Target::Host)?;
         // Name the directory by component hash, so that concurrent tests share it only if they
         // write identical files.
-        let own = env::current_exe()?;
-        let beside = own.parent().context("the test binary has no parent directory")?;
-        let folder = beside.join(format!("lambda-component-{}", &artefact.component_hash[..16]));
-        std::fs::create_dir_all(&folder)?;
-        artefact.write(&folder)?;
-        Ok(folder)
+        let test_binary = env::current_exe()?;
+        let beside = test_binary.parent().context("the test binary has no parent directory")?;
+        let directory = beside.join(format!("lambda-component-{}", &artefact.component_hash[..16]));
+        std::fs::create_dir_all(&directory)?;
+        artefact.write(&directory)?;
+        Ok(directory)
     };
-    FOLDER.get_or_init(|| make().map_err(|error| format!("{error:#}"))).clone().map_err(|error| anyhow!(error))
+    DIRECTORY.get_or_init(|| make().map_err(|error| format!("{error:#}"))).clone().map_err(|error| anyhow!(error))
 }
 
 /// The result of a Lambda invocation.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Outcome {
+pub enum InvocationResult {
     /// The function returned this payload.
-    Answer(Value),
+    Success(Value),
     /// The function failed with this error type and message.
     Error(String, String),
 }
 
-impl Outcome {
+impl InvocationResult {
     /// Returns the response payload.
     ///
     /// # Errors
     /// Fails if the invocation returned an error.
-    pub fn answer(self) -> Result<Value> {
+    pub fn response(self) -> Result<Value> {
         match self {
-            Self::Answer(answer) => Ok(answer),
+            Self::Success(response) => Ok(response),
             Self::Error(kind, message) => bail!("{kind}: {message}"),
         }
     }
 }
 
 /// A Lambda function running under the simulator. Dropping it kills the process.
-pub struct Function {
+pub struct SimulatedFunction {
     simulator: Simulator,
     process: ManagedProcess,
     /// Whether the function has been invoked. From then on, it is frozen between events.
     was_invoked: AtomicBool,
 }
 
-impl Function {
+impl SimulatedFunction {
     /// Starts a function that joins `cluster` on the test broker, and waits until it has
     /// initialized. `variables` sets additional environment variables.
     pub fn start(cluster: &str, variables: &[(&str, &str)]) -> Result<Self> {
         let broker = broker_url()?;
-        let usual = [("DAYFLY_BROKER", broker.as_str()), ("DAYFLY_CLUSTER", cluster), ("DAYFLY_LOG_LEVEL", "error")];
-        let mut function = Self::spawn(&[&usual[..], variables].concat(), INVOCATION)?;
+        let defaults = [("DAYFLY_BROKER", broker.as_str()), ("DAYFLY_CLUSTER", cluster), ("DAYFLY_LOG_LEVEL", "error")];
+        let mut function = Self::spawn(&[&defaults[..], variables].concat(), INVOCATION_TIMEOUT)?;
         function.await_initialised()?;
         Ok(function)
     }
@@ -138,7 +138,7 @@ impl Function {
     /// not wait for it to initialize.
     pub fn spawn(variables: &[(&str, &str)], invocation: Duration) -> Result<Self> {
         let bootstrap = bootstrap_file()?;
-        let folder = component_folder(&bootstrap)?;
+        let directory = component_directory(&bootstrap)?;
         let simulator = tokio().block_on(
             Simulator::builder()
                 .function_name("dayfly")
@@ -152,7 +152,7 @@ impl Function {
                 .build(),
         )?;
         let mut config = ProcessConfig::new(bootstrap, ProcessRole::Runtime);
-        config = config.env("DAYFLY_COMPONENT_DIR", folder.to_string_lossy());
+        config = config.env("DAYFLY_COMPONENT_DIR", directory.to_string_lossy());
         for (name, value) in variables {
             config = config.env(*name, *value);
         }
@@ -161,7 +161,7 @@ impl Function {
     }
 
     /// Invokes the function and waits for its response, but not for the lingering that follows.
-    pub fn invoke(&self, event: Value) -> Result<Outcome> {
+    pub fn invoke(&self, event: Value) -> Result<InvocationResult> {
         let id = self.begin(event)?;
         self.outcome(&id)
     }
@@ -176,16 +176,18 @@ impl Function {
     }
 
     /// Waits for the result of the invocation `id`.
-    pub fn outcome(&self, id: &str) -> Result<Outcome> {
+    pub fn outcome(&self, id: &str) -> Result<InvocationResult> {
         // Poll, because the simulator's wait method misses a response that arrives just as it
         // starts.
         let until = Instant::now() + TIMEOUT;
         loop {
             let state = tokio().block_on(self.simulator.get_invocation_state(id)).context("unknown invocation")?;
             match (state.status, state.response, state.error) {
-                (InvocationStatus::Success, Some(response), _) => return Ok(Outcome::Answer(response.payload)),
+                (InvocationStatus::Success, Some(response), _) => {
+                    return Ok(InvocationResult::Success(response.payload));
+                }
                 (InvocationStatus::Error, _, Some(error)) => {
-                    return Ok(Outcome::Error(error.error_type, error.error_message));
+                    return Ok(InvocationResult::Error(error.error_type, error.error_message));
                 }
                 (InvocationStatus::Pending | InvocationStatus::InProgress, _, _) => {}
                 (status, _, _) => bail!("the invocation ended as {status:?}"),
@@ -196,32 +198,32 @@ impl Function {
     }
 
     /// Sends an HTTP request to the function, as a function URL event.
-    pub fn ask(&self, request: &Request) -> Result<Answer> {
-        read_answer(&self.invoke(url_event(request))?.answer()?)
+    pub fn request(&self, request: &TestRequest) -> Result<TestResponse> {
+        read_response(&self.invoke(url_event(request))?.response()?)
     }
 
     /// Sends a GET request for `path` to the function.
-    pub fn get(&self, path: &str) -> Result<Answer> {
-        self.ask(&Request { method: "GET".into(), path: path.into(), ..Request::default() })
+    pub fn get(&self, path: &str) -> Result<TestResponse> {
+        self.request(&TestRequest { method: "GET".into(), path: path.into(), ..TestRequest::default() })
     }
 
     /// Sends a POST request with a JSON operation to the function.
-    pub fn post(&self, path: &str, operation: &Value) -> Result<Answer> {
+    pub fn post(&self, path: &str, operation: &Value) -> Result<TestResponse> {
         let headers = vec![("content-type".into(), "application/json".into())];
         let body = operation.to_string().into_bytes();
-        self.ask(&Request { method: "POST".into(), path: path.into(), headers, body, ..Request::default() })
+        self.request(&TestRequest { method: "POST".into(), path: path.into(), headers, body, ..TestRequest::default() })
     }
 
     /// Keeps the function awake for `seconds`, and returns its response to the wake event.
     pub fn wake(&self, seconds: f64) -> Result<Value> {
-        self.invoke(json!({"wake": {"seconds": seconds}}))?.answer()
+        self.invoke(json!({"wake": {"seconds": seconds}}))?.response()
     }
 
     /// Returns the replica's `/v1/status`.
-    pub fn status(&self) -> Result<Status> {
-        let answer = self.get("/v1/status")?;
-        ensure!(answer.status == 200, "{answer:?}");
-        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
+    pub fn status(&self) -> Result<StatusResponse> {
+        let response = self.get("/v1/status")?;
+        ensure!(response.status == 200, "{response:?}");
+        serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
 
     /// Returns whether the simulator considers the function frozen.
@@ -234,9 +236,9 @@ impl Function {
         // The simulator reports a freeze just before it stops the process, so check the process
         // state too. If it misses the extension's poll for the next event, it freezes the function
         // only at the invocation timeout.
-        let until = Instant::now() + INVOCATION + TIMEOUT;
+        let until = Instant::now() + INVOCATION_TIMEOUT + TIMEOUT;
         while !(self.is_frozen() && self.is_stopped()?) {
-            ensure!(!self.has_ended()?, "the function exited");
+            ensure!(!self.has_exited()?, "the function exited");
             ensure!(Instant::now() < until, "the function was not frozen in time");
             thread::sleep(POLL);
         }
@@ -249,7 +251,7 @@ impl Function {
     }
 
     /// Returns whether the process has exited and is a zombie.
-    fn has_ended(&self) -> Result<bool> {
+    fn has_exited(&self) -> Result<bool> {
         Ok(matches!(self.state()?, 'Z' | 'X'))
     }
 
@@ -263,8 +265,11 @@ impl Function {
     /// Waits until the function reports an initialization error, and returns that error.
     pub fn init_error(&self) -> Result<String> {
         tokio().block_on(async {
-            let told = || async { self.simulator.get_init_error().await.is_some() };
-            self.simulator.wait_for(told, TIMEOUT).await.context("the function reported no initialization error")?;
+            let has_error = || async { self.simulator.get_init_error().await.is_some() };
+            self.simulator
+                .wait_for(has_error, TIMEOUT)
+                .await
+                .context("the function reported no initialization error")?;
             self.simulator.get_init_error().await.context("the initialization error disappeared")
         })
     }
@@ -276,12 +281,12 @@ impl Function {
 
     /// Shuts the function down as Lambda does: thaws it, sends SIGTERM, and kills it half a second
     /// later. Returns the exit code, or `None` if it did not exit in time.
-    pub fn end(mut self) -> Result<Option<i32>> {
+    pub fn shut_down(mut self) -> Result<Option<i32>> {
         for signal in ["-TERM", "-CONT"] {
             let sent = Command::new("kill").args([signal, &self.process.pid().to_string()]).status()?;
             ensure!(sent.success(), "cannot signal the function's process");
         }
-        thread::sleep(SHUTDOWN);
+        thread::sleep(SHUTDOWN_GRACE);
         let ended = self.process.try_wait()?;
         self.process.kill()?;
         tokio().block_on(self.simulator.shutdown());
@@ -298,13 +303,13 @@ impl Function {
 }
 
 /// Converts an HTTP request to a Lambda function URL event.
-pub fn url_event(request: &Request) -> Value {
+pub fn url_event(request: &TestRequest) -> Value {
     // A function URL joins the values of a repeated header with commas.
     let mut headers: Map<String, Value> = Map::new();
     for (name, value) in &request.headers {
         let name = name.to_ascii_lowercase();
         let value = match headers.get(&name) {
-            Some(former) => format!("{},{value}", former.as_str().unwrap_or_default()),
+            Some(previous) => format!("{},{value}", previous.as_str().unwrap_or_default()),
             None => value.clone(),
         };
         headers.insert(name, value.into());
@@ -323,15 +328,15 @@ pub fn url_event(request: &Request) -> Value {
 }
 
 /// Converts a function's response payload to an HTTP response, as a function URL does.
-pub fn read_answer(answer: &Value) -> Result<Answer> {
-    let status = answer["statusCode"].as_u64().with_context(|| format!("no status: {answer}"))?;
-    let headers = answer["headers"].as_object().context("no headers")?;
+pub fn read_response(response: &Value) -> Result<TestResponse> {
+    let status = response["statusCode"].as_u64().with_context(|| format!("no status: {response}"))?;
+    let headers = response["headers"].as_object().context("no headers")?;
     let text = |value: &Value| value.as_str().map(str::to_owned).context("a header value is not a string");
     let headers = headers.iter().map(|(name, value)| Ok((name.clone(), text(value)?))).collect::<Result<_>>()?;
-    let body = answer["body"].as_str().context("no body")?;
-    let body = match answer["isBase64Encoded"].as_bool() {
+    let body = response["body"].as_str().context("no body")?;
+    let body = match response["isBase64Encoded"].as_bool() {
         Some(true) => STANDARD.decode(body)?,
         _ => body.as_bytes().to_vec(),
     };
-    Ok(Answer { status: u16::try_from(status)?, headers, body })
+    Ok(TestResponse { status: u16::try_from(status)?, headers, body })
 }

@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use dayfly_conformance::act::{Mood, Partition, RouteKind};
+use dayfly_conformance::control::{Partition, RouteKind, ScenarioBrokerMode};
 use dayfly_core::frame::Frame;
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::{self, Receipt, Verdict};
 use dayfly_engine::{Attachment, Broker, BrokerError, Bus, BusConfig, Delivery, Link, LinkEvent, LogReader, Source};
 use tokio::sync::Notify;
 
-use crate::broker::{self, ActorId, Fate, Message, Queue};
+use crate::broker::{self, ActorId, BrokerQueue, DeliveryEffect, VirtualBrokerMessage};
 
 /// The record of a frame that a replica has published.
 #[derive(Clone, Debug)]
-pub struct Published {
+pub struct RecordedFrame {
     /// The publisher's name.
     pub name: String,
     /// The publisher's incarnation.
@@ -30,22 +30,22 @@ pub struct Published {
 
 /// An in-process bus that injects faults into deliveries. Clones share the same bus.
 #[derive(Clone)]
-pub struct Gate {
+pub struct FaultInjectingBus {
     bus: Bus,
-    shared: Arc<Shared>,
+    shared: Arc<GateShared>,
 }
 
-struct Shared {
+struct GateShared {
     cluster: String,
-    state: Mutex<State>,
+    state: Mutex<GateState>,
 }
 
 #[derive(Default)]
-struct State {
-    rules: broker::Broker,
+struct GateState {
+    rules: broker::VirtualTimeBroker,
     /// Maps each replica's name to its label in the scenario.
     labels: BTreeMap<String, String>,
-    published: Vec<Published>,
+    published: Vec<RecordedFrame>,
     /// Injected, delayed and duplicated deliveries with their due times, by replica name.
     extra: BTreeMap<String, VecDeque<(Instant, Delivery)>>,
     wakes: BTreeMap<String, Arc<Notify>>,
@@ -53,20 +53,20 @@ struct State {
 
 /// How many recent frames are searched to find a delivery's route. A frame that is not found is
 /// treated as a broadcast.
-const FRAMES_LOOKED_AT: usize = 1_000;
+const ROUTE_SEARCH_FRAMES: usize = 1_000;
 
 /// The tag of injected deliveries. The bus never uses it, and ignores its acknowledgement.
 const NO_TAG: u64 = u64::MAX;
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl GateShared {
+    fn lock(&self) -> MutexGuard<'_, GateState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl State {
+impl GateState {
     /// Schedules an extra delivery to the replica `name` after a delay.
-    fn hand(&mut self, name: &str, delivery: Delivery, after: Duration) {
+    fn schedule(&mut self, name: &str, delivery: Delivery, after: Duration) {
         let waiting = self.extra.entry(name.to_owned()).or_default();
         waiting.push_back((Instant::now() + after, Delivery { tag: NO_TAG, redelivered: true, ..delivery }));
         if let Some(wake) = self.wakes.get(name) {
@@ -74,13 +74,13 @@ impl State {
         }
     }
 
-    fn hand_held(&mut self, held: Vec<Message>) {
+    fn release_held(&mut self, held: Vec<VirtualBrokerMessage>) {
         for message in held {
-            let Queue::Inbox(name) = &message.queue else { continue };
-            if self.rules.hears(&message.sender, &self.label(name)) {
+            let BrokerQueue::SimulatedInbox(name) = &message.queue else { continue };
+            if self.rules.can_reach(&message.sender, &self.label(name)) {
                 let body = message.body.to_vec().into();
                 let delivery = Delivery { tag: NO_TAG, source: Source::Inbox, body, redelivered: true };
-                self.hand(name, delivery, Duration::ZERO);
+                self.schedule(name, delivery, Duration::ZERO);
             } else {
                 self.rules.hold(message);
             }
@@ -101,10 +101,10 @@ impl State {
     }
 }
 
-impl Gate {
+impl FaultInjectingBus {
     /// Creates a bus for `cluster`, with the given inbox and log capacities in bytes.
     pub fn new(cluster: &str, inbox_bytes: usize, log_bytes: usize) -> Self {
-        let shared = Shared { cluster: cluster.to_owned(), state: Mutex::default() };
+        let shared = GateShared { cluster: cluster.to_owned(), state: Mutex::default() };
         let bus = Bus::new(BusConfig { inbox_bytes, log_bytes, ..BusConfig::default() });
         Self { bus, shared: Arc::new(shared) }
     }
@@ -120,7 +120,7 @@ impl Gate {
     }
 
     /// Runs `change` on the fault rules: partitions, delivery faults and the broker's fault mode.
-    pub fn with_rules<T>(&self, change: impl FnOnce(&mut broker::Broker) -> T) -> T {
+    pub fn with_rules<T>(&self, change: impl FnOnce(&mut broker::VirtualTimeBroker) -> T) -> T {
         change(&mut self.shared.lock().rules)
     }
 
@@ -128,20 +128,20 @@ impl Gate {
     pub fn heal(&self) {
         let mut state = self.shared.lock();
         let held = state.rules.heal();
-        state.hand_held(held);
+        state.release_held(held);
     }
 
     /// Replaces the current partition, and delivers the held messages that it no longer blocks.
-    pub fn part(&self, partition: &Partition) {
+    pub fn set_partition(&self, partition: &Partition) {
         let mut state = self.shared.lock();
-        let held = state.rules.part(partition.clone());
-        state.hand_held(held);
+        let held = state.rules.set_partition(partition.clone());
+        state.release_held(held);
     }
 
     /// Delivers arbitrary bytes to a replica as if they were a frame.
     pub fn inject(&self, name: &str, body: Vec<u8>) {
         let delivery = Delivery { tag: NO_TAG, source: Source::Inbox, body: body.into(), redelivered: true };
-        self.shared.lock().hand(name, delivery, Duration::ZERO);
+        self.shared.lock().schedule(name, delivery, Duration::ZERO);
     }
 
     /// Returns whether a replica has consumed all its injected and delayed deliveries.
@@ -150,14 +150,14 @@ impl Gate {
     }
 
     /// Returns the frames that one incarnation of a replica has published, oldest first.
-    pub fn published(&self, name: &str, incarnation: u64) -> Vec<Published> {
+    pub fn published(&self, name: &str, incarnation: u64) -> Vec<RecordedFrame> {
         let state = self.shared.lock();
-        let own = |frame: &&Published| frame.name == name && frame.incarnation == incarnation;
+        let own = |frame: &&RecordedFrame| frame.name == name && frame.incarnation == incarnation;
         state.published.iter().filter(own).cloned().collect()
     }
 }
 
-impl Broker for Gate {
+impl Broker for FaultInjectingBus {
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
         Box::pin(async move {
             let name = attachment.name.clone();
@@ -176,7 +176,7 @@ impl Broker for Gate {
 
 struct GatedLink {
     inner: Box<dyn Link>,
-    shared: Arc<Shared>,
+    shared: Arc<GateShared>,
     name: String,
     wake: Arc<Notify>,
     /// The ids of rejected frames whose failure has not been reported to the replica yet.
@@ -186,7 +186,7 @@ struct GatedLink {
 impl GatedLink {
     /// Returns the next event that does not come from the bus: failed publishes or extra
     /// deliveries.
-    fn own_event(&mut self) -> Option<LinkEvent> {
+    fn injected_event(&mut self) -> Option<LinkEvent> {
         if !self.failed.is_empty() {
             let failed = self.failed.drain(..).map(|id| Receipt { id, verdict: Verdict::Failed });
             return Some(LinkEvent::Settled(failed.collect()));
@@ -196,10 +196,10 @@ impl GatedLink {
     }
 
     /// Applies the fault rules to the deliveries in `event`. Returns `None` if all were withheld.
-    fn pass(&mut self, event: LinkEvent) -> Option<LinkEvent> {
+    fn filter_event(&mut self, event: LinkEvent) -> Option<LinkEvent> {
         let LinkEvent::Delivered(deliveries) = event else { return Some(event) };
         let mut passed = Vec::new();
-        let mut kept = Vec::new();
+        let mut withheld = Vec::new();
         let mut state = self.shared.lock();
         let receiver = state.label(&self.name);
         for delivery in deliveries {
@@ -207,34 +207,34 @@ impl GatedLink {
                 passed.push(delivery);
                 continue;
             };
-            let message = Message {
+            let message = VirtualBrokerMessage {
                 from: ActorId(0),
                 sender: state.label(&frame.sender.name),
                 cluster: self.shared.cluster.clone(),
-                queue: Queue::Inbox(self.name.clone()),
+                queue: BrokerQueue::SimulatedInbox(self.name.clone()),
                 route: route_of(&state.published, &delivery),
                 body: delivery.body.as_ref().into(),
                 expires: None,
             };
-            match state.rules.fate(&message, &receiver) {
-                Fate::Arrives => passed.push(delivery),
-                Fate::Lost => kept.push(delivery.tag),
-                Fate::Twice(later_ms) => {
-                    state.hand(&self.name, delivery.clone(), Duration::from_millis(later_ms));
+            match state.rules.delivery_effect(&message, &receiver) {
+                DeliveryEffect::Arrives => passed.push(delivery),
+                DeliveryEffect::Lost => withheld.push(delivery.tag),
+                DeliveryEffect::Twice(later_ms) => {
+                    state.schedule(&self.name, delivery.clone(), Duration::from_millis(later_ms));
                     passed.push(delivery);
                 }
-                Fate::Late(late_ms) => {
-                    kept.push(delivery.tag);
-                    state.hand(&self.name, delivery, Duration::from_millis(late_ms));
+                DeliveryEffect::Late(late_ms) => {
+                    withheld.push(delivery.tag);
+                    state.schedule(&self.name, delivery, Duration::from_millis(late_ms));
                 }
-                Fate::Held => {
-                    kept.push(delivery.tag);
+                DeliveryEffect::Held => {
+                    withheld.push(delivery.tag);
                     state.rules.hold(message);
                 }
             }
         }
         drop(state);
-        self.inner.acknowledge(&kept);
+        self.inner.acknowledge(&withheld);
         (!passed.is_empty()).then_some(LinkEvent::Delivered(passed))
     }
 
@@ -246,12 +246,12 @@ impl GatedLink {
 
 /// Returns the route of a delivery. For an inbox, the bus does not report the route, so it is
 /// looked up among the published frames.
-fn route_of(published: &[Published], delivery: &Delivery) -> RouteKind {
+fn route_of(published: &[RecordedFrame], delivery: &Delivery) -> RouteKind {
     match delivery.source {
         Source::Anyone => RouteKind::Anyone,
         Source::Combiner => RouteKind::Combiner,
         Source::Inbox => {
-            let found = published.iter().rev().take(FRAMES_LOOKED_AT).find(|frame| frame.body == delivery.body);
+            let found = published.iter().rev().take(ROUTE_SEARCH_FRAMES).find(|frame| frame.body == delivery.body);
             found.map_or(RouteKind::Everyone, |frame| frame.route)
         }
     }
@@ -270,11 +270,11 @@ impl Link for GatedLink {
                 contract::Route::Log => RouteKind::Log,
             };
             let (name, incarnation) = (decoded.sender.name, decoded.sender.incarnation);
-            state.published.push(Published { name, incarnation, route, body: frame.body.to_vec() });
+            state.published.push(RecordedFrame { name, incarnation, route, body: frame.body.to_vec() });
         }
-        let takes = state.rules.mood == Mood::Fine;
+        let accepts = state.rules.fault_mode == ScenarioBrokerMode::Fine;
         drop(state);
-        if takes {
+        if accepts {
             self.inner.publish(frames);
         } else {
             self.failed.extend(frames.iter().map(|frame| frame.id));
@@ -289,7 +289,7 @@ impl Link for GatedLink {
     fn next(&mut self) -> BoxFuture<'_, LinkEvent> {
         Box::pin(async move {
             loop {
-                if let Some(event) = self.own_event() {
+                if let Some(event) = self.injected_event() {
                     return event;
                 }
                 let due = self.next_due().map_or(Duration::from_secs(3600), |due| due - Instant::now().min(due));
@@ -299,7 +299,7 @@ impl Link for GatedLink {
                     () = wake.notified() => None,
                     () = tokio::time::sleep(due) => None,
                 };
-                if let Some(event) = event.and_then(|event| self.pass(event)) {
+                if let Some(event) = event.and_then(|event| self.filter_event(event)) {
                     return event;
                 }
             }
@@ -307,12 +307,12 @@ impl Link for GatedLink {
     }
 
     fn try_next(&mut self) -> Option<LinkEvent> {
-        if let Some(event) = self.own_event() {
+        if let Some(event) = self.injected_event() {
             return Some(event);
         }
         loop {
             let event = self.inner.try_next()?;
-            if let Some(event) = self.pass(event) {
+            if let Some(event) = self.filter_event(event) {
                 return Some(event);
             }
         }

@@ -7,7 +7,7 @@ use axum::Router;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::Response;
-use dayfly_conformance::http::{Answer, Request};
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -16,7 +16,7 @@ use crate::function::tokio;
 /// The maximum size of a request body, which is AWS Lambda's payload limit.
 pub const BODY_BYTES_MAX: usize = 6 << 20;
 /// Hop-by-hop headers, which the server sets itself instead of forwarding them.
-const OF_THE_HOP: [&str; 3] = ["connection", "content-length", "transfer-encoding"];
+const HOP_BY_HOP_HEADERS: [&str; 3] = ["connection", "content-length", "transfer-encoding"];
 
 /// A running HTTP server. Dropping it stops the server.
 pub struct Gateway {
@@ -53,11 +53,11 @@ impl Drop for Gateway {
 
 /// Converts an axum request to a scenario request, skipping headers that are not text. Returns
 /// `None` if the body is too large or cannot be read.
-pub async fn read(request: axum::extract::Request) -> Option<Request> {
+pub async fn read(request: axum::extract::Request) -> Option<TestRequest> {
     let (parts, body) = request.into_parts();
     let body = to_bytes(body, BODY_BYTES_MAX).await.ok()?;
     let text = |(name, value): (&HeaderName, &HeaderValue)| Some((name.to_string(), value.to_str().ok()?.to_owned()));
-    Some(Request {
+    Some(TestRequest {
         method: parts.method.to_string(),
         path: parts.uri.path().to_owned(),
         query: parts.uri.query().unwrap_or_default().to_owned(),
@@ -67,11 +67,11 @@ pub async fn read(request: axum::extract::Request) -> Option<Request> {
 }
 
 /// Converts a scenario response to an axum response, without its hop-by-hop headers.
-pub fn write(answer: Answer) -> Response {
-    let kept = |(name, _): &&(String, String)| !OF_THE_HOP.contains(&name.to_ascii_lowercase().as_str());
+pub fn write(response: TestResponse) -> Response {
+    let kept = |(name, _): &&(String, String)| !HOP_BY_HOP_HEADERS.contains(&name.to_ascii_lowercase().as_str());
     let headers: Vec<(&str, &str)> =
-        answer.headers.iter().filter(kept).map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    respond(answer.status, &headers, answer.body)
+        response.headers.iter().filter(kept).map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    respond(response.status, &headers, response.body)
 }
 
 /// Builds a response. The content type defaults to JSON.

@@ -5,18 +5,18 @@
 //! watch`.
 
 use anyhow::Result;
-use dayfly_conformance::act::Act;
-use dayfly_conformance::http::{Answer, Request};
-use dayfly_conformance::scenario::Scenario;
-use dayfly_conformance::stage::{Runner, Stage};
-use dayfly_conformance::step::Step;
+use dayfly_conformance::backend::{Runner, TestBackend};
+use dayfly_conformance::control::ControlStep;
+use dayfly_conformance::http::{TestRequest, TestResponse};
+use dayfly_conformance::scenario::ConformanceScenario;
+use dayfly_conformance::step::ScenarioStep;
 use serde_json::{Value, json};
 
-use crate::function::Function;
+use crate::cargo_lambda::CargoLambdaLauncher;
+use crate::function::SimulatedFunction;
+use crate::host_settings::HostSettingPair;
 use crate::node::fresh_cluster;
-use crate::serverless::{self, Environment, Environments, FunctionStage};
-use crate::told::Told;
-use crate::watch::Watched;
+use crate::serverless::{self, EnvironmentLauncher, FunctionStage, ServerlessEnvironment};
 
 /// The `DAYFLY_LINGER` value. It is short because a function is frozen between every two requests,
 /// and a scenario has many.
@@ -28,29 +28,30 @@ pub fn wake_event(seconds: f64) -> Value {
 }
 
 /// Converts host settings to the function's environment variables.
-pub fn variables(settings: &[Told]) -> Vec<(String, String)> {
-    let variable =
-        |(name, value): &Told| (format!("DAYFLY_{}", name.to_ascii_uppercase().replace('-', "_")), value.clone());
+pub fn variables(settings: &[HostSettingPair]) -> Vec<(String, String)> {
+    let variable = |(name, value): &HostSettingPair| {
+        (format!("DAYFLY_{}", name.to_ascii_uppercase().replace('-', "_")), value.clone())
+    };
     let linger = ("DAYFLY_LINGER".to_owned(), LINGER.to_owned());
     settings.iter().map(variable).chain([linger]).collect()
 }
 
 /// Starts each Lambda environment under a separate simulator.
-struct Simulated {
+struct SimulatorLauncher {
     cluster: String,
 }
 
-impl Environments for Simulated {
-    fn start(&mut self, settings: &[Told]) -> Result<Box<dyn Environment>> {
+impl EnvironmentLauncher for SimulatorLauncher {
+    fn start(&mut self, settings: &[HostSettingPair]) -> Result<Box<dyn ServerlessEnvironment>> {
         let variables = variables(settings);
         let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (&**name, &**value)).collect();
-        Ok(Box::new(Function::start(&self.cluster, &variables)?))
+        Ok(Box::new(SimulatedFunction::start(&self.cluster, &variables)?))
     }
 }
 
-impl Environment for Function {
-    fn ask(&self, request: &Request) -> Result<Answer> {
-        Self::ask(self, request)
+impl ServerlessEnvironment for SimulatedFunction {
+    fn request(&self, request: &TestRequest) -> Result<TestResponse> {
+        Self::request(self, request)
     }
 
     fn wake(&self, seconds: f64) -> Result<Value> {
@@ -62,7 +63,7 @@ impl Environment for Function {
     }
 
     /// The function lingers until it has bootstrapped, so waiting for the freeze is enough.
-    fn await_filled(&self) -> Result<()> {
+    fn await_bootstrap(&self) -> Result<()> {
         self.await_frozen()
     }
 
@@ -102,32 +103,36 @@ impl Runner for LambdaRunner {
         }
     }
 
-    fn refuses(&self, scenario: &Scenario) -> Option<String> {
+    fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
         let mut acts = scenario.steps.iter().filter_map(|line| match &line.step {
-            Step::Act(act) => Some(&**act),
-            Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) | Step::Traffic(_) => None,
+            ScenarioStep::Control(act) => Some(&**act),
+            ScenarioStep::CheckResponse(_)
+            | ScenarioStep::Settle(_)
+            | ScenarioStep::CheckMembers(_)
+            | ScenarioStep::CheckDigests(_)
+            | ScenarioStep::CheckTraffic(_) => None,
         });
-        if *self == Self::Watch && acts.any(needs_a_platform) {
+        if *self == Self::Watch && acts.any(needs_process_control) {
             return Some("this emulator cannot freeze or kill environments".to_owned());
         }
         serverless::refuses(scenario)
     }
 
-    fn seeds(&self, _scenario: &Scenario) -> u64 {
+    fn seeds(&self, _scenario: &ConformanceScenario) -> u64 {
         1
     }
 
-    fn open(&self, scenario: &Scenario, _seed: u64) -> Result<Box<dyn Stage>> {
+    fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
         let cluster = fresh_cluster(&scenario.name);
-        let environments: Box<dyn Environments> = match self {
-            Self::Simulator => Box::new(Simulated { cluster }),
-            Self::Watch => Box::new(Watched::start(&cluster)?),
+        let environments: Box<dyn EnvironmentLauncher> = match self {
+            Self::Simulator => Box::new(SimulatorLauncher { cluster }),
+            Self::Watch => Box::new(CargoLambdaLauncher::start(&cluster)?),
         };
         Ok(Box::new(FunctionStage::new(scenario, environments)))
     }
 }
 
 /// Returns whether the action needs an emulator that can freeze and kill environments.
-fn needs_a_platform(act: &Act) -> bool {
-    matches!(act, Act::Freeze(_) | Act::Thaw(_) | Act::Kill(_))
+fn needs_process_control(act: &ControlStep) -> bool {
+    matches!(act, ControlStep::Freeze(_) | ControlStep::Thaw(_) | ControlStep::Kill(_))
 }

@@ -9,18 +9,18 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use dayfly_conformance::act::{Act, Settings, Start};
-use dayfly_conformance::http::{Answer, Request};
-use dayfly_conformance::scenario::Scenario;
-use dayfly_conformance::stage::{Runner, Stage};
-use dayfly_conformance::step::Step;
+use dayfly_conformance::backend::{Runner, TestBackend};
+use dayfly_conformance::control::{ControlStep, ScenarioSettings, StartReplica};
+use dayfly_conformance::http::{TestRequest, TestResponse};
+use dayfly_conformance::scenario::ConformanceScenario;
+use dayfly_conformance::step::ScenarioStep;
 use dayfly_conformance::text::Variables;
 
-use crate::client::Client;
+use crate::client::RawHttpClient;
+use crate::host_settings::host_settings;
 use crate::native::too_slow;
-use crate::process::Process;
-use crate::status::Status;
-use crate::told::told;
+use crate::process::DayflyProcess;
+use crate::status::StatusResponse;
 use dayfly_test_support::poll::await_that;
 
 /// The environment variable with the URL of the test RabbitMQ.
@@ -30,7 +30,7 @@ pub const BROKER_VARIABLE: &str = "DAYFLY_TEST_BROKER";
 const POLL: Duration = Duration::from_millis(20);
 
 /// The time allowed for a replica to connect and finish bootstrapping.
-const READY: Duration = Duration::from_secs(60);
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns the URL of the test RabbitMQ.
 pub fn broker_url() -> Result<String> {
@@ -50,12 +50,12 @@ pub fn fresh_cluster(what: &str) -> String {
 
 /// A `dayfly node` child process. Dropping it kills the process.
 #[derive(Debug)]
-pub struct Node {
-    process: Process,
+pub struct NodeProcess {
+    process: DayflyProcess,
     name: String,
 }
 
-impl Node {
+impl NodeProcess {
     /// Starts a node in `cluster` with additional arguments, and waits until it serves HTTP. The
     /// node may still be bootstrapping.
     pub fn start(cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
@@ -65,14 +65,17 @@ impl Node {
     /// Starts a node that connects to the broker at the URL `broker`, and waits until it serves
     /// HTTP.
     pub fn start_at(broker: &str, cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
-        let process = Process::listening(&command_line(broker, cluster, name, arguments))?;
+        let process = DayflyProcess::listening(&command_line(broker, cluster, name, arguments))?;
         Ok(Self { process, name: name.to_owned() })
     }
 
-    /// Like [`Self::start`], but launches the node with `command`, as [`Process::listening_apart`]
+    /// Like [`Self::start`], but launches the node with `command`, as [`DayflyProcess::listening_in_process_group`]
     /// does.
-    pub fn start_apart(command: Command, cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
-        let process = Process::listening_apart(command, &command_line(&broker_url()?, cluster, name, arguments))?;
+    pub fn start_in_process_group(command: Command, cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
+        let process = DayflyProcess::listening_in_process_group(
+            command,
+            &command_line(&broker_url()?, cluster, name, arguments),
+        )?;
         Ok(Self { process, name: name.to_owned() })
     }
 
@@ -82,8 +85,8 @@ impl Node {
     }
 
     /// Returns the node's exit status, or `None` if it is still running.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
-        self.process.ended()
+    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
+        self.process.exit_status()
     }
 
     /// Returns the replica's name.
@@ -97,21 +100,21 @@ impl Node {
     }
 
     /// Creates an HTTP client for the node.
-    pub fn client(&self) -> Result<Client> {
-        Client::new(self.url())
+    pub fn client(&self) -> Result<RawHttpClient> {
+        RawHttpClient::new(self.url())
     }
 
     /// Returns the node's `/v1/status`.
-    pub fn status(&self) -> Result<Status> {
-        let answer = self.client()?.get("/v1/status")?;
-        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
+    pub fn status(&self) -> Result<StatusResponse> {
+        let response = self.client()?.get("/v1/status")?;
+        serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
 
     /// Waits until the node has bootstrapped and is connected to the broker.
     pub fn await_ready(&self) -> Result<()> {
-        let until = Instant::now() + READY;
+        let until = Instant::now() + READY_TIMEOUT;
         while self.client()?.get("/readyz")?.status != 200 {
-            ensure!(Instant::now() < until, "{} is not ready within {} s", self.name, READY.as_secs());
+            ensure!(Instant::now() < until, "{} is not ready within {} s", self.name, READY_TIMEOUT.as_secs());
             thread::sleep(POLL);
         }
         Ok(())
@@ -135,11 +138,11 @@ impl Node {
 
     /// Shuts the node down gracefully. Fails unless it exits successfully.
     pub fn leave(self) -> Result<()> {
-        self.process.end().map(|_| ())
+        self.process.shut_down().map(|_| ())
     }
 
     /// Sends SIGINT to the node and returns its exit status.
-    pub fn end(mut self) -> Result<ExitStatus> {
+    pub fn shut_down(mut self) -> Result<ExitStatus> {
         self.process.signal("INT")?;
         self.process.wait()
     }
@@ -151,12 +154,13 @@ impl Node {
 }
 
 fn command_line<'a>(broker: &'a str, cluster: &'a str, name: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
-    let usual = ["node", "--json", "--listen", "127.0.0.1:0", "--broker", broker, "--cluster", cluster, "--name", name];
-    [&usual[..], arguments].concat()
+    let defaults =
+        ["node", "--json", "--listen", "127.0.0.1:0", "--broker", broker, "--cluster", cluster, "--name", name];
+    [&defaults[..], arguments].concat()
 }
 
 /// Waits until all `nodes` have no pending work and the same state digest. Returns that digest.
-pub fn settle(nodes: &[&Node], within: Duration) -> Result<String> {
+pub fn settle(nodes: &[&NodeProcess], within: Duration) -> Result<String> {
     let until = Instant::now() + within;
     loop {
         let statuses: Vec<_> = nodes.iter().map(|node| node.status()).collect::<Result<_>>()?;
@@ -176,155 +180,177 @@ impl Runner for NodeRunner {
         "node"
     }
 
-    fn refuses(&self, scenario: &Scenario) -> Option<String> {
+    fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
         if scenario.steps.iter().any(|line| line.text.contains("\"cluster\":")) {
             return Some("this runner chooses the cluster name itself".to_owned());
         }
-        let looks_at_members = scenario.steps.iter().any(|line| matches!(line.step, Step::Members(_)));
-        let refused = scenario.steps.iter().find_map(|line| match &line.step {
-            Step::Act(act) if looks_at_members && matches!(&**act, Act::Freeze(_)) => {
+        let looks_at_members = scenario.steps.iter().any(|line| matches!(line.step, ScenarioStep::CheckMembers(_)));
+        let reason = scenario.steps.iter().find_map(|line| match &line.step {
+            ScenarioStep::Control(act) if looks_at_members && matches!(&**act, ControlStep::Freeze(_)) => {
                 Some("a process that is stopped by a signal announces nothing")
             }
             step => refuses(step, &scenario.config),
         });
-        refused.map(str::to_owned).or_else(|| too_slow(scenario))
+        reason.map(str::to_owned).or_else(|| too_slow(scenario))
     }
 
-    fn seeds(&self, _scenario: &Scenario) -> u64 {
+    fn seeds(&self, _scenario: &ConformanceScenario) -> u64 {
         1
     }
 
-    fn open(&self, scenario: &Scenario, _seed: u64) -> Result<Box<dyn Stage>> {
+    fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
         let cluster = fresh_cluster(&scenario.name);
-        Ok(Box::new(NodeStage { usual: scenario.config.clone(), cluster, players: Vec::new() }))
+        Ok(Box::new(NodeStage { defaults: scenario.config.clone(), cluster, replicas: Vec::new() }))
     }
 }
 
 /// Returns the reason why this runner cannot execute `step`, or `None` if it can.
-fn refuses(step: &Step, usual: &Settings) -> Option<&'static str> {
+fn refuses(step: &ScenarioStep, defaults: &ScenarioSettings) -> Option<&'static str> {
     let act = match step {
-        Step::Settle(settle) if settle.quiet => return Some("the binary does not report which replicas are idle"),
-        Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) => return None,
-        Step::Traffic(_) => return Some("traffic between real replicas cannot be counted exactly"),
-        Step::Act(act) => act,
+        ScenarioStep::Settle(settle) if settle.quiet => {
+            return Some("the binary does not report which replicas are idle");
+        }
+        ScenarioStep::CheckResponse(_)
+        | ScenarioStep::Settle(_)
+        | ScenarioStep::CheckMembers(_)
+        | ScenarioStep::CheckDigests(_) => return None,
+        ScenarioStep::CheckTraffic(_) => return Some("traffic between real replicas cannot be counted exactly"),
+        ScenarioStep::Control(act) => act,
     };
     match &**act {
-        Act::Start(start) if start.clock_ms != 0 => Some("replicas share the real clock"),
-        Act::Start(start) if start.load.is_some() => {
+        ControlStep::StartReplica(start) if start.clock_ms != 0 => Some("replicas share the real clock"),
+        ControlStep::StartReplica(start) if start.load.is_some() => {
             Some("loading individual checkpoint parts needs a virtual-time runner")
         }
-        Act::Start(start) if start.refused.is_some() => Some("the binary rejects these settings at startup"),
-        Act::Start(start) if start.unnamed => Some("this stage finds its processes by their names"),
-        Act::Start(start) if start.lease_ms.is_some() => Some("a node renews its awake period automatically"),
-        Act::Start(start) if start.founder.is_some_and(|founder| !founder) => {
+        ControlStep::StartReplica(start) if start.refused.is_some() => {
+            Some("the binary rejects these settings at startup")
+        }
+        ControlStep::StartReplica(start) if start.unnamed => Some("this stage finds its processes by their names"),
+        ControlStep::StartReplica(start) if start.lease_ms.is_some() => {
+            Some("a node renews its awake period automatically")
+        }
+        ControlStep::StartReplica(start) if start.founder.is_some_and(|founder| !founder) => {
             Some("a node cannot be configured as a non-founder")
         }
-        Act::Start(start) => told(usual, &start.config).err(),
-        Act::Thaw(thaw) if thaw.load.is_some() => {
+        ControlStep::StartReplica(start) => host_settings(defaults, &start.config).err(),
+        ControlStep::Thaw(thaw) if thaw.load.is_some() => {
             Some("loading individual checkpoint parts needs a virtual-time runner")
         }
-        Act::Freeze(_) | Act::Thaw(_) | Act::Kill(_) | Act::Leave(_) | Act::Advance(_) => None,
-        Act::Deliver(_)
-        | Act::Partition(_)
-        | Act::Heal(_)
-        | Act::Fault(_)
-        | Act::Reorder(_)
-        | Act::Broker(_)
-        | Act::Inject(_)
-        | Act::Mangle(_)
-        | Act::Unbind(_)
-        | Act::Mark(_) => Some("nothing stands between these processes and the real broker"),
-        Act::Save(_) | Act::Spoil(_) => Some("accessing individual checkpoint parts needs a virtual-time runner"),
-        Act::Clock(_) => Some("replicas share the real clock"),
+        ControlStep::Freeze(_)
+        | ControlStep::Thaw(_)
+        | ControlStep::Kill(_)
+        | ControlStep::Leave(_)
+        | ControlStep::AdvanceTime(_) => None,
+        ControlStep::Deliver(_)
+        | ControlStep::Partition(_)
+        | ControlStep::Heal(_)
+        | ControlStep::DeliveryFault(_)
+        | ControlStep::Reorder(_)
+        | ControlStep::SetBrokerMode(_)
+        | ControlStep::Inject(_)
+        | ControlStep::Mangle(_)
+        | ControlStep::Unbind(_)
+        | ControlStep::ResetTraffic(_) => Some("nothing stands between these processes and the real broker"),
+        ControlStep::Save(_) | ControlStep::CorruptCheckpoint(_) => {
+            Some("accessing individual checkpoint parts needs a virtual-time runner")
+        }
+        ControlStep::ShiftClock(_) => Some("replicas share the real clock"),
     }
 }
 
 /// A replica that the scenario has started, and its current state.
-struct Player {
+struct NodeReplica {
     label: String,
     cluster: String,
     name: String,
     /// The running process, or `None` once the replica was killed or has left.
-    node: Option<Node>,
+    node: Option<NodeProcess>,
     is_frozen: bool,
     /// The replica's incarnation at the time of its latest freeze.
-    frozen: u64,
+    incarnation_at_freeze: u64,
 }
 
 struct NodeStage {
-    usual: Settings,
+    defaults: ScenarioSettings,
     /// The unique name of this run's default cluster, and the prefix of its other cluster names.
     cluster: String,
-    players: Vec<Player>,
+    replicas: Vec<NodeReplica>,
 }
 
 impl NodeStage {
-    fn start(&mut self, start: &Start) -> Result<()> {
+    fn start(&mut self, start: &StartReplica) -> Result<()> {
         let name = match &start.name {
             Some(name) => name.string(&Variables::new())?,
             None => start.label.clone(),
         };
-        let mut told = told(&self.usual, &start.config).map_err(|reason| anyhow!(reason))?;
-        told.extend([("region", start.region.clone()), ("zone", start.zone.clone())]);
-        told.retain(|(_, value)| !value.is_empty());
-        let flags: Vec<String> = told.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]).collect();
+        let mut settings = host_settings(&self.defaults, &start.config).map_err(|reason| anyhow!(reason))?;
+        settings.extend([("region", start.region.clone()), ("zone", start.zone.clone())]);
+        settings.retain(|(_, value)| !value.is_empty());
+        let flags: Vec<String> = settings.into_iter().flat_map(|(name, value)| [format!("--{name}"), value]).collect();
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let cluster = match &start.cluster {
             Some(other) => format!("{}-{other}", self.cluster),
             None => self.cluster.clone(),
         };
-        let is_first = !self.players.iter().any(|player| player.cluster == cluster);
-        let node = Node::start(&cluster, &name, &flags)?;
+        let is_first = !self.replicas.iter().any(|replica| replica.cluster == cluster);
+        let node = NodeProcess::start(&cluster, &name, &flags)?;
         if is_first {
             // The first node founds the cluster after finding no peers. Wait for that before
             // starting others.
             node.await_ready()?;
         }
         let label = start.label.clone();
-        self.players.push(Player { label, cluster, name, node: Some(node), is_frozen: false, frozen: 0 });
+        self.replicas.push(NodeReplica {
+            label,
+            cluster,
+            name,
+            node: Some(node),
+            is_frozen: false,
+            incarnation_at_freeze: 0,
+        });
         Ok(())
     }
 
-    fn player(&mut self, label: &str) -> Result<&mut Player> {
-        let found = self.players.iter_mut().rev().find(|player| player.label == label);
+    fn replica(&mut self, label: &str) -> Result<&mut NodeReplica> {
+        let found = self.replicas.iter_mut().rev().find(|replica| replica.label == label);
         found.with_context(|| format!("no replica has been started as {label:?}"))
     }
 
-    fn node(&mut self, label: &str) -> Result<&Node> {
-        let player = self.player(label)?;
-        player.node.as_ref().with_context(|| format!("{label} is not running"))
+    fn node(&mut self, label: &str) -> Result<&NodeProcess> {
+        let replica = self.replica(label)?;
+        replica.node.as_ref().with_context(|| format!("{label} is not running"))
     }
 }
 
-impl Stage for NodeStage {
-    fn act(&mut self, act: &Act) -> Result<()> {
+impl TestBackend for NodeStage {
+    fn act(&mut self, act: &ControlStep) -> Result<()> {
         match act {
-            Act::Start(start) => self.start(start)?,
-            Act::Advance(advance) => thread::sleep(Duration::from_millis(advance.ms)),
-            Act::Freeze(freeze) => {
+            ControlStep::StartReplica(start) => self.start(start)?,
+            ControlStep::AdvanceTime(advance) => thread::sleep(Duration::from_millis(advance.ms)),
+            ControlStep::Freeze(freeze) => {
                 let node = self.node(&freeze.label)?;
-                let frozen = node.status()?.incarnation;
+                let incarnation_at_freeze = node.status()?.incarnation;
                 node.freeze()?;
-                let player = self.player(&freeze.label)?;
-                (player.is_frozen, player.frozen) = (true, frozen);
+                let replica = self.replica(&freeze.label)?;
+                (replica.is_frozen, replica.incarnation_at_freeze) = (true, incarnation_at_freeze);
             }
-            Act::Thaw(thaw) => {
-                let frozen = self.player(&thaw.label)?.frozen;
+            ControlStep::Thaw(thaw) => {
+                let incarnation_at_freeze = self.replica(&thaw.label)?.incarnation_at_freeze;
                 let node = self.node(&thaw.label)?;
                 node.thaw()?;
                 if thaw.anew {
                     // The replica restarts on its first tick after the thaw, and a request may
                     // arrive before that.
-                    await_that("the replica restarts", || Ok(node.status()?.incarnation > frozen))?;
+                    await_that("the replica restarts", || Ok(node.status()?.incarnation > incarnation_at_freeze))?;
                 }
-                self.player(&thaw.label)?.is_frozen = false;
+                self.replica(&thaw.label)?.is_frozen = false;
             }
-            Act::Kill(kill) => {
-                let node = self.player(&kill.label)?.node.take();
+            ControlStep::Kill(kill) => {
+                let node = self.replica(&kill.label)?.node.take();
                 node.with_context(|| format!("{} is not running", kill.label))?.kill()?;
             }
-            Act::Leave(leave) => {
-                let node = self.player(&leave.label)?.node.take();
+            ControlStep::Leave(leave) => {
+                let node = self.replica(&leave.label)?.node.take();
                 node.with_context(|| format!("{} is not running", leave.label))?.leave()?;
             }
             _ => bail!("this runner does not support the action: {act:?}"),
@@ -332,41 +358,41 @@ impl Stage for NodeStage {
         Ok(())
     }
 
-    fn request(&mut self, label: &str, request: &Request, _confirmed: bool) -> Result<Answer> {
-        self.node(label)?.client()?.ask(request)
+    fn request(&mut self, label: &str, request: &TestRequest, _confirmed: bool) -> Result<TestResponse> {
+        self.node(label)?.client()?.request(request)
     }
 
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
-        let mut clusters: BTreeMap<&str, (Vec<&Node>, Vec<String>)> = BTreeMap::new();
-        for player in self.players.iter().filter(|player| !player.is_frozen) {
-            let Some(node) = &player.node else { continue };
-            let (nodes, labels) = clusters.entry(&player.cluster).or_default();
+        let mut clusters: BTreeMap<&str, (Vec<&NodeProcess>, Vec<String>)> = BTreeMap::new();
+        for replica in self.replicas.iter().filter(|replica| !replica.is_frozen) {
+            let Some(node) = &replica.node else { continue };
+            let (nodes, labels) = clusters.entry(&replica.cluster).or_default();
             nodes.push(node);
-            labels.push(player.label.clone());
+            labels.push(replica.label.clone());
         }
         // Allow extra time for process startup and for the broker's disk writes.
-        let within = Duration::from_millis(within_ms) + READY;
+        let within = Duration::from_millis(within_ms) + READY_TIMEOUT;
         clusters.into_values().map(|(nodes, labels)| settle(&nodes, within).map(|_| labels)).collect()
     }
 
     fn awake(&self) -> Vec<String> {
-        let awake = |player: &&Player| player.node.is_some() && !player.is_frozen;
-        self.players.iter().filter(awake).map(|player| player.label.clone()).collect()
+        let awake = |replica: &&NodeReplica| replica.node.is_some() && !replica.is_frozen;
+        self.replicas.iter().filter(awake).map(|replica| replica.label.clone()).collect()
     }
 
     fn name_of(&self, label: &str) -> Result<Option<String>> {
-        let found = self.players.iter().rev().find(|player| player.label == label);
+        let found = self.replicas.iter().rev().find(|replica| replica.label == label);
         Ok(Some(found.with_context(|| format!("no replica has been started as {label:?}"))?.name.clone()))
     }
 
     fn labels(&self) -> Vec<String> {
-        self.players.iter().map(|player| player.label.clone()).collect()
+        self.replicas.iter().map(|replica| replica.label.clone()).collect()
     }
 
     fn close(self: Box<Self>) -> Result<()> {
-        for player in self.players {
-            match player.node {
-                Some(node) if player.is_frozen => node.kill()?,
+        for replica in self.replicas {
+            match replica.node {
+                Some(node) if replica.is_frozen => node.kill()?,
                 // A graceful shutdown also deletes the node's inbox on the broker.
                 Some(node) => node.leave()?,
                 None => {}

@@ -6,14 +6,14 @@ use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
 use dayfly_engine::broker::BoxFuture;
-use dayfly_engine::{Objects, VaultError};
+use dayfly_engine::{CheckpointError, Objects};
 
 /// An in-memory object store in which every request succeeds immediately.
 #[derive(Default)]
-pub struct MemoryObjects(Mutex<State>);
+pub struct MemoryObjects(Mutex<MemoryObjectsState>);
 
 #[derive(Default)]
-struct State {
+struct MemoryObjectsState {
     objects: BTreeMap<String, Bytes>,
     traffic: BilledTraffic,
 }
@@ -42,11 +42,14 @@ impl MemoryObjects {
         self.state().objects.values().cloned().collect()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, MemoryObjectsState> {
         self.0.lock().expect("no thread panicked")
     }
 
-    fn request<T: Send + 'static>(&self, work: impl FnOnce(&mut State) -> T) -> BoxFuture<'_, Result<T, VaultError>> {
+    fn request<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut MemoryObjectsState) -> T,
+    ) -> BoxFuture<'_, Result<T, CheckpointError>> {
         Box::pin(std::future::ready(Ok(work(&mut self.state()))))
     }
 }
@@ -58,21 +61,21 @@ impl fmt::Display for MemoryObjects {
 }
 
 impl Objects for MemoryObjects {
-    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, CheckpointError>> {
         self.request(|state| {
             state.traffic.lists += 1;
             state.objects.iter().map(|(key, body)| (key.clone(), body.len())).collect()
         })
     }
 
-    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>> {
+    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, CheckpointError>> {
         self.request(|state| {
             state.traffic.gets += 1;
             state.objects.get(&key).cloned()
         })
     }
 
-    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), CheckpointError>> {
         self.request(|state| {
             state.traffic.puts += 1;
             state.traffic.uploaded_bytes += body.len() as u64;
@@ -80,7 +83,7 @@ impl Objects for MemoryObjects {
         })
     }
 
-    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), CheckpointError>> {
         self.request(|state| drop(state.objects.remove(&key)))
     }
 }

@@ -6,7 +6,7 @@ use std::io::BufRead;
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-use crate::chance::Chance;
+use crate::rng::SimRng;
 
 /// One entry of a package index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,48 +56,48 @@ fn push(packages: &mut Vec<Package>, package: Package) {
 
 /// Generates an index of `count` packages. The result depends only on the arguments.
 pub fn generate(count: usize, seed: u64) -> Vec<Package> {
-    let mut chance = Chance::new(seed, "package index");
+    let mut rng = SimRng::new(seed, "package index");
     let sections = ["admin", "devel", "games", "libs", "net", "non-free/games", "python", "science", "utils", "web"];
     (0..count)
         .map(|number| Package {
             name: format!("package-{number}"),
-            version: format!("{}.{}~rc1-{}", chance.below(10), chance.below(100), chance.below(9)),
-            section: sections[pick(&mut chance, sections.len())].to_owned(),
+            version: format!("{}.{}~rc1-{}", rng.below(10), rng.below(100), rng.below(9)),
+            section: sections[pick(&mut rng, sections.len())].to_owned(),
             // Skew the distribution, since in real indexes a few maintainers own most packages.
             maintainer: {
-                let bound = 1 + chance.below(40);
-                format!("Máintainer {} <m@example.org>", chance.below(bound))
+                let bound = 1 + rng.below(40);
+                format!("Máintainer {} <m@example.org>", rng.below(bound))
             },
         })
         .collect()
 }
 
-fn pick(chance: &mut Chance, count: usize) -> usize {
-    usize::try_from(chance.below(count as u64)).unwrap_or(0)
+fn pick(rng: &mut SimRng, count: usize) -> usize {
+    usize::try_from(rng.below(count as u64)).unwrap_or(0)
 }
 
 /// Returns the operations that store an index, three per package.
 pub fn operations(packages: &[Package]) -> Vec<Value> {
-    let of_one = |package: &Package| {
+    let for_package = |package: &Package| {
         [
             json!({"type": "gcounter", "key": format!("section/{}", package.section), "increment": 1}),
             json!({"type": "orset", "key": format!("maintainer/{}", package.maintainer), "add": [package.name]}),
             json!({"type": "lwwregister", "key": format!("package/{}", package.name), "set": package.version}),
         ]
     };
-    packages.iter().flat_map(of_one).collect()
+    packages.iter().flat_map(for_package).collect()
 }
 
 /// Generates later changes to `packages`: new versions, new maintainers and removals. Later
 /// operations overwrite earlier ones, so their order matters.
 pub fn changes(packages: &[Package], seed: u64) -> Vec<Value> {
-    let mut chance = Chance::new(seed, "package changes");
+    let mut rng = SimRng::new(seed, "package changes");
     let mut now = packages.to_vec();
     let mut operations = Vec::new();
     for round in 0..packages.len() / 4 {
-        let chosen = pick(&mut chance, now.len());
+        let chosen = pick(&mut rng, now.len());
         let package = &mut now[chosen];
-        match chance.below(3) {
+        match rng.below(3) {
             0 => {
                 package.version = format!("{}+update{round}", package.version);
                 let key = format!("package/{}", package.name);
@@ -106,7 +106,7 @@ pub fn changes(packages: &[Package], seed: u64) -> Vec<Value> {
             1 => {
                 let key = format!("maintainer/{}", package.maintainer);
                 operations.push(json!({"type": "orset", "key": key, "remove": [package.name]}));
-                package.maintainer = format!("Máintainer {} <m@example.org>", chance.below(40));
+                package.maintainer = format!("Máintainer {} <m@example.org>", rng.below(40));
                 let key = format!("maintainer/{}", package.maintainer);
                 operations.push(json!({"type": "orset", "key": key, "add": [package.name]}));
             }
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn made_up_indices_repeat() {
+    fn generated_index_is_deterministic() {
         assert_eq!(generate(100, 1), generate(100, 1));
         assert_ne!(generate(100, 1), generate(100, 2));
         assert_eq!(operations(&generate(100, 1)).len(), 300);

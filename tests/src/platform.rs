@@ -3,13 +3,13 @@
 //! configurable age.
 //!
 //! An invocation reuses a frozen environment, or else cold-starts a new one. An environment handles
-//! one invocation at a time, and stays busy while it lingers, until it is frozen again. [`Bill`]
+//! one invocation at a time, and stays busy while it lingers, until it is frozen again. [`LambdaUsage`]
 //! tracks what AWS would charge.
 
 mod bill;
 mod environment;
-mod front;
 mod pid;
+mod server;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,28 +19,28 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use dayfly_conformance::http::{Answer, Request};
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-pub use self::bill::Bill;
-use self::environment::Environment;
-pub use self::front::Front;
-pub use self::pid::{Memory, Pid};
-use crate::function::{Outcome, read_answer, url_event};
+pub use self::bill::LambdaUsage;
+use self::environment::ExecutionEnvironment;
+pub use self::pid::{Pid, ProcessMemory};
+pub use self::server::LambdaPlatformServer;
+use crate::function::{InvocationResult, read_response, url_event};
 
 /// The interval at which frozen environments are checked for their maximum age.
-const REAP: Duration = Duration::from_millis(100);
+const REAP_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout when waiting for all invocations to finish. It exceeds the invocation time limit.
-const PATIENCE: Duration = Duration::from_secs(180);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a throttled asynchronous invocation is retried. AWS retries for six hours.
-const LATER: Duration = Duration::from_secs(300);
+const ASYNC_RETRY_TIMEOUT: Duration = Duration::from_secs(300);
 /// The delay between retries of a throttled asynchronous invocation.
-const LATER_PAUSE: Duration = Duration::from_secs(1);
+const ASYNC_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The configuration of the emulated Lambda platform.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct LambdaPlatformSettings {
     /// The function's name.
     pub function: String,
     /// The cluster that the function's replicas join.
@@ -55,10 +55,10 @@ pub struct Settings {
     pub reclaim_after: Option<Duration>,
 }
 
-impl Settings {
+impl LambdaPlatformSettings {
     /// Returns the defaults for `cluster`: a function `dayfly` with 256 MiB, a concurrency limit of
     /// 100, and no age limit.
-    pub fn of(cluster: &str) -> Self {
+    pub fn for_cluster(cluster: &str) -> Self {
         Self {
             function: "dayfly".to_owned(),
             cluster: cluster.to_owned(),
@@ -72,7 +72,7 @@ impl Settings {
 
 /// The reason why an invocation produced no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum LambdaInvokeError {
     /// The concurrency limit was reached.
     #[error("the concurrency limit is reached: retry later")]
     Throttled,
@@ -89,7 +89,7 @@ pub enum Refused {
 
 /// A snapshot of one execution environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Shown {
+pub struct EnvironmentSnapshot {
     /// The environment's log stream name, which is unique.
     pub name: String,
     /// The environment's process.
@@ -104,60 +104,65 @@ pub struct Shown {
 
 /// A snapshot of the platform's environments and usage.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Standing {
+pub struct LambdaPlatformStats {
     /// The function's name.
     pub function: String,
     /// The function's memory size in MiB.
     pub memory_mib: u32,
     /// The live environments, oldest first.
-    pub environments: Vec<Shown>,
+    pub environments: Vec<EnvironmentSnapshot>,
     /// The usage counters since the platform started.
     #[serde(flatten)]
-    pub bill: Bill,
+    pub bill: LambdaUsage,
     /// The billed usage in GiB-seconds.
     pub gb_s: f64,
 }
 
 /// The emulated Lambda platform. Dropping it kills its environments.
-pub struct Platform {
-    shared: Arc<Shared>,
+pub struct LambdaPlatform {
+    shared: Arc<LambdaPlatformShared>,
 }
 
 /// State shared by the platform handle, the invocation threads and the HTTP server.
-struct Shared {
-    settings: Settings,
-    state: Mutex<State>,
+struct LambdaPlatformShared {
+    settings: LambdaPlatformSettings,
+    state: Mutex<LambdaPlatformState>,
     /// Notified whenever an invocation finishes.
-    over: Condvar,
+    finished: Condvar,
     closed: AtomicBool,
 }
 
 #[derive(Default)]
-struct State {
+struct LambdaPlatformState {
     /// The frozen environments, least recently used first.
-    idle: VecDeque<Environment>,
+    idle: VecDeque<ExecutionEnvironment>,
     /// All live environments, by number.
-    known: BTreeMap<u64, Known>,
+    known: BTreeMap<u64, EnvironmentMetadata>,
     /// The number of environments that are handling an invocation or starting up for one.
     busy: usize,
     started: u64,
-    bill: Bill,
+    bill: LambdaUsage,
 }
 
 /// Metadata of an environment, which stays available while an invocation thread owns it.
-struct Known {
+struct EnvironmentMetadata {
     name: String,
     pid: Pid,
-    born: Instant,
+    started_at: Instant,
     busy: bool,
     invocations: u64,
 }
 
-impl Platform {
+impl LambdaPlatform {
     /// Starts a platform with no environments. Functions use the broker at
     /// [`crate::node::broker_url`].
-    pub fn start(settings: Settings) -> Self {
-        let shared = Shared { settings, state: Mutex::default(), over: Condvar::new(), closed: AtomicBool::new(false) };
+    pub fn start(settings: LambdaPlatformSettings) -> Self {
+        let shared = LambdaPlatformShared {
+            settings,
+            state: Mutex::default(),
+            finished: Condvar::new(),
+            closed: AtomicBool::new(false),
+        };
         let shared = Arc::new(shared);
         let reaped = Arc::downgrade(&shared);
         thread::spawn(move || reap(&reaped));
@@ -168,7 +173,7 @@ impl Platform {
     ///
     /// # Errors
     /// Fails if the invocation is throttled, its environment fails, or the platform shuts down.
-    pub fn invoke(&self, event: Value) -> Result<Outcome, Refused> {
+    pub fn invoke(&self, event: Value) -> Result<InvocationResult, LambdaInvokeError> {
         self.shared.invoke(event)
     }
 
@@ -176,8 +181,8 @@ impl Platform {
     ///
     /// # Errors
     /// Fails if the invocation fails or does not return an HTTP response.
-    pub fn ask(&self, request: &Request) -> Result<Answer> {
-        read_answer(&self.invoke(url_event(request))?.answer()?)
+    pub fn request(&self, request: &TestRequest) -> Result<TestResponse> {
+        read_response(&self.invoke(url_event(request))?.response()?)
     }
 
     /// Sends `count` concurrent wake events, so that each keeps a separate environment awake for
@@ -187,15 +192,15 @@ impl Platform {
     /// Fails if any of the invocations fails.
     pub fn wake_at_once(&self, count: usize, seconds: u64) -> Result<Vec<Value>> {
         thread::scope(|scope| {
-            let wake = || self.invoke(json!({"wake": {"seconds": seconds}}))?.answer();
+            let wake = || self.invoke(json!({"wake": {"seconds": seconds}}))?.response();
             let wakes: Vec<_> = (0..count).map(|_| scope.spawn(wake)).collect();
             wakes.into_iter().map(|wake| wake.join().map_err(|_| anyhow!("a wake panicked"))?).collect()
         })
     }
 
     /// Returns a snapshot of the environments and the usage counters.
-    pub fn standing(&self) -> Standing {
-        self.shared.standing()
+    pub fn stats(&self) -> LambdaPlatformStats {
+        self.shared.stats()
     }
 
     /// Waits until all invocations have finished lingering, at which point they have all been
@@ -205,26 +210,26 @@ impl Platform {
     /// Fails if an invocation outlasts its time limit.
     pub fn await_idle(&self) -> Result<()> {
         let state = self.shared.lock();
-        let waited = self.shared.over.wait_timeout_while(state, PATIENCE, |state| state.busy > 0);
+        let waited = self.shared.finished.wait_timeout_while(state, IDLE_TIMEOUT, |state| state.busy > 0);
         let (state, _) = waited.unwrap_or_else(PoisonError::into_inner);
         ensure!(state.busy == 0, "invocations are still running after the timeout");
         Ok(())
     }
 }
 
-impl Drop for Platform {
+impl Drop for LambdaPlatform {
     fn drop(&mut self) {
         self.shared.closed.store(true, Ordering::SeqCst);
         let idle = std::mem::take(&mut self.shared.lock().idle);
-        idle.into_iter().for_each(Environment::kill);
+        idle.into_iter().for_each(ExecutionEnvironment::kill);
         // Busy environments see `closed` and stop themselves. A timeout cannot be reported from
         // `drop`.
         let _ = self.await_idle();
     }
 }
 
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, State> {
+impl LambdaPlatformShared {
+    fn lock(&self) -> MutexGuard<'_, LambdaPlatformState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -232,23 +237,23 @@ impl Shared {
         self.closed.load(Ordering::SeqCst)
     }
 
-    fn invoke(self: &Arc<Self>, event: Value) -> Result<Outcome, Refused> {
+    fn invoke(self: &Arc<Self>, event: Value) -> Result<InvocationResult, LambdaInvokeError> {
         let (environment, init) = self.take()?;
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let shared = Arc::clone(self);
-        thread::spawn(move || shared.run(environment, init, event, &tell));
-        told.recv().unwrap_or_else(|_| Err(Refused::Died("its invocation was given up".to_owned())))
+        thread::spawn(move || shared.run(environment, init, event, &sender));
+        receiver.recv().unwrap_or_else(|_| Err(LambdaInvokeError::Died("its invocation was given up".to_owned())))
     }
 
     /// Invokes the function asynchronously, retrying while it is throttled. Unlike AWS, which
     /// retries twice, this does not retry a failed invocation, since none of Dayfly's events relies
     /// on that.
-    fn invoke_later(self: &Arc<Self>, event: Value) {
+    fn invoke_async(self: &Arc<Self>, event: Value) {
         let shared = Arc::clone(self);
         thread::spawn(move || {
-            let until = Instant::now() + LATER;
-            while shared.invoke(event.clone()) == Err(Refused::Throttled) && Instant::now() < until {
-                thread::sleep(LATER_PAUSE);
+            let until = Instant::now() + ASYNC_RETRY_TIMEOUT;
+            while shared.invoke(event.clone()) == Err(LambdaInvokeError::Throttled) && Instant::now() < until {
+                thread::sleep(ASYNC_RETRY_DELAY);
             }
         });
     }
@@ -258,23 +263,24 @@ impl Shared {
     ///
     /// AWS does not document which frozen environment it picks. This takes the least recently used,
     /// so that all get equal use.
-    fn take(&self) -> Result<(Environment, Duration), Refused> {
+    fn take(&self) -> Result<(ExecutionEnvironment, Duration), LambdaInvokeError> {
         let mut gone = Vec::new();
         let taken = self.take_idle(&mut gone);
-        gone.into_iter().for_each(Environment::kill);
+        gone.into_iter().for_each(ExecutionEnvironment::kill);
         let Some(number) = taken? else {
-            return Err(Refused::Closed);
+            return Err(LambdaInvokeError::Closed);
         };
         let number = match number {
-            Taken::Idle(environment) => return Ok((environment, Duration::ZERO)),
-            Taken::Number(number) => number,
+            AssignedEnvironment::Idle(environment) => return Ok((environment, Duration::ZERO)),
+            AssignedEnvironment::Number(number) => number,
         };
-        match Environment::start(&self.settings, number) {
+        match ExecutionEnvironment::start(&self.settings, number) {
             Ok((environment, init)) => {
                 let mut state = self.lock();
                 state.bill.cold_starts += 1;
                 let (name, pid) = (environment.name().to_owned(), environment.pid());
-                let known = Known { name, pid, born: environment.born(), busy: true, invocations: 1 };
+                let known =
+                    EnvironmentMetadata { name, pid, started_at: environment.started_at(), busy: true, invocations: 1 };
                 state.known.insert(number, known);
                 Ok((environment, init))
             }
@@ -284,27 +290,30 @@ impl Shared {
                 state.bill.died += 1;
                 state.bill.errors += 1;
                 state.bill.requests += 1;
-                self.over.notify_all();
-                Err(Refused::NotStarted(format!("{error:#}")))
+                self.finished.notify_all();
+                Err(LambdaInvokeError::NotStarted(format!("{error:#}")))
             }
         }
     }
 
     /// Takes a frozen environment, or reserves the number for a new one. Returns `None` during
     /// shutdown. Dead and expired environments are moved to `gone` for the caller to kill.
-    fn take_idle(&self, gone: &mut Vec<Environment>) -> Result<Option<Taken>, Refused> {
+    fn take_idle(
+        &self,
+        gone: &mut Vec<ExecutionEnvironment>,
+    ) -> Result<Option<AssignedEnvironment>, LambdaInvokeError> {
         let mut state = self.lock();
         if self.is_closed() {
             return Ok(None);
         }
         if state.busy >= self.settings.concurrency {
             state.bill.throttled += 1;
-            return Err(Refused::Throttled);
+            return Err(LambdaInvokeError::Throttled);
         }
         state.busy += 1;
         while let Some(environment) = state.idle.pop_front() {
-            if let Some(end) = self.end_of(&environment) {
-                state.forget(&environment, end);
+            if let Some(reason) = self.discard_reason(&environment) {
+                state.forget(&environment, reason);
                 gone.push(environment);
                 continue;
             }
@@ -312,43 +321,49 @@ impl Shared {
                 known.busy = true;
                 known.invocations += 1;
             }
-            return Ok(Some(Taken::Idle(environment)));
+            return Ok(Some(AssignedEnvironment::Idle(environment)));
         }
         state.started += 1;
-        Ok(Some(Taken::Number(state.started)))
+        Ok(Some(AssignedEnvironment::Number(state.started)))
     }
 
     /// Returns the reason to discard a frozen environment, or `None` if it can be reused.
-    fn end_of(&self, environment: &Environment) -> Option<End> {
+    fn discard_reason(&self, environment: &ExecutionEnvironment) -> Option<DiscardReason> {
         if !environment.is_alive() {
-            return Some(End::Died);
+            return Some(DiscardReason::Died);
         }
-        let is_old = self.settings.reclaim_after.is_some_and(|age| environment.born().elapsed() >= age);
-        is_old.then_some(End::Reclaimed)
+        let is_old = self.settings.reclaim_after.is_some_and(|age| environment.started_at().elapsed() >= age);
+        is_old.then_some(DiscardReason::Reclaimed)
     }
 
     /// Runs one invocation, from delivering the event until the environment is frozen again.
-    fn run(&self, environment: Environment, init: Duration, event: Value, tell: &Sender<Result<Outcome, Refused>>) {
+    fn run(
+        &self,
+        environment: ExecutionEnvironment,
+        init: Duration,
+        event: Value,
+        sender: &Sender<Result<InvocationResult, LambdaInvokeError>>,
+    ) {
         let begun = Instant::now();
-        let outcome = environment.answer(event, || self.is_closed());
-        let is_error = !matches!(outcome, Ok(Outcome::Answer(_)));
-        let has_answered = outcome.is_ok();
+        let outcome = environment.invoke(event, || self.is_closed());
+        let is_error = !matches!(outcome, Ok(InvocationResult::Success(_)));
+        let has_responded = outcome.is_ok();
         // The caller may have stopped waiting for the result.
-        let _ = tell.send(outcome);
-        let frozen = has_answered && environment.await_frozen(|| self.is_closed());
+        let _ = sender.send(outcome);
+        let frozen = has_responded && environment.await_frozen(|| self.is_closed());
         let billed = init + begun.elapsed();
 
         let mut state = self.lock();
         state.bill.add(init, billed);
         state.bill.errors += u64::from(is_error);
-        let end = match frozen {
-            true if self.is_closed() => Some(End::Reclaimed),
-            true => self.end_of(&environment),
-            false => Some(End::Died),
+        let reason = match frozen {
+            true if self.is_closed() => Some(DiscardReason::Reclaimed),
+            true => self.discard_reason(&environment),
+            false => Some(DiscardReason::Died),
         };
-        let gone = match end {
-            Some(end) => {
-                state.forget(&environment, end);
+        let gone = match reason {
+            Some(reason) => {
+                state.forget(&environment, reason);
                 Some(environment)
             }
             None => {
@@ -366,40 +381,40 @@ impl Shared {
         // Decrement after the kill, so that `await_idle` does not return while the process still
         // exists.
         self.lock().busy -= 1;
-        self.over.notify_all();
+        self.finished.notify_all();
     }
 
-    fn standing(&self) -> Standing {
+    fn stats(&self) -> LambdaPlatformStats {
         let state = self.lock();
-        let shown = state.known.values().map(|known| Shown {
+        let snapshots = state.known.values().map(|known| EnvironmentSnapshot {
             name: known.name.clone(),
             pid: known.pid,
-            age_ms: u64::try_from(known.born.elapsed().as_millis()).unwrap_or(u64::MAX),
+            age_ms: u64::try_from(known.started_at.elapsed().as_millis()).unwrap_or(u64::MAX),
             busy: known.busy,
             invocations: known.invocations,
         });
-        Standing {
+        LambdaPlatformStats {
             function: self.settings.function.clone(),
             memory_mib: self.settings.memory_mib,
-            environments: shown.collect(),
+            environments: snapshots.collect(),
             bill: state.bill,
             gb_s: state.bill.gb_s(self.settings.memory_mib),
         }
     }
 }
 
-impl State {
-    fn forget(&mut self, environment: &Environment, end: End) {
+impl LambdaPlatformState {
+    fn forget(&mut self, environment: &ExecutionEnvironment, reason: DiscardReason) {
         self.known.remove(&environment.number());
-        match end {
-            End::Reclaimed => self.bill.reclaimed += 1,
-            End::Died => self.bill.died += 1,
+        match reason {
+            DiscardReason::Reclaimed => self.bill.reclaimed += 1,
+            DiscardReason::Died => self.bill.died += 1,
         }
     }
 }
 
 /// The reason why an environment was discarded.
-enum End {
+enum DiscardReason {
     /// The platform killed the environment.
     Reclaimed,
     /// The environment exited or failed to freeze.
@@ -407,15 +422,15 @@ enum End {
 }
 
 /// The environment assigned to an invocation.
-enum Taken {
+enum AssignedEnvironment {
     /// An existing, frozen environment.
-    Idle(Environment),
+    Idle(ExecutionEnvironment),
     /// The number of a new environment, which the caller must start.
     Number(u64),
 }
 
 /// Periodically kills frozen environments that exceed the age limit, until the platform is dropped.
-fn reap(platform: &Weak<Shared>) {
+fn reap(platform: &Weak<LambdaPlatformShared>) {
     while let Some(shared) = platform.upgrade() {
         if shared.is_closed() {
             return;
@@ -424,17 +439,17 @@ fn reap(platform: &Weak<Shared>) {
         {
             let mut state = shared.lock();
             for environment in std::mem::take(&mut state.idle) {
-                match shared.end_of(&environment) {
-                    Some(end) => {
-                        state.forget(&environment, end);
+                match shared.discard_reason(&environment) {
+                    Some(reason) => {
+                        state.forget(&environment, reason);
                         gone.push(environment);
                     }
                     None => state.idle.push_back(environment),
                 }
             }
         }
-        gone.into_iter().for_each(Environment::kill);
+        gone.into_iter().for_each(ExecutionEnvironment::kill);
         drop(shared);
-        thread::sleep(REAP);
+        thread::sleep(REAP_INTERVAL);
     }
 }

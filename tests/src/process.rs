@@ -19,12 +19,12 @@ const POLL: Duration = Duration::from_millis(20);
 /// Returns the path of the `dayfly` binary: `DAYFLY_PROGRAM` if set, otherwise the binary that
 /// cargo built next to the test's directory.
 pub fn program_file() -> Result<PathBuf> {
-    if let Some(told) = env::var_os("DAYFLY_PROGRAM") {
-        return Ok(told.into());
+    if let Some(path) = env::var_os("DAYFLY_PROGRAM") {
+        return Ok(path.into());
     }
-    let own = env::current_exe()?;
-    let folders = own.ancestors().skip(1).take(2);
-    let file = folders.map(|folder| folder.join("dayfly")).find(|file| file.is_file());
+    let test_binary = env::current_exe()?;
+    let directories = test_binary.ancestors().skip(1).take(2);
+    let file = directories.map(|directory| directory.join("dayfly")).find(|file| file.is_file());
     file.context(
         "no program `dayfly` beside this test: build it with `cargo xtask build`, or name it in DAYFLY_PROGRAM",
     )
@@ -32,13 +32,13 @@ pub fn program_file() -> Result<PathBuf> {
 
 /// A running `dayfly` process. Dropping it kills the process.
 #[derive(Debug)]
-pub struct Process {
+pub struct DayflyProcess {
     child: Child,
     url: String,
-    told: Arc<Mutex<Vec<Value>>>,
+    output: Arc<Mutex<Vec<Value>>>,
 }
 
-impl Process {
+impl DayflyProcess {
     /// Runs `dayfly` and waits until it prints its listen address. `arguments` must include
     /// `--json`.
     pub fn listening(arguments: &[&str]) -> Result<Self> {
@@ -48,7 +48,7 @@ impl Process {
     /// Runs `command`, which is `dayfly` or a wrapper that execs it, and waits until it listens. It
     /// gets a separate process group, so that Ctrl-C does not stop it while the caller still needs
     /// it.
-    pub fn listening_apart(mut command: Command, arguments: &[&str]) -> Result<Self> {
+    pub fn listening_in_process_group(mut command: Command, arguments: &[&str]) -> Result<Self> {
         command.process_group(0);
         Self::run(command, arguments)
     }
@@ -63,8 +63,8 @@ impl Process {
             .spawn()
             .with_context(|| format!("{:?}", command.get_program()))?;
         let out = child.stdout.take().context("its output is piped")?;
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let keep = Arc::clone(&told);
+        let output = Arc::new(Mutex::new(Vec::new()));
+        let keep = Arc::clone(&output);
         thread::spawn(move || {
             let lines = BufReader::new(out).lines().map_while(Result::ok);
             for line in lines {
@@ -72,17 +72,17 @@ impl Process {
                 keep.lock().unwrap_or_else(PoisonError::into_inner).push(value);
             }
         });
-        let mut process = Self { child, url: String::new(), told };
+        let mut process = Self { child, url: String::new(), output };
         let until = Instant::now() + TIMEOUT;
         loop {
-            if let Some(ended) = process.child.try_wait()? {
-                bail!("dayfly {} has ended: {ended}", arguments.join(" "));
+            if let Some(exit_status) = process.child.try_wait()? {
+                bail!("dayfly {} has ended: {exit_status}", arguments.join(" "));
             }
-            if let Some(url) = process.told().iter().find_map(|line| line["listening"].as_str()) {
+            if let Some(url) = process.output().iter().find_map(|line| line["listening"].as_str()) {
                 process.url = url.to_owned();
                 return Ok(process);
             }
-            ensure!(Instant::now() < until, "dayfly did not print its listen address: {:?}", process.told());
+            ensure!(Instant::now() < until, "dayfly did not print its listen address: {:?}", process.output());
             thread::sleep(POLL);
         }
     }
@@ -98,13 +98,13 @@ impl Process {
     }
 
     /// Returns the exit status, or `None` if the process is still running.
-    pub fn ended(&mut self) -> Result<Option<ExitStatus>> {
+    pub fn exit_status(&mut self) -> Result<Option<ExitStatus>> {
         Ok(self.child.try_wait()?)
     }
 
     /// Returns the lines printed to stdout so far, parsed as JSON where possible.
-    pub fn told(&self) -> Vec<Value> {
-        self.told.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn output(&self) -> Vec<Value> {
+        self.output.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sends the process a signal, such as `INT`, `STOP`, `CONT` or `KILL`.
@@ -118,8 +118,8 @@ impl Process {
     pub fn wait(&mut self) -> Result<ExitStatus> {
         let until = Instant::now() + TIMEOUT;
         loop {
-            if let Some(ended) = self.child.try_wait()? {
-                return Ok(ended);
+            if let Some(exit_status) = self.child.try_wait()? {
+                return Ok(exit_status);
             }
             ensure!(Instant::now() < until, "the process did not exit in time");
             thread::sleep(POLL);
@@ -127,15 +127,15 @@ impl Process {
     }
 
     /// Stops the process with SIGINT and returns its output. Fails unless it exits successfully.
-    pub fn end(mut self) -> Result<Vec<Value>> {
+    pub fn shut_down(mut self) -> Result<Vec<Value>> {
         self.signal("INT")?;
-        let ended = self.wait()?;
-        ensure!(ended.success(), "the process exited with {ended}");
-        Ok(self.told())
+        let exit_status = self.wait()?;
+        ensure!(exit_status.success(), "the process exited with {exit_status}");
+        Ok(self.output())
     }
 }
 
-impl Drop for Process {
+impl Drop for DayflyProcess {
     fn drop(&mut self) {
         // Ignore errors, since the process may have exited already.
         let _ = self.child.kill();

@@ -6,18 +6,18 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use dayfly_conformance::act::{Act, Settings};
+use dayfly_conformance::backend::{Runner, TestBackend};
+use dayfly_conformance::control::{ControlStep, ScenarioSettings};
 use dayfly_conformance::expectation::percent_encode;
-use dayfly_conformance::http::{Answer, Request};
-use dayfly_conformance::scenario::Scenario;
-use dayfly_conformance::stage::{Runner, Stage};
-use dayfly_conformance::step::Step;
+use dayfly_conformance::http::{TestRequest, TestResponse};
+use dayfly_conformance::scenario::ConformanceScenario;
+use dayfly_conformance::step::ScenarioStep;
 use serde_json::Value;
 
-use crate::client::Client;
+use crate::client::RawHttpClient;
 use crate::native::too_slow;
-use crate::process::Process;
-use crate::status::Status;
+use crate::process::DayflyProcess;
+use crate::status::StatusResponse;
 use dayfly_test_support::poll::await_that;
 
 /// The interval at which state digests are compared while waiting for convergence.
@@ -25,15 +25,15 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// A running `dayfly up`. Dropping it kills the process.
 #[derive(Debug)]
-pub struct Program {
-    process: Process,
+pub struct UpProcess {
+    process: DayflyProcess,
 }
 
-impl Program {
+impl UpProcess {
     /// Starts `dayfly up` with these arguments on a free port, and waits until it listens.
     pub fn up(arguments: &[&str]) -> Result<Self> {
-        let usual = ["up", "--json", "--listen", "127.0.0.1:0"];
-        Ok(Self { process: Process::listening(&[&usual[..], arguments].concat())? })
+        let defaults = ["up", "--json", "--listen", "127.0.0.1:0"];
+        Ok(Self { process: DayflyProcess::listening(&[&defaults[..], arguments].concat())? })
     }
 
     /// Returns the base URL on which the process listens.
@@ -42,13 +42,13 @@ impl Program {
     }
 
     /// Returns the lines that the process has printed to stdout so far.
-    pub fn told(&self) -> Vec<Value> {
-        self.process.told()
+    pub fn output(&self) -> Vec<Value> {
+        self.process.output()
     }
 
     /// Stops the process with SIGINT and returns its output. Fails unless it exits successfully.
-    pub fn end(self) -> Result<Vec<Value>> {
-        self.process.end()
+    pub fn shut_down(self) -> Result<Vec<Value>> {
+        self.process.shut_down()
     }
 
     /// Waits until a replica lists exactly `count` members, and returns their names.
@@ -63,8 +63,8 @@ impl Program {
 
     /// Returns the names of the members that a replica lists, except those that are gone.
     pub fn members(&self) -> Result<Vec<String>> {
-        let answer = Client::new(self.url())?.get("/v1/members")?;
-        let body: Value = serde_json::from_slice(&answer.body).context("the members are no JSON")?;
+        let response = RawHttpClient::new(self.url())?.get("/v1/members")?;
+        let body: Value = serde_json::from_slice(&response.body).context("the members are no JSON")?;
         let members = body["members"].as_array().context("no members")?;
         let here = members.iter().filter(|member| member["state"] != "gone");
         here.map(|member| Ok(member["name"].as_str().context("a member without name")?.to_owned())).collect()
@@ -72,11 +72,11 @@ impl Program {
 }
 
 /// Idle `dayfly up` processes that another scenario can reuse, keyed by their number of replicas.
-type Idle = Arc<Mutex<BTreeMap<usize, Vec<Program>>>>;
+type IdlePool = Arc<Mutex<BTreeMap<usize, Vec<UpProcess>>>>;
 
 /// Runs scenarios on `dayfly up`. A process is reused unless the scenario could observe the reuse.
 pub struct ProgramRunner {
-    idle: Idle,
+    idle: IdlePool,
 }
 
 impl ProgramRunner {
@@ -86,7 +86,7 @@ impl ProgramRunner {
     }
 
     /// Kills all idle processes.
-    pub fn end_all(&self) {
+    pub fn kill_idle(&self) {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).clear();
     }
 }
@@ -98,8 +98,8 @@ impl Default for ProgramRunner {
 }
 
 /// Returns the number of replicas that a scenario starts before its first other step.
-fn replicas(scenario: &Scenario) -> usize {
-    let starts = |step: &Step| matches!(step, Step::Act(act) if matches!(&**act, Act::Start(_)));
+fn replicas(scenario: &ConformanceScenario) -> usize {
+    let starts = |step: &ScenarioStep| matches!(step, ScenarioStep::Control(act) if matches!(&**act, ControlStep::StartReplica(_)));
     scenario.steps.iter().take_while(|line| starts(&line.step)).count()
 }
 
@@ -108,9 +108,9 @@ impl Runner for ProgramRunner {
         "program"
     }
 
-    fn refuses(&self, scenario: &Scenario) -> Option<String> {
+    fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
         let mut steps = scenario.steps.iter().skip(replicas(scenario));
-        let reason = if scenario.config != Settings::default() {
+        let reason = if scenario.config != ScenarioSettings::default() {
             Some("`dayfly up` has no such settings")
         } else {
             let later = steps.find_map(|line| refuses(&line.step));
@@ -119,23 +119,23 @@ impl Runner for ProgramRunner {
         reason.map(str::to_owned).or_else(|| too_slow(scenario))
     }
 
-    fn seeds(&self, _scenario: &Scenario) -> u64 {
+    fn seeds(&self, _scenario: &ConformanceScenario) -> u64 {
         1
     }
 
-    fn open(&self, scenario: &Scenario, _seed: u64) -> Result<Box<dyn Stage>> {
+    fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
         let count = replicas(scenario);
         let fresh = scenario.steps.iter().any(|line| line.text.contains("/v1/status") || line.text.contains("members"));
         let used = || self.idle.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&count)?.pop();
         let program = match if fresh { None } else { used() } {
             Some(program) => program,
-            None => Program::up(&["--replicas", &count.to_string()])?,
+            None => UpProcess::up(&["--replicas", &count.to_string()])?,
         };
         let mut names = program.all_members(count)?.into_iter();
         let mut labels = Vec::new();
         for line in scenario.steps.iter().take(count) {
-            let Step::Act(act) = &line.step else { continue };
-            let Act::Start(start) = &**act else { continue };
+            let ScenarioStep::Control(act) = &line.step else { continue };
+            let ControlStep::StartReplica(start) = &**act else { continue };
             labels.push((start.label.clone(), names.next().context("a name for each")?));
         }
         let idle = (!fresh).then(|| Arc::clone(&self.idle));
@@ -145,48 +145,53 @@ impl Runner for ProgramRunner {
 
 /// Returns the reason why this runner cannot execute a step that follows the initial starts, or
 /// `None` if it can.
-fn refuses(step: &Step) -> Option<&'static str> {
+fn refuses(step: &ScenarioStep) -> Option<&'static str> {
     let act = match step {
-        Step::Settle(settle) if settle.quiet => return Some("the binary does not report which replicas are idle"),
-        Step::Ask(_) | Step::Settle(_) | Step::Members(_) | Step::Roots(_) => return None,
-        Step::Traffic(_) => return Some("the program counts no traffic between replicas"),
-        Step::Act(act) => act,
+        ScenarioStep::Settle(settle) if settle.quiet => {
+            return Some("the binary does not report which replicas are idle");
+        }
+        ScenarioStep::CheckResponse(_)
+        | ScenarioStep::Settle(_)
+        | ScenarioStep::CheckMembers(_)
+        | ScenarioStep::CheckDigests(_) => return None,
+        ScenarioStep::CheckTraffic(_) => return Some("the program counts no traffic between replicas"),
+        ScenarioStep::Control(act) => act,
     };
     match &**act {
-        Act::Advance(_) => None,
-        Act::Start(_) => Some("`dayfly up` starts its replicas before the first request"),
-        Act::Freeze(_) | Act::Thaw(_) | Act::Kill(_) | Act::Leave(_) => {
+        ControlStep::AdvanceTime(_) => None,
+        ControlStep::StartReplica(_) => Some("`dayfly up` starts its replicas before the first request"),
+        ControlStep::Freeze(_) | ControlStep::Thaw(_) | ControlStep::Kill(_) | ControlStep::Leave(_) => {
             Some("`dayfly up` ends and freezes replicas by itself, not one that a client names")
         }
-        Act::Deliver(_)
-        | Act::Partition(_)
-        | Act::Heal(_)
-        | Act::Fault(_)
-        | Act::Reorder(_)
-        | Act::Broker(_)
-        | Act::Inject(_)
-        | Act::Mangle(_)
-        | Act::Save(_)
-        | Act::Spoil(_)
-        | Act::Clock(_)
-        | Act::Unbind(_)
-        | Act::Mark(_) => Some("clients reach neither the broker nor the clock of the program"),
+        ControlStep::Deliver(_)
+        | ControlStep::Partition(_)
+        | ControlStep::Heal(_)
+        | ControlStep::DeliveryFault(_)
+        | ControlStep::Reorder(_)
+        | ControlStep::SetBrokerMode(_)
+        | ControlStep::Inject(_)
+        | ControlStep::Mangle(_)
+        | ControlStep::Save(_)
+        | ControlStep::CorruptCheckpoint(_)
+        | ControlStep::ShiftClock(_)
+        | ControlStep::Unbind(_)
+        | ControlStep::ResetTraffic(_) => Some("clients reach neither the broker nor the clock of the program"),
     }
 }
 
-fn refuses_start(step: &Step) -> Option<&'static str> {
-    let Step::Act(act) = step else { return None };
-    let Act::Start(start) = &**act else { return None };
-    (!start.is_plain()).then_some("`dayfly up` starts replicas that are all alike")
+fn refuses_start(step: &ScenarioStep) -> Option<&'static str> {
+    let ScenarioStep::Control(act) = step else { return None };
+    let ControlStep::StartReplica(start) = &**act else { return None };
+    (!start.has_only_defaults()).then_some("`dayfly up` starts replicas that are all alike")
 }
 
 struct ProgramStage {
-    program: Program,
+    program: UpProcess,
     /// Pairs of a scenario label and the name of the replica that it refers to.
     labels: Vec<(String, String)>,
     started: usize,
     /// The pool to which the process returns after a successful scenario, or `None` to stop it.
-    idle: Option<Idle>,
+    idle: Option<IdlePool>,
 }
 
 impl ProgramStage {
@@ -195,18 +200,18 @@ impl ProgramStage {
         Ok(&found.with_context(|| format!("no replica has been started as {label:?}"))?.1)
     }
 
-    fn status(&mut self, label: &str) -> Result<Status> {
-        let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
-        let answer = self.request(label, &request, false)?;
-        serde_json::from_slice(&answer.body).context("the status does not match docs/reference/http-api.md")
+    fn status(&mut self, label: &str) -> Result<StatusResponse> {
+        let request = TestRequest { method: "GET".into(), path: "/v1/status".into(), ..TestRequest::default() };
+        let response = self.request(label, &request, false)?;
+        serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
 
     /// Deletes every key, so that the process can be reused for another scenario.
     fn clear(&mut self) -> Result<()> {
-        let mut client = Client::new(self.program.url())?;
+        let mut client = RawHttpClient::new(self.program.url())?;
         loop {
-            let answer = client.get("/v1/keys?limit=1000")?;
-            let page: Value = serde_json::from_slice(&answer.body)?;
+            let response = client.get("/v1/keys?limit=1000")?;
+            let page: Value = serde_json::from_slice(&response.body)?;
             let keys = page["keys"].as_array().context("no keys")?;
             if keys.is_empty() {
                 self.settle(60_000, false)?;
@@ -214,26 +219,26 @@ impl ProgramStage {
             }
             for key in keys {
                 let (kind, name) = (key["type"].as_str().context("type")?, key["key"].as_str().context("key")?);
-                let answer = client.send("DELETE", &format!("/v1/data/{kind}/{}", percent_encode(name)), &[], b"")?;
-                ensure!(answer.status == 204, "DELETE of {key}: {}", answer.status);
+                let response = client.send("DELETE", &format!("/v1/data/{kind}/{}", percent_encode(name)), &[], b"")?;
+                ensure!(response.status == 204, "DELETE of {key}: {}", response.status);
             }
             self.settle(60_000, false)?;
         }
     }
 }
 
-impl Stage for ProgramStage {
-    fn act(&mut self, act: &Act) -> Result<()> {
+impl TestBackend for ProgramStage {
+    fn act(&mut self, act: &ControlStep) -> Result<()> {
         match act {
-            Act::Start(_) => self.started += 1,
-            Act::Advance(advance) => thread::sleep(Duration::from_millis(advance.ms)),
+            ControlStep::StartReplica(_) => self.started += 1,
+            ControlStep::AdvanceTime(advance) => thread::sleep(Duration::from_millis(advance.ms)),
             _ => bail!("this runner does not support the action: {act:?}"),
         }
         Ok(())
     }
 
-    fn request(&mut self, label: &str, request: &Request, _confirmed: bool) -> Result<Answer> {
-        Client::new(&format!("{}/replicas/{}", self.program.url(), self.name(label)?))?.ask(request)
+    fn request(&mut self, label: &str, request: &TestRequest, _confirmed: bool) -> Result<TestResponse> {
+        RawHttpClient::new(&format!("{}/replicas/{}", self.program.url(), self.name(label)?))?.request(request)
     }
 
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
@@ -262,7 +267,7 @@ impl Stage for ProgramStage {
     }
 
     fn close(mut self: Box<Self>) -> Result<()> {
-        let Some(idle) = self.idle.take() else { return self.program.end().map(|_| ()) };
+        let Some(idle) = self.idle.take() else { return self.program.shut_down().map(|_| ()) };
         self.clear().context("clearing up")?;
         let count = self.labels.len();
         idle.lock().unwrap_or_else(PoisonError::into_inner).entry(count).or_default().push(self.program);

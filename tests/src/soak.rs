@@ -37,26 +37,26 @@
 //!
 //! Finally all keys, views and triggers are deleted, and must not reappear.
 
-pub mod archive;
-pub mod callee;
+pub mod canary;
 pub mod cases;
 pub mod checkpoint;
 pub mod client;
 pub mod crowd;
-pub mod diary;
+pub mod event_log;
 pub mod faults;
 pub mod finding;
 pub mod fleet;
 pub mod lane;
 pub mod outages;
+pub mod recovery;
 pub mod report;
 pub mod run;
 pub mod sample;
 pub mod settings;
 pub mod shop;
-pub mod stock;
 pub mod timeline;
 pub mod triggers;
 pub mod views;
 pub mod watcher;
+pub mod webhook;
 pub mod write;

@@ -6,88 +6,92 @@
 //! SIGKILL, after which the store is discarded.
 
 use anyhow::Result;
-use dayfly_conformance::act::Act;
-use dayfly_conformance::http::{Answer, Request};
-use dayfly_conformance::scenario::Scenario;
-use dayfly_conformance::stage::{Runner, Stage};
-use dayfly_conformance::step::Step;
+use dayfly_conformance::backend::{Runner, TestBackend};
+use dayfly_conformance::control::ControlStep;
+use dayfly_conformance::http::{TestRequest, TestResponse};
+use dayfly_conformance::scenario::ConformanceScenario;
+use dayfly_conformance::step::ScenarioStep;
 use serde_json::Value;
 
-use crate::application::{Application, Platform, StateFolder};
+use crate::application::{SpinApplication, SpinRuntime, StateFolder};
+use crate::host_settings::HostSettingPair;
 use crate::node::fresh_cluster;
-use crate::serverless::{self, Environment, Environments, FunctionStage};
-use crate::told::Told;
+use crate::serverless::{self, EnvironmentLauncher, FunctionStage, ServerlessEnvironment};
 
 /// Runs scenarios on Spin applications.
 #[derive(Clone, Copy, Debug)]
-pub struct SpinRunner(pub Platform);
+pub struct SpinRunner(pub SpinRuntime);
 
 impl Runner for SpinRunner {
     fn name(&self) -> &'static str {
         match self.0 {
-            Platform::Ours => "spin",
-            Platform::Real => "spin-real",
+            SpinRuntime::Emulator => "spin",
+            SpinRuntime::Real => "spin-real",
         }
     }
 
-    fn absence(&self) -> Option<String> {
-        self.0.absence().map(str::to_owned)
+    fn unavailable_reason(&self) -> Option<String> {
+        self.0.unavailable_reason().map(str::to_owned)
     }
 
-    fn refuses(&self, scenario: &Scenario) -> Option<String> {
-        if let Some(absence) = self.absence() {
+    fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
+        if let Some(absence) = self.unavailable_reason() {
             return Some(absence);
         }
         if scenario.steps.iter().any(|line| line.text.contains("/dropped/")) {
             return Some("counters may be read from a different instance than the one that counted".to_owned());
         }
-        if scenario.steps.iter().any(|line| matches!(&line.step, Step::Act(act) if is_announced_freeze(act))) {
+        if scenario
+            .steps
+            .iter()
+            .any(|line| matches!(&line.step, ScenarioStep::Control(act) if is_announced_freeze(act)))
+        {
             return Some("Spin has no announced freeze, and SIGSTOP gives no warning".to_owned());
         }
         serverless::refuses(scenario)
     }
 
-    fn seeds(&self, _scenario: &Scenario) -> u64 {
+    fn seeds(&self, _scenario: &ConformanceScenario) -> u64 {
         1
     }
 
-    fn open(&self, scenario: &Scenario, _seed: u64) -> Result<Box<dyn Stage>> {
-        let applications = Applications { platform: self.0, cluster: fresh_cluster(&scenario.name) };
+    fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
+        let applications = SpinLauncher { platform: self.0, cluster: fresh_cluster(&scenario.name) };
         Ok(Box::new(FunctionStage::new(scenario, Box::new(applications))))
     }
 }
 
-fn is_announced_freeze(act: &Act) -> bool {
-    matches!(act, Act::Freeze(freeze) if !freeze.abruptly)
+fn is_announced_freeze(act: &ControlStep) -> bool {
+    matches!(act, ControlStep::Freeze(freeze) if !freeze.abruptly)
 }
 
 /// Starts Spin applications that join the same cluster.
-struct Applications {
-    platform: Platform,
+struct SpinLauncher {
+    platform: SpinRuntime,
     cluster: String,
 }
 
-impl Environments for Applications {
-    fn start(&mut self, settings: &[Told]) -> Result<Box<dyn Environment>> {
+impl EnvironmentLauncher for SpinLauncher {
+    fn start(&mut self, settings: &[HostSettingPair]) -> Result<Box<dyn ServerlessEnvironment>> {
         let variables: Vec<(String, &str)> =
             settings.iter().map(|(name, value)| (name.replace('-', "_"), value.as_str())).collect();
         let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
         let state = StateFolder::new()?;
-        let application = Application::start(self.platform, &self.cluster, &state, &variables)?;
-        Ok(Box::new(Deployed { application, _state: state }))
+        let application = SpinApplication::start(self.platform, &self.cluster, &state, &variables)?;
+        Ok(Box::new(SpinEnvironment { application, _state: state }))
     }
 }
 
 /// A running Spin application and the directory of its key-value store.
-struct Deployed {
-    application: Application,
+struct SpinEnvironment {
+    application: SpinApplication,
     /// Declared last, so that the directory is deleted after the application has stopped.
     _state: StateFolder,
 }
 
-impl Environment for Deployed {
-    fn ask(&self, request: &Request) -> Result<Answer> {
-        self.application.ask(request)
+impl ServerlessEnvironment for SpinEnvironment {
+    fn request(&self, request: &TestRequest) -> Result<TestResponse> {
+        self.application.request(request)
     }
 
     fn wake(&self, seconds: f64) -> Result<Value> {
@@ -98,8 +102,8 @@ impl Environment for Deployed {
         self.application.begin_linger(seconds.ceil() as u64)
     }
 
-    fn await_filled(&self) -> Result<()> {
-        self.application.await_filled()
+    fn await_bootstrap(&self) -> Result<()> {
+        self.application.await_bootstrap()
     }
 
     fn freeze(&self) -> Result<()> {

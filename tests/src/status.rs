@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 /// A replica's response to `GET /v1/status`.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Status {
+pub struct StatusResponse {
     /// The replica's name.
     pub name: String,
     /// The replica's state digest.
@@ -14,37 +14,37 @@ pub struct Status {
     /// The number of writes that the broker has not confirmed.
     pub unsettled: u64,
     /// The progress of anti-entropy repair.
-    pub repair: Repair,
+    pub repair: RepairStatusFields,
     /// The number of live entries in the replica's store.
     pub entries: u64,
     /// The replica's incarnation, which increases with each restart.
     pub incarnation: u64,
     /// The replica's activity as combiner.
-    pub combining: Combining,
+    pub combining: CombiningStatusFields,
     /// The replica's view of the broker log.
-    pub log: Log,
+    pub log: LogStatusFields,
     /// Statistics on folding. Older versions omit this field.
     #[serde(default)]
-    pub folding: Folding,
+    pub folding: FoldingStatusFields,
 }
 
 /// Statistics on folding, the garbage collection of dead writers.
 #[derive(Clone, Debug, Default, Deserialize)]
-pub struct Folding {
+pub struct FoldingStatusFields {
     /// The number of internal entries that hold folding and token metadata.
     pub entries: u64,
 }
 
 /// Statistics on a replica's work as combiner.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Combining {
+pub struct CombiningStatusFields {
     /// The number of shares (deltas sent to the combiner) that the replica has merged.
     pub shares: u64,
 }
 
 /// A replica's view of the broker log.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Log {
+pub struct LogStatusFields {
     /// The start time of the latest snapshot that the replica knows of, or 0 if there is none.
     pub snapshot: u64,
     /// Whether the log may lack data that the replica holds. Older versions omit this field.
@@ -56,7 +56,7 @@ pub struct Log {
 
 /// The progress of a replica's anti-entropy repair.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Repair {
+pub struct RepairStatusFields {
     /// The number of repair sessions in progress.
     pub sessions: u64,
     /// The number of ranges that have not been requested yet.
@@ -67,7 +67,7 @@ pub struct Repair {
     pub expected_entries: u64,
 }
 
-impl Status {
+impl StatusResponse {
     /// Returns whether the replica has bootstrapped and has no unconfirmed writes or pending
     /// repairs.
     pub fn is_done(&self) -> bool {

@@ -4,27 +4,27 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
-use dayfly_conformance::act::{Act, Inject, Mangle, RouteKind, Save, Settings, Start, Thaw};
-use dayfly_conformance::http::{Answer, Request};
-use dayfly_conformance::scenario::Scenario;
-use dayfly_conformance::stage::{Runner, Stage};
+use dayfly_conformance::backend::{Runner, TestBackend};
+use dayfly_conformance::control::{ControlStep, Inject, Mangle, RouteKind, Save, ScenarioSettings, StartReplica, Thaw};
+use dayfly_conformance::http::{TestRequest, TestResponse};
+use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_conformance::text::Variables;
 use dayfly_core::config::Config;
-use dayfly_core::effect::{FrameId, Verdict};
+use dayfly_core::effect::{FrameId, PublishOutcome};
 use dayfly_core::http::Response;
 
-use crate::actor::{Actor, Phase};
+use crate::actor::{Actor, ActorPhase};
 use crate::broker::ActorId;
-use crate::chance::Chance;
-use crate::life::{CoreMaker, Maker};
-use crate::status::Status;
-use crate::world::World;
+use crate::instance::{CoreFactory, InstanceFactory};
+use crate::rng::SimRng;
+use crate::status::StatusResponse;
+use crate::world::VirtualCluster;
 
 /// The default inbox capacity in bytes.
 const INBOX_BYTES: usize = 16 << 20;
 
 /// How long the host waits for the publish outcomes of a suspended replica's last frames.
-const LAST_WORDS_MS: u64 = 1_000;
+const DRAIN_MS: u64 = 1_000;
 
 /// How long the host waits for the broker to confirm a write before it responds with an error.
 const CONFIRM_MS: u64 = 10_000;
@@ -35,45 +35,45 @@ pub const CLUSTER: &str = "conformance";
 /// Runs scenarios in virtual time, on instances that `M` creates.
 pub struct SteppedRunner<M> {
     name: &'static str,
-    maker: fn() -> Result<M>,
+    factory: fn() -> Result<M>,
     seeds: u64,
 }
 
-impl SteppedRunner<CoreMaker> {
+impl SteppedRunner<CoreFactory> {
     /// Returns the reference runner, which tests the native core. It is fast, so it runs each
     /// scenario with many seeds.
     pub fn core() -> Self {
-        Self::new("core", || Ok(CoreMaker), 20)
+        Self::new("core", || Ok(CoreFactory), 20)
     }
 }
 
-impl<M: Maker + 'static> SteppedRunner<M> {
+impl<M: InstanceFactory + 'static> SteppedRunner<M> {
     /// Creates a runner that runs each scenario with `seeds` seeds. A scenario or
     /// `DAYFLY_TEST_SEEDS` can override that number.
-    pub fn new(name: &'static str, maker: fn() -> Result<M>, seeds: u64) -> Self {
-        let told = std::env::var("DAYFLY_TEST_SEEDS").ok().and_then(|text| text.parse().ok());
-        Self { name, maker, seeds: told.unwrap_or(seeds) }
+    pub fn new(name: &'static str, factory: fn() -> Result<M>, seeds: u64) -> Self {
+        let from_env = std::env::var("DAYFLY_TEST_SEEDS").ok().and_then(|text| text.parse().ok());
+        Self { name, factory, seeds: from_env.unwrap_or(seeds) }
     }
 }
 
-impl<M: Maker + 'static> Runner for SteppedRunner<M> {
+impl<M: InstanceFactory + 'static> Runner for SteppedRunner<M> {
     fn name(&self) -> &'static str {
         self.name
     }
 
-    fn refuses(&self, _scenario: &Scenario) -> Option<String> {
+    fn skip_reason(&self, _scenario: &ConformanceScenario) -> Option<String> {
         None
     }
 
-    fn seeds(&self, scenario: &Scenario) -> u64 {
+    fn seeds(&self, scenario: &ConformanceScenario) -> u64 {
         scenario.seeds.unwrap_or(self.seeds)
     }
 
-    fn open(&self, scenario: &Scenario, seed: u64) -> Result<Box<dyn Stage>> {
+    fn open(&self, scenario: &ConformanceScenario, seed: u64) -> Result<Box<dyn TestBackend>> {
         Ok(Box::new(SteppedStage {
-            world: World::new(seed),
-            maker: Box::new((self.maker)()?),
-            usual: scenario.config.clone(),
+            world: VirtualCluster::new(seed),
+            factory: Box::new((self.factory)()?),
+            defaults: scenario.config.clone(),
             seed,
             stores: BTreeMap::new(),
         }))
@@ -81,59 +81,59 @@ impl<M: Maker + 'static> Runner for SteppedRunner<M> {
 }
 
 #[derive(Default)]
-struct Store {
+struct ScenarioCheckpoint {
     parts: BTreeMap<String, Vec<u8>>,
     versions: BTreeMap<ActorId, u64>,
 }
 
 struct SteppedStage {
-    world: World,
-    maker: Box<dyn Maker>,
-    usual: Settings,
+    world: VirtualCluster,
+    factory: Box<dyn InstanceFactory>,
+    defaults: ScenarioSettings,
     seed: u64,
-    stores: BTreeMap<String, Store>,
+    stores: BTreeMap<String, ScenarioCheckpoint>,
 }
 
 impl SteppedStage {
-    fn find(&self, label: &str, phase: Phase) -> Result<ActorId> {
+    fn find(&self, label: &str, phase: ActorPhase) -> Result<ActorId> {
         let id = self.world.find(label)?;
         let found = self.world.actors[id.0].phase;
         ensure!(found == phase, "{label} is {found:?}; the scenario expects {phase:?}");
         Ok(id)
     }
 
-    fn start(&mut self, start: &Start) -> Result<()> {
+    fn start(&mut self, start: &StartReplica) -> Result<()> {
         let cluster = start.cluster.as_deref().unwrap_or(CLUSTER);
         let first = !self.world.actors.iter().any(|actor| actor.config.cluster == cluster);
-        let (config, inbox_bytes) = configure(start, &self.usual, cluster, start.founder.unwrap_or(first))?;
+        let (config, inbox_bytes) = configure(start, &self.defaults, cluster, start.founder.unwrap_or(first))?;
         let number = self.world.actors.len();
-        let chance = Chance::new(self.seed, &format!("life {number} of {}", start.label));
-        let started = self.maker.start(&config, self.world.clock(start.clock_ms), chance)?;
-        let (life, effects) = match (started, &start.refused) {
+        let rng = SimRng::new(self.seed, &format!("life {number} of {}", start.label));
+        let started = self.factory.start(&config, self.world.clock(start.clock_ms), rng)?;
+        let (instance, effects) = match (started, &start.refused) {
             (Ok(started), None) => started,
-            (Err(refusal), Some(field)) => {
-                ensure!(refusal.contains(field.as_str()), "refused with {refusal:?}, which does not name {field}");
+            (Err(error), Some(field)) => {
+                ensure!(error.contains(field.as_str()), "refused with {error:?}, which does not name {field}");
                 return Ok(());
             }
             (Ok(_), Some(field)) => bail!("started, though {field} is out of bounds"),
-            (Err(refusal), None) => bail!("refused: {refusal}"),
+            (Err(error), None) => bail!("refused: {error}"),
         };
         if let Some(name) = &config.name {
-            ensure!(life.name() == *name, "the name is {:?} in place of {name:?}", life.name());
+            ensure!(instance.name() == *name, "the name is {:?} in place of {name:?}", instance.name());
         }
-        let twin = |actor: &&Actor| actor.config.cluster == cluster && actor.name == life.name();
-        let earlier = self.world.actors.iter().rposition(|actor| twin(&actor));
+        let has_same_name = |actor: &&Actor| actor.config.cluster == cluster && actor.name == instance.name();
+        let earlier = self.world.actors.iter().rposition(|actor| has_same_name(&actor));
         if let Some(earlier) = earlier {
-            let earlier = self.world.with_life(ActorId(earlier), |life, _| life.incarnation());
-            ensure!(life.incarnation() > earlier, "incarnation {} follows {earlier}", life.incarnation());
+            let earlier = self.world.with_instance(ActorId(earlier), |instance, _| instance.incarnation());
+            ensure!(instance.incarnation() > earlier, "incarnation {} follows {earlier}", instance.incarnation());
         }
-        let id = self.world.enter(&start.label, life, config, inbox_bytes);
+        let id = self.world.add_actor(&start.label, instance, config, inbox_bytes);
         self.world.actors[id.0].clock_ms = start.clock_ms;
-        self.world.absorb(id, &effects)?;
+        self.world.apply_effects(id, &effects)?;
         if let Some(store) = &start.load {
             self.load(id, store, start.load_errors)?;
         }
-        self.world.open(id, start.lease_ms).map(|_| ())
+        self.world.wake(id, start.lease_ms).map(|_| ())
     }
 
     /// Loads every part of a checkpoint in random order, which must not affect the result. Expects
@@ -141,22 +141,22 @@ impl SteppedStage {
     fn load(&mut self, id: ActorId, store: &str, errors: usize) -> Result<()> {
         let store = self.stores.get(store).with_context(|| format!("nothing was saved as {store:?}"))?;
         let mut parts: Vec<Vec<u8>> = store.parts.values().cloned().collect();
-        self.world.chance.shuffle(&mut parts);
-        let mut refused = 0;
+        self.world.rng.shuffle(&mut parts);
+        let mut rejected = 0;
         for part in parts {
-            match self.world.with_life(id, |life, now| life.load(now, &part))? {
-                Ok(effects) => self.world.absorb(id, &effects)?,
-                Err(_) => refused += 1,
+            match self.world.with_instance(id, |instance, now| instance.load(now, &part))? {
+                Ok(effects) => self.world.apply_effects(id, &effects)?,
+                Err(_) => rejected += 1,
             }
         }
-        ensure!(refused == errors, "{refused} parts were refused in place of {errors}");
+        ensure!(rejected == errors, "{rejected} parts were refused in place of {errors}");
         Ok(())
     }
 
     fn thaw(&mut self, thaw: &Thaw) -> Result<()> {
-        let id = self.find(&thaw.label, Phase::Frozen)?;
-        let lease_ms = thaw.lease_ms.or(self.world.actors[id.0].lease_ms);
-        let effects = self.world.open(id, lease_ms)?;
+        let id = self.find(&thaw.label, ActorPhase::Frozen)?;
+        let lease_ms = thaw.lease_ms.or(self.world.actors[id.0].awake_period_ms);
+        let effects = self.world.wake(id, lease_ms)?;
         ensure!(effects.started_anew == thaw.anew, "unexpected restart flag: {}", effects.started_anew);
         if let (true, Some(store)) = (effects.started_anew, &thaw.load) {
             self.load(id, store, 0)?;
@@ -166,11 +166,11 @@ impl SteppedStage {
 
     /// Ends an actor's awake period, after waiting briefly for the publish outcomes of its last
     /// frames.
-    fn end(&mut self, id: ActorId, phase: Phase) -> Result<()> {
-        self.world.shut(id, Phase::Suspending);
-        let until = self.world.now.plus_ms(LAST_WORDS_MS);
+    fn end_awake_period(&mut self, id: ActorId, phase: ActorPhase) -> Result<()> {
+        self.world.deactivate(id, ActorPhase::Suspending);
+        let until = self.world.now.plus_ms(DRAIN_MS);
         while !self.world.actors[id.0].outstanding.is_empty() && self.world.step(until, false)? {}
-        self.world.shut(id, phase);
+        self.world.deactivate(id, phase);
         Ok(())
     }
 
@@ -178,14 +178,14 @@ impl SteppedStage {
         let id = self.world.find(&save.label)?;
         let store = self.stores.entry(save.store.clone()).or_default();
         let since = store.versions.get(&id).copied().unwrap_or(0);
-        let saved = self.world.with_life(id, |life, now| life.save(now, since))?;
+        let saved = self.world.with_instance(id, |instance, now| instance.save(now, since))?;
         store.versions.insert(id, saved.version);
         let count = saved.parts.len();
         let bounds = save.parts_at_least.unwrap_or(0)..=save.parts_at_most.unwrap_or(usize::MAX);
         ensure!(bounds.contains(&count), "{count} parts have changed, not {bounds:?}");
         for part in saved.parts {
-            let proper = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-            let fits = (1..=64).contains(&part.key.len()) && part.key.bytes().all(proper);
+            let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+            let fits = (1..=64).contains(&part.key.len()) && part.key.bytes().all(is_allowed);
             ensure!(fits, "{:?} is not a valid part key", part.key);
             store.parts.insert(part.key, part.chunk);
         }
@@ -201,25 +201,25 @@ impl SteppedStage {
     }
 
     fn inject(&mut self, inject: &Inject) -> Result<()> {
-        let id = self.find(&inject.to, Phase::Awake)?;
+        let id = self.find(&inject.to, ActorPhase::Awake)?;
         let published = match &inject.from {
             Some(from) => self.published(from, inject.route)?,
             None => Vec::new(),
         };
         for body in bodies(inject, published)? {
             for _ in 0..inject.times {
-                self.world.call(id, |life, now| life.receive(now, std::slice::from_ref(&body)))?;
+                self.world.call(id, |instance, now| instance.receive(now, std::slice::from_ref(&body)))?;
             }
         }
         Ok(())
     }
 
     fn mangle(&mut self, mangle: &Mangle) -> Result<()> {
-        let id = self.find(&mangle.to, Phase::Awake)?;
+        let id = self.find(&mangle.to, ActorPhase::Awake)?;
         let bodies = self.published(&mangle.from, mangle.route)?;
         let body = bodies.first().context("it has published nothing of this kind")?;
         for changed in mangled(body) {
-            let call = self.world.call(id, |life, now| life.receive(now, std::slice::from_ref(&changed)));
+            let call = self.world.call(id, |instance, now| instance.receive(now, std::slice::from_ref(&changed)));
             call.with_context(|| format!("on {changed:02x?}"))?;
         }
         Ok(())
@@ -227,7 +227,7 @@ impl SteppedStage {
 
     fn deliver(&mut self, frames: u64, to: &str, from: Option<&str>, within_ms: u64) -> Result<()> {
         let until = self.world.now.plus_ms(within_ms);
-        let count = |world: &World| -> u64 {
+        let count = |world: &VirtualCluster| -> u64 {
             let matching = world
                 .delivered_ever
                 .iter()
@@ -244,7 +244,7 @@ impl SteppedStage {
 
     /// Sends a request, and repeats it while a decrement waits for its counter lease, as hosts do
     /// (`wit/leases.wit`).
-    fn hold(&mut self, id: ActorId, request: &Request) -> Result<Response> {
+    fn invoke_awaiting_lease(&mut self, id: ActorId, request: &TestRequest) -> Result<Response> {
         let until = self.world.now.plus_ms(CONFIRM_MS);
         let mut response = self.world.invoke(id, &to_core(request))?;
         while let Some(lease) = response.headers.iter().find(|(name, _)| name == "dayfly-lease") {
@@ -258,21 +258,21 @@ impl SteppedStage {
 
     /// Waits for the publish outcome of `frame`. No outcome within [`CONFIRM_MS`] counts as a
     /// failure.
-    fn verdict(&mut self, id: ActorId, frame: FrameId) -> Result<Verdict> {
+    fn publish_outcome(&mut self, id: ActorId, frame: FrameId) -> Result<PublishOutcome> {
         let until = self.world.now.plus_ms(CONFIRM_MS);
         loop {
-            if let Some(verdict) = self.world.actors[id.0].verdicts.get(&frame) {
-                return Ok(*verdict);
+            if let Some(outcome) = self.world.actors[id.0].outcomes.get(&frame) {
+                return Ok(*outcome);
             }
             if !self.world.step(until, false)? {
-                return Ok(Verdict::Failed);
+                return Ok(PublishOutcome::Failed);
             }
         }
     }
 
-    fn status(&mut self, label: &str) -> Result<Status> {
-        let id = self.find(label, Phase::Awake)?;
-        let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
+    fn status(&mut self, label: &str) -> Result<StatusResponse> {
+        let id = self.find(label, ActorPhase::Awake)?;
+        let request = TestRequest { method: "GET".into(), path: "/v1/status".into(), ..TestRequest::default() };
         let response = self.world.invoke(id, &to_core(&request))?;
         serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
@@ -280,13 +280,13 @@ impl SteppedStage {
     /// Returns the groups of awake replicas that are in the same cluster and can reach each other.
     fn groups(&self) -> Vec<Vec<String>> {
         let mut clusters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for actor in self.world.actors.iter().filter(|actor| actor.phase == Phase::Awake) {
+        for actor in self.world.actors.iter().filter(|actor| actor.phase == ActorPhase::Awake) {
             clusters.entry(&actor.config.cluster).or_default().push(actor.label.clone());
         }
         clusters.values().flat_map(|labels| self.world.broker.groups(labels)).collect()
     }
 
-    fn agree(&mut self) -> Result<Option<Vec<Vec<String>>>> {
+    fn converged_groups(&mut self) -> Result<Option<Vec<Vec<String>>>> {
         let groups = self.groups();
         for group in &groups {
             let mut root = None;
@@ -301,106 +301,106 @@ impl SteppedStage {
     }
 }
 
-impl Stage for SteppedStage {
-    fn act(&mut self, act: &Act) -> Result<()> {
+impl TestBackend for SteppedStage {
+    fn act(&mut self, act: &ControlStep) -> Result<()> {
         match act {
-            Act::Start(start) => self.start(start)?,
-            Act::Freeze(freeze) => {
-                let id = self.find(&freeze.label, Phase::Awake)?;
+            ControlStep::StartReplica(start) => self.start(start)?,
+            ControlStep::Freeze(freeze) => {
+                let id = self.find(&freeze.label, ActorPhase::Awake)?;
                 if freeze.abruptly {
-                    self.world.shut(id, Phase::Frozen);
+                    self.world.deactivate(id, ActorPhase::Frozen);
                 } else {
-                    self.world.call(id, |life, now| life.suspend(now))?;
-                    self.end(id, Phase::Frozen)?;
+                    self.world.call(id, |instance, now| instance.suspend(now))?;
+                    self.end_awake_period(id, ActorPhase::Frozen)?;
                 }
             }
-            Act::Thaw(thaw) => self.thaw(thaw)?,
-            Act::Kill(kill) => {
+            ControlStep::Thaw(thaw) => self.thaw(thaw)?,
+            ControlStep::Kill(kill) => {
                 let id = self.world.find(&kill.label)?;
-                ensure!(self.world.actors[id.0].phase != Phase::Dead, "{} is dead", kill.label);
-                self.world.shut(id, Phase::Dead);
+                ensure!(self.world.actors[id.0].phase != ActorPhase::Dead, "{} is dead", kill.label);
+                self.world.deactivate(id, ActorPhase::Dead);
             }
-            Act::Leave(leave) => {
-                let id = self.find(&leave.label, Phase::Awake)?;
-                self.world.call(id, |life, now| life.leave(now))?;
-                self.end(id, Phase::Dead)?;
+            ControlStep::Leave(leave) => {
+                let id = self.find(&leave.label, ActorPhase::Awake)?;
+                self.world.call(id, |instance, now| instance.leave(now))?;
+                self.end_awake_period(id, ActorPhase::Dead)?;
                 let actor = &self.world.actors[id.0];
                 self.world.broker.delete(&actor.config.cluster, &actor.name);
             }
-            Act::Advance(advance) => self.world.run_until(self.world.now.plus_ms(advance.ms))?,
-            Act::Deliver(deliver) => {
+            ControlStep::AdvanceTime(advance) => self.world.run_until(self.world.now.plus_ms(advance.ms))?,
+            ControlStep::Deliver(deliver) => {
                 self.deliver(deliver.frames, &deliver.to, deliver.from.as_deref(), deliver.within_ms)?;
             }
-            Act::Partition(partition) => {
-                for message in self.world.broker.part(partition.clone()) {
+            ControlStep::Partition(partition) => {
+                for message in self.world.broker.set_partition(partition.clone()) {
                     self.world.send(message, 0);
                 }
             }
-            Act::Heal(_) => {
+            ControlStep::Heal(_) => {
                 for message in self.world.broker.heal() {
                     self.world.send(message, 0);
                 }
             }
-            Act::Fault(fault) => self.world.broker.add_fault(fault.clone()),
-            Act::Reorder(reorder) => {
+            ControlStep::DeliveryFault(fault) => self.world.broker.add_fault(fault.clone()),
+            ControlStep::Reorder(reorder) => {
                 let id = self.world.find(&reorder.label)?;
                 self.world.reorder(id);
             }
-            Act::Broker(broker) => self.world.set_mood(broker.mood),
-            Act::Inject(inject) => self.inject(inject)?,
-            Act::Mangle(mangle) => self.mangle(mangle)?,
-            Act::Save(save) => self.save(save)?,
-            Act::Spoil(spoil) => {
+            ControlStep::SetBrokerMode(broker) => self.world.set_fault_mode(broker.mood),
+            ControlStep::Inject(inject) => self.inject(inject)?,
+            ControlStep::Mangle(mangle) => self.mangle(mangle)?,
+            ControlStep::Save(save) => self.save(save)?,
+            ControlStep::CorruptCheckpoint(spoil) => {
                 let store = self.stores.get_mut(&spoil.store).context("nothing was saved")?;
                 let part = store.parts.values_mut().next().context("the store is empty")?;
                 part.truncate(part.len() / 2);
             }
-            Act::Clock(clock) => {
+            ControlStep::ShiftClock(clock) => {
                 let id = self.world.find(&clock.label)?;
                 self.world.actors[id.0].clock_ms += clock.by_ms;
             }
-            Act::Unbind(unbind) => {
+            ControlStep::Unbind(unbind) => {
                 let id = self.world.find(&unbind.label)?;
                 let actor = &self.world.actors[id.0];
                 self.world.broker.delete(&actor.config.cluster, &actor.name);
             }
-            Act::Mark(_) => self.world.delivered.clear(),
+            ControlStep::ResetTraffic(_) => self.world.delivered.clear(),
         }
         Ok(())
     }
 
-    fn request(&mut self, label: &str, request: &Request, confirmed: bool) -> Result<Answer> {
-        let id = self.find(label, Phase::Awake)?;
-        let response = self.hold(id, request)?;
+    fn request(&mut self, label: &str, request: &TestRequest, confirmed: bool) -> Result<TestResponse> {
+        let id = self.find(label, ActorPhase::Awake)?;
+        let response = self.invoke_awaiting_lease(id, request)?;
         if let (true, Some(frame)) = (confirmed, response.after)
-            && self.verdict(id, frame)? != Verdict::Confirmed
+            && self.publish_outcome(id, frame)? != PublishOutcome::Confirmed
         {
             return Ok(unconfirmed(&self.world.actors[id.0].name));
         }
-        Ok(Answer { status: response.status, headers: response.headers, body: response.body })
+        Ok(TestResponse { status: response.status, headers: response.headers, body: response.body })
     }
 
     fn settle(&mut self, within_ms: u64, quiet: bool) -> Result<Vec<Vec<String>>> {
         let until = self.world.now.plus_ms(within_ms);
         loop {
-            if self.world.is_still(quiet)
-                && let Some(groups) = self.agree()?
+            if self.world.is_idle(quiet)
+                && let Some(groups) = self.converged_groups()?
             {
                 return Ok(groups);
             }
             if !self.world.step(until, false)? {
-                let unrest = self.world.unrest();
-                let mut told = Vec::new();
+                let pending = self.world.describe_pending();
+                let mut statuses = Vec::new();
                 for label in self.awake() {
-                    told.push(format!("{label}: {:?}", self.status(&label)?));
+                    statuses.push(format!("{label}: {:?}", self.status(&label)?));
                 }
-                bail!("not settled within {within_ms} ms: {unrest}; {}", told.join(", "));
+                bail!("not settled within {within_ms} ms: {pending}; {}", statuses.join(", "));
             }
         }
     }
 
     fn awake(&self) -> Vec<String> {
-        let awake = self.world.actors.iter().filter(|actor| actor.phase == Phase::Awake);
+        let awake = self.world.actors.iter().filter(|actor| actor.phase == ActorPhase::Awake);
         awake.map(|actor| actor.label.clone()).collect()
     }
 
@@ -412,7 +412,7 @@ impl Stage for SteppedStage {
         self.world.actors.iter().map(|actor| actor.label.clone()).collect()
     }
 
-    fn is_still(&self) -> bool {
+    fn is_paused_between_calls(&self) -> bool {
         true
     }
 
@@ -424,9 +424,14 @@ impl Stage for SteppedStage {
 
 /// Builds a replica's configuration from its start step and the scenario's defaults. Also returns
 /// its inbox capacity in bytes.
-pub fn configure(start: &Start, usual: &Settings, cluster: &str, founder: bool) -> Result<(Config, usize)> {
-    let own = &start.config;
-    let mut config = Config::usual(cluster);
+pub fn configure(
+    start: &StartReplica,
+    defaults: &ScenarioSettings,
+    cluster: &str,
+    founder: bool,
+) -> Result<(Config, usize)> {
+    let overrides = &start.config;
+    let mut config = Config::with_defaults(cluster);
     config.name = match (&start.name, start.unnamed) {
         (Some(name), _) => Some(name.string(&Variables::new())?),
         (None, true) => None,
@@ -439,31 +444,31 @@ pub fn configure(start: &Start, usual: &Settings, cluster: &str, founder: bool) 
     }
     macro_rules! take {
         ($($field:ident),*) => {
-            $(if let Some(value) = own.$field.clone().or_else(|| usual.$field.clone()) { config.$field = value; })*
+            $(if let Some(value) = overrides.$field.clone().or_else(|| defaults.$field.clone()) { config.$field = value; })*
         };
     }
     take!(host, component_hash, frame_bytes, retention_ms, skew_ms, burst_ms, repair_bytes, store_bytes);
     take!(combine_above, combine_ms, log_bytes);
     // A founder skips bootstrapping, unless its start step sets `bootstrap_ms` explicitly.
-    if let Some(value) = own.bootstrap_ms.or(usual.bootstrap_ms.filter(|_| !founder)) {
+    if let Some(value) = overrides.bootstrap_ms.or(defaults.bootstrap_ms.filter(|_| !founder)) {
         config.bootstrap_ms = value;
     }
-    let inbox_bytes = own.inbox_bytes.or(usual.inbox_bytes).unwrap_or(INBOX_BYTES);
+    let inbox_bytes = overrides.inbox_bytes.or(defaults.inbox_bytes).unwrap_or(INBOX_BYTES);
     Ok((config, inbox_bytes))
 }
 
 /// Builds a host's response to a write that the broker did not confirm (`response.after` in
 /// `wit/api.wit`).
-fn unconfirmed(name: &str) -> Answer {
+fn unconfirmed(name: &str) -> TestResponse {
     let message = "the write is applied here and will be sent again; its frame was not confirmed";
     let body = serde_json::json!({ "error": { "code": "unconfirmed", "message": message } });
     let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let headers = vec![header("content-type", "application/json"), header("dayfly-replica", name)];
-    Answer { status: 503, headers, body: body.to_string().into_bytes() }
+    TestResponse { status: 503, headers, body: body.to_string().into_bytes() }
 }
 
 /// Converts a scenario request to the core's type.
-pub fn to_core(request: &Request) -> dayfly_core::http::Request {
+pub fn to_core(request: &TestRequest) -> dayfly_core::http::Request {
     dayfly_core::http::Request {
         method: request.method.clone(),
         path: request.path.clone(),
@@ -474,8 +479,8 @@ pub fn to_core(request: &Request) -> dayfly_core::http::Request {
 }
 
 /// Converts a core request to the scenario type.
-pub fn from_core(request: &dayfly_core::http::Request) -> Request {
-    Request {
+pub fn from_core(request: &dayfly_core::http::Request) -> TestRequest {
+    TestRequest {
         method: request.method.clone(),
         path: request.path.clone(),
         query: request.query.clone(),

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 use std::sync::OnceLock;
 
-use dayfly_core::frame::{Body, Combined, Frame, Want};
+use dayfly_core::frame::{Combined, Frame, FrameBody, RepairQuery};
 
 /// Returns whether tracing is enabled.
 pub fn is_on() -> bool {
@@ -13,48 +13,50 @@ pub fn is_on() -> bool {
 }
 
 /// Returns a one-line summary of an encoded frame.
-pub fn outline(body: &[u8], cluster: &str) -> String {
+pub fn summarize(body: &[u8], cluster: &str) -> String {
     let frame = match Frame::decode(body, cluster) {
         Ok(frame) => frame,
-        Err(refused) => return format!("{} bytes: {refused:?}", body.len()),
+        Err(error) => return format!("{} bytes: {error:?}", body.len()),
     };
     let mut line = format!("{:?} ", frame.root).chars().take(40).collect::<String>();
     let _ = match frame.body {
-        Body::Beat => write!(line, "heartbeat"),
-        Body::Wake => write!(line, "wake"),
-        Body::Delta(chunk) => write!(line, "delta of {} parts", chunk.parts.len()),
-        Body::Ask(ask) => match ask.want {
-            Want::All { ranges, .. } => {
-                write!(line, "repair request {:x} for all of {} ranges", ask.session, ranges.len())
+        FrameBody::Heartbeat => write!(line, "heartbeat"),
+        FrameBody::Wake => write!(line, "wake"),
+        FrameBody::Delta(chunk) => write!(line, "delta of {} parts", chunk.parts.len()),
+        FrameBody::RepairRequest(request) => match request.query {
+            RepairQuery::All { ranges, .. } => {
+                write!(line, "repair request {:x} for all of {} ranges", request.session, ranges.len())
             }
-            Want::Sketched { .. } => write!(line, "repair request {:x} with a sketch", ask.session),
-            Want::Described { .. } => write!(line, "repair request {:x} with a description", ask.session),
-            Want::Missed(_) => write!(line, "repair request {:x} for what it missed", ask.session),
-            Want::Near { .. } => write!(line, "repair request {:x} with a fast-path sketch", ask.session),
+            RepairQuery::Sketched { .. } => write!(line, "repair request {:x} with a sketch", request.session),
+            RepairQuery::Described { .. } => write!(line, "repair request {:x} with a description", request.session),
+            RepairQuery::Missed(_) => write!(line, "repair request {:x} for what it missed", request.session),
+            RepairQuery::FastRepair { .. } => {
+                write!(line, "repair request {:x} with a fast-path sketch", request.session)
+            }
         },
-        Body::Answer(answer) => write!(
+        FrameBody::RepairResponse(response) => write!(
             line,
             "repair response {:x}: {} parts, last {}, undecoded {}, outline {}",
-            answer.session,
-            answer.chunk.parts.len(),
-            answer.last,
-            answer.undecoded,
-            answer.outline.len()
+            response.session,
+            response.chunk.parts.len(),
+            response.last,
+            response.undecoded,
+            response.outline.len()
         ),
-        Body::Members(members) => write!(line, "{} members", members.iter().count()),
-        Body::Share(chunk) => write!(line, "share of {} parts", chunk.parts.len()),
-        Body::Combined(Combined { members, tally, chunk }) => {
+        FrameBody::Members(members) => write!(line, "{} members", members.iter().count()),
+        FrameBody::Share(chunk) => write!(line, "share of {} parts", chunk.parts.len()),
+        FrameBody::Combined(Combined { members, packed: tally, chunk }) => {
             let (members, counts, parts) = (members.iter().count(), tally.entry_count(), chunk.parts.len());
             write!(line, "combined, {members} members, {counts} counts, {parts} parts")
         }
-        Body::Lease(_) => write!(line, "lease"),
-        Body::Fire(name, _) => write!(line, "fire {name}"),
-        Body::Probe(_) => write!(line, "probe"),
-        Body::Handover(_) => write!(line, "handover"),
-        Body::SnapshotDue => write!(line, "snapshot due"),
-        Body::Near(near) => write!(line, "fast-path repair response to {:x}", near.session),
-        Body::Link(link) => {
-            write!(line, "link {}, {:?}, {} parts", link.number, link.claim, link.chunk.parts.len())
+        FrameBody::Lease(_) => write!(line, "lease"),
+        FrameBody::Fire(name, _) => write!(line, "fire {name}"),
+        FrameBody::Probe(_) => write!(line, "probe"),
+        FrameBody::Handover(_) => write!(line, "handover"),
+        FrameBody::SnapshotDue => write!(line, "snapshot due"),
+        FrameBody::FastRepair(near) => write!(line, "fast-path repair response to {:x}", near.session),
+        FrameBody::Link(link) => {
+            write!(line, "link {}, {:?}, {} parts", link.number, link.position, link.chunk.parts.len())
         }
     };
     format!("{} bytes, complete {}, {line}", body.len(), frame.complete)

@@ -5,43 +5,43 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::act::Mood;
+use dayfly_conformance::control::ScenarioBrokerMode;
 use dayfly_core::config::{Config, FRAME_SLACK_BYTES};
-use dayfly_core::effect::{Effects, Receipt, Verdict};
+use dayfly_core::effect::{Effects, PublishOutcome, Receipt};
 use dayfly_core::http::{Request, Response};
 use dayfly_core::time::Timestamp;
 
-use crate::actor::{Actor, LEASE_MS, Phase};
-use crate::broker::{ActorId, Broker, Fate, Message, Queue, kind};
-use crate::chance::Chance;
-use crate::life::Life;
+use crate::actor::{AWAKE_PERIOD_MS, Actor, ActorPhase};
+use crate::broker::{ActorId, BrokerQueue, DeliveryEffect, VirtualBrokerMessage, VirtualTimeBroker, kind};
+use crate::instance::SimInstance;
+use crate::rng::SimRng;
 use crate::trace;
 
 /// The virtual time at the start of every scenario: 2026-01-01 00:00 UTC.
-const BEGIN: Timestamp = Timestamp(1_767_225_600_000);
+const START_TIME: Timestamp = Timestamp(1_767_225_600_000);
 
 /// The maximum number of frames in one `receive` call.
 const BATCH_MAX: usize = 256;
 
-enum Event {
-    Arrival(Message),
+enum VirtualClusterEvent {
+    Arrival(VirtualBrokerMessage),
     Receipt(ActorId, Receipt),
 }
 
 /// One or more simulated clusters that share a broker and a virtual clock.
-pub struct World {
+pub struct VirtualCluster {
     /// The true virtual time, from which a replica's clock may be offset.
     pub now: Timestamp,
     /// The broker that carries all frames.
-    pub broker: Broker,
+    pub broker: VirtualTimeBroker,
     /// All replica incarnations in start order, including dead ones.
     pub actors: Vec<Actor>,
     /// The RNG for network latencies, and for choices whose order is unspecified.
-    pub chance: Chance,
+    pub rng: SimRng,
     /// Whether delivery latencies are random.
     jitter: bool,
-    events: BTreeMap<(Timestamp, u64), Event>,
-    waiting: Vec<Message>,
+    events: BTreeMap<(Timestamp, u64), VirtualClusterEvent>,
+    waiting: Vec<VirtualBrokerMessage>,
     events_made: u64,
     turns: usize,
     /// The number of frames and bytes delivered since the last mark step, by receiver label.
@@ -50,15 +50,15 @@ pub struct World {
     pub delivered_ever: BTreeMap<(String, String), u64>,
 }
 
-impl World {
+impl VirtualCluster {
     /// Creates a simulation with no replicas. With seed 0, every delivery takes one millisecond.
     /// Other seeds use random latencies.
     pub fn new(seed: u64) -> Self {
         Self {
-            now: BEGIN,
-            broker: Broker::default(),
+            now: START_TIME,
+            broker: VirtualTimeBroker::default(),
             actors: Vec::new(),
-            chance: Chance::new(seed, "world"),
+            rng: SimRng::new(seed, "world"),
             jitter: seed > 0,
             events: BTreeMap::new(),
             waiting: Vec::new(),
@@ -76,10 +76,16 @@ impl World {
 
     /// Adds a started instance as a frozen actor. Its inbox is declared here, before any of its
     /// frames are published.
-    pub fn enter(&mut self, label: &str, life: Box<dyn Life>, config: Config, inbox_bytes: usize) -> ActorId {
-        let name = life.name();
+    pub fn add_actor(
+        &mut self,
+        label: &str,
+        instance: Box<dyn SimInstance>,
+        config: Config,
+        inbox_bytes: usize,
+    ) -> ActorId {
+        let name = instance.name();
         self.broker.declare(&config.cluster, &name, inbox_bytes, config.retention_ms);
-        self.actors.push(Actor::new(label, life, config, inbox_bytes));
+        self.actors.push(Actor::new(label, instance, config, inbox_bytes));
         ActorId(self.actors.len() - 1)
     }
 
@@ -94,11 +100,11 @@ impl World {
     pub fn call(
         &mut self,
         id: ActorId,
-        call: impl FnOnce(&mut dyn Life, Timestamp) -> Result<Effects>,
+        call: impl FnOnce(&mut dyn SimInstance, Timestamp) -> Result<Effects>,
     ) -> Result<Effects> {
         let now = self.clock(self.actors[id.0].clock_ms);
-        let effects = call(&mut *self.actors[id.0].life, now)?;
-        self.absorb(id, &effects)?;
+        let effects = call(&mut *self.actors[id.0].instance, now)?;
+        self.apply_effects(id, &effects)?;
         Ok(effects)
     }
 
@@ -106,7 +112,7 @@ impl World {
     pub fn invoke(&mut self, id: ActorId, request: &Request) -> Result<Response> {
         let now = self.clock(self.actors[id.0].clock_ms);
         let actor = &mut self.actors[id.0];
-        let response = actor.life.invoke(now, request)?;
+        let response = actor.instance.invoke(now, request)?;
         if let Some(after) = response.after {
             // The response may wait for a frame that was emitted earlier, if the write depends on
             // its contents.
@@ -114,24 +120,24 @@ impl World {
                 actor.awaited.insert(after);
             }
         }
-        self.absorb(id, &response.effects)?;
+        self.apply_effects(id, &response.effects)?;
         Ok(response)
     }
 
     /// Calls an instance without applying any effects, as needed for `save` and for `load` before
     /// `wake`.
-    pub fn with_life<T>(&mut self, id: ActorId, call: impl FnOnce(&mut dyn Life, Timestamp) -> T) -> T {
+    pub fn with_instance<T>(&mut self, id: ActorId, call: impl FnOnce(&mut dyn SimInstance, Timestamp) -> T) -> T {
         let now = self.clock(self.actors[id.0].clock_ms);
-        call(&mut *self.actors[id.0].life, now)
+        call(&mut *self.actors[id.0].instance, now)
     }
 
     /// Applies the effects of a call, and checks them against the guarantees in wit/.
-    pub fn absorb(&mut self, id: ActorId, effects: &Effects) -> Result<()> {
+    pub fn apply_effects(&mut self, id: ActorId, effects: &Effects) -> Result<()> {
         for frame in &effects.frames {
             let actor = &mut self.actors[id.0];
             ensure!(actor.ids.insert(frame.id), "two frames have the id {}", frame.id.0);
-            let most = actor.config.frame_bytes + FRAME_SLACK_BYTES;
-            ensure!(frame.body.len() <= most as usize, "a frame of {} bytes, more than {most}", frame.body.len());
+            let limit = actor.config.frame_bytes + FRAME_SLACK_BYTES;
+            ensure!(frame.body.len() <= limit as usize, "a frame of {} bytes, more than {limit}", frame.body.len());
             if actor.awaited.remove(&frame.id) {
                 actor.unconfirmed.insert(frame.id);
             }
@@ -139,16 +145,16 @@ impl World {
             actor.published.push((kind(&frame.route), frame.body.clone()));
             let (label, cluster) = (actor.label.clone(), actor.config.cluster.clone());
             if trace::is_on() {
-                let (at, outline) = (self.now.since_ms(BEGIN), trace::outline(&frame.body, &cluster));
-                eprintln!("{at:>8} {label} sends {:?} to {:?}: {outline}", frame.id, frame.route);
+                let (at, summary) = (self.now.since_ms(START_TIME), trace::summarize(&frame.body, &cluster));
+                eprintln!("{at:>8} {label} sends {:?} to {:?}: {summary}", frame.id, frame.route);
             }
-            let (messages, verdict) = self.broker.publish(id, &label, &cluster, frame, self.now);
+            let (messages, outcome) = self.broker.publish(id, &label, &cluster, frame, self.now);
             for message in messages {
                 self.send(message, 0);
             }
-            if let Some(verdict) = verdict {
+            if let Some(outcome) = outcome {
                 let due = self.now.plus_ms(self.latency_ms());
-                self.push(due, Event::Receipt(id, Receipt { id: frame.id, verdict }));
+                self.push(due, VirtualClusterEvent::Receipt(id, Receipt { id: frame.id, verdict: outcome }));
             }
         }
         let actor = &mut self.actors[id.0];
@@ -164,35 +170,35 @@ impl World {
         if effects.started_anew {
             self.requeue(id);
         }
-        let taken = &mut self.actors[id.0].taken;
+        let taken = &mut self.actors[id.0].unacknowledged;
         while taken.pop_front_if(|(number, _)| *number <= effects.done_with).is_some() {}
         if serves_now {
             self.wake_waiting();
         }
         if effects.replay {
             let log = self.broker.log(&self.actors[id.0].config.cluster).to_vec();
-            self.call(id, |life, now| life.replay(now, &log, true))?;
+            self.call(id, |instance, now| instance.replay(now, &log, true))?;
         }
         Ok(())
     }
 
     /// Starts or renews an actor's awake period, during which it receives frames and ticks.
-    pub fn open(&mut self, id: ActorId, lease_ms: Option<u64>) -> Result<Effects> {
+    pub fn wake(&mut self, id: ActorId, awake_period_ms: Option<u64>) -> Result<Effects> {
         let now = self.now;
         let actor = &mut self.actors[id.0];
-        actor.phase = Phase::Awake;
-        actor.lease_ms = lease_ms;
-        actor.renew = if lease_ms.is_none() { now.plus_ms(LEASE_MS / 2) } else { Timestamp(u64::MAX) };
+        actor.phase = ActorPhase::Awake;
+        actor.awake_period_ms = awake_period_ms;
+        actor.renew = if awake_period_ms.is_none() { now.plus_ms(AWAKE_PERIOD_MS / 2) } else { Timestamp(u64::MAX) };
         self.broker.expire(now);
         let actor = &self.actors[id.0];
         self.broker.declare(&actor.config.cluster, &actor.name, actor.inbox_bytes, actor.config.retention_ms);
         // Redeliver the messages that had no consumer, since this actor can act as combiner.
         self.wake_waiting();
-        self.call(id, |life, now| life.wake(now, now.plus_ms(lease_ms.unwrap_or(LEASE_MS))))
+        self.call(id, |instance, now| instance.wake(now, now.plus_ms(awake_period_ms.unwrap_or(AWAKE_PERIOD_MS))))
     }
 
     /// Moves an actor out of the awake phase, so that it receives no more frames or ticks.
-    pub fn shut(&mut self, id: ActorId, phase: Phase) {
+    pub fn deactivate(&mut self, id: ActorId, phase: ActorPhase) {
         let now = self.now;
         let actor = &mut self.actors[id.0];
         actor.phase = phase;
@@ -203,70 +209,75 @@ impl World {
 
     /// Requeues an actor's unacknowledged messages from the `combiner` queue for the next combiner.
     fn requeue(&mut self, id: ActorId) {
-        for (_, message) in std::mem::take(&mut self.actors[id.0].taken) {
+        for (_, message) in std::mem::take(&mut self.actors[id.0].unacknowledged) {
             self.send(message, 0);
         }
     }
 
     /// Reports publish outcomes to an actor.
-    pub fn tell(&mut self, id: ActorId, receipts: &[Receipt]) -> Result<()> {
+    pub fn report_receipts(&mut self, id: ActorId, receipts: &[Receipt]) -> Result<()> {
         for receipt in receipts {
             self.actors[id.0].outstanding.remove(&receipt.id);
             self.actors[id.0].unconfirmed.remove(&receipt.id);
-            self.actors[id.0].verdicts.insert(receipt.id, receipt.verdict);
+            self.actors[id.0].outcomes.insert(receipt.id, receipt.verdict);
         }
-        self.call(id, |life, now| life.settle(now, receipts)).map(|_| ())
+        self.call(id, |instance, now| instance.settle(now, receipts)).map(|_| ())
     }
 
     /// Simulates a broken connection by reporting all of an actor's outstanding frames as failed.
     pub fn fail_outstanding(&mut self, id: ActorId) -> Result<()> {
-        self.events.retain(|_, event| !matches!(event, Event::Receipt(whom, _) if *whom == id));
+        self.events.retain(|_, event| !matches!(event, VirtualClusterEvent::Receipt(target, _) if *target == id));
         let failed: Vec<_> = self.actors[id.0].outstanding.iter().copied().collect();
         if failed.is_empty() {
             return Ok(());
         }
-        let receipts: Vec<_> = failed.into_iter().map(|id| Receipt { id, verdict: Verdict::Failed }).collect();
-        self.tell(id, &receipts)
+        let receipts: Vec<_> = failed.into_iter().map(|id| Receipt { id, verdict: PublishOutcome::Failed }).collect();
+        self.report_receipts(id, &receipts)
     }
 
     /// Sets the broker's fault mode. When the broker recovers, publishers receive the outcomes that
     /// it withheld.
-    pub fn set_mood(&mut self, mood: Mood) {
-        let earlier = std::mem::replace(&mut self.broker.mood, mood);
-        if mood != Mood::Fine {
+    pub fn set_fault_mode(&mut self, mode: ScenarioBrokerMode) {
+        let earlier = std::mem::replace(&mut self.broker.fault_mode, mode);
+        if mode != ScenarioBrokerMode::Fine {
             return;
         }
-        let verdict = match earlier {
-            Mood::Fine | Mood::Refusing => return,
-            Mood::Silent => Verdict::Confirmed,
-            Mood::Hanging => Verdict::Failed,
+        let outcome = match earlier {
+            ScenarioBrokerMode::Fine | ScenarioBrokerMode::Refusing => return,
+            ScenarioBrokerMode::Silent => PublishOutcome::Confirmed,
+            ScenarioBrokerMode::Hanging => PublishOutcome::Failed,
         };
-        let told: BTreeSet<_> = (self.events.values())
-            .filter_map(|event| if let Event::Receipt(id, receipt) = event { Some((*id, receipt.id)) } else { None })
+        let scheduled: BTreeSet<_> = (self.events.values())
+            .filter_map(|event| {
+                if let VirtualClusterEvent::Receipt(id, receipt) = event { Some((*id, receipt.id)) } else { None }
+            })
             .collect();
         for at in 0..self.actors.len() {
             for id in self.actors[at].outstanding.clone() {
-                if !told.contains(&(ActorId(at), id)) {
-                    self.push(self.now.plus_ms(1), Event::Receipt(ActorId(at), Receipt { id, verdict }));
+                if !scheduled.contains(&(ActorId(at), id)) {
+                    self.push(
+                        self.now.plus_ms(1),
+                        VirtualClusterEvent::Receipt(ActorId(at), Receipt { id, verdict: outcome }),
+                    );
                 }
             }
         }
     }
 
     /// Schedules a message's arrival after the network latency plus `extra_ms`.
-    pub fn send(&mut self, message: Message, extra_ms: u64) {
+    pub fn send(&mut self, message: VirtualBrokerMessage, extra_ms: u64) {
         let due = self.now.plus_ms(self.latency_ms() + extra_ms);
-        self.push(due, Event::Arrival(message));
+        self.push(due, VirtualClusterEvent::Arrival(message));
     }
 
     /// Reverses the order of the queued and in-flight messages for an actor's inbox.
     pub fn reorder(&mut self, id: ActorId) {
         let actor = &self.actors[id.0];
-        let (cluster, inbox) = (actor.config.cluster.clone(), Queue::Inbox(actor.name.clone()));
+        let (cluster, inbox) = (actor.config.cluster.clone(), BrokerQueue::SimulatedInbox(actor.name.clone()));
         self.broker.reverse(&cluster, &actor.name);
-        let bound = |event: &Event| match event {
-            Event::Arrival(message) => message.cluster == cluster && message.queue == inbox,
-            Event::Receipt(..) => false,
+        let bound = |event: &VirtualClusterEvent| match event {
+            VirtualClusterEvent::Arrival(message) => message.cluster == cluster && message.queue == inbox,
+            VirtualClusterEvent::Receipt(..) => false,
         };
         let keys: Vec<_> = self.events.iter().filter(|(_, event)| bound(event)).map(|(key, _)| *key).collect();
         let mut events: Vec<_> = keys.iter().filter_map(|key| self.events.remove(key)).collect();
@@ -275,10 +286,10 @@ impl World {
     }
 
     fn latency_ms(&mut self) -> u64 {
-        if self.jitter { 1 + self.chance.below(20) } else { 1 }
+        if self.jitter { 1 + self.rng.below(20) } else { 1 }
     }
 
-    fn push(&mut self, due: Timestamp, event: Event) {
+    fn push(&mut self, due: Timestamp, event: VirtualClusterEvent) {
         self.events_made += 1;
         self.events.insert((due, self.events_made), event);
     }
@@ -291,23 +302,23 @@ impl World {
 
     /// Picks the actor that consumes `message`. For an inbox, that is the latest actor with its
     /// name.
-    fn receiver(&mut self, message: &Message) -> Option<ActorId> {
+    fn receiver(&mut self, message: &VirtualBrokerMessage) -> Option<ActorId> {
         let here = |actor: &Actor| actor.config.cluster == message.cluster;
         let candidates: Vec<usize> = match &message.queue {
-            Queue::Inbox(name) => {
+            BrokerQueue::SimulatedInbox(name) => {
                 let last = self.actors.iter().rposition(|actor| here(actor) && actor.name == *name);
                 return last.map(ActorId);
             }
-            Queue::Anyone => {
+            BrokerQueue::Anyone => {
                 let serves = |at: &usize| {
                     let actor = &self.actors[*at];
-                    let awake = actor.phase == Phase::Awake && actor.serves_anyone;
-                    here(actor) && awake && self.broker.hears(&message.sender, &actor.label)
+                    let awake = actor.phase == ActorPhase::Awake && actor.serves_anyone;
+                    here(actor) && awake && self.broker.can_reach(&message.sender, &actor.label)
                 };
                 (0..self.actors.len()).filter(serves).collect()
             }
-            Queue::Combiner => {
-                let first = self.actors.iter().position(|actor| here(actor) && actor.phase == Phase::Awake);
+            BrokerQueue::Combiner => {
+                let first = self.actors.iter().position(|actor| here(actor) && actor.phase == ActorPhase::Awake);
                 return first.map(ActorId);
             }
         };
@@ -315,7 +326,7 @@ impl World {
             return None;
         }
         let turn = if self.jitter {
-            usize::try_from(self.chance.below(candidates.len() as u64)).unwrap_or(0)
+            usize::try_from(self.rng.below(candidates.len() as u64)).unwrap_or(0)
         } else {
             self.turns += 1;
             self.turns % candidates.len()
@@ -323,38 +334,38 @@ impl World {
         Some(ActorId(candidates[turn]))
     }
 
-    fn arrive(&mut self, message: Message) -> Result<()> {
+    fn arrive(&mut self, message: VirtualBrokerMessage) -> Result<()> {
         if message.expires.is_some_and(|expires| expires < self.now) {
             return Ok(());
         }
         let Some(id) = self.receiver(&message) else {
-            if message.queue == Queue::Anyone || message.queue == Queue::Combiner {
+            if message.queue == BrokerQueue::Anyone || message.queue == BrokerQueue::Combiner {
                 self.waiting.push(message);
             }
             return Ok(());
         };
         let label = self.actors[id.0].label.clone();
-        match self.broker.fate(&message, &label) {
-            Fate::Arrives => {}
-            Fate::Lost => return Ok(()),
-            Fate::Twice(later_ms) => self.send(message.clone(), later_ms),
-            Fate::Late(late_ms) => {
+        match self.broker.delivery_effect(&message, &label) {
+            DeliveryEffect::Arrives => {}
+            DeliveryEffect::Lost => return Ok(()),
+            DeliveryEffect::Twice(later_ms) => self.send(message.clone(), later_ms),
+            DeliveryEffect::Late(late_ms) => {
                 self.send(message, late_ms);
                 return Ok(());
             }
-            Fate::Held => {
+            DeliveryEffect::Held => {
                 self.broker.hold(message);
                 return Ok(());
             }
         }
         match message.queue {
-            Queue::Inbox(_) => self.broker.store(message),
-            Queue::Anyone | Queue::Combiner => self.receive(id, vec![message])?,
+            BrokerQueue::SimulatedInbox(_) => self.broker.store(message),
+            BrokerQueue::Anyone | BrokerQueue::Combiner => self.receive(id, vec![message])?,
         }
         Ok(())
     }
 
-    fn receive(&mut self, id: ActorId, messages: Vec<Message>) -> Result<()> {
+    fn receive(&mut self, id: ActorId, messages: Vec<VirtualBrokerMessage>) -> Result<()> {
         let label = self.actors[id.0].label.clone();
         let (frames, bytes) = self.delivered.entry(label.clone()).or_default();
         *frames += messages.len() as u64;
@@ -363,33 +374,33 @@ impl World {
             *self.delivered_ever.entry((label.clone(), message.sender.clone())).or_default() += 1;
         }
         if trace::is_on() {
-            let at = self.now.since_ms(BEGIN);
+            let at = self.now.since_ms(START_TIME);
             for message in &messages {
-                let outline = trace::outline(&message.body, &message.cluster);
-                eprintln!("{at:>8} {label} receives of {} by {:?}: {outline}", message.sender, message.route);
+                let summary = trace::summarize(&message.body, &message.cluster);
+                eprintln!("{at:>8} {label} receives of {} by {:?}: {summary}", message.sender, message.route);
             }
         }
         let bodies: Vec<Vec<u8>> = messages.iter().map(|message| message.body.to_vec()).collect();
         let actor = &mut self.actors[id.0];
         for message in messages {
             actor.received += 1;
-            if message.queue == Queue::Combiner {
-                actor.taken.push_back((actor.received, message));
+            if message.queue == BrokerQueue::Combiner {
+                actor.unacknowledged.push_back((actor.received, message));
             }
         }
-        self.call(id, |life, now| life.receive(now, &bodies)).map(|_| ())
+        self.call(id, |instance, now| instance.receive(now, &bodies)).map(|_| ())
     }
 
     /// Delivers up to `limit` inbox messages to each awake actor. Returns whether any were
     /// delivered.
-    fn drain(&mut self, most: usize) -> Result<bool> {
+    fn drain(&mut self, limit: usize) -> Result<bool> {
         let mut any = false;
         for at in 0..self.actors.len() {
             let actor = &self.actors[at];
-            if actor.phase != Phase::Awake {
+            if actor.phase != ActorPhase::Awake {
                 continue;
             }
-            let messages = self.broker.take(&actor.config.cluster, &actor.name, most, self.now);
+            let messages = self.broker.take(&actor.config.cluster, &actor.name, limit, self.now);
             if !messages.is_empty() {
                 any = true;
                 self.receive(ActorId(at), messages)?;
@@ -400,7 +411,7 @@ impl World {
 
     /// Returns the true time of an actor's next timer: a tick or the renewal of its awake period.
     fn due(&self, actor: &Actor) -> Option<Timestamp> {
-        if actor.phase != Phase::Awake {
+        if actor.phase != ActorPhase::Awake {
             return None;
         }
         let tick = actor.next_tick.map(|tick| {
@@ -428,18 +439,18 @@ impl World {
         if event == Some(next) {
             let (_, event) = self.events.pop_first().context("there is an event")?;
             match event {
-                Event::Arrival(message) => self.arrive(message)?,
-                Event::Receipt(id, receipt) => match self.actors[id.0].phase {
-                    Phase::Awake | Phase::Suspending => self.tell(id, &[receipt])?,
-                    Phase::Frozen | Phase::Dead => {}
+                VirtualClusterEvent::Arrival(message) => self.arrive(message)?,
+                VirtualClusterEvent::Receipt(id, receipt) => match self.actors[id.0].phase {
+                    ActorPhase::Awake | ActorPhase::Suspending => self.report_receipts(id, &[receipt])?,
+                    ActorPhase::Frozen | ActorPhase::Dead => {}
                 },
             }
         } else if let Some((_, id)) = call {
             if self.actors[id.0].renew <= self.now {
-                self.open(id, None)?;
+                self.wake(id, None)?;
             } else {
                 self.actors[id.0].ticked = Some(self.now);
-                self.call(id, |life, now| life.tick(now))?;
+                self.call(id, |instance, now| instance.tick(now))?;
             }
         }
         Ok(true)
@@ -454,19 +465,19 @@ impl World {
 
     /// Returns whether no message is in flight and no response waits for an unsent frame. With
     /// `quiet`, every awake replica must also report that it has no pending work.
-    pub fn is_still(&self, quiet: bool) -> bool {
-        let mut awake = self.actors.iter().filter(|actor| actor.phase == Phase::Awake);
-        let is_still = |actor: &Actor| {
+    pub fn is_idle(&self, quiet: bool) -> bool {
+        let mut awake = self.actors.iter().filter(|actor| actor.phase == ActorPhase::Awake);
+        let is_idle = |actor: &Actor| {
             let waits = self.broker.has_ready(&actor.config.cluster, &actor.name);
             !waits && actor.awaited.is_empty() && (actor.quiet || !quiet)
         };
-        self.events.is_empty() && awake.all(is_still)
+        self.events.is_empty() && awake.all(is_idle)
     }
 
     /// Describes the work that is still pending, for use in a failure message.
-    pub fn unrest(&self) -> String {
-        let awake = self.actors.iter().filter(|actor| actor.phase == Phase::Awake);
-        let told = awake.map(|actor| {
+    pub fn describe_pending(&self) -> String {
+        let awake = self.actors.iter().filter(|actor| actor.phase == ActorPhase::Awake);
+        let lines = awake.map(|actor| {
             format!(
                 "{}: quiet {}, unsettled {}, awaited but not sent {:?}, next tick in {:?} ms",
                 actor.label,
@@ -476,7 +487,7 @@ impl World {
                 actor.next_tick.map(|tick| tick.since_ms(self.clock(actor.clock_ms)))
             )
         });
-        let told: Vec<_> = told.collect();
-        format!("{} events under way; {}", self.events.len(), told.join("; "))
+        let lines: Vec<_> = lines.collect();
+        format!("{} events under way; {}", self.events.len(), lines.join("; "))
     }
 }

@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Context, Result, bail, ensure};
 use wit_component::{DecodedWasm, WitPrinter};
 
-use crate::tally::Tally;
+use crate::test_counts::TestCounts;
 use crate::workspace::Workspace;
 
 /// Path of the golden file with the replica component's WIT, relative to the workspace root.
@@ -28,27 +28,27 @@ pub struct Artifact<'a> {
     pub machine_paths: &'a [String],
 }
 
-pub fn check(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool, tally: &mut Tally) -> bool {
+pub fn check(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool, counts: &mut TestCounts) -> bool {
     type Test<'a> = (&'a str, &'a dyn Fn() -> Result<()>);
     let tests: [Test<'_>; 3] = [
         ("has_the_golden_wit", &|| matches_golden(workspace, artifact, bless)),
         ("has_only_allowed_imports", &|| imports_are_permitted(artifact)),
-        ("contains_no_local_paths", &|| names_no_path(artifact)),
+        ("contains_no_local_paths", &|| contains_no_local_paths(artifact)),
     ];
-    let failed_before = tally.failed;
+    let failed_before = counts.failed;
     for (name, test) in tests {
         match test() {
             Ok(()) => {
                 println!("test {}_{name} ... ok", artifact.name);
-                tally.passed += 1;
+                counts.passed += 1;
             }
             Err(error) => {
                 println!("test {}_{name} ... FAILED\n{error:#}", artifact.name);
-                tally.failed += 1;
+                counts.failed += 1;
             }
         }
     }
-    tally.failed == failed_before
+    counts.failed == failed_before
 }
 
 /// Compares the component's WIT with the golden file, or overwrites the file if `bless` is set.
@@ -94,9 +94,9 @@ fn imports_are_permitted(artifact: &Artifact<'_>) -> Result<()> {
     Ok(())
 }
 
-fn names_no_path(artifact: &Artifact<'_>) -> Result<()> {
-    let stands = |path: &&String| artifact.bytes.windows(path.len()).any(|window| window == path.as_bytes());
-    match artifact.machine_paths.iter().find(stands) {
+fn contains_no_local_paths(artifact: &Artifact<'_>) -> Result<()> {
+    let is_embedded = |path: &&String| artifact.bytes.windows(path.len()).any(|window| window == path.as_bytes());
+    match artifact.machine_paths.iter().find(is_embedded) {
         None => Ok(()),
         Some(path) => bail!("the component contains the local path {path}"),
     }

@@ -5,12 +5,12 @@ use anyhow::Result;
 use clap::Args;
 
 use crate::command;
-use crate::component::Component;
+use crate::component::BuiltComponent;
 use crate::debian;
-use crate::lambda::{Architecture, Packager};
+use crate::lambda::{PackageArchitecture, Packager};
 use crate::program::{cargo_build, cargo_on_hosts};
 use crate::rabbitmq::RabbitMq;
-use crate::spin::Application;
+use crate::spin::SpinPackage;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -35,12 +35,12 @@ const BENCHES: [&str; 8] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCH
 
 /// The load generator and comparison servers for the HTTP benchmark. Each is also the name of its
 /// Debian package.
-const PEERS: [&str; 3] = ["wrk", "redis-server", "webdis"];
+const HTTP_TOOLS: [&str; 3] = ["wrk", "redis-server", "webdis"];
 /// Environment variable that passes the path of the Lambda zip to the benchmark.
 const ZIP_VARIABLE: &str = "DAYFLY_BENCH_ZIP";
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
-pub struct Choice {
+pub struct BenchArgs {
     /// Only benchmarks whose name contains this. Those over a RabbitMQ, which is started for them,
     /// are run if it begins with "dissemination", as in `dissemination/direct/8`, with "lambda", as
     /// in `lambda/start`, with "spin", as in `spin/cold/1MB`, or with "http"; the others if it does
@@ -57,10 +57,10 @@ pub struct Choice {
     json: bool,
 }
 
-impl Choice {
+impl BenchArgs {
     /// Returns whether the filter selects `bench`. Case names start with their benchmark's name,
     /// except for `operations`, which takes all other filters.
-    fn takes(&self, bench: &str) -> bool {
+    fn selects(&self, bench: &str) -> bool {
         if self.json && bench == OPERATIONS {
             return false;
         }
@@ -76,18 +76,18 @@ impl Choice {
     }
 }
 
-pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, choice: &Choice) -> Result<()> {
-    for bench in BENCHES.into_iter().filter(|bench| choice.takes(bench)) {
+pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent, args: &BenchArgs) -> Result<()> {
+    for bench in BENCHES.into_iter().filter(|bench| args.selects(bench)) {
         let mut cargo = cargo_on_hosts(workspace, component, "bench");
-        cargo.args(["--bench", bench, "--"]).args(choice.arguments());
+        cargo.args(["--bench", bench, "--"]).args(args.arguments());
         if bench == LAMBDA {
             let packager = Packager::find_or_install(workspace)?;
-            let zip = packager.build_all(component, Architecture::X86_64)?;
-            packager.announce_to(&zip, &mut cargo)?;
+            let zip = packager.build_all(component, PackageArchitecture::X86_64)?;
+            packager.export_to(&zip, &mut cargo)?;
             cargo.env(ZIP_VARIABLE, &zip);
         }
-        if bench == HTTP && PEERS.iter().any(|program| !command::is_installed(program)) {
-            debian::install_servers("the tools for the HTTP benchmark", &PEERS.join(" "))?;
+        if bench == HTTP && HTTP_TOOLS.iter().any(|program| !command::is_installed(program)) {
+            debian::install_servers("the tools for the HTTP benchmark", &HTTP_TOOLS.join(" "))?;
         }
         // These benchmarks run a separate binary, which must be built with the same profile.
         if let Some((_, program)) = [(HTTP, "dayfly"), (WATCHES, "dayfly"), (COSTS, "dayfly"), (SPIN, "spin-emulator")]
@@ -97,12 +97,12 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
             command::run(cargo_build(workspace, component, "bench").args(["--bin", program]))?;
         }
         if bench == SPIN {
-            Application::package_all(workspace, toolchain, component)?[0].announce_to(&mut cargo);
+            SpinPackage::package_all(workspace, toolchain, component)?[0].export_to(&mut cargo);
         }
         // The broker stops when it is dropped, even if the benchmark fails.
         let needs_broker = ![OPERATIONS, WATCHES, VIEWS, COSTS].contains(&bench);
-        let rabbitmq = needs_broker.then(|| RabbitMq::start_anew(workspace, "rabbitmq-benches")).transpose()?;
-        rabbitmq.iter().for_each(|rabbitmq| rabbitmq.announce_to(&mut cargo));
+        let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-benches")).transpose()?;
+        rabbitmq.iter().for_each(|rabbitmq| rabbitmq.export_to(&mut cargo));
         command::run(&mut cargo)?;
     }
     Ok(())
@@ -110,30 +110,30 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component, 
 
 #[cfg(test)]
 mod tests {
-    use super::{BENCHES, Choice, DISSEMINATION, HTTP, LAMBDA, OPERATIONS, SPIN, WATCHES};
+    use super::{BENCHES, BenchArgs, DISSEMINATION, HTTP, LAMBDA, OPERATIONS, SPIN, WATCHES};
 
-    fn taken(choice: &Choice) -> Vec<&'static str> {
-        BENCHES.into_iter().filter(|bench| choice.takes(bench)).collect()
+    fn selected(args: &BenchArgs) -> Vec<&'static str> {
+        BENCHES.into_iter().filter(|bench| args.selects(bench)).collect()
     }
 
     #[test]
-    fn a_filter_says_whether_a_broker_is_needed() {
-        let of = |filter: &str| Choice { filter: Some(filter.to_owned()), ..Choice::default() };
-        assert_eq!(taken(&Choice::default()), [OPERATIONS, DISSEMINATION]);
-        assert_eq!(taken(&of("dissemination")), [DISSEMINATION]);
-        assert_eq!(taken(&of("dissemination/direct/8")), [DISSEMINATION]);
-        assert_eq!(taken(&of("add/component")), [OPERATIONS]);
-        assert_eq!(taken(&of("lambda/hour/quiet")), [LAMBDA]);
-        assert_eq!(taken(&of("spin/cold")), [SPIN]);
-        assert_eq!(taken(&of("http")), [HTTP]);
-        assert_eq!(taken(&of("watches")), [WATCHES]);
+    fn filter_selects_benchmarks() {
+        let with_filter = |filter: &str| BenchArgs { filter: Some(filter.to_owned()), ..BenchArgs::default() };
+        assert_eq!(selected(&BenchArgs::default()), [OPERATIONS, DISSEMINATION]);
+        assert_eq!(selected(&with_filter("dissemination")), [DISSEMINATION]);
+        assert_eq!(selected(&with_filter("dissemination/direct/8")), [DISSEMINATION]);
+        assert_eq!(selected(&with_filter("add/component")), [OPERATIONS]);
+        assert_eq!(selected(&with_filter("lambda/hour/quiet")), [LAMBDA]);
+        assert_eq!(selected(&with_filter("spin/cold")), [SPIN]);
+        assert_eq!(selected(&with_filter("http")), [HTTP]);
+        assert_eq!(selected(&with_filter("watches")), [WATCHES]);
     }
 
     #[test]
-    fn json_is_printed_alone() {
-        let choice = Choice { json: true, quick: true, filter: None };
-        assert_eq!(taken(&choice), [DISSEMINATION]);
-        assert_eq!(choice.arguments().collect::<Vec<_>>(), ["--quick", "--json"]);
-        assert_eq!(taken(&Choice { filter: Some("lambda".to_owned()), ..choice }), [LAMBDA]);
+    fn json_flag_skips_benchmarks_without_json() {
+        let args = BenchArgs { json: true, quick: true, filter: None };
+        assert_eq!(selected(&args), [DISSEMINATION]);
+        assert_eq!(args.arguments().collect::<Vec<_>>(), ["--quick", "--json"]);
+        assert_eq!(selected(&BenchArgs { filter: Some("lambda".to_owned()), ..args }), [LAMBDA]);
     }
 }

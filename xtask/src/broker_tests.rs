@@ -6,9 +6,9 @@ use anyhow::{Context, Result};
 use clap::Args;
 
 use crate::command;
-use crate::component::Component;
+use crate::component::BuiltComponent;
 use crate::program;
-use crate::rabbitmq::{Installation, Nodes, RabbitMq};
+use crate::rabbitmq::{Installation, RabbitMq, RabbitMqNodes};
 use crate::workspace::Workspace;
 
 /// Name filters for the tests that `cargo xtask test --all` repeats on the current RabbitMQ
@@ -27,12 +27,12 @@ pub struct BrokerTestArgs {
 
 impl BrokerTestArgs {
     /// Builds the `dayfly` binary and runs the selected tests.
-    pub fn run(&self, workspace: &Workspace, component: &Component) -> Result<()> {
+    pub fn run(&self, workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
         let installation = match self.current {
             true => Installation::current(workspace)?.context("--current needs micromamba on the PATH")?,
             false => Installation::system()?,
         };
-        program::Program::build(workspace, component)?;
+        program::DayflyBinary::build(workspace, component)?;
         let filters: Vec<&str> = self.filters.iter().map(String::as_str).collect();
         run_on(installation, workspace, component, &filters, command::run)
     }
@@ -42,19 +42,19 @@ impl BrokerTestArgs {
 pub fn run_on(
     installation: Installation,
     workspace: &Workspace,
-    component: &Component,
+    component: &BuiltComponent,
     filters: &[&str],
     mut run: impl FnMut(&mut Command) -> Result<()>,
 ) -> Result<()> {
     let broker = RabbitMq::start_from(installation.clone(), &workspace.cleared("rabbitmq-broker-tests")?)?;
-    let nodes = Nodes::start_from(installation, &workspace.cleared("rabbitmq-broker-tests-nodes")?)?;
+    let nodes = RabbitMqNodes::start_from(installation, &workspace.cleared("rabbitmq-broker-tests-nodes")?)?;
     let mut native = program::cargo_on_hosts(workspace, component, "test");
     native.args(["--release", "--test", "amqp", "--test", "rabbitmq"]);
     let mut spin = workspace.cargo();
     spin.args(["test", "--package", "dayfly-spin", "--test", "session"]);
     let outcomes = [native, spin].map(|mut test| {
-        broker.announce_to(&mut test);
-        nodes.announce_to(&mut test)?;
+        broker.export_to(&mut test);
+        nodes.export_to(&mut test)?;
         // These tests mostly wait for I/O, so use four threads even on fewer cores.
         run(test.args(["--no-fail-fast", "--", crate::harness::WITH_SERVICES, "--test-threads", "4"]).args(filters))
     });

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
-use crate::component::Component;
-use crate::lambda::{Architecture, Packager};
+use crate::component::BuiltComponent;
+use crate::lambda::{PackageArchitecture, Packager};
 use crate::local::LocalCluster;
-use crate::program::Program;
-use crate::pypi::Programs;
+use crate::program::DayflyBinary;
+use crate::pypi::Virtualenv;
 use crate::rabbitmq::RabbitMq;
-use crate::spin::Application;
-use crate::toolchain::{Kind, Toolchain};
+use crate::spin::SpinPackage;
+use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 use crate::{command, debian, program};
 
@@ -56,8 +56,8 @@ pub enum ClientSuite {
 /// others.
 pub fn test(
     workspace: &Workspace,
-    toolchain: Option<Kind>,
-    choice: &program::Choice,
+    toolchain: Option<ToolchainKind>,
+    choice: &program::BinaryArgs,
     suites: &[ClientSuite],
 ) -> Result<()> {
     let suites = if suites.is_empty() { ClientSuite::value_variants() } else { suites };
@@ -66,15 +66,15 @@ pub fn test(
     let mut common = Command::new("none");
     common.env("DAYFLY", program.path());
     if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
-        announce_platforms(workspace, &Toolchain::find(workspace, toolchain)?, &mut common)?;
+        export_platforms(workspace, &Toolchain::find(workspace, toolchain)?, &mut common)?;
     }
     let needs_broker = suites != [ClientSuite::Schemathesis];
-    let rabbitmq = needs_broker.then(|| RabbitMq::start_anew(workspace, "rabbitmq-clients")).transpose()?;
-    rabbitmq.iter().for_each(|rabbitmq| rabbitmq.announce_to(&mut common));
+    let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-clients")).transpose()?;
+    rabbitmq.iter().for_each(|rabbitmq| rabbitmq.export_to(&mut common));
 
     let mut failed = Vec::new();
     for suite in suites {
-        let (name, begun) = (format!("{suite:?}").to_lowercase(), Instant::now());
+        let (name, started) = (format!("{suite:?}").to_lowercase(), Instant::now());
         println!("\n== {name}");
         let outcome = match suite {
             ClientSuite::Js => npm(workspace, "clients/js", &common),
@@ -82,8 +82,8 @@ pub fn test(
             ClientSuite::Web => npm(workspace, "tests/web", &common),
             ClientSuite::Schemathesis => schemathesis(workspace, &program),
         };
-        let word = if outcome.is_ok() { "done" } else { "FAILED" };
-        println!("== {name}: {word} in {:.1} s", begun.elapsed().as_secs_f64());
+        let status = if outcome.is_ok() { "done" } else { "FAILED" };
+        println!("== {name}: {status} in {:.1} s", started.elapsed().as_secs_f64());
         failed.extend(outcome.err().map(|error| format!("{name}: {error:#}")));
     }
     ensure!(failed.is_empty(), "{} of {} suites failed:\n  {}", failed.len(), suites.len(), failed.join("\n  "));
@@ -91,8 +91,8 @@ pub fn test(
 }
 
 /// Installs the virtualenv for all Python tests, in which the checkout's client is importable.
-pub fn python_tools(workspace: &Workspace) -> Result<Programs> {
-    let tools = Programs::find_or_install(workspace, "python", &PYTHON_TOOLS)?;
+pub fn python_tools(workspace: &Workspace) -> Result<Virtualenv> {
+    let tools = Virtualenv::find_or_install(workspace, "python", &PYTHON_TOOLS)?;
     let site =
         command::capture(tools.command("python")?.args(["-c", "import site; print(site.getsitepackages()[0])"]))?;
     let client = workspace.root.join("clients/python/src");
@@ -102,23 +102,23 @@ pub fn python_tools(workspace: &Workspace) -> Result<Programs> {
 
 /// Builds the Lambda and Spin packages and their emulators, and exports the package paths to
 /// `command`. One of the examples runs on these platforms.
-fn announce_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
-    let component = Component::build(workspace, toolchain)?;
+fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
+    let component = BuiltComponent::build(workspace, toolchain)?;
     let packager = Packager::find_or_install(workspace)?;
-    packager.announce_to(&packager.build_all(&component, Architecture::X86_64)?, command)?;
-    Application::package_newest(workspace, toolchain, &component)?.announce_to(command);
+    packager.export_to(&packager.build_all(&component, PackageArchitecture::X86_64)?, command)?;
+    SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
     Ok(())
 }
 
-fn npm(workspace: &Workspace, folder: &str, common: &Command) -> Result<()> {
+fn npm(workspace: &Workspace, directory: &str, common: &Command) -> Result<()> {
     debian::require(&[("npm", "npm"), ("chromium", "chromium")])?;
     let chromium = command::find("chromium").context("chromium is not on the PATH")?;
     let python = python_tools(workspace)?.path("python");
     for line in ["ci --no-audit --no-fund", "test"] {
         let mut npm = Command::new("npm");
-        command::take_environment(&mut npm, common);
+        command::copy_environment(&mut npm, common);
         npm.env("DAYFLY_TEST_CHROMIUM", &chromium).env("DAYFLY_TEST_PYTHON", &python);
-        command::run_within(npm.current_dir(workspace.root.join(folder)).args(line.split(' ')), COMMAND_MAX)?;
+        command::run_within(npm.current_dir(workspace.root.join(directory)).args(line.split(' ')), COMMAND_MAX)?;
     }
     Ok(())
 }
@@ -133,20 +133,20 @@ fn python(workspace: &Workspace, common: &Command) -> Result<()> {
         ("pytest", "--quiet -p no:cacheprovider ../../tests/api"),
     ] {
         let mut tool = tools.command(tool)?;
-        command::take_environment(&mut tool, common);
+        command::copy_environment(&mut tool, common);
         tool.current_dir(workspace.root.join("clients/python")).args(line.split(' '));
         command::run_within(&mut tool, COMMAND_MAX)?;
     }
     Ok(())
 }
 
-fn schemathesis(workspace: &Workspace, program: &Program) -> Result<()> {
-    let mut run = Programs::find_or_install(workspace, "schemathesis", &SCHEMATHESIS)?.command("schemathesis")?;
+fn schemathesis(workspace: &Workspace, program: &DayflyBinary) -> Result<()> {
+    let mut run = Virtualenv::find_or_install(workspace, "schemathesis", &SCHEMATHESIS)?.command("schemathesis")?;
     // Use an empty directory, or Schemathesis would replay the cases saved by an earlier run.
-    let folder = workspace.cleared("schemathesis")?;
-    fs::create_dir_all(&folder)?;
+    let directory = workspace.cleared("schemathesis")?;
+    fs::create_dir_all(&directory)?;
     let cluster = LocalCluster::start(program.path(), &["--log-mib", "16"])?;
-    run.current_dir(folder).arg("--config-file").arg(workspace.root.join("tests/api/schemathesis.toml"));
+    run.current_dir(directory).arg("--config-file").arg(workspace.root.join("tests/api/schemathesis.toml"));
     run.env("SCHEMATHESIS_HOOKS", workspace.root.join("tests/api/hooks.py"));
     run.args(["run", "--checks", "all", "--seed", "1"]).arg(format!("http://{}/v1/openapi.json", cluster.address));
     command::run_within(&mut run, COMMAND_MAX)

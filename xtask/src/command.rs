@@ -16,7 +16,7 @@ pub fn is_installed(program: &str) -> bool {
 /// Returns the path of `program` on the `PATH`.
 pub fn find(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    std::env::split_paths(&path).map(|folder| folder.join(program)).find(|path| path.is_file())
+    std::env::split_paths(&path).map(|directory| directory.join(program)).find(|path| path.is_file())
 }
 
 /// Runs a command with inherited stdio, and fails if it exits unsuccessfully.
@@ -26,19 +26,19 @@ pub fn run(command: &mut Command) -> Result<()> {
 }
 
 /// Returns a copy of `command` that runs under `nice` at the lowest CPU priority.
-pub fn yielding(command: &Command) -> Command {
+pub fn low_priority(command: &Command) -> Command {
     let mut nice = Command::new("nice");
     nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
-    take_environment(&mut nice, command);
-    if let Some(folder) = command.get_current_dir() {
-        nice.current_dir(folder);
+    copy_environment(&mut nice, command);
+    if let Some(directory) = command.get_current_dir() {
+        nice.current_dir(directory);
     }
     nice
 }
 
 /// Copies another command's environment changes, including removals, to `command`.
-pub fn take_environment(command: &mut Command, of: &Command) {
-    for (name, value) in of.get_envs() {
+pub fn copy_environment(command: &mut Command, source: &Command) {
+    for (name, value) in source.get_envs() {
         match value {
             Some(value) => command.env(name, value),
             None => command.env_remove(name),
@@ -84,16 +84,16 @@ pub fn status_within(command: &mut Command, limit: Duration, stop: impl Fn() -> 
 pub fn run_watched(command: &mut Command, mut watch: impl FnMut(&[u8])) -> Result<()> {
     let mut child = command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot run {}", name(command)))?;
     let mut output = child.stdout.take().context("stdout is not piped")?;
-    let mut piece = [0; 8192];
+    let mut buffer = [0; 8192];
     loop {
-        let length = output.read(&mut piece)?;
+        let length = output.read(&mut buffer)?;
         if length == 0 {
             break;
         }
         let mut stdout = io::stdout().lock();
-        stdout.write_all(&piece[..length])?;
+        stdout.write_all(&buffer[..length])?;
         stdout.flush()?;
-        watch(&piece[..length]);
+        watch(&buffer[..length]);
     }
     expect_success(command, child.wait()?)
 }

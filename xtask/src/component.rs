@@ -18,24 +18,24 @@ pub const PROFILE: &str = "component";
 /// benchmarks.
 pub const VARIABLE: &str = "DAYFLY_COMPONENT";
 
-pub struct Component {
+pub struct BuiltComponent {
     pub path: PathBuf,
     pub bytes: Vec<u8>,
 }
 
-impl Component {
+impl BuiltComponent {
     /// Builds the replica component. The file is only rewritten if it changed, to avoid rebuilding
     /// the crates that embed it.
     pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<Self> {
         let bytes = build(workspace, toolchain, "dayfly-replica", &[])?;
         let path = workspace.target.join("component").join("dayfly-replica.wasm");
-        let is_new = write_if_new(&path, &bytes)?;
+        let is_new = write_if_changed(&path, &bytes)?;
         eprintln!(
             "xtask: {} {}, {} kB, built with {}",
-            workspace.shown(&path),
+            workspace.display_path(&path),
             if is_new { "updated" } else { "unchanged" },
             bytes.len().div_ceil(1000),
-            toolchain.shown(),
+            toolchain.description(),
         );
         Ok(Self { path, bytes })
     }
@@ -52,16 +52,16 @@ pub fn build(workspace: &Workspace, toolchain: &Toolchain, package: &str, featur
 }
 
 /// Writes a file unless it already has this content. Returns whether it was written.
-pub fn write_if_new(path: &Path, bytes: &[u8]) -> Result<bool> {
+pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<bool> {
     if fs::read(path).is_ok_and(|old| old == bytes) {
         return Ok(false);
     }
-    if let Some(folder) = path.parent() {
-        fs::create_dir_all(folder)?;
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
     }
     // Write to a temporary file and rename it, so that readers never see a partial file.
-    let written = path.with_added_extension("new");
-    let outcome = fs::write(&written, bytes).and_then(|()| fs::rename(&written, path));
+    let temporary = path.with_added_extension("new");
+    let outcome = fs::write(&temporary, bytes).and_then(|()| fs::rename(&temporary, path));
     outcome.with_context(|| format!("cannot write {}", path.display()))?;
     Ok(true)
 }
@@ -69,11 +69,11 @@ pub fn write_if_new(path: &Path, bytes: &[u8]) -> Result<bool> {
 /// Returns the local path prefixes that must not appear in a built component. Each is a
 /// subdirectory, because a short workspace root such as `/src` would also match unrelated paths.
 pub fn machine_paths(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<String>> {
-    let sources = ["component", "crates", "hosts"].map(|folder| workspace.root.join(folder));
-    let mut folders = sources.to_vec();
-    folders.extend([workspace.target.clone(), cargo_home()?.join("registry")]);
+    let sources = ["component", "crates", "hosts"].map(|directory| workspace.root.join(directory));
+    let mut directories = sources.to_vec();
+    directories.extend([workspace.target.clone(), cargo_home()?.join("registry")]);
     if let Toolchain::Rustup { sysroot } = toolchain {
-        folders.push(sysroot.join("lib"));
+        directories.push(sysroot.join("lib"));
     }
-    Ok(folders.into_iter().map(|folder| format!("{}/", folder.display())).collect())
+    Ok(directories.into_iter().map(|directory| format!("{}/", directory.display())).collect())
 }

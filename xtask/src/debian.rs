@@ -59,8 +59,8 @@ impl Debian {
         if version(release) < version(needed) {
             bail!("{} is version {release}, but Dayfly needs {needed}", Self::RUSTC);
         }
-        let folder = command::capture(&mut Self::isolated(Self::RUSTC, &["--print", "sysroot"]))?;
-        let source = Path::new(folder.trim_end()).join("lib/rustlib/src/rust");
+        let directory = command::capture(&mut Self::isolated(Self::RUSTC, &["--print", "sysroot"]))?;
+        let source = Path::new(directory.trim_end()).join("lib/rustlib/src/rust");
         if !source.join("library/std/Cargo.toml").exists() {
             bail!("the standard library source for {} is not installed", Self::RUSTC);
         }
@@ -118,9 +118,9 @@ pub fn find_or_install<T>(
     if let Some(found) = find() {
         return Ok(found);
     }
-    let told = format!("{what} not found; on Debian, as root, run `apt-get update && {}`", install_line(packages));
-    install(what, packages).context(told.clone())?;
-    find().context(told)
+    let advice = format!("{what} not found; on Debian, as root, run `apt-get update && {}`", install_line(packages));
+    install(what, packages).context(advice.clone())?;
+    find().context(advice)
 }
 
 /// Installs the programs that are missing from the `PATH`, given as `(program, package)` pairs.

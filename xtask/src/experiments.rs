@@ -17,7 +17,7 @@ const DOCUMENT: &str = "crates/experiments/results.md";
 const LIST: &str = "crates/experiments/tables.toml";
 
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct ExperimentsArgs {
     /// Run only these tables (named as in tables.toml), scenarios or individual runs, for example
     /// --only churn "advertisement-server --replicas 4001".
     #[arg(long, value_name = "NAME", num_args = 1..)]
@@ -35,14 +35,14 @@ pub struct Choice {
 }
 
 /// Returns the `dayfly` arguments that run the selected experiments and update the document.
-pub fn arguments(workspace: &Workspace, choice: &Choice) -> Result<Vec<OsString>> {
-    let reports = choice.out.clone().unwrap_or_else(|| workspace.target.join("experiments").into());
+pub fn arguments(workspace: &Workspace, options: &ExperimentsArgs) -> Result<Vec<OsString>> {
+    let reports = options.out.clone().unwrap_or_else(|| workspace.target.join("experiments").into());
     let mut arguments: Vec<OsString> = vec!["experiment".into(), "tables".into(), workspace.root.join(LIST).into()];
     arguments.extend(["--document".into(), workspace.root.join(DOCUMENT).into(), "--reports".into(), reports]);
     arguments.extend(commit(&workspace.root)?.into_iter().flat_map(|commit| ["--note".into(), commit.into()]));
-    arguments.extend(choice.large.then(|| "--large".into()));
-    arguments.extend(choice.threads.map(|threads| format!("--threads={threads}").into()));
-    arguments.extend(choice.only.iter().flat_map(|name| ["--only".into(), name.into()]));
+    arguments.extend(options.large.then(|| "--large".into()));
+    arguments.extend(options.threads.map(|threads| format!("--threads={threads}").into()));
+    arguments.extend(options.only.iter().flat_map(|name| ["--only".into(), name.into()]));
     Ok(arguments)
 }
 
@@ -67,17 +67,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_chosen_is_handed_on() {
+    fn options_are_forwarded() {
         let workspace = Workspace { root: "/nowhere".into(), target: "/target".into() };
-        let choice =
-            Choice { only: vec!["gset".to_owned(), "churn".to_owned()], large: true, threads: Some(1), out: None };
-        let told = arguments(&workspace, &choice).expect("no repository is needed");
-        let told: Vec<_> = told.iter().map(|argument| argument.to_string_lossy()).collect();
-        assert_eq!(told[..3], ["experiment", "tables", "/nowhere/crates/experiments/tables.toml"]);
+        let options = ExperimentsArgs {
+            only: vec!["gset".to_owned(), "churn".to_owned()],
+            large: true,
+            threads: Some(1),
+            out: None,
+        };
+        let actual = arguments(&workspace, &options).expect("no repository is needed");
+        let actual: Vec<_> = actual.iter().map(|argument| argument.to_string_lossy()).collect();
+        assert_eq!(actual[..3], ["experiment", "tables", "/nowhere/crates/experiments/tables.toml"]);
         assert_eq!(
-            told[3..7],
+            actual[3..7],
             ["--document", "/nowhere/crates/experiments/results.md", "--reports", "/target/experiments"]
         );
-        assert_eq!(told[7..], ["--large", "--threads=1", "--only", "gset", "--only", "churn"]);
+        assert_eq!(actual[7..], ["--large", "--threads=1", "--only", "gset", "--only", "churn"]);
     }
 }

@@ -15,12 +15,12 @@ const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 
 /// Exports the library's path to a test command, installing it first if it is missing and the user
 /// is root.
-pub fn announce_to(command: &mut Command) -> Result<()> {
+pub fn export_to(command: &mut Command) -> Result<()> {
     command.env(VARIABLE, debian::find_or_install("faketime", "faketime", debian::install, find)?);
     Ok(())
 }
 
 fn find() -> Option<PathBuf> {
-    let folders = Path::new(LIBRARIES).read_dir().into_iter().flatten().flatten();
-    folders.map(|folder| folder.path().join(LIBRARY)).find(|library| library.is_file())
+    let directories = Path::new(LIBRARIES).read_dir().into_iter().flatten().flatten();
+    directories.map(|directory| directory.path().join(LIBRARY)).find(|library| library.is_file())
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::command;
-use crate::component::Component;
+use crate::component::BuiltComponent;
 use crate::conda;
 use crate::program;
 use crate::rabbitmq::RabbitMq;
@@ -21,7 +21,7 @@ pub const TESTS: &str = "bucket";
 const PACKAGE: &str = "garage=2.2.0";
 
 /// Exports the Garage binary's path to a test command. Returns `false` if Garage is unavailable.
-pub fn announce_to(workspace: &Workspace, command: &mut Command) -> Result<bool> {
+pub fn export_to(workspace: &Workspace, command: &mut Command) -> Result<bool> {
     Ok(find_or_install(workspace)?.map(|program| command.env(VARIABLE, program)).is_some())
 }
 
@@ -31,7 +31,7 @@ fn find_or_install(workspace: &Workspace) -> Result<Option<PathBuf>> {
 }
 
 /// Runs only the object store tests.
-pub fn test(workspace: &Workspace, component: &Component, filter: Option<&str>) -> Result<()> {
+pub fn test(workspace: &Workspace, component: &BuiltComponent, filter: Option<&str>) -> Result<()> {
     let garage = find_or_install(workspace)?.context("these tests need micromamba or garage on the PATH")?;
     command::run(program::cargo_build(workspace, component, "release").args([
         "--bin",
@@ -41,7 +41,7 @@ pub fn test(workspace: &Workspace, component: &Component, filter: Option<&str>) 
     ]))?;
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
     let mut test = program::cargo_on_hosts(workspace, component, "test");
-    rabbitmq.announce_to(&mut test);
+    rabbitmq.export_to(&mut test);
     command::run(
         test.args(["--release", "--test", TESTS, "--", crate::harness::WITH_SERVICES])
             .args(filter)

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::command;
-use crate::component::{self, Component};
+use crate::component::{self, BuiltComponent};
 use crate::local::LocalCluster;
 use crate::source;
 use crate::toolchain;
@@ -45,34 +45,34 @@ const UNOPTIMISED: [&str; 18] = [
 ];
 
 /// Time limit for a write to reach the other replicas.
-const READ_MAX: Duration = Duration::from_secs(30);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Installs by both methods, smoke-tests each binary, and removes the installations.
-pub fn test(workspace: &Workspace, component: &Component) -> Result<()> {
-    let folder = workspace.cleared("test-install")?;
+pub fn test(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
+    let directory = workspace.cleared("test-install")?;
     // Reuse the existing release build, so that most dependencies, especially wasmtime's compiler,
     // are not recompiled.
     for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
-        link_dependencies(&workspace.target.join(&part), &folder.join("target").join(part))?;
+        link_dependencies(&workspace.target.join(&part), &directory.join("target").join(part))?;
     }
-    let outcome = from_git(workspace, &folder).context("from a git URL").and_then(|()| {
+    let outcome = from_git(workspace, &directory).context("from a git URL").and_then(|()| {
         let package = source::package(workspace, component)?;
-        from_package(workspace, &folder, &package).context("from the source package")
+        from_package(workspace, &directory, &package).context("from the source package")
     });
-    fs::remove_dir_all(folder)?;
+    fs::remove_dir_all(directory)?;
     outcome?;
     eprintln!("xtask: the installations from a git URL and from the source package both work");
     Ok(())
 }
 
 /// Tests `cargo install --git URL dayfly`, which also has to build the component.
-fn from_git(workspace: &Workspace, folder: &Path) -> Result<()> {
-    let repository = folder.join(REPOSITORY);
+fn from_git(workspace: &Workspace, directory: &Path) -> Result<()> {
+    let repository = directory.join(REPOSITORY);
     command::run(workspace.git().args(["init", "--quiet", "--bare", "--initial-branch", "main"]).arg(&repository))?;
     let branch = format!("{}:refs/heads/main", source::snapshot(workspace)?);
     command::run(workspace.git().args(["push", "--quiet", "--no-verify"]).arg(&repository).arg(branch))?;
     let url = format!("file://{}", repository.display());
-    let outcome = install_and_try(workspace, folder, |install| install.args(["--git", &url, "dayfly"]));
+    let outcome = install_and_smoke_test(workspace, directory, |install| install.args(["--git", &url, "dayfly"]));
     for clones in ["git/db", "git/checkouts"] {
         for clone in cargo_home()?.join(clones).read_dir().into_iter().flatten().flatten() {
             if clone.file_name().to_string_lossy().starts_with(REPOSITORY) {
@@ -84,27 +84,29 @@ fn from_git(workspace: &Workspace, folder: &Path) -> Result<()> {
 }
 
 /// Tests `cargo install --path` on the unpacked source package.
-fn from_package(workspace: &Workspace, folder: &Path, package: &Path) -> Result<()> {
-    command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(folder))?;
-    let path = folder.join(source::NAME).join("hosts/native");
+fn from_package(workspace: &Workspace, directory: &Path, package: &Path) -> Result<()> {
+    command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(directory))?;
+    let path = directory.join(source::NAME).join("hosts/native");
     // The package includes the component. Set an invalid toolchain name, so that any attempt to
     // rebuild it fails.
-    install_and_try(workspace, folder, |install| install.env(toolchain::VARIABLE, "none").arg("--path").arg(path))
+    install_and_smoke_test(workspace, directory, |install| {
+        install.env(toolchain::VARIABLE, "none").arg("--path").arg(path)
+    })
 }
 
-fn install_and_try(
+fn install_and_smoke_test(
     workspace: &Workspace,
-    folder: &Path,
+    directory: &Path,
     source: impl FnOnce(&mut Command) -> &mut Command,
 ) -> Result<()> {
-    let root = workspace.cleared(folder.join("root"))?;
+    let root = workspace.cleared(directory.join("root"))?;
     let mut install = workspace.cargo();
-    install.current_dir(folder).env("CARGO_TARGET_DIR", folder.join("target")).env_remove(component::VARIABLE);
+    install.current_dir(directory).env("CARGO_TARGET_DIR", directory.join("target")).env_remove(component::VARIABLE);
     for package in UNOPTIMISED {
         install.arg("--config").arg(format!("profile.release.package.{package}.opt-level=0"));
     }
     command::run(source(install.args(["install", "--locked", "--root"]).arg(&root)))?;
-    try_out(&root.join("bin/dayfly"))
+    smoke_test(&root.join("bin/dayfly"))
 }
 
 /// Hard-links build artifacts into another target directory. Dayfly's own artifacts are skipped,
@@ -122,16 +124,16 @@ fn link_dependencies(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 /// Starts a local cluster with the binary, writes to one replica, and reads the value from another.
-fn try_out(program: &Path) -> Result<()> {
+fn smoke_test(program: &Path) -> Result<()> {
     let cluster = LocalCluster::start(program, &[])?;
     let address = &cluster.address;
     let path = |replica: &str| format!("/replicas/{replica}/v1/data/gcounter/visits");
     let expected = r#""value":3"#;
-    let written = ask(address, "POST", &path("local-1"), r#"{"increment": 3}"#)?;
+    let written = http_request(address, "POST", &path("local-1"), r#"{"increment": 3}"#)?;
     ensure!(written.contains(expected), "unexpected response to a write: {written}");
-    let deadline = Instant::now() + READ_MAX;
+    let deadline = Instant::now() + REPLICATION_TIMEOUT;
     loop {
-        let read = ask(address, "GET", &path("local-3"), "")?;
+        let read = http_request(address, "GET", &path("local-3"), "")?;
         if read.contains(expected) {
             return Ok(());
         }
@@ -141,9 +143,9 @@ fn try_out(program: &Path) -> Result<()> {
 }
 
 /// Sends an HTTP request and returns the raw response, including its headers.
-fn ask(address: &str, method: &str, path: &str, body: &str) -> io::Result<String> {
+fn http_request(address: &str, method: &str, path: &str, body: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(READ_MAX))?;
+    stream.set_read_timeout(Some(REPLICATION_TIMEOUT))?;
     let length = body.len();
     write!(
         stream,

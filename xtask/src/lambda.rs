@@ -7,15 +7,15 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command;
-use crate::component::Component;
-use crate::program::{self, Program};
-use crate::pypi::Programs;
+use crate::component::BuiltComponent;
+use crate::program::{self, DayflyBinary};
+use crate::pypi::Virtualenv;
 use crate::toolchain::{TARGET_ADD_LIMIT, add_target, has_target, remap_paths};
 use crate::workspace::Workspace;
-use crate::zip::{self, Entry};
+use crate::zip::{self, ZipEntry};
 
 /// Environment variable that passes the directory of the unpacked zip to tests.
-const FOLDER_VARIABLE: &str = "DAYFLY_TEST_LAMBDA";
+const DIRECTORY_VARIABLE: &str = "DAYFLY_TEST_LAMBDA";
 /// Environment variable that makes tests run the packaged `bootstrap` instead of the one built with
 /// them.
 const BOOTSTRAP_VARIABLE: &str = "DAYFLY_BOOTSTRAP";
@@ -46,12 +46,12 @@ with zipfile.ZipFile(sys.argv[1]) as archive:
 
 /// The CPU architectures that Lambda supports.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Architecture {
+pub enum PackageArchitecture {
     X86_64,
     Arm64,
 }
 
-impl Architecture {
+impl PackageArchitecture {
     /// Returns the architecture's name in AWS.
     fn name(self) -> &'static str {
         match self {
@@ -71,20 +71,20 @@ impl Architecture {
 
 pub struct Packager<'a> {
     workspace: &'a Workspace,
-    tools: Programs,
+    tools: Virtualenv,
 }
 
 impl<'a> Packager<'a> {
     pub fn find_or_install(workspace: &'a Workspace) -> Result<Self> {
-        Ok(Self { workspace, tools: Programs::find_or_install(workspace, "cargo-lambda", &TOOLS)? })
+        Ok(Self { workspace, tools: Virtualenv::find_or_install(workspace, "cargo-lambda", &TOOLS)? })
     }
 
     /// Builds all binaries, including a `dayfly` that can precompile for `architecture`, and
     /// creates the zip.
-    pub fn build_all(&self, component: &Component, architecture: Architecture) -> Result<PathBuf> {
+    pub fn build_all(&self, component: &BuiltComponent, architecture: PackageArchitecture) -> Result<PathBuf> {
         let mut build = program::cargo_build(self.workspace, component, "release");
         build.arg("--bins");
-        if architecture == Architecture::Arm64 {
+        if architecture == PackageArchitecture::Arm64 {
             build.args(["--features", "dayfly/compiler-arm64"]);
         }
         command::run(&mut build)?;
@@ -93,59 +93,59 @@ impl<'a> Packager<'a> {
 
     /// Creates the zip using the already built `dayfly` binary, and prints its size. Fails if it is
     /// too large or needs a newer glibc than Lambda has.
-    pub fn package(&self, architecture: Architecture) -> Result<PathBuf> {
-        let folder = self.folder(architecture);
+    pub fn package(&self, architecture: PackageArchitecture) -> Result<PathBuf> {
+        let directory = self.directory(architecture);
         command::run(&mut self.bootstrap_build(architecture)?)?;
-        let mut precompile = Program::built(self.workspace).command();
-        precompile.args(["precompile", "--target", architecture.name()]).arg(&folder);
+        let mut precompile = DayflyBinary::built(self.workspace).command();
+        precompile.args(["precompile", "--target", architecture.name()]).arg(&directory);
         // Redirect to stderr, because xtask's stdout may be parsed by another program.
         command::run(precompile.stdout(std::io::stderr()))?;
 
         let mut parts = Vec::new();
         for name in FILES {
-            let path = folder.join(name);
+            let path = directory.join(name);
             parts.push((name, fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?));
         }
         let (_, bootstrap) = &parts[0];
         check_glibc(bootstrap)?;
-        let entries: Vec<Entry<'_>> =
-            parts.iter().map(|(name, bytes)| Entry { name, bytes, is_executable: *name == FILES[0] }).collect();
+        let entries: Vec<ZipEntry<'_>> =
+            parts.iter().map(|(name, bytes)| ZipEntry { name, bytes, is_executable: *name == FILES[0] }).collect();
         let archive = zip::archive(&entries)?;
 
-        let zip = folder.with_file_name(format!("dayfly-lambda-{}.zip", architecture.name()));
+        let zip = directory.with_file_name(format!("dayfly-lambda-{}.zip", architecture.name()));
         fs::write(&zip, &archive).with_context(|| format!("cannot write {}", zip.display()))?;
         for (name, bytes) in &parts {
             eprintln!("xtask: {:>8} kB  {name}", bytes.len().div_ceil(1000));
         }
-        eprintln!("xtask: {:>8} kB  {}", archive.len().div_ceil(1000), self.workspace.shown(&zip));
+        eprintln!("xtask: {:>8} kB  {}", archive.len().div_ceil(1000), self.workspace.display_path(&zip));
         ensure!(archive.len() <= ZIP_BYTES_MAX, "the zip is larger than {} MB", ZIP_BYTES_MAX / 1_000_000);
         Ok(zip)
     }
 
     /// Unpacks the zip and exports its location and that of cargo-lambda to a test command.
     /// Unpacking with Python also checks that an independent implementation can read the archive.
-    pub fn announce_to(&self, zip: &Path, command: &mut Command) -> Result<()> {
-        let folder = self.workspace.cleared(zip.with_extension("unpacked"))?;
-        command::run(self.tools.command("python")?.args(["-c", UNPACK]).arg(zip).arg(&folder))?;
+    pub fn export_to(&self, zip: &Path, command: &mut Command) -> Result<()> {
+        let directory = self.workspace.cleared(zip.with_extension("unpacked"))?;
+        command::run(self.tools.command("python")?.args(["-c", UNPACK]).arg(zip).arg(&directory))?;
         command
-            .env(BOOTSTRAP_VARIABLE, folder.join(FILES[0]))
+            .env(BOOTSTRAP_VARIABLE, directory.join(FILES[0]))
             .env(EMULATOR_VARIABLE, self.tools.path("cargo-lambda"))
-            .env(FOLDER_VARIABLE, folder);
+            .env(DIRECTORY_VARIABLE, directory);
         Ok(())
     }
 
     /// Returns the staging directory for the zip's files.
-    fn folder(&self, architecture: Architecture) -> PathBuf {
+    fn directory(&self, architecture: PackageArchitecture) -> PathBuf {
         self.workspace.target.join("lambda").join(architecture.name())
     }
 
     /// Returns the command that builds `bootstrap`, which does not need the component. It uses a
     /// separate target directory, because its features and linker differ from those of the other
     /// hosts.
-    pub fn bootstrap_build(&self, architecture: Architecture) -> Result<Command> {
+    pub fn bootstrap_build(&self, architecture: PackageArchitecture) -> Result<Command> {
         let (workspace, target) = (self.workspace, architecture.target());
-        let folder = self.folder(architecture);
-        fs::create_dir_all(&folder)?;
+        let staging_directory = self.directory(architecture);
+        fs::create_dir_all(&staging_directory)?;
         if !has_target(workspace, target) {
             let missing = format!("the active toolchain cannot build for {target}: run `rustup target add {target}`");
             add_target(workspace, target, TARGET_ADD_LIMIT).with_context(|| missing.clone())?;
@@ -156,7 +156,7 @@ impl<'a> Packager<'a> {
         build.current_dir(&self.workspace.root).args(["lambda", "build", "--profile", "lambda"]);
         build
             .args(["--package", "dayfly-lambda", "--bin", FILES[0], "--flatten", FILES[0], "--lambda-dir"])
-            .arg(folder);
+            .arg(staging_directory);
         build.arg("--target").arg(format!("{}.{}.{}", architecture.target(), GLIBC.0, GLIBC.1));
         // The standard library is precompiled, so it has no source path to remap.
         remap_paths(&mut build, self.workspace, &[])?;
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_newest_glibc_that_a_program_names_is_found() {
+    fn newest_required_glibc_is_detected() {
         let program = b"\x7fELF\0GLIBC_2.2.5\0GLIBC_2.34\0GLIBC_2.9\0GLIBC_PRIVATE\0GLIBC_9.9";
         assert_eq!(newest_glibc(program), Some((2, 34)));
         assert!(check_glibc(program).is_ok());

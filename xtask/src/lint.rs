@@ -3,19 +3,19 @@
 use anyhow::Result;
 
 use crate::command;
-use crate::component::{self, Component};
+use crate::component::{self, BuiltComponent};
 use crate::spin;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
-pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &Component) -> Result<()> {
+pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<()> {
     let mut clippy = workspace.cargo();
     clippy.args(["clippy", "--workspace", "--all-targets", "--release", "--", "-D", "warnings"]);
-    command::run(&mut command::yielding(clippy.env(component::VARIABLE, &component.path)))?;
+    command::run(&mut command::low_priority(clippy.env(component::VARIABLE, &component.path)))?;
     let mut doc = workspace.cargo();
     doc.args(["doc", "--workspace", "--no-deps", "--release", "--lib", "--bins", "--examples"])
         .env("RUSTDOCFLAGS", "-D warnings");
-    command::run(&mut command::yielding(doc.env(component::VARIABLE, &component.path)))?;
+    command::run(&mut command::low_priority(doc.env(component::VARIABLE, &component.path)))?;
     fuzz_targets(workspace)?;
     spin::lint_guest(workspace, toolchain)
 }
@@ -26,5 +26,5 @@ fn fuzz_targets(workspace: &Workspace) -> Result<()> {
     clippy.args(["clippy", "--manifest-path", "component/core/fuzz/Cargo.toml", "--locked", "--", "-D", "warnings"]);
     // Setting a libFuzzer path skips its build, which needs a C++ compiler. Clippy does not link,
     // so the file need not exist.
-    command::run(&mut command::yielding(clippy.env("CUSTOM_LIBFUZZER_PATH", workspace.target.join("libfuzzer.a"))))
+    command::run(&mut command::low_priority(clippy.env("CUSTOM_LIBFUZZER_PATH", workspace.target.join("libfuzzer.a"))))
 }

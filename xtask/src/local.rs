@@ -23,9 +23,9 @@ impl LocalCluster {
 
     /// Runs the binary once so that it compiles the component into the user's cache. Otherwise the
     /// first tests would all compile it concurrently and time out.
-    pub fn fill_cache(program: &Path) -> Result<()> {
-        let places = ["HOME", "XDG_CACHE_HOME"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
-        Self::run(Command::new(program).env_clear().envs(places), &[]).map(drop)
+    pub fn warm_cache(program: &Path) -> Result<()> {
+        let variables = ["HOME", "XDG_CACHE_HOME"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
+        Self::run(Command::new(program).env_clear().envs(variables), &[]).map(drop)
     }
 
     fn run(up: &mut Command, arguments: &[&str]) -> Result<Self> {

@@ -9,7 +9,6 @@ mod command;
 mod component;
 mod conda;
 mod debian;
-mod earlier;
 mod experiments;
 mod faketime;
 mod garage;
@@ -30,9 +29,10 @@ mod source;
 mod spin;
 mod stored;
 mod suite;
-mod tally;
 mod templates;
+mod test_counts;
 mod toolchain;
+mod upgrade;
 mod workspace;
 mod zip;
 
@@ -42,11 +42,11 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Parser, Subcommand};
 
-use crate::component::Component;
-use crate::lambda::{Architecture, Packager};
-use crate::program::Program;
-use crate::rabbitmq::Nodes;
-use crate::spin::Application;
+use crate::component::BuiltComponent;
+use crate::lambda::{PackageArchitecture, Packager};
+use crate::program::DayflyBinary;
+use crate::rabbitmq::RabbitMqNodes;
+use crate::spin::SpinPackage;
 use crate::suite::Suite;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
@@ -54,7 +54,7 @@ use crate::workspace::Workspace;
 /// Sets up, builds, runs and tests Dayfly.
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", arg_required_else_help = true)]
-struct Arguments {
+struct XtaskArgs {
     /// Toolchain for compiling the component.
     ///
     /// By default, the first of these that is available:
@@ -62,14 +62,14 @@ struct Arguments {
     /// 2. the active toolchain, after adding that target with `rustup target add`;
     /// 3. Debian's rustc-web, cargo-web and rust-web-src, which are installed if you are root.
     #[arg(long, value_enum, env = toolchain::VARIABLE, verbatim_doc_comment)]
-    toolchain: Option<toolchain::Kind>,
+    toolchain: Option<toolchain::ToolchainKind>,
 
     #[command(subcommand)]
-    task: Task,
+    task: XtaskCommand,
 }
 
 #[derive(Subcommand)]
-enum Task {
+enum XtaskCommand {
     /// Build Dayfly and run a local cluster with `dayfly up`. Ctrl-C stops it.
     ///
     /// The first run compiles everything, which takes a while on two cores.
@@ -83,7 +83,7 @@ enum Task {
     ///
     /// Starts a private RabbitMQ. The output ends with the result of each scenario on each host,
     /// and the totals: `N passed, N failed, N skipped`.
-    Test(suite::Choice),
+    Test(suite::TestArgs),
     /// Run clippy on all code, as `test --all` does.
     Lint,
     /// Test installation from a git URL and from the source package, with a write and a read on
@@ -102,11 +102,11 @@ enum Task {
         /// Run only these suites.
         suites: Vec<clients::ClientSuite>,
         #[command(flatten)]
-        program: program::Choice,
+        program: program::BinaryArgs,
     },
     /// Build the packages, install each in a clean environment, and run a cluster there. Needs root
     /// on Debian.
-    TestPackages(program::Choice),
+    TestPackages(program::BinaryArgs),
     /// Run only the tests of --data s3://…, against Garage, an S3-compatible server that is
     /// installed from conda-forge.
     TestBucket {
@@ -129,9 +129,9 @@ enum Task {
     #[command(args_conflicts_with_subcommands = true)]
     Package {
         #[command(subcommand)]
-        other: Option<Packaged>,
+        other: Option<PackageKind>,
         #[command(flatten)]
-        program: program::Choice,
+        program: program::BinaryArgs,
     },
     /// Run mutation tests: apply each bug in tests/mutations to a copy of the core, and check that
     /// a test fails.
@@ -178,24 +178,24 @@ enum Task {
     /// Reports lost writes and any growth of memory or queues. Ctrl-C stops the test early and
     /// prints the report. Builds the packages that it needs and starts a private RabbitMQ. Exits
     /// with 1 if it finds lost data, wrong values or growth. tests/README.md lists the checks.
-    Soak(soak::Choice),
+    Soak(soak::XtaskSoakArgs),
     /// Run the experiments in crates/experiments/results.md and regenerate their tables. Ctrl-C
     /// stops the current run.
     ///
     /// Reports are kept. An experiment is skipped if it already has a report for the current
     /// component and the same scenario, so long experiments can be run one at a time. Table rows
     /// without a report are left unchanged.
-    Experiments(experiments::Choice),
+    Experiments(experiments::ExperimentsArgs),
     /// Run the benchmarks.
     ///
     /// They cover operations (native and through the component), broadcast over RabbitMQ, the
     /// Lambda package (start-up, memory and hourly cost), the Spin package (requests to new and
     /// running instances, and data stored per write), and HTTP requests compared with Redis.
-    Bench(bench::Choice),
+    Bench(bench::BenchArgs),
 }
 
 #[derive(Subcommand)]
-enum Packaged {
+enum PackageKind {
     /// Build the AWS Lambda zip (provided.al2023): target/lambda/dayfly-lambda-x86_64.zip or
     /// -arm64.zip.
     ///
@@ -226,7 +226,7 @@ enum Packaged {
 }
 
 fn main() -> ExitCode {
-    match run(Arguments::parse()) {
+    match run(XtaskArgs::parse()) {
         Ok(code) => code,
         Err(error) => {
             eprintln!("xtask: {error:#}");
@@ -236,61 +236,67 @@ fn main() -> ExitCode {
 }
 
 /// Runs the selected task. The caller prints any error.
-fn run(Arguments { toolchain, task }: Arguments) -> Result<ExitCode> {
+fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
     let find_toolchain = || Toolchain::find(&workspace, toolchain);
-    let build_component = || Component::build(&workspace, &find_toolchain()?);
+    let build_component = || BuiltComponent::build(&workspace, &find_toolchain()?);
     match task {
-        Task::Component => drop(build_component()?),
-        Task::Build => drop(Program::build(&workspace, &build_component()?)?),
-        Task::Up { arguments } => {
+        XtaskCommand::Component => drop(build_component()?),
+        XtaskCommand::Build => drop(DayflyBinary::build(&workspace, &build_component()?)?),
+        XtaskCommand::Up { arguments } => {
             let arguments: Vec<OsString> = std::iter::once("up".into()).chain(arguments).collect();
-            return Err(Program::build(&workspace, &build_component()?)?.become_it(&arguments));
+            return Err(DayflyBinary::build(&workspace, &build_component()?)?.exec(&arguments));
         }
-        Task::Test(choice) => return Ok(Suite::new(&workspace, toolchain, choice).run()),
-        Task::Lint => {
+        XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, toolchain, args).run()),
+        XtaskCommand::Lint => {
             let toolchain = find_toolchain()?;
-            lint::run(&workspace, &toolchain, &Component::build(&workspace, &toolchain)?)?;
+            lint::run(&workspace, &toolchain, &BuiltComponent::build(&workspace, &toolchain)?)?;
         }
-        Task::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
-        Task::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
-        Task::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
-        Task::TestPackages(program) => packages::test(&workspace, &program.find_or_build(&workspace, toolchain)?)?,
-        Task::Package { other: None, program } => {
+        XtaskCommand::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
+        XtaskCommand::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
+        XtaskCommand::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
+        XtaskCommand::TestPackages(program) => {
+            packages::test(&workspace, &program.find_or_build(&workspace, toolchain)?)?
+        }
+        XtaskCommand::Package { other: None, program } => {
             packages::make(&workspace, &program.find_or_build(&workspace, toolchain)?)?;
         }
-        Task::Package { other: Some(Packaged::Lambda { arm64 }), .. } => {
+        XtaskCommand::Package { other: Some(PackageKind::Lambda { arm64 }), .. } => {
             let packager = Packager::find_or_install(&workspace)?;
-            let architecture = if arm64 { Architecture::Arm64 } else { Architecture::X86_64 };
+            let architecture = if arm64 { PackageArchitecture::Arm64 } else { PackageArchitecture::X86_64 };
             packager.build_all(&build_component()?, architecture)?;
         }
-        Task::Package { other: Some(Packaged::Spin), .. } => {
+        XtaskCommand::Package { other: Some(PackageKind::Spin), .. } => {
             let toolchain = find_toolchain()?;
-            Application::package_all(&workspace, &toolchain, &Component::build(&workspace, &toolchain)?)?;
+            SpinPackage::package_all(&workspace, &toolchain, &BuiltComponent::build(&workspace, &toolchain)?)?;
         }
-        Task::Package { other: Some(Packaged::Source), .. } => drop(source::package(&workspace, &build_component()?)?),
-        Task::TestInstall => {
+        XtaskCommand::Package { other: Some(PackageKind::Source), .. } => {
+            drop(source::package(&workspace, &build_component()?)?)
+        }
+        XtaskCommand::TestInstall => {
             let component = build_component()?;
-            Program::build(&workspace, &component)?;
+            DayflyBinary::build(&workspace, &component)?;
             install::test(&workspace, &component)?;
         }
-        Task::Mutations { filters, simulation } => mutations::check(&workspace, &filters, simulation.as_deref())?,
-        Task::Upgrade { commits } => earlier::test(&workspace, &find_toolchain()?, &commits)?,
-        Task::Store { name, like } => stored::make(&workspace, &find_toolchain()?, &name, &like)?,
-        Task::Rabbitmq { port, nodes } => Nodes::run_in_foreground(&workspace, port, nodes)?,
-        Task::Soak(choice) => {
-            let toolchain = find_toolchain()?;
-            let component = Component::build(&workspace, &toolchain)?;
-            return Err(soak::become_soak(&workspace, &toolchain, &component, &choice));
+        XtaskCommand::Mutations { filters, simulation } => {
+            mutations::check(&workspace, &filters, simulation.as_deref())?
         }
-        Task::Experiments(choice) => {
-            let program = Program::build(&workspace, &build_component()?)?;
-            return Err(program.become_it(&experiments::arguments(&workspace, &choice)?));
-        }
-        Task::Bench(choice) => {
+        XtaskCommand::Upgrade { commits } => upgrade::test(&workspace, &find_toolchain()?, &commits)?,
+        XtaskCommand::Store { name, like } => stored::make(&workspace, &find_toolchain()?, &name, &like)?,
+        XtaskCommand::Rabbitmq { port, nodes } => RabbitMqNodes::run_in_foreground(&workspace, port, nodes)?,
+        XtaskCommand::Soak(args) => {
             let toolchain = find_toolchain()?;
-            let component = Component::build(&workspace, &toolchain)?;
-            bench::run(&workspace, &toolchain, &component, &choice)?;
+            let component = BuiltComponent::build(&workspace, &toolchain)?;
+            return Err(soak::exec_soak(&workspace, &toolchain, &component, &args));
+        }
+        XtaskCommand::Experiments(args) => {
+            let program = DayflyBinary::build(&workspace, &build_component()?)?;
+            return Err(program.exec(&experiments::arguments(&workspace, &args)?));
+        }
+        XtaskCommand::Bench(args) => {
+            let toolchain = find_toolchain()?;
+            let component = BuiltComponent::build(&workspace, &toolchain)?;
+            bench::run(&workspace, &toolchain, &component, &args)?;
         }
     }
     Ok(ExitCode::SUCCESS)

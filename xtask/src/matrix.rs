@@ -11,7 +11,7 @@ use anyhow::{Context, Result, bail, ensure};
 pub const VARIABLE: &str = "DAYFLY_TEST_MATRIX";
 
 /// The runners that use virtual time instead of a real host.
-const STEPPED: [&str; 2] = ["core", "component"];
+const VIRTUAL_TIME_RUNNERS: [&str; 2] = ["core", "component"];
 
 /// The possible results of a scenario, as `[name in the results file, table mark, legend text]`.
 const MARKS: [[&str; 3]; 5] = [
@@ -23,19 +23,19 @@ const MARKS: [[&str; 3]; 5] = [
 ];
 
 /// One scenario's results, with a mark per runner in column order.
-struct Row {
+struct ScenarioRow {
     scenario: String,
     marks: Vec<&'static str>,
 }
 
-pub struct Matrix {
+pub struct ConformanceMatrix {
     runners: Vec<String>,
-    rows: Vec<Row>,
+    rows: Vec<ScenarioRow>,
     /// Number of scenarios per runner that were unsupported or failed, keyed by mark and reason.
     reasons: BTreeMap<(&'static str, String), BTreeMap<String, usize>>,
 }
 
-impl Matrix {
+impl ConformanceMatrix {
     /// Reads the results file written by the conformance suite.
     pub fn read(file: &Path) -> Result<Self> {
         Self::parse(&fs::read_to_string(file).context("cannot read the conformance results")?)
@@ -50,7 +50,7 @@ impl Matrix {
             let mark = MARKS.iter().find(|[known, ..]| *known == word);
             let [_, mark, _] = mark.with_context(|| format!("unknown outcome: {word:?}"))?;
             if matrix.rows.last().is_none_or(|row| row.scenario != scenario) {
-                matrix.rows.push(Row { scenario: scenario.to_owned(), marks: Vec::new() });
+                matrix.rows.push(ScenarioRow { scenario: scenario.to_owned(), marks: Vec::new() });
             }
             let is_first = matrix.rows.len() == 1;
             let marks = &mut matrix.rows.last_mut().context("the matrix has no rows")?.marks;
@@ -61,18 +61,18 @@ impl Matrix {
             ensure!(column.is_some_and(|column| column == runner), "{scenario} on {runner} is out of order");
             marks.push(*mark);
             if !reason.is_empty() {
-                let of_reason = matrix.reasons.entry((*mark, reason.to_owned())).or_default();
-                *of_reason.entry(runner.to_owned()).or_default() += 1;
+                let by_runner = matrix.reasons.entry((*mark, reason.to_owned())).or_default();
+                *by_runner.entry(runner.to_owned()).or_default() += 1;
             }
         }
         ensure!(!matrix.rows.is_empty(), "no scenario has an outcome");
-        let is_full = |row: &Row| row.marks.len() == matrix.runners.len();
+        let is_full = |row: &ScenarioRow| row.marks.len() == matrix.runners.len();
         ensure!(matrix.rows.iter().all(is_full), "a scenario has no outcome on some runner");
         Ok(matrix)
     }
 
     /// Renders the table, its legend, and the list of scenarios that ran on no real host.
-    pub fn shown(&self) -> String {
+    pub fn render(&self) -> String {
         let legend = MARKS.map(|[_, mark, meaning]| (mark, format!("{mark}: {meaning}")));
         let names = self.rows.iter().map(|row| row.scenario.len()).chain(legend.iter().map(|(_, name)| name.len()));
         let width = names.max().unwrap_or(0);
@@ -93,22 +93,25 @@ impl Matrix {
             let count = |at: usize| self.rows.iter().filter(|row| row.marks[at] == *mark).count();
             line(name, &mut (0..self.runners.len()).map(|at| count(at).to_string()));
         }
-        for ((shown, reason), runners) in &self.reasons {
+        for ((mark, reason), runners) in &self.reasons {
             let counts: Vec<_> = runners.iter().map(|(runner, count)| format!("{runner} {count}")).collect();
-            let _ = write!(out, "\n{shown}  {reason}: {}", counts.join(", "));
+            let _ = write!(out, "\n{mark}  {reason}: {}", counts.join(", "));
         }
-        let unplayed: Vec<_> = self.rows.iter().filter(|row| !self.is_played(row)).map(|row| &*row.scenario).collect();
-        let _ = write!(out, "\n\n{} of {} scenarios were played by no host", unplayed.len(), self.rows.len());
-        for scenario in &unplayed {
+        let not_on_host: Vec<_> =
+            self.rows.iter().filter(|row| !self.ran_on_host(row)).map(|row| &*row.scenario).collect();
+        let _ = write!(out, "\n\n{} of {} scenarios were played by no host", not_on_host.len(), self.rows.len());
+        for scenario in &not_on_host {
             let _ = write!(out, "\n  {scenario}");
         }
         out
     }
 
     /// Returns whether the scenario ran on at least one real host, with any result.
-    fn is_played(&self, row: &Row) -> bool {
+    fn ran_on_host(&self, row: &ScenarioRow) -> bool {
         let mut cells = std::iter::zip(&self.runners, &row.marks);
-        cells.any(|(runner, mark)| !STEPPED.contains(&runner.as_str()) && ["ok", "FAILED", "known"].contains(mark))
+        cells.any(|(runner, mark)| {
+            !VIRTUAL_TIME_RUNNERS.contains(&runner.as_str()) && ["ok", "FAILED", "known"].contains(mark)
+        })
     }
 }
 
@@ -120,23 +123,23 @@ mod tests {
         b\tcore\tfailed\t\nb\tnode\tknown\theads\nc\tcore\tnot-run\t\nc\tnode\trefused\tno clock\n";
 
     #[test]
-    fn a_line_a_scenario_and_below_it_why() {
-        let shown = Matrix::parse(LINES).expect("valid results").shown();
-        let lines: Vec<&str> = shown.lines().collect();
+    fn table_lists_scenarios_and_reasons() {
+        let table = ConformanceMatrix::parse(LINES).expect("valid results").render();
+        let lines: Vec<&str> = table.lines().collect();
         let cells = |line: &str| line.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(cells(lines[0]), ["core", "node"]);
         assert_eq!(cells(lines[1]), ["long_name", "ok", "-"]);
         assert_eq!(cells(lines[2]), ["b", "FAILED", "known"]);
         assert_eq!(cells(lines[3]), ["c", ".", "-"]);
         assert_eq!(cells(lines[4]), ["ok:", "passed", "1", "0"]);
-        assert!(lines[..9].iter().all(|line| line.len() == lines[0].len()), "{shown}");
-        assert!(shown.contains("\n-  no clock: node 2\n"), "{shown}");
-        assert!(shown.contains("\nknown  heads: node 1"), "{shown}");
-        assert!(shown.ends_with("\n2 of 3 scenarios were played by no host\n  long_name\n  c"), "{shown}");
+        assert!(lines[..9].iter().all(|line| line.len() == lines[0].len()), "{table}");
+        assert!(table.contains("\n-  no clock: node 2\n"), "{table}");
+        assert!(table.contains("\nknown  heads: node 1"), "{table}");
+        assert!(table.ends_with("\n2 of 3 scenarios were played by no host\n  long_name\n  c"), "{table}");
     }
 
     #[test]
-    fn what_is_no_matrix_is_refused() {
+    fn malformed_results_are_rejected() {
         for text in [
             "",
             "s\tcore\tpassed\n",
@@ -144,7 +147,7 @@ mod tests {
             "s\tcore\tpassed\t\ns\tnode\tpassed\t\nt\tnode\tpassed\t\n",
             "s\tcore\tpassed\t\ns\tnode\tpassed\t\nt\tcore\tpassed\t\n",
         ] {
-            assert!(Matrix::parse(text).is_err(), "{text:?}");
+            assert!(ConformanceMatrix::parse(text).is_err(), "{text:?}");
         }
     }
 }

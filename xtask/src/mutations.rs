@@ -22,17 +22,17 @@ const SEEDS: &str = "100";
 const LIMIT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, PartialEq, Eq)]
-struct Mutation {
+struct SourceMutation {
     name: String,
-    why: String,
+    description: String,
     /// The file to mutate, relative to `component/core/src`.
     file: PathBuf,
     search: String,
     replace: String,
 }
 
-enum Fate {
-    Found(Vec<String>),
+enum MutationOutcome {
+    Detected(Vec<String>),
     Hung,
     Survived,
 }
@@ -44,69 +44,71 @@ pub fn check(workspace: &Workspace, filters: &[String], simulated: Option<&str>)
     let mut mutations = read_all(&workspace.root.join("tests/mutations"))?;
     mutations.retain(|mutation| filters.is_empty() || filters.iter().any(|filter| mutation.name.contains(filter)));
     ensure!(!mutations.is_empty(), "no mutation matches the filters");
-    let bench = Bench::prepare(workspace)?;
-    let begun = Instant::now();
-    match bench.test(simulated)? {
-        Fate::Survived => println!("baseline: all tests pass ({:.0} s)", begun.elapsed().as_secs_f64()),
-        Fate::Found(tests) => bail!("these tests fail without any mutation: {}", tests.join(", ")),
-        Fate::Hung => bail!("the tests time out without any mutation"),
+    let scratch = MutationWorkspace::prepare(workspace)?;
+    let started = Instant::now();
+    match scratch.test(simulated)? {
+        MutationOutcome::Survived => println!("baseline: all tests pass ({:.0} s)", started.elapsed().as_secs_f64()),
+        MutationOutcome::Detected(tests) => bail!("these tests fail without any mutation: {}", tests.join(", ")),
+        MutationOutcome::Hung => bail!("the tests time out without any mutation"),
     }
-    let mut faults = Vec::new();
+    let mut failures = Vec::new();
     for mutation in &mutations {
-        let begun = Instant::now();
-        let fate = bench.write(mutation, |source| mutation.apply(&source)).and_then(|()| bench.test(simulated));
-        bench.write(mutation, Ok)?;
-        let time = format!("{:.0} s", begun.elapsed().as_secs_f64());
-        match fate {
-            Ok(Fate::Found(tests)) => println!("{}: detected by {} ({time})", mutation.name, shown(&tests)),
-            Ok(Fate::Hung) => println!("{}: detected by a timeout ({time})", mutation.name),
-            Ok(Fate::Survived) => {
-                println!("{}: SURVIVED ({time}): {}", mutation.name, mutation.why);
-                faults.push(format!("{} survived", mutation.name));
+        let started = Instant::now();
+        let outcome = scratch.write(mutation, |source| mutation.apply(&source)).and_then(|()| scratch.test(simulated));
+        scratch.write(mutation, Ok)?;
+        let time = format!("{:.0} s", started.elapsed().as_secs_f64());
+        match outcome {
+            Ok(MutationOutcome::Detected(tests)) => {
+                println!("{}: detected by {} ({time})", mutation.name, summarize(&tests))
+            }
+            Ok(MutationOutcome::Hung) => println!("{}: detected by a timeout ({time})", mutation.name),
+            Ok(MutationOutcome::Survived) => {
+                println!("{}: SURVIVED ({time}): {}", mutation.name, mutation.description);
+                failures.push(format!("{} survived", mutation.name));
             }
             Err(error) => {
                 println!("{}: {error:#}", mutation.name);
-                faults.push(mutation.name.clone());
+                failures.push(mutation.name.clone());
             }
         }
     }
-    println!("{} of {} mutations detected", mutations.len() - faults.len(), mutations.len());
-    ensure!(faults.is_empty(), "{}", faults.join("; "));
+    println!("{} of {} mutations detected", mutations.len() - failures.len(), mutations.len());
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
     Ok(())
 }
 
 /// Lists the first three test names and the number of remaining ones.
-fn shown(tests: &[String]) -> String {
+fn summarize(tests: &[String]) -> String {
     let few = tests[..tests.len().min(3)].join(", ");
     if tests.len() > 3 { format!("{few} and {} more", tests.len() - 3) } else { few }
 }
 
-fn read_all(folder: &Path) -> Result<Vec<Mutation>> {
-    let entries = fs::read_dir(folder).with_context(|| format!("cannot read {}", folder.display()))?;
+fn read_all(directory: &Path) -> Result<Vec<SourceMutation>> {
+    let entries = fs::read_dir(directory).with_context(|| format!("cannot read {}", directory.display()))?;
     let mut files = entries.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     files.sort();
     let read = |file: PathBuf| {
         ensure!(file.extension() == Some(OsStr::new("mutation")), "{} is not a .mutation file", file.display());
         let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
-        Mutation::parse(&name, &fs::read_to_string(&file)?).with_context(|| format!("in {}", file.display()))
+        SourceMutation::parse(&name, &fs::read_to_string(&file)?).with_context(|| format!("in {}", file.display()))
     };
     files.into_iter().map(read).collect()
 }
 
-impl Mutation {
+impl SourceMutation {
     fn parse(name: &str, text: &str) -> Result<Self> {
-        let parts = text.split_once("\nfile: ").and_then(|(why, rest)| {
+        let parts = text.split_once("\nfile: ").and_then(|(description, rest)| {
             let (file, rest) = rest.split_once("\n--- search\n")?;
             let (search, rest) = rest.split_once("\n--- replace\n")?;
-            Some((why, file, search, rest.strip_suffix("\n---\n")?))
+            Some((description, file, search, rest.strip_suffix("\n---\n")?))
         });
-        let (why, file, search, replace) =
+        let (description, file, search, replace) =
             parts.context("expected a description, `file: …`, `--- search`, text, `--- replace`, text, `---`")?;
         ensure!(!search.trim().is_empty(), "the search text is empty");
         ensure!(search != replace, "the replacement equals the search text");
         Ok(Self {
             name: name.into(),
-            why: why.into(),
+            description: description.into(),
             file: file.into(),
             search: search.into(),
             replace: replace.into(),
@@ -126,8 +128,8 @@ impl Mutation {
 
 /// A scratch workspace with only the core, the simulation and their dependencies, which builds
 /// quickly.
-struct Bench {
-    folder: PathBuf,
+struct MutationWorkspace {
+    directory: PathBuf,
     core: PathBuf,
     cargo: OsString,
 }
@@ -136,59 +138,59 @@ struct Bench {
 const MEMBERS: [&str; 6] =
     ["component/core", "component/crypto", "crates/amqp", "crates/host", "crates/test-support", "tests/simulation"];
 
-impl Bench {
+impl MutationWorkspace {
     fn prepare(workspace: &Workspace) -> Result<Self> {
-        let folder = workspace.target.join("mutations");
+        let directory = workspace.target.join("mutations");
         for old in ["component", "crates", "tests"] {
-            workspace.cleared(folder.join(old))?;
+            workspace.cleared(directory.join(old))?;
         }
-        fs::create_dir_all(&folder)?;
+        fs::create_dir_all(&directory)?;
         let manifest = fs::read_to_string(workspace.root.join("Cargo.toml"))?;
-        fs::write(folder.join("Cargo.toml"), bench_manifest(&manifest)?)?;
-        fs::copy(workspace.root.join("Cargo.lock"), folder.join("Cargo.lock"))?;
+        fs::write(directory.join("Cargo.toml"), scratch_manifest(&manifest)?)?;
+        fs::copy(workspace.root.join("Cargo.lock"), directory.join("Cargo.lock"))?;
         let parts = ["Cargo.toml", "src", "tests"];
         for part in MEMBERS.iter().flat_map(|member| parts.map(|part| format!("{member}/{part}"))) {
             let source = workspace.root.join(&part);
             if source.exists() {
-                copy(&source, &folder.join(&part))?;
+                copy(&source, &directory.join(&part))?;
             }
         }
-        copy(&workspace.root.join("tests/fixtures/golden"), &folder.join("tests/fixtures/golden"))?;
+        copy(&workspace.root.join("tests/fixtures/golden"), &directory.join("tests/fixtures/golden"))?;
         let cargo = workspace.cargo().get_program().to_owned();
-        Ok(Self { folder, core: workspace.root.join("component/core/src"), cargo })
+        Ok(Self { directory, core: workspace.root.join("component/core/src"), cargo })
     }
 
     /// Overwrites the scratch copy of the mutation's file with `change` applied to the original
     /// source.
-    fn write(&self, mutation: &Mutation, change: impl FnOnce(String) -> Result<String>) -> Result<()> {
+    fn write(&self, mutation: &SourceMutation, change: impl FnOnce(String) -> Result<String>) -> Result<()> {
         let source = change(fs::read_to_string(self.core.join(&mutation.file))?)?;
-        Ok(fs::write(self.folder.join("component/core/src").join(&mutation.file), source)?)
+        Ok(fs::write(self.directory.join("component/core/src").join(&mutation.file), source)?)
     }
 
     /// Runs the simulation tests and, if they pass, the core's tests.
-    fn test(&self, simulated: Option<&str>) -> Result<Fate> {
+    fn test(&self, simulated: Option<&str>) -> Result<MutationOutcome> {
         for package in std::iter::once("dayfly-simulation").chain(simulated.is_none().then_some("dayfly-core")) {
             for program in self.build(package)? {
-                match run(&program, simulated, &self.folder.join("tests/simulation"))? {
-                    Fate::Survived => {}
+                match run(&program, simulated, &self.directory.join("tests/simulation"))? {
+                    MutationOutcome::Survived => {}
                     found => return Ok(found),
                 }
             }
         }
-        Ok(Fate::Survived)
+        Ok(MutationOutcome::Survived)
     }
 
     /// Builds the test binaries of a package and returns their paths.
     fn build(&self, package: &str) -> Result<Vec<PathBuf>> {
         let mut build = Command::new(&self.cargo);
-        build.current_dir(&self.folder).env("CARGO_TARGET_DIR", self.folder.join("target"));
+        build.current_dir(&self.directory).env("CARGO_TARGET_DIR", self.directory.join("target"));
         build.args(["test", "--no-run", "--color", "never", "--package", package]);
         let output = build.stdin(Stdio::null()).output().context("cannot run cargo")?;
         let text = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "the build failed:\n{text}");
         let named = |line: &str| {
             let (_, path) = line.trim().strip_prefix("Executable ")?.rsplit_once('(')?;
-            path.strip_suffix(')').map(|path| self.folder.join(path))
+            path.strip_suffix(')').map(|path| self.directory.join(path))
         };
         let programs: Vec<PathBuf> = text.lines().filter_map(named).collect();
         ensure!(!programs.is_empty(), "cargo listed no test binaries:\n{text}");
@@ -196,10 +198,10 @@ impl Bench {
     }
 }
 
-fn run(program: &Path, filter: Option<&str>, folder: &Path) -> Result<Fate> {
+fn run(program: &Path, filter: Option<&str>, directory: &Path) -> Result<MutationOutcome> {
     let log = program.with_extension("log");
     let mut test = Command::new(program);
-    test.args(filter).current_dir(folder).env("CARGO_MANIFEST_DIR", folder).env("DAYFLY_SEEDS", SEEDS);
+    test.args(filter).current_dir(directory).env("CARGO_MANIFEST_DIR", directory).env("DAYFLY_SEEDS", SEEDS);
     test.env_remove("RUST_BACKTRACE").env_remove("DAYFLY_BLESS");
     test.stdout(fs::File::create(&log)?).stderr(Stdio::null());
     let failed = || failed_tests(&fs::read_to_string(&log).unwrap_or_default());
@@ -208,10 +210,10 @@ fn run(program: &Path, filter: Option<&str>, folder: &Path) -> Result<Fate> {
     let failed = failed();
     match (status, failed.is_empty()) {
         (Some(status), false) if status.success() => bail!("the test binary reported failures but exited successfully"),
-        (_, false) => Ok(Fate::Found(failed)),
-        (None, true) => Ok(Fate::Hung),
-        (Some(status), true) if status.success() => Ok(Fate::Survived),
-        (Some(status), true) => Ok(Fate::Found(vec![format!("a crash of the test binary ({status})")])),
+        (_, false) => Ok(MutationOutcome::Detected(failed)),
+        (None, true) => Ok(MutationOutcome::Hung),
+        (Some(status), true) if status.success() => Ok(MutationOutcome::Survived),
+        (Some(status), true) => Ok(MutationOutcome::Detected(vec![format!("a crash of the test binary ({status})")])),
     }
 }
 
@@ -221,7 +223,7 @@ fn failed_tests(output: &str) -> Vec<String> {
     output.lines().filter_map(name).collect()
 }
 
-fn bench_manifest(manifest: &str) -> Result<String> {
+fn scratch_manifest(manifest: &str) -> Result<String> {
     let mut manifest: toml::Table = manifest.parse()?;
     let workspace = manifest.get_mut("workspace").and_then(toml::Value::as_table_mut);
     let workspace = workspace.context("the workspace's manifest has no table `workspace`")?;
@@ -253,23 +255,23 @@ mod tests {
 
     #[test]
     fn a_mutation_is_read_and_applied() {
-        let mutation = Mutation::parse("name", TEXT).expect("valid mutation");
-        assert_eq!((mutation.why.as_str(), mutation.search.as_str()), ("Why.", "one\n  two"));
+        let mutation = SourceMutation::parse("name", TEXT).expect("valid mutation");
+        assert_eq!((mutation.description.as_str(), mutation.search.as_str()), ("Why.", "one\n  two"));
         assert_eq!(mutation.apply("x\none\n  two\ny").expect("the mutation applies"), "x\nthree\ny");
         assert!(mutation.apply("one\n two").is_err(), "the search text is missing");
         assert!(mutation.apply("one\n  two one\n  two").is_err(), "the search text occurs twice");
     }
 
     #[test]
-    fn a_mutation_may_take_away() {
+    fn replacement_may_be_empty() {
         let text = TEXT.replace("three", "");
-        assert_eq!(Mutation::parse("name", &text).expect("valid mutation").replace, "");
+        assert_eq!(SourceMutation::parse("name", &text).expect("valid mutation").replace, "");
     }
 
     /// Mutation runs are started manually, so this test catches a stale search text as soon as the
     /// core changes.
     #[test]
-    fn all_that_are_committed_apply() {
+    fn all_committed_mutations_apply() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let mutations = read_all(&root.join("tests/mutations")).expect("read the mutations");
         assert!(!mutations.is_empty());
@@ -283,22 +285,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_mutation_is_refused() {
+    fn malformed_mutations_are_rejected() {
         for text in ["", "Why.\n", &TEXT.replace("--- replace", "---"), &TEXT.replace("three", "one\n  two")] {
-            assert!(Mutation::parse("name", text).is_err(), "{text:?}");
+            assert!(SourceMutation::parse("name", text).is_err(), "{text:?}");
         }
     }
 
     #[test]
-    fn the_bench_has_packages_of_its_own() {
+    fn scratch_manifest_replaces_workspace_members() {
         let manifest =
             "[workspace]\nmembers = [\n    \"a\",\n]\ndefault-members = [\"a\"]\n[profile.dev]\nopt-level = 1\n";
-        let made = bench_manifest(manifest).expect("valid workspace manifest");
+        let made = scratch_manifest(manifest).expect("valid workspace manifest");
         let made: toml::Table = made.parse().expect("valid TOML");
         let members = made["workspace"]["members"].as_array().expect("members is an array");
         assert!(members.iter().filter_map(toml::Value::as_str).eq(MEMBERS));
         assert!(made["workspace"].get("default-members").is_none());
         assert_eq!(made["profile"]["dev"]["opt-level"].as_integer(), Some(1));
-        assert!(bench_manifest("[package]\n").is_err());
+        assert!(scratch_manifest("[package]\n").is_err());
     }
 }

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::program::Program;
+use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
 use crate::workspace::Workspace;
 use crate::{clients, command, debian};
@@ -32,7 +32,7 @@ struct Staging<'a> {
 
 /// Builds all packages and returns their directory. If a build fails, existing packages are left
 /// untouched.
-pub fn make(workspace: &Workspace, program: &Program) -> Result<PathBuf> {
+pub fn make(workspace: &Workspace, program: &DayflyBinary) -> Result<PathBuf> {
     let version = command::capture(program.command().arg("--version"))?;
     ensure!(version.split_whitespace().take(2).eq(["dayfly", VERSION]), "the binary is not dayfly {VERSION}");
     debian::require(&[("strip", "binutils"), ("dpkg-shlibdeps", "dpkg-dev"), ("buildah", "buildah"), ("npm", "npm")])?;
@@ -45,9 +45,9 @@ pub fn make(workspace: &Workspace, program: &Program) -> Result<PathBuf> {
     npm::make(&staging).context("cannot build the npm tarballs")?;
     image::make(&staging).context("cannot build the container image")?;
 
-    let folder = workspace.target.join("package");
-    fs::create_dir_all(&folder)?;
-    for old in entries(&folder)? {
+    let directory = workspace.target.join("package");
+    fs::create_dir_all(&directory)?;
+    for old in entries(&directory)? {
         // Delete old wheels: the file name includes the platform tag, so a new wheel may not
         // overwrite the old one.
         if old.extension().is_some_and(|extension| extension == "whl") {
@@ -55,30 +55,30 @@ pub fn make(workspace: &Workspace, program: &Program) -> Result<PathBuf> {
         }
     }
     for made in entries(&staging.output)? {
-        let path = folder.join(made.strip_prefix(&staging.output)?);
+        let path = directory.join(made.strip_prefix(&staging.output)?);
         if path.is_dir() {
             workspace.cleared(&path)?;
         }
         fs::rename(made, &path)?;
-        eprintln!("xtask: {} is ready", workspace.shown(&path));
+        eprintln!("xtask: {} is ready", workspace.display_path(&path));
     }
     fs::remove_dir_all(&staging.scratch)?;
-    Ok(folder)
+    Ok(directory)
 }
 
 /// Builds the packages, installs each in a clean environment, and runs a cluster there.
-pub fn test(workspace: &Workspace, program: &Program) -> Result<()> {
+pub fn test(workspace: &Workspace, program: &DayflyBinary) -> Result<()> {
     ensure!(debian::is_root()?, "the package tests must run as root, because they use dpkg, chroot and runc");
     let mut tools = ["buildah", "docker-compose", "fish", "runc", "umoci", "zsh"].map(|name| (name, name)).to_vec();
     tools.push(("man", "man-db"));
     debian::require(&tools)?;
-    let folder = make(workspace, program)?;
+    let directory = make(workspace, program)?;
     let mut pytest = clients::python_tools(workspace)?.command("pytest")?;
     pytest.current_dir(workspace.root.join("packaging")).args(["--verbose", "--timeout", "600", "--basetemp"]);
     pytest.arg(workspace.cleared("test-packages")?);
-    let rabbitmq = RabbitMq::start_anew(workspace, "rabbitmq-packages")?;
-    rabbitmq.announce_to(&mut pytest);
-    command::run(pytest.env("DAYFLY_TEST_PACKAGES", folder).env("DAYFLY_TEST_VERSION", VERSION))?;
+    let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-packages")?;
+    rabbitmq.export_to(&mut pytest);
+    command::run(pytest.env("DAYFLY_TEST_PACKAGES", directory).env("DAYFLY_TEST_VERSION", VERSION))?;
     workspace.cleared("test-packages").map(drop)
 }
 
@@ -88,8 +88,8 @@ impl Staging<'_> {
         write(to, fs::read(self.workspace.root.join(source)).with_context(|| format!("cannot read {source}"))?)
     }
 
-    fn copy_program(&self, folder: &Path) -> Result<()> {
-        let path = folder.join("dayfly");
+    fn copy_program(&self, directory: &Path) -> Result<()> {
+        let path = directory.join("dayfly");
         write(&path, fs::read(&self.program)?)?;
         Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o755))?)
     }
@@ -101,8 +101,8 @@ fn write(path: &Path, content: impl AsRef<[u8]>) -> Result<()> {
     written.with_context(|| format!("cannot write {}", path.display()))
 }
 
-fn entries(folder: &Path) -> Result<Vec<PathBuf>> {
-    let mut paths = folder.read_dir()?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
+fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
+    let mut paths = directory.read_dir()?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     paths.sort();
     Ok(paths)
 }

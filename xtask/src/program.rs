@@ -10,33 +10,38 @@ use anyhow::{Context, Error, Result};
 use clap::Args;
 
 use crate::command;
-use crate::component::{self, Component};
-use crate::toolchain::{Kind, Toolchain};
+use crate::component::{self, BuiltComponent};
+use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 
 #[derive(Args)]
-pub struct Choice {
+pub struct BinaryArgs {
     /// Take this `dayfly`, built for this machine, and compile nothing.
     #[arg(long, value_name = "PATH")]
     pub program: Option<PathBuf>,
 }
 
-impl Choice {
-    pub fn find_or_build(&self, workspace: &Workspace, toolchain: Option<Kind>) -> Result<Program> {
+impl BinaryArgs {
+    pub fn find_or_build(&self, workspace: &Workspace, toolchain: Option<ToolchainKind>) -> Result<DayflyBinary> {
         match &self.program {
-            Some(path) => path.canonicalize().map(Program).with_context(|| format!("--program {}", path.display())),
-            None => Program::build(workspace, &Component::build(workspace, &Toolchain::find(workspace, toolchain)?)?),
+            Some(path) => {
+                path.canonicalize().map(DayflyBinary).with_context(|| format!("--program {}", path.display()))
+            }
+            None => DayflyBinary::build(
+                workspace,
+                &BuiltComponent::build(workspace, &Toolchain::find(workspace, toolchain)?)?,
+            ),
         }
     }
 }
 
-pub struct Program(PathBuf);
+pub struct DayflyBinary(PathBuf);
 
-impl Program {
-    pub fn build(workspace: &Workspace, component: &Component) -> Result<Self> {
+impl DayflyBinary {
+    pub fn build(workspace: &Workspace, component: &BuiltComponent) -> Result<Self> {
         command::run(cargo_build(workspace, component, "release").args(["--bin", "dayfly"]))?;
         let program = Self::built(workspace);
-        eprintln!("xtask: {} is ready", workspace.shown(&program.0));
+        eprintln!("xtask: {} is ready", workspace.display_path(&program.0));
         Ok(program)
     }
 
@@ -54,14 +59,14 @@ impl Program {
 
     /// Replaces this process with `dayfly`, so that it receives Ctrl-C and sets the exit code.
     /// Returns only if `exec` fails.
-    pub fn become_it(self, arguments: &[OsString]) -> Error {
+    pub fn exec(self, arguments: &[OsString]) -> Error {
         let error = self.command().args(arguments).exec();
         Err::<(), _>(error).with_context(|| format!("cannot run {}", self.0.display())).unwrap_err()
     }
 }
 
 /// Returns a `cargo build` command for binaries that shares its artifacts with the test build.
-pub fn cargo_build(workspace: &Workspace, component: &Component, profile: &str) -> Command {
+pub fn cargo_build(workspace: &Workspace, component: &BuiltComponent, profile: &str) -> Command {
     let mut cargo = cargo_on_hosts(workspace, component, "build");
     // There are no examples, but `--examples` enables the features of dev-dependencies, as a test
     // build does.
@@ -91,7 +96,7 @@ pub const PACKAGES: [&str; 12] = [
 ///
 /// The selection is always the same, because cargo unifies features across the selected packages. A
 /// different selection could rebuild wasmtime, which takes minutes.
-pub fn cargo_on_hosts(workspace: &Workspace, component: &Component, subcommand: &str) -> Command {
+pub fn cargo_on_hosts(workspace: &Workspace, component: &BuiltComponent, subcommand: &str) -> Command {
     let mut cargo = workspace.cargo();
     cargo.arg(subcommand).env(component::VARIABLE, &component.path);
     cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/unoptimised-tests.sh"));

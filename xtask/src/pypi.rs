@@ -16,51 +16,51 @@ use crate::workspace::Workspace;
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(480);
 
 /// A Python virtualenv with a pinned set of tools.
-pub struct Programs {
-    folder: PathBuf,
+pub struct Virtualenv {
+    directory: PathBuf,
 }
 
-impl Programs {
+impl Virtualenv {
     /// Returns the virtualenv `name`, creating it unless it already has exactly these
     /// `NAME==VERSION` packages.
     pub fn find_or_install(workspace: &Workspace, name: &str, packages: &[&str]) -> Result<Self> {
-        let folder = workspace.target.join("tools").join(name);
+        let directory = workspace.target.join("tools").join(name);
         // The package list is written last, so an interrupted or outdated installation is redone.
-        let (installed, list) = (folder.join("installed"), packages.join("\n"));
-        let programs = Self { folder };
+        let (installed, list) = (directory.join("installed"), packages.join("\n"));
+        let venv = Self { directory };
         if fs::read_to_string(&installed).is_ok_and(|installed| installed == list) {
-            return Ok(programs);
+            return Ok(venv);
         }
         eprintln!("xtask: installing {} from PyPI", packages.join(", "));
-        programs.make_folder()?;
-        let mut pip = programs.command("python")?;
+        venv.create()?;
+        let mut pip = venv.command("python")?;
         pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--only-binary", ":all:"]);
         // Skip bytecode compilation, since most of the installed files are never imported.
         pip.arg("--no-compile");
         command::run_within(pip.args(packages), DOWNLOAD_LIMIT)
             .with_context(|| format!("cannot install {} from PyPI", packages.join(", ")))?;
         fs::write(installed, list)?;
-        Ok(programs)
+        Ok(venv)
     }
 
     /// Returns a command for a tool in the virtualenv, whose `bin` directory comes first on the
     /// `PATH`.
     pub fn command(&self, program: &str) -> Result<Command> {
         let path = env::var_os("PATH").unwrap_or_default();
-        let path = env::join_paths(std::iter::once(self.folder.join("bin")).chain(env::split_paths(&path)))?;
+        let path = env::join_paths(std::iter::once(self.directory.join("bin")).chain(env::split_paths(&path)))?;
         let mut command = Command::new(self.path(program));
         command.env("PATH", path);
         Ok(command)
     }
 
     pub fn path(&self, program: &str) -> PathBuf {
-        self.folder.join("bin").join(program)
+        self.directory.join("bin").join(program)
     }
 
     /// Creates an empty virtualenv with pip.
-    fn make_folder(&self) -> Result<()> {
+    fn create(&self) -> Result<()> {
         // On Debian, `python3 -m venv` fails unless the package `python3-venv` is installed.
-        let make = || command::run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&self.folder)).ok();
+        let make = || command::run(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&self.directory)).ok();
         debian::find_or_install("Python 3 with venv", "python3-venv", debian::install, make)
     }
 }

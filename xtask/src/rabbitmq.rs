@@ -43,7 +43,7 @@ const PACKAGES: &str = "rabbitmq-server openssl";
 
 /// Directory with a subdirectory per installed version. Unlike Debian's wrappers, the scripts there
 /// run as any user.
-const DEBIAN_FOLDER: &str = "/usr/lib/rabbitmq/lib";
+const DEBIAN_DIRECTORY: &str = "/usr/lib/rabbitmq/lib";
 
 /// Time limit for the server to start, which normally takes a few seconds.
 const START_LIMIT: Duration = Duration::from_secs(120);
@@ -80,20 +80,20 @@ impl Installation {
 }
 
 /// Settings shared by all nodes of one broker.
-struct Company {
+struct SharedNodeConfig {
     installation: Installation,
     /// The home directory, which holds the shared Erlang cookie.
     home: PathBuf,
     /// The port of epmd, Erlang's name service.
-    name_port: u16,
+    epmd_port: u16,
     /// The AMQP port of the first node, which the other nodes join.
     first: u16,
 }
 
 /// The running nodes of one broker, which are stopped on drop.
-pub struct Nodes(Vec<RabbitMq>);
+pub struct RabbitMqNodes(Vec<RabbitMq>);
 
-impl Nodes {
+impl RabbitMqNodes {
     /// Starts a three-node broker from the system's RabbitMQ, with empty data directories.
     pub fn start_for_tests(workspace: &Workspace) -> Result<Self> {
         Self::start_from(Installation::system()?, &workspace.cleared("rabbitmq-nodes")?)
@@ -105,33 +105,43 @@ impl Nodes {
         Self::start(installation, directory, &ports)
     }
 
-    fn start(installation: Installation, folder: &Path, ports: &[u16]) -> Result<Self> {
-        let company = Company { installation, home: folder.to_owned(), name_port: free_port()?, first: ports[0] };
+    fn start(installation: Installation, directory: &Path, ports: &[u16]) -> Result<Self> {
+        let shared =
+            SharedNodeConfig { installation, home: directory.to_owned(), epmd_port: free_port()?, first: ports[0] };
         // A single node uses the directory itself; several nodes get a subdirectory each.
-        let folder = |port: &u16| if ports.len() == 1 { folder.to_owned() } else { folder.join(port.to_string()) };
-        let nodes = ports.iter().map(|port| RabbitMq::start(folder(port), *port, &company));
+        let directory =
+            |port: &u16| if ports.len() == 1 { directory.to_owned() } else { directory.join(port.to_string()) };
+        let nodes = ports.iter().map(|port| RabbitMq::start(directory(port), *port, &shared));
         nodes.collect::<Result<_>>().map(Self)
     }
 
     /// Runs a broker until this process is stopped. A single node listens on `port` and keeps its
     /// data between runs. Three nodes also use the next two ports and start empty.
-    pub fn run_in_foreground(workspace: &Workspace, port: u16, are_three: bool) -> Result<()> {
-        let ports: Vec<u16> = (port..=port.saturating_add(if are_three { NODES - 1 } else { 0 })).collect();
+    pub fn run_in_foreground(workspace: &Workspace, port: u16, is_clustered: bool) -> Result<()> {
+        let ports: Vec<u16> = (port..=port.saturating_add(if is_clustered { NODES - 1 } else { 0 })).collect();
         for port in &ports {
             let is_free = TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
             ensure!(is_free, "port {port} is in use; choose another one with --port");
         }
-        let folder = match are_three {
+        let directory = match is_clustered {
             true => workspace.cleared(format!("rabbitmq-{port}-nodes"))?,
             false => workspace.target.join(format!("rabbitmq-{port}")),
         };
-        let mut nodes = Self::start(Installation::system()?, &folder, &ports)?;
+        let mut nodes = Self::start(Installation::system()?, &directory, &ports)?;
         if let [server] = &nodes.0[..] {
-            println!("RabbitMQ is running at {}, with its data in {}", server.url(), workspace.shown(&server.folder));
-            println!("Manage it with {}. Press Ctrl-C to stop it.", workspace.shown(&server.control()));
+            println!(
+                "RabbitMQ is running at {}, with its data in {}",
+                server.url(),
+                workspace.display_path(&server.directory)
+            );
+            println!("Manage it with {}. Press Ctrl-C to stop it.", workspace.display_path(&server.control()));
         } else {
             for node in &nodes.0 {
-                println!("A node is running at {}; manage it with {}", node.url(), workspace.shown(&node.control()));
+                println!(
+                    "A node is running at {}; manage it with {}",
+                    node.url(),
+                    workspace.display_path(&node.control())
+                );
             }
             println!("Press Ctrl-C to stop all nodes.");
         }
@@ -139,15 +149,15 @@ impl Nodes {
         // Poll instead of calling `wait`, which would close the supervisor's stdin and so stop the
         // server.
         let status = loop {
-            match first.watch.try_wait()? {
+            match first.supervisor.try_wait()? {
                 Some(status) => break status,
                 None => thread::sleep(Duration::from_millis(500)),
             }
         };
-        bail!("RabbitMQ exited ({status}); see {}", workspace.shown(&first.folder.join("server.log")));
+        bail!("RabbitMQ exited ({status}); see {}", workspace.display_path(&first.directory.join("server.log")));
     }
 
-    pub fn announce_to(&self, command: &mut Command) -> Result<()> {
+    pub fn export_to(&self, command: &mut Command) -> Result<()> {
         let urls: Vec<String> = self.0.iter().map(RabbitMq::url).collect();
         let controls = std::env::join_paths(self.0.iter().map(RabbitMq::control))?;
         command.env(NODES_VARIABLE, urls.join(",")).env(NODES_CONTROL_VARIABLE, controls);
@@ -158,45 +168,45 @@ impl Nodes {
 /// A running RabbitMQ node. It stops on drop or when this process dies, because a supervisor script
 /// kills it as soon as the script's stdin pipe closes.
 pub struct RabbitMq {
-    folder: PathBuf,
+    directory: PathBuf,
     port: u16,
     tls_port: u16,
-    watch: Child,
+    supervisor: Child,
 }
 
 impl RabbitMq {
     /// Starts an empty broker for tests. Brokers that run concurrently need different values of
     /// `number`.
     pub fn start_for_tests(workspace: &Workspace, number: usize) -> Result<Self> {
-        Self::start_anew(workspace, &format!("rabbitmq-tests-{number}"))
+        Self::start_fresh(workspace, &format!("rabbitmq-tests-{number}"))
     }
 
     /// Starts the system's RabbitMQ in a subdirectory of `target`, after deleting any data from an
     /// earlier run.
-    pub fn start_anew(workspace: &Workspace, folder: &str) -> Result<Self> {
-        Self::start_from(Installation::system()?, &workspace.cleared(folder)?)
+    pub fn start_fresh(workspace: &Workspace, directory: &str) -> Result<Self> {
+        Self::start_from(Installation::system()?, &workspace.cleared(directory)?)
     }
 
     /// Starts a single-node broker from `installation` on a free port. `directory` must be empty.
     pub fn start_from(installation: Installation, directory: &Path) -> Result<Self> {
-        Ok(Nodes::start(installation, directory, &[free_port()?])?.0.remove(0))
+        Ok(RabbitMqNodes::start(installation, directory, &[free_port()?])?.0.remove(0))
     }
 
     /// Ties the broker's lifetime to `command` by passing it the supervisor's pipe as stdin. The
     /// broker then survives an `exec` of that command.
-    pub fn hand_over_to(mut self, command: &mut Command) {
-        if let Some(kept) = self.watch.stdin.take() {
-            command.stdin(kept);
+    pub fn tie_lifetime_to(mut self, command: &mut Command) {
+        if let Some(pipe) = self.supervisor.stdin.take() {
+            command.stdin(pipe);
         }
         // Skip the destructor, which would wait for the broker to exit.
         std::mem::forget(self);
     }
 
-    pub fn announce_to(&self, command: &mut Command) {
+    pub fn export_to(&self, command: &mut Command) {
         command
             .env(URL_VARIABLE, self.url())
             .env(TLS_URL_VARIABLE, format!("amqps://guest:guest@localhost:{}/", self.tls_port))
-            .env(CA_VARIABLE, self.folder.join("tls/ca.pem"))
+            .env(CA_VARIABLE, self.directory.join("tls/ca.pem"))
             .env(CONTROL_VARIABLE, self.control());
     }
 
@@ -205,53 +215,56 @@ impl RabbitMq {
     }
 
     fn control(&self) -> PathBuf {
-        self.folder.join("rabbitmqctl")
+        self.directory.join("rabbitmqctl")
     }
 
-    fn start(folder: PathBuf, port: u16, company: &Company) -> Result<Self> {
-        let Installation { scripts, erlang } = &company.installation;
-        fs::create_dir_all(&folder)?;
+    fn start(directory: PathBuf, port: u16, shared: &SharedNodeConfig) -> Result<Self> {
+        let Installation { scripts, erlang } = &shared.installation;
+        fs::create_dir_all(&directory)?;
         let tls_port = free_port()?;
-        certify(&folder.join("tls"))?;
+        generate_certificates(&directory.join("tls"))?;
         let text = |path: &Path| path.to_str().map(str::to_owned).with_context(|| format!("{path:?} is not UTF-8"));
-        let shown = text(&folder)?;
-        fs::write(folder.join("rabbitmq.conf"), configuration(&shown, port, tls_port, company.first))?;
+        let directory_text = text(&directory)?;
+        fs::write(directory.join("rabbitmq.conf"), configuration(&directory_text, port, tls_port, shared.first))?;
         // Enable no plugins: the management plugin costs a second of startup time and 60 MB.
-        fs::write(folder.join("enabled_plugins"), "[].\n")?;
-        let mut exports = environment(&shown, &text(&company.home)?, port, company.name_port, free_port()?);
+        fs::write(directory.join("enabled_plugins"), "[].\n")?;
+        let mut exports = environment(&directory_text, &text(&shared.home)?, port, shared.epmd_port, free_port()?);
         if let Some(erlang) = erlang {
             exports += &format!("export PATH='{}':\"$PATH\"\n", text(erlang)?);
         }
-        fs::write(folder.join("environment"), exports)?;
+        fs::write(directory.join("environment"), exports)?;
         let (server, control) = (text(&scripts.join("rabbitmq-server"))?, text(&scripts.join("rabbitmqctl"))?);
         // This marker file is created after a successful start, and makes the supervisor restart
         // the server.
-        let started = folder.join("started");
+        let started = directory.join("started");
         if started.exists() {
             fs::remove_file(&started)?;
         }
         script(
-            &folder.join("watch"),
-            &format!("#!/bin/sh\n. '{shown}/environment'\n{}", watch(&server, &text(&started)?)),
+            &directory.join("watch"),
+            &format!("#!/bin/sh\n. '{directory_text}/environment'\n{}", supervisor(&server, &text(&started)?)),
         )?;
-        script(&folder.join("rabbitmqctl"), &format!("#!/bin/sh\n. '{shown}/environment'\nexec {control} \"$@\"\n"))?;
+        script(
+            &directory.join("rabbitmqctl"),
+            &format!("#!/bin/sh\n. '{directory_text}/environment'\nexec {control} \"$@\"\n"),
+        )?;
 
-        let log = fs::File::create(folder.join("server.log"))?;
-        let mut command = Command::new(folder.join("watch"));
+        let log = fs::File::create(directory.join("server.log"))?;
+        let mut command = Command::new(directory.join("watch"));
         command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log);
         // Use a separate process group, so that the supervisor can kill the whole group and Ctrl-C
         // does not kill the supervisor first.
-        let watch = command.process_group(0).spawn().context("cannot start RabbitMQ")?;
-        let mut server = Self { folder, port, tls_port, watch };
-        server.await_start()?;
+        let supervisor = command.process_group(0).spawn().context("cannot start RabbitMQ")?;
+        let mut server = Self { directory, port, tls_port, supervisor };
+        server.wait_until_ready()?;
         fs::write(started, "")?;
         Ok(server)
     }
 
-    fn await_start(&mut self) -> Result<()> {
-        let begun = Instant::now();
-        while begun.elapsed() < START_LIMIT {
-            if let Some(status) = self.watch.try_wait()? {
+    fn wait_until_ready(&mut self) -> Result<()> {
+        let started = Instant::now();
+        while started.elapsed() < START_LIMIT {
+            if let Some(status) = self.supervisor.try_wait()? {
                 bail!("RabbitMQ did not start ({status}):\n{}", self.log_tail());
             }
             if speaks_amqp(self.port) && TcpStream::connect((Ipv4Addr::LOCALHOST, self.tls_port)).is_ok() {
@@ -263,7 +276,7 @@ impl RabbitMq {
     }
 
     fn log_tail(&self) -> String {
-        let log = fs::read_to_string(self.folder.join("server.log")).unwrap_or_default();
+        let log = fs::read_to_string(self.directory.join("server.log")).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(20)..].join("\n")
     }
@@ -272,8 +285,8 @@ impl RabbitMq {
 impl Drop for RabbitMq {
     fn drop(&mut self) {
         // Closing the pipe makes the supervisor kill its process group, including itself.
-        drop(self.watch.stdin.take());
-        let _ = self.watch.wait();
+        drop(self.supervisor.stdin.take());
+        let _ = self.supervisor.wait();
     }
 }
 
@@ -284,10 +297,11 @@ fn find() -> Option<PathBuf> {
         return None;
     }
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let versions = Path::new(DEBIAN_FOLDER).read_dir().into_iter().flatten().flatten();
-    let of_debian = versions.map(|version| version.path().join("sbin"));
-    let has_both = |folder: &PathBuf| ["rabbitmq-server", "rabbitmqctl"].iter().all(|name| folder.join(name).exists());
-    of_debian.chain(std::env::split_paths(&path)).find(has_both)
+    let versions = Path::new(DEBIAN_DIRECTORY).read_dir().into_iter().flatten().flatten();
+    let debian_directories = versions.map(|version| version.path().join("sbin"));
+    let has_both =
+        |directory: &PathBuf| ["rabbitmq-server", "rabbitmqctl"].iter().all(|name| directory.join(name).exists());
+    debian_directories.chain(std::env::split_paths(&path)).find(has_both)
 }
 
 fn speaks_amqp(port: u16) -> bool {
@@ -308,7 +322,7 @@ fn script(path: &Path, text: &str) -> Result<()> {
 
 /// Returns the supervisor script. It starts epmd and the server, and kills both when its stdin
 /// closes or the first start fails. Later exits restart the server, since tests kill it on purpose.
-fn watch(server: &str, started: &str) -> String {
+fn supervisor(server: &str, started: &str) -> String {
     format!(
         "epmd -port \"$ERL_EPMD_PORT\" -address 127.0.0.1 </dev/null &\n\
          until epmd -names >/dev/null 2>&1; do sleep 0.1; done\n\
@@ -318,29 +332,29 @@ fn watch(server: &str, started: &str) -> String {
     )
 }
 
-fn environment(folder: &str, home: &str, port: u16, name_port: u16, node_port: u16) -> String {
+fn environment(directory: &str, home: &str, port: u16, epmd_port: u16, node_port: u16) -> String {
     let pairs = [
         // Erlang reads its cookie from the home directory.
         ("HOME", home.to_owned()),
         ("RABBITMQ_NODENAME", node_name(port)),
-        ("ERL_EPMD_PORT", name_port.to_string()),
+        ("ERL_EPMD_PORT", epmd_port.to_string()),
         ("ERL_EPMD_ADDRESS", "127.0.0.1".to_owned()),
         // Stop `rabbitmqctl` from leaving a stray epmd behind when the server is not running.
         ("RABBITMQ_CTL_ERL_ARGS", "-start_epmd false".to_owned()),
         ("RABBITMQ_DIST_PORT", node_port.to_string()),
         // Ignore the configuration of any system-wide RabbitMQ.
-        ("RABBITMQ_CONF_ENV_FILE", format!("{folder}/none")),
-        ("RABBITMQ_CONFIG_FILE", format!("{folder}/rabbitmq.conf")),
-        ("RABBITMQ_ADVANCED_CONFIG_FILE", format!("{folder}/none")),
-        ("RABBITMQ_ENABLED_PLUGINS_FILE", format!("{folder}/enabled_plugins")),
-        ("RABBITMQ_MNESIA_BASE", format!("{folder}/data")),
-        ("RABBITMQ_LOG_BASE", format!("{folder}/log")),
-        ("RABBITMQ_PLUGINS_EXPAND_DIR", format!("{folder}/plugins")),
-        ("RABBITMQ_GENERATED_CONFIG_DIR", format!("{folder}/config")),
-        ("RABBITMQ_SCHEMA_DIR", format!("{folder}/schema")),
-        ("RABBITMQ_PID_FILE", format!("{folder}/pid")),
+        ("RABBITMQ_CONF_ENV_FILE", format!("{directory}/none")),
+        ("RABBITMQ_CONFIG_FILE", format!("{directory}/rabbitmq.conf")),
+        ("RABBITMQ_ADVANCED_CONFIG_FILE", format!("{directory}/none")),
+        ("RABBITMQ_ENABLED_PLUGINS_FILE", format!("{directory}/enabled_plugins")),
+        ("RABBITMQ_MNESIA_BASE", format!("{directory}/data")),
+        ("RABBITMQ_LOG_BASE", format!("{directory}/log")),
+        ("RABBITMQ_PLUGINS_EXPAND_DIR", format!("{directory}/plugins")),
+        ("RABBITMQ_GENERATED_CONFIG_DIR", format!("{directory}/config")),
+        ("RABBITMQ_SCHEMA_DIR", format!("{directory}/schema")),
+        ("RABBITMQ_PID_FILE", format!("{directory}/pid")),
         // By default, Erlang writes crash dumps to the working directory, which is the checkout.
-        ("ERL_CRASH_DUMP", format!("{folder}/crash.dump")),
+        ("ERL_CRASH_DUMP", format!("{directory}/crash.dump")),
         // Disable busy-waiting in Erlang's schedulers, which would take CPU time from the tests.
         (
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
@@ -354,7 +368,7 @@ fn node_name(port: u16) -> String {
     format!("dayfly-{port}@localhost")
 }
 
-fn configuration(folder: &str, port: u16, tls_port: u16, first: u16) -> String {
+fn configuration(directory: &str, port: u16, tls_port: u16, first: u16) -> String {
     // Every other node joins the first node on its first start.
     let joins = if first == port {
         String::new()
@@ -371,28 +385,28 @@ fn configuration(folder: &str, port: u16, tls_port: u16, first: u16) -> String {
         "{joins}\
          listeners.tcp.local = 127.0.0.1:{port}\n\
          listeners.ssl.local = 127.0.0.1:{tls_port}\n\
-         ssl_options.cacertfile = {folder}/tls/ca.pem\n\
-         ssl_options.certfile = {folder}/tls/server.pem\n\
-         ssl_options.keyfile = {folder}/tls/server.key\n\
+         ssl_options.cacertfile = {directory}/tls/ca.pem\n\
+         ssl_options.certfile = {directory}/tls/server.pem\n\
+         ssl_options.keyfile = {directory}/tls/server.key\n\
          ssl_options.verify = verify_none\n\
          disk_free_limit.absolute = 100MB\n"
     )
 }
 
 /// Generates a CA and a server certificate for `localhost` in the directory, unless they exist.
-fn certify(folder: &Path) -> Result<()> {
-    if folder.join("server.pem").exists() {
+fn generate_certificates(directory: &Path) -> Result<()> {
+    if directory.join("server.pem").exists() {
         return Ok(());
     }
-    fs::create_dir_all(folder)?;
-    fs::write(folder.join("names"), "subjectAltName=DNS:localhost,IP:127.0.0.1\nbasicConstraints=CA:FALSE\n")?;
+    fs::create_dir_all(directory)?;
+    fs::write(directory.join("names"), "subjectAltName=DNS:localhost,IP:127.0.0.1\nbasicConstraints=CA:FALSE\n")?;
     for line in [
         "req -x509 -newkey rsa:2048 -nodes -days 365 -subj /CN=dayfly-test-authority -keyout ca.key -out ca.pem",
         "req -newkey rsa:2048 -nodes -subj /CN=localhost -keyout server.key -out server.csr",
         "x509 -req -days 365 -in server.csr -CA ca.pem -CAkey ca.key -CAcreateserial -extfile names -out server.pem",
     ] {
         let mut openssl = Command::new("openssl");
-        openssl.current_dir(folder).args(line.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
+        openssl.current_dir(directory).args(line.split(' ')).stdout(Stdio::null()).stderr(Stdio::null());
         command::run(&mut openssl)?;
     }
     Ok(())

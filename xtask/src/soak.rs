@@ -7,16 +7,16 @@ use std::process::Command;
 use anyhow::{Context, Error, Result};
 use clap::Args;
 
-use crate::component::Component;
+use crate::component::BuiltComponent;
 use crate::faketime;
-use crate::lambda::{Architecture, Packager};
+use crate::lambda::{PackageArchitecture, Packager};
 use crate::rabbitmq::RabbitMq;
-use crate::spin::Application;
+use crate::spin::SpinPackage;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
-pub struct Choice {
+pub struct XtaskSoakArgs {
     /// For how many minutes there is load; starting and the last comparison come on top.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
@@ -32,7 +32,7 @@ pub struct Choice {
     json: bool,
 }
 
-impl Choice {
+impl XtaskSoakArgs {
     fn arguments(&self) -> Vec<String> {
         let mut arguments = vec!["--minutes".to_owned(), self.minutes.to_string()];
         arguments.extend(self.seed.iter().flat_map(|seed| ["--seed".to_owned(), seed.to_string()]));
@@ -44,36 +44,41 @@ impl Choice {
 
 /// Builds the packages, starts RabbitMQ, and replaces this process with the soak test, so that it
 /// receives Ctrl-C and sets the exit code. Returns only on failure.
-pub fn become_soak(workspace: &Workspace, toolchain: &Toolchain, component: &Component, choice: &Choice) -> Error {
+pub fn exec_soak(
+    workspace: &Workspace,
+    toolchain: &Toolchain,
+    component: &BuiltComponent,
+    args: &XtaskSoakArgs,
+) -> Error {
     let prepared = prepare(workspace, toolchain, component);
-    let error = prepared.map(|mut soak| soak.args(choice.arguments()).exec());
+    let error = prepared.map(|mut soak| soak.args(args.arguments()).exec());
     error.and_then(|error| Err::<(), _>(error).context("cannot run the soak test")).unwrap_err()
 }
 
-fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &Component) -> Result<Command> {
+fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<Command> {
     let packager = Packager::find_or_install(workspace)?;
     // This builds all binaries, including the soak test and the Spin emulator.
-    let zip = packager.build_all(component, Architecture::X86_64)?;
-    let applications = Application::package_all(workspace, toolchain, component)?;
+    let zip = packager.build_all(component, PackageArchitecture::X86_64)?;
+    let applications = SpinPackage::package_all(workspace, toolchain, component)?;
     let mut soak = Command::new(workspace.target.join("release").join("soak"));
-    packager.announce_to(&zip, &mut soak)?;
-    applications[0].announce_to(&mut soak);
-    let rabbitmq = RabbitMq::start_anew(workspace, "rabbitmq-soak")?;
-    rabbitmq.announce_to(&mut soak);
-    faketime::announce_to(&mut soak)?;
-    rabbitmq.hand_over_to(&mut soak);
+    packager.export_to(&zip, &mut soak)?;
+    applications[0].export_to(&mut soak);
+    let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-soak")?;
+    rabbitmq.export_to(&mut soak);
+    faketime::export_to(&mut soak)?;
+    rabbitmq.tie_lifetime_to(&mut soak);
     Ok(soak)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Choice;
+    use super::XtaskSoakArgs;
 
     #[test]
-    fn what_is_chosen_is_handed_on() {
-        let choice = Choice { minutes: 60, seed: None, only: Vec::new(), json: false };
-        assert_eq!(choice.arguments(), ["--minutes", "60"]);
-        let all = Choice { seed: Some(7), only: vec!["clock".to_owned()], json: true, ..choice };
+    fn options_are_forwarded() {
+        let args = XtaskSoakArgs { minutes: 60, seed: None, only: Vec::new(), json: false };
+        assert_eq!(args.arguments(), ["--minutes", "60"]);
+        let all = XtaskSoakArgs { seed: Some(7), only: vec!["clock".to_owned()], json: true, ..args };
         assert_eq!(all.arguments(), ["--minutes", "60", "--seed", "7", "--only", "clock", "--json"]);
     }
 }

@@ -11,14 +11,14 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use crate::command;
-use crate::component::Component;
+use crate::component::BuiltComponent;
 use crate::workspace::Workspace;
 
 /// Name of the tarball, without its extension, and of its top-level directory.
 pub const NAME: &str = concat!("dayfly-", env!("CARGO_PKG_VERSION"));
 
 /// Builds the source package, prints installation instructions, and returns its path.
-pub fn package(workspace: &Workspace, component: &Component) -> Result<PathBuf> {
+pub fn package(workspace: &Workspace, component: &BuiltComponent) -> Result<PathBuf> {
     let path = workspace.target.join("package").join(NAME).with_added_extension("tar.gz");
     fs::create_dir_all(path.with_file_name(""))?;
     let mut archive = workspace.git();
@@ -26,7 +26,7 @@ pub fn package(workspace: &Workspace, component: &Component) -> Result<PathBuf> 
     // Add the component in `crates/embed`, where the build script looks for it.
     archive.arg(format!("--prefix={NAME}/crates/embed/")).arg("--add-file").arg(&component.path);
     command::run(archive.arg(format!("--prefix={NAME}/")).arg(snapshot(workspace)?))?;
-    eprintln!("xtask: {:>8} kB  {}", fs::metadata(&path)?.len().div_ceil(1000), workspace.shown(&path));
+    eprintln!("xtask: {:>8} kB  {}", fs::metadata(&path)?.len().div_ceil(1000), workspace.display_path(&path));
     eprintln!("xtask: install it with `tar xf {NAME}.tar.gz && cargo install --locked --path {NAME}/hosts/native`");
     Ok(path)
 }

@@ -10,7 +10,7 @@ use dayfly_host::settings::render;
 use sha2::{Digest, Sha256};
 
 use crate::command;
-use crate::component::{self, Component};
+use crate::component::{self, BuiltComponent};
 use crate::toolchain::{TARGET, Toolchain};
 use crate::workspace::Workspace;
 
@@ -46,7 +46,7 @@ pub const GUEST_IMPORTS: [&str; 9] = [
 pub struct Release {
     version: &'static str,
     feature: &'static str,
-    folder: &'static str,
+    directory: &'static str,
     /// Path of the golden file with the guest's WIT, relative to the workspace root.
     pub golden: &'static str,
     /// Prefix for the names of the guest's checks in the test output.
@@ -57,29 +57,29 @@ const RELEASES: [Release; 2] = [
     Release {
         version: "4.1",
         feature: "sdk-7",
-        folder: "dayfly-spin",
+        directory: "dayfly-spin",
         golden: "tests/fixtures/golden/spin.wit",
         tests: "spin_guest",
     },
     Release {
         version: "4.0",
         feature: "sdk-6",
-        folder: "dayfly-spin-4.0",
+        directory: "dayfly-spin-4.0",
         golden: "tests/fixtures/golden/spin-4.0.wit",
         tests: "spin_4_0_guest",
     },
 ];
 
-pub struct Application {
+pub struct SpinPackage {
     pub release: &'static Release,
-    folder: PathBuf,
+    directory: PathBuf,
     /// The bytes of the guest component.
     pub guest: Vec<u8>,
 }
 
-impl Application {
+impl SpinPackage {
     /// Packages an application for each supported Spin release, and returns them newest first.
-    pub fn package_all(workspace: &Workspace, toolchain: &Toolchain, replica: &Component) -> Result<Vec<Self>> {
+    pub fn package_all(workspace: &Workspace, toolchain: &Toolchain, replica: &BuiltComponent) -> Result<Vec<Self>> {
         // Cargo caches only one build of the guest. Build the newest last, so that `package_newest`
         // need not rebuild it.
         let built = RELEASES.iter().rev().map(|release| Self::package(workspace, toolchain, replica, release));
@@ -88,20 +88,20 @@ impl Application {
         Ok(applications)
     }
 
-    pub fn package_newest(workspace: &Workspace, toolchain: &Toolchain, replica: &Component) -> Result<Self> {
+    pub fn package_newest(workspace: &Workspace, toolchain: &Toolchain, replica: &BuiltComponent) -> Result<Self> {
         Self::package(workspace, toolchain, replica, &RELEASES[0])
     }
 
     fn package(
         workspace: &Workspace,
         toolchain: &Toolchain,
-        replica: &Component,
+        replica: &BuiltComponent,
         release: &'static Release,
     ) -> Result<Self> {
         let features = ["--no-default-features", "--features", release.feature];
         let guest = component::build(workspace, toolchain, GUEST, &features)?;
-        let folder = workspace.target.join("spin").join(release.folder);
-        fs::create_dir_all(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        let directory = workspace.target.join("spin").join(release.directory);
+        fs::create_dir_all(&directory).with_context(|| format!("cannot create {}", directory.display()))?;
         let values = [
             ("@COMPONENT_HASH@", hash_hex(&replica.bytes)),
             ("@VARIABLES@", render::spin_variables()),
@@ -112,19 +112,19 @@ impl Application {
         for name in TEMPLATE_FILES {
             let template = workspace.root.join(TEMPLATES).join(name);
             let text = fs::read_to_string(&template).with_context(|| format!("cannot read {}", template.display()))?;
-            let text = filled(&text, &values).with_context(|| format!("{TEMPLATES}/{name}"))?;
-            component::write_if_new(&folder.join(name), text.as_bytes())?;
+            let text = render_template(&text, &values).with_context(|| format!("{TEMPLATES}/{name}"))?;
+            component::write_if_changed(&directory.join(name), text.as_bytes())?;
         }
         for (name, bytes) in [("guest.wasm", &guest), ("replica.wasm", &replica.bytes)] {
-            component::write_if_new(&folder.join(name), bytes)?;
-            eprintln!("xtask: {:>8} kB  {}", bytes.len().div_ceil(1000), workspace.shown(&folder.join(name)));
+            component::write_if_changed(&directory.join(name), bytes)?;
+            eprintln!("xtask: {:>8} kB  {}", bytes.len().div_ceil(1000), workspace.display_path(&directory.join(name)));
         }
-        eprintln!("xtask: {} is for Spin {}", workspace.shown(&folder), release.version);
-        Ok(Self { release, folder, guest })
+        eprintln!("xtask: {} is for Spin {}", workspace.display_path(&directory), release.version);
+        Ok(Self { release, directory, guest })
     }
 
-    pub fn announce_to(&self, command: &mut Command) {
-        command.env(PACKAGE_VARIABLE, &self.folder);
+    pub fn export_to(&self, command: &mut Command) {
+        command.env(PACKAGE_VARIABLE, &self.directory);
     }
 }
 
@@ -132,24 +132,24 @@ impl Application {
 /// clippy.
 pub fn lint_guest(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     if !matches!(toolchain, Toolchain::Rustup { .. }) {
-        eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.shown());
+        eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.description());
         return Ok(());
     }
     let mut clippy = workspace.cargo();
     clippy.args(["clippy", "--package", GUEST, "--lib", "--target", TARGET, "--profile", component::PROFILE]);
-    command::run(&mut command::yielding(clippy.args(["--", "-D", "warnings"])))
+    command::run(&mut command::low_priority(clippy.args(["--", "-D", "warnings"])))
 }
 
 /// Substitutes the `@NAME@` placeholders in a template. Unused values are allowed, but a
 /// placeholder without a value is an error.
-fn filled(template: &str, values: &[(&str, String)]) -> Result<String> {
+fn render_template(template: &str, values: &[(&str, String)]) -> Result<String> {
     let text = values.iter().fold(template.to_owned(), |text, (name, value)| text.replace(name, value));
     let is_placeholder =
         |word: &&str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
     let pieces: Vec<&str> = text.split('@').collect();
     // Skip the first and last pieces, which are not enclosed by two `@` signs.
-    let left = pieces[1..].iter().rev().skip(1).copied().find(is_placeholder);
-    ensure!(left.is_none(), "no value for the placeholder @{}@", left.unwrap_or_default());
+    let unresolved = pieces[1..].iter().rev().skip(1).copied().find(is_placeholder);
+    ensure!(unresolved.is_none(), "no value for the placeholder @{}@", unresolved.unwrap_or_default());
     Ok(text)
 }
 
@@ -163,15 +163,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn placeholders_are_filled_in_and_none_is_forgotten() {
+    fn placeholders_are_substituted_or_rejected() {
         let values = [("@A@", "1".to_owned()), ("@B_C@", "2".to_owned())];
-        assert_eq!(filled("x@A@ @B_C@ user@host @0.1.0@ @", &values).expect("filled"), "x1 2 user@host @0.1.0@ @");
-        let error = filled("user@host @A@ @MISSING@", &values).expect_err("a placeholder has no value");
+        assert_eq!(
+            render_template("x@A@ @B_C@ user@host @0.1.0@ @", &values).expect("filled"),
+            "x1 2 user@host @0.1.0@ @"
+        );
+        let error = render_template("user@host @A@ @MISSING@", &values).expect_err("a placeholder has no value");
         assert!(format!("{error}").contains("@MISSING@"), "{error}");
     }
 
     #[test]
-    fn hashes_are_written_as_hosts_do() {
+    fn hash_is_lowercase_hex_sha256() {
         let empty = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
         assert_eq!(hash_hex(b""), empty);
     }

@@ -4,11 +4,11 @@
 use anyhow::{Result, ensure};
 
 use crate::command;
-use crate::component::Component;
+use crate::component::BuiltComponent;
 use crate::faketime;
 use crate::program;
 use crate::rabbitmq::RabbitMq;
-use crate::spin::Application;
+use crate::spin::SpinPackage;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -19,19 +19,19 @@ const VARIABLE: &str = "DAYFLY_STORE";
 /// Builds all packages, starts RabbitMQ, and writes `tests/fixtures/stored/NAME` with the content
 /// of another fixture.
 pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str) -> Result<()> {
-    let is_of_name = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
+    let is_name_byte = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
     for name in [name, like] {
-        let is_name = (1..=40).contains(&name.len()) && name.bytes().all(is_of_name) && !name.starts_with('.');
+        let is_name = (1..=40).contains(&name.len()) && name.bytes().all(is_name_byte) && !name.starts_with('.');
         ensure!(is_name, "{name:?} is not a valid fixture name: use 1 to 40 characters from a-z, 0-9, - and .");
     }
-    let component = Component::build(workspace, toolchain)?;
-    let applications = Application::package_all(workspace, toolchain, &component)?;
+    let component = BuiltComponent::build(workspace, toolchain)?;
+    let applications = SpinPackage::package_all(workspace, toolchain, &component)?;
     command::run(program::cargo_on_hosts(workspace, &component, "build").args(["--release", "--bins"]))?;
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
     let mut test = program::cargo_on_hosts(workspace, &component, "test");
-    rabbitmq.announce_to(&mut test);
-    applications[0].announce_to(&mut test);
-    faketime::announce_to(&mut test)?;
+    rabbitmq.export_to(&mut test);
+    applications[0].export_to(&mut test);
+    faketime::export_to(&mut test)?;
     command::run(test.env(VARIABLE, format!("{name}:{like}")).args([
         "--release",
         "--test",

@@ -12,22 +12,22 @@ use clap::Args;
 use crate::artifact::{self, Artifact};
 use crate::broker_tests::{self, VERSION_DEPENDENT};
 use crate::command;
-use crate::component::{Component, machine_paths};
-use crate::earlier::{self, Earlier};
+use crate::component::{BuiltComponent, machine_paths};
 use crate::faketime;
 use crate::garage;
-use crate::harness::{self, TestProgram};
-use crate::lambda::{Architecture, Packager};
+use crate::harness::{self, TestBinary};
+use crate::lambda::{PackageArchitecture, Packager};
 use crate::lint;
 use crate::local::LocalCluster;
-use crate::matrix::{self, Matrix};
+use crate::matrix::{self, ConformanceMatrix};
 use crate::members;
-use crate::program::{self, Program};
-use crate::rabbitmq::{Installation, Nodes, RabbitMq};
-use crate::spin::{self, Application};
-use crate::tally::{LineCounter, Tally};
+use crate::program::{self, DayflyBinary};
+use crate::rabbitmq::{Installation, RabbitMq, RabbitMqNodes};
+use crate::spin::{self, SpinPackage};
 use crate::templates;
-use crate::toolchain::{Kind, Toolchain};
+use crate::test_counts::{LineCounter, TestCounts};
+use crate::toolchain::{Toolchain, ToolchainKind};
+use crate::upgrade::{self, EarlierBuild};
 use crate::workspace::Workspace;
 
 /// Environment variable that makes tests overwrite their golden files.
@@ -48,7 +48,7 @@ const NATIVE_RUNNERS: &str = "core,component,native,program,node";
 
 /// Test binaries that run only with `--all`. Most need the Lambda or Spin package or an earlier
 /// component, which double the build time; `restart` waits minutes for the broker.
-const ONLY_OF_ALL: [&str; 14] = [
+const SLOW_BINARIES: [&str; 14] = [
     "bucket",
     "deployments",
     "hosted",
@@ -66,7 +66,7 @@ const ONLY_OF_ALL: [&str; 14] = [
 ];
 
 #[derive(Args, Clone, Copy)]
-pub struct Choice {
+pub struct TestArgs {
     /// Also all that needs the packages for Lambda and Spin, an earlier component or restarts of
     /// the broker, and the lints.
     #[arg(long)]
@@ -78,34 +78,34 @@ pub struct Choice {
 }
 
 /// The artifacts that `--all` builds in addition to the `dayfly` binary.
-struct Platforms<'a> {
+struct PlatformArtifacts<'a> {
     packager: Packager<'a>,
     zip: PathBuf,
-    application: Application,
-    earlier: Vec<Earlier>,
+    application: SpinPackage,
+    earlier: Vec<EarlierBuild>,
 }
 
 pub struct Suite<'a> {
     workspace: &'a Workspace,
-    toolchain: Option<Kind>,
+    toolchain: Option<ToolchainKind>,
     all: bool,
     bless: bool,
-    tally: Tally,
+    counts: TestCounts,
     /// The name and duration of each finished step.
-    ended: Vec<(&'static str, Duration)>,
+    finished_steps: Vec<(&'static str, Duration)>,
     /// The results of the conformance suite, once it has run.
-    matrix: Option<Matrix>,
+    matrix: Option<ConformanceMatrix>,
 }
 
 impl<'a> Suite<'a> {
-    pub fn new(workspace: &'a Workspace, toolchain: Option<Kind>, Choice { all, bless }: Choice) -> Self {
+    pub fn new(workspace: &'a Workspace, toolchain: Option<ToolchainKind>, TestArgs { all, bless }: TestArgs) -> Self {
         Self {
             workspace,
             toolchain,
             all: all || bless,
             bless,
-            tally: Tally::default(),
-            ended: Vec::new(),
+            counts: TestCounts::default(),
+            finished_steps: Vec::new(),
             matrix: None,
         }
     }
@@ -115,14 +115,14 @@ impl<'a> Suite<'a> {
     pub fn run(mut self) -> ExitCode {
         let outcome = thread::scope(|scope| self.steps(scope));
         if let Some(matrix) = &self.matrix {
-            println!("\n== scenarios\n{}", matrix.shown());
+            println!("\n== scenarios\n{}", matrix.render());
         }
         println!("\n== times");
-        for (name, time) in &self.ended {
+        for (name, time) in &self.finished_steps {
             println!("{:>8.1} s  {name}", time.as_secs_f64());
         }
         if !self.all {
-            let programs = ONLY_OF_ALL.join(", ");
+            let programs = SLOW_BINARIES.join(", ");
             println!("\n== not run without --all\nlints, Lambda and Spin scenarios, and the test binaries {programs}");
         }
         let mut code = ExitCode::SUCCESS;
@@ -130,11 +130,11 @@ impl<'a> Suite<'a> {
             println!("\nxtask: {error:#}");
             // Count a failure without a failed test (a lint, compile error or crash), so that the
             // summary line does not report zero failures.
-            self.tally.failed = self.tally.failed.max(1);
+            self.counts.failed = self.counts.failed.max(1);
             code = ExitCode::FAILURE;
         }
         // The summary line uses the conventional "skipped" for what libtest calls "ignored".
-        println!("\n{} passed, {} failed, {} skipped", self.tally.passed, self.tally.failed, self.tally.ignored);
+        println!("\n{} passed, {} failed, {} skipped", self.counts.passed, self.counts.failed, self.counts.ignored);
         code
     }
 
@@ -150,12 +150,12 @@ impl<'a> Suite<'a> {
         let mut lambda = None;
         if self.all {
             let packager = self.step("install Lambda tools", |_| Packager::find_or_install(workspace))?;
-            let mut bootstrap = command::yielding(&packager.bootstrap_build(Architecture::X86_64)?);
+            let mut bootstrap = command::low_priority(&packager.bootstrap_build(PackageArchitecture::X86_64)?);
             lambda = Some((packager, background.spawn(move || command::run(&mut bootstrap))));
         }
         let (toolchain, component) = self.step("build and check the component", |suite| {
             let toolchain = Toolchain::find(workspace, suite.toolchain)?;
-            let component = Component::build(workspace, &toolchain)?;
+            let component = BuiltComponent::build(workspace, &toolchain)?;
             suite.check(&Artifact {
                 name: "component",
                 bytes: &component.bytes,
@@ -178,7 +178,7 @@ impl<'a> Suite<'a> {
         background: &'scope Scope<'scope, '_>,
         lambda: Option<(Packager<'a>, ScopedJoinHandle<'scope, Result<()>>)>,
         toolchain: &Toolchain,
-        component: &Component,
+        component: &BuiltComponent,
         start_lints: &mut dyn FnMut(),
     ) -> Result<()>
     where
@@ -186,8 +186,8 @@ impl<'a> Suite<'a> {
     {
         let workspace = self.workspace;
         let on_hosts = |subcommand| program::cargo_on_hosts(workspace, component, subcommand);
-        let mut build = command::yielding(on_hosts("build").args(["--release", "--bins"]));
-        let built = background.spawn(move || TestProgram::build_all(&mut build));
+        let mut build = command::low_priority(on_hosts("build").args(["--release", "--bins"]));
+        let built = background.spawn(move || TestBinary::build_all(&mut build));
         self.step("xtask tests", |suite| {
             suite.tests(workspace.cargo().args(["test", "--profile", "xtask", "--package", members::XTASK]))
         })?;
@@ -195,7 +195,7 @@ impl<'a> Suite<'a> {
             let packages = members::tested_natively(workspace)?;
             let packages = packages.iter().flat_map(|package| ["--package", package]);
             let mut test = workspace.cargo();
-            suite.tell_whether_to_bless(&mut test);
+            suite.set_bless_variable(&mut test);
             suite.tests(test.args(["test", "--no-fail-fast"]).args(packages))
         })?;
         let guests = self.all.then(|| self.build_guests(toolchain, component)).transpose()?;
@@ -205,30 +205,30 @@ impl<'a> Suite<'a> {
         self.step("doctests", |suite| {
             suite.count_tests(on_hosts("test").args(["--release", "--doc", "--no-fail-fast"])).map(drop)
         })?;
-        programs.retain(|program| self.all || !ONLY_OF_ALL.contains(&program.name.as_str()));
+        programs.retain(|program| self.all || !SLOW_BINARIES.contains(&program.name.as_str()));
         // The brokers stop when they are dropped, even if the tests fail.
         let brokers = self.step("start test brokers", |_| {
             (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<Vec<_>>>()
         })?;
-        let nodes = self.step("start three-node broker", |_| Nodes::start_for_tests(workspace))?;
+        let nodes = self.step("start three-node broker", |_| RabbitMqNodes::start_for_tests(workspace))?;
         let packaging = lambda.map(|(packager, bootstrap)| {
             background.spawn(move || {
                 joined(bootstrap)?;
-                Ok((packager.package(Architecture::X86_64)?, packager))
+                Ok((packager.package(PackageArchitecture::X86_64)?, packager))
             })
         });
         let mut common = on_hosts("test");
-        self.tell_whether_to_bless(&mut common);
+        self.set_bless_variable(&mut common);
         self.step("experiment and simulation tests", |suite| {
-            LocalCluster::fill_cache(Program::built(workspace).path())?;
-            let computing = programs.extract_if(.., |program| program.is_computing()).collect();
-            harness::run_all(workspace, computing, &common, &[Command::new("cargo")], &mut suite.tally)
+            LocalCluster::warm_cache(DayflyBinary::built(workspace).path())?;
+            let cpu_bound = programs.extract_if(.., |program| program.is_cpu_bound()).collect();
+            harness::run_all(workspace, cpu_bound, &common, &[Command::new("cargo")], &mut suite.counts)
         })?;
         let mut platforms = None;
         if let Some(((application, earlier), packaging)) = guests.zip(packaging) {
             self.step("Spin guest tests", |suite| {
                 let mut test = workspace.cargo();
-                brokers[0].announce_to(&mut test);
+                brokers[0].export_to(&mut test);
                 suite.tests(test.args([
                     "test",
                     "--no-fail-fast",
@@ -239,13 +239,13 @@ impl<'a> Suite<'a> {
                 ]))
             })?;
             let (zip, packager) = self.step("build Lambda package", |_| joined(packaging))?;
-            platforms = Some(Platforms { packager, zip, application, earlier });
+            platforms = Some(PlatformArtifacts { packager, zip, application, earlier });
         }
-        nodes.announce_to(&mut common)?;
+        nodes.export_to(&mut common)?;
         // The remaining tests mostly wait for I/O, which leaves CPU time for the lints.
         start_lints();
         self.step("integration and conformance tests", |suite| {
-            suite.test_over_brokers(programs, common, platforms.as_ref(), &brokers)
+            suite.run_broker_tests(programs, common, platforms.as_ref(), &brokers)
         })?;
         drop((brokers, nodes));
         if !self.all {
@@ -254,7 +254,7 @@ impl<'a> Suite<'a> {
         self.step("tests on the current RabbitMQ", |suite| {
             let Some(current) = Installation::current(workspace)? else {
                 println!("-- skipped: it needs micromamba on the PATH");
-                suite.tally.ignored += 1;
+                suite.counts.ignored += 1;
                 return Ok(());
             };
             broker_tests::run_on(current, workspace, component, &VERSION_DEPENDENT, |test| suite.tests(test))
@@ -263,11 +263,15 @@ impl<'a> Suite<'a> {
 
     /// Builds the earlier components and checks the Spin applications and Lambda templates. Returns
     /// the newest Spin application and the earlier components.
-    fn build_guests(&mut self, toolchain: &Toolchain, component: &Component) -> Result<(Application, Vec<Earlier>)> {
+    fn build_guests(
+        &mut self,
+        toolchain: &Toolchain,
+        component: &BuiltComponent,
+    ) -> Result<(SpinPackage, Vec<EarlierBuild>)> {
         let workspace = self.workspace;
-        let earlier = self.step("build earlier components", |_| Earlier::build_pinned(workspace, toolchain))?;
+        let earlier = self.step("build earlier components", |_| EarlierBuild::build_pinned(workspace, toolchain))?;
         let application = self.step("build and check Spin applications", |suite| {
-            let mut applications = Application::package_all(workspace, toolchain, component)?;
+            let mut applications = SpinPackage::package_all(workspace, toolchain, component)?;
             for application in &applications {
                 suite.check(&Artifact {
                     name: application.release.tests,
@@ -284,26 +288,26 @@ impl<'a> Suite<'a> {
     }
 
     /// Runs the test binaries that use a broker. `common` only supplies environment variables.
-    fn test_over_brokers(
+    fn run_broker_tests(
         &mut self,
-        mut programs: Vec<TestProgram>,
+        mut programs: Vec<TestBinary>,
         mut common: Command,
-        platforms: Option<&Platforms<'_>>,
+        platforms: Option<&PlatformArtifacts<'_>>,
         brokers: &[RabbitMq],
     ) -> Result<()> {
         let workspace = self.workspace;
-        faketime::announce_to(&mut common)?;
+        faketime::export_to(&mut common)?;
         common.env(RUNNERS_VARIABLE, NATIVE_RUNNERS);
-        if let Some(Platforms { packager, zip, application, earlier }) = platforms {
+        if let Some(PlatformArtifacts { packager, zip, application, earlier }) = platforms {
             common.env_remove(RUNNERS_VARIABLE);
-            if !garage::announce_to(workspace, &mut common)? {
+            if !garage::export_to(workspace, &mut common)? {
                 println!("-- {} is skipped: it needs micromamba or garage on the PATH", garage::TESTS);
                 programs.retain(|program| program.name != garage::TESTS);
-                self.tally.ignored += 1;
+                self.counts.ignored += 1;
             }
-            packager.announce_to(zip, &mut common)?;
-            application.announce_to(&mut common);
-            earlier::announce_to(earlier, &mut common)?;
+            packager.export_to(zip, &mut common)?;
+            application.export_to(&mut common);
+            upgrade::export_to(earlier, &mut common)?;
         }
         let threads = thread::available_parallelism().map_or(1, usize::from).max(TEST_THREADS_MIN);
         common.env("RUST_TEST_THREADS", threads.to_string());
@@ -314,14 +318,14 @@ impl<'a> Suite<'a> {
         }
         common.env(matrix::VARIABLE, &file);
         let mut lanes = [(); LANES].map(|()| Command::new("cargo"));
-        std::iter::zip(brokers, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.announce_to(lane));
-        let outcome = harness::run_all(workspace, programs, &common, &lanes, &mut self.tally);
-        outcome.and(Matrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
+        std::iter::zip(brokers, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.export_to(lane));
+        let outcome = harness::run_all(workspace, programs, &common, &lanes, &mut self.counts);
+        outcome.and(ConformanceMatrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
     }
 
     /// Sets or removes the bless variable for a test command. Removing it stops an inherited value
     /// from disabling the golden file comparisons.
-    fn tell_whether_to_bless(&self, test: &mut Command) {
+    fn set_bless_variable(&self, test: &mut Command) {
         match self.bless {
             true => test.env(BLESS_VARIABLE, "1"),
             false => test.env_remove(BLESS_VARIABLE),
@@ -329,7 +333,7 @@ impl<'a> Suite<'a> {
     }
 
     fn check(&mut self, artifact: &Artifact<'_>) -> Result<()> {
-        let passed = artifact::check(self.workspace, artifact, self.bless, &mut self.tally);
+        let passed = artifact::check(self.workspace, artifact, self.bless, &mut self.counts);
         ensure!(passed, "checks of {} failed", artifact.name);
         Ok(())
     }
@@ -337,12 +341,12 @@ impl<'a> Suite<'a> {
     /// Runs one step, printing a heading before it and its result and duration after it.
     fn step<T>(&mut self, name: &'static str, run: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
         println!("\n== {name}");
-        let begun = Instant::now();
+        let started = Instant::now();
         let outcome = run(self);
-        let time = begun.elapsed();
-        let word = if outcome.is_ok() { "done" } else { "FAILED" };
-        println!("== {name}: {word} in {:.1} s", time.as_secs_f64());
-        self.ended.push((name, time));
+        let time = started.elapsed();
+        let status = if outcome.is_ok() { "done" } else { "FAILED" };
+        println!("== {name}: {status} in {:.1} s", time.as_secs_f64());
+        self.finished_steps.push((name, time));
         outcome.map_err(|error| error.context(format!("the step \"{name}\" failed")))
     }
 
@@ -354,11 +358,11 @@ impl<'a> Suite<'a> {
     }
 
     /// Runs `cargo test`, adds its tests to the total, and returns their count.
-    fn count_tests(&mut self, cargo_test: &mut Command) -> Result<Tally> {
+    fn count_tests(&mut self, cargo_test: &mut Command) -> Result<TestCounts> {
         let mut counter = LineCounter::default();
-        let outcome = command::run_watched(cargo_test, |piece| counter.add(piece));
-        self.tally += counter.tally;
-        outcome.map(|()| counter.tally)
+        let outcome = command::run_watched(cargo_test, |chunk| counter.add(chunk));
+        self.counts += counter.counts;
+        outcome.map(|()| counter.counts)
     }
 }
 

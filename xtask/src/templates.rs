@@ -3,20 +3,21 @@
 use anyhow::{Context, Result};
 
 use crate::command;
-use crate::pypi::Programs;
+use crate::pypi::Virtualenv;
 use crate::workspace::Workspace;
 
 /// The SAM CLI, the CloudFormation linter, and an HCL parser. `terraform validate` is not used,
 /// because it needs the AWS provider, which is not on PyPI.
 const TOOLS: [&str; 3] = ["aws-sam-cli==1.170.0", "cfn-lint==1.58.0", "python-hcl2==8.1.4"];
 
-const FOLDER: &str = "hosts/lambda/templates";
+const DIRECTORY: &str = "hosts/lambda/templates";
 
 pub fn check(workspace: &Workspace) -> Result<()> {
-    let tools = Programs::find_or_install(workspace, "templates", &TOOLS)?;
-    let folder = workspace.root.join(FOLDER);
-    command::run(tools.command("cfn-lint")?.arg("--").arg(folder.join("sam/template.yaml")))
+    let tools = Virtualenv::find_or_install(workspace, "templates", &TOOLS)?;
+    let directory = workspace.root.join(DIRECTORY);
+    command::run(tools.command("cfn-lint")?.arg("--").arg(directory.join("sam/template.yaml")))
         .context("the SAM template is invalid")?;
-    command::run(tools.command("python")?.arg(folder.join("package.py"))).context("SAM cannot package its template")?;
-    command::run(tools.command("python")?.arg(folder.join("check.py"))).context("a deployment template is invalid")
+    command::run(tools.command("python")?.arg(directory.join("package.py")))
+        .context("SAM cannot package its template")?;
+    command::run(tools.command("python")?.arg(directory.join("check.py"))).context("a deployment template is invalid")
 }

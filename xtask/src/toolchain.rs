@@ -15,7 +15,7 @@ use crate::workspace::{Workspace, cargo_home};
 
 pub const TARGET: &str = "wasm32-unknown-unknown";
 
-/// The environment variable that forces a [`Kind`].
+/// The environment variable that forces a [`ToolchainKind`].
 pub const VARIABLE: &str = "DAYFLY_WASM_TOOLCHAIN";
 
 /// Time limit for `rustup target add`, which downloads about 20 MB and can hang without network
@@ -24,10 +24,10 @@ pub const TARGET_ADD_LIMIT: Duration = Duration::from_secs(180);
 
 /// Shorter limit for `rustup target add` when Debian's toolchain is already installed as a
 /// fallback.
-const TARGET_ADD_LIMIT_BESIDE_DEBIAN: Duration = Duration::from_secs(20);
+const TARGET_ADD_LIMIT_WITH_FALLBACK: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Kind {
+pub enum ToolchainKind {
     /// The Rust in use, with the target as rustup brings it.
     Rustup,
     /// Debian's packages rustc-web, cargo-web and rust-web-src.
@@ -44,22 +44,22 @@ pub enum Toolchain {
 
 impl Toolchain {
     /// Finds a toolchain, installing one if possible. The error explains what to install.
-    pub fn find(workspace: &Workspace, forced: Option<Kind>) -> Result<Self> {
+    pub fn find(workspace: &Workspace, forced: Option<ToolchainKind>) -> Result<Self> {
         let sysroot = sysroot(workspace)?;
-        if forced != Some(Kind::Debian) {
+        if forced != Some(ToolchainKind::Debian) {
             if has_target(workspace, TARGET) {
                 return Ok(Self::Rustup { sysroot });
             }
             eprintln!("xtask: adding the target {TARGET} to the active toolchain");
-            let is_beside_debian = forced.is_none() && Debian::find(&sysroot).is_ok();
-            let limit = if is_beside_debian { TARGET_ADD_LIMIT_BESIDE_DEBIAN } else { TARGET_ADD_LIMIT };
+            let has_fallback = forced.is_none() && Debian::find(&sysroot).is_ok();
+            let limit = if has_fallback { TARGET_ADD_LIMIT_WITH_FALLBACK } else { TARGET_ADD_LIMIT };
             match add_target(workspace, TARGET, limit) {
                 Ok(()) if has_target(workspace, TARGET) => return Ok(Self::Rustup { sysroot }),
                 Ok(()) => eprintln!("xtask: rustup added the target to a toolchain that is not the active one"),
                 Err(error) => eprintln!("xtask: {error:#}"),
             }
         }
-        if forced != Some(Kind::Rustup) {
+        if forced != Some(ToolchainKind::Rustup) {
             match Debian::find_or_install(&sysroot) {
                 Ok(debian) => return Ok(Self::Debian(debian)),
                 Err(error) => eprintln!("xtask: {error:#}"),
@@ -67,12 +67,12 @@ impl Toolchain {
         }
         let by_rustup = format!("run `rustup target add {TARGET}`");
         let by_debian = format!("on Debian, as root, run `apt-get update && {}`", install_line(Debian::PACKAGES));
-        let way_out = match forced {
-            Some(Kind::Rustup) => by_rustup,
-            Some(Kind::Debian) => by_debian,
+        let advice = match forced {
+            Some(ToolchainKind::Rustup) => by_rustup,
+            Some(ToolchainKind::Debian) => by_debian,
             None => format!("{by_rustup}, or {by_debian}"),
         };
-        bail!("no installed toolchain can compile for {TARGET}: {way_out}")
+        bail!("no installed toolchain can compile for {TARGET}: {advice}")
     }
 
     /// Returns a `cargo build` command for [`TARGET`] that keeps local paths out of its output.
@@ -96,7 +96,7 @@ impl Toolchain {
         target.join(TARGET).join(profile)
     }
 
-    pub fn shown(&self) -> &'static str {
+    pub fn description(&self) -> &'static str {
         match self {
             Self::Rustup { .. } => "the active toolchain",
             Self::Debian(_) => "Debian's toolchain",
@@ -107,16 +107,16 @@ impl Toolchain {
 /// Configures cargo to remap local paths, which would otherwise be embedded in panic messages.
 /// `source` lists the possible locations of the standard library's source.
 pub fn remap_paths(cargo: &mut Command, workspace: &Workspace, source: &[PathBuf]) -> Result<()> {
-    let mut folders = vec![(workspace.root.clone(), "dayfly")];
+    let mut directories = vec![(workspace.root.clone(), "dayfly")];
     // Remap each registry directory, since its name reveals which mirror was used. The directories
     // already exist, because xtask itself has dependencies.
     let registries = cargo_home()?.join("registry").join("src");
     for registry in registries.read_dir().into_iter().flatten() {
-        folders.push((registry?.path(), "crates"));
+        directories.push((registry?.path(), "crates"));
     }
-    folders.extend(source.iter().map(|source| (source.clone(), "rust")));
+    directories.extend(source.iter().map(|source| (source.clone(), "rust")));
     let mut flags = Vec::new();
-    for (from, to) in folders {
+    for (from, to) in directories {
         let from = from.to_str().with_context(|| format!("{} is not UTF-8", from.display()))?;
         flags.push(format!("--remap-path-prefix={from}={to}"));
     }
@@ -133,22 +133,22 @@ pub fn add_target(workspace: &Workspace, target: &str, limit: Duration) -> Resul
 }
 
 fn sysroot(workspace: &Workspace) -> Result<PathBuf> {
-    let printed = command::capture(rustc_in_use(workspace).args(["--print", "sysroot"]))?;
+    let printed = command::capture(active_rustc(workspace).args(["--print", "sysroot"]))?;
     Ok(Path::new(printed.trim_end()).to_owned())
 }
 
 /// Returns whether the active toolchain has the standard library for `target`. `rustc` accepts a
 /// target name even if it is not installed.
 pub fn has_target(workspace: &Workspace, target: &str) -> bool {
-    command::capture(rustc_in_use(workspace).args(["--target", target, "--print", "target-libdir"])).is_ok_and(
-        |folder| {
-            let files = Path::new(folder.trim_end()).read_dir().into_iter().flatten().flatten();
+    command::capture(active_rustc(workspace).args(["--target", target, "--print", "target-libdir"])).is_ok_and(
+        |directory| {
+            let files = Path::new(directory.trim_end()).read_dir().into_iter().flatten().flatten();
             files.into_iter().any(|file| file.file_name().to_string_lossy().starts_with("libstd-"))
         },
     )
 }
 
-fn rustc_in_use(workspace: &Workspace) -> Command {
+fn active_rustc(workspace: &Workspace) -> Command {
     let mut command = Command::new(env::var_os("RUSTC").unwrap_or_else(|| "rustc".into()));
     command.current_dir(&workspace.root);
     command

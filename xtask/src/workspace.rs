@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 /// Prefixes of the per-package environment variables that cargo sets for the programs it runs.
-const OF_A_PACKAGE: [&str; 4] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_CRATE_", "CARGO_BIN_"];
+const PACKAGE_VARIABLE_PREFIXES: [&str; 4] = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_CRATE_", "CARGO_BIN_"];
 
 pub struct Workspace {
     /// Absolute path of the directory with the workspace's `Cargo.toml`.
@@ -23,7 +23,8 @@ impl Workspace {
         // build.
         let manifest = env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
         let root = Path::new(&manifest).parent().context("xtask is not inside a workspace")?.to_owned();
-        let target = env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |folder| root.join(folder));
+        let target =
+            env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), |directory| root.join(directory));
         Ok(Self { root, target })
     }
 
@@ -33,7 +34,8 @@ impl Workspace {
         // Remove the variables that describe xtask's own package. Build scripts such as `ring`'s
         // track them, so alternating between xtask and plain cargo would cause rebuilds.
         for (name, _) in env::vars_os() {
-            if name.to_str().is_some_and(|name| OF_A_PACKAGE.iter().any(|begin| name.starts_with(begin))) {
+            if name.to_str().is_some_and(|name| PACKAGE_VARIABLE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
+            {
                 command.env_remove(name);
             }
         }
@@ -51,16 +53,17 @@ impl Workspace {
     }
 
     /// Deletes a subdirectory of `target`, if it exists, and returns its path.
-    pub fn cleared(&self, folder: impl AsRef<Path>) -> Result<PathBuf> {
-        let folder = self.target.join(folder);
-        if folder.exists() {
-            fs::remove_dir_all(&folder).with_context(|| format!("cannot clear {}", self.shown(&folder)))?;
+    pub fn cleared(&self, directory: impl AsRef<Path>) -> Result<PathBuf> {
+        let directory = self.target.join(directory);
+        if directory.exists() {
+            fs::remove_dir_all(&directory)
+                .with_context(|| format!("cannot clear {}", self.display_path(&directory)))?;
         }
-        Ok(folder)
+        Ok(directory)
     }
 
     /// Formats a path for messages, relative to the workspace root if it is inside it.
-    pub fn shown<'a>(&self, path: &'a Path) -> std::path::Display<'a> {
+    pub fn display_path<'a>(&self, path: &'a Path) -> std::path::Display<'a> {
         path.strip_prefix(&self.root).unwrap_or(path).display()
     }
 }
@@ -68,7 +71,7 @@ impl Workspace {
 /// Returns cargo's home directory: `CARGO_HOME`, or `~/.cargo` by default.
 pub fn cargo_home() -> Result<PathBuf> {
     match env::var_os("CARGO_HOME") {
-        Some(folder) => Ok(folder.into()),
+        Some(directory) => Ok(directory.into()),
         None => Ok(env::home_dir().context("CARGO_HOME is not set and the home directory is unknown")?.join(".cargo")),
     }
 }

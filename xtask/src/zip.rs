@@ -7,14 +7,14 @@ use zip::write::SimpleFileOptions;
 use zip::{DateTime, ZipWriter};
 
 /// A file to add to a zip archive.
-pub struct Entry<'a> {
+pub struct ZipEntry<'a> {
     /// The file name, without any directory.
     pub name: &'a str,
     pub bytes: &'a [u8],
     pub is_executable: bool,
 }
 
-pub fn archive(entries: &[Entry<'_>]) -> Result<Vec<u8>> {
+pub fn archive(entries: &[ZipEntry<'_>]) -> Result<Vec<u8>> {
     let mut archive = ZipWriter::new(Cursor::new(Vec::new()));
     let options = SimpleFileOptions::default().compression_level(Some(9)).last_modified_time(DateTime::default());
     for entry in entries {
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn files_are_compressed_and_keep_their_mode_but_no_time() -> Result<()> {
-        let bytes = archive(&[Entry { name: "bootstrap", bytes: &[7; 100_000], is_executable: true }])?;
+        let bytes = archive(&[ZipEntry { name: "bootstrap", bytes: &[7; 100_000], is_executable: true }])?;
         assert!(bytes.len() < 1_000);
         let mut archive = zip::ZipArchive::new(Cursor::new(bytes))?;
         let file = archive.by_name("bootstrap")?;

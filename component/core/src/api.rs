@@ -6,7 +6,6 @@
 //! body, query parameters, type and key, body (size, content type, JSON, operations), session
 //! tokens.
 
-mod answer;
 mod body;
 mod cursor;
 mod gate;
@@ -14,12 +13,13 @@ mod header;
 mod hex;
 mod key;
 mod listing;
-mod look;
 pub(crate) mod observed;
 pub(crate) mod openapi;
 mod page;
 mod percent;
 mod query;
+mod read_options;
+mod response;
 mod routes;
 mod scope;
 mod token;
@@ -29,21 +29,21 @@ mod view;
 
 use std::rc::Rc;
 
+use crate::error::RequestError;
 use crate::http::Request;
 use crate::ids::dot::{Seq, WriterId};
-use crate::ids::observed::Observed;
-use crate::refusal::Refusal;
-use crate::types::once::Once;
+use crate::ids::observed::ObservedContext;
+use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 
-pub(crate) use answer::Answer;
-pub use gate::{Gate, Pass};
-pub(crate) use header::has_already;
-pub(crate) use look::{Extent, Look, Part};
+pub use gate::{AuthGate, Authorized};
+pub(crate) use header::if_none_match;
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
-pub use token::{TOKEN_MAX_WRITERS, Token};
+pub(crate) use read_options::{ReadExtent, ReadOptions, ReadSelection};
+pub(crate) use response::ApiResponse;
+pub use token::{SessionToken, TOKEN_MAX_WRITERS};
 pub(crate) use usage::UsageQuery;
 pub(crate) use view::{
     ClockView, CombiningView, DroppedView, FoldingView, LeasesView, LogView, MemberView, RepairView, StatusView,
@@ -52,27 +52,27 @@ pub(crate) use view::{
 
 /// A parsed and validated API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Call {
+pub(crate) struct ApiCall {
     /// Session token from `dayfly-after`: the writes that the replica must have before it responds.
-    pub after: Option<Token>,
+    pub after: Option<SessionToken>,
     /// The writes that an earlier read observed, if the `dayfly-after` token came from a read.
-    pub after_read: Option<Observed>,
+    pub after_read: Option<ObservedContext>,
     /// Session token from `dayfly-context`, to which a write adds its own dot. Empty if the header
     /// is absent.
-    pub context: Token,
+    pub context: SessionToken,
     /// The writes named by `dayfly-observed`. If present, removals affect only these writes.
-    pub observed: Option<Rc<Observed>>,
+    pub observed: Option<Rc<ObservedContext>>,
     /// The `idempotency-key` header. Always `None` for reads.
-    pub once: Option<Once>,
+    pub idempotency_key: Option<IdempotencyKey>,
     /// Namespace of the idempotency key, set if the access token has a subject.
     pub scope: Option<String>,
     /// Id of the pending request for bounded-counter rights, from `dayfly-lease`. The host sets it
     /// when it retries a write.
     pub claim: Option<u64>,
-    pub kind: Kind,
+    pub kind: CallKind,
 }
 
-impl Call {
+impl ApiCall {
     /// Returns whether the request carries a token that the replica may have to wait for.
     pub fn has_token(&self) -> bool {
         self.after.is_some() || self.observed.is_some()
@@ -80,28 +80,28 @@ impl Call {
 
     /// Returns the writes that the replica must have before it responds. These include the writes
     /// in `dayfly-observed`, because a removal cannot remove entries that have not arrived yet.
-    pub fn awaited(&self) -> impl Iterator<Item = (WriterId, Seq)> + '_ {
+    pub fn required_writes(&self) -> impl Iterator<Item = (WriterId, Seq)> + '_ {
         let read = self.after_read.iter().chain(self.observed.as_deref()).flat_map(|read| &read.writers);
-        self.after.iter().flat_map(Token::iter).chain(read.map(|(writer, seq)| (*writer, *seq)))
+        self.after.iter().flat_map(SessionToken::iter).chain(read.map(|(writer, seq)| (*writer, *seq)))
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CallKind {
     Read {
         name: String,
         data_type: DataType,
-        look: Look,
+        options: ReadOptions,
     },
     /// Reads several keys in one request.
-    ReadEach(Vec<(String, DataType)>),
+    ReadMany(Vec<(String, DataType)>),
     /// Lists keys with their values.
     Values(ValuesPage),
     /// Applies a single operation or a batch, in order and atomically.
     Write {
         /// Key name, data type and operation. Has 1 to [`body::BATCH_MAX_OPERATIONS`] items.
         operations: Vec<(String, DataType, Operation)>,
-        answer: WriteAnswer,
+        response: WriteResponseKind,
     },
     Keys(KeysPage),
     Usage(UsageQuery),
@@ -114,7 +114,7 @@ pub(crate) enum Kind {
     },
     Trigger(String),
     /// Lists view or trigger definitions.
-    Definitions(Catalog, NamesPage),
+    Definitions(SystemCatalog, NamesPage),
     Status,
     /// Requests that a snapshot be written to the broker log.
     Snapshot,
@@ -123,14 +123,14 @@ pub(crate) enum Kind {
 
 /// Selects the body of the response to a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WriteAnswer {
+pub(crate) enum WriteResponseKind {
     /// The key and its new value. Used only for single operations.
     Value,
     /// No body, for `DELETE` and `prefer: return=minimal`. Used only for single operations.
     Minimal,
     /// The number of operations applied. If `changes` is set (`prefer: return=representation`),
     /// also whether each one changed the state. Errors carry the index of the failed operation in
-    /// [`Refusal::InBatch`].
+    /// [`RequestError::InBatch`].
     Batch { changes: bool },
 }
 
@@ -139,24 +139,33 @@ pub(crate) enum WriteAnswer {
 ///
 /// A body on a `GET` or `DELETE` is rejected rather than ignored: a client that sends `{"remove":
 /// ["x"]}` with a `DELETE` does not intend to delete the whole key.
-pub(crate) fn parse(request: &Request) -> Result<Call, Refusal> {
+pub(crate) fn parse(request: &Request) -> Result<ApiCall, RequestError> {
     if let (query, Some(scope)) = scope::split(&request.query) {
         let call = parse_unscoped(&Request { query: query.to_owned(), ..request.clone() })?;
-        return Ok(Call { scope: Some(scope.to_owned()), ..call });
+        return Ok(ApiCall { scope: Some(scope.to_owned()), ..call });
     }
     parse_unscoped(request)
 }
 
-fn parse_unscoped(request: &Request) -> Result<Call, Refusal> {
+fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
     let kind = routes::dispatch(request)?;
     let (after, after_read) = header::token(&request.headers, "dayfly-after")?.unzip();
     let (context, _) = header::token(&request.headers, "dayfly-context")?.unwrap_or_default();
     let observed = header::observed(&request.headers)?.map(Rc::new);
-    let (once, claim) = match kind {
-        Kind::Write { .. } => (header::once(request)?, header::claim(&request.headers)),
+    let (idempotency_key, claim) = match kind {
+        CallKind::Write { .. } => (header::idempotency_key(request)?, header::claim(&request.headers)),
         _ => (None, None),
     };
-    Ok(Call { after, after_read: after_read.flatten(), context, observed, once, scope: None, claim, kind })
+    Ok(ApiCall {
+        after,
+        after_read: after_read.flatten(),
+        context,
+        observed,
+        idempotency_key,
+        scope: None,
+        claim,
+        kind,
+    })
 }
 
 #[cfg(test)]
@@ -172,64 +181,64 @@ mod tests {
         Request { method: method.into(), path: path.into(), query: query.into(), ..Request::default() }
     }
 
-    fn get(path: &str) -> Result<Kind, Refusal> {
+    fn get(path: &str) -> Result<CallKind, RequestError> {
         parse(&request("GET", path)).map(|call| call.kind)
     }
 
-    fn post(path: &str, body: &str) -> Result<Kind, Refusal> {
+    fn post(path: &str, body: &str) -> Result<CallKind, RequestError> {
         parse(&Request { body: body.into(), ..request("POST", path) }).map(|call| call.kind)
     }
 
-    fn code<T>(result: Result<T, Refusal>) -> &'static str {
-        result.map_or_else(|refusal| refusal.status_and_code().1, |_| "ok")
+    fn code<T>(result: Result<T, RequestError>) -> &'static str {
+        result.map_or_else(|error| error.status_and_code().1, |_| "ok")
     }
 
     #[test]
-    fn each_request_of_the_table_is_known() {
+    fn parses_documented_requests() {
         assert_eq!(
             get("/v1/data/orset/tags"),
-            Ok(Kind::Read { name: "tags".into(), data_type: DataType::OrSet, look: Look::default() })
+            Ok(CallKind::Read { name: "tags".into(), data_type: DataType::OrSet, options: ReadOptions::default() })
         );
-        let increment = |answer| Kind::Write {
+        let increment = |response| CallKind::Write {
             operations: vec![("visits".into(), DataType::GCounter, Operation::Increment(3))],
-            answer,
+            response,
         };
-        assert_eq!(post("/v1/data/gcounter/visits", r#"{"increment":3}"#), Ok(increment(WriteAnswer::Value)));
+        assert_eq!(post("/v1/data/gcounter/visits", r#"{"increment":3}"#), Ok(increment(WriteResponseKind::Value)));
         let delete = parse(&request("DELETE", "/v1/data/gcounter/visits")).map(|call| call.kind);
         assert_eq!(
             delete,
-            Ok(Kind::Write {
+            Ok(CallKind::Write {
                 operations: vec![("visits".into(), DataType::GCounter, Operation::Delete)],
-                answer: WriteAnswer::Minimal,
+                response: WriteResponseKind::Minimal,
             })
         );
         let batch = r#"[{"type":"gcounter","key":"visits","increment":3}]"#;
-        assert_eq!(post("/v1/batch", batch), Ok(increment(WriteAnswer::Batch { changes: false })));
+        assert_eq!(post("/v1/batch", batch), Ok(increment(WriteResponseKind::Batch { changes: false })));
         let page = KeysPage { prefix: "a/".into(), after: None, limit: 7 };
-        assert_eq!(get("/v1/keys?prefix=a%2F&limit=7"), Ok(Kind::Keys(page)));
+        assert_eq!(get("/v1/keys?prefix=a%2F&limit=7"), Ok(CallKind::Keys(page)));
         let page = MembersPage { after: Some("eu-1".into()), limit: 1000 };
-        assert_eq!(get("/v1/members?after=eu-1"), Ok(Kind::Members(page)));
-        assert_eq!(get("/v1/status"), Ok(Kind::Status));
+        assert_eq!(get("/v1/members?after=eu-1"), Ok(CallKind::Members(page)));
+        assert_eq!(get("/v1/status"), Ok(CallKind::Status));
     }
 
     #[test]
-    fn a_minimal_answer_is_for_one_key_only() {
+    fn return_minimal_is_ignored_for_batches() {
         let preferring = |path: &str, body: &str| {
             let headers = vec![("Prefer".into(), "return=minimal".into())];
             match parse(&Request { headers, body: body.into(), ..request("POST", path) }).map(|call| call.kind) {
-                Ok(Kind::Write { answer, .. }) => answer,
+                Ok(CallKind::Write { response, .. }) => response,
                 other => panic!("{other:?}"),
             }
         };
-        assert_eq!(preferring("/v1/data/gset/k", r#"{"add":[]}"#), WriteAnswer::Minimal);
+        assert_eq!(preferring("/v1/data/gset/k", r#"{"add":[]}"#), WriteResponseKind::Minimal);
         assert_eq!(
             preferring("/v1/batch", r#"[{"type":"gset","key":"k","add":[]}]"#),
-            WriteAnswer::Batch { changes: false }
+            WriteResponseKind::Batch { changes: false }
         );
     }
 
     #[test]
-    fn other_paths_lead_nowhere() {
+    fn unknown_paths_are_rejected() {
         for path in [
             "",
             "/",
@@ -250,23 +259,23 @@ mod tests {
             "/v1/linger",
         ] {
             for method in ["GET", "POST", "DELETE", "PATCH"] {
-                assert_eq!(parse(&request(method, path)), Err(Refusal::NoSuchPath), "{method} {path}");
+                assert_eq!(parse(&request(method, path)), Err(RequestError::NoSuchPath), "{method} {path}");
             }
         }
         for path in ["/v1/data/gset/a/b", "/v1/data/gset/a/", "/v1/data/gset//a", "/v1/data/gset/a/b%"] {
-            assert_eq!(parse(&request("GET", path)), Err(Refusal::SlashInKey), "{path}");
+            assert_eq!(parse(&request("GET", path)), Err(RequestError::SlashInKey), "{path}");
         }
     }
 
     #[test]
-    fn a_head_asks_what_a_get_asks() {
+    fn head_is_parsed_like_get() {
         for path in ["/v1/data/gset/k", "/v1/keys", "/v1/members", "/v1/status", "/v1/data/gset/", "/v1/keys?x=1"] {
             assert_eq!(parse(&request("HEAD", path)), parse(&request("GET", path)), "{path}");
         }
     }
 
     #[test]
-    fn other_methods_are_told_which_ones_go() {
+    fn wrong_method_error_lists_allowed_methods() {
         for (path, allowed) in [
             ("/v1/data/gset/k", "GET, HEAD, POST, DELETE"),
             ("/v1/data/nonsense/%", "GET, HEAD, POST, DELETE"),
@@ -278,18 +287,18 @@ mod tests {
             ("/v1/status?x=1", "GET, HEAD"),
         ] {
             for method in ["GET", "POST", "DELETE", "HEAD", "PUT", "PATCH", "OPTIONS", "get", "Post", "", "G\0"] {
-                let refused = parse(&request(method, path)) == Err(Refusal::BadMethod(allowed.into()));
-                assert_eq!(refused, !allowed.split(", ").any(|good| good == method), "{method} {path}");
+                let rejected = parse(&request(method, path)) == Err(RequestError::BadMethod(allowed.into()));
+                assert_eq!(rejected, !allowed.split(", ").any(|good| good == method), "{method} {path}");
             }
         }
     }
 
     #[test]
-    fn a_key_is_one_decoded_segment_of_1_to_1024_bytes() {
+    fn key_is_percent_decoded_and_length_checked() {
         let name = |segment: &str| match get(&format!("/v1/data/gset/{segment}")) {
-            Ok(Kind::Read { name, .. }) => Ok(name),
+            Ok(CallKind::Read { name, .. }) => Ok(name),
             Ok(other) => panic!("{other:?}"),
-            Err(refusal) => Err(refusal.status_and_code().1),
+            Err(error) => Err(error.status_and_code().1),
         };
         for (segment, decoded) in [
             ("a", "a"),
@@ -317,11 +326,11 @@ mod tests {
         ] {
             assert_eq!(name(&segment).is_ok(), fits, "{} characters", segment.len());
         }
-        assert!(matches!(get("/v1/data/gset/"), Err(Refusal::BadKey(text)) if text.contains("not 0")));
+        assert!(matches!(get("/v1/data/gset/"), Err(RequestError::BadKey(text)) if text.contains("not 0")));
     }
 
     #[test]
-    fn the_type_is_one_of_those_known() {
+    fn unknown_types_are_rejected() {
         for data_type in DataType::ALL {
             assert_eq!(code(get(&format!("/v1/data/{}/k", data_type.name()))), "ok");
         }
@@ -331,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_belong_only_where_the_table_has_them() {
+    fn unexpected_query_parameters_are_rejected() {
         for path in ["/v1/data/gset/k", "/v1/status", "/v1/keys", "/v1/members"] {
             assert_eq!(code(get(&format!("{path}?x=1"))), "bad_request", "{path}");
             assert_eq!(code(get(&format!("{path}?"))), "ok", "{path}");
@@ -344,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_belongs_only_to_post() {
+    fn get_and_delete_reject_a_body() {
         for (method, path) in [
             ("GET", "/v1/data/gset/k"),
             ("DELETE", "/v1/data/gset/k"),
@@ -361,25 +370,25 @@ mod tests {
     }
 
     #[test]
-    fn tokens_come_in_their_headers() {
-        let mut token = Token::default();
+    fn session_tokens_are_parsed_from_headers() {
+        let mut token = SessionToken::default();
         token.insert(WriterId(7), Seq(3));
         let with = |name: &str, value: &str| {
             parse(&Request { headers: vec![(name.into(), value.into())], ..request("GET", "/v1/status") })
         };
-        let plain = Call {
+        let plain = ApiCall {
             after: None,
             after_read: None,
-            context: Token::default(),
+            context: SessionToken::default(),
             observed: None,
             claim: None,
-            once: None,
+            idempotency_key: None,
             scope: None,
-            kind: Kind::Status,
+            kind: CallKind::Status,
         };
         assert_eq!(parse(&request("GET", "/v1/status")), Ok(plain.clone()));
-        assert_eq!(with("Dayfly-After", &token.to_text()), Ok(Call { after: Some(token.clone()), ..plain.clone() }));
-        assert_eq!(with("DAYFLY-CONTEXT", &token.to_text()), Ok(Call { context: token, ..plain }));
+        assert_eq!(with("Dayfly-After", &token.to_text()), Ok(ApiCall { after: Some(token.clone()), ..plain.clone() }));
+        assert_eq!(with("DAYFLY-CONTEXT", &token.to_text()), Ok(ApiCall { context: token, ..plain }));
         for name in ["dayfly-after", "dayfly-context"] {
             for value in ["", "00", "nonsense"] {
                 assert_eq!(code(with(name, value)), "bad_context", "{name}: {value:?}");
@@ -388,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn of_several_faults_the_first_in_order_is_told() {
+    fn errors_are_reported_in_documented_order() {
         let mut broken = Request {
             method: "PUT".into(),
             path: "/v0/data/nonsense/%".into(),
@@ -396,25 +405,25 @@ mod tests {
             headers: vec![("content-type".into(), "text/csv".into()), ("dayfly-after".into(), "x".into())],
             body: vec![b'['; BODY_MAX_BYTES + 1],
         };
-        let mut told = |mend: &dyn Fn(&mut Request)| {
-            let told = code(parse(&broken));
-            mend(&mut broken);
-            told
+        let mut first_error = |fix: &dyn Fn(&mut Request)| {
+            let first_error = code(parse(&broken));
+            fix(&mut broken);
+            first_error
         };
-        assert_eq!(told(&|request| request.path = "/v1/data/nonsense/%".into()), "no_such_path");
-        assert_eq!(told(&|request| request.method = "POST".into()), "bad_method");
-        assert_eq!(told(&|request| request.query.clear()), "bad_request");
-        assert_eq!(told(&|request| request.path = "/v1/data/gset/%".into()), "unknown_type");
-        assert_eq!(told(&|request| request.path = "/v1/data/gset/k".into()), "bad_key");
-        assert_eq!(told(&|request| request.body = vec![b'['; 65]), "body_too_large");
-        assert_eq!(told(&|request| request.headers[0].1 = "application/json".into()), "bad_content_type");
-        assert_eq!(told(&|request| request.body = b"{".to_vec()), "bad_json");
-        assert_eq!(told(&|request| request.body = b"{}".to_vec()), "bad_json");
-        assert_eq!(told(&|request| request.body = br#"{"set":1}"#.to_vec()), "bad_request");
-        assert_eq!(told(&|request| request.body = br#"{"add":1}"#.to_vec()), "wrong_operation");
-        assert_eq!(told(&|request| request.body = br#"{"add":[1]}"#.to_vec()), "bad_value");
-        assert_eq!(told(&|request| request.headers[1].1 = "01".into()), "bad_context");
-        assert_eq!(told(&|_| {}), "ok");
+        assert_eq!(first_error(&|request| request.path = "/v1/data/nonsense/%".into()), "no_such_path");
+        assert_eq!(first_error(&|request| request.method = "POST".into()), "bad_method");
+        assert_eq!(first_error(&|request| request.query.clear()), "bad_request");
+        assert_eq!(first_error(&|request| request.path = "/v1/data/gset/%".into()), "unknown_type");
+        assert_eq!(first_error(&|request| request.path = "/v1/data/gset/k".into()), "bad_key");
+        assert_eq!(first_error(&|request| request.body = vec![b'['; 65]), "body_too_large");
+        assert_eq!(first_error(&|request| request.headers[0].1 = "application/json".into()), "bad_content_type");
+        assert_eq!(first_error(&|request| request.body = b"{".to_vec()), "bad_json");
+        assert_eq!(first_error(&|request| request.body = b"{}".to_vec()), "bad_json");
+        assert_eq!(first_error(&|request| request.body = br#"{"set":1}"#.to_vec()), "bad_request");
+        assert_eq!(first_error(&|request| request.body = br#"{"add":1}"#.to_vec()), "wrong_operation");
+        assert_eq!(first_error(&|request| request.body = br#"{"add":[1]}"#.to_vec()), "bad_value");
+        assert_eq!(first_error(&|request| request.headers[1].1 = "01".into()), "bad_context");
+        assert_eq!(first_error(&|_| {}), "ok");
     }
 
     fn path() -> impl Strategy<Value = String> {
@@ -463,7 +472,7 @@ mod tests {
 
         /// Parsing never panics, and every error produces a well-formed JSON response.
         #[test]
-        fn any_request_is_a_call_or_is_refused(
+        fn arbitrary_requests_never_panic(
             method in prop_oneof![
                 4 => prop::sample::select(vec!["GET", "POST", "DELETE"]).prop_map(str::to_owned),
                 1 => any::<String>(),
@@ -474,32 +483,32 @@ mod tests {
             body in body(),
         ) {
             match parse(&Request { method, path, query, headers, body }) {
-                Ok(Call { kind: Kind::Write { operations, answer }, .. }) => {
+                Ok(ApiCall { kind: CallKind::Write { operations, response }, .. }) => {
                     prop_assert!((1..=BATCH_MAX_OPERATIONS).contains(&operations.len()));
-                    let is_batch = matches!(answer, WriteAnswer::Batch { .. });
+                    let is_batch = matches!(response, WriteResponseKind::Batch { .. });
                     prop_assert!(is_batch || operations.len() == 1);
                     for (name, _, _) in operations {
                         prop_assert!(crate::types::operation::check_name(&name).is_ok());
                     }
                 }
                 Ok(_) => {}
-                Err(refusal) => {
-                    let answer = Answer::refusal(&refusal);
-                    prop_assert!((400..600).contains(&answer.status));
-                    prop_assert!(answer.body.len() < 2000, "error messages truncate quoted input");
-                    prop_assert!(serde_json::from_slice::<serde_json::Value>(&answer.body).is_ok());
+                Err(error) => {
+                    let response = ApiResponse::error(&error);
+                    prop_assert!((400..600).contains(&response.status));
+                    prop_assert!(response.body.len() < 2000, "error messages truncate quoted input");
+                    prop_assert!(serde_json::from_slice::<serde_json::Value>(&response.body).is_ok());
                 }
             }
         }
 
         #[test]
-        fn any_name_is_a_key_once_encoded(name in any::<String>()) {
+        fn percent_encoded_key_names_round_trip(name in any::<String>()) {
             let expected = match name.len() {
-                1..=NAME_MAX_BYTES => Ok(Kind::Read { name: name.clone(), data_type: DataType::GSet, look: Look::default() }),
+                1..=NAME_MAX_BYTES => Ok(CallKind::Read { name: name.clone(), data_type: DataType::GSet, options: ReadOptions::default() }),
                 _ => Err("bad_key"),
             };
             let parsed = get(&format!("/v1/data/gset/{}", percent::tests::encode(&name)));
-            prop_assert_eq!(parsed.map_err(|refusal| refusal.status_and_code().1), expected);
+            prop_assert_eq!(parsed.map_err(|error| error.status_and_code().1), expected);
         }
     }
 }

@@ -127,7 +127,7 @@ impl Config {
     }
 
     /// Returns the default configuration from `wit/lifecycle.wit` for the given cluster name.
-    pub fn usual(cluster: &str) -> Self {
+    pub fn with_defaults(cluster: &str) -> Self {
         Self {
             cluster: cluster.to_owned(),
             name: None,
@@ -154,7 +154,7 @@ pub(crate) const WRITER_MAX_MS: u64 = 3_600_000;
 
 /// The time intervals of folding (garbage collection of dead writers), in milliseconds.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pace {
+pub(crate) struct FoldTiming {
     /// How long a fold proposal must go unopposed before it is executed.
     pub wait_ms: u64,
     /// The interval between two fold proposals.
@@ -165,7 +165,7 @@ pub(crate) struct Pace {
     pub age_ms: u64,
 }
 
-impl Pace {
+impl FoldTiming {
     pub fn of(config: &Config) -> Self {
         // A writer id records its creation time only to the second, so enforce a minimum wait.
         let wait_ms = config.retention_ms.max(4_000) + config.skew_ms;

@@ -1,6 +1,7 @@
 //! The effects that a call on a replica returns for the host to carry out. These types mirror
 //! `wit/types.wit` and `wit/outbox.wit`, which document them in full.
 
+pub use crate::compat::Verdict;
 use crate::time::Timestamp;
 
 /// The destination of a frame.
@@ -58,7 +59,7 @@ pub struct Effects {
 
 /// The outcome of publishing a frame to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum PublishOutcome {
     /// The broker confirmed the frame and is now responsible for delivering it.
     Confirmed,
     /// The destination queue does not exist.
@@ -73,7 +74,7 @@ pub struct Receipt {
     /// The id of the published frame.
     pub id: FrameId,
     /// The outcome of the publish.
-    pub verdict: Verdict,
+    pub verdict: PublishOutcome,
 }
 
 /// A part of a checkpoint, which the host stores under its key.

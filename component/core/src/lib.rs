@@ -23,12 +23,13 @@
 //! `docs/internals/architecture.md` has an overview.
 
 pub mod api;
+mod compat;
 pub mod config;
 pub mod effect;
+pub mod error;
 pub mod http;
 mod ids;
 pub mod member;
-pub mod refusal;
 mod repair;
 pub mod replica;
 mod spread;
@@ -47,4 +48,4 @@ pub use ids::{clock, digest, dot, intervals};
 pub use spread::snapshot;
 pub use structures::{codec, sketch};
 pub use values::{catalog, cell, json, number, payload};
-pub use wire::{brief, chunk, frame, tally, words};
+pub use wire::{chunk, compact, frame, packed, short_dots};

@@ -5,33 +5,33 @@
 
 pub(crate) mod clocks;
 mod directory;
-mod news;
+mod updates;
 
 use std::collections::BTreeMap;
 
 use crate::ids::digest::Digest;
 use crate::time::Timestamp;
 use crate::wire::formats::Formats;
-pub use crate::wire::record::{Member, Record};
+pub use crate::wire::record::{Member, MemberRecord};
 pub use crate::wire::roster::Roster;
 pub use directory::MEMBERS_MAX;
-use directory::{Directory, HEAD_BYTES};
-pub(crate) use news::News;
+use directory::{HEAD_BYTES, MemberDirectory};
+pub(crate) use updates::MemberUpdates;
 
 /// The maximum length of an awake period, so that a member with a wrong clock still expires.
-pub const LEASE_MAX_MS: u64 = 3_600_000;
+pub const AWAKE_PERIOD_MAX_MS: u64 = 3_600_000;
 
 /// Generates a replica name from 55 random bits.
-pub fn name_from(chance: u64) -> String {
+pub fn name_from(random: u64) -> String {
     // Each character encodes 5 bits. The name is short enough to be stored inline in the member
     // table.
-    let digit = |at| char::from_digit((chance >> (5 * at)) as u32 % 32, 32).expect("the digit is below 32");
+    let digit = |at| char::from_digit((random >> (5 * at)) as u32 % 32, 32).expect("the digit is below 32");
     (0..HEAD_BYTES).map(digit).collect()
 }
 
 /// The liveness of a member, derived from its record and the current time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Presence {
+pub enum MemberPresence {
     /// The member's awake period has not ended.
     Awake,
     /// The member's awake period has ended, but less than the retention ago.
@@ -43,15 +43,15 @@ pub enum Presence {
 
 /// Tracks a member's reported state digests and whether it responds to repair requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Source {
+struct PeerSyncState {
     /// The latest state digest received from the member.
-    told: Option<Digest>,
+    reported: Option<Digest>,
     /// The member's latest digest whose state is known to be included in the local state.
     included: Option<Digest>,
     /// Whether the member sent its latest digest in its role as combiner.
     is_combiner: bool,
     /// Whether the member failed to respond to a request and has sent nothing since.
-    is_silent: bool,
+    is_unresponsive: bool,
     /// When the member's latest digest was received.
     heard_at: Timestamp,
     /// The end of the last gap longer than `HEARD_MS` in the member's frames, or 0 if there was
@@ -62,17 +62,17 @@ struct Source {
 /// The membership table, which includes the local replica.
 #[derive(Clone, Debug)]
 pub struct Members {
-    table: Directory,
+    table: MemberDirectory,
     /// The sync state of each member that has sent a digest, by name. With a combiner, few members
     /// do.
-    sources: BTreeMap<String, Source>,
+    sync_states: BTreeMap<String, PeerSyncState>,
     retention_ms: u64,
     skew_ms: u64,
     expire_at: Timestamp,
     /// The earliest end of an awake period in the table, used to skip needless expiry scans.
     least_awake_until: Timestamp,
     /// The number of records that were dropped because the table was full.
-    pub refused: u64,
+    pub dropped: u64,
     /// Whether a peer has sent its list of members.
     pub has_list: bool,
     /// How many times this replica has requested the member list outside a repair session.
@@ -89,26 +89,26 @@ impl Members {
     /// Creates an empty table.
     pub fn new(retention_ms: u64, skew_ms: u64) -> Self {
         Self {
-            table: Directory::default(),
-            sources: BTreeMap::new(),
+            table: MemberDirectory::default(),
+            sync_states: BTreeMap::new(),
             has_list: false,
             list_requests: 0,
             retention_ms,
             skew_ms,
             expire_at: Timestamp(0),
             least_awake_until: Timestamp(u64::MAX),
-            refused: 0,
+            dropped: 0,
         }
     }
 
     /// Merges a record that the member sent about itself, and returns whether the record was newer.
     /// Expired records are ignored, so stale gossip cannot revive a member.
-    pub fn observe(&mut self, record: &Record, now: Timestamp) -> bool {
+    pub fn observe(&mut self, record: &MemberRecord, now: Timestamp) -> bool {
         self.join(&record.name, record.member(false), false, now)
     }
 
     /// Merges a record that another member relayed, and returns whether the record was newer.
-    pub fn observe_told(&mut self, name: &str, member: Member<'_>, now: Timestamp) -> bool {
+    pub fn observe_relayed(&mut self, name: &str, member: Member<'_>, now: Timestamp) -> bool {
         self.join(name, member, true, now)
     }
 
@@ -116,8 +116,8 @@ impl Members {
     /// meaningful.
     ///
     /// This dominates the cost of bootstrap in a large cluster, so the table is searched only once.
-    fn join(&mut self, name: &str, member: Member<'_>, tells_complete: bool, now: Timestamp) -> bool {
-        let awake_until = member.awake_until.min(now.plus_ms(LEASE_MAX_MS + self.skew_ms));
+    fn join(&mut self, name: &str, member: Member<'_>, reports_complete: bool, now: Timestamp) -> bool {
+        let awake_until = member.awake_until.min(now.plus_ms(AWAKE_PERIOD_MAX_MS + self.skew_ms));
         let member = Member { awake_until, ..member };
         let is_expired = self.is_expired(awake_until, now);
         if !is_expired {
@@ -126,25 +126,25 @@ impl Members {
         match self.table.find(name) {
             Ok(at) => {
                 let known = self.table.at(at);
-                let is_news = !is_expired && member.order() > known.order();
+                let is_newer = !is_expired && member.order() > known.order();
                 // Prefer the member's own report of `complete` to a relayed one. The lookup is lazy
                 // because it only matters if the two differ.
-                let has_told = || self.sources.get(name).is_some_and(|source| source.told.is_some());
-                let is_believed = tells_complete && member.complete != known.complete && !has_told();
+                let has_reported = || self.sync_states.get(name).is_some_and(|source| source.reported.is_some());
+                let is_believed = reports_complete && member.complete != known.complete && !has_reported();
                 let complete = if is_believed { member.complete } else { known.complete };
-                if is_news {
+                if is_newer {
                     self.table.set(at, Member { complete, ..member });
                 } else {
                     self.table.set_complete(at, complete);
                 }
-                is_news
+                is_newer
             }
             Err(at) if !is_expired && self.table.len() < MEMBERS_MAX => {
                 self.table.insert(at, name, member);
                 true
             }
             Err(_) => {
-                self.refused += u64::from(!is_expired);
+                self.dropped += u64::from(!is_expired);
                 false
             }
         }
@@ -152,14 +152,14 @@ impl Members {
 
     /// Records a frame from a member: whether the member is complete, and its digest if that is
     /// comparable.
-    pub fn heard(&mut self, name: &str, complete: bool, root: Option<Digest>, now: Timestamp) {
+    pub fn record_frame(&mut self, name: &str, complete: bool, root: Option<Digest>, now: Timestamp) {
         if let Ok(at) = self.table.find(name) {
             self.table.set_complete(at, complete);
         }
-        self.learn(name, |source| Source {
-            told: root.or(source.told),
+        self.update_sync_state(name, |source| PeerSyncState {
+            reported: root.or(source.reported),
             is_combiner: source.is_combiner && root.is_none(),
-            is_silent: false,
+            is_unresponsive: false,
             heard_at: if root.is_some() { now } else { source.heard_at },
             steady_since: match source.heard_at {
                 Timestamp(0) => source.steady_since,
@@ -174,7 +174,7 @@ impl Members {
     /// rules out that a frame was delayed for that long. Also true for a member that has sent no
     /// digest yet.
     pub fn is_heard_steadily(&self, name: &str, for_ms: u64, now: Timestamp) -> bool {
-        self.sources.get(name).is_none_or(|source| {
+        self.sync_states.get(name).is_none_or(|source| {
             let is_present = source.heard_at == Timestamp(0) || now.since_ms(source.heard_at) <= HEARD_MS;
             is_present && now.since_ms(source.steady_since) >= for_ms
         })
@@ -184,7 +184,7 @@ impl Members {
     pub fn include(&mut self, name: &str, root: Digest) {
         // Also store the digest as the latest reported, since with a combiner the member may not
         // send another.
-        self.learn(name, |source| Source { told: Some(root), included: Some(root), ..source });
+        self.update_sync_state(name, |source| PeerSyncState { reported: Some(root), included: Some(root), ..source });
     }
 
     /// Records that the member sent its latest digest as combiner.
@@ -192,49 +192,49 @@ impl Members {
     /// A combiner does not compare the digests of others, so only a repair request shows it that it
     /// is missing writes. It must get one while its digest differs, even if the local state
     /// includes its state.
-    pub fn heard_combiner(&mut self, name: &str) {
-        self.learn(name, |source| Source { included: None, is_combiner: true, ..source });
+    pub fn mark_combiner(&mut self, name: &str) {
+        self.update_sync_state(name, |source| PeerSyncState { included: None, is_combiner: true, ..source });
     }
 
     /// Returns the member's latest digest, or `None` if it has sent none or is unresponsive.
-    pub fn told_by(&self, name: &str) -> Option<Digest> {
-        self.sources.get(name).filter(|source| !source.is_silent).and_then(|source| source.told)
+    pub fn reported_root(&self, name: &str) -> Option<Digest> {
+        self.sync_states.get(name).filter(|source| !source.is_unresponsive).and_then(|source| source.reported)
     }
 
     /// Marks a member as unresponsive. It gets no repair requests until it sends another frame.
-    pub fn silence(&mut self, name: &str) {
-        self.learn(name, |source| Source { is_silent: true, ..source });
+    pub fn mark_unresponsive(&mut self, name: &str) {
+        self.update_sync_state(name, |source| PeerSyncState { is_unresponsive: true, ..source });
     }
 
     /// Updates a member's sync state. Does nothing if the member is not in the table.
-    fn learn(&mut self, name: &str, change: impl FnOnce(Source) -> Source) {
-        if let Some(source) = self.sources.get_mut(name) {
+    fn update_sync_state(&mut self, name: &str, change: impl FnOnce(PeerSyncState) -> PeerSyncState) {
+        if let Some(source) = self.sync_states.get_mut(name) {
             *source = change(*source);
             return;
         }
-        let source = change(Source::default());
-        if source != Source::default() && self.table.get(name).is_some() {
-            self.sources.insert(name.to_owned(), source);
+        let source = change(PeerSyncState::default());
+        if source != PeerSyncState::default() && self.table.get(name).is_some() {
+            self.sync_states.insert(name.to_owned(), source);
         }
     }
 
     /// Returns whether the member sent its latest digest in its role as combiner.
     pub fn is_combiner(&self, name: &str) -> bool {
-        self.sources.get(name).is_some_and(|source| source.is_combiner)
+        self.sync_states.get(name).is_some_and(|source| source.is_combiner)
     }
 
     /// Returns the member's latest digest whose state the local state is known to include.
     pub fn included(&self, name: &str) -> Option<Digest> {
-        self.sources.get(name)?.included
+        self.sync_states.get(name)?.included
     }
 
     /// Marks each member whose latest digest satisfies `is_here` as included, and passes its name
     /// to `with`. Combiners are skipped.
     pub fn include_where(&mut self, is_here: impl Fn(Digest) -> bool, mut with: impl FnMut(&str)) {
-        for (name, source) in &mut self.sources {
-            let Source { told, included, is_combiner, .. } = *source;
-            if !is_combiner && told.is_some_and(|root| included != told && is_here(root)) {
-                source.included = told;
+        for (name, source) in &mut self.sync_states {
+            let PeerSyncState { reported, included, is_combiner, .. } = *source;
+            if !is_combiner && reported.is_some_and(|root| included != reported && is_here(root)) {
+                source.included = reported;
                 with(name);
             }
         }
@@ -242,37 +242,37 @@ impl Members {
 
     /// Discards all reported digests. Members that still differ will send theirs again.
     pub fn forget_roots(&mut self) {
-        self.sources.retain(|_, source| {
-            source.told = None;
+        self.sync_states.retain(|_, source| {
+            source.reported = None;
             source.heard_at = Timestamp(0);
-            *source != Source::default()
+            *source != PeerSyncState::default()
         });
     }
 
     /// Returns the awake peers that may have writes missing from the state with digest `own_root`,
     /// ordered by name. Bootstrapping peers are returned only if `include_incomplete` is set.
-    pub fn with_news<'a>(
+    pub fn divergent_peers<'a>(
         &'a self,
         own: &'a str,
         own_root: Digest,
-        of_all: bool,
+        include_incomplete: bool,
         now: Timestamp,
     ) -> impl Iterator<Item = (&'a str, Member<'a>)> + 'a {
-        let has_news = move |source: &Source| {
-            let Source { told, included, is_silent, .. } = *source;
-            !is_silent && told.is_some_and(|root| root != own_root && included != told)
+        let is_divergent = move |source: &PeerSyncState| {
+            let PeerSyncState { reported, included, is_unresponsive, .. } = *source;
+            !is_unresponsive && reported.is_some_and(|root| root != own_root && included != reported)
         };
-        let sources = self.sources.iter().filter(move |(name, source)| *name != own && has_news(source));
-        let may_ask = move |member: Member<'_>, source: &Source| {
-            let is_there = match self.presence(member, now) {
-                Presence::Awake => true,
-                Presence::Dormant => now.since_ms(source.heard_at) < HEARD_MS,
-                Presence::Gone => false,
+        let sync_states = self.sync_states.iter().filter(move |(name, source)| *name != own && is_divergent(source));
+        let is_eligible = move |member: Member<'_>, source: &PeerSyncState| {
+            let is_awake = match self.presence(member, now) {
+                MemberPresence::Awake => true,
+                MemberPresence::Dormant => now.since_ms(source.heard_at) < HEARD_MS,
+                MemberPresence::Gone => false,
             };
-            is_there && (of_all || member.complete)
+            is_awake && (include_incomplete || member.complete)
         };
-        sources.filter_map(move |(name, source)| {
-            let member = self.get(name).filter(|member| may_ask(*member, source))?;
+        sync_states.filter_map(move |(name, source)| {
+            let member = self.get(name).filter(|member| is_eligible(*member, source))?;
             Some((&**name, member))
         })
     }
@@ -282,7 +282,7 @@ impl Members {
     pub fn forget(&mut self, name: &str) {
         if self.table.get(name).is_some_and(|member| !member.left) {
             self.table.remove(name);
-            self.sources.remove(name);
+            self.sync_states.remove(name);
         }
     }
 
@@ -295,7 +295,7 @@ impl Members {
         self.expire_at = now.plus_ms(EXPIRE_EVERY_MS);
         let (retention_ms, skew_ms) = (self.retention_ms, self.skew_ms);
         self.table.retain(|member| !expired(member.awake_until, now, retention_ms, skew_ms));
-        self.sources.retain(|name, _| self.table.get(name).is_some());
+        self.sync_states.retain(|name, _| self.table.get(name).is_some());
         let leases = self.table.iter().map(|(_, member)| member.awake_until);
         self.least_awake_until = leases.min().unwrap_or(Timestamp(u64::MAX));
     }
@@ -305,13 +305,13 @@ impl Members {
     }
 
     /// Returns whether the member is awake, dormant or gone at `now`.
-    pub fn presence(&self, member: Member<'_>, now: Timestamp) -> Presence {
+    pub fn presence(&self, member: Member<'_>, now: Timestamp) -> MemberPresence {
         if member.left {
-            Presence::Gone
+            MemberPresence::Gone
         } else if now <= member.awake_until.plus_ms(self.skew_ms) {
-            Presence::Awake
+            MemberPresence::Awake
         } else {
-            Presence::Dormant
+            MemberPresence::Dormant
         }
     }
 
@@ -327,21 +327,21 @@ impl Members {
 
     /// Returns the name of a member, awake or dormant, that cannot decode `formats`, if there is
     /// one.
-    pub fn without(&self, formats: Formats, now: Timestamp) -> Option<&str> {
+    pub fn member_lacking(&self, formats: Formats, now: Timestamp) -> Option<&str> {
         if formats == Formats::default() {
             None
         } else {
-            self.whose_host(|host| Formats::of_host(host).1 < formats, now)
+            self.find_by_host(|host| Formats::of_host(host).1 < formats, now)
         }
     }
 
     /// Returns the name of a member that does not support folding or has disabled it, if there is
     /// one.
-    pub fn against_folding(&self, now: Timestamp) -> Option<&str> {
-        self.whose_host(|host| !Formats::lets_fold(host), now)
+    pub fn member_blocking_folding(&self, now: Timestamp) -> Option<&str> {
+        self.find_by_host(|host| !Formats::allows_folding(host), now)
     }
 
-    fn whose_host(&self, lacks: impl Fn(&str) -> bool + Copy, now: Timestamp) -> Option<&str> {
+    fn find_by_host(&self, lacks: impl Fn(&str) -> bool + Copy, now: Timestamp) -> Option<&str> {
         // Fast path: host strings are shared between members, so there are few to check.
         if !self.table.hosts().any(lacks) {
             return None;
@@ -362,7 +362,7 @@ impl Members {
     /// Returns the awake members other than `own`, ordered by name.
     pub fn awake_peers<'a>(&'a self, own: &'a str, now: Timestamp) -> impl Iterator<Item = (&'a str, Member<'a>)> + 'a {
         // No separate expiry check is needed, since an expired member is never awake.
-        let is_awake = move |member| self.presence(member, now) == Presence::Awake;
+        let is_awake = move |member| self.presence(member, now) == MemberPresence::Awake;
         self.table.iter().filter(move |(name, member)| is_awake(*member) && *name != own)
     }
 }
@@ -382,51 +382,51 @@ mod tests {
 
     const NOW: Timestamp = Timestamp(1_795_000_000_000);
 
-    fn record(name: &str, incarnation: u64, left: bool, awake_until: Timestamp) -> Record {
+    fn record(name: &str, incarnation: u64, left: bool, awake_until: Timestamp) -> MemberRecord {
         let [host, region, zone] = ["native", "eu", "a"].map(Rc::from);
-        Record { name: name.to_owned(), incarnation, left, awake_until, host, region, zone }
+        MemberRecord { name: name.to_owned(), incarnation, left, awake_until, host, region, zone }
     }
 
     proptest! {
         /// The greatest record wins, for any 64-bit incarnation and any order of arrival.
         #[test]
-        fn it_is_a_join(told in prop::collection::vec(
+        fn greatest_record_wins_in_any_order(reported in prop::collection::vec(
             (prop_oneof![0..3_u64, any::<u64>(), u64::MAX - 2..=u64::MAX], any::<bool>(), 0..3_u64), 1..9,
         )) {
             let mut members = Members::new(7_200_000, 2_000);
-            for (incarnation, left, lease_ms) in &told {
+            for (incarnation, left, lease_ms) in &reported {
                 members.observe(&record("a", *incarnation, *left, NOW.plus_ms(*lease_ms)), NOW);
             }
-            let (incarnation, left, lease_ms) = told.into_iter().max().expect("the list is not empty");
+            let (incarnation, left, lease_ms) = reported.into_iter().max().expect("the list is not empty");
             let greatest = record("a", incarnation, left, NOW.plus_ms(lease_ms));
             prop_assert_eq!(members.get("a").map(|member| member.record("a")), Some(greatest));
         }
     }
 
     #[test]
-    fn a_name_tells_55_bits_of_chance() {
+    fn generated_name_encodes_55_random_bits() {
         assert_eq!([0, 1, u64::MAX].map(name_from), ["00000000000", "10000000000", "vvvvvvvvvvv"]);
         let names: std::collections::BTreeSet<String> = (0..55).map(|bit| name_from(1 << bit)).collect();
         assert!(names.len() == 55 && names.iter().all(is_name));
     }
 
     #[test]
-    fn who_was_silent_may_have_been_held_up_for_as_long() {
+    fn gap_in_frames_resets_steady_period() {
         let mut members = Members::new(7_200_000, 2_000);
         let is_steady = |members: &Members, at: u64| members.is_heard_steadily("a", 15_000, NOW.plus_ms(at));
         assert!(is_steady(&members, 0), "an unknown member has no backlog");
         members.observe(&record("a", 1, false, NOW.plus_ms(60_000)), NOW);
         for at in (0..20_000).step_by(2_000) {
-            members.heard("a", true, Some(Digest([at, 1])), NOW.plus_ms(at));
+            members.record_frame("a", true, Some(Digest([at, 1])), NOW.plus_ms(at));
             assert!(is_steady(&members, at));
         }
         assert!(!is_steady(&members, 40_000));
-        members.heard("a", true, Some(Digest::default()), NOW.plus_ms(40_000));
+        members.record_frame("a", true, Some(Digest::default()), NOW.plus_ms(40_000));
         assert!(!is_steady(&members, 40_001), "a backlog may still be arriving");
     }
 
     #[test]
-    fn whose_retention_is_over_is_neither_shown_nor_taken_in() {
+    fn expired_member_is_hidden_and_not_readded() {
         let mut members = Members::new(7_200_000, 2_000);
         assert!(members.observe(&record("a", 1, false, NOW), NOW));
         let last = NOW.plus_ms(7_202_000);
@@ -439,43 +439,47 @@ mod tests {
     }
 
     #[test]
-    fn who_is_of_an_earlier_version_is_named_until_it_is_gone() {
+    fn older_member_is_reported_until_gone() {
         let mut members = Members::new(7_200_000, 2_000);
-        let told = |name: &str, host: &str| Record { host: host.into(), ..record(name, 1, false, NOW) };
-        members.observe(&told("a", "native+1"), NOW);
-        assert_eq!(members.without(Formats::WITH_ENDS, NOW), None);
-        members.observe(&told("b", "lambda"), NOW);
-        assert_eq!(members.without(Formats::WITH_ENDS, NOW), Some("b"));
-        assert_eq!(members.without(Formats::default(), NOW), None);
-        assert_eq!(members.without(Formats::WITH_ENDS, NOW.plus_ms(7_202_001)), None, "the member has expired");
-        members.observe(&Record { left: true, ..told("b", "lambda") }, NOW);
-        assert_eq!(members.without(Formats::WITH_ENDS, NOW), None, "the member has left");
+        let reported = |name: &str, host: &str| MemberRecord { host: host.into(), ..record(name, 1, false, NOW) };
+        members.observe(&reported("a", "native+1"), NOW);
+        assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), None);
+        members.observe(&reported("b", "lambda"), NOW);
+        assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), Some("b"));
+        assert_eq!(members.member_lacking(Formats::default(), NOW), None);
+        assert_eq!(
+            members.member_lacking(Formats::WITH_EXPIRY, NOW.plus_ms(7_202_001)),
+            None,
+            "the member has expired"
+        );
+        members.observe(&MemberRecord { left: true, ..reported("b", "lambda") }, NOW);
+        assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), None, "the member has left");
     }
 
     #[test]
-    fn news_are_with_those_that_told_another_root() {
+    fn divergent_peers_have_a_different_digest() {
         let [own, other] = [Digest([1, 1]), Digest([2, 2])];
         let mut members = Members::new(7_200_000, 2_000);
         for name in ["e", "d", "c", "b", "a"] {
             members.observe(&record(name, 1, name == "e", NOW), NOW);
-            members.heard(name, true, Some(if name == "b" { own } else { other }), NOW);
+            members.record_frame(name, true, Some(if name == "b" { own } else { other }), NOW);
         }
-        members.heard("unknown", true, Some(other), NOW);
-        let news = |members: &Members| -> Vec<String> {
-            members.with_news("a", own, true, NOW).map(|(name, _)| name.to_owned()).collect()
+        members.record_frame("unknown", true, Some(other), NOW);
+        let divergent = |members: &Members| -> Vec<String> {
+            members.divergent_peers("a", own, true, NOW).map(|(name, _)| name.to_owned()).collect()
         };
-        assert_eq!(news(&members), ["c", "d"], "excludes itself, equal digests and members that left");
+        assert_eq!(divergent(&members), ["c", "d"], "excludes itself, equal digests and members that left");
 
-        members.silence("c");
-        assert_eq!(news(&members), ["d"]);
-        members.heard("c", true, None, NOW);
-        members.heard_combiner("d");
+        members.mark_unresponsive("c");
+        assert_eq!(divergent(&members), ["d"]);
+        members.record_frame("c", true, None, NOW);
+        members.mark_combiner("d");
         members.include_where(|root| root == other, |_| ());
-        assert_eq!(news(&members), ["d"], "a combiner still needs a request");
+        assert_eq!(divergent(&members), ["d"], "a combiner still needs a request");
 
         members.forget("d");
         members.observe(&record("d", 1, false, NOW), NOW);
-        assert!(news(&members).is_empty() && !members.is_combiner("d"), "the sync state was removed");
+        assert!(divergent(&members).is_empty() && !members.is_combiner("d"), "the sync state was removed");
         assert!(members.awake_peers("a", NOW).map(|(name, _)| name).eq(["b", "c", "d"]));
     }
 }

@@ -13,6 +13,7 @@
 //! - *Describe* requests the exact difference when it is too large for the sketch, with one session
 //!   for each part of the state.
 
+pub mod divergence;
 pub mod holdback;
 mod pace;
 pub mod recent_roots;
@@ -21,27 +22,26 @@ pub mod responses;
 mod search;
 pub mod serve;
 mod session;
-pub mod suspicion;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::effect::Receipt;
+use crate::repair::divergence::DivergenceTracker;
 use crate::repair::holdback::Holdback;
-use crate::repair::suspicion::Suspicion;
-use crate::store::{Range, Ranges, Store};
+use crate::store::{DotRange, DotRanges, Store};
 use crate::time::{Timestamp, Turn};
 
-use pace::Pace;
-use search::Search;
-pub use search::{LOADING_MS, LOADING_TOLD_MS};
-use session::{Kind, Session, Wording};
+use pace::TransferPace;
+use search::BootstrapSearch;
+pub use search::{LOADING_ANNOUNCE_MS, LOADING_MS};
+use session::{RepairKind, RepairRequestForm, RepairSession};
 
 /// The maximum number of concurrent sessions. Further ranges wait in the backlog.
 pub const SESSIONS_MAX: usize = 8;
 /// The initial timeout of a request.
-const PATIENCE_MS: u64 = 1_000;
+const INITIAL_TIMEOUT_MS: u64 = 1_000;
 /// How long a session delays retries after a freeze, since the response may be waiting in the
 /// inbox.
 const DRAIN_MS: u64 = 250;
@@ -51,12 +51,12 @@ const DRAIN_MS: u64 = 250;
 /// nothing: any frame that the peer has yet to read is in both inboxes.
 const BEHIND_MS: u64 = 10_000;
 /// The maximum number of peers remembered as not supporting fast-path repair.
-const EARLIER_MAX: usize = 64;
+const LEGACY_PEERS_MAX: usize = 64;
 /// The delay before a timed-out request is retried once its peer sends a frame again.
-const RENEW_MS: u64 = 500;
+const RETRY_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Bounds {
+pub struct RepairLimits {
     /// The maximum size of the response to one request, in bytes.
     pub repair_bytes: u32,
     /// How long a bootstrapping replica waits for a response before it assumes that the database is
@@ -67,33 +67,33 @@ pub struct Bounds {
 
 #[derive(Clone, Debug, Default)]
 pub struct Repair {
-    bounds: Bounds,
+    limits: RepairLimits,
     /// Whether bootstrap has finished, so that this replica has the whole database as far as it
     /// knows.
     complete: bool,
     /// Whether bootstrap must replay the broker log because no peer could supply the database.
     wants_replay: bool,
-    sessions: Vec<Session>,
+    sessions: Vec<RepairSession>,
     /// The ranges that are waiting for a free session, each with the peer to query (`None` for any
     /// peer).
-    backlog: VecDeque<(Kind, Range, Option<String>)>,
+    backlog: VecDeque<(RepairKind, DotRange, Option<String>)>,
     held: Holdback,
-    pace: Pace,
-    suspicion: Suspicion,
+    pace: TransferPace,
+    divergence: DivergenceTracker,
     /// The peers whose requests timed out since the last call of `take_unresponsive`.
-    silent: Vec<String>,
+    unresponsive: Vec<String>,
     /// The peers that responded only to the full form of a request, because their version lacks
-    /// fast-path repair. Holds at most [`EARLIER_MAX`].
-    earlier: BTreeSet<String>,
+    /// fast-path repair. Holds at most [`LEGACY_PEERS_MAX`].
+    legacy_peers: BTreeSet<String>,
     /// Whether to prompt the combiner to broadcast its digest. Set when a peer differs but there is
     /// no single candidate to repair from.
-    wants_telling: bool,
+    wants_combiner_root: bool,
     /// Whether the combiner was already prompted for the latest digest mismatch.
-    has_told: bool,
+    has_prompted_combiner: bool,
     /// The search for a complete replica to bootstrap from.
-    search: Search,
+    search: BootstrapSearch,
     /// Whether the search ended without finding a complete replica.
-    found_nobody: bool,
+    found_no_peer: bool,
     /// The ranges that bootstrap has not yet confirmed by a request through the inbox of a complete
     /// replica.
     ///
@@ -101,7 +101,7 @@ pub struct Repair {
     /// therefore lack writes that were published before this replica had an inbox, and the replicas
     /// that have them may be gone soon. A request through the inbox is handled only after those
     /// writes.
-    untold: Ranges,
+    unconfirmed: DotRanges,
     /// Whether the last response arrived in full and all of its removals were applied. Later
     /// removals by the responder reach this replica's inbox directly.
     has_removed_all: bool,
@@ -114,35 +114,35 @@ pub struct Repair {
     is_partial: bool,
     /// Whether a session was abandoned halfway, or removals were skipped, since repair was last
     /// idle.
-    was_given_up: bool,
+    was_abandoned: bool,
     /// The largest entry count that a peer has reported, used to show bootstrap progress.
     pub expected_entries: u64,
     pub received_bytes: u64,
-    pub asked: u64,
+    pub requests_sent: u64,
 }
 
 impl Repair {
     /// Creates the repair state for the founder of a cluster, which starts complete unless it has a
     /// broker log to replay.
-    pub fn founder(bounds: Bounds) -> Self {
+    pub fn founder(limits: RepairLimits) -> Self {
         Self {
-            bounds,
-            complete: !bounds.has_log,
-            wants_replay: bounds.has_log,
-            search: Search::new(bounds.bootstrap_ms),
-            untold: Ranges::all(),
+            limits,
+            complete: !limits.has_log,
+            wants_replay: limits.has_log,
+            search: BootstrapSearch::new(limits.bootstrap_ms),
+            unconfirmed: DotRanges::all(),
             ..Self::default()
         }
     }
 
-    pub fn newcomer(bounds: Bounds) -> Self {
-        Self { complete: false, wants_replay: false, ..Self::founder(bounds) }
+    pub fn joiner(limits: RepairLimits) -> Self {
+        Self { complete: false, wants_replay: false, ..Self::founder(limits) }
     }
 
     /// Creates the repair state for a replica that was already complete before its instance was
     /// recycled.
-    pub fn complete(bounds: Bounds) -> Self {
-        Self { complete: true, wants_replay: false, ..Self::founder(bounds) }
+    pub fn complete(limits: RepairLimits) -> Self {
+        Self { complete: true, wants_replay: false, ..Self::founder(limits) }
     }
 
     /// Returns whether bootstrap has finished, so that this replica has the whole database as far
@@ -184,8 +184,8 @@ impl Repair {
     /// Returns when [`Self::tick`] next has work to do.
     pub fn due(&self) -> Option<Timestamp> {
         let has_room = self.sessions.len() < SESSIONS_MAX && !self.backlog.is_empty();
-        let renew = self.sessions.iter().map(|session| session.renew_at).chain(has_room.then_some(Timestamp(0))).min();
-        let check = self.suspicion.due().filter(|_| self.is_idle());
+        let renew = self.sessions.iter().map(|session| session.retry_at).chain(has_room.then_some(Timestamp(0))).min();
+        let check = self.divergence.due().filter(|_| self.is_idle());
         let confirm = self.to_confirm.as_ref().filter(|_| self.is_idle()).map(|_| Timestamp(0));
         let give_up = self.search.ends_at().filter(|_| !self.complete && !self.wants_replay);
         [renew, check, confirm, give_up].into_iter().flatten().min()
@@ -199,58 +199,58 @@ impl Repair {
             // Delay retries, since responses to earlier requests may be waiting in the inbox.
             self.pace.pause();
             let drained_at = self.pace.timeout(DRAIN_MS, turn.now);
-            self.sessions.iter_mut().for_each(|session| session.renew_at = drained_at);
+            self.sessions.iter_mut().for_each(|session| session.retry_at = drained_at);
             return;
         }
         self.search.begin(turn.now);
         self.held.forget();
-        let kind = if store.is_empty() { Kind::Fetch } else { Kind::Sketch };
-        self.open(kind, Ranges::all(), None, turn);
+        let kind = if store.is_empty() { RepairKind::Fetch } else { RepairKind::Sketch };
+        self.open(kind, DotRanges::all(), None, turn);
         self.sessions.iter_mut().for_each(|session| session.members = true);
     }
 
     /// Postpones all timeouts after the process was paused, since responses may be waiting in the
     /// inbox.
-    pub fn stood_still(&mut self, now: Timestamp) {
+    pub fn resume_after_pause(&mut self, now: Timestamp) {
         let drained_at = self.pace.timeout(DRAIN_MS, now);
-        self.sessions.iter_mut().for_each(|session| session.renew_at = session.renew_at.max(drained_at));
-        self.search.stood_still(now);
+        self.sessions.iter_mut().for_each(|session| session.retry_at = session.retry_at.max(drained_at));
+        self.search.resume_after_pause(now);
     }
 
-    pub fn is_suspicious(&self) -> bool {
-        self.suspicion.due().is_some()
+    pub fn has_divergent_peer(&self) -> bool {
+        self.divergence.due().is_some()
     }
 
     /// Returns the peers whose digest mismatch has not been investigated yet.
     pub fn suspected(&self) -> impl ExactSizeIterator<Item = &str> {
-        self.suspicion.peers()
+        self.divergence.peers()
     }
 
     /// Records that a peer's digest differs although all of its writes should have arrived.
     pub fn suspect(&mut self, peer: &str, turn: &mut Turn<'_>) {
-        self.suspicion.suspect(peer, turn);
+        self.divergence.suspect(peer, turn);
     }
 
     /// Like `suspect`, but waits an extra `next_ms` because the peer's next frame may bring the
     /// missing writes.
     pub fn suspect_after(&mut self, peer: &str, next_ms: u32, turn: &mut Turn<'_>) {
-        self.suspicion.suspect_after(peer, next_ms, turn);
+        self.divergence.suspect_after(peer, next_ms, turn);
     }
 
     /// Makes a repair due immediately if any peer's digest differs.
-    pub fn hurry(&mut self, now: Timestamp) {
-        self.suspicion.hurry(now);
+    pub fn expedite(&mut self, now: Timestamp) {
+        self.divergence.expedite(now);
     }
 
     /// Clears a peer's digest mismatch because the local state includes the peer's state.
     pub fn dismiss(&mut self, peer: &str) {
-        self.suspicion.agree(peer);
+        self.divergence.agree(peer);
     }
 
     /// Records that a peer has the same digest, which may finish bootstrap if the peer is
     /// `complete`.
     pub fn agree(&mut self, peer: &str, complete: bool, now: Timestamp) {
-        self.suspicion.agree(peer);
+        self.divergence.agree(peer);
         if complete && !self.complete && self.joined_at.is_some_and(|at| now.since_ms(at) >= BEHIND_MS) {
             // Keep the first request open, since its response also carries the member list.
             self.sessions.retain(|session| session.members && !session.is_begun);
@@ -260,7 +260,7 @@ impl Repair {
         }
         if self.is_idle() {
             self.is_partial = false;
-            self.was_given_up = false;
+            self.was_abandoned = false;
             if complete && !self.complete {
                 self.to_confirm = Some(peer.to_owned());
             }
@@ -271,56 +271,56 @@ impl Repair {
     /// writes that only this peer had are dropped.
     pub fn lose_peer(&mut self, name: &str, now: Timestamp) {
         let complete = self.complete;
-        let (was_given_up, silent) = (&mut self.was_given_up, &mut self.silent);
+        let (was_abandoned, unresponsive) = (&mut self.was_abandoned, &mut self.unresponsive);
         self.sessions.retain_mut(|session| {
             if session.peer.as_deref() != Some(name) {
                 return true;
             }
-            session.renew_at = now;
-            let is_in_vain = complete && session.kind == Kind::Sketch;
-            if is_in_vain {
-                *was_given_up |= session.is_begun;
-                silent.extend(session.peer.take());
+            session.retry_at = now;
+            let is_futile = complete && session.kind == RepairKind::Sketch;
+            if is_futile {
+                *was_abandoned |= session.is_begun;
+                unresponsive.extend(session.peer.take());
             }
             session.peer = None;
-            !is_in_vain
+            !is_futile
         });
     }
 
     /// Records a frame from a peer. A timed-out request to that peer is retried soon instead of
     /// being abandoned.
-    pub fn hear(&mut self, peer: &str, now: Timestamp) {
+    pub fn note_peer_alive(&mut self, peer: &str, now: Timestamp) {
         for session in self.sessions.iter_mut().filter(|session| session.tries > 1) {
             if session.peer.as_deref() == Some(peer) {
                 session.tries = 1;
-                session.patience_ms = PATIENCE_MS;
-                session.renew_at = session.renew_at.min(now.plus_ms(RENEW_MS));
+                session.timeout_ms = INITIAL_TIMEOUT_MS;
+                session.retry_at = session.retry_at.min(now.plus_ms(RETRY_MS));
             }
         }
     }
 
-    pub fn take_silent(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.silent)
+    pub fn take_unresponsive(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.unresponsive)
     }
 
     /// Returns and clears the flag that prompts the combiner to broadcast its digest, which reveals
     /// the peers that really differ.
-    pub fn take_wants_telling(&mut self) -> bool {
-        std::mem::take(&mut self.wants_telling)
+    pub fn take_wants_combiner_root(&mut self) -> bool {
+        std::mem::take(&mut self.wants_combiner_root)
     }
 
-    fn open(&mut self, kind: Kind, pending: Ranges, peer: Option<String>, turn: &mut Turn<'_>) {
+    fn open(&mut self, kind: RepairKind, pending: DotRanges, peer: Option<String>, turn: &mut Turn<'_>) {
         if self.is_idle() {
-            self.pace = Pace::default();
+            self.pace = TransferPace::default();
         }
-        self.sessions.push(Session {
+        self.sessions.push(RepairSession {
             id: (turn.chance)(),
             kind,
-            wording: Wording::Full,
+            form: RepairRequestForm::Full,
             peer,
             pending,
-            renew_at: turn.now,
-            patience_ms: PATIENCE_MS,
+            retry_at: turn.now,
+            timeout_ms: INITIAL_TIMEOUT_MS,
             tries: 0,
             useful: false,
             is_begun: false,
@@ -336,14 +336,14 @@ impl Repair {
     }
 
     /// Records whether a peer is still loading a checkpoint. Bootstrap waits for such peers.
-    pub fn hear_loading(&mut self, name: &str, is_loading: bool, now: Timestamp) {
+    pub fn note_loading(&mut self, name: &str, is_loading: bool, now: Timestamp) {
         if !self.complete {
-            self.search.hear_loading(name, is_loading, now);
+            self.search.note_loading(name, is_loading, now);
         }
     }
 
-    pub fn found_nobody(&self) -> bool {
-        self.found_nobody
+    pub fn found_no_peer(&self) -> bool {
+        self.found_no_peer
     }
 
     fn finish_bootstrap(&mut self) {

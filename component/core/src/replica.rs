@@ -19,8 +19,8 @@ mod incoming;
 mod interfaces;
 mod journal;
 mod leases;
-mod moving;
 mod node;
+mod recycling;
 mod repair;
 mod requests;
 mod sealing;
@@ -31,39 +31,39 @@ mod views;
 mod watches;
 
 use crate::api;
-use crate::api::Answer;
+use crate::api::ApiResponse;
 use crate::config::{Config, ConfigError};
-use crate::effect::{Effects, Receipt, Verdict};
+use crate::effect::{Effects, PublishOutcome, Receipt};
 pub use crate::effect::{Part, Saved};
 use crate::http::{Request, Response};
-use crate::member::LEASE_MAX_MS;
+use crate::member::AWAKE_PERIOD_MAX_MS;
 use crate::spread::log_check::LogCheck;
-use crate::spread::outbox::Written;
+use crate::spread::outbox::PendingWrite;
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
-use crate::views::{TICK_ROWS, Views};
-use crate::wire::frame::Body;
+use crate::views::{TICK_ROWS, ViewRegistry};
+use crate::wire::frame::FrameBody;
 use combiner::Combiner;
 use corrections::Corrections;
 use expiry::Collector;
-use folding::Folding;
+use folding::FoldScheduler;
 use idempotency::Idempotency;
-use journal::Journal;
-use leases::Claims;
+use journal::DeltaJournal;
+use leases::LeaseClaims;
 use node::Node;
 use node::outage::Recovery;
 use repair::AntiEntropy;
 pub use sealing::KeyState;
 use sealing::Sealing;
 use triggers::TriggerRunner;
-use watches::Watches;
+use watches::WatchRegistry;
 
 /// After a longer gap between calls, the replica drains its inbox before it retries any repair
 /// request.
-const STILL_MS: u64 = 1_000;
+const PAUSE_THRESHOLD_MS: u64 = 1_000;
 /// The delay between waking and broadcasting the state digest. It is long enough to drain the
 /// inbox, and shorter than the delay before peers start a repair.
-const WAKE_BEAT_MS: u64 = 250;
+const WAKE_HEARTBEAT_MS: u64 = 250;
 /// A running replica of the database.
 ///
 /// A replica performs no I/O. The host calls a method for each event, passes the time and a source
@@ -81,7 +81,7 @@ const WAKE_BEAT_MS: u64 = 250;
 /// let mut turn = Turn { now: Timestamp(1_800_000_000_000), chance: &mut || 42 };
 ///
 /// // With `bootstrap_ms: 0`, the replica founds a new database.
-/// let config = Config { bootstrap_ms: 0, ..Config::usual("example") };
+/// let config = Config { bootstrap_ms: 0, ..Config::with_defaults("example") };
 /// let (mut replica, _effects) = Replica::start(config, &mut turn)?;
 ///
 /// let request = Request {
@@ -105,16 +105,16 @@ pub struct Replica {
     collector: Collector,
     idempotency: Idempotency,
     corrections: Corrections,
-    folding: Folding,
-    views: Views,
+    folding: FoldScheduler,
+    views: ViewRegistry,
     triggers: TriggerRunner,
-    claims: Claims,
-    watches: Watches,
+    claims: LeaseClaims,
+    watches: WatchRegistry,
     sealing: Sealing,
-    journal: Journal,
+    journal: DeltaJournal,
     /// Unconfirmed writes of an earlier incarnation, to be reapplied after bootstrap unless a peer
     /// has them.
-    to_redo: Vec<Written>,
+    to_redo: Vec<PendingWrite>,
     calls: CallHistory,
 }
 
@@ -141,13 +141,13 @@ impl Replica {
             collector: Collector::default(),
             idempotency: Idempotency::default(),
             corrections: Corrections::default(),
-            folding: Folding::default(),
-            views: Views::new(config.store_bytes),
+            folding: FoldScheduler::default(),
+            views: ViewRegistry::new(config.store_bytes),
             triggers: TriggerRunner::default(),
-            claims: Claims::default(),
-            watches: Watches::default(),
+            claims: LeaseClaims::default(),
+            watches: WatchRegistry::default(),
             sealing: Sealing::default(),
-            journal: Journal::default(),
+            journal: DeltaJournal::default(),
             to_redo: Vec::new(),
             calls: CallHistory { last_at: turn.now, ..CallHistory::default() },
             node: Node::new(config, turn),
@@ -182,19 +182,20 @@ impl Replica {
             // The leave message ended the previous incarnation, so begin a new one.
             self.node.incarnation = turn.now.0.max(self.node.incarnation + 1);
             // The replica had no inbox after it left, so it may have missed frames.
-            self.node.inbox_check.doubt();
+            self.node.inbox_check.invalidate();
         }
-        self.node.awake_until = awake_until.min(turn.now.plus_ms(LEASE_MAX_MS)).max(turn.now);
+        self.node.awake_until = awake_until.min(turn.now.plus_ms(AWAKE_PERIOD_MAX_MS)).max(turn.now);
         let own = self.node.record();
         self.node.members.observe(&own, turn.now);
         let is_new_period = !was_awake || self.calls.has_restarted;
-        let body = if is_new_period { Body::Wake } else { Body::Beat };
+        let body = if is_new_period { FrameBody::Wake } else { FrameBody::Heartbeat };
         self.node.announce(body, turn);
         if is_new_period {
             self.node.repair.wake(turn, &self.node.store);
             // Broadcast the digest once the inbox is drained and the digest is comparable. With a
             // combiner this is unnecessary, since the combiner sends its own.
-            self.node.broadcast.beat_at = self.node.is_direct(turn.now).then(|| turn.now.plus_ms(WAKE_BEAT_MS));
+            self.node.broadcast.heartbeat_at =
+                self.node.is_direct(turn.now).then(|| turn.now.plus_ms(WAKE_HEARTBEAT_MS));
         }
         self.work(turn);
         self.effects(turn)
@@ -222,9 +223,9 @@ impl Replica {
     /// Ends the awake period and sends all pending frames, in preparation for a freeze.
     pub fn suspend(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
-        self.send_waiting(turn);
-        if self.node.broadcast.beat_at.take().is_some() {
-            self.node.announce(Body::Beat, turn);
+        self.send_pending(turn);
+        if self.node.broadcast.heartbeat_at.take().is_some() {
+            self.node.announce(FrameBody::Heartbeat, turn);
         }
         self.node.log.abandon();
         self.node.is_awake = false;
@@ -232,15 +233,15 @@ impl Replica {
     }
 
     /// Sends all pending work before a freeze or shutdown, since the replica may never run again.
-    fn send_waiting(&mut self, turn: &mut Turn<'_>) {
+    fn send_pending(&mut self, turn: &mut Turn<'_>) {
         // Resend failed frames without waiting for their backoff.
-        self.node.send_again(Timestamp(u64::MAX), turn);
+        self.node.resend_failed(Timestamp(u64::MAX), turn);
         // If this replica is the combiner, publish the collected shares.
-        self.combiner.send_gathered(&mut self.node, turn);
+        self.combiner.send_combined(&mut self.node, turn);
         // Release counter leases, so that no rights stay locked.
         self.claims.end_claims(&mut self.node, true, turn);
         // Request due triggers, since no other replica may have seen their thresholds reached.
-        self.triggers.ask_to_fire(&mut self.node, &self.views, &self.corrections, true, turn);
+        self.triggers.request_due_triggers(&mut self.node, &self.views, &self.corrections, true, turn);
         // Make the pending corrections and flush all local writes.
         self.corrections.make(&mut self.node, &mut self.idempotency, Timestamp(u64::MAX), turn);
         self.node.flush_all(turn);
@@ -250,14 +251,14 @@ impl Replica {
     /// message.
     pub fn leave(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
-        self.send_waiting(turn);
+        self.send_pending(turn);
         self.node.hand_over_writers(turn);
         self.node.log.abandon();
         self.node.is_awake = false;
         self.node.has_left = true;
         let own = self.node.record();
         self.node.members.observe(&own, turn.now);
-        self.node.announce(Body::Beat, turn);
+        self.node.announce(FrameBody::Heartbeat, turn);
         self.effects(turn)
     }
 
@@ -269,7 +270,7 @@ impl Replica {
             if let Some(plain) = self.sealing.unseal_received(&mut self.node, body, turn)
                 && let Some((frame, writes)) = self.open(&plain)
             {
-                self.take_in(frame, writes, body.len(), turn);
+                self.handle_frame(frame, writes, body.len(), turn);
             }
         }
         self.node.subtract_deleted(turn);
@@ -282,15 +283,15 @@ impl Replica {
     pub fn settle(&mut self, receipts: &[Receipt], turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         for receipt in receipts {
-            self.note_verdict(receipt.verdict, turn.now);
+            self.note_outcome(receipt.verdict, turn.now);
             if let Some(gone) = self.node.outbox.settle(*receipt, turn.now) {
-                self.node.lose(&gone, turn);
+                self.node.handle_lost_inbox(&gone, turn);
             }
             self.node.repair.settle(*receipt, turn.now);
             self.claims.settle(&mut self.node, *receipt, turn);
             if self.node.log.settle(*receipt, turn.now) {
                 // A snapshot has completed. Announce it with an immediate heartbeat.
-                self.node.broadcast.beat_at = Some(turn.now);
+                self.node.broadcast.heartbeat_at = Some(turn.now);
             }
         }
         self.work(turn);
@@ -300,26 +301,26 @@ impl Replica {
     /// Handles an HTTP request and returns the response.
     pub fn invoke(&mut self, request: &Request, turn: &mut Turn<'_>) -> Response {
         self.begin(turn);
-        self.node.follow_ledger();
-        let (mut answer, after) = match api::parse(request).and_then(|call| self.answer(call, turn)) {
-            Ok(answered) => answered,
-            Err(refusal) => (Answer::refusal(&refusal), None),
+        self.node.apply_folds();
+        let (mut response, after) = match api::parse(request).and_then(|call| self.handle_call(call, turn)) {
+            Ok(result) => result,
+            Err(error) => (ApiResponse::error(&error), None),
         };
-        let is_complete = self.node.repair.is_complete() && !answer.is_filling;
-        if answer.etag().is_some_and(|etag| api::has_already(&request.headers, etag)) {
-            answer = answer.not_modified();
+        let is_complete = self.node.repair.is_complete() && !response.is_backfilling;
+        if response.etag().is_some_and(|etag| api::if_none_match(&request.headers, etag)) {
+            response = response.not_modified();
         }
         if request.is_head() {
-            answer.body.clear();
+            response.body.clear();
         }
-        answer.headers.push(("dayfly-replica".into(), self.node.name.clone()));
+        response.headers.push(("dayfly-replica".into(), self.node.name.clone()));
         if !is_complete {
-            answer.headers.push(("dayfly-complete".into(), "false".into()));
+            response.headers.push(("dayfly-complete".into(), "false".into()));
         }
         self.work(turn);
         self.corrections.make(&mut self.node, &mut self.idempotency, turn.now, turn);
         let effects = self.effects(turn);
-        Response { status: answer.status, headers: answer.headers, body: answer.body, after, effects }
+        Response { status: response.status, headers: response.headers, body: response.body, after, effects }
     }
 
     /// Runs at the start of every call, to detect freezes and broker outages and to advance the TTL
@@ -334,14 +335,14 @@ impl Replica {
         if let Some(since) = self.node.outage.silent_since(turn.now) {
             self.begin_outage(since);
         }
-        if pause_ms > STILL_MS {
-            self.node.repair.stood_still(turn.now);
-            if self.calls.wanted_at.is_none_or(|at| turn.now.since_ms(at) > STILL_MS) {
+        if pause_ms > PAUSE_THRESHOLD_MS {
+            self.node.repair.resume_after_pause(turn.now);
+            if self.calls.wanted_at.is_none_or(|at| turn.now.since_ms(at) > PAUSE_THRESHOLD_MS) {
                 self.node.clocks.resume(turn.now);
             }
         }
         if let Some(overlay) = &mut self.node.overlay {
-            overlay.look_at_clock(turn.now);
+            overlay.detect_pause(turn.now);
         }
         self.node.note_versions(turn.now);
         self.collector.advance_time(&mut self.node, turn.now);
@@ -350,25 +351,25 @@ impl Replica {
     /// Resets the replica after a freeze longer than the retention, since its inbox has expired.
     fn restart(&mut self, turn: &mut Turn<'_>) {
         let unsettled = self.node.reincarnate(turn);
-        self.claims.start_anew(&unsettled);
+        self.claims.reset(&unsettled);
         self.to_redo.extend(unsettled);
         self.collector = Collector::default();
         self.collector.advance_time(&mut self.node, turn.now);
         self.watches.invalidate(&mut self.node.store);
-        self.journal = Journal::default();
-        self.views = Views::new(self.node.config.store_bytes);
+        self.journal = DeltaJournal::default();
+        self.views = ViewRegistry::new(self.node.config.store_bytes);
         self.triggers.restart();
         // The collected shares were never acknowledged, so the broker redelivers them to the next
         // combiner.
         self.combiner = Combiner::default();
         self.anti_entropy.restart();
         if !self.log_check.is_done() {
-            self.log_check.doubt();
+            self.log_check.restart();
         }
     }
 
     /// Returns whether the replica has no unfinished work, either for itself or for its peers.
-    fn has_nothing_under_way(&self) -> bool {
+    fn has_no_pending_work(&self) -> bool {
         self.node.repair.is_complete()
             && self.node.repair.is_idle()
             && self.node.outbox.is_settled()
@@ -403,9 +404,9 @@ impl Replica {
                 .collect(),
             next_tick,
             serve_anyone: self.node.is_awake && self.node.repair.is_complete(),
-            quiet: !self.node.repair.is_suspicious()
-                && self.node.broadcast.beat_at.is_none()
-                && self.has_nothing_under_way()
+            quiet: !self.node.repair.has_divergent_peer()
+                && self.node.broadcast.heartbeat_at.is_none()
+                && self.has_no_pending_work()
                 && !self.views.are_behind()
                 && !self.triggers.conditions().is_imminent(turn.now)
                 && self.node.overlay.as_ref().is_none_or(|overlay| overlay.is_idle() && overlay.agrees()),
@@ -416,16 +417,16 @@ impl Replica {
         }
     }
 
-    fn note_verdict(&mut self, verdict: Verdict, now: Timestamp) {
+    fn note_outcome(&mut self, outcome: PublishOutcome, now: Timestamp) {
         self.node.outage.note_response();
-        if verdict == Verdict::Failed {
+        if outcome == PublishOutcome::Failed {
             return self.begin_outage(now);
         }
-        if self.node.outage.is_on() {
+        if self.node.outage.is_active() {
             self.collector.postpone(now);
             self.node.clocks.resume(now);
         }
-        match self.node.outage.recover(self.node.pace(), now) {
+        match self.node.outage.recover(self.node.fold_timing(), now) {
             Recovery::AfterLongOutage => self.node.inbox_check.require(),
             Recovery::CatchingUp => {}
             Recovery::Complete => self.folding.rescue.forget_unconfirmed(&mut self.node),
@@ -433,7 +434,7 @@ impl Replica {
     }
 
     fn begin_outage(&mut self, at: Timestamp) {
-        if !self.node.outage.is_on() {
+        if !self.node.outage.is_active() {
             self.node.outage.begin(at);
             self.folding.rescue.track_unconfirmed(&mut self.node);
         }

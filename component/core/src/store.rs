@@ -44,26 +44,26 @@ use expiry::Deadlines;
 use records::Records;
 use repeats::Repeats;
 use retired::Retired;
-use sums::Sums;
-use table::Table;
+use sums::SumIndex;
+use table::EntryTable;
 use touched::Touched;
 use writers::Writers;
 
-pub use crate::ids::ranges::{Range, Ranges};
+pub use crate::ids::ranges::{DotRange, DotRanges};
 pub use crate::wire::repair::Description;
 pub use attempts::RetriedRequest;
 pub use baselines::RemovedTotals;
-pub use compare::Lack;
-pub use exact::Difference;
+pub use compare::PeerMissing;
+pub use exact::StateDifference;
 pub use expiry::{ItemKey, TtlFormat};
-pub use leases::Lease;
-pub use lifetime::{GRACE_MS, Item, Lifetime, Piece as ItemPiece};
-pub use retired::{Late, Ledger};
-pub use state::Joined;
-pub use touched::{Change, Feed, Names};
-pub use usage::Usage;
-pub use walk::Piece;
-pub use write::{Count, StoreFull, Write, WritePiece};
+pub use leases::CounterLease;
+pub use lifetime::{GRACE_MS, ItemPiece, Lifetime, TtlItem};
+pub use retired::{FoldState, LateWrites};
+pub use state::JoinStats;
+pub use touched::{CellChange, ChangeFeed, ChangedKeys};
+pub use usage::StoreUsage;
+pub use walk::StatePiece;
+pub use write::{CounterChange, StoreFull, Write, WritePiece};
 pub use writer::SAVE_BLOCK;
 
 /// The CRDT state of a replica: all live entries, the causal context, and local indexes over both.
@@ -73,15 +73,15 @@ pub struct Store {
     cells: Vec<CellState>,
     cell_index: BTreeMap<Rc<Cell>, u32>,
     free_cells: Vec<u32>,
-    cells_forgotten: u64,
+    cells_removed: u64,
     key_count: usize,
-    table: Table,
+    table: EntryTable,
     /// Number of entries that are stored inline in their writer's record instead of in `table`.
-    held_count: usize,
+    inline_count: usize,
     /// The state digest, which is the sum of all writers' digests.
     root: Digest,
     /// Total bytes of heap-allocated payloads and of the names and paths of cells.
-    text_bytes: usize,
+    string_bytes: usize,
     /// The number of checkpoints taken, plus 1. Changes are tagged with this version so that
     /// checkpoints can be incremental.
     save_version: u32,
@@ -95,21 +95,21 @@ pub struct Store {
     pub ttl_format: TtlFormat,
     touched: Touched,
     /// Changes that views and triggers have not processed yet.
-    pub feed: Feed,
+    pub feed: ChangeFeed,
     /// Number of baseline entries, which record partial deletions of counters. It is normally 0,
     /// and reads then skip the lookup.
     baseline_count: usize,
     repeats: Repeats,
     retries: RetryIndex,
     fold_count: usize,
-    sums: Sums,
+    sums: SumIndex,
     retired: Retired,
     /// Slots of the session-token dependency entries whose writes are not yet known to have
     /// arrived.
-    unmet: BTreeSet<u32>,
+    unmet_dependencies: BTreeSet<u32>,
     /// Local writes that may reach peers only after their writer has been garbage-collected. Not
     /// replicated.
-    pub late: Late,
+    pub late_writes: LateWrites,
     /// Counters from which the local writer's total was removed. Not replicated.
     pub removed_totals: RemovedTotals,
     /// Other writers' counter totals that this replica recently deleted. Not replicated.
@@ -123,7 +123,7 @@ struct CellState {
     entries: Blocks<u32>,
     /// Number of additional entries that are stored inline in their writer's record, and so are not
     /// in `entries`.
-    held: u32,
+    inline_count: u32,
     /// For counters, the sum of each writer's newest entry.
     total: i128,
     /// For counters, the number of entries that are superseded by a newer entry of the same writer.

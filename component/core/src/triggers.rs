@@ -17,37 +17,38 @@ use std::rc::Rc;
 use crate::store::Store;
 use crate::time::Timestamp;
 use crate::types::catalog;
-use crate::values::catalog::Catalog;
-use crate::views::Views;
-use definition::Definition;
-use run::Run;
-use waiting::Waiting;
+use crate::values::catalog::SystemCatalog;
+use crate::views::ViewRegistry;
+use definition::TriggerDefinition;
+use run::TriggerRun;
+use waiting::WaitingTriggers;
 
 /// Maximum number of triggers, including those that have already fired.
 pub const TRIGGERS_MAX: usize = 10_000;
 /// Initial delay before a fire request is resent if no run record appears. Doubles on every retry,
 /// up to `RESEND_MAX_MS`.
-const ASK_AGAIN_MS: u64 = 2_000;
-const ASK_AGAIN_MAX_MS: u64 = 32_000;
+const RESEND_MS: u64 = 2_000;
+const RESEND_MAX_MS: u64 = 32_000;
 
 /// A trigger's definition and latest run record, as read from the store.
-pub(crate) struct Stored<'s> {
+pub(crate) struct StoredTrigger<'s> {
     pub id: u64,
     /// The definition as JSON.
     pub definition: &'s str,
-    pub run: Option<Run>,
+    pub run: Option<TriggerRun>,
     /// All ids of this trigger. There are several if replicas stored the same definition
     /// concurrently.
     ids: Vec<u64>,
 }
 
-impl<'s> Stored<'s> {
-    pub fn of(store: &'s Store, name: &str) -> Option<Self> {
-        let versions = || catalog::versions(store, Catalog::Triggers, name);
+impl<'s> StoredTrigger<'s> {
+    pub fn load(store: &'s Store, name: &str) -> Option<Self> {
+        let versions = || catalog::versions(store, SystemCatalog::Triggers, name);
         let latest = versions().max()?;
         let ids: Vec<u64> =
             versions().filter(|version| version.body == latest.body).map(|version| version.id).collect();
-        let runs = catalog::versions(store, Catalog::Runs, name).filter_map(|version| Run::parse(version.body));
+        let runs =
+            catalog::versions(store, SystemCatalog::Runs, name).filter_map(|version| TriggerRun::parse(version.body));
         let run = runs.filter(|run| ids.contains(&run.id)).max();
         // Use the id of the earliest version: a replica may already have fired it without knowing
         // about the others.
@@ -62,18 +63,18 @@ impl<'s> Stored<'s> {
 }
 
 /// A trigger that has reached its threshold but whose action has not succeeded yet.
-struct Due {
+struct DueTrigger {
     id: u64,
     attempts: u32,
     /// Earliest time at which the next attempt may start.
     not_before: Timestamp,
     /// Number of fire requests that this replica has sent for the current attempt.
-    asked: u32,
-    ask_at: Timestamp,
+    requests_sent: u32,
+    request_at: Timestamp,
 }
 
 /// A request that one replica of the cluster fire a trigger.
-pub(crate) struct Ask {
+pub(crate) struct FireRequest {
     pub name: Rc<str>,
     pub id: u64,
     /// Whether to route the request to the combiner. Every second request bypasses the combiner, in
@@ -83,12 +84,12 @@ pub(crate) struct Ask {
 
 /// The local scheduling state of all triggers that have not completed.
 #[derive(Default)]
-pub(crate) struct Triggers {
-    waiting: Waiting,
-    due: BTreeMap<Rc<str>, Due>,
+pub(crate) struct TriggerScheduler {
+    waiting: WaitingTriggers,
+    due: BTreeMap<Rc<str>, DueTrigger>,
 }
 
-impl Triggers {
+impl TriggerScheduler {
     /// Returns the number of triggers that wait for their threshold and the number that are due to
     /// fire.
     pub fn counts(&self) -> (usize, usize) {
@@ -112,53 +113,56 @@ impl Triggers {
     /// that replicas do not all send a fire request at once.
     pub fn reload(&mut self, store: &Store, name: &Rc<str>, now: Timestamp, delay_ms: u64) {
         self.waiting.remove(name);
-        let former = self.due.remove(name);
-        let Some(stored) = Stored::of(store, name).filter(|stored| stored.is_open(stored.id)) else { return };
+        let previous = self.due.remove(name);
+        let Some(stored) = StoredTrigger::load(store, name).filter(|stored| stored.is_open(stored.id)) else { return };
         if let Some(run) = &stored.run {
             let not_before = run.next_attempt(now);
-            let due = Due {
+            let due = DueTrigger {
                 id: run.id,
                 attempts: run.attempts,
                 not_before,
-                asked: 0,
-                ask_at: not_before.max(now).plus_ms(delay_ms),
+                requests_sent: 0,
+                request_at: not_before.max(now).plus_ms(delay_ms),
             };
             self.due.insert(Rc::clone(name), due);
-        } else if let Some(due) = former.filter(|due| stored.is_open(due.id)) {
+        } else if let Some(due) = previous.filter(|due| stored.is_open(due.id)) {
             // A due trigger stays due, even if the value has since dropped below the threshold.
             self.due.insert(Rc::clone(name), due);
-        } else if let Ok(Definition { when, .. }) = Definition::parse(stored.definition) {
+        } else if let Ok(TriggerDefinition { when, .. }) = TriggerDefinition::parse(stored.definition) {
             self.waiting.insert(name, stored.id, when);
         }
     }
 
     /// Records that the key or view called `subject` has changed.
-    pub fn note(&mut self, subject: &Rc<str>) {
-        self.waiting.note(subject);
+    pub fn mark_changed(&mut self, subject: &Rc<str>) {
+        self.waiting.mark_changed(subject);
     }
 
     /// Marks the triggers that have reached their thresholds as due.
-    pub fn check(&mut self, store: &Store, views: &Views, now: Timestamp, mut delay_ms: impl FnMut() -> u64) {
+    pub fn check(&mut self, store: &Store, views: &ViewRegistry, now: Timestamp, mut delay_ms: impl FnMut() -> u64) {
         for (name, id) in self.waiting.take_reached(store, views) {
-            self.due.insert(name, Due { id, attempts: 0, not_before: now, asked: 0, ask_at: now.plus_ms(delay_ms()) });
+            self.due.insert(
+                name,
+                DueTrigger { id, attempts: 0, not_before: now, requests_sent: 0, request_at: now.plus_ms(delay_ms()) },
+            );
         }
     }
 
-    pub fn next_ask(&self) -> Option<Timestamp> {
-        self.due.values().map(|due| due.ask_at).min()
+    pub fn next_request_at(&self) -> Option<Timestamp> {
+        self.due.values().map(|due| due.request_at).min()
     }
 
     /// Returns the fire requests that are due. If `is_final` is set, also returns early any request
     /// that has never been sent, since no other replica may have seen the threshold reached.
-    pub fn take_asks(&mut self, now: Timestamp, is_last_chance: bool) -> Vec<Ask> {
-        let is_time = |due: &Due| due.ask_at <= now || (is_last_chance && due.attempts + due.asked == 0);
-        let asks = self.due.iter_mut().filter(|(_, due)| is_time(due)).map(|(name, due)| {
-            let is_for_combiner = (due.attempts ^ due.asked) & 1 == 0;
-            due.ask_at = now.plus_ms((ASK_AGAIN_MS << due.asked.min(8)).min(ASK_AGAIN_MAX_MS));
-            due.asked += 1;
-            Ask { name: Rc::clone(name), id: due.id, is_for_combiner }
+    pub fn take_requests(&mut self, now: Timestamp, is_final: bool) -> Vec<FireRequest> {
+        let is_time = |due: &DueTrigger| due.request_at <= now || (is_final && due.attempts + due.requests_sent == 0);
+        let requests = self.due.iter_mut().filter(|(_, due)| is_time(due)).map(|(name, due)| {
+            let is_for_combiner = (due.attempts ^ due.requests_sent) & 1 == 0;
+            due.request_at = now.plus_ms((RESEND_MS << due.requests_sent.min(8)).min(RESEND_MAX_MS));
+            due.requests_sent += 1;
+            FireRequest { name: Rc::clone(name), id: due.id, is_for_combiner }
         });
-        asks.collect()
+        requests.collect()
     }
 
     /// Returns whether the next attempt must wait, because the previous one is still running or in
@@ -170,6 +174,6 @@ impl Triggers {
     /// Returns whether a trigger is about to fire, in which case a serverless replica should stay
     /// awake.
     pub fn is_imminent(&self, now: Timestamp) -> bool {
-        self.due.values().any(|due| due.asked <= 1 && due.ask_at <= now.plus_ms(ASK_AGAIN_MS))
+        self.due.values().any(|due| due.requests_sent <= 1 && due.request_at <= now.plus_ms(RESEND_MS))
     }
 }

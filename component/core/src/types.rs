@@ -2,33 +2,33 @@
 //! entries. Each submodule implements one family of types, and this module dispatches to them.
 //! `docs/reference/http-api.md` lists the types and their operations.
 
-pub mod bound;
 pub mod catalog;
 pub mod counter;
 pub mod expiry;
 pub mod extreme;
 pub mod flag;
+pub mod idempotency;
 mod leaf;
 pub mod map;
-pub mod once;
 pub mod operation;
 pub mod paging;
-pub mod place;
 pub mod register;
 pub mod retries;
 pub mod rights;
 pub mod set;
 #[cfg(test)]
-pub mod site;
+pub mod test_replica;
+pub mod threshold;
+pub mod value_ref;
 
+use crate::error::RequestError;
 use crate::ids::clock::Stamp;
-use crate::refusal::Refusal;
 use crate::store::{Store, StoreFull, Write};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use operation::Operation;
 
-impl From<StoreFull> for Refusal {
+impl From<StoreFull> for RequestError {
     fn from(_: StoreFull) -> Self {
         Self::StoreFull
     }
@@ -42,9 +42,9 @@ pub fn apply(
     data_type: DataType,
     operation: &Operation,
     stamp: Stamp,
-) -> Result<(), Refusal> {
+) -> Result<(), RequestError> {
     match operation {
-        Operation::Record(within, record) => catalog::write(write, *within, name, record.as_deref(), stamp),
+        Operation::Record(catalog_kind, record) => catalog::write(write, *catalog_kind, name, record.as_deref(), stamp),
         Operation::Delete => {
             if data_type == DataType::BCounter {
                 rights::delete(write, name)?;
@@ -86,7 +86,7 @@ pub fn number(store: &Store, name: &str, data_type: DataType) -> Option<String> 
 
 /// Returns a key's expiry time, if it has one. Sets and maps return `None`, because their elements
 /// and fields expire individually.
-pub fn end(store: &Store, name: &str, data_type: DataType) -> Option<Timestamp> {
+pub fn expires_at(store: &Store, name: &str, data_type: DataType) -> Option<Timestamp> {
     let expires_whole = !data_type.is_set() && !data_type.has_fields() && store.has_ttls();
     expires_whole.then(|| expiry::deadline(store, &Cell::of_key(name, data_type))).flatten()
 }

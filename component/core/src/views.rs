@@ -18,11 +18,11 @@ use std::rc::Rc;
 
 use serde::Serialize;
 
-use crate::refusal::Refusal;
-use crate::store::{Change, Store};
+use crate::error::RequestError;
+use crate::store::{CellChange, Store};
 use crate::time::Timestamp;
 use crate::types::catalog;
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 use query::Query;
 pub use view::View;
 
@@ -36,10 +36,10 @@ const READ_ROWS: usize = 100_000;
 /// Delay after which a read restarts a view that had exceeded the memory limit.
 const RETRY_MS: u64 = 60_000;
 
-enum State {
-    Kept(Box<View>),
+enum ViewState {
+    Active(Box<View>),
     TooLarge(Query, Timestamp),
-    Broken(Refusal),
+    Broken(RequestError),
 }
 
 /// View statistics reported by `/v1/status`.
@@ -52,8 +52,8 @@ pub struct ViewsStatus {
 
 /// All materialized views of a replica, which share one memory limit.
 #[derive(Default)]
-pub struct Views {
-    all: BTreeMap<Rc<str>, State>,
+pub struct ViewRegistry {
+    all: BTreeMap<Rc<str>, ViewState>,
     /// Names of the views with unprocessed changes or an unfinished backfill.
     behind: BTreeSet<Rc<str>>,
     /// Names of the views whose result may have changed. The caller drains this set.
@@ -61,7 +61,7 @@ pub struct Views {
     limit_bytes: usize,
 }
 
-impl Views {
+impl ViewRegistry {
     /// Creates an empty registry whose views may use `limit_bytes` of memory in total.
     pub fn new(limit_bytes: u64) -> Self {
         Self { limit_bytes: usize::try_from(limit_bytes).unwrap_or(usize::MAX), ..Self::default() }
@@ -76,7 +76,7 @@ impl Views {
     }
 
     /// Returns whether any view is behind or [`Self::changed`] is not empty.
-    pub fn has_news(&self) -> bool {
+    pub fn has_pending_work(&self) -> bool {
         self.are_behind() || !self.changed.is_empty()
     }
 
@@ -86,26 +86,26 @@ impl Views {
 
     /// Returns the estimated memory usage of all views, in bytes.
     pub fn total_bytes(&self) -> usize {
-        self.all.values().map(State::bytes).sum()
+        self.all.values().map(ViewState::bytes).sum()
     }
 
     /// Returns the estimated memory usage of one view, in bytes.
     pub fn bytes(&self, name: &str) -> usize {
-        self.all.get(name).map_or(0, State::bytes)
+        self.all.get(name).map_or(0, ViewState::bytes)
     }
 
     /// Reloads all view definitions, since a change to one can affect the views that reference it.
     /// A view whose resolved query is unchanged keeps its result.
     pub fn redefine(&mut self, store: &Store) {
-        let mut former = std::mem::take(&mut self.all);
-        self.changed.extend(former.keys().cloned());
+        let mut previous = std::mem::take(&mut self.all);
+        self.changed.extend(previous.keys().cloned());
         self.behind.clear();
-        for name in catalog::names_after(store, Catalog::Views, "") {
-            let query = Query::of_view(name, &|name| catalog::read(store, Catalog::Views, name));
-            let state = match (query, former.remove(name)) {
-                (Ok(query), Some(State::Kept(view))) if view.query == query => State::Kept(view),
-                (Ok(query), _) => State::Kept(Box::new(View::new(query))),
-                (Err(refusal), _) => State::Broken(Refusal::BrokenView(refusal.message())),
+        for name in catalog::names_after(store, SystemCatalog::Views, "") {
+            let query = Query::of_view(name, &|name| catalog::read(store, SystemCatalog::Views, name));
+            let state = match (query, previous.remove(name)) {
+                (Ok(query), Some(ViewState::Active(view))) if view.query == query => ViewState::Active(view),
+                (Ok(query), _) => ViewState::Active(Box::new(View::new(query))),
+                (Err(error), _) => ViewState::Broken(RequestError::BrokenView(error.message())),
             };
             self.all.insert(Rc::clone(name), state);
             self.behind.insert(Rc::clone(name));
@@ -113,10 +113,10 @@ impl Views {
         }
     }
 
-    pub fn note(&mut self, change: &Change) {
+    pub fn mark_changed(&mut self, change: &CellChange) {
         for (name, state) in &mut self.all {
-            if let State::Kept(view) = state
-                && view.note(change)
+            if let ViewState::Active(view) = state
+                && view.mark_changed(change)
             {
                 self.behind.insert(Rc::clone(name));
             }
@@ -131,40 +131,42 @@ impl Views {
     }
 
     fn advance_one(&mut self, name: &Rc<str>, rows: usize, store: &Store, now: Timestamp) {
-        let Some(State::Kept(view)) = self.all.get_mut(name) else { return };
+        let Some(ViewState::Active(view)) = self.all.get_mut(name) else { return };
         let before = view.bytes;
-        let Ok(has_changed) = view.advance(store, rows, self.limit_bytes) else { return self.give_up(name, now) };
+        let Ok(has_changed) = view.advance(store, rows, self.limit_bytes) else {
+            return self.mark_too_large(name, now);
+        };
         self.changed.extend(has_changed.then(|| Rc::clone(name)));
         self.behind.extend(view.is_behind().then(|| Rc::clone(name)));
         if view.bytes > before && self.total_bytes() > self.limit_bytes {
             let largest = self.all.iter().max_by_key(|(_, state)| state.bytes()).map(|(name, _)| Rc::clone(name));
-            self.give_up(&largest.expect("at least one view exists"), now);
+            self.mark_too_large(&largest.expect("at least one view exists"), now);
         }
     }
 
-    fn give_up(&mut self, name: &Rc<str>, now: Timestamp) {
-        if let Some(State::Kept(view)) = self.all.remove(name) {
-            self.all.insert(Rc::clone(name), State::TooLarge(view.query, now));
+    fn mark_too_large(&mut self, name: &Rc<str>, now: Timestamp) {
+        if let Some(ViewState::Active(view)) = self.all.remove(name) {
+            self.all.insert(Rc::clone(name), ViewState::TooLarge(view.query, now));
             self.changed.insert(Rc::clone(name));
         }
     }
 
     /// Returns a view in its current state, which may be behind the store.
-    pub fn get(&self, name: &str) -> Result<&View, Refusal> {
-        match self.all.get(name).ok_or(Refusal::NoSuchView)? {
-            State::Kept(view) => Ok(view),
-            State::TooLarge(..) => Err(Refusal::ViewTooLarge),
-            State::Broken(refusal) => Err(refusal.clone()),
+    pub fn get(&self, name: &str) -> Result<&View, RequestError> {
+        match self.all.get(name).ok_or(RequestError::NoSuchView)? {
+            ViewState::Active(view) => Ok(view),
+            ViewState::TooLarge(..) => Err(RequestError::ViewTooLarge),
+            ViewState::Broken(error) => Err(error.clone()),
         }
     }
 
     /// Returns a view for a client read, after processing up to `READ_ROWS` rows to bring it up to
     /// date.
-    pub fn read(&mut self, name: &str, store: &Store, now: Timestamp) -> Result<&View, Refusal> {
-        if let Some(State::TooLarge(query, at)) = self.all.get(name)
+    pub fn read(&mut self, name: &str, store: &Store, now: Timestamp) -> Result<&View, RequestError> {
+        if let Some(ViewState::TooLarge(query, at)) = self.all.get(name)
             && now.0.abs_diff(at.0) >= RETRY_MS
         {
-            self.all.insert(name.into(), State::Kept(Box::new(View::new(query.clone()))));
+            self.all.insert(name.into(), ViewState::Active(Box::new(View::new(query.clone()))));
             self.behind.insert(name.into());
         }
         if let Some(name) = self.behind.take(name) {
@@ -174,8 +176,8 @@ impl Views {
     }
 }
 
-impl State {
+impl ViewState {
     fn bytes(&self) -> usize {
-        if let Self::Kept(view) = self { view.bytes } else { 0 }
+        if let Self::Active(view) = self { view.bytes } else { 0 }
     }
 }

@@ -9,15 +9,15 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell as Slot;
 
-use dayfly_core::api::Token;
+use dayfly_core::api::SessionToken;
 use dayfly_core::cell::DataType;
 use dayfly_core::chunk::Chunk;
-use dayfly_core::codec::Writer;
+use dayfly_core::codec::ByteWriter;
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Effects, Route};
 use dayfly_core::frame::Frame;
 use dayfly_core::http::Request;
-use dayfly_core::member::{Members, Record, name_from};
+use dayfly_core::member::{MemberRecord, Members, name_from};
 use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::{Timestamp, Turn};
@@ -38,11 +38,11 @@ thread_local! {
 
 /// Wraps the system allocator and counts the bytes that each thread holds. During a reallocation,
 /// both the old and the new block count.
-struct Counting;
+struct CountingAllocator;
 
 // SAFETY: every call is forwarded unchanged to the system allocator. Counting only touches two
 // thread-local integers.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let now = NOW.get().wrapping_add(layout.size());
         NOW.set(now);
@@ -63,7 +63,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 /// Returns the peak memory allocated by `run`, relative to the usage before it.
 fn peak_of(run: impl FnOnce()) -> usize {
@@ -90,19 +90,20 @@ fn check(bytes: &[u8]) {
     });
     assert!(joined <= bound, "{joined} bytes for joining a chunk of {}", bytes.len());
     let text = String::from_utf8_lossy(bytes);
-    let token = peak_of(|| drop(Token::from_text(&text)));
+    let token = peak_of(|| drop(SessionToken::from_text(&text)));
     assert!(token <= bound, "{token} bytes for a token of {}", bytes.len());
 }
 
 /// A replica driven with a virtual clock and a seeded RNG.
-struct Driven {
+struct SeededReplica {
     replica: Replica,
     rng: Rng,
 }
 
-impl Driven {
+impl SeededReplica {
     fn start(name: &str, bootstrap_ms: u32, seed: u64) -> Self {
-        let config = Config { name: Some(name.into()), bootstrap_ms, frame_bytes: 4096, ..Config::usual(CLUSTER) };
+        let config =
+            Config { name: Some(name.into()), bootstrap_ms, frame_bytes: 4096, ..Config::with_defaults(CLUSTER) };
         let mut rng = Rng::new(seed);
         let replica = Replica::start(config, &mut Turn { now: Timestamp(1), chance: &mut || rng.next_u64() });
         Self { replica: replica.expect("the configuration is within bounds").0, rng }
@@ -125,7 +126,7 @@ impl Driven {
 /// Captures real frames from two replicas: one writes, and the other bootstraps, loses frames and
 /// is repaired twice.
 fn frames() -> Vec<Vec<u8>> {
-    let mut replicas = [Driven::start("a", 0, 10), Driven::start("b", 1000, 20)];
+    let mut replicas = [SeededReplica::start("a", 0, 10), SeededReplica::start("b", 1000, 20)];
     let mut seen = Vec::new();
     let mut inboxes: [Vec<Vec<u8>>; 2] = [vec![], vec![]];
     let mut publish = |from: usize, effects: Effects, inboxes: &mut [Vec<Vec<u8>>; 2], lose: bool| {
@@ -166,58 +167,58 @@ fn frames() -> Vec<Vec<u8>> {
 
 /// Returns an id for the frame's body kind, used to check that all kinds are covered.
 fn kind(bytes: &[u8]) -> (usize, usize) {
-    use dayfly_core::frame::{Body, Want};
+    use dayfly_core::frame::{FrameBody, RepairQuery};
     match Frame::decode(bytes, CLUSTER).expect("a real frame").body {
-        Body::Beat => (0, 0),
-        Body::Delta(_) => (1, 0),
-        Body::Ask(ask) => match ask.want {
-            Want::All { .. } => (2, 0),
-            Want::Sketched { .. } => (2, 1),
-            Want::Described { .. } => (2, 2),
-            Want::Missed(_) => (2, 3),
-            Want::Near { .. } => (2, 4),
+        FrameBody::Heartbeat => (0, 0),
+        FrameBody::Delta(_) => (1, 0),
+        FrameBody::RepairRequest(request) => match request.query {
+            RepairQuery::All { .. } => (2, 0),
+            RepairQuery::Sketched { .. } => (2, 1),
+            RepairQuery::Described { .. } => (2, 2),
+            RepairQuery::Missed(_) => (2, 3),
+            RepairQuery::FastRepair { .. } => (2, 4),
         },
-        Body::Answer(_) => (3, 0),
-        Body::Members(_) => (4, 0),
-        Body::Wake => (5, 0),
-        Body::Share(_) => (6, 0),
-        Body::Combined(..) => (7, 0),
-        Body::SnapshotDue => (8, 0),
-        Body::Probe(_) => (11, 0),
-        Body::Handover(_) => (12, 0),
-        Body::Lease(_) => (13, 0),
-        Body::Fire(..) => (14, 0),
-        Body::Link(_) => (9, 0),
-        Body::Near(_) => (10, 0),
+        FrameBody::RepairResponse(_) => (3, 0),
+        FrameBody::Members(_) => (4, 0),
+        FrameBody::Wake => (5, 0),
+        FrameBody::Share(_) => (6, 0),
+        FrameBody::Combined(..) => (7, 0),
+        FrameBody::SnapshotDue => (8, 0),
+        FrameBody::Probe(_) => (11, 0),
+        FrameBody::Handover(_) => (12, 0),
+        FrameBody::Lease(_) => (13, 0),
+        FrameBody::Fire(..) => (14, 0),
+        FrameBody::Link(_) => (9, 0),
+        FrameBody::FastRepair(_) => (10, 0),
     }
 }
 
 /// Re-encodes the deltas in `frames` as the frame kinds of large clusters: shares, combined frames
 /// and overlay deltas.
 fn combining_frames(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
-    use dayfly_core::brief::Brief;
-    use dayfly_core::frame::{Body, Combined, OverlayDelta};
-    use dayfly_core::tally::Tally;
+    use dayfly_core::compact::CompactDelta;
+    use dayfly_core::frame::{Combined, FrameBody, OverlayDelta};
+    use dayfly_core::packed::PackedCounters;
     let decoded: Vec<Frame> = frames.iter().map(|frame| Frame::decode(frame, CLUSTER).expect("a real frame")).collect();
     let members = decoded.iter().find_map(|frame| match &frame.body {
-        Body::Members(members) => Some(members.clone()),
+        FrameBody::Members(members) => Some(members.clone()),
         _ => None,
     });
     let members = members.expect("the bootstrap included the member list");
     let mut combining = Vec::new();
     for frame in decoded {
-        let Body::Delta(chunk) = &frame.body else { continue };
+        let FrameBody::Delta(chunk) = &frame.body else { continue };
         let (mut nth, number) = (0, 1);
-        let brief = Brief::of(chunk.clone(), |_| {
+        let brief = CompactDelta::of(chunk.clone(), |_| {
             nth += 1;
             nth % 2 == 0
         });
-        let link = Body::Link(OverlayDelta { number, claim: None, chunk: brief });
+        let link = FrameBody::Link(OverlayDelta { number, position: None, chunk: brief });
         let (mut known, mut rest) = (Store::new(), chunk.clone());
         known.join(chunk);
-        let tally = Tally::take(&mut rest, |writer| Some(known.head_bits(writer)));
-        let combined = Body::Combined(Combined { members: members.clone(), tally, chunk: rest });
-        for body in [Body::Share(chunk.clone()), combined, Body::SnapshotDue, link] {
+        let packed = PackedCounters::take(&mut rest, |writer| Some(known.head_bits(writer)));
+        let combined = FrameBody::Combined(Combined { members: members.clone(), packed, chunk: rest });
+        for body in [FrameBody::Share(chunk.clone()), combined, FrameBody::SnapshotDue, link] {
             combining.push(Frame { body, ..frame.clone() }.encode(CLUSTER));
         }
     }
@@ -235,13 +236,13 @@ fn real_frames_take_little_memory() {
 
 /// Assembles an encoded chunk from raw columns, so that tests can craft worst-case input.
 fn chunk(
-    writers: &Writer,
-    spans: Writer,
-    cells: Writer,
-    [seqs, numbers, lengths]: [Writer; 3],
+    writers: &ByteWriter,
+    spans: ByteWriter,
+    cells: ByteWriter,
+    [seqs, numbers, lengths]: [ByteWriter; 3],
     payloads: &[u8],
 ) -> Vec<u8> {
-    let mut out = Writer::new();
+    let mut out = ByteWriter::new();
     out.byte(1);
     out.byte(0);
     out.column(writers.clone());
@@ -254,26 +255,26 @@ fn chunk(
     out.into_bytes()
 }
 
-fn one_writer() -> Writer {
-    let mut writers = Writer::new();
+fn one_writer() -> ByteWriter {
+    let mut writers = ByteWriter::new();
     writers.wide(7);
     writers
 }
 
-fn numbers(numbers: impl IntoIterator<Item = u64>) -> Writer {
-    let mut out = Writer::new();
+fn numbers(numbers: impl IntoIterator<Item = u64>) -> ByteWriter {
+    let mut out = ByteWriter::new();
     numbers.into_iter().for_each(|number| out.number(number));
     out
 }
 
 /// Returns valid chunks that each pack `count` items of one kind into as few bytes as possible.
 fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
-    let none = || [numbers([0]), Writer::new(), Writer::new()];
+    let none = || [numbers([0]), ByteWriter::new(), ByteWriter::new()];
     // A causal context with `count` intervals of one dot each.
     let spans = numbers([count].into_iter().chain((0..2 * count).map(|_| 0)));
-    let many_spans = chunk(&one_writer(), spans, Writer::new(), none(), b"");
+    let many_spans = chunk(&one_writer(), spans, ByteWriter::new(), none(), b"");
     // `count` one-byte entries in a single cell.
-    let mut cell = Writer::new();
+    let mut cell = ByteWriter::new();
     cell.byte(DataType::EwFlag as u8);
     cell.text("k");
     let columns = [
@@ -283,7 +284,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
     ];
     let many_entries = chunk(&one_writer(), numbers([1, 0, count - 1]), cell, columns, &vec![1; count as usize]);
     // `count` entries, each in a separate cell.
-    let mut cells = Writer::new();
+    let mut cells = ByteWriter::new();
     for number in 0..count {
         cells.byte(DataType::EwFlag as u8);
         cells.text(&format!("{number:x}"));
@@ -292,7 +293,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
         [numbers([count].into_iter().chain((0..count).map(|_| 0))), numbers(0..count), numbers((0..count).map(|_| 1))];
     let many_cells = chunk(&one_writer(), numbers([1, 0, count - 1]), cells, columns, &vec![1; count as usize]);
     // Cells nested 32 levels deep under one-letter field names.
-    let mut cells = Writer::new();
+    let mut cells = ByteWriter::new();
     for number in 0..count.div_ceil(32) {
         cells.byte(DataType::Map as u8);
         cells.text(&format!("{number:x}"));
@@ -305,17 +306,22 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
         [numbers([paths].into_iter().chain((0..paths).map(|_| 0))), numbers(0..paths), numbers((0..paths).map(|_| 1))];
     let long_paths = chunk(&one_writer(), numbers([1, 0, paths - 1]), cells, columns, &vec![1; paths as usize]);
     // `count` writers with one dot each.
-    let mut writers = Writer::new();
+    let mut writers = ByteWriter::new();
     (0..count).for_each(|writer| writers.wide(writer.into()));
     let spans = numbers((0..count).flat_map(|_| [1, 0, 0]));
-    let many_writers =
-        chunk(&writers, spans, Writer::new(), [numbers((0..count).map(|_| 0)), Writer::new(), Writer::new()], b"");
+    let many_writers = chunk(
+        &writers,
+        spans,
+        ByteWriter::new(),
+        [numbers((0..count).map(|_| 0)), ByteWriter::new(), ByteWriter::new()],
+        b"",
+    );
     vec![many_spans, many_entries, many_cells, long_paths, many_writers]
 }
 
 /// Prepends a valid frame header to `body`, whose first byte is the body kind.
 fn frame_of(body: &[u8]) -> Vec<u8> {
-    let mut out = Writer::new();
+    let mut out = ByteWriter::new();
     out.byte(dayfly_core::frame::VERSION);
     out.text(CLUSTER);
     out.number(0);
@@ -328,7 +334,7 @@ fn frame_of(body: &[u8]) -> Vec<u8> {
     out.into_bytes()
 }
 
-fn write_record(out: &mut Writer, name: &str) {
+fn write_record(out: &mut ByteWriter, name: &str) {
     out.text(name);
     out.number(0);
     out.flag(false);
@@ -337,7 +343,7 @@ fn write_record(out: &mut Writer, name: &str) {
 }
 
 fn dense_frames(count: u64) -> Vec<Vec<u8>> {
-    let mut members = Writer::new();
+    let mut members = ByteWriter::new();
     members.byte(4);
     for number in 0..count {
         // Give each member a distinct zone, so that the table of shared attributes fills up.
@@ -349,7 +355,7 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
         (0..2).for_each(|_| members.number(0));
     }
     // A combined frame without members, whose packed counter delta uses two bits per writer.
-    let mut counts = Writer::new();
+    let mut counts = ByteWriter::new();
     counts.number(0);
     counts.byte(32);
     counts.flag(true);
@@ -357,45 +363,45 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
     counts.number(4 * count);
     counts.raw(&[0, 2, 1, 0, 0, 0, 0, 0, 0, 0]);
     counts.bytes(&vec![0b0101_0101; count as usize]);
-    let (mut tally, mut combined) = (Writer::new(), Writer::new());
-    tally.bytes(&[0, 1, 1, b'k']);
-    tally.raw(&counts.into_bytes());
+    let (mut packed, mut combined) = (ByteWriter::new(), ByteWriter::new());
+    packed.bytes(&[0, 1, 1, b'k']);
+    packed.raw(&counts.into_bytes());
     combined.byte(7);
-    combined.column(Writer::new());
-    combined.column(tally);
-    let ask = |kind: u8| {
-        let mut ask = Writer::new();
-        ask.byte(2);
-        (0..3).for_each(|_| ask.number(0));
-        ask.byte(kind);
-        ask
+    combined.column(ByteWriter::new());
+    combined.column(packed);
+    let request = |kind: u8| {
+        let mut request = ByteWriter::new();
+        request.byte(2);
+        (0..3).for_each(|_| request.number(0));
+        request.byte(kind);
+        request
     };
-    let mut ranges = ask(0);
+    let mut ranges = request(0);
     ranges.flag(false);
     ranges.number(count);
     for at in 0..2 * count {
         ranges.wide(at.into());
         ranges.number(0);
     }
-    let mut gaps = ask(1);
+    let mut gaps = request(1);
     gaps.bytes(&[0; 8]);
     gaps.column(one_writer());
     gaps.column(numbers([count].into_iter().chain((0..2 * count).map(|_| 0))));
-    let mut sketch = ask(1);
+    let mut sketch = request(1);
     sketch.bytes(&vec![0; 8 + 10 * count as usize]);
-    (0..2).for_each(|_| sketch.column(Writer::new()));
-    let mut described = ask(2);
+    (0..2).for_each(|_| sketch.column(ByteWriter::new()));
+    let mut described = request(2);
     described.wide(0);
     described.number(0);
     described.wide(1);
     described.number(0);
     for _ in 0..2 {
-        let mut writers = Writer::new();
+        let mut writers = ByteWriter::new();
         (0..count).for_each(|writer| writers.wide(writer.into()));
         described.column(writers);
         described.column(numbers((0..count).flat_map(|_| [1, 0, 0])));
     }
-    let mut outline = Writer::new();
+    let mut outline = ByteWriter::new();
     outline.byte(3);
     outline.number(0);
     outline.wide(0);
@@ -410,7 +416,13 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
         outline.wide(at.into());
         outline.number(0);
     }
-    outline.raw(&chunk(&Writer::new(), Writer::new(), Writer::new(), [(); 3].map(|()| Writer::new()), b""));
+    outline.raw(&chunk(
+        &ByteWriter::new(),
+        ByteWriter::new(),
+        ByteWriter::new(),
+        [(); 3].map(|()| ByteWriter::new()),
+        b"",
+    ));
     [members, combined, ranges, gaps, sketch, described, outline].map(|body| frame_of(&body.into_bytes())).to_vec()
 }
 
@@ -430,27 +442,27 @@ fn dense_bytes_take_memory_in_proportion() {
 
 /// A huge length prefix without the matching data must not cause a large allocation.
 #[test]
-fn promises_take_no_memory() {
-    let none = || [(); 3].map(|()| Writer::new());
-    let promised = [u64::MAX, 1 << 40, u64::from(u32::MAX), 1 << 20];
-    for count in promised {
+fn length_prefixes_do_not_preallocate() {
+    let none = || [(); 3].map(|()| ByteWriter::new());
+    let lengths = [u64::MAX, 1 << 40, u64::from(u32::MAX), 1 << 20];
+    for count in lengths {
         let mut bodies = vec![
-            chunk(&one_writer(), numbers([count]), Writer::new(), none(), b""),
+            chunk(&one_writer(), numbers([count]), ByteWriter::new(), none(), b""),
             chunk(
                 &one_writer(),
                 numbers([1, 0, 0]),
-                Writer::new(),
-                [numbers([count]), Writer::new(), Writer::new()],
+                ByteWriter::new(),
+                [numbers([count]), ByteWriter::new(), ByteWriter::new()],
                 b"",
             ),
-            chunk(&one_writer(), numbers([1, 0, count / 2]), Writer::new(), none(), b""),
+            chunk(&one_writer(), numbers([1, 0, count / 2]), ByteWriter::new(), none(), b""),
         ];
-        let mut long_column = Writer::new();
+        let mut long_column = ByteWriter::new();
         long_column.byte(1);
         long_column.byte(0);
         long_column.number(count);
         bodies.push(long_column.into_bytes());
-        let mut ranges = Writer::new();
+        let mut ranges = ByteWriter::new();
         ranges.byte(2);
         (0..3).for_each(|_| ranges.number(0));
         ranges.byte(0);
@@ -472,7 +484,7 @@ fn a_member_takes_little_memory() {
     let before = NOW.get();
     let mut members = Members::new(7_200_000, 2_000);
     for number in (0..COUNT).map(|number| number * 7_919 % COUNT) {
-        let record = Record {
+        let record = MemberRecord {
             name: name_from(dayfly_core::digest::mix(number)),
             incarnation: now.0 - number,
             left: false,
@@ -482,7 +494,7 @@ fn a_member_takes_little_memory() {
             zone: format!("zone-{}", number % 3).into(),
         };
         assert!(members.observe(&record, now));
-        members.heard(&record.name, true, None, now);
+        members.record_frame(&record.name, true, None, now);
     }
     let bytes = NOW.get().wrapping_sub(before);
     assert_eq!(members.len(), COUNT as usize);
@@ -491,24 +503,24 @@ fn a_member_takes_little_memory() {
 
 /// Maximum temporary memory per member when sending the member list to a bootstrapping replica.
 /// Peaks matter because WebAssembly memory never shrinks.
-const PER_TOLD_MEMBER: usize = 20;
+const PER_SENT_MEMBER: usize = 20;
 /// Maximum memory for decoding one frame of the member list, in bytes.
 const READ_BYTES: usize = 20 * 1024;
 
 #[test]
-fn telling_a_newcomer_of_all_members_takes_little_memory() {
-    use dayfly_core::frame::{Ask, Body, Want};
+fn sending_member_list_takes_little_memory() {
+    use dayfly_core::frame::{FrameBody, RepairQuery, RepairRequest};
     const COUNT: u64 = 10_000;
     const NOW_MS: u64 = 1_795_000_000_000;
-    let config = Config { name: Some("server".into()), bootstrap_ms: 0, ..Config::usual(CLUSTER) };
+    let config = Config { name: Some("server".into()), bootstrap_ms: 0, ..Config::with_defaults(CLUSTER) };
     let mut rng = Rng::new(1);
-    let mut chance = || rng.next_u64();
-    let mut turn = Turn { now: Timestamp(NOW_MS), chance: &mut chance };
+    let mut random = || rng.next_u64();
+    let mut turn = Turn { now: Timestamp(NOW_MS), chance: &mut random };
     let mut server = Replica::start(config, &mut turn).expect("the configuration is within bounds").0;
     let woken = server.wake(Timestamp(NOW_MS + 600_000), &mut turn);
     let like = Frame::decode(&woken.frames[0].body, CLUSTER).expect("a real frame");
-    let from = |number: u64, body: Body| {
-        let sender = Record {
+    let from = |number: u64, body: FrameBody| {
+        let sender = MemberRecord {
             name: format!("{}-{}-{number}", ["eu", "us"][number as usize % 2], ["a", "b", "c"][number as usize % 3]),
             incarnation: NOW_MS - dayfly_core::digest::mix(number) % 60_000,
             left: false,
@@ -520,16 +532,16 @@ fn telling_a_newcomer_of_all_members_takes_little_memory() {
         Frame { sender, body, ..like.clone() }.encode(CLUSTER)
     };
     for number in 0..COUNT {
-        server.receive(&[from(number, Body::Wake)], &mut turn);
+        server.receive(&[from(number, FrameBody::Wake)], &mut turn);
     }
-    let want = Want::All { ranges: dayfly_core::store::Ranges::all(), members: true };
-    let ask = Ask { session: 1, budget_bytes: 1 << 20, until_ms: NOW_MS + 1_000, want };
-    let ask = [from(COUNT, Body::Ask(ask))];
+    let want = RepairQuery::All { ranges: dayfly_core::store::DotRanges::all(), members: true };
+    let request = RepairRequest { session: 1, budget_bytes: 1 << 20, until_ms: NOW_MS + 1_000, query: want };
+    let request = [from(COUNT, FrameBody::RepairRequest(request))];
     let mut frames = Vec::new();
-    let peak = peak_of(|| frames = server.receive(&ask, &mut turn).frames);
+    let peak = peak_of(|| frames = server.receive(&request, &mut turn).frames);
     let sent: usize = frames.iter().map(|frame| frame.body.len()).sum();
     assert!(
-        sent > 10 * COUNT as usize && peak <= PER_TOLD_MEMBER * COUNT as usize,
+        sent > 10 * COUNT as usize && peak <= PER_SENT_MEMBER * COUNT as usize,
         "{sent} bytes sent, {peak} at the peak"
     );
     for frame in frames {
@@ -570,21 +582,21 @@ proptest! {
 
 /// Bounds the temporary memory of a call when many writers increment one counter. WebAssembly
 /// memory never shrinks, so a replica permanently pays for its highest peak.
-mod moments {
+mod temporary_memory {
     use super::*;
     use dayfly_core::cell::Cell;
     use dayfly_core::chunk::{ChunkEntry, ChunkPart};
     use dayfly_core::digest::mix;
     use dayfly_core::dot::{Era, WriterId};
-    use dayfly_core::frame::{Ask, Body, Combined, Want};
+    use dayfly_core::frame::{Combined, FrameBody, RepairQuery, RepairRequest};
     use dayfly_core::intervals::{DotSet, Intervals};
-    use dayfly_core::tally::Tally;
+    use dayfly_core::packed::PackedCounters;
 
     const NOW_MS: u64 = 1_795_000_000_000;
 
     /// Returns the state of a counter that each of `writers` writers has incremented `writes`
     /// times.
-    fn counted(writers: u64, writes: u8) -> Chunk {
+    fn counter_state(writers: u64, writes: u8) -> Chunk {
         let part = |number| {
             let random = u128::from(mix(number)) << 32 | u128::from(number);
             let entry = ChunkEntry { seq: writes.into(), cell: 0, payload: [writes][..].into() };
@@ -599,27 +611,27 @@ mod moments {
         Chunk { cells: vec![Cell::of_key("k", DataType::GCounter)], parts }
     }
 
-    fn started(name: &str, bootstrap_ms: u32) -> (Driven, Effects) {
-        let config = Config { name: Some(name.into()), bootstrap_ms, ..Config::usual(CLUSTER) };
+    fn started(name: &str, bootstrap_ms: u32) -> (SeededReplica, Effects) {
+        let config = Config { name: Some(name.into()), bootstrap_ms, ..Config::with_defaults(CLUSTER) };
         let mut rng = Rng::new(1);
         let replica = Replica::start(config, &mut Turn { now: Timestamp(NOW_MS), chance: &mut || rng.next_u64() });
-        let mut driven = Driven { replica: replica.expect("the configuration is within bounds").0, rng };
+        let mut driven = SeededReplica { replica: replica.expect("the configuration is within bounds").0, rng };
         let woken = driven.call(NOW_MS, |replica, turn| replica.wake(Timestamp(NOW_MS + 600_000), turn));
         (driven, woken)
     }
 
     /// Returns the peak memory of `run` above the memory retained afterwards. The frames that it
     /// returns count as temporary.
-    fn moment_of(run: impl FnOnce() -> Effects) -> (usize, Effects) {
+    fn temporary_bytes_of(run: impl FnOnce() -> Effects) -> (usize, Effects) {
         PEAK.set(NOW.get());
         let effects = run();
-        let given: usize = effects.frames.iter().map(|frame| frame.body.capacity()).sum();
-        (PEAK.get() - (NOW.get() - given), effects)
+        let returned: usize = effects.frames.iter().map(|frame| frame.body.capacity()).sum();
+        (PEAK.get() - (NOW.get() - returned), effects)
     }
 
     /// Encodes a combined frame with the same header as `like`.
-    fn combined(like: &Frame, tally: Tally, chunk: Chunk) -> Vec<Vec<u8>> {
-        let body = Body::Combined(Combined { tally, chunk, ..Combined::default() });
+    fn combined(like: &Frame, packed: PackedCounters, chunk: Chunk) -> Vec<Vec<u8>> {
+        let body = FrameBody::Combined(Combined { packed, chunk, ..Combined::default() });
         vec![Frame { body, ..like.clone() }.encode(CLUSTER)]
     }
 
@@ -628,98 +640,103 @@ mod moments {
     }
 
     #[test]
-    fn first_counts_in_a_combined_frame() {
+    fn receiving_new_writers_in_combined_frame() {
         const COUNT: usize = 800;
-        let frames = combined(&from_other(), Tally::default(), counted(COUNT as u64, 1));
+        let frames = combined(&from_other(), PackedCounters::default(), counter_state(COUNT as u64, 1));
         let (mut replica, _) = started("replica", 0);
-        let (bytes, _) = moment_of(|| replica.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
+        let (bytes, _) = temporary_bytes_of(|| replica.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
         assert_eq!(replica.replica.store().writer_count(), COUNT);
         assert!(bytes <= 35 * COUNT, "{bytes} bytes");
     }
 
     #[test]
-    fn next_counts_in_a_tally() {
+    fn receiving_packed_counter_delta() {
         const COUNT: usize = 5_000;
         let like = from_other();
         let (mut replica, _) = started("replica", 0);
         let mut known = Store::new();
-        known.join(&counted(COUNT as u64, 1));
-        let before = counted(COUNT as u64, 1).encode();
+        known.join(&counter_state(COUNT as u64, 1));
+        let before = counter_state(COUNT as u64, 1).encode();
         replica.call(NOW_MS, |replica, turn| replica.load(&before, turn)).expect("the chunk is valid");
-        let mut rest = counted(COUNT as u64, 2);
-        let tally = Tally::take(&mut rest, |writer| Some(known.head_bits(writer)));
-        assert_eq!((tally.entry_count(), rest.parts.len()), (COUNT, 0));
-        let frames = combined(&like, tally, rest);
-        let (bytes, _) = moment_of(|| replica.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
-        known.join(&counted(COUNT as u64, 2));
+        let mut rest = counter_state(COUNT as u64, 2);
+        let packed = PackedCounters::take(&mut rest, |writer| Some(known.head_bits(writer)));
+        assert_eq!((packed.entry_count(), rest.parts.len()), (COUNT, 0));
+        let frames = combined(&like, packed, rest);
+        let (bytes, _) = temporary_bytes_of(|| replica.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
+        known.join(&counter_state(COUNT as u64, 2));
         assert_eq!(replica.replica.store().root(), known.root());
         // The budget covers each writer's decoded total and its resolved id.
         assert!(bytes <= 17 * COUNT, "{bytes} bytes");
     }
 
     #[test]
-    fn answering_one_that_lacks_little() {
+    fn serving_small_repair() {
         const COUNT: usize = 10_000;
         let (mut server, _) = started("server", 0);
-        let mut chunk = counted(COUNT as u64, 1);
+        let mut chunk = counter_state(COUNT as u64, 1);
         let state = chunk.encode();
         server.call(NOW_MS, |replica, turn| replica.load(&state, turn)).expect("the chunk is valid");
         chunk.parts.truncate(COUNT - 1);
-        let mut asker = Store::new();
-        asker.join(&chunk);
-        let want = Want::Sketched { sketch: asker.sketch(64, &DotSet::default()), gaps: DotSet::default() };
-        let ask = Ask { session: 1, budget_bytes: 1 << 20, until_ms: NOW_MS + 1_000, want };
-        let frames = [Frame { root: asker.root(), body: Body::Ask(ask), ..from_other() }.encode(CLUSTER)];
-        let (bytes, effects) = moment_of(|| server.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
-        let answer = effects.frames.iter().map(|frame| Frame::decode(&frame.body, CLUSTER).expect("a real frame").body);
-        assert_eq!(answer.map(|body| body.entry_count()).sum::<usize>(), 1);
+        let mut requester = Store::new();
+        requester.join(&chunk);
+        let want = RepairQuery::Sketched { sketch: requester.sketch(64, &DotSet::default()), gaps: DotSet::default() };
+        let request = RepairRequest { session: 1, budget_bytes: 1 << 20, until_ms: NOW_MS + 1_000, query: want };
+        let frames =
+            [Frame { root: requester.root(), body: FrameBody::RepairRequest(request), ..from_other() }.encode(CLUSTER)];
+        let (bytes, effects) =
+            temporary_bytes_of(|| server.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
+        let response =
+            effects.frames.iter().map(|frame| Frame::decode(&frame.body, CLUSTER).expect("a real frame").body);
+        assert_eq!(response.map(|body| body.entry_count()).sum::<usize>(), 1);
         assert!(bytes <= 9 * COUNT, "{bytes} bytes");
     }
 
     /// Bootstraps a replica from a peer with `writers` writers of `writes` increments each. Returns
     /// the highest temporary memory of any call on the serving and on the bootstrapping replica.
-    fn fill(writers: u64, writes: u8) -> [usize; 2] {
+    fn bootstrap(writers: u64, writes: u8) -> [usize; 2] {
         let (mut server, _) = started("server", 0);
-        let state = counted(writers, writes).encode();
+        let state = counter_state(writers, writes).encode();
         server.call(NOW_MS, |replica, turn| replica.load(&state, turn)).expect("the chunk is valid");
-        let (mut newcomer, woken) = started("newcomer", 10_000);
+        let (mut joiner, woken) = started("newcomer", 10_000);
         let bodies = |effects: Effects| effects.frames.into_iter().map(|frame| frame.body);
         let mut to_server: Vec<Vec<u8>> = bodies(woken).collect();
-        let mut moments = [0; 2];
+        let mut peaks = [0; 2];
         for now in (NOW_MS..).step_by(20).take(100) {
-            let (bytes, answers) = moment_of(|| server.call(now, |replica, turn| replica.receive(&to_server, turn)));
-            moments[0] = moments[0].max(bytes);
+            let (bytes, responses) =
+                temporary_bytes_of(|| server.call(now, |replica, turn| replica.receive(&to_server, turn)));
+            peaks[0] = peaks[0].max(bytes);
             to_server.clear();
-            let answers = bodies(answers).map(|body| vec![body]);
-            for frames in answers.chain([vec![]]) {
-                let (bytes, asks) = moment_of(|| newcomer.call(now, |replica, turn| replica.receive(&frames, turn)));
-                moments[1] = moments[1].max(bytes);
-                to_server.extend(bodies(asks));
+            let responses = bodies(responses).map(|body| vec![body]);
+            for frames in responses.chain([vec![]]) {
+                let (bytes, requests) =
+                    temporary_bytes_of(|| joiner.call(now, |replica, turn| replica.receive(&frames, turn)));
+                peaks[1] = peaks[1].max(bytes);
+                to_server.extend(bodies(requests));
             }
         }
-        assert_eq!(newcomer.replica.store().root(), server.replica.store().root(), "the bootstrap completed");
-        moments
+        assert_eq!(joiner.replica.store().root(), server.replica.store().root(), "the bootstrap completed");
+        peaks
     }
 
     /// Bootstraps with 10,000 writers, and asserts the per-writer memory limits for the serving and
     /// the bootstrapping replica.
-    fn check_filling(writes: u8, [serving_most, filled_most]: [usize; 2]) {
+    fn check_bootstrap(writes: u8, [serving_max, joining_max]: [usize; 2]) {
         const COUNT: usize = 10_000;
-        let [serving, filled] = fill(COUNT as u64, writes);
+        let [serving, joining] = bootstrap(COUNT as u64, writes);
         assert!(
-            serving <= serving_most * COUNT && filled <= filled_most * COUNT,
-            "{serving} bytes for serving, {filled} for bootstrapping"
+            serving <= serving_max * COUNT && joining <= joining_max * COUNT,
+            "{serving} bytes for serving, {joining} for bootstrapping"
         );
     }
 
     #[test]
-    fn filling_a_newcomer() {
-        check_filling(1, [25, 6]);
+    fn bootstrap_of_live_entries() {
+        check_bootstrap(1, [25, 6]);
     }
 
     /// The limit is higher here because removals are buffered until all pieces have arrived.
     #[test]
-    fn filling_a_newcomer_with_what_was_replaced() {
-        check_filling(9, [25, 140]);
+    fn bootstrap_with_removed_entries() {
+        check_bootstrap(9, [25, 140]);
     }
 }

@@ -8,13 +8,13 @@ use std::collections::VecDeque;
 
 use dayfly_core::chunk::Chunk;
 use dayfly_core::config::Config;
-use dayfly_core::effect::{Effects, Part, Receipt, Route, Verdict};
+use dayfly_core::effect::{Effects, Part, PublishOutcome, Receipt, Route};
 use dayfly_core::http::Request;
 use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
 use dayfly_host::Rng;
-use life::{BEGIN, CLUSTER, Life};
+use life::{BEGIN, CLUSTER, SteppedReplica};
 use serde_json::{Value, json};
 
 const NAMES: [&str; 2] = ["a", "b"];
@@ -24,13 +24,13 @@ const STEP_MS: u64 = 50;
 fn deltas_cover_requests_peers_triggers_leases_and_folding() {
     let mut totals = [0; 4];
     for seed in 0..4 {
-        let mut pair = Pair::new(seed);
+        let mut pair = ReplicaPair::new(seed);
         while pair.now < 40_000 {
             pair.step();
         }
-        for life in &mut pair.lives {
-            let status: Value =
-                serde_json::from_slice(&life.ask(pair.now, "GET", "/v1/status", "").body).expect("the status is JSON");
+        for stepped in &mut pair.replicas {
+            let status: Value = serde_json::from_slice(&stepped.request(pair.now, "GET", "/v1/status", "").body)
+                .expect("the status is JSON");
             let counts = ["/triggers/fired", "/leases/granted", "/folding/folded", "/repair/received_bytes"];
             for (total, pointer) in totals.iter_mut().zip(counts) {
                 *total += status.pointer(pointer).and_then(Value::as_u64).expect("the status has this count");
@@ -41,44 +41,47 @@ fn deltas_cover_requests_peers_triggers_leases_and_folding() {
 }
 
 #[test]
-fn a_delta_holds_only_what_changed_since_the_reset_and_a_large_change_needs_a_checkpoint() {
-    let mut life = Life::start("a", 32, 1);
-    let set = |life: &mut Life, key: usize, bytes: usize| {
+fn journal_holds_changes_since_reset_until_overflow() {
+    let mut stepped = SteppedReplica::start("a", 32, 1);
+    let set = |stepped: &mut SteppedReplica, key: usize, bytes: usize| {
         let body = json!({"set": "x".repeat(bytes)}).to_string();
-        assert_eq!(life.ask(1, "POST", &format!("/v1/data/lwwregister/{key}"), &body).status, 200);
+        assert_eq!(stepped.request(1, "POST", &format!("/v1/data/lwwregister/{key}"), &body).status, 200);
     };
-    set(&mut life, 0, 50_000);
-    life.replica.reset_journal();
-    assert_eq!(life.replica.take_journal(), Some(Vec::new()));
+    set(&mut stepped, 0, 50_000);
+    stepped.replica.reset_journal();
+    assert_eq!(stepped.replica.take_journal(), Some(Vec::new()));
 
-    set(&mut life, 1, 10);
-    let delta = life.replica.take_journal().expect("the journal has not overflowed");
+    set(&mut stepped, 1, 10);
+    let delta = stepped.replica.take_journal().expect("the journal has not overflowed");
     assert!(matches!(&delta[..], [part] if part.chunk.len() < 100), "{delta:?}");
 
-    (2..10).for_each(|key| set(&mut life, key, 50_000));
-    assert_eq!(life.replica.take_journal(), None);
-    assert_eq!(life.replica.take_journal(), Some(Vec::new()));
+    (2..10).for_each(|key| set(&mut stepped, key, 50_000));
+    assert_eq!(stepped.replica.take_journal(), None);
+    assert_eq!(stepped.replica.take_journal(), Some(Vec::new()));
 }
 
 #[test]
-fn the_first_write_after_a_freeze_beyond_the_retention_is_in_the_checkpoint_and_the_journal() {
-    let mut life = Life::start("a", 32, 1);
-    let increment = |life: &mut Life, at| life.ask(at, "POST", "/v1/data/gcounter/n", r#"{"increment":1}"#);
+fn first_write_after_long_freeze_is_persisted() {
+    let mut stepped = SteppedReplica::start("a", 32, 1);
+    let increment =
+        |stepped: &mut SteppedReplica, at| stepped.request(at, "POST", "/v1/data/gcounter/n", r#"{"increment":1}"#);
     for _ in 0..3 {
-        increment(&mut life, 1);
-        life.replica.take_journal();
+        increment(&mut stepped, 1);
+        stepped.replica.take_journal();
     }
-    assert!(increment(&mut life, 2 + Config::usual(CLUSTER).retention_ms).effects.started_anew);
-    for parts in [life.replica.save(0).parts, life.replica.take_journal().expect("the journal has not overflowed")] {
+    assert!(increment(&mut stepped, 2 + Config::with_defaults(CLUSTER).retention_ms).effects.started_anew);
+    for parts in
+        [stepped.replica.save(0).parts, stepped.replica.take_journal().expect("the journal has not overflowed")]
+    {
         let mut stored = Store::new();
         join(&mut stored, &parts);
-        assert_eq!(stored.root(), life.replica.store().root());
+        assert_eq!(stored.root(), stepped.replica.store().root());
     }
 }
 
 /// Two replicas that receive random requests, connected by a broker that drops some frames.
-struct Pair {
-    lives: [Life; 2],
+struct ReplicaPair {
+    replicas: [SteppedReplica; 2],
     inboxes: [VecDeque<Vec<u8>>; 2],
     /// For each replica, the join of all journal deltas taken so far.
     stored: [Store; 2],
@@ -88,15 +91,15 @@ struct Pair {
     now: u64,
 }
 
-impl Pair {
+impl ReplicaPair {
     fn new(seed: u64) -> Self {
-        let config = Config { bootstrap_ms: 0, retention_ms: 4_000, skew_ms: 100, ..Config::usual(CLUSTER) };
-        let lives = [0, 1].map(|index| Life::with(NAMES[index], config.clone(), 2 * seed + index as u64));
+        let config = Config { bootstrap_ms: 0, retention_ms: 4_000, skew_ms: 100, ..Config::with_defaults(CLUSTER) };
+        let replicas = [0, 1].map(|index| SteppedReplica::with(NAMES[index], config.clone(), 2 * seed + index as u64));
         let stored = [Store::new(), Store::new()];
         let mut pair =
-            Self { lives, inboxes: Default::default(), stored, parked: [None, None], rng: Rng::new(seed), now: 0 };
+            Self { replicas, inboxes: Default::default(), stored, parked: [None, None], rng: Rng::new(seed), now: 0 };
         for index in 0..2 {
-            let effects = pair.lives[index].call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn));
+            let effects = pair.replicas[index].call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn));
             pair.publish(index, effects);
         }
         pair
@@ -106,9 +109,9 @@ impl Pair {
         self.now += STEP_MS;
         for index in 0..2 {
             let bodies = Vec::from(std::mem::take(&mut self.inboxes[index]));
-            let effects = self.lives[index].call(self.now, |replica, turn| replica.receive(&bodies, turn));
+            let effects = self.replicas[index].call(self.now, |replica, turn| replica.receive(&bodies, turn));
             self.publish(index, effects);
-            let effects = self.lives[index].call(self.now, Replica::tick);
+            let effects = self.replicas[index].call(self.now, Replica::tick);
             self.publish(index, effects);
             // Pause requests periodically, because folding proceeds only while the replicas have
             // equal states.
@@ -123,7 +126,7 @@ impl Pair {
 
     fn invoke(&mut self, index: usize) {
         let mut request = self.parked[index].take().unwrap_or_else(|| self.random_request());
-        let response = self.lives[index].call(self.now, |replica, turn| replica.invoke(&request, turn));
+        let response = self.replicas[index].call(self.now, |replica, turn| replica.invoke(&request, turn));
         if let Some(lease) = response.headers.iter().find(|(name, _)| name == "dayfly-lease") {
             request.headers = vec![lease.clone()];
             self.parked[index] = Some(request);
@@ -175,16 +178,16 @@ impl Pair {
                         self.inboxes[index].push_back(frame.body.clone());
                     }
                 }
-                receipts.push(Receipt { id: frame.id, verdict: Verdict::Confirmed });
+                receipts.push(Receipt { id: frame.id, verdict: PublishOutcome::Confirmed });
             }
-            effects = self.lives[sender].call(self.now, |replica, turn| replica.settle(&receipts, turn));
+            effects = self.replicas[sender].call(self.now, |replica, turn| replica.settle(&receipts, turn));
         }
     }
 
     /// Asserts that the joined deltas have the same dots and entries as the replica, for every
     /// writer that has not been retired.
     fn check(&mut self, index: usize) {
-        let (replica, stored) = (&mut self.lives[index].replica, &mut self.stored[index]);
+        let (replica, stored) = (&mut self.replicas[index].replica, &mut self.stored[index]);
         join(stored, &replica.take_journal().expect("the journal has not overflowed"));
         for (writer, seen) in replica.store().context() {
             assert_eq!(stored.seen(writer), Some(seen), "at {} ms", self.now);

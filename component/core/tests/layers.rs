@@ -13,8 +13,8 @@ fn used(source: &str) -> impl Iterator<Item = &str> {
     names.map(|rest| rest.split(|letter: char| !letter.is_alphanumeric() && letter != '_').next().unwrap_or_default())
 }
 
-fn sources(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("the sources are there") {
+fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).expect("the sources are there") {
         let path = entry.expect("the directory is readable").path();
         if path.is_dir() { sources(&path, found) } else { found.push(path) }
     }
@@ -28,18 +28,20 @@ fn no_layer_uses_one_above_it() {
         list.lines().filter_map(|line| line.strip_prefix("//! - `")?.split_once('`')).map(|(layer, _)| layer).collect();
     assert!(layers.len() > 5 && layers.last() == Some(&"replica"), "the list has another form: {layers:?}");
     // Modules that are not in the list form the host interface, which every layer may use.
-    let place = |name: &str| layers.iter().position(|layer| *layer == name);
+    let layer_of = |name: &str| layers.iter().position(|layer| *layer == name);
 
     let mut files = Vec::new();
     sources(&root, &mut files);
-    let mut faults = Vec::new();
-    for file in files.iter().filter(|file| !file.ends_with("lib.rs") && !file.ends_with("tests.rs")) {
+    let mut violations = Vec::new();
+    // The crate root and the deprecated aliases only re-export items of the layers.
+    let exempt = ["lib.rs", "compat.rs", "tests.rs"];
+    for file in files.iter().filter(|file| !exempt.iter().any(|name| file.ends_with(name))) {
         let module = file.strip_prefix(&root).expect("the file was listed under src").with_extension("");
-        let own = module.iter().next().and_then(|name| place(name.to_str()?));
+        let own = module.iter().next().and_then(|name| layer_of(name.to_str()?));
         let source = fs::read_to_string(file).expect("the file was listed under src");
-        faults.extend(
-            used(&source).filter(|name| place(name) > own).map(|name| format!("{} uses {name}", module.display())),
+        violations.extend(
+            used(&source).filter(|name| layer_of(name) > own).map(|name| format!("{} uses {name}", module.display())),
         );
     }
-    assert!(faults.is_empty(), "{}", faults.join("\n"));
+    assert!(violations.is_empty(), "{}", violations.join("\n"));
 }

@@ -9,26 +9,26 @@ use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_core::time::Timestamp;
 use dayfly_host::Rng;
-use life::{BEGIN, CLUSTER, Life, bodies};
+use life::{BEGIN, CLUSTER, SteppedReplica, bodies};
 use serde_json::{Value, json};
 
-fn awake(mut life: Life) -> Life {
-    life.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 3_000_000), turn));
-    life
+fn awake(mut stepped: SteppedReplica) -> SteppedReplica {
+    stepped.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 3_000_000), turn));
+    stepped
 }
 
-impl Life {
+impl SteppedReplica {
     fn get(&mut self, at: u64, path: &str, query: &str) -> (u16, Value) {
         let request = Request { method: "GET".into(), path: path.into(), query: query.into(), ..Request::default() };
-        let answer = self.call(at, |replica, turn| replica.invoke(&request, turn));
-        (answer.status, serde_json::from_slice(&answer.body).expect("responses are JSON"))
+        let response = self.call(at, |replica, turn| replica.invoke(&request, turn));
+        (response.status, serde_json::from_slice(&response.body).expect("responses are JSON"))
     }
 
     /// Sends a write request, asserts that it succeeds, and returns the frames that it produced.
     fn change(&mut self, at: u64, method: &str, path: &str, body: &Value) -> Vec<Vec<u8>> {
-        let answer = self.ask(at, method, path, &body.to_string());
-        assert!(answer.status < 300, "{body}: {}", String::from_utf8_lossy(&answer.body));
-        bodies(&answer.effects)
+        let response = self.request(at, method, path, &body.to_string());
+        assert!(response.status < 300, "{body}: {}", String::from_utf8_lossy(&response.body));
+        bodies(&response.effects)
     }
 }
 
@@ -68,7 +68,7 @@ fn rows(query: &Value, keys: &[Value], views: &[Value]) -> Vec<Value> {
         .as_array()
         .unwrap()
         .iter()
-        .fold(first, |rows_so_far, it| step(it, rows_so_far, &|other| rows(other, keys, views)))
+        .fold(first, |rows_so_far, step_value| step(step_value, rows_so_far, &|other| rows(other, keys, views)))
 }
 
 fn step(step: &Value, mut rows: Vec<Value>, of: &dyn Fn(&Value) -> Vec<Value>) -> Vec<Value> {
@@ -125,9 +125,9 @@ fn step(step: &Value, mut rows: Vec<Value>, of: &dyn Fn(&Value) -> Vec<Value>) -
     }
 }
 
-struct Dice(Rng);
+struct QueryGenerator(Rng);
 
-impl Dice {
+impl QueryGenerator {
     fn below(&mut self, end: usize) -> usize {
         self.0.next_u64() as usize % end
     }
@@ -206,38 +206,42 @@ fn sorted(value: Value) -> Vec<String> {
 fn views_equal_the_model_under_random_changes() {
     let (mut compared, mut with_rows) = (0, 0);
     for seed in 0..150 {
-        let mut dice = Dice(Rng::new(seed));
-        let mut lives = [awake(Life::start("one", 32, seed)), awake(Life::start("two", 32, !seed))];
-        let (mut under_way, mut views) = ([Vec::new(), Vec::new()], Vec::new());
+        let mut generator = QueryGenerator(Rng::new(seed));
+        let mut replicas =
+            [awake(SteppedReplica::start("one", 32, seed)), awake(SteppedReplica::start("two", 32, !seed))];
+        let (mut in_flight, mut views) = ([Vec::new(), Vec::new()], Vec::new());
         for at in (1..60).map(|step| step * 100) {
-            let side = dice.below(2);
-            let batch: Value = (0..=dice.below(3)).map(|_| dice.operation()).collect();
-            under_way[1 - side].extend(lives[side].change(at, "POST", "/v1/batch", &batch));
-            if views.len() < 4 && dice.below(5) == 0 {
-                let query = dice.query(views.len(), 1);
-                under_way[1].extend(lives[0].change(at, "PUT", &format!("/v1/views/{}", views.len()), &query));
+            let side = generator.below(2);
+            let batch: Value = (0..=generator.below(3)).map(|_| generator.operation()).collect();
+            in_flight[1 - side].extend(replicas[side].change(at, "POST", "/v1/batch", &batch));
+            if views.len() < 4 && generator.below(5) == 0 {
+                let query = generator.query(views.len(), 1);
+                in_flight[1].extend(replicas[0].change(at, "PUT", &format!("/v1/views/{}", views.len()), &query));
                 views.push(query);
             }
             // Deliver frames in random order, and occasionally twice.
-            for _ in 0..dice.below(4).min(under_way[side].len()) {
-                let which = dice.below(under_way[side].len());
-                let frame =
-                    if dice.below(8) == 0 { under_way[side][which].clone() } else { under_way[side].remove(which) };
-                lives[side].call(at, |replica, turn| replica.receive(&[frame], turn));
+            for _ in 0..generator.below(4).min(in_flight[side].len()) {
+                let which = generator.below(in_flight[side].len());
+                let frame = if generator.below(8) == 0 {
+                    in_flight[side][which].clone()
+                } else {
+                    in_flight[side].remove(which)
+                };
+                replicas[side].call(at, |replica, turn| replica.receive(&[frame], turn));
             }
-            let keys = lives[side].get(at, "/v1/data", "").1["values"].take();
+            let keys = replicas[side].get(at, "/v1/data", "").1["values"].take();
             for (name, query) in views.iter().enumerate() {
-                let (status, mut answer) = lives[side].get(at, &format!("/v1/views/{name}"), "");
+                let (status, mut response) = replicas[side].get(at, &format!("/v1/views/{name}"), "");
                 if side == 1 && [404, 409].contains(&status) {
                     // The view's definition, or one that it references, has not reached this
                     // replica yet.
                     continue;
                 }
-                assert!(status == 200 && answer["filling"].is_null(), "seed {seed}: {answer}");
+                assert!(status == 200 && response["filling"].is_null(), "seed {seed}: {response}");
                 let expected = rows(query, keys.as_array().unwrap(), &views);
                 (compared, with_rows) = (compared + 1, with_rows + usize::from(!expected.is_empty()));
                 assert_eq!(
-                    sorted(answer["value"].take()),
+                    sorted(response["value"].take()),
                     sorted(expected.into()),
                     "seed {seed}, at {at}: {query} of {keys}"
                 );
@@ -251,57 +255,57 @@ fn counters(from: usize, to: usize) -> Value {
     (from..to).map(|number| json!({"type": "gcounter", "key": format!("k{number:05}"), "increment": 1})).collect()
 }
 
-fn with_counters(count: usize, store_bytes: u64) -> Life {
-    let config = Config { bootstrap_ms: 0, store_bytes, ..Config::usual(CLUSTER) };
-    let mut life = awake(Life::with("it", config, 1));
+fn with_counters(count: usize, store_bytes: u64) -> SteppedReplica {
+    let config = Config { bootstrap_ms: 0, store_bytes, ..Config::with_defaults(CLUSTER) };
+    let mut stepped = awake(SteppedReplica::with("it", config, 1));
     for from in (0..count).step_by(500) {
-        life.change(1, "POST", "/v1/batch", &counters(from, from + 500));
+        stepped.change(1, "POST", "/v1/batch", &counters(from, from + 500));
     }
-    life
+    stepped
 }
 
 #[test]
-fn a_large_view_is_marked_while_it_fills_and_then_follows_a_change_at_once() {
-    let mut it = with_counters(40_000, 64 << 20);
-    let filling = |it: &mut Life| it.get(2, "/v1/status", "").1["views"]["filling"] == 1;
-    it.change(2, "PUT", "/v1/views/all", &json!({"from": {"prefix": "k"}, "steps": [{"sum": "/value"}]}));
+fn large_view_backfills_then_updates_incrementally() {
+    let mut subject = with_counters(40_000, 64 << 20);
+    let is_backfilling = |subject: &mut SteppedReplica| subject.get(2, "/v1/status", "").1["views"]["filling"] == 1;
+    subject.change(2, "PUT", "/v1/views/all", &json!({"from": {"prefix": "k"}, "steps": [{"sum": "/value"}]}));
     let watched =
-        it.replica.watch(&Request { method: "GET".into(), path: "/v1/views/all".into(), ..Request::default() });
-    let first = it.ask(2, "GET", "/v1/views/all", "");
+        subject.replica.watch(&Request { method: "GET".into(), path: "/v1/views/all".into(), ..Request::default() });
+    let first = subject.request(2, "GET", "/v1/views/all", "");
     assert!(
         first.headers.contains(&("dayfly-complete".into(), "false".into()))
             && first.body.ends_with(br#""filling":true}"#)
     );
     assert!(first.effects.next_tick == Some(Timestamp(BEGIN + 2)) && !first.effects.quiet);
     // Update one key that the backfill has already passed and one that it has not reached.
-    it.change(2, "POST", "/v1/batch", &json!([counters(0, 1)[0], counters(39_999, 40_000)[0]]));
-    assert!(filling(&mut it) && it.call(2, |replica, turn| replica.changed(turn)).is_empty());
-    while filling(&mut it) {
-        it.call(2, |replica, turn| replica.tick(turn));
+    subject.change(2, "POST", "/v1/batch", &json!([counters(0, 1)[0], counters(39_999, 40_000)[0]]));
+    assert!(is_backfilling(&mut subject) && subject.call(2, |replica, turn| replica.changed(turn)).is_empty());
+    while is_backfilling(&mut subject) {
+        subject.call(2, |replica, turn| replica.tick(turn));
     }
-    assert_eq!(it.call(2, |replica, turn| replica.changed(turn)), [watched]);
-    assert_eq!(it.get(2, "/v1/views/all", "until=40002"), (200, json!({"view": "all", "value": 40_002})));
+    assert_eq!(subject.call(2, |replica, turn| replica.changed(turn)), [watched]);
+    assert_eq!(subject.get(2, "/v1/views/all", "until=40002"), (200, json!({"view": "all", "value": 40_002})));
     // The view must update within this one call. A full recomputation would take hundreds.
-    it.change(2, "POST", "/v1/batch", &counters(7, 8));
-    assert_eq!(it.call(2, |replica, turn| replica.changed(turn)), [watched]);
-    assert_eq!(it.get(2, "/v1/views/all", "until=40004").0, 503);
+    subject.change(2, "POST", "/v1/batch", &counters(7, 8));
+    assert_eq!(subject.call(2, |replica, turn| replica.changed(turn)), [watched]);
+    assert_eq!(subject.get(2, "/v1/views/all", "until=40004").0, 503);
 }
 
 #[test]
-fn a_view_that_is_too_large_is_given_up_alone() {
-    let mut it = with_counters(2_000, 1 << 20);
+fn oversized_view_does_not_affect_others() {
+    let mut subject = with_counters(2_000, 1 << 20);
     let all = json!({"from": {"prefix": ""}, "steps": [{"map": "/key"}]});
-    it.change(2, "PUT", "/v1/views/small", &json!({"from": {"prefix": ""}, "steps": [{"count": true}]}));
-    it.change(2, "PUT", "/v1/views/pairs", &json!({"from": {"prefix": ""}, "steps": [{"product": all}]}));
-    let (status, answer) = it.get(2, "/v1/views/pairs", "");
-    assert_eq!((status, &answer["error"]["code"]), (507, &json!("view_too_large")));
-    assert_eq!(it.get(2, "/v1/views/small", "").1["value"], 2_000);
+    subject.change(2, "PUT", "/v1/views/small", &json!({"from": {"prefix": ""}, "steps": [{"count": true}]}));
+    subject.change(2, "PUT", "/v1/views/pairs", &json!({"from": {"prefix": ""}, "steps": [{"product": all}]}));
+    let (status, response) = subject.get(2, "/v1/views/pairs", "");
+    assert_eq!((status, &response["error"]["code"]), (507, &json!("view_too_large")));
+    assert_eq!(subject.get(2, "/v1/views/small", "").1["value"], 2_000);
 }
 
 #[test]
-fn sums_are_exact_whatever_came_and_went() {
-    let mut it = awake(Life::start("it", 32, 1));
-    it.change(1, "PUT", "/v1/views/sum", &json!({"from": {"type": "orset", "key": "k"}, "steps": [{"sum": ""}]}));
+fn sums_stay_exact_after_removals() {
+    let mut subject = awake(SteppedReplica::start("it", 32, 1));
+    subject.change(1, "PUT", "/v1/views/sum", &json!({"from": {"type": "orset", "key": "k"}, "steps": [{"sum": ""}]}));
     let cases = [
         (r#"{"add":[0.1,0.2,"x"]}"#, "0.3"),
         (r#"{"add":[1e27,-1]}"#, "999999999999999999999999999.3"),
@@ -309,9 +313,9 @@ fn sums_are_exact_whatever_came_and_went() {
         (r#"{"remove":[1e27,1e40]}"#, "-0.7"),
     ];
     for (operation, sum) in cases {
-        assert_eq!(it.ask(1, "POST", "/v1/data/orset/k", operation).status, 200);
+        assert_eq!(subject.request(1, "POST", "/v1/data/orset/k", operation).status, 200);
         assert_eq!(
-            String::from_utf8(it.ask(1, "GET", "/v1/views/sum", "").body).unwrap(),
+            String::from_utf8(subject.request(1, "GET", "/v1/views/sum", "").body).unwrap(),
             format!(r#"{{"view":"sum","value":{sum}}}"#)
         );
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The claims of a JSON Web Token (RFC 7519) that Dayfly uses. Other claims are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Claims {
+pub struct AccessClaims {
     /// Expiry time, in Unix seconds.
     pub exp: u64,
     /// Time before which the token is not valid, in Unix seconds.
@@ -26,14 +26,14 @@ pub struct Claims {
     pub origins: Option<Vec<String>>,
     /// The permissions that the token grants.
     #[serde(rename = "dayfly")]
-    pub grants: Vec<Grant>,
+    pub grants: Vec<AccessGrant>,
 }
 
 /// A set of rights on the keys that match a prefix and type. Unknown members are rejected, since
 /// ignoring a misspelled `prefix` would grant access to all keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Grant {
+pub struct AccessGrant {
     /// The rights that are granted.
     pub may: Vec<Right>,
     /// The grant applies only to keys that start with this prefix.
@@ -71,7 +71,7 @@ impl fmt::Display for Right {
     }
 }
 
-impl Claims {
+impl AccessClaims {
     /// Returns whether the token grants `right` on all keys that start with `prefix` and have
     /// `data_type`. If `data_type` is `None`, the grant must cover all types.
     pub fn permit(&self, right: Right, prefix: &str, data_type: Option<&str>) -> bool {

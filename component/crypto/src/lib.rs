@@ -9,8 +9,8 @@ mod claims;
 mod seal;
 mod token;
 
-pub use claims::{Claims, Grant, Right};
-pub use seal::{ClusterKeys, NONCE_BYTES, OVERHEAD_BYTES, Opened, Place, Unopened};
+pub use claims::{AccessClaims, AccessGrant, Right};
+pub use seal::{ClusterKeys, NONCE_BYTES, OVERHEAD_BYTES, Opened, SealDestination, UnsealError};
 pub use token::{TokenKeys, fingerprint, new_ed25519_keys, new_secret, read_unverified};
 
 /// Minimum length of a secret. RFC 7518, section 3.2, requires 256 bits.
@@ -18,7 +18,7 @@ const SECRET_BYTES_MIN: usize = 32;
 
 /// Splits a setting into its keys, numbered from 1. Tolerates the line endings and byte order marks
 /// that secret files often contain.
-fn listed(setting: &str) -> impl Iterator<Item = (usize, &str)> {
+fn split_keys(setting: &str) -> impl Iterator<Item = (usize, &str)> {
     (1..).zip(
         setting.trim_start_matches('\u{feff}').split([',', '\n', '\r']).map(str::trim).filter(|key| !key.is_empty()),
     )

@@ -3,7 +3,7 @@
 //! | bytes | content |
 //! |---|---|
 //! | 1 | `MARK`, in the position of an unsealed frame's version |
-//! | 1 | the destination, a [`Place`] |
+//! | 1 | the destination, a [`SealDestination`] |
 //! | 4 | the key id |
 //! | 24 | the nonce |
 //! | n + 16 | the ciphertext and authentication tag |
@@ -18,7 +18,7 @@ use chacha20poly1305::aead::{Aead, AeadInPlace, KeyInit, Payload};
 use chacha20poly1305::{XChaCha20Poly1305, XNonce};
 use sha2::{Digest, Sha256};
 
-use crate::{SECRET_BYTES_MIN, listed};
+use crate::{SECRET_BYTES_MIN, split_keys};
 
 const MARK: u8 = 0xe5;
 const HEAD_BYTES: usize = 6;
@@ -30,7 +30,7 @@ pub const OVERHEAD_BYTES: usize = HEAD_BYTES + NONCE_BYTES + 16;
 /// The destination that sealed data is bound to. The discriminants are persisted, so they must
 /// never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum SealDestination {
     /// A broadcast to the inboxes of all replicas and to the broker log.
     Everyone = 0,
     /// The inbox of one specific replica.
@@ -61,11 +61,11 @@ pub struct Opened<'b> {
 
 /// The reason why data could not be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unopened {
+pub enum UnsealError {
     /// The data is not sealed, and `cluster-keys` does not include `none`.
     Unsealed,
     /// The data was sealed for the given destination with a key that is not configured.
-    OtherKey(Place),
+    OtherKey(SealDestination),
     /// The data was modified, or was sealed for a different destination or address.
     Forged,
 }
@@ -90,7 +90,7 @@ impl ClusterKeys {
                 Ok(Some(([id[0], id[1], id[2], id[3]], XChaCha20Poly1305::new(&derived("dayfly cluster key\0")))))
             }
         };
-        let keys: Vec<_> = listed(setting).map(key).collect::<Result<_, _>>()?;
+        let keys: Vec<_> = split_keys(setting).map(key).collect::<Result<_, _>>()?;
         if keys.is_empty() { Err("has no key".to_owned()) } else { Ok(Self(keys)) }
     }
 
@@ -99,7 +99,7 @@ impl ClusterKeys {
     pub fn seal(
         &self,
         plain: Vec<u8>,
-        place: Place,
+        place: SealDestination,
         address: [&str; 2],
         nonce: impl FnOnce() -> [u8; NONCE_BYTES],
     ) -> Vec<u8> {
@@ -114,28 +114,35 @@ impl ClusterKeys {
 
     /// Decrypts `bytes`, which must have been sealed for one of `places` and for `address` (cluster
     /// and replica name).
-    pub fn open<'b>(&self, bytes: &'b [u8], places: &[Place], address: [&str; 2]) -> Result<Opened<'b>, Unopened> {
+    pub fn open<'b>(
+        &self,
+        bytes: &'b [u8],
+        places: &[SealDestination],
+        address: [&str; 2],
+    ) -> Result<Opened<'b>, UnsealError> {
         if bytes.len() < OVERHEAD_BYTES || bytes[0] != MARK {
-            let index = self.0.iter().position(Option::is_none).ok_or(Unopened::Unsealed)?;
+            let index = self.0.iter().position(Option::is_none).ok_or(UnsealError::Unsealed)?;
             return Ok(Opened { bytes: bytes.into(), is_outdated: index > 0 });
         }
         let (head, rest) = bytes.split_at(HEAD_BYTES);
         let (nonce, msg) = rest.split_at(NONCE_BYTES);
-        let place = *places.iter().find(|place| **place as u8 == head[1]).ok_or(Unopened::Forged)?;
+        let place = *places.iter().find(|place| **place as u8 == head[1]).ok_or(UnsealError::Forged)?;
         let mut keys = self.0.iter().enumerate().filter_map(|(index, key)| Some((index, key.as_ref()?)));
-        let (index, (_, cipher)) = keys.find(|(_, (id, _))| *id == head[2..]).ok_or(Unopened::OtherKey(place))?;
+        let (index, (_, cipher)) = keys.find(|(_, (id, _))| *id == head[2..]).ok_or(UnsealError::OtherKey(place))?;
         let plain = cipher.decrypt(XNonce::from_slice(nonce), Payload { msg, aad: &associated(head, place, address) });
-        Ok(Opened { bytes: plain.map_err(|_| Unopened::Forged)?.into(), is_outdated: index > 0 })
+        Ok(Opened { bytes: plain.map_err(|_| UnsealError::Forged)?.into(), is_outdated: index > 0 })
     }
 }
 
-fn associated(head: &[u8], place: Place, [cluster, replica]: [&str; 2]) -> Vec<u8> {
+fn associated(head: &[u8], place: SealDestination, [cluster, replica]: [&str; 2]) -> Vec<u8> {
     match place {
         // Checkpoints are not bound to the cluster name, so that they can be restored into another
         // cluster.
-        Place::Storage => head.to_vec(),
-        Place::Inbox => [head, cluster.as_bytes(), b"/", replica.as_bytes()].concat(),
-        Place::Everyone | Place::Anyone | Place::Combiner | Place::Log => [head, cluster.as_bytes()].concat(),
+        SealDestination::Storage => head.to_vec(),
+        SealDestination::Inbox => [head, cluster.as_bytes(), b"/", replica.as_bytes()].concat(),
+        SealDestination::Everyone | SealDestination::Anyone | SealDestination::Combiner | SealDestination::Log => {
+            [head, cluster.as_bytes()].concat()
+        }
     }
 }
 
@@ -151,7 +158,8 @@ mod tests {
     /// checkpoints depend on this format.
     #[test]
     fn the_format_is_as_described() {
-        let sealed = ClusterKeys::parse(KEY).unwrap().seal(b"dayfly".to_vec(), Place::Inbox, ["c", "r"], || [9; 24]);
+        let sealed =
+            ClusterKeys::parse(KEY).unwrap().seal(b"dayfly".to_vec(), SealDestination::Inbox, ["c", "r"], || [9; 24]);
         let hex: String = hex::encode(&sealed);
         assert_eq!(
             hex,
@@ -161,14 +169,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_what_is_unchanged_and_in_its_place_opens(plain: Vec<u8>, nonce: [u8; 24], at: prop::sample::Index, bit in 0..8) {
+        fn modified_or_misaddressed_data_is_rejected(plain: Vec<u8>, nonce: [u8; 24], at: prop::sample::Index, bit in 0..8) {
             let keys = ClusterKeys::parse(KEY).unwrap();
-            let places = [Place::Inbox, Place::Everyone, Place::Combiner, Place::Storage];
-            let mut sealed = keys.seal(plain.clone(), Place::Inbox, ["c", "r"], || nonce);
+            let places = [SealDestination::Inbox, SealDestination::Everyone, SealDestination::Combiner, SealDestination::Storage];
+            let mut sealed = keys.seal(plain.clone(), SealDestination::Inbox, ["c", "r"], || nonce);
             prop_assert_eq!(sealed.len(), plain.len() + 46);
             prop_assert_eq!(keys.open(&sealed, &places, ["c", "r"]).unwrap().bytes, plain);
             for (places, address) in [(&places[1..], ["c", "r"]), (&places, ["d", "r"]), (&places, ["c", "s"])] {
-                prop_assert_eq!(keys.open(&sealed, places, address), Err(Unopened::Forged));
+                prop_assert_eq!(keys.open(&sealed, places, address), Err(UnsealError::Forged));
             }
             let at = at.index(sealed.len());
             prop_assert!(keys.open(&sealed[..at], &places, ["c", "r"]).is_err());

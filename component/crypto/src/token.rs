@@ -7,20 +7,20 @@ use jwt_compact::alg::{Ed25519, Hs256, Hs256Key};
 use jwt_compact::{AlgorithmExt, Header, UntrustedToken, ValidationError};
 use sha2::{Digest, Sha256};
 
-use crate::{Claims, SECRET_BYTES_MIN, listed};
+use crate::{AccessClaims, SECRET_BYTES_MIN, split_keys};
 
 /// The keys from the `token-keys` setting, each with its id. There is at least one.
-pub struct TokenKeys(Vec<(String, Key)>);
+pub struct TokenKeys(Vec<(String, TokenKey)>);
 
 /// A signing or verification key. The key determines the algorithm, never the token's header.
 /// Otherwise an attacker could use a public key as an HS256 secret.
-enum Key {
+enum TokenKey {
     Secret(Hs256Key),
     Public(VerifyingKey),
     Private(SigningKey),
 }
 
-impl Key {
+impl TokenKey {
     fn parse(text: &str) -> Result<(String, Self), &'static str> {
         const FORM: &str = "must be ID:hs256:SECRET, ID:ed25519:PUBLIC-KEY or ID:ed25519-private:PRIVATE-KEY";
         const NO_KEY: &str = "must end in an Ed25519 key: 32 bytes in base64url";
@@ -39,7 +39,7 @@ impl Key {
         Ok((id.to_owned(), key))
     }
 
-    fn verify(&self, token: &UntrustedToken<'_>) -> Result<jwt_compact::Token<Claims>, ValidationError> {
+    fn verify(&self, token: &UntrustedToken<'_>) -> Result<jwt_compact::Token<AccessClaims>, ValidationError> {
         match self {
             Self::Secret(key) => Hs256.validator(key).validate(token),
             Self::Public(key) => Ed25519.validator(key).validate(token),
@@ -52,9 +52,9 @@ impl TokenKeys {
     /// Parses the `token-keys` setting. The caller must prefix the error text with the setting's
     /// name.
     pub fn parse(setting: &str) -> Result<Self, String> {
-        let mut keys: Vec<(String, Key)> = Vec::new();
-        for (number, text) in listed(setting) {
-            let (id, key) = Key::parse(text).map_err(|fault| format!("is invalid: key {number} {fault}"))?;
+        let mut keys: Vec<(String, TokenKey)> = Vec::new();
+        for (number, text) in split_keys(setting) {
+            let (id, key) = TokenKey::parse(text).map_err(|reason| format!("is invalid: key {number} {reason}"))?;
             if keys.iter().any(|(other, _)| *other == id) {
                 return Err(format!("is invalid: key {number} has the same id as an earlier key"));
             }
@@ -64,23 +64,25 @@ impl TokenKeys {
     }
 
     /// Creates a token with `claims`, signed by the first key.
-    pub fn sign(&self, claims: &Claims) -> Result<String, String> {
+    pub fn sign(&self, claims: &AccessClaims) -> Result<String, String> {
         let (id, key) = &self.0[0];
         let (header, claims) = (Header::empty().with_key_id(id), jwt_compact::Claims::new(claims));
         let token = match key {
-            Key::Secret(key) => Hs256.token(&header, &claims, key),
-            Key::Private(key) => Ed25519.token(&header, &claims, key),
-            Key::Public(_) => return Err("the first key is a public key; signing requires the private key".to_owned()),
+            TokenKey::Secret(key) => Hs256.token(&header, &claims, key),
+            TokenKey::Private(key) => Ed25519.token(&header, &claims, key),
+            TokenKey::Public(_) => {
+                return Err("the first key is a public key; signing requires the private key".to_owned());
+            }
         };
         token.map_err(|error| error.to_string())
     }
 
     /// Verifies a token's signature and returns its claims. Uses the key named by `kid`, or tries
     /// all keys if there is none. The caller must check `exp` and `nbf`.
-    pub fn verify(&self, token: &str) -> Result<Claims, String> {
+    pub fn verify(&self, token: &str) -> Result<AccessClaims, String> {
         let token = parse(token)?;
         let id = token.header().key_id.as_ref();
-        let mut fault = "its kid does not match any key in token-keys";
+        let mut reason = "its kid does not match any key in token-keys";
         for (_, key) in self.0.iter().filter(|(own, _)| id.is_none_or(|id| id == own)) {
             match key.verify(&token) {
                 Ok(verified) => return with_times(verified.into_parts().1),
@@ -88,12 +90,12 @@ impl TokenKeys {
                     return Err(format!("its claims are malformed: {error}"));
                 }
                 Err(ValidationError::AlgorithmMismatch { .. }) => {
-                    fault = "its alg does not match the algorithm of the key"
+                    reason = "its alg does not match the algorithm of the key"
                 }
-                Err(_) => fault = "its signature is invalid",
+                Err(_) => reason = "its signature is invalid",
             }
         }
-        Err(fault.to_owned())
+        Err(reason.to_owned())
     }
 }
 
@@ -103,14 +105,14 @@ fn parse(token: &str) -> Result<UntrustedToken<'_>, &'static str> {
 
 /// Copies `exp` and `nbf` into our claims, since `jwt_compact` parses them separately. Fails if
 /// `exp` is missing.
-fn with_times(claims: jwt_compact::Claims<Claims>) -> Result<Claims, String> {
+fn with_times(claims: jwt_compact::Claims<AccessClaims>) -> Result<AccessClaims, String> {
     let [exp, nbf] = [claims.expiration, claims.not_before].map(|at| at.map(|at| at.timestamp().max(0).unsigned_abs()));
-    Ok(Claims { exp: exp.ok_or("it has no exp claim")?, nbf, ..claims.custom })
+    Ok(AccessClaims { exp: exp.ok_or("it has no exp claim")?, nbf, ..claims.custom })
 }
 
 /// Returns a token's key id and claims without verifying its signature. The result must not be
 /// trusted.
-pub fn read_unverified(token: &str) -> Result<(Option<String>, Claims), String> {
+pub fn read_unverified(token: &str) -> Result<(Option<String>, AccessClaims), String> {
     let token = parse(token)?;
     let claims = token.deserialize_claims_unchecked().map_err(|error| error.to_string())?;
     Ok((token.header().key_id.clone(), with_times(claims)?))
@@ -148,8 +150,8 @@ mod tests {
         TokenKeys::parse(setting).unwrap()
     }
 
-    fn claims() -> Claims {
-        Claims { exp: 2_000_000_000, nbf: Some(7), ..Claims::default() }
+    fn claims() -> AccessClaims {
+        AccessClaims { exp: 2_000_000_000, nbf: Some(7), ..AccessClaims::default() }
     }
 
     /// These tokens were generated by PyJWT. The first has no `kid`.
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_misspelt_limit_grants_nothing() {
+    fn unknown_grant_member_is_rejected() {
         let parts = [r#"{"alg":"HS256"}"#, r#"{"exp":1,"dayfly":[{"may":["read"],"prefixes":["a"]}]}"#, ""];
         let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
         assert!(read_unverified(&token).unwrap_err().contains("prefixes"));
@@ -191,7 +193,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_that_was_changed_is_refused(is_secret: bool, at: prop::sample::Index, other in "[ -~]?") {
+        fn modified_token_is_rejected(is_secret: bool, at: prop::sample::Index, other in "[ -~]?") {
             let keys = keys(&if is_secret { SECRET.to_owned() } else { new_ed25519_keys("a", [7; 32])[0].clone() });
             let token = keys.sign(&claims()).unwrap();
             let (at, mut changed) = (at.index(token.len()), token.clone());
@@ -201,7 +203,7 @@ mod tests {
         }
 
         #[test]
-        fn no_error_repeats_a_key(form in "(a?:(hs256|ed25519|ed25519-private|rsa):)?", secret in "[A-Z]{8,50}") {
+        fn errors_never_contain_a_key(form in "(a?:(hs256|ed25519|ed25519-private|rsa):)?", secret in "[A-Z]{8,50}") {
             let setting = format!("{form}{secret},{form}{secret}");
             let errors = TokenKeys::parse(&setting).err().into_iter().chain(ClusterKeys::parse(&setting).err());
             let errors: Vec<String> = errors.collect();

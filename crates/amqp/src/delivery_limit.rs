@@ -44,7 +44,7 @@ mod tests {
     use super::DeliveryLimit;
 
     #[test]
-    fn minus_one_is_used_only_where_it_is_known_to_mean_unlimited() {
+    fn minus_one_is_used_only_on_rabbitmq_4_and_later() {
         for version in ["4.0.0-rc.1", "4.2.5", "10.0.0"] {
             assert_eq!(DeliveryLimit::unlimited_on("RabbitMQ", version), DeliveryLimit::MinusOne, "{version}");
         }

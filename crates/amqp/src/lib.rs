@@ -21,32 +21,35 @@
 //!
 //! The caller supplies time and randomness, so the crate compiles for every target.
 
-mod birth;
+mod ack_tracker;
 mod bounds;
+mod compat;
 mod delivery_limit;
-mod ledger;
+mod error;
 mod log_mark;
 mod names;
 mod prefetch;
 mod publication;
 mod queue;
-mod refusal;
 mod secret;
 #[cfg(feature = "session")]
 pub mod session;
 mod source;
+mod takeover;
 mod url;
 
-pub use birth::{Birth, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_MAX, TAKE_OVER_TTL_MS};
+pub use ack_tracker::{Ack, AckTracker};
 pub use bounds::{Bounds, QueueType};
+#[allow(deprecated, reason = "these are the deprecated aliases")]
+pub use compat::{Ledger, Verdict};
 pub use delivery_limit::DeliveryLimit;
-pub use ledger::{Ack, Ledger};
+pub use error::{Hints, Refusal, existing_number, is_of_no_queue, is_of_node_down, is_of_other_type};
 pub use log_mark::{LOG_MARK, LOG_MARK_BODY, LOG_START, LogMark, Logged};
 pub use names::Names;
 pub use prefetch::{ANYONE_PREFETCH, LOG_PREFETCH, PREFETCH};
-pub use publication::{Publication, Route, Verdict};
+pub use publication::{BrokerOutcome, Publication, Route};
 pub use queue::{Argument, Arguments, Queue};
-pub use refusal::{Hints, Refusal, existing_number, is_of_no_queue, is_of_node_down, is_of_other_type};
 pub use secret::Secret;
 pub use source::Source;
+pub use takeover::{Birth, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_MAX, TAKE_OVER_TTL_MS};
 pub use url::{has_bare_separator, masked};

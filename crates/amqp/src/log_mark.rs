@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reader_knows_its_own_mark() {
+    fn reader_recognizes_its_own_marker() {
         let mark = LogMark { random: 10 };
         assert_eq!(mark.to_string(), "000000000000000a");
         assert_eq!(mark.tell(Some(LOG_MARK), Some("000000000000000a")), Logged::OwnMark);

@@ -20,8 +20,8 @@ impl Names {
     /// # Errors
     /// Returns a message that describes the valid format if `cluster` is not a valid name.
     pub fn new(cluster: &str) -> Result<Self, String> {
-        let is_of_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
-        if cluster.is_empty() || cluster.len() > 64 || !cluster.chars().all(is_of_name) {
+        let is_name_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_.".contains(c);
+        if cluster.is_empty() || cluster.len() > 64 || !cluster.chars().all(is_name_char) {
             return Err(format!(
                 "`{cluster}` is not a valid cluster name: use 1 to 64 characters from a-z, 0-9, -, _, ."
             ));
@@ -53,7 +53,7 @@ mod tests {
     use super::Names;
 
     #[test]
-    fn each_thing_of_a_cluster_has_its_own_name() {
+    fn names_are_derived_from_cluster_name() {
         let names = Names::new("c-1_x.y").expect("it is a name");
         assert_eq!(names.everyone, "dayfly.c-1_x.y.everyone");
         assert_eq!(names.anyone, "dayfly.c-1_x.y.anyone");
@@ -64,7 +64,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_name_is_refused() {
+    fn invalid_cluster_names_are_rejected() {
         for cluster in ["", "C", "a b", "ä", &"x".repeat(65)] {
             let reason = Names::new(cluster).expect_err("the name is invalid");
             assert!(reason.contains("is not a valid cluster name"), "{reason}");

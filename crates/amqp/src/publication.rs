@@ -33,7 +33,7 @@ impl<N> Route<N> {
 
 /// The outcome of publishing a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum BrokerOutcome {
     /// The broker accepted the frame.
     Confirmed,
     /// The destination queue does not exist.
@@ -92,32 +92,32 @@ mod tests {
     }
 
     #[test]
-    fn each_route_leads_somewhere() {
-        let told = |route| {
+    fn routes_map_to_exchange_and_routing_key() {
+        let parameters = |route| {
             let publication = publication(route, None, true).expect("it is published");
             (publication.exchange, publication.key, publication.mandatory)
         };
         let default = String::new;
-        assert_eq!(told(Route::Everyone), ("dayfly.c.everyone".to_owned(), String::new(), false));
-        assert_eq!(told(Route::One("a")), (default(), "dayfly.c.node.a".to_owned(), true));
-        assert_eq!(told(Route::Anyone), (default(), "dayfly.c.anyone".to_owned(), true));
-        assert_eq!(told(Route::Combiner), (default(), "dayfly.c.combiner".to_owned(), true));
-        assert_eq!(told(Route::Log), (default(), "dayfly.c.log".to_owned(), true));
+        assert_eq!(parameters(Route::Everyone), ("dayfly.c.everyone".to_owned(), String::new(), false));
+        assert_eq!(parameters(Route::One("a")), (default(), "dayfly.c.node.a".to_owned(), true));
+        assert_eq!(parameters(Route::Anyone), (default(), "dayfly.c.anyone".to_owned(), true));
+        assert_eq!(parameters(Route::Combiner), (default(), "dayfly.c.combiner".to_owned(), true));
+        assert_eq!(parameters(Route::Log), (default(), "dayfly.c.log".to_owned(), true));
         assert_eq!(publication(Route::Log, None, false), None);
     }
 
     #[test]
-    fn what_is_soon_worth_nothing_is_not_written_to_disk() {
-        let told = |route, ttl_ms| {
+    fn direct_frames_with_ttl_are_transient() {
+        let parameters = |route, ttl_ms| {
             let publication = publication(route, ttl_ms, true).expect("it is published");
             (publication.delivery_mode(), publication.expiration_ms)
         };
-        assert_eq!(told(Route::One("a"), Some(5)), (1, Some(5)));
-        assert_eq!(told(Route::Anyone, Some(5_000)), (1, Some(5_000)));
-        assert_eq!(told(Route::Everyone, Some(5)), (2, Some(5)));
-        assert_eq!(told(Route::Combiner, Some(5)), (2, Some(5)));
+        assert_eq!(parameters(Route::One("a"), Some(5)), (1, Some(5)));
+        assert_eq!(parameters(Route::Anyone, Some(5_000)), (1, Some(5_000)));
+        assert_eq!(parameters(Route::Everyone, Some(5)), (2, Some(5)));
+        assert_eq!(parameters(Route::Combiner, Some(5)), (2, Some(5)));
         for route in [Route::One("a"), Route::Everyone, Route::Combiner, Route::Log] {
-            assert_eq!(told(route, None), (2, None));
+            assert_eq!(parameters(route, None), (2, None));
         }
     }
 }

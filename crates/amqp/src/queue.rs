@@ -135,12 +135,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_without_a_log_has_two_queues_and_inboxes() {
+    fn cluster_without_log_has_two_shared_queues() {
         let names = Names::new("c").expect("it is a name");
         let bounds = Bounds { inbox_bytes: 1, anyone_bytes: 2, combiner_bytes: 3, ..Bounds::default() };
         let shared = Queue::shared(&names, &bounds);
-        let told: Vec<_> = shared.iter().map(|queue| (queue.name.as_str(), queue.hears_everyone)).collect();
-        assert_eq!(told, [("dayfly.c.anyone", false), ("dayfly.c.combiner", false)]);
+        let bindings: Vec<_> = shared.iter().map(|queue| (queue.name.as_str(), queue.hears_everyone)).collect();
+        assert_eq!(bindings, [("dayfly.c.anyone", false), ("dayfly.c.combiner", false)]);
         assert_eq!(shared[0].arguments[0], ("x-max-length-bytes", Argument::Number(2)));
         assert!(shared[1].arguments.contains(&("x-single-active-consumer", Argument::Flag(true))));
         let inbox = Queue::inbox(&names, "a", &bounds, 9);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_declared_with_its_type_and_then_as_it_may_have_been_made() {
+    fn configured_queue_type_is_tried_first() {
         let names = Names::new("c").expect("it is a name");
         for (queue_type, first) in [(QueueType::Classic, "classic"), (QueueType::Quorum, "quorum")] {
             let inbox = Queue::inbox(&names, "a", &Bounds { queue_type, ..Bounds::default() }, 9);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_broker_version_changes_only_the_order_of_declarations() {
+    fn broker_version_only_changes_declaration_order() {
         let names = Names::new("c").expect("the name is valid");
         let inbox = Queue::inbox(&names, "a", &Bounds { queue_type: QueueType::Quorum, ..Bounds::default() }, 9);
         let mut ways = inbox.ways(DeliveryLimit::Unset);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_cut_into_segments_that_the_broker_can_work_with() {
+    fn log_segment_size_is_clamped() {
         let names = Names::new("c").expect("it is a name");
         for (log_bytes, segment) in [(1, 1 << 20), (32 << 20, 2 << 20), (1 << 40, 500 << 20)] {
             let log = Queue::shared(&names, &Bounds { log_bytes, ..Bounds::default() })

@@ -5,19 +5,19 @@
 //!
 //! A host drives a connection as follows:
 //!
-//! 1. Create a [`Session`] and open a socket to its [`Address`].
-//! 2. Pass received bytes to [`Session::take_in`], in chunks of any size.
-//! 3. After *every* call, write the bytes from [`Session::outgoing`] to the socket.
-//! 4. Call [`Session::next_event`] until it returns `None`.
-//! 5. Call [`Session::tick`] at [`Session::next_tick_ms`], after reading any pending bytes.
-//! 6. Call [`Session::socket_ended`] if the socket closes or fails.
+//! 1. Create a [`AmqpSession`] and open a socket to its [`BrokerAddress`].
+//! 2. Pass received bytes to [`AmqpSession::take_in`], in chunks of any size.
+//! 3. After *every* call, write the bytes from [`AmqpSession::outgoing`] to the socket.
+//! 4. Call [`AmqpSession::next_event`] until it returns `None`.
+//! 5. Call [`AmqpSession::tick`] at [`AmqpSession::next_tick_ms`], after reading any pending bytes.
+//! 6. Call [`AmqpSession::socket_ended`] if the socket closes or fails.
 //!
 //! Reading before a tick matters because unread bytes count as a heartbeat from the broker.
 //!
 //! The final event is [`SessionEvent::Refused`], [`SessionEvent::Broken`],
 //! [`SessionEvent::TakenOver`] or [`SessionEvent::Closed`]. The host then writes the remaining
 //! bytes and drops the socket. The broker redelivers unacknowledged messages. Unconfirmed frames
-//! ([`Session::give_up`]) may or may not have arrived.
+//! ([`AmqpSession::take_unsettled`]) may or may not have arrived.
 //!
 //! Unlike long-lived hosts, this client publishes and consumes on one connection. During a memory
 //! alarm the broker stops reading from a connection that has published, so acknowledgements are not
@@ -28,12 +28,12 @@ mod consuming;
 mod content;
 mod dispatch;
 mod event;
+mod handshake;
 mod header;
+mod heartbeat;
 mod hints;
-mod journal;
-mod opening;
+mod log_read;
 mod outbox;
-mod pulse;
 mod reader;
 mod request;
 mod writer;
@@ -43,23 +43,26 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::{DeliveryLimit, Ledger, Refusal};
+use crate::{AckTracker, DeliveryLimit, Refusal};
 use amq_protocol::protocol::{AMQPClass, connection};
 
-pub use address::Address;
-use consuming::Anyone;
-use content::Content;
-pub use event::{Delivery, Frame, LOG_BATCH_BYTES_MAX, LOG_BATCH_MESSAGES_MAX, Opening, SessionEvent, Verdict};
+pub use address::BrokerAddress;
+use consuming::AnyoneConsumer;
+use content::MessageAssembly;
+pub use event::{
+    BrokerOutcome, LOG_BATCH_BYTES_MAX, LOG_BATCH_MESSAGES_MAX, SessionDelivery, SessionEvent, SessionFrame,
+    SessionOptions,
+};
+use handshake::SessionPhase;
+use heartbeat::HeartbeatTimers;
 pub use hints::{HINTS, outbound_denied};
-use journal::Journal;
-use opening::Phase;
-use outbox::Outbox;
-use pulse::Pulse;
-use reader::{Fault, Reader};
-use request::Request;
-use writer::Writer;
+use log_read::LogReadState;
+use outbox::SessionOutbox;
+use reader::{AmqpFrameReader, AmqpProtocolError};
+use request::AmqpRequest;
+use writer::AmqpFrameWriter;
 
-const UNASKED: Fault = Fault("received an unexpected method");
+const UNEXPECTED_METHOD: AmqpProtocolError = AmqpProtocolError("received an unexpected method");
 
 /// The channel for connection-level methods.
 const CONNECTION: u16 = 0;
@@ -85,38 +88,38 @@ const SUCCESS: u16 = 200;
 /// the deliveries allowed by the prefetch counts, one incomplete AMQP frame, and two batches of the
 /// broker log.
 #[derive(Debug)]
-pub struct Session {
-    opening: Opening,
+pub struct AmqpSession {
+    options: SessionOptions,
     /// The name of this replica's inbox queue.
     inbox: String,
     now_ms: u64,
-    phase: Phase,
-    reader: Reader,
-    writer: Writer,
-    pulse: Pulse,
+    phase: SessionPhase,
+    reader: AmqpFrameReader,
+    writer: AmqpFrameWriter,
+    heartbeats: HeartbeatTimers,
     /// The requests that await a reply, per channel.
-    asked: [VecDeque<Request>; CHANNELS],
-    /// For each queue that already exists with another type, the index into [`crate::Queue::ways`]
+    pending_requests: [VecDeque<AmqpRequest>; CHANNELS],
+    /// For each queue that already exists with another type, the index into [`crate::Queue::declaration_variants`]
     /// of the arguments to declare it with.
-    ways: BTreeMap<String, usize>,
+    declaration_variants: BTreeMap<String, usize>,
     /// The delivery limit that means "unlimited" on this broker. Set from `connection.start`.
     unlimited: DeliveryLimit,
     /// Set if the broker log did not exist at connection time, until the host has queried this.
     log_was_absent: bool,
     /// The partially received message, per channel.
-    contents: [Content; CHANNELS],
-    outbox: Outbox,
-    ledger: Ledger,
-    /// The number of acknowledgements deferred until the next write. `ack_ms` is their deadline.
-    acks: u16,
-    ack_ms: Option<u64>,
+    contents: [MessageAssembly; CHANNELS],
+    outbox: SessionOutbox,
+    ack_tracker: AckTracker,
+    /// The number of acknowledgements deferred until the next write. `ack_deadline_ms` is their deadline.
+    deferred_acks: u16,
+    ack_deadline_ms: Option<u64>,
     /// The highest delivery tag received on the consuming channel. Higher tags must not be
     /// acknowledged.
     last_tag: u64,
-    anyone: Anyone,
-    journal: Journal,
+    anyone: AnyoneConsumer,
+    log_read: LogReadState,
     /// Set while the inbox is being deleted, so that the cancellation of its consumer is expected.
-    retiring: bool,
+    deleting_inbox: bool,
     /// The reason why the broker has blocked publishing, or `None` if it has not.
     blocked: Option<String>,
     backlog: u32,
@@ -125,90 +128,95 @@ pub struct Session {
     events: VecDeque<SessionEvent>,
 }
 
-impl Session {
+impl AmqpSession {
     /// Creates a session and queues the protocol header for writing. `now_ms` may use any fixed
     /// epoch.
-    pub fn new(opening: Opening, now_ms: u64) -> Self {
-        let mut writer = Writer::new(FRAME_BYTES_MAX);
-        writer.greet();
-        let give_up_ms = now_ms.saturating_add(opening.connect_ms);
+    pub fn new(options: SessionOptions, now_ms: u64) -> Self {
+        let mut writer = AmqpFrameWriter::new(FRAME_BYTES_MAX);
+        writer.protocol_header();
+        let deadline_ms = now_ms.saturating_add(options.connect_ms);
         Self {
-            inbox: opening.names.inbox(&opening.name),
+            inbox: options.names.inbox(&options.name),
             now_ms,
-            phase: Phase::Greeting { give_up_ms },
-            reader: Reader::new(FRAME_BYTES_MAX),
+            phase: SessionPhase::AwaitingStart { deadline_ms },
+            reader: AmqpFrameReader::new(FRAME_BYTES_MAX),
             writer,
-            pulse: Pulse::new(now_ms),
-            asked: Default::default(),
-            ways: BTreeMap::new(),
+            heartbeats: HeartbeatTimers::new(now_ms),
+            pending_requests: Default::default(),
+            declaration_variants: BTreeMap::new(),
             unlimited: DeliveryLimit::default(),
             log_was_absent: false,
             contents: Default::default(),
-            outbox: Outbox::new(),
-            ledger: Ledger::default(),
-            acks: 0,
-            ack_ms: None,
+            outbox: SessionOutbox::new(),
+            ack_tracker: AckTracker::default(),
+            deferred_acks: 0,
+            ack_deadline_ms: None,
             last_tag: 0,
-            anyone: Anyone::Idle { wanted: false },
-            journal: Journal::Closed,
-            retiring: false,
+            anyone: AnyoneConsumer::Idle { wanted: false },
+            log_read: LogReadState::Closed,
+            deleting_inbox: false,
             blocked: None,
             backlog: 0,
             inbox_consumers: 0,
             servers: 0,
             events: VecDeque::new(),
-            opening,
+            options,
         }
     }
 
     /// Takes the bytes that the host must write to the socket next.
     pub fn outgoing(&mut self) -> Vec<u8> {
         if !self.writer.is_empty() {
-            self.pulse.say(self.now_ms);
-            (self.acks, self.ack_ms) = (0, None);
+            self.heartbeats.on_sent(self.now_ms);
+            (self.deferred_acks, self.ack_deadline_ms) = (0, None);
         }
         self.writer.take()
     }
 
     /// Processes bytes read from the socket. They need not be aligned to frame boundaries.
-    pub fn take_in(&mut self, bytes: &[u8], now_ms: u64) {
+    pub fn receive(&mut self, bytes: &[u8], now_ms: u64) {
         if self.is_over() {
             return;
         }
         self.now_ms = now_ms;
-        self.pulse.hear(now_ms);
-        self.reader.take_in(bytes);
+        self.heartbeats.on_received(now_ms);
+        self.reader.push(bytes);
         while !self.is_over() {
             match self.reader.next().and_then(|incoming| incoming.map(|incoming| self.on_frame(incoming)).transpose()) {
                 // Advance the handshake after each frame, because the next buffered frame may be
                 // the reply to its next step.
-                Ok(Some(())) => self.go_on_opening(),
+                Ok(Some(())) => self.advance_handshake(),
                 Ok(None) => break,
-                Err(Fault(reason)) => self.on_fault(reason),
+                Err(AmqpProtocolError(reason)) => self.on_fault(reason),
             }
         }
         self.progress();
     }
 
     /// Reports that the socket closed or failed, with the OS error text.
-    pub fn socket_ended(&mut self, said: &str) {
-        let address = self.opening.address.to_string();
+    pub fn socket_ended(&mut self, reason: &str) {
+        let address = self.options.address.to_string();
         match self.phase {
-            Phase::Over => {}
+            SessionPhase::Over => {}
             // The broker may close the socket without sending `close-ok`.
-            Phase::Closing => self.end(SessionEvent::Closed),
-            Phase::Greeting { .. } => self.fail(HINTS.closed_in_handshake(&address, said)),
-            Phase::Entering { .. } => self.fail(Refusal::broke(&format!("connecting to {address}"), said)),
-            Phase::Declaring { .. } | Phase::TakingOver { .. } | Phase::Consuming { .. } | Phase::Ready => {
-                let doing = self.doing(CONSUME);
-                self.fail(Refusal::broke(&doing, said));
+            SessionPhase::Closing => self.end(SessionEvent::Closed),
+            SessionPhase::AwaitingStart { .. } => self.fail(HINTS.closed_in_handshake(&address, reason)),
+            SessionPhase::Authenticating { .. } => {
+                self.fail(Refusal::broke(&format!("connecting to {address}"), reason))
+            }
+            SessionPhase::Declaring { .. }
+            | SessionPhase::TakingOver { .. }
+            | SessionPhase::Consuming { .. }
+            | SessionPhase::Ready => {
+                let doing = self.activity(CONSUME);
+                self.fail(Refusal::broke(&doing, reason));
             }
         }
     }
 
     /// Returns the next pending event, if any.
     pub fn next_event(&mut self) -> Option<SessionEvent> {
-        if matches!(self.phase, Phase::Consuming { .. }) {
+        if matches!(self.phase, SessionPhase::Consuming { .. }) {
             return None;
         }
         let event = self.events.pop_front();
@@ -221,10 +229,10 @@ impl Session {
     /// Queues a frame for publishing, in call order.
     ///
     /// Frames are buffered until the session is ready. A frame queued after the session has ended
-    /// is never sent, and is returned by [`Session::give_up`].
-    pub fn publish(&mut self, frame: Frame<'_>) {
-        let logged = self.opening.bounds.log_bytes > 0;
-        self.outbox.push(frame, &self.opening.names, logged);
+    /// is never sent, and is returned by [`AmqpSession::take_unsettled`].
+    pub fn publish(&mut self, frame: SessionFrame<'_>) {
+        let logged = self.options.bounds.log_bytes > 0;
+        self.outbox.push(frame, &self.options.names, logged);
         self.write_frames();
     }
 
@@ -235,8 +243,8 @@ impl Session {
 
     /// Removes the unconfirmed frames after the session has ended, and returns their ids in order.
     /// They may or may not have reached the broker.
-    pub fn give_up(&mut self) -> Vec<u64> {
-        self.outbox.give_up()
+    pub fn take_unsettled(&mut self) -> Vec<u64> {
+        self.outbox.take_unsettled()
     }
 
     /// Returns the reason if the broker currently blocks publishing. Frames are buffered meanwhile.
@@ -255,7 +263,7 @@ impl Session {
     pub fn acknowledge(&mut self, tags: &[u64]) {
         if !self.is_over() {
             let known = tags.iter().copied().filter(|tag| (1..=self.last_tag).contains(tag));
-            for ack in self.ledger.answer(known) {
+            for ack in self.ack_tracker.answer(known) {
                 self.send_ack(ack);
             }
         }
@@ -267,17 +275,17 @@ impl Session {
     /// nothing if a read is in progress. A cluster without a log behaves as if the log were empty.
     /// `random` identifies this reader's end marker.
     pub fn read_log(&mut self, random: u64) {
-        if matches!(self.phase, Phase::Ready) {
+        if matches!(self.phase, SessionPhase::Ready) {
             self.open_log(random);
         }
     }
 
     /// Deletes the inbox when the replica leaves permanently. Call this on a ready session, before
-    /// [`Session::close`].
+    /// [`AmqpSession::close`].
     pub fn delete_inbox(&mut self) {
-        if matches!(self.phase, Phase::Ready) && !self.retiring {
-            self.retiring = true;
-            self.ask_to_delete_inbox();
+        if matches!(self.phase, SessionPhase::Ready) && !self.deleting_inbox {
+            self.deleting_inbox = true;
+            self.send_delete_inbox();
         }
     }
 
@@ -285,17 +293,17 @@ impl Session {
     /// wait for their confirms, with a timeout.
     pub fn close(&mut self) {
         match self.phase {
-            Phase::Over | Phase::Closing => {}
+            SessionPhase::Over | SessionPhase::Closing => {}
             // The handshake has not started, so there is no AMQP connection to close.
-            Phase::Greeting { .. } => self.end(SessionEvent::Closed),
-            Phase::Entering { .. }
-            | Phase::Declaring { .. }
-            | Phase::TakingOver { .. }
-            | Phase::Consuming { .. }
-            | Phase::Ready => {
-                self.phase = Phase::Closing;
+            SessionPhase::AwaitingStart { .. } => self.end(SessionEvent::Closed),
+            SessionPhase::Authenticating { .. }
+            | SessionPhase::Declaring { .. }
+            | SessionPhase::TakingOver { .. }
+            | SessionPhase::Consuming { .. }
+            | SessionPhase::Ready => {
+                self.phase = SessionPhase::Closing;
                 self.drop_deliveries();
-                self.say_goodbye();
+                self.send_close();
             }
         }
     }
@@ -307,40 +315,40 @@ impl Session {
             return;
         }
         self.now_ms = now_ms;
-        let address = self.opening.address.to_string();
-        if self.phase.give_up_ms().is_some_and(|give_up_ms| now_ms >= give_up_ms) {
-            return self.fail(Refusal::too_slow(&address, self.opening.connect_ms.into()));
+        let address = self.options.address.to_string();
+        if self.phase.deadline_ms().is_some_and(|deadline_ms| now_ms >= deadline_ms) {
+            return self.fail(Refusal::too_slow(&address, self.options.connect_ms.into()));
         }
-        if self.pulse.is_lost(now_ms) {
+        if self.heartbeats.is_lost(now_ms) {
             let reason = format!("{address} missed its heartbeats");
             return self.fail(Refusal::Unreachable(reason));
         }
-        if self.ack_ms.is_some_and(|at| at <= now_ms) {
+        if self.ack_deadline_ms.is_some_and(|at| at <= now_ms) {
             self.writer.release();
         }
-        if self.pulse.is_due(now_ms) && self.writer.is_empty() {
+        if self.heartbeats.is_due(now_ms) && self.writer.is_empty() {
             self.writer.heartbeat();
         }
         self.progress();
     }
 
-    /// Returns the time by which [`Session::tick`] must be called, or `None` if no timer is
+    /// Returns the time by which [`AmqpSession::tick`] must be called, or `None` if no timer is
     /// pending.
     pub fn next_tick_ms(&self) -> Option<u64> {
         if self.is_over() {
             return None;
         }
-        [self.pulse.next_ms(), self.phase.next_ms(), self.ack_ms].into_iter().flatten().min()
+        [self.heartbeats.next_ms(), self.phase.next_ms(), self.ack_deadline_ms].into_iter().flatten().min()
     }
 
     /// Returns whether the final event has been queued, even if the host has not taken it yet.
     pub fn is_over(&self) -> bool {
-        matches!(self.phase, Phase::Over)
+        matches!(self.phase, SessionPhase::Over)
     }
 
-    fn ask(&mut self, number: u16, request: Request, class: AMQPClass) {
+    fn send_request(&mut self, number: u16, request: AmqpRequest, class: AMQPClass) {
         self.writer.method(number, class);
-        self.asked[index(number)].push_back(request);
+        self.pending_requests[index(number)].push_back(request);
     }
 
     /// Advances the handshake and the `anyone` consumer, and emits new publish outcomes.
@@ -348,9 +356,9 @@ impl Session {
         if self.is_over() {
             return;
         }
-        self.go_on_opening();
-        if matches!(self.phase, Phase::Ready) {
-            self.go_on_with_anyone();
+        self.advance_handshake();
+        if matches!(self.phase, SessionPhase::Ready) {
+            self.advance_anyone();
         }
         let settled = self.outbox.settled();
         if settled.is_empty() {
@@ -363,27 +371,27 @@ impl Session {
     }
 
     fn write_frames(&mut self) {
-        if matches!(self.phase, Phase::Ready) && self.blocked.is_none() {
+        if matches!(self.phase, SessionPhase::Ready) && self.blocked.is_none() {
             self.outbox.write(&mut self.writer);
             self.progress();
         }
     }
 
-    fn say_goodbye(&mut self) {
+    fn send_close(&mut self) {
         let close = connection::Close { reply_code: SUCCESS, reply_text: "done".into(), class_id: 0, method_id: 0 };
         self.writer.method(CONNECTION, AMQPClass::Connection(connection::AMQPMethod::Close(close)));
     }
 
     fn on_fault(&mut self, reason: &str) {
-        let address = self.opening.address.to_string();
+        let address = self.options.address.to_string();
         match self.phase {
-            Phase::Greeting { .. } => self.fail(HINTS.no_amqp(&address)),
+            SessionPhase::AwaitingStart { .. } => self.fail(HINTS.no_amqp(&address)),
             _ => self.fail(Refusal::Unreachable(format!("{address} violated the AMQP 0-9-1 protocol: {reason}"))),
         }
     }
 
-    fn fail(&mut self, refusal: Refusal) {
-        self.end(match refusal {
+    fn fail(&mut self, error: Refusal) {
+        self.end(match error {
             Refusal::Refused(reason) => SessionEvent::Refused(reason),
             Refusal::Unreachable(reason) => SessionEvent::Broken(reason),
         });
@@ -399,8 +407,8 @@ impl Session {
             self.events.push_back(SessionEvent::Settled(settled));
         }
         self.events.push_back(last);
-        self.phase = Phase::Over;
-        self.reader = Reader::new(FRAME_BYTES_MAX);
+        self.phase = SessionPhase::Over;
+        self.reader = AmqpFrameReader::new(FRAME_BYTES_MAX);
     }
 
     /// Discards queued deliveries, which can no longer be acknowledged once the connection closes.

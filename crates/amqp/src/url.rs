@@ -15,7 +15,7 @@ fn without_password(text: &str) -> String {
     let authority = &rest[..rest.find(|c: char| "/?#".contains(c) || c.is_whitespace()).unwrap_or(rest.len())];
     let is_broker = scheme.is_empty() || scheme.ends_with("amqp://") || scheme.ends_with("amqps://");
     if is_broker || authority.contains('@') || !ends_with_port(authority) {
-        let Some((who, place)) = rest.rsplit_once('@') else {
+        let Some((credentials, host)) = rest.rsplit_once('@') else {
             // Without an `@`, `a:b` is either `host:port` or `user:password` with the host missing.
             let (bare, after) = rest.split_at(authority.trim_end_matches([':', ',', '.', ')', '`', '"']).len());
             return match bare.split_once(':').filter(|_| !scheme.is_empty() && !ends_with_port(bare)) {
@@ -23,8 +23,8 @@ fn without_password(text: &str) -> String {
                 None => text.to_owned(),
             };
         };
-        return match who.split_once(':') {
-            Some((user, _)) => format!("{scheme}{user}:***@{place}"),
+        return match credentials.split_once(':') {
+            Some((user, _)) => format!("{scheme}{user}:***@{host}"),
             None => text.to_owned(),
         };
     }
@@ -38,9 +38,9 @@ fn without_password(text: &str) -> String {
 pub fn has_bare_separator(url: &str) -> bool {
     let rest = url.split_once(SLASHES).map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
-    let behind = rest[authority.len()..].rsplit_once('@').map(|(_, place)| place);
+    let behind = rest[authority.len()..].rsplit_once('@').map(|(_, host)| host);
     // A vhost may contain an `@` too, but then no port or path follows it.
-    !authority.contains('@') && authority.contains(':') && behind.is_some_and(|place| place.contains([':', '/']))
+    !authority.contains('@') && authority.contains(':') && behind.is_some_and(|host| host.contains([':', '/']))
 }
 
 /// The separator between a URL's scheme and its authority.
@@ -58,7 +58,7 @@ mod tests {
     use super::{has_bare_separator, masked};
 
     #[test]
-    fn a_password_that_would_be_taken_for_a_path_is_noticed() {
+    fn unencoded_separator_in_password_is_detected() {
         for url in
             ["amqp://guest:/secret@h:5672/", "amqp://guest:12/34@h/", "amqp://guest:a?b@h:1", "amqps://u:#@h:1/v"]
         {
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_hidden_and_the_rest_is_shown() {
+    fn only_passwords_are_masked() {
         for (text, shown) in [
             ("amqp://me:secret@host:5673/vhost", "amqp://me:***@host:5673/vhost"),
             ("amqp://me@host/", "amqp://me@host/"),
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_a_password_holds_is_hidden() {
+    fn passwords_with_special_characters_are_masked() {
         for password in ["s3cret", "Xk3/VZ=", "a b", "a#b?c", "p@ss", "%", "a:b", "http://x@y:z", "\n", "7/7"] {
             for scheme in ["amqp", "amqps"] {
                 let shown = masked(&format!("{scheme}://me:{password}@host:1/v"));

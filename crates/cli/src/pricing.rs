@@ -3,5 +3,5 @@
 mod bill;
 mod price;
 
-pub use bill::Bill;
-pub use price::{Architecture, FREE_GB_S, FREE_REQUESTS, MONTH_S, Prices, Use};
+pub use bill::LambdaBill;
+pub use price::{BillableUsage, FREE_GB_S, FREE_REQUESTS, LambdaArchitecture, MONTH_S, Prices};

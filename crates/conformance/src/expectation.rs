@@ -5,8 +5,8 @@ use anyhow::{Context, Result, bail, ensure};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::http::Answer;
-use crate::step::Ask;
+use crate::http::TestResponse;
+use crate::step::CheckResponse;
 use crate::text::{Text, Variables};
 
 /// The error codes that docs/reference/http-api.md defines for each HTTP status.
@@ -25,43 +25,45 @@ pub const CODES: [(u16, &[&str]); 11] = [
 ];
 
 /// Error codes that a host may return without involving a replica.
-const HOST_MADE: [&str; 5] = ["no_replica", "too_many_waits", "body_too_large", "foreign_origin", "foreign_host"];
+const HOST_ERROR_CODES: [&str; 5] =
+    ["no_replica", "too_many_waits", "body_too_large", "foreign_origin", "foreign_host"];
 
 /// Checks the rules that apply to every response, regardless of the scenario.
 ///
 /// `dayfly-replica` must be present, and equal to `replica` if that is given. Header names must be
 /// lower case, errors must use the standard format, and a success must have a JSON or empty body.
-pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
-    let named = answer.header("dayfly-replica");
-    let host_made = || json_body(answer).is_ok_and(|body| HOST_MADE.iter().any(|code| body["error"]["code"] == *code));
+pub fn check_form(response: &TestResponse, replica: Option<&str>) -> Result<()> {
+    let named = response.header("dayfly-replica");
+    let is_host_error =
+        || json_body(response).is_ok_and(|body| HOST_ERROR_CODES.iter().any(|code| body["error"]["code"] == *code));
     let fits = match named {
         Some(named) => replica.is_none_or(|replica| replica == named),
-        None => host_made(),
+        None => is_host_error(),
     };
     ensure!(fits, "dayfly-replica is {named:?} instead of {:?}", replica.unwrap_or("a name"));
-    for (name, _) in &answer.headers {
+    for (name, _) in &response.headers {
         ensure!(!name.bytes().any(|byte| byte.is_ascii_uppercase()), "the header name {name:?} is not in lower case");
     }
     ensure!(
-        matches!(answer.header("dayfly-complete"), None | Some("false")),
+        matches!(response.header("dayfly-complete"), None | Some("false")),
         "dayfly-complete is {:?}",
-        answer.header("dayfly-complete")
+        response.header("dayfly-complete")
     );
     ensure!(
-        answer.header("dayfly-lease").is_none(),
+        response.header("dayfly-lease").is_none(),
         "the host forwarded an internal response (with a dayfly-lease header) to the client"
     );
-    if matches!(answer.status, 204 | 304) {
-        ensure!(answer.body.is_empty(), "{} with a body", answer.status);
+    if matches!(response.status, 204 | 304) {
+        ensure!(response.body.is_empty(), "{} with a body", response.status);
         return Ok(());
     }
-    let body = json_body(answer)?;
-    if answer.status < 400 {
-        ensure!(answer.status == 200, "the API does not define status {}", answer.status);
+    let body = json_body(response)?;
+    if response.status < 400 {
+        ensure!(response.status == 200, "the API does not define status {}", response.status);
         return Ok(());
     }
-    let Some((_, codes)) = CODES.iter().find(|(status, _)| *status == answer.status) else {
-        bail!("the API does not define status {}", answer.status)
+    let Some((_, codes)) = CODES.iter().find(|(status, _)| *status == response.status) else {
+        bail!("the API does not define status {}", response.status)
     };
     let members = body.as_object().filter(|body| body.len() == 1).and_then(|body| body.get("error")?.as_object());
     let error = members
@@ -69,66 +71,66 @@ pub fn check_form(answer: &Answer, replica: Option<&str>) -> Result<()> {
         .context("the error body is not of the form {error: {code, message}}")?;
     let code = error.get("code").and_then(Value::as_str).context("no error code")?;
     let message = error.get("message").and_then(Value::as_str).context("no error message")?;
-    ensure!(codes.contains(&code), "the API does not define the error code {code:?} for status {}", answer.status);
+    ensure!(codes.contains(&code), "the API does not define the error code {code:?} for status {}", response.status);
     ensure!(!message.trim().is_empty(), "the message is empty");
-    ensure!(answer.header("dayfly-context").is_none(), "an error response must not have a dayfly-context header");
-    if answer.status == 405 {
-        ensure!(answer.header("allow").is_some(), "405 without `allow`");
+    ensure!(response.header("dayfly-context").is_none(), "an error response must not have a dayfly-context header");
+    if response.status == 405 {
+        ensure!(response.header("allow").is_some(), "405 without `allow`");
     }
     if matches!(code, "not_yet" | "busy") {
-        ensure!(answer.header("retry-after") == Some("1"), "503 without `retry-after: 1`");
+        ensure!(response.header("retry-after") == Some("1"), "503 without `retry-after: 1`");
     }
     Ok(())
 }
 
 /// Parses the response body as JSON, after checking its content type.
-pub fn json_body(answer: &Answer) -> Result<Value> {
-    let kind = answer.header("content-type");
+pub fn json_body(response: &TestResponse) -> Result<Value> {
+    let kind = response.header("content-type");
     ensure!(kind == Some("application/json"), "content-type is {kind:?}");
-    serde_json::from_slice(&answer.body).context("the body is not valid JSON")
+    serde_json::from_slice(&response.body).context("the body is not valid JSON")
 }
 
 /// Checks a response against the status, headers and body that a step expects.
-pub fn check(ask: &Ask, path: &str, answer: &Answer, variables: &Variables) -> Result<()> {
-    ensure!(answer.status == ask.status, "status {} instead of {}", answer.status, ask.status);
-    for (name, expected) in &ask.shows {
-        let shown = answer.header(name).with_context(|| format!("the header {name} is missing or repeated"))?;
+pub fn check(step: &CheckResponse, path: &str, response: &TestResponse, variables: &Variables) -> Result<()> {
+    ensure!(response.status == step.status, "status {} instead of {}", response.status, step.status);
+    for (name, expected) in &step.shows {
+        let shown = response.header(name).with_context(|| format!("the header {name} is missing or repeated"))?;
         let expected = expected.string(variables)?;
         ensure!(expected == "*" || shown == expected, "header {name} is {shown:?} instead of {expected:?}");
     }
-    for name in &ask.lacks {
-        let has = answer.headers.iter().any(|(other, _)| other.eq_ignore_ascii_case(name));
+    for name in &step.lacks {
+        let has = response.headers.iter().any(|(other, _)| other.eq_ignore_ascii_case(name));
         ensure!(!has, "unexpected header {name}");
     }
-    if let Some(code) = &ask.error {
-        let body = json_body(answer)?;
+    if let Some(code) = &step.error {
+        let body = json_body(response)?;
         ensure!(body["error"]["code"] == code.as_str(), "code {} instead of {code:?}", body["error"]["code"]);
         let message = body["error"]["message"].as_str().unwrap_or_default();
-        let begin = ask.message.as_deref().unwrap_or_default();
+        let begin = step.message.as_deref().unwrap_or_default();
         ensure!(message.starts_with(begin), "the message {message:?} does not begin with {begin:?}");
     }
-    if let Some(value) = &ask.value {
-        check_value(path, answer, &[parse(value, variables)?])?;
+    if let Some(value) = &step.value {
+        check_value(path, response, &[parse(value, variables)?])?;
     }
-    if !ask.one_of.is_empty() {
-        let values: Vec<_> = ask.one_of.iter().map(|value| parse(value, variables)).collect::<Result<_>>()?;
-        check_value(path, answer, &values)?;
+    if !step.one_of.is_empty() {
+        let values: Vec<_> = step.one_of.iter().map(|value| parse(value, variables)).collect::<Result<_>>()?;
+        check_value(path, response, &values)?;
     }
-    if let Some(expected) = &ask.json {
-        let (body, expected) = (json_body(answer)?, parse(expected, variables)?);
+    if let Some(expected) = &step.json {
+        let (body, expected) = (json_body(response)?, parse(expected, variables)?);
         ensure!(body == expected, "the body is {body} instead of {expected}");
     }
-    if let Some(expected) = &ask.has {
-        let (body, expected) = (json_body(answer)?, parse(expected, variables)?);
-        ensure!(holds(&body, &expected), "the body is {body}, which does not contain all of {expected}");
+    if let Some(expected) = &step.has {
+        let (body, expected) = (json_body(response)?, parse(expected, variables)?);
+        ensure!(contains_json(&body, &expected), "the body is {body}, which does not contain all of {expected}");
     }
-    for (pointer, least) in &ask.at_least {
-        let number = number_at(answer, pointer)?;
-        ensure!(number >= *least, "{pointer} is {number}, less than {least}");
+    for (pointer, min) in &step.at_least {
+        let number = number_at(response, pointer)?;
+        ensure!(number >= *min, "{pointer} is {number}, less than {min}");
     }
-    for (pointer, most) in &ask.at_most {
-        let number = number_at(answer, pointer)?;
-        ensure!(number <= *most, "{pointer} is {number}, more than {most}");
+    for (pointer, max) in &step.at_most {
+        let number = number_at(response, pointer)?;
+        ensure!(number <= *max, "{pointer} is {number}, more than {max}");
     }
     Ok(())
 }
@@ -138,17 +140,17 @@ fn parse(text: &Text, variables: &Variables) -> Result<Value> {
     serde_json::from_str(&text).with_context(|| format!("the scenario's expected value is not valid JSON: {text}"))
 }
 
-fn number_at(answer: &Answer, pointer: &str) -> Result<u64> {
-    let body = json_body(answer)?;
+fn number_at(response: &TestResponse, pointer: &str) -> Result<u64> {
+    let body = json_body(response)?;
     body.pointer(pointer).and_then(Value::as_u64).with_context(|| format!("no number at {pointer} in {body}"))
 }
 
 /// Checks that the response for a key or view contains one of `values`. The name and type must
 /// match `path`, and the only other field allowed is a key's `expires_at`.
-fn check_value(path: &str, answer: &Answer, values: &[Value]) -> Result<()> {
+fn check_value(path: &str, response: &TestResponse, values: &[Value]) -> Result<()> {
     let path = path.split('?').next().unwrap_or_default();
     if let Some(view) = path.strip_prefix("/v1/views/") {
-        let body = json_body(answer)?;
+        let body = json_body(response)?;
         let expected: Vec<_> =
             values.iter().map(|value| json!({"view": percent_decode(view), "value": value})).collect();
         ensure!(expected.contains(&body), "the body is {body} instead of {}", Value::from(expected));
@@ -158,7 +160,7 @@ fn check_value(path: &str, answer: &Answer, values: &[Value]) -> Result<()> {
         .strip_prefix("/v1/data/")
         .and_then(|rest| rest.split_once('/'))
         .context("`value` requires a path of the form /v1/data/{type}/{key}")?;
-    let body = json_body(answer)?;
+    let body = json_body(response)?;
     let members = body.as_object().context("the body is not a JSON object")?;
     let known = members.keys().all(|name| matches!(&**name, "key" | "type" | "value" | "expires_at"));
     ensure!(known && members.len() >= 3, "expected exactly the fields key, type and value in {body}");
@@ -173,10 +175,10 @@ fn check_value(path: &str, answer: &Answer, values: &[Value]) -> Result<()> {
 
 /// Returns whether `body` contains `expected`. Objects are matched recursively and may have extra
 /// fields. All other values must be equal.
-fn holds(body: &Value, expected: &Value) -> bool {
+fn contains_json(body: &Value, expected: &Value) -> bool {
     match (body, expected) {
         (Value::Object(body), Value::Object(expected)) => {
-            expected.iter().all(|(name, value)| body.get(name).is_some_and(|found| holds(found, value)))
+            expected.iter().all(|(name, value)| body.get(name).is_some_and(|found| contains_json(found, value)))
         }
         _ => body == expected,
     }
@@ -199,42 +201,42 @@ pub fn percent_encode(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn answer(status: u16, body: &str) -> Answer {
+    fn response(status: u16, body: &str) -> TestResponse {
         let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
         let headers = vec![header("dayfly-replica", "a"), header("content-type", "application/json")];
-        Answer { status, headers, body: body.as_bytes().to_vec() }
+        TestResponse { status, headers, body: body.as_bytes().to_vec() }
     }
 
     #[test]
-    fn the_form_is_checked() {
+    fn response_format_is_checked() {
         let error = r#"{"error":{"code":"bad_key","message":"give a key"}}"#;
-        assert!(check_form(&answer(400, error), Some("a")).is_ok());
-        assert!(check_form(&answer(400, error), Some("b")).is_err(), "another replica");
-        assert!(check_form(&answer(422, error), Some("a")).is_err(), "a code of another status");
-        assert!(check_form(&answer(418, error), Some("a")).is_err(), "a status that the API does not define");
+        assert!(check_form(&response(400, error), Some("a")).is_ok());
+        assert!(check_form(&response(400, error), Some("b")).is_err(), "another replica");
+        assert!(check_form(&response(422, error), Some("a")).is_err(), "a code of another status");
+        assert!(check_form(&response(418, error), Some("a")).is_err(), "a status that the API does not define");
         assert!(
-            check_form(&answer(503, r#"{"error":{"code":"busy","message":"x"}}"#), Some("a")).is_err(),
+            check_form(&response(503, r#"{"error":{"code":"busy","message":"x"}}"#), Some("a")).is_err(),
             "no retry-after"
         );
-        assert!(check_form(&answer(400, r#"{"error":{"code":"bad_key","message":" "}}"#), Some("a")).is_err());
-        assert!(check_form(&answer(200, "{"), Some("a")).is_err(), "no JSON");
+        assert!(check_form(&response(400, r#"{"error":{"code":"bad_key","message":" "}}"#), Some("a")).is_err());
+        assert!(check_form(&response(200, "{"), Some("a")).is_err(), "no JSON");
     }
 
     #[test]
     fn values_are_compared_exactly() {
-        let one = answer(200, r#"{"key":"a/b","type":"gset","value":[1.0]}"#);
+        let one = response(200, r#"{"key":"a/b","type":"gset","value":[1.0]}"#);
         let path = "/v1/data/gset/a%2Fb";
         assert!(check_value(path, &one, &[json!([1.0])]).is_ok());
         assert!(check_value(path, &one, &[json!([1])]).is_err(), "1 and 1.0 differ");
         assert!(check_value("/v1/data/gset/a", &one, &[json!([1.0])]).is_err(), "another key");
-        let more = answer(200, r#"{"key":"a/b","type":"gset","value":[1.0],"more":1}"#);
+        let more = response(200, r#"{"key":"a/b","type":"gset","value":[1.0],"more":1}"#);
         assert!(check_value(path, &more, &[json!([1.0])]).is_err(), "an unexpected field");
-        assert!(holds(&json!({"a": {"b": 1, "c": 2}}), &json!({"a": {"b": 1}})));
-        assert!(!holds(&json!({"a": {"b": 1}}), &json!({"a": {"b": 2}})));
+        assert!(contains_json(&json!({"a": {"b": 1, "c": 2}}), &json!({"a": {"b": 1}})));
+        assert!(!contains_json(&json!({"a": {"b": 1}}), &json!({"a": {"b": 2}})));
     }
 
     #[test]
-    fn percent_coding_is_its_own_inverse() {
+    fn percent_encoding_round_trips() {
         let text = "a/b c%ü";
         assert_eq!(percent_decode(&percent_encode(text)), text);
     }

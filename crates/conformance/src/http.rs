@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// An HTTP request that a scenario or test sends to a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Request {
+pub struct TestRequest {
     /// The HTTP method, such as `GET` or `POST`.
     pub method: String,
     /// The path, percent-encoded.
@@ -18,7 +18,7 @@ pub struct Request {
     pub body: Vec<u8>,
 }
 
-impl Request {
+impl TestRequest {
     /// Returns the request target: the path, followed by the query string if there is one.
     pub fn target(&self) -> String {
         if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query) }
@@ -27,7 +27,7 @@ impl Request {
 
 /// An HTTP response, as received by a test client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct TestResponse {
     /// The HTTP status code.
     pub status: u16,
     /// Header names and values, with the names in their original case.
@@ -36,7 +36,7 @@ pub struct Answer {
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl TestResponse {
     /// Returns the value of the header `name`, or `None` if it is missing or repeated.
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut values = self.headers.iter().filter(|(other, _)| other.eq_ignore_ascii_case(name));

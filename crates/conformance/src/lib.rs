@@ -3,12 +3,12 @@
 //! Tests run the scenarios against the core and against each host, and `dayfly conformance` runs
 //! them against a live deployment. This crate does not depend on the core or on any host.
 
-pub mod act;
+pub mod backend;
+pub mod control;
+pub mod embedded;
+pub mod executor;
 pub mod expectation;
 pub mod http;
-pub mod player;
 pub mod scenario;
-pub mod shipped;
-pub mod stage;
 pub mod step;
 pub mod text;

@@ -10,15 +10,15 @@ use std::{fs, iter, mem};
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
-use crate::act::Settings;
-use crate::step::Step;
+use crate::control::ScenarioSettings;
+use crate::step::ScenarioStep;
 
 /// Maximum number of steps in a scenario, after `repeat` blocks are expanded.
 pub const STEPS_MAX: usize = 100_000;
 
 /// A parsed conformance scenario.
 #[derive(Clone, Debug)]
-pub struct Scenario {
+pub struct ConformanceScenario {
     /// The scenario's name, which is unique in the suite and consists of `a-z`, `0-9` and `_`.
     pub name: String,
     /// One-line description of the behavior that the scenario checks.
@@ -28,21 +28,21 @@ pub struct Scenario {
     /// Name of the file that defines the scenario, without its directory.
     pub file: String,
     /// Default settings for all replicas. A `start` step can override them.
-    pub config: Settings,
+    pub config: ScenarioSettings,
     /// Whether the scenario requires each replica label to keep the same writer id throughout.
     pub one_writer: bool,
     /// Number of seeds to run with on a virtual-time backend. The first seed uses uniform delays,
     /// and the others reorder frames in flight.
     pub seeds: Option<u64>,
     /// The steps in execution order, with `repeat` blocks expanded.
-    pub steps: Vec<Line>,
+    pub steps: Vec<SourceStep>,
 }
 
 /// A parsed step, together with its source text for error messages.
 #[derive(Clone, Debug)]
-pub struct Line {
+pub struct SourceStep {
     /// The step to execute.
-    pub step: Step,
+    pub step: ScenarioStep,
     /// The step's TOML fields on one line, truncated if long.
     pub text: String,
 }
@@ -61,7 +61,7 @@ struct ScenarioTable {
     #[serde(default)]
     proves: Vec<String>,
     #[serde(default)]
-    config: Settings,
+    config: ScenarioSettings,
     #[serde(default)]
     one_writer: bool,
     seeds: Option<u64>,
@@ -87,50 +87,56 @@ fn usual_index() -> String {
 
 /// Reads all scenario files in a directory, sorted by file name. Fails if a file is invalid or two
 /// scenarios have the same name.
-pub fn read_folder(folder: &Path) -> Result<Vec<Scenario>> {
-    let entries =
-        fs::read_dir(folder).with_context(|| format!("cannot read the scenario directory {}", folder.display()))?;
+pub fn read_directory(directory: &Path) -> Result<Vec<ConformanceScenario>> {
+    let entries = fs::read_dir(directory)
+        .with_context(|| format!("cannot read the scenario directory {}", directory.display()))?;
     let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<Result<_>>()?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "toml"));
     files.sort();
-    let mut scenarios: Vec<Scenario> = Vec::new();
+    let mut scenarios: Vec<ConformanceScenario> = Vec::new();
     for file in files {
         let text = fs::read_to_string(&file).with_context(|| file.display().to_string())?;
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         for scenario in parse(&text, &name).with_context(|| format!("in {name}"))? {
-            if let Some(twin) = scenarios.iter().find(|other| other.name == scenario.name) {
-                bail!("the scenario {} is defined in both {} and {name}", scenario.name, twin.file);
+            if let Some(duplicate) = scenarios.iter().find(|other| other.name == scenario.name) {
+                bail!("the scenario {} is defined in both {} and {name}", scenario.name, duplicate.file);
             }
             scenarios.push(scenario);
         }
     }
-    ensure!(!scenarios.is_empty(), "no scenarios in {}", folder.display());
+    ensure!(!scenarios.is_empty(), "no scenarios in {}", directory.display());
     Ok(scenarios)
 }
 
 /// Parses the scenarios in `text`, which is the content of the file named `file`.
-pub fn parse(text: &str, file: &str) -> Result<Vec<Scenario>> {
+pub fn parse(text: &str, file: &str) -> Result<Vec<ConformanceScenario>> {
     let tables: ScenarioFile = toml::from_str(text)?;
     tables.scenario.into_iter().map(|table| resolve(table, file)).collect()
 }
 
-fn resolve(mut table: ScenarioTable, file: &str) -> Result<Scenario> {
+fn resolve(mut table: ScenarioTable, file: &str) -> Result<ConformanceScenario> {
     let name = mem::take(&mut table.name);
-    let proper = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
-    ensure!(!name.is_empty() && name.bytes().all(proper), "{name:?}: a scenario name must consist of a-z, 0-9 and _");
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'_';
+    ensure!(
+        !name.is_empty() && name.bytes().all(is_allowed),
+        "{name:?}: a scenario name must consist of a-z, 0-9 and _"
+    );
     ensure!(!table.checks.is_empty() && !table.checks.contains('\n'), "{name}: `checks` must be one non-empty line");
     ensure!(table.seeds.is_none_or(|seeds| (1..=100).contains(&seeds)), "{name}: `seeds` must be from 1 to 100");
     let mut flat = Vec::new();
     unroll(mem::take(&mut table.steps), &mut flat).with_context(|| name.clone())?;
     let read = |(number, table): (usize, toml::Table)| {
         let text = outline(&table);
-        let step = Step::parse(table).with_context(|| format!("{name}: step {number}: {text}"))?;
-        Ok(Line { step, text })
+        let step = ScenarioStep::parse(table).with_context(|| format!("{name}: step {number}: {text}"))?;
+        Ok(SourceStep { step, text })
     };
-    let steps: Vec<Line> = iter::zip(1.., flat).map(read).collect::<Result<_>>()?;
-    ensure!(steps.iter().any(|line| line.step.looks()), "{name}: no step checks anything, so the scenario cannot fail");
+    let steps: Vec<SourceStep> = iter::zip(1.., flat).map(read).collect::<Result<_>>()?;
+    ensure!(
+        steps.iter().any(|line| line.step.is_assertion()),
+        "{name}: no step checks anything, so the scenario cannot fail"
+    );
     let ScenarioTable { checks, proves, config, one_writer, seeds, .. } = table;
-    Ok(Scenario { name, checks, proves, file: file.to_owned(), config, one_writer, seeds, steps })
+    Ok(ConformanceScenario { name, checks, proves, file: file.to_owned(), config, one_writer, seeds, steps })
 }
 
 fn outline(table: &toml::Table) -> String {
@@ -182,7 +188,7 @@ fn substitute(value: &mut toml::Value, index: &str, number: &str) {
 mod tests {
     use super::*;
 
-    fn with_steps(steps: &str) -> Result<Vec<Scenario>> {
+    fn with_steps(steps: &str) -> Result<Vec<ConformanceScenario>> {
         parse(&format!("[[scenario]]\nname = 'x'\nchecks = 'y'\nsteps = [{steps}]"), "test")
     }
 
@@ -196,9 +202,9 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_is_an_error() {
-        let looks = "{ settle = 1 }";
-        assert!(with_steps(looks).is_ok());
+    fn invalid_steps_and_unknown_fields_are_rejected() {
+        let check = "{ settle = 1 }";
+        assert!(with_steps(check).is_ok());
         for step in [
             "{ start = 'a', colour = 'red' }",
             "{ dance = 'a' }",
@@ -208,7 +214,7 @@ mod tests {
             "{ get = '/', to = 'a', status = 200 }",
             "{ start = 'a', config = { colours = 3 } }",
         ] {
-            assert!(with_steps(&format!("{step}, {looks}")).is_err(), "{step}");
+            assert!(with_steps(&format!("{step}, {check}")).is_err(), "{step}");
         }
         assert!(with_steps("{ start = 'a' }").is_err(), "a scenario without any check");
         assert!(parse("[[scenario]]\nname = 'x'\nchecks = 'y'\nsteps = []\nodd = 1", "test").is_err());

@@ -6,30 +6,30 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result, bail, ensure};
 use serde::Deserialize;
 
-use crate::act::Act;
+use crate::control::ControlStep;
 use crate::text::Text;
 
 /// A single step of a conformance scenario.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum ScenarioStep {
     /// Sends an HTTP request and checks the response.
-    Ask(Box<Ask>),
+    CheckResponse(Box<CheckResponse>),
     /// Controls a replica, the network or the broker.
-    Act(Box<Act>),
+    Control(Box<ControlStep>),
     /// Waits for the replicas to converge, then checks that they return the same data.
     Settle(Settle),
     /// Checks the member states that a replica reports.
-    Members(Members),
+    CheckMembers(CheckMembers),
     /// Compares the replicas' state digests immediately, without waiting for convergence.
-    Roots(Roots),
+    CheckDigests(CheckDigests),
     /// Checks how much traffic the broker has delivered since the last `mark` step.
-    Traffic(Traffic),
+    CheckTraffic(CheckTraffic),
 }
 
 /// An HTTP request and the expectations about its response.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Ask {
+pub struct CheckResponse {
     /// The HTTP method.
     pub method: String,
     /// The request path, including any query string.
@@ -100,7 +100,7 @@ pub struct Settle {
 /// Parameters of a `members` step, which checks the output of `/v1/members`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Members {
+pub struct CheckMembers {
     /// The expected state of each label: `awake`, `dormant` or `gone`. A replica that is missing
     /// from the member list counts as `gone`.
     #[serde(rename = "members")]
@@ -114,7 +114,7 @@ pub struct Members {
 /// Parameters of a `roots` step, which compares state digests.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Roots {
+pub struct CheckDigests {
     /// Labels of the replicas to compare.
     #[serde(rename = "roots")]
     pub labels: Vec<String>,
@@ -126,7 +126,7 @@ pub struct Roots {
 /// include only frame bodies.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Traffic {
+pub struct CheckTraffic {
     /// Label of the replica whose received frames are counted, or `*` for all replicas.
     #[serde(rename = "traffic")]
     pub to: String,
@@ -140,47 +140,47 @@ pub struct Traffic {
     pub frames_at_least: Option<u64>,
 }
 
-type Read = fn(toml::Table) -> Result<Step>;
+type StepParser = fn(toml::Table) -> Result<ScenarioStep>;
 
 /// The verbs that identify a step in TOML, each with its parser. A step must have exactly one verb.
-const VERBS: [(&str, Read); 30] = [
-    ("get", |table| asks(table, "get")),
-    ("post", |table| asks(table, "post")),
-    ("put", |table| asks(table, "put")),
-    ("delete", |table| asks(table, "delete")),
-    ("request", |table| asks(table, "request")),
-    ("start", |table| Ok(act(Act::Start(Box::new(table.try_into()?))))),
-    ("freeze", |table| Ok(act(Act::Freeze(table.try_into()?)))),
-    ("thaw", |table| Ok(act(Act::Thaw(table.try_into()?)))),
-    ("kill", |table| Ok(act(Act::Kill(table.try_into()?)))),
-    ("leave", |table| Ok(act(Act::Leave(table.try_into()?)))),
-    ("advance", |table| Ok(act(Act::Advance(table.try_into()?)))),
-    ("deliver", |table| Ok(act(Act::Deliver(table.try_into()?)))),
-    ("partition", |table| Ok(act(Act::Partition(table.try_into()?)))),
-    ("heal", |table| Ok(act(Act::Heal(table.try_into()?)))),
-    ("drop", |table| Ok(act(Act::Fault(table.try_into()?)))),
-    ("duplicate", |table| Ok(act(Act::Fault(table.try_into()?)))),
-    ("delay", |table| Ok(act(Act::Fault(table.try_into()?)))),
-    ("reorder", |table| Ok(act(Act::Reorder(table.try_into()?)))),
-    ("broker", |table| Ok(act(Act::Broker(table.try_into()?)))),
-    ("inject", |table| Ok(act(Act::Inject(table.try_into()?)))),
-    ("mangle", |table| Ok(act(Act::Mangle(table.try_into()?)))),
-    ("save", |table| Ok(act(Act::Save(table.try_into()?)))),
-    ("spoil", |table| Ok(act(Act::Spoil(table.try_into()?)))),
-    ("clock", |table| Ok(act(Act::Clock(table.try_into()?)))),
-    ("unbind", |table| Ok(act(Act::Unbind(table.try_into()?)))),
-    ("mark", |table| Ok(act(Act::Mark(table.try_into()?)))),
-    ("settle", |table| Ok(Step::Settle(table.try_into()?))),
-    ("members", |table| Ok(Step::Members(table.try_into()?))),
-    ("roots", |table| Ok(Step::Roots(table.try_into()?))),
-    ("traffic", |table| Ok(Step::Traffic(table.try_into()?))),
+const VERBS: [(&str, StepParser); 30] = [
+    ("get", |table| parse_request(table, "get")),
+    ("post", |table| parse_request(table, "post")),
+    ("put", |table| parse_request(table, "put")),
+    ("delete", |table| parse_request(table, "delete")),
+    ("request", |table| parse_request(table, "request")),
+    ("start", |table| Ok(act(ControlStep::StartReplica(Box::new(table.try_into()?))))),
+    ("freeze", |table| Ok(act(ControlStep::Freeze(table.try_into()?)))),
+    ("thaw", |table| Ok(act(ControlStep::Thaw(table.try_into()?)))),
+    ("kill", |table| Ok(act(ControlStep::Kill(table.try_into()?)))),
+    ("leave", |table| Ok(act(ControlStep::Leave(table.try_into()?)))),
+    ("advance", |table| Ok(act(ControlStep::AdvanceTime(table.try_into()?)))),
+    ("deliver", |table| Ok(act(ControlStep::Deliver(table.try_into()?)))),
+    ("partition", |table| Ok(act(ControlStep::Partition(table.try_into()?)))),
+    ("heal", |table| Ok(act(ControlStep::Heal(table.try_into()?)))),
+    ("drop", |table| Ok(act(ControlStep::DeliveryFault(table.try_into()?)))),
+    ("duplicate", |table| Ok(act(ControlStep::DeliveryFault(table.try_into()?)))),
+    ("delay", |table| Ok(act(ControlStep::DeliveryFault(table.try_into()?)))),
+    ("reorder", |table| Ok(act(ControlStep::Reorder(table.try_into()?)))),
+    ("broker", |table| Ok(act(ControlStep::SetBrokerMode(table.try_into()?)))),
+    ("inject", |table| Ok(act(ControlStep::Inject(table.try_into()?)))),
+    ("mangle", |table| Ok(act(ControlStep::Mangle(table.try_into()?)))),
+    ("save", |table| Ok(act(ControlStep::Save(table.try_into()?)))),
+    ("spoil", |table| Ok(act(ControlStep::CorruptCheckpoint(table.try_into()?)))),
+    ("clock", |table| Ok(act(ControlStep::ShiftClock(table.try_into()?)))),
+    ("unbind", |table| Ok(act(ControlStep::Unbind(table.try_into()?)))),
+    ("mark", |table| Ok(act(ControlStep::ResetTraffic(table.try_into()?)))),
+    ("settle", |table| Ok(ScenarioStep::Settle(table.try_into()?))),
+    ("members", |table| Ok(ScenarioStep::CheckMembers(table.try_into()?))),
+    ("roots", |table| Ok(ScenarioStep::CheckDigests(table.try_into()?))),
+    ("traffic", |table| Ok(ScenarioStep::CheckTraffic(table.try_into()?))),
 ];
 
-fn act(act: Act) -> Step {
-    Step::Act(Box::new(act))
+fn act(act: ControlStep) -> ScenarioStep {
+    ScenarioStep::Control(Box::new(act))
 }
 
-fn asks(mut table: toml::Table, verb: &str) -> Result<Step> {
+fn parse_request(mut table: toml::Table, verb: &str) -> Result<ScenarioStep> {
     ensure!(
         !table.contains_key("method"),
         "`method` is not allowed: use the method as the verb, or as the value of `request`"
@@ -193,27 +193,27 @@ fn asks(mut table: toml::Table, verb: &str) -> Result<Step> {
         table.insert("method".to_owned(), verb.to_uppercase().into());
         table.insert("path".to_owned(), target);
     }
-    let ask: Ask = table.try_into()?;
-    let looks_at_body = ask.value.is_some()
-        || !ask.one_of.is_empty()
-        || ask.json.is_some()
-        || ask.has.is_some()
-        || !ask.at_least.is_empty()
-        || !ask.at_most.is_empty();
-    ensure!((ask.status >= 400) == ask.error.is_some(), "`error` must be set if and only if `status` is 400 or more");
+    let step: CheckResponse = table.try_into()?;
+    let checks_body = step.value.is_some()
+        || !step.one_of.is_empty()
+        || step.json.is_some()
+        || step.has.is_some()
+        || !step.at_least.is_empty()
+        || !step.at_most.is_empty();
+    ensure!((step.status >= 400) == step.error.is_some(), "`error` must be set if and only if `status` is 400 or more");
     ensure!(
-        ask.status < 400 || !looks_at_body,
+        step.status < 400 || !checks_body,
         "check an error response with `error` and `message`, not with body expectations"
     );
-    ensure!(ask.status >= 400 || ask.message.is_none(), "`message` requires `error`");
+    ensure!(step.status >= 400 || step.message.is_none(), "`message` requires `error`");
     ensure!(
-        ask.method != "GET" || ask.status >= 304 || looks_at_body,
+        step.method != "GET" || step.status >= 304 || checks_body,
         "a successful GET must have an expectation about the response body"
     );
-    Ok(Step::Ask(Box::new(ask)))
+    Ok(ScenarioStep::CheckResponse(Box::new(step)))
 }
 
-impl Step {
+impl ScenarioStep {
     /// Parses and validates a step from its TOML table.
     pub fn parse(table: toml::Table) -> Result<Self> {
         let verbs: Vec<_> = VERBS.iter().filter(|(verb, _)| table.contains_key(*verb)).collect();
@@ -222,17 +222,21 @@ impl Step {
             bail!("a step must have exactly one of these verbs: {}", known.join(", "));
         };
         let step = read(table)?;
-        if let Self::Act(act) = &step {
+        if let Self::Control(act) = &step {
             act.check()?;
         }
         Ok(step)
     }
 
     /// Returns whether the step asserts a result. Every scenario needs at least one such step.
-    pub fn looks(&self) -> bool {
+    pub fn is_assertion(&self) -> bool {
         match self {
-            Self::Ask(_) | Self::Settle(_) | Self::Members(_) | Self::Roots(_) | Self::Traffic(_) => true,
-            Self::Act(act) => matches!(&**act, Act::Start(start) if start.refused.is_some()),
+            Self::CheckResponse(_)
+            | Self::Settle(_)
+            | Self::CheckMembers(_)
+            | Self::CheckDigests(_)
+            | Self::CheckTraffic(_) => true,
+            Self::Control(act) => matches!(&**act, ControlStep::StartReplica(start) if start.refused.is_some()),
         }
     }
 }

@@ -24,13 +24,13 @@ pub enum Text {
     /// A literal string, in which only variables are expanded.
     Plain(String),
     /// A list of pieces that are concatenated.
-    Pieces(Vec<Piece>),
+    Pieces(Vec<TextPiece>),
 }
 
 /// One element of a concatenated text template.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged, expecting = "a string, {each, times, join} or {hex}")]
-pub enum Piece {
+pub enum TextPiece {
     /// A literal string, in which only variables are expanded.
     Plain(String),
     /// A string that is repeated a given number of times.
@@ -82,7 +82,7 @@ impl Text {
     }
 }
 
-impl Piece {
+impl TextPiece {
     fn append(&self, out: &mut Vec<u8>, variables: &Variables) -> Result<()> {
         match self {
             Self::Plain(text) => out.extend_from_slice(expand(text, variables)?.as_bytes()),
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_put_together() {
+    fn pieces_are_concatenated() {
         let variables = Variables::from([("x".to_owned(), "ü".to_owned())]);
         let pieces = text("t = ['[', { each = '${x}{n}', times = 3, join = ',' }, { hex = 'ff00' }, ']']");
         assert_eq!(pieces.bytes(&variables).expect("bytes"), b"[\xc3\xbc0,\xc3\xbc1,\xc3\xbc2\xff\x00]");
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_malformed_is_refused() {
+    fn malformed_templates_are_rejected() {
         let none = Variables::new();
         assert!(text("t = '${gone}'").bytes(&none).is_err());
         assert!(text("t = '${open'").bytes(&none).is_err());

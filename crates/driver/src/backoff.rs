@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Initial and maximum delay between attempts to connect to the broker.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 /// Maximum reconnect delay for a replica that is about to freeze or leave and so has little time.
-const RETRY_MAX_IN_HASTE: Duration = Duration::from_secs(1);
+const URGENT_RETRY_MAX: Duration = Duration::from_secs(1);
 
 /// Exponential backoff with jitter.
 ///
@@ -24,13 +24,13 @@ impl Default for Backoff {
 }
 
 impl Backoff {
-    pub(crate) fn in_haste() -> Self {
-        Self { max: RETRY_MAX_IN_HASTE, ..Self::default() }
+    pub(crate) fn urgent() -> Self {
+        Self { max: URGENT_RETRY_MAX, ..Self::default() }
     }
 
     /// Returns the delay before the next attempt. `jitter` is a random number between 0 and 1.
-    pub fn pause(&mut self, chance: f64) -> Duration {
-        let pause = self.pause.mul_f64(0.5 + chance / 2.0);
+    pub fn pause(&mut self, jitter: f64) -> Duration {
+        let pause = self.pause.mul_f64(0.5 + jitter / 2.0);
         self.pause = (self.pause * 2).min(self.max);
         pause
     }

@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use dayfly_amqp::Source;
 
-use crate::answers::Answers;
 use crate::backoff::Backoff;
+use crate::drain::DrainProgress;
 use crate::frames::Frames;
-use crate::gathering::Gathering;
-use crate::host::{Effects, FrameId, Host, Now, Receipt, Timestamp, Verdict};
-use crate::messages::Messages;
-use crate::parked::Parked;
-use crate::parting::Parting;
+use crate::group_commit::GroupCommit;
+use crate::host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
+use crate::messages::IncomingMessages;
+use crate::parked::ParkedRequests;
 use crate::policy::{Grant, Lease, Policy};
+use crate::responses::PendingResponses;
 use crate::saves::Saves;
 use crate::task::Action;
 
@@ -34,27 +34,27 @@ const TICK_MIN: Duration = Duration::from_millis(1);
 
 /// The lifecycle phase of a replica.
 #[derive(Debug)]
-enum Phase {
+enum DriverPhase {
     /// The replica is suspended and does no work.
     Frozen,
     /// The replica waits for a broker connection before it wakes. `until` is the end of the coming
     /// awake period; `None` uses the period length from the policy.
-    Waking { until: Option<Duration>, patience: Duration },
+    Waking { until: Option<Duration>, timeout: Duration },
     /// The replica processes messages, ticks and requests.
     Awake,
     /// The replica is flushing its writes before it freezes or leaves.
-    Parting(Parting),
+    Draining(DrainProgress),
     /// The replica has left the cluster.
     Gone,
 }
 
 /// The state of the broker connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LinkState {
+enum ConnectionPhase {
     /// Disconnected. Holds the time of the next connection attempt.
     Down(Duration),
     /// A connection attempt is in progress.
-    Asked,
+    Connecting,
     Up,
 }
 
@@ -63,11 +63,11 @@ enum LinkState {
 #[derive(Debug)]
 struct CatchUp {
     /// Number of backlog messages not yet received.
-    left: usize,
+    remaining: usize,
     /// Deadline for processing the whole backlog.
     until: Duration,
     /// Time at which catching up stops unless another message arrives.
-    pause: Duration,
+    idle_deadline: Duration,
 }
 
 /// The state machine that decides what a host does next for one replica.
@@ -123,14 +123,14 @@ struct CatchUp {
 /// ```
 pub struct Driver<H: Host> {
     policy: Policy,
-    phase: Phase,
-    link: LinkState,
+    phase: DriverPhase,
+    link: ConnectionPhase,
     /// Whether the host has a connection or connection attempt that the driver has not yet closed.
     is_attached: bool,
     /// Whether a lost broker connection still has to be reported to the component.
     has_lost_link: bool,
     /// Whether a possible loss of the broker log still has to be reported to the component.
-    doubts_log: bool,
+    log_may_be_lost: bool,
     backoff: Backoff,
     /// Index of the next step to run in `STEPS`.
     step: usize,
@@ -142,7 +142,7 @@ pub struct Driver<H: Host> {
     is_quiet: bool,
     wants_log: bool,
     /// Whether the component has restarted with empty state and the host has yet to reconnect.
-    is_anew: bool,
+    has_restarted: bool,
 
     /// Whether the next effects come from a call to `lifecycle.tick`.
     is_ticking: bool,
@@ -153,16 +153,16 @@ pub struct Driver<H: Host> {
     /// Whether the last `wake` call happened while disconnected, so that no peer received it.
     is_unannounced: bool,
     /// Requested new end of the awake period, not yet passed to the component.
-    prolonged: Option<Duration>,
+    extend_until: Option<Duration>,
     /// Idle time after which an awake period granted by the platform ends early.
-    quiet: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// Wall-clock time before which idleness does not end the awake period.
     held_until: Duration,
     /// Time of the most recent request or incoming message.
     idle_since: Duration,
     /// After a component restart, how long to wait for a connection before reloading the
     /// checkpoint, as a deadline.
-    renewing: Option<Duration>,
+    reload_deadline: Option<Duration>,
     catch_up: Option<CatchUp>,
     is_reading_log: bool,
     wakes: u64,
@@ -172,16 +172,16 @@ pub struct Driver<H: Host> {
     is_calling: bool,
 
     frames: Frames,
-    answers: Answers<H::Answer>,
-    gathering: Gathering,
+    responses: PendingResponses<H::Answer>,
+    group_commit: GroupCommit,
     saves: Saves,
     // Inputs that have not been passed to the component yet.
     receipts: Vec<Receipt>,
-    messages: Messages<H>,
+    messages: IncomingMessages<H>,
     log: VecDeque<(Vec<H::Body>, bool)>,
     requests: VecDeque<H::Request>,
-    looks: VecDeque<H::Request>,
-    parked: Parked<H::Request>,
+    passive_requests: VecDeque<H::Request>,
+    parked: ParkedRequests<H::Request>,
 }
 
 impl<H: Host> Driver<H> {
@@ -189,11 +189,11 @@ impl<H: Host> Driver<H> {
     pub fn new(policy: Policy, now: Now) -> Self {
         Self {
             policy,
-            phase: Phase::Frozen,
-            link: LinkState::Down(now.steady),
+            phase: DriverPhase::Frozen,
+            link: ConnectionPhase::Down(now.steady),
             is_attached: false,
             has_lost_link: false,
-            doubts_log: false,
+            log_may_be_lost: false,
             backoff: Backoff::default(),
             step: 0,
             actions: VecDeque::new(),
@@ -201,31 +201,31 @@ impl<H: Host> Driver<H> {
             serves_anyone: false,
             is_quiet: false,
             wants_log: false,
-            is_anew: false,
+            has_restarted: false,
             is_ticking: false,
             tick_after: Duration::ZERO,
             awake_until: None,
             is_unannounced: false,
-            prolonged: None,
-            quiet: None,
+            extend_until: None,
+            idle_timeout: None,
             held_until: Duration::ZERO,
             idle_since: now.steady,
-            renewing: None,
+            reload_deadline: None,
             catch_up: None,
             is_reading_log: false,
             wakes: 0,
             unsent: 0,
             is_calling: false,
             frames: Frames::default(),
-            answers: Answers::default(),
-            gathering: Gathering::default(),
+            responses: PendingResponses::default(),
+            group_commit: GroupCommit::default(),
             saves: Saves::new(policy.save_every, now.steady),
             receipts: Vec::new(),
-            messages: Messages::default(),
+            messages: IncomingMessages::default(),
             log: VecDeque::new(),
             requests: VecDeque::new(),
-            looks: VecDeque::new(),
-            parked: Parked::default(),
+            passive_requests: VecDeque::new(),
+            parked: ParkedRequests::default(),
         }
     }
 
@@ -239,8 +239,8 @@ impl<H: Host> Driver<H> {
             Lease::Invoked { .. } => {}
             Lease::Granted { first, .. } => self.grant(first, now),
         }
-        if let Phase::Waking { patience, .. } = &mut self.phase {
-            *patience = now.steady;
+        if let DriverPhase::Waking { timeout, .. } = &mut self.phase {
+            *timeout = now.steady;
         }
     }
 
@@ -256,14 +256,14 @@ impl<H: Host> Driver<H> {
         self.is_quiet = effects.quiet;
         self.wants_log = effects.replay;
         if effects.started_anew {
-            self.is_anew = true;
+            self.has_restarted = true;
             // The previous incarnation never forwarded these messages. The broker requeues them
             // when the connection closes.
             self.messages.clear();
         }
         let done = self.messages.note_done(effects.done_with);
-        while let Some(answer) = self.messages.answered() {
-            self.actions.push_back(Action::Answer(answer));
+        while let Some(response) = self.messages.pop_response() {
+            self.actions.push_back(Action::Answer(response));
         }
         let served = std::mem::replace(&mut self.serves_anyone, effects.serve_anyone);
         let is_linked = self.is_linked();
@@ -297,32 +297,35 @@ impl<H: Host> Driver<H> {
     /// Reports that the broker connection is established. `backlog` is the number of inbox messages
     /// to process before serving requests.
     pub fn linked(&mut self, backlog: usize, now: Now) {
-        self.link = LinkState::Up;
+        self.link = ConnectionPhase::Up;
         self.is_attached = true;
         let until = now.steady + CATCH_UP_MAX;
-        self.catch_up =
-            (backlog > 0).then_some(CatchUp { left: backlog, until, pause: now.steady + CATCH_UP_PAUSE_MAX });
+        self.catch_up = (backlog > 0).then_some(CatchUp {
+            remaining: backlog,
+            until,
+            idle_deadline: now.steady + CATCH_UP_PAUSE_MAX,
+        });
         if self.serves_anyone {
             self.actions.push_back(Action::ServeAnyone(true));
         }
-        if let Phase::Parting(parting) = &mut self.phase {
+        if let DriverPhase::Draining(drain) = &mut self.phase {
             // Repeat `suspend` or `leave`, so that the component immediately resends failed frames
             // and the announcement that no peer received.
-            (parting.is_told, parting.farewell_is_due) = (false, false);
+            (drain.is_notified, drain.needs_leave_message) = (false, false);
         }
     }
 
     /// Reports that the connection was lost or that a connection attempt failed. `jitter` is a
     /// random number between 0 and 1, used for the reconnect delay.
-    pub fn unlinked(&mut self, chance: f64, now: Now) {
+    pub fn unlinked(&mut self, jitter: f64, now: Now) {
         self.has_lost_link |= self.is_linked();
-        let pause = self.backoff.pause(chance);
-        self.forget_link(now.steady + pause);
+        let delay = self.backoff.pause(jitter);
+        self.forget_link(now.steady + delay);
         if self.policy.log_over_link {
             self.stop_reading();
         }
-        if let Phase::Parting(parting) = &mut self.phase {
-            parting.farewell_is_due = false;
+        if let DriverPhase::Draining(drain) = &mut self.phase {
+            drain.needs_leave_message = false;
         }
     }
 
@@ -336,13 +339,13 @@ impl<H: Host> Driver<H> {
     /// or the replica's previous inbox was missing on connect, or if the state was loaded from a
     /// directory.
     pub fn doubt_log(&mut self) {
-        self.doubts_log = true;
+        self.log_may_be_lost = true;
     }
 
     /// Drops per-connection state. The broker redelivers unprocessed messages, and frames in flight
     /// have an unknown outcome.
     fn forget_link(&mut self, retry_at: Duration) {
-        self.link = LinkState::Down(retry_at);
+        self.link = ConnectionPhase::Down(retry_at);
         self.frames.unlink();
         self.messages.unlink();
         self.catch_up = None;
@@ -354,16 +357,16 @@ impl<H: Host> Driver<H> {
     }
 
     /// Reports the broker's publish outcomes for frames.
-    pub fn settled(&mut self, outcomes: impl IntoIterator<Item = (FrameId, Verdict)>, now: Now) {
+    pub fn settled(&mut self, outcomes: impl IntoIterator<Item = (FrameId, BrokerOutcome)>, now: Now) {
         self.backoff.reset();
-        let receipts = outcomes.into_iter().filter_map(|(id, verdict)| self.frames.settle(id, verdict, now.steady));
+        let receipts = outcomes.into_iter().filter_map(|(id, outcome)| self.frames.settle(id, outcome, now.steady));
         self.receipts.extend(receipts);
     }
 
     /// Returns whether the replica accepts broker messages. Messages that arrive while it is
     /// suspending are ignored; the broker redelivers them after the freeze or to another replica.
     pub fn takes_messages(&self) -> bool {
-        matches!(self.phase, Phase::Awake | Phase::Waking { .. })
+        matches!(self.phase, DriverPhase::Awake | DriverPhase::Waking { .. })
     }
 
     /// Reports a message delivered from a queue. `tag` is the delivery tag used to acknowledge it.
@@ -373,7 +376,7 @@ impl<H: Host> Driver<H> {
             self.messages.deliver(source, tag, body);
             self.idle_since = now.steady;
             if let Some(catch_up) = &mut self.catch_up {
-                catch_up.pause = now.steady + CATCH_UP_PAUSE_MAX;
+                catch_up.idle_deadline = now.steady + CATCH_UP_PAUSE_MAX;
             }
         }
     }
@@ -400,14 +403,14 @@ impl<H: Host> Driver<H> {
     /// frozen replica drops the request.
     pub fn look(&mut self, request: H::Request) {
         if self.awake_until.is_some() {
-            self.looks.push_back(request);
+            self.passive_requests.push_back(request);
         }
     }
 
     /// Holds a response until the broker confirms frame `id`.
-    pub fn answer_after(&mut self, id: FrameId, answer: H::Answer, now: Now) {
-        self.answers.add(id, now.steady + self.policy.confirm, answer);
-        self.gathering.note_write();
+    pub fn respond_after(&mut self, id: FrameId, response: H::Answer, now: Now) {
+        self.responses.add(id, now.steady + self.policy.confirm, response);
+        self.group_commit.note_write();
     }
 
     /// Parks a request that [awaits a counter lease](crate::awaits_lease), to be retried whenever
@@ -429,16 +432,16 @@ impl<H: Host> Driver<H> {
 
     /// Drops the pending responses for which `is_wanted` returns `false`, such as those of
     /// disconnected clients.
-    pub fn retain_answers(&mut self, is_wanted: impl FnMut(&H::Answer) -> bool) {
-        self.answers.retain(is_wanted);
+    pub fn retain_responses(&mut self, is_wanted: impl FnMut(&H::Answer) -> bool) {
+        self.responses.retain(is_wanted);
     }
 
     /// Queues messages that the host received outside the driver's connection, and returns the
     /// response as an action once the component is done with them. A frozen replica drops them.
-    pub fn hand_in(&mut self, bodies: Vec<H::Body>, answer: H::Answer, now: Now) {
+    pub fn hand_in(&mut self, bodies: Vec<H::Body>, response: H::Answer, now: Now) {
         if self.awake_until.is_some() {
             self.idle_since = now.steady;
-            self.messages.hand_in(bodies, answer);
+            self.messages.inject(bodies, response);
         }
     }
 
@@ -447,15 +450,15 @@ impl<H: Host> Driver<H> {
     pub fn wake(&mut self, until_ms: Option<Timestamp>, now: Now) {
         let until = until_ms.map(Duration::from_millis);
         match &self.phase {
-            Phase::Frozen | Phase::Gone => {
-                if let LinkState::Down(_) = self.link {
-                    self.link = LinkState::Down(now.steady);
+            DriverPhase::Frozen | DriverPhase::Gone => {
+                if let ConnectionPhase::Down(_) = self.link {
+                    self.link = ConnectionPhase::Down(now.steady);
                     self.backoff = Backoff::default();
                 }
-                self.phase = Phase::Waking { until, patience: now.steady + BROKER_WAIT };
+                self.phase = DriverPhase::Waking { until, timeout: now.steady + BROKER_WAIT };
             }
-            Phase::Waking { .. } | Phase::Awake | Phase::Parting(_) => {
-                self.prolonged = until.or_else(|| Some(now.wall + self.policy.lease.span()?));
+            DriverPhase::Waking { .. } | DriverPhase::Awake | DriverPhase::Draining(_) => {
+                self.extend_until = until.or_else(|| Some(now.wall + self.policy.lease.span()?));
             }
         }
     }
@@ -466,7 +469,7 @@ impl<H: Host> Driver<H> {
         let until = Duration::from_millis(grant.until_ms);
         match grant.quiet_ms {
             None => self.held_until = self.held_until.max(until),
-            Some(quiet_ms) => self.quiet = Some(Duration::from_millis(quiet_ms)),
+            Some(quiet_ms) => self.idle_timeout = Some(Duration::from_millis(quiet_ms)),
         }
         if self.awake_until.is_none_or(|awake_until| awake_until < until) {
             self.wake(Some(grant.until_ms), now);
@@ -477,45 +480,45 @@ impl<H: Host> Driver<H> {
 
     /// Begins to freeze the replica. The flush of its writes is abandoned if the broker makes no
     /// progress for `timeout`.
-    pub fn suspend(&mut self, patience: Duration, now: Now) {
+    pub fn suspend(&mut self, timeout: Duration, now: Now) {
         match &mut self.phase {
-            Phase::Parting(parting) => parting.patience = parting.patience.max(patience),
-            Phase::Waking { .. } | Phase::Awake => self.part(false, patience, now),
-            Phase::Frozen | Phase::Gone => {}
+            DriverPhase::Draining(drain) => drain.timeout = drain.timeout.max(timeout),
+            DriverPhase::Waking { .. } | DriverPhase::Awake => self.begin_drain(false, timeout, now),
+            DriverPhase::Frozen | DriverPhase::Gone => {}
         }
     }
 
     /// Begins a graceful shutdown: the replica, whether awake or frozen, announces that it is
     /// leaving the cluster.
-    pub fn leave(&mut self, patience: Duration, now: Now) {
-        self.part(true, patience, now);
+    pub fn leave(&mut self, timeout: Duration, now: Now) {
+        self.begin_drain(true, timeout, now);
     }
 
-    fn part(&mut self, leaves: bool, patience: Duration, now: Now) {
+    fn begin_drain(&mut self, leaves: bool, timeout: Duration, now: Now) {
         let was_complete = self.awake_until.is_some() && self.serves_anyone;
-        let parting = Parting::new(leaves, patience, self.policy.settle, self.is_linked(), was_complete);
-        self.phase = Phase::Parting(parting);
+        let drain = DrainProgress::new(leaves, timeout, self.policy.settle, self.is_linked(), was_complete);
+        self.phase = DriverPhase::Draining(drain);
         // The component abandons the counter leases of parked requests when it is suspended.
-        self.parked = Parked::default();
+        self.parked = ParkedRequests::default();
         if !self.is_linked() {
             // Reconnect immediately, because the current backoff delay may be long.
-            (self.backoff, self.link) = (Backoff::in_haste(), LinkState::Down(now.steady));
+            (self.backoff, self.link) = (Backoff::urgent(), ConnectionPhase::Down(now.steady));
         }
     }
 
     /// Cuts short a suspension in progress, because the replica needs to wake again.
     pub fn hurry(&mut self, now: Now) {
         let is_linked = self.is_linked();
-        if let Phase::Parting(parting) = &mut self.phase {
-            parting.want(is_linked, now.steady);
+        if let DriverPhase::Draining(drain) = &mut self.phase {
+            drain.request_wake(is_linked, now.steady);
         }
     }
 
     /// Reports the number of writes that the broker has not confirmed yet.
     pub fn unsent(&mut self, count: usize, now: Now) {
         self.unsent = count;
-        if let Phase::Parting(parting) = &mut self.phase {
-            parting.count(count, now.steady);
+        if let DriverPhase::Draining(drain) = &mut self.phase {
+            drain.count(count, now.steady);
         }
     }
 
@@ -533,22 +536,22 @@ impl<H: Host> Driver<H> {
 
     /// Returns whether the replica is frozen or has left the cluster.
     pub fn is_frozen(&self) -> bool {
-        matches!(self.phase, Phase::Frozen | Phase::Gone)
+        matches!(self.phase, DriverPhase::Frozen | DriverPhase::Gone)
     }
 
     /// Returns whether the replica is processing messages, ticks and requests.
     pub fn is_awake(&self) -> bool {
-        matches!(self.phase, Phase::Awake)
+        matches!(self.phase, DriverPhase::Awake)
     }
 
     /// Returns whether the replica is flushing its writes before it freezes or leaves.
     pub fn is_parting(&self) -> bool {
-        matches!(self.phase, Phase::Parting(_))
+        matches!(self.phase, DriverPhase::Draining(_))
     }
 
     /// Returns whether the replica is flushing its writes before it leaves the cluster.
     pub fn is_leaving(&self) -> bool {
-        matches!(&self.phase, Phase::Parting(parting) if parting.leaves)
+        matches!(&self.phase, DriverPhase::Draining(drain) if drain.leaves)
     }
 
     /// Returns whether the host should continue reading the broker log.
@@ -558,17 +561,17 @@ impl<H: Host> Driver<H> {
 
     /// Returns whether the replica is waking up and not yet ready to serve requests.
     pub fn is_waking(&self) -> bool {
-        matches!(self.phase, Phase::Waking { .. })
-            || self.is_anew
-            || self.renewing.is_some()
+        matches!(self.phase, DriverPhase::Waking { .. })
+            || self.has_restarted
+            || self.reload_deadline.is_some()
             || self.catch_up.is_some()
-            || self.prolonged.is_some()
+            || self.extend_until.is_some()
     }
 
     /// Returns whether the replica is awake and has finished bootstrapping. During a suspension,
     /// returns the value from when the suspension began.
     pub fn is_complete(&self) -> bool {
-        let was_complete = matches!(&self.phase, Phase::Parting(parting) if parting.was_complete);
+        let was_complete = matches!(&self.phase, DriverPhase::Draining(drain) if drain.was_complete);
         self.awake_until.is_some() && (self.serves_anyone || was_complete)
     }
 
@@ -579,7 +582,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns whether the broker connection is established.
     pub fn is_linked(&self) -> bool {
-        self.link == LinkState::Up
+        self.link == ConnectionPhase::Up
     }
 
     /// Returns the number of frames whose publish outcome the component has not received yet.
@@ -589,7 +592,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns the number of requests still waiting for a response.
     pub fn unanswered(&self) -> usize {
-        self.answers.len() + self.messages.waiting() + self.parked.len()
+        self.responses.len() + self.messages.waiting() + self.parked.len()
     }
 
     /// Returns the number of unconfirmed writes at the end of the last awake period. The count is

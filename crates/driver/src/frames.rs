@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::host::{FrameId, Receipt, Verdict};
+use crate::host::{BrokerOutcome, FrameId, Receipt};
 
 /// The outgoing frames whose publish outcome is still unknown.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
     /// Frames published on the current connection, with their publish times.
-    under_way: BTreeMap<FrameId, Duration>,
+    in_flight: BTreeMap<FrameId, Duration>,
     /// Frames produced while disconnected, or published on a connection that broke. They are
     /// reported as failed after reconnecting, and the component resends those it still needs.
     stale: BTreeSet<FrameId>,
@@ -21,27 +21,27 @@ impl Frames {
     /// Records a new frame. `published` is its publish time, or `None` if there was no connection.
     pub(crate) fn add(&mut self, id: FrameId, published: Option<Duration>) {
         match published {
-            Some(at) => drop(self.under_way.insert(id, at)),
+            Some(at) => drop(self.in_flight.insert(id, at)),
             None => drop(self.stale.insert(id)),
         }
     }
 
     /// Marks all frames in flight as stale after the connection is lost.
     pub(crate) fn unlink(&mut self) {
-        self.stale.extend(std::mem::take(&mut self.under_way).into_keys());
+        self.stale.extend(std::mem::take(&mut self.in_flight).into_keys());
     }
 
     /// Records the publish outcome of a frame. Returns `None` if the frame was not in flight.
-    pub(crate) fn settle(&mut self, id: FrameId, verdict: Verdict, now: Duration) -> Option<Receipt> {
-        let took = now.saturating_sub(self.under_way.remove(&id)?);
+    pub(crate) fn settle(&mut self, id: FrameId, outcome: BrokerOutcome, now: Duration) -> Option<Receipt> {
+        let took = now.saturating_sub(self.in_flight.remove(&id)?);
         self.confirm_time = (7 * self.confirm_time + took) / 8;
-        Some(Receipt { id, verdict, took: Some(took) })
+        Some(Receipt { id, verdict: outcome, took: Some(took) })
     }
 
     /// Removes all stale frames and returns a failure receipt for each.
     pub(crate) fn fail_stale(&mut self) -> impl Iterator<Item = Receipt> + use<> {
         let stale = std::mem::take(&mut self.stale);
-        stale.into_iter().map(|id| Receipt { id, verdict: Verdict::Failed, took: None })
+        stale.into_iter().map(|id| Receipt { id, verdict: BrokerOutcome::Failed, took: None })
     }
 
     pub(crate) fn has_stale(&self) -> bool {
@@ -54,14 +54,14 @@ impl Frames {
 
     /// Returns the publish time of a frame, or `None` if it is not in flight.
     pub(crate) fn published(&self, id: FrameId) -> Option<Duration> {
-        self.under_way.get(&id).copied()
+        self.in_flight.get(&id).copied()
     }
 
     pub(crate) fn are_settled(&self) -> bool {
-        self.under_way.is_empty()
+        self.in_flight.is_empty()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.under_way.len() + self.stale.len()
+        self.in_flight.len() + self.stale.len()
     }
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-pub use dayfly_amqp::Verdict;
+pub use dayfly_amqp::BrokerOutcome;
 
 /// Identifies a frame within one incarnation.
 pub type FrameId = u64;
@@ -59,7 +59,7 @@ pub struct Receipt {
     /// The id of the published frame.
     pub id: FrameId,
     /// Whether the broker confirmed, rejected or returned the frame.
-    pub verdict: Verdict,
+    pub verdict: BrokerOutcome,
     /// Time from publishing to the outcome, or `None` if the connection was down or broke.
     pub took: Option<Duration>,
 }

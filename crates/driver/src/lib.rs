@@ -15,30 +15,32 @@
 //!
 //! Differences between platforms are expressed in the [`Policy`].
 
-mod answers;
 mod backoff;
+mod compat;
+mod drain;
 mod driver;
 mod durability;
 mod frames;
-mod gathering;
+mod group_commit;
 mod host;
 mod messages;
 mod parked;
-mod parting;
 mod policy;
+mod responses;
 mod saves;
+mod stall;
 mod task;
-mod watch;
 
 #[cfg(test)]
 mod tests;
 
 pub use backoff::Backoff;
+pub use compat::Verdict;
 pub use driver::Driver;
 pub use durability::Disclosure;
-pub use host::{Effects, FrameId, Host, Now, Receipt, Timestamp, Verdict};
+pub use host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
 pub use messages::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 pub use parked::{awaits_lease, forget_lease};
 pub use policy::{Grant, Lease, Policy};
+pub use stall::Watch;
 pub use task::{Action, Task};
-pub use watch::Watch;

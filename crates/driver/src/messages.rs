@@ -18,55 +18,56 @@ pub const BATCH_MESSAGES_MAX: usize = 256;
 /// short and bounds peak memory, which a WebAssembly instance never releases.
 pub const BATCH_BYTES_MAX: usize = 128 << 10;
 
-struct Message<H: Host> {
+struct IncomingMessage<H: Host> {
     body: H::Body,
     /// Source queue and delivery tag, or `None` if the host supplied the message directly.
     from: Option<(Source, u64)>,
     /// Response to send once the component is done with this message and all earlier ones.
-    answer: Option<H::Answer>,
+    response: Option<H::Answer>,
 }
 
 /// The incoming messages of a replica, from arrival to acknowledgement.
-pub(crate) struct Messages<H: Host> {
-    arrived: VecDeque<Message<H>>,
+pub(crate) struct IncomingMessages<H: Host> {
+    arrived: VecDeque<IncomingMessage<H>>,
     /// Total number of messages passed to the component, across all connections.
     count: u64,
     /// Unacknowledged `combiner` messages as (1-based message number, delivery tag), in order.
     combining: VecDeque<(u64, u64)>,
     /// Delivery tags from other queues, acknowledged after the effects of their batch are applied.
-    taken: Vec<u64>,
+    pending_acks: Vec<u64>,
     /// Pending responses, each with the `done_with` count that releases it, in ascending order.
     waiting: VecDeque<(u64, H::Answer)>,
     /// Number of messages that the component has finished with.
     done_with: u64,
 }
 
-impl<H: Host> Default for Messages<H> {
+impl<H: Host> Default for IncomingMessages<H> {
     fn default() -> Self {
         Self {
             arrived: VecDeque::new(),
             count: 0,
             combining: VecDeque::new(),
-            taken: Vec::new(),
+            pending_acks: Vec::new(),
             waiting: VecDeque::new(),
             done_with: 0,
         }
     }
 }
 
-impl<H: Host> Messages<H> {
+impl<H: Host> IncomingMessages<H> {
     /// Queues a message delivered by the broker.
     pub(crate) fn deliver(&mut self, source: Source, tag: u64, body: H::Body) {
-        self.arrived.push_back(Message { body, from: Some((source, tag)), answer: None });
+        self.arrived.push_back(IncomingMessage { body, from: Some((source, tag)), response: None });
     }
 
     /// Queues messages supplied by the host. The response is released once the component is done
     /// with them and with all earlier messages.
-    pub(crate) fn hand_in(&mut self, bodies: Vec<H::Body>, answer: H::Answer) {
-        let mut messages: Vec<_> = bodies.into_iter().map(|body| Message { body, from: None, answer: None }).collect();
+    pub(crate) fn inject(&mut self, bodies: Vec<H::Body>, response: H::Answer) {
+        let mut messages: Vec<_> =
+            bodies.into_iter().map(|body| IncomingMessage { body, from: None, response: None }).collect();
         match messages.last_mut() {
-            Some(last) => last.answer = Some(answer),
-            None => self.waiting.push_back((self.count, answer)),
+            Some(last) => last.response = Some(response),
+            None => self.waiting.push_back((self.count, response)),
         }
         self.arrived.extend(messages);
     }
@@ -76,7 +77,7 @@ impl<H: Host> Messages<H> {
     pub(crate) fn batch(&mut self) -> (Vec<H::Body>, usize) {
         let (mut batch, mut bytes, mut from_inbox) = (Vec::new(), 0, 0);
         while batch.len() < BATCH_MESSAGES_MAX
-            && let Some(Message { body, from, answer }) = self.arrived.pop_front_if(|message| {
+            && let Some(IncomingMessage { body, from, response }) = self.arrived.pop_front_if(|message| {
                 bytes += H::body_bytes(&message.body);
                 batch.is_empty() || bytes <= BATCH_BYTES_MAX
             })
@@ -86,9 +87,9 @@ impl<H: Host> Messages<H> {
                 Some((Source::Combiner, tag)) => self.combining.push_back((self.count, tag)),
                 Some((source, tag)) => {
                     from_inbox += usize::from(source == Source::Inbox);
-                    self.taken.push(tag);
+                    self.pending_acks.push(tag);
                 }
-                None => self.waiting.extend(answer.map(|answer| (self.count, answer))),
+                None => self.waiting.extend(response.map(|response| (self.count, response))),
             }
             batch.push(body);
         }
@@ -103,13 +104,13 @@ impl<H: Host> Messages<H> {
         while let Some((_, tag)) = self.combining.pop_front_if(|(number, _)| *number <= count) {
             tags.push(tag);
         }
-        tags.append(&mut self.taken);
+        tags.append(&mut self.pending_acks);
         tags
     }
 
     /// Removes and returns the next response whose messages have all been processed.
-    pub(crate) fn answered(&mut self) -> Option<H::Answer> {
-        self.waiting.pop_front_if(|(last, _)| *last <= self.done_with).map(|(_, answer)| answer)
+    pub(crate) fn pop_response(&mut self) -> Option<H::Answer> {
+        self.waiting.pop_front_if(|(last, _)| *last <= self.done_with).map(|(_, response)| response)
     }
 
     /// Drops broker messages after a disconnect, since they will be redelivered. Keeps messages
@@ -117,7 +118,7 @@ impl<H: Host> Messages<H> {
     pub(crate) fn unlink(&mut self) {
         self.arrived.retain(|message| message.from.is_none());
         self.combining.clear();
-        self.taken.clear();
+        self.pending_acks.clear();
     }
 
     /// Drops all messages and the responses waiting for them.
@@ -133,6 +134,6 @@ impl<H: Host> Messages<H> {
 
     /// Returns the number of responses waiting for their messages to be processed.
     pub(crate) fn waiting(&self) -> usize {
-        self.waiting.len() + self.arrived.iter().filter(|message| message.answer.is_some()).count()
+        self.waiting.len() + self.arrived.iter().filter(|message| message.response.is_some()).count()
     }
 }

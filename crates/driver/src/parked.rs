@@ -11,15 +11,15 @@ const HEADER: &str = "dayfly-lease";
 const PARKED_MAX: Duration = Duration::from_secs(10);
 /// Retry interval for parked requests. The component considers a lease abandoned after one second
 /// without a retry.
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns whether a response with these headers must be withheld because the request is waiting
 /// for a counter lease.
 ///
 /// If so, the lease header is copied into `request`, which the host then passes to
 /// [`crate::Driver::park`].
-pub fn awaits_lease(answer: &[(String, String)], request: &mut Vec<(String, String)>) -> bool {
-    let Some(lease) = answer.iter().find(|(name, _)| name == HEADER) else { return false };
+pub fn awaits_lease(response: &[(String, String)], request: &mut Vec<(String, String)>) -> bool {
+    let Some(lease) = response.iter().find(|(name, _)| name == HEADER) else { return false };
     forget_lease(request);
     request.push(lease.clone());
     true
@@ -32,28 +32,28 @@ pub fn forget_lease(request: &mut Vec<(String, String)>) {
 }
 
 /// Parked requests in arrival order, each with its deadline.
-pub(crate) struct Parked<R> {
+pub(crate) struct ParkedRequests<R> {
     requests: VecDeque<(Duration, R)>,
     /// Number of requests at the front of the queue still to be retried in this round.
     round: usize,
     /// Start time of the next round of retries.
     due: Duration,
     /// Deadline of the request currently being retried, kept in case it is parked again.
-    asked_until: Option<Duration>,
+    retry_deadline: Option<Duration>,
 }
 
-impl<R> Default for Parked<R> {
+impl<R> Default for ParkedRequests<R> {
     fn default() -> Self {
-        Self { requests: VecDeque::new(), round: 0, due: Duration::ZERO, asked_until: None }
+        Self { requests: VecDeque::new(), round: 0, due: Duration::ZERO, retry_deadline: None }
     }
 }
 
-impl<R> Parked<R> {
+impl<R> ParkedRequests<R> {
     pub(crate) fn add(&mut self, request: R, now: Duration) {
         if self.requests.is_empty() {
-            self.due = now + ASK_EVERY;
+            self.due = now + RETRY_INTERVAL;
         }
-        let until = self.asked_until.take().unwrap_or(now + PARKED_MAX);
+        let until = self.retry_deadline.take().unwrap_or(now + PARKED_MAX);
         if now < until {
             self.requests.push_back((until, request));
         }
@@ -67,13 +67,13 @@ impl<R> Parked<R> {
     /// Returns the next request to retry. The host must park it again or respond to it before the
     /// next call.
     pub(crate) fn take(&mut self, now: Duration) -> Option<R> {
-        self.asked_until = None;
+        self.retry_deadline = None;
         if self.round == 0 && self.due <= now {
-            (self.round, self.due) = (self.requests.len(), now + ASK_EVERY);
+            (self.round, self.due) = (self.requests.len(), now + RETRY_INTERVAL);
         }
         self.round = self.round.checked_sub(1)?;
         let (until, request) = self.requests.pop_front()?;
-        self.asked_until = Some(until);
+        self.retry_deadline = Some(until);
         Some(request)
     }
 

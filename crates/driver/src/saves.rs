@@ -10,34 +10,34 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 #[derive(Debug)]
 pub(crate) struct Saves {
     /// Interval between saves. Zero disables periodic saves.
-    every: Duration,
+    interval: Duration,
     /// Current retry delay, or zero if the last save succeeded.
-    pause: Duration,
+    retry_delay: Duration,
     /// Time at which the last save began or failed.
     last: Duration,
-    is_under_way: bool,
+    in_progress: bool,
 }
 
 impl Saves {
-    pub(crate) fn new(every: Duration, now: Duration) -> Self {
-        Self { every, pause: Duration::ZERO, last: now, is_under_way: false }
+    pub(crate) fn new(interval: Duration, now: Duration) -> Self {
+        Self { interval, retry_delay: Duration::ZERO, last: now, in_progress: false }
     }
 
     /// Returns the time of the next save, or `None` if one is in progress or saves are disabled.
     pub(crate) fn next(&self) -> Option<Duration> {
-        (!self.every.is_zero() && !self.is_under_way).then_some(self.last + self.every.max(self.pause))
+        (!self.interval.is_zero() && !self.in_progress).then_some(self.last + self.interval.max(self.retry_delay))
     }
 
     pub(crate) fn begin(&mut self, now: Duration) {
-        (self.last, self.is_under_way) = (now, true);
+        (self.last, self.in_progress) = (now, true);
     }
 
     pub(crate) fn end(&mut self, is_stored: bool, now: Duration) {
-        self.is_under_way = false;
+        self.in_progress = false;
         if is_stored {
-            self.pause = Duration::ZERO;
+            self.retry_delay = Duration::ZERO;
         } else {
-            self.pause = (self.pause * 2).clamp(RETRY.0, RETRY.1);
+            self.retry_delay = (self.retry_delay * 2).clamp(RETRY.0, RETRY.1);
             self.last = now;
         }
     }

@@ -20,7 +20,7 @@ pub enum Task<H: Host> {
     /// Call `checkpoint.replay` with these broker log messages. The flag marks the last batch.
     Replay(Vec<H::Body>, bool),
     /// Call `api.invoke` and send the response. If the response must wait for a frame, pass it to
-    /// [`crate::Driver::answer_after`]. If the request [awaits a counter
+    /// [`crate::Driver::respond_after`]. If the request [awaits a counter
     /// lease](crate::awaits_lease), pass the request to [`crate::Driver::park`] instead.
     Invoke(H::Request),
     /// Call `leases.reconnected`, if the component exports it.

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use dayfly_amqp::Source;
 
-use crate::{Action, Driver, Effects, FrameId, Grant, Host, Lease, Now, Policy, Task, Verdict};
+use crate::{Action, BrokerOutcome, Driver, Effects, FrameId, Grant, Host, Lease, Now, Policy, Task};
 
 /// A test host that uses ids as frames and strings for all other types.
-struct Plain;
+struct TestHost;
 
-impl Host for Plain {
+impl Host for TestHost {
     type Frame = FrameId;
     type Body = &'static str;
     type Request = &'static str;
@@ -31,7 +31,7 @@ const EPOCH_MS: u64 = 1_000_000;
 
 /// A test harness that runs each task and action immediately and records its name.
 struct Rig {
-    driver: Driver<Plain>,
+    driver: Driver<TestHost>,
     now_ms: u64,
     /// The effects that the mock component returns from every call.
     effects: Effects<FrameId>,
@@ -40,7 +40,7 @@ struct Rig {
     /// The frame that the next response must wait for.
     after: Option<FrameId>,
     /// Requests that are parked because their counter lease is not granted yet.
-    leasing: Vec<&'static str>,
+    awaiting_lease: Vec<&'static str>,
 }
 
 const POLICY: Policy = Policy {
@@ -71,11 +71,18 @@ impl Rig {
             done_with: 0,
         };
         let now = Now { wall: Duration::from_millis(EPOCH_MS), steady: Duration::ZERO };
-        Self { driver: Driver::new(policy, now), now_ms: 0, effects, unsent: 0, after: None, leasing: Vec::new() }
+        Self {
+            driver: Driver::new(policy, now),
+            now_ms: 0,
+            effects,
+            unsent: 0,
+            after: None,
+            awaiting_lease: Vec::new(),
+        }
     }
 
     /// Creates a harness whose replica is connected and started.
-    fn begun(lease: Lease) -> Self {
+    fn started(lease: Lease) -> Self {
         let mut rig = Self::new(lease);
         rig.driver.linked(0, rig.now());
         rig.driver.begin(rig.now());
@@ -89,7 +96,7 @@ impl Rig {
     }
 
     /// Advances the clock by `ms` and runs the driver.
-    fn later(&mut self, ms: u64) -> Vec<String> {
+    fn advance(&mut self, ms: u64) -> Vec<String> {
         self.now_ms += ms;
         self.turn()
     }
@@ -100,12 +107,12 @@ impl Rig {
         while self.driver.due(self.now()).is_some_and(|due| due <= self.now().steady) || done.is_empty() {
             let before = done.len();
             while let Some(task) = self.driver.next(self.now()) {
-                self.act(&mut done);
-                let name = self.carry_out(task);
+                self.run_actions(&mut done);
+                let name = self.run_task(task);
                 done.push(name);
-                self.act(&mut done);
+                self.run_actions(&mut done);
             }
-            self.act(&mut done);
+            self.run_actions(&mut done);
             if done.len() == before {
                 break;
             }
@@ -114,7 +121,7 @@ impl Rig {
     }
 
     /// Runs a task and returns its name.
-    fn carry_out(&mut self, task: Task<Plain>) -> String {
+    fn run_task(&mut self, task: Task<TestHost>) -> String {
         let call = match task {
             Task::Wake(until_ms) => format!("wake {until_ms}"),
             Task::Tick => "tick".to_owned(),
@@ -124,7 +131,7 @@ impl Rig {
             Task::Receive(bodies) => format!("receive {}", bodies.len()),
             Task::Replay(bodies, end) => format!("replay {} {end}", bodies.len()),
             Task::SendBurst => "send burst".to_owned(),
-            Task::Invoke(request) if self.leasing.contains(&request) => {
+            Task::Invoke(request) if self.awaiting_lease.contains(&request) => {
                 self.driver.park(request, self.now());
                 format!("park {request}")
             }
@@ -132,7 +139,7 @@ impl Rig {
             Task::Reconnected => return "reconnected".to_owned(),
             Task::Invoke(request) => {
                 if let Some(id) = self.after.take() {
-                    self.driver.answer_after(id, request, self.now());
+                    self.driver.respond_after(id, request, self.now());
                 }
                 "invoke".to_owned()
             }
@@ -159,14 +166,14 @@ impl Rig {
         self.driver.take(effects, self.now());
     }
 
-    fn act(&mut self, done: &mut Vec<String>) {
+    fn run_actions(&mut self, done: &mut Vec<String>) {
         while let Some(action) = self.driver.next_action() {
             done.push(match action {
                 Action::ServeAnyone(serve) => format!("serve {serve}"),
                 Action::Publish(frames) => format!("publish {frames:?}"),
                 Action::Acknowledge(tags) => format!("acknowledge {tags:?}"),
-                Action::Answer(answer) => format!("answer {answer}"),
-                Action::Unconfirmed(answer) => format!("unconfirmed {answer}"),
+                Action::Answer(response) => format!("answer {response}"),
+                Action::Unconfirmed(response) => format!("unconfirmed {response}"),
             });
         }
     }
@@ -178,21 +185,21 @@ impl Rig {
         assert_eq!(self.turn(), ["invoke".to_owned(), format!("publish [{id}]")]);
     }
 
-    fn settle(&mut self, id: FrameId, verdict: Verdict) -> Vec<String> {
-        self.driver.settled([(id, verdict)], self.now());
+    fn settle(&mut self, id: FrameId, outcome: BrokerOutcome) -> Vec<String> {
+        self.driver.settled([(id, outcome)], self.now());
         self.turn()
     }
 }
 
 #[test]
-fn a_standing_replica_renews_its_lease_at_half() {
+fn standing_replica_renews_awake_period_halfway() {
     let mut rig = Rig::new(STANDING);
     rig.driver.linked(0, rig.now());
     rig.driver.begin(rig.now());
     assert_eq!(rig.turn(), ["wake 1010000"]);
     assert_eq!(rig.driver.due(rig.now()), Some(Duration::from_secs(5)));
-    assert!(rig.later(4_999).is_empty());
-    assert_eq!(rig.later(1), ["wake 1015000"]);
+    assert!(rig.advance(4_999).is_empty());
+    assert_eq!(rig.advance(1), ["wake 1015000"]);
     assert_eq!(rig.driver.wakes(), 1);
 
     // The replica also wakes if the host's first connection attempt failed.
@@ -202,34 +209,34 @@ fn a_standing_replica_renews_its_lease_at_half() {
 }
 
 #[test]
-fn a_tick_comes_when_it_was_asked_for_and_once() {
-    let mut rig = Rig::begun(STANDING);
+fn tick_fires_once_at_requested_time() {
+    let mut rig = Rig::started(STANDING);
     rig.effects.next_tick = Some(EPOCH_MS + 20);
     rig.driver.look("status");
     assert_eq!(rig.turn(), ["invoke"]);
-    assert!(rig.later(19).is_empty());
-    assert_eq!(rig.later(1), ["tick"], "the component keeps requesting a tick in the past");
-    assert_eq!(rig.later(1), ["tick"]);
+    assert!(rig.advance(19).is_empty());
+    assert_eq!(rig.advance(1), ["tick"], "the component keeps requesting a tick in the past");
+    assert_eq!(rig.advance(1), ["tick"]);
 }
 
 #[test]
-fn an_answer_waits_for_its_frame_and_not_for_ever() {
-    let mut rig = Rig::begun(STANDING);
+fn response_waits_for_confirm_or_timeout() {
+    let mut rig = Rig::started(STANDING);
     rig.write("one", 1);
     assert_eq!(rig.driver.unanswered(), 1);
-    assert_eq!(rig.settle(1, Verdict::Confirmed), ["answer one", "settle 1"]);
+    assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["answer one", "settle 1"]);
     rig.write("two", 2);
-    assert_eq!(rig.settle(2, Verdict::Failed), ["unconfirmed two", "settle 1"]);
+    assert_eq!(rig.settle(2, BrokerOutcome::Failed), ["unconfirmed two", "settle 1"]);
     rig.write("three", 3);
-    rig.later(9_999);
-    assert_eq!(rig.later(1), ["unconfirmed three"]);
+    rig.advance(9_999);
+    assert_eq!(rig.advance(1), ["unconfirmed three"]);
     // A confirm that arrives after the timeout produces no second response.
-    assert_eq!(rig.settle(3, Verdict::Confirmed), ["settle 1"]);
+    assert_eq!(rig.settle(3, BrokerOutcome::Confirmed), ["settle 1"]);
     assert_eq!((rig.driver.unanswered(), rig.driver.unsettled()), (0, 0));
 }
 
 #[test]
-fn who_waits_has_the_next_burst_sent_and_others_gather_meanwhile() {
+fn writes_are_batched_while_a_frame_is_in_flight() {
     let mut rig = Rig::with(Policy { prompt: true, ..POLICY });
     rig.driver.linked(0, rig.now());
     rig.driver.begin(rig.now());
@@ -243,11 +250,11 @@ fn who_waits_has_the_next_burst_sent_and_others_gather_meanwhile() {
     rig.after = Some(2);
     assert_eq!(rig.turn(), ["invoke"], "the first frame is still in flight");
     rig.now_ms += 8;
-    assert_eq!(rig.settle(1, Verdict::Confirmed), ["answer one", "settle 1", "send burst"]);
+    assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["answer one", "settle 1", "send burst"]);
 }
 
 #[test]
-fn the_next_frame_waits_a_moment_for_clients_that_were_just_answered() {
+fn batch_waits_for_recently_acknowledged_clients() {
     // Each case is (clients acknowledged, writes that follow, whether the batch waits for its
     // deadline). With 100 clients, the batch does not wait at all.
     for (clients, awaited, is_late) in [(16, 16, false), (16, 8, true), (100, 1, false)] {
@@ -265,7 +272,7 @@ fn the_next_frame_waits_a_moment_for_clients_that_were_just_answered() {
         assert_eq!(rig.turn(), ["send burst", "publish [1]"]);
         // A 16 ms sample brings the smoothed confirm latency to 2 ms.
         rig.now_ms += 16;
-        assert_eq!(rig.settle(1, Verdict::Confirmed).len(), clients + 1);
+        assert_eq!(rig.settle(1, BrokerOutcome::Confirmed).len(), clients + 1);
         for _ in 1..awaited {
             assert_eq!(write(&mut rig, 2), ["invoke"]);
         }
@@ -273,21 +280,21 @@ fn the_next_frame_waits_a_moment_for_clients_that_were_just_answered() {
             assert_eq!(write(&mut rig, 2), ["invoke", "send burst"]);
         } else {
             assert_eq!(rig.driver.due(rig.now()), Some(rig.now().steady + Duration::from_millis(2)));
-            assert_eq!(rig.later(2), ["send burst"]);
+            assert_eq!(rig.advance(2), ["send burst"]);
         }
     }
 }
 
 #[test]
-fn messages_are_acknowledged_after_what_they_led_to() {
-    let mut rig = Rig::begun(STANDING);
+fn messages_are_acknowledged_after_their_effects() {
+    let mut rig = Rig::started(STANDING);
     for (tag, source) in [Source::Combiner, Source::Inbox, Source::Combiner].into_iter().enumerate() {
         rig.driver.delivered(source, tag as u64, "body", rig.now());
     }
     rig.effects.frames = vec![1];
     assert_eq!(rig.turn(), ["receive 3", "publish [1]", "acknowledge [1]"]);
     rig.effects.done_with = 1;
-    assert_eq!(rig.settle(1, Verdict::Confirmed), ["settle 1", "acknowledge [0]"]);
+    assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["settle 1", "acknowledge [0]"]);
     // Messages supplied by the host count towards `done_with` and get a response once processed.
     rig.driver.hand_in(vec!["body"; 300], "bringer", rig.now());
     assert_eq!(rig.turn(), ["receive 256", "receive 44"]);
@@ -295,12 +302,12 @@ fn messages_are_acknowledged_after_what_they_led_to() {
     rig.driver.look("status");
     assert_eq!(rig.turn()[..3], ["invoke", "answer bringer", "acknowledge [2]"]);
     rig.driver.hand_in(Vec::new(), "nothing", rig.now());
-    assert_eq!(rig.later(1), ["tick", "answer nothing"]);
+    assert_eq!(rig.advance(1), ["tick", "answer nothing"]);
 }
 
 #[test]
-fn a_long_message_is_taken_in_alone() {
-    let mut rig = Rig::begun(STANDING);
+fn oversized_message_gets_its_own_batch() {
+    let mut rig = Rig::started(STANDING);
     let long: &'static str = "x".repeat(crate::BATCH_BYTES_MAX + 1).leak();
     for body in ["short", long, "short", "short"] {
         rig.driver.delivered(Source::Inbox, 0, body, rig.now());
@@ -311,38 +318,38 @@ fn a_long_message_is_taken_in_alone() {
 }
 
 #[test]
-fn what_was_under_way_over_a_link_that_broke_has_failed_once_there_is_another() {
-    let mut rig = Rig::begun(STANDING);
+fn in_flight_frames_fail_after_reconnect() {
+    let mut rig = Rig::started(STANDING);
     rig.write("one", 1);
     rig.driver.delivered(Source::Inbox, 7, "comes again", rig.now());
     rig.driver.unlinked(1.0, rig.now());
     assert!(rig.turn().is_empty());
-    assert_eq!(rig.later(100), ["connect"]);
+    assert_eq!(rig.advance(100), ["connect"]);
     // Each failed attempt doubles the reconnect delay.
     rig.driver.unlinked(1.0, rig.now());
-    assert!(rig.later(199).is_empty());
-    assert_eq!(rig.later(1), ["connect"]);
+    assert!(rig.advance(199).is_empty());
+    assert_eq!(rig.advance(1), ["connect"]);
     // An awake period renewed while disconnected is announced again after reconnecting.
-    assert_eq!(rig.later(5_000), ["wake 1015300"]);
+    assert_eq!(rig.advance(5_000), ["wake 1015300"]);
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["wake 1015300", "reconnected", "unconfirmed one", "settle 1"]);
     // Any reply from the broker resets the backoff.
     rig.driver.settled([], rig.now());
     rig.driver.unlinked(0.0, rig.now());
-    assert_eq!(rig.later(50), ["connect"]);
+    assert_eq!(rig.advance(50), ["connect"]);
 }
 
 const INVOKED: Lease = Lease::Invoked { awake_ms: 10_000, quiet_ms: Some(100) };
 
 #[test]
-fn a_request_wakes_a_frozen_replica_which_first_takes_in_what_waited() {
+fn woken_replica_processes_backlog_before_request() {
     let mut rig = Rig::new(INVOKED);
     rig.driver.linked(0, rig.now());
     rig.driver.begin(rig.now());
     assert_eq!(rig.turn(), ["disconnect"]);
     assert_eq!(rig.driver.due(rig.now()), None);
     rig.driver.ask("read");
-    assert_eq!(rig.later(60_000), ["connect"]);
+    assert_eq!(rig.advance(60_000), ["connect"]);
     rig.driver.linked(2, rig.now());
     assert_eq!(rig.turn(), ["wake 1070000"]);
     assert!(rig.driver.is_waking());
@@ -353,25 +360,25 @@ fn a_request_wakes_a_frozen_replica_which_first_takes_in_what_waited() {
 }
 
 #[test]
-fn what_waited_and_a_broker_that_is_away_are_not_waited_for_for_ever() {
-    let mut rig = Rig::begun(INVOKED);
+fn waits_for_backlog_and_broker_time_out() {
+    let mut rig = Rig::started(INVOKED);
     rig.driver.ask("read");
     assert_eq!(rig.turn(), ["connect"]);
     rig.driver.linked(2, rig.now());
     rig.turn();
-    assert!(rig.later(99).is_empty());
-    assert_eq!(rig.later(1), ["invoke"]);
+    assert!(rig.advance(99).is_empty());
+    assert_eq!(rig.advance(1), ["invoke"]);
 
-    let mut rig = Rig::begun(INVOKED);
+    let mut rig = Rig::started(INVOKED);
     rig.driver.ask("read");
     assert_eq!(rig.turn(), ["connect"]);
-    assert!(rig.later(1_999).is_empty());
-    assert_eq!(rig.later(1), ["wake 1012000", "invoke"]);
+    assert!(rig.advance(1_999).is_empty());
+    assert_eq!(rig.advance(1), ["wake 1012000", "invoke"]);
 }
 
 /// Returns a harness whose replica was woken and is now suspending. It will publish frame 1.
 fn suspended(unsent: usize) -> Rig {
-    let mut rig = Rig::begun(INVOKED);
+    let mut rig = Rig::started(INVOKED);
     rig.driver.wake(None, rig.now());
     rig.turn();
     rig.driver.linked(0, rig.now());
@@ -382,7 +389,7 @@ fn suspended(unsent: usize) -> Rig {
 }
 
 #[test]
-fn a_freeze_waits_until_the_broker_has_what_was_accepted() {
+fn freeze_waits_for_writes_to_be_confirmed() {
     let mut rig = suspended(1);
     assert_eq!(rig.turn(), ["suspend", "publish [1]", "count unsent", "save all"]);
     assert!(rig.driver.is_parting() && rig.driver.awake_until_ms().is_some());
@@ -390,41 +397,41 @@ fn a_freeze_waits_until_the_broker_has_what_was_accepted() {
     rig.driver.delivered(Source::Inbox, 0, "body", rig.now());
     assert_eq!(rig.turn(), ["count unsent"]);
     rig.unsent = 0;
-    assert_eq!(rig.settle(1, Verdict::Confirmed), ["settle 1", "count unsent", "save all", "disconnect"]);
+    assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["settle 1", "count unsent", "save all", "disconnect"]);
     assert_eq!((rig.driver.awake_until_ms(), rig.driver.due(rig.now())), (None, None));
 }
 
 #[test]
-fn a_broker_that_takes_nothing_is_waited_for_as_long_as_it_was_said() {
+fn drain_times_out_without_broker_progress() {
     let mut rig = suspended(2);
     rig.turn();
-    rig.later(4_999);
+    rig.advance(4_999);
     // Confirming one write counts as progress and restarts the timeout.
     rig.unsent = 1;
     rig.turn();
-    assert!(!rig.later(4_999).contains(&"disconnect".to_owned()));
-    assert_eq!(rig.later(1), ["count unsent", "save all", "disconnect"]);
+    assert!(!rig.advance(4_999).contains(&"disconnect".to_owned()));
+    assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
     assert_eq!(rig.driver.unsent_writes(), 1);
 
     // Frames without writes use the shorter `settle` timeout.
     let mut rig = suspended(0);
     rig.turn();
-    assert!(!rig.later(1_999).contains(&"disconnect".to_owned()));
-    assert_eq!(rig.later(1), ["count unsent", "save all", "disconnect"]);
+    assert!(!rig.advance(1_999).contains(&"disconnect".to_owned()));
+    assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
 }
 
 #[test]
-fn a_freeze_without_a_link_makes_one_if_there_is_something_to_send() {
+fn freeze_reconnects_only_for_unsent_writes() {
     let mut rig = suspended(1);
     rig.driver.unlinked(1.0, rig.now());
     rig.turn();
-    assert_eq!(rig.later(100)[0], "connect");
+    assert_eq!(rig.advance(100)[0], "connect");
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["reconnected", "settle 1", "suspend", "count unsent"]);
     // A wake request limits the remaining drain to 500 ms.
     rig.driver.hurry(rig.now());
-    assert!(!rig.later(499).contains(&"disconnect".to_owned()));
-    assert_eq!(rig.later(1), ["count unsent", "save all", "disconnect"]);
+    assert!(!rig.advance(499).contains(&"disconnect".to_owned()));
+    assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
 
     let mut rig = suspended(0);
     rig.driver.unlinked(1.0, rig.now());
@@ -432,15 +439,15 @@ fn a_freeze_without_a_link_makes_one_if_there_is_something_to_send() {
 }
 
 #[test]
-fn a_frozen_replica_says_farewell_at_the_first_attempt_or_not_at_all() {
-    let mut rig = Rig::begun(INVOKED);
+fn frozen_replica_tries_once_to_send_leave_message() {
+    let mut rig = Rig::started(INVOKED);
     rig.driver.leave(Duration::from_secs(20), rig.now());
     assert!(rig.driver.is_leaving());
     assert_eq!(rig.turn(), ["connect", "leave", "count unsent"]);
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["leave", "count unsent", "save all", "retire"]);
 
-    let mut rig = Rig::begun(INVOKED);
+    let mut rig = Rig::started(INVOKED);
     rig.driver.leave(Duration::from_secs(20), rig.now());
     rig.turn();
     rig.driver.unlinked(1.0, rig.now());
@@ -448,35 +455,35 @@ fn a_frozen_replica_says_farewell_at_the_first_attempt_or_not_at_all() {
 }
 
 #[test]
-fn who_waits_for_a_write_is_told_what_becomes_of_it() {
+fn pending_responses_are_released_on_freeze_and_leave() {
     let waiting = |rig: &mut Rig| {
         rig.write("one", 1);
         rig.unsent = 1;
     };
-    let mut rig = Rig::begun(STANDING);
+    let mut rig = Rig::started(STANDING);
     waiting(&mut rig);
     rig.driver.suspend(Duration::from_secs(1), rig.now());
     rig.turn();
-    assert_eq!(rig.later(1_000), ["count unsent", "save all", "unconfirmed one", "disconnect"]);
+    assert_eq!(rig.advance(1_000), ["count unsent", "save all", "unconfirmed one", "disconnect"]);
     // A frozen replica resends the write after waking. A leaving replica cannot, so it drops the
     // response instead.
-    let mut rig = Rig::begun(STANDING);
+    let mut rig = Rig::started(STANDING);
     waiting(&mut rig);
     rig.driver.leave(Duration::from_secs(1), rig.now());
     rig.turn();
-    assert_eq!(rig.later(1_000), ["count unsent", "save all", "retire"]);
+    assert_eq!(rig.advance(1_000), ["count unsent", "save all", "retire"]);
     assert_eq!(rig.driver.unanswered(), 0);
 }
 
 #[test]
-fn one_that_starts_anew_gets_its_inbox_and_what_is_stored_before_it_answers() {
-    let mut rig = Rig::begun(INVOKED);
+fn restart_reconnects_and_reloads_before_serving() {
+    let mut rig = Rig::started(INVOKED);
     rig.driver.ask("read");
     rig.turn();
     rig.driver.linked(0, rig.now());
     rig.effects.started_anew = true;
     let task = rig.driver.next(rig.now()).expect("the driver returns a wake task");
-    rig.carry_out(task);
+    rig.run_task(task);
     rig.effects.started_anew = false;
     assert_eq!(rig.turn(), ["disconnect", "connect"]);
     rig.driver.linked(0, rig.now());
@@ -484,7 +491,7 @@ fn one_that_starts_anew_gets_its_inbox_and_what_is_stored_before_it_answers() {
 }
 
 #[test]
-fn quiet_ends_a_period_early_unless_it_was_granted_without() {
+fn idle_timeout_ends_period_unless_grant_has_none() {
     let grant = |until_ms, quiet_ms| Grant { until_ms: EPOCH_MS + until_ms, quiet_ms };
     let mut rig = Rig::new(Lease::Granted { first: grant(10_000, Some(50)), margin_ms: 100 });
     rig.effects.quiet = true;
@@ -492,10 +499,10 @@ fn quiet_ends_a_period_early_unless_it_was_granted_without() {
     rig.driver.begin(rig.now());
     assert_eq!(rig.turn(), ["wake 1010000"]);
     rig.driver.grant(grant(1_000, None), rig.now());
-    assert!(rig.later(900).is_empty(), "a grant without an idle timeout keeps the replica awake");
+    assert!(rig.advance(900).is_empty(), "a grant without an idle timeout keeps the replica awake");
     rig.driver.ask("read");
     assert_eq!(rig.turn(), ["invoke"]);
-    assert_eq!(rig.later(100)[0], "suspend");
+    assert_eq!(rig.advance(100)[0], "suspend");
     assert!(rig.driver.is_frozen());
     // With granted awake periods, a request does not wake a frozen replica.
     rig.driver.ask("read");
@@ -504,12 +511,12 @@ fn quiet_ends_a_period_early_unless_it_was_granted_without() {
     assert_eq!(rig.turn(), ["connect"]);
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["wake 1020000"]);
-    assert_eq!(rig.later(18_900)[0], "suspend");
+    assert_eq!(rig.advance(18_900)[0], "suspend");
 }
 
 #[test]
-fn the_log_is_read_while_the_component_asks_for_it() {
-    let mut rig = Rig::begun(STANDING);
+fn log_is_read_while_replay_is_requested() {
+    let mut rig = Rig::started(STANDING);
     rig.effects.replay = true;
     rig.driver.look("status");
     assert_eq!(rig.turn(), ["invoke", "read log"]);
@@ -524,7 +531,7 @@ fn the_log_is_read_while_the_component_asks_for_it() {
 }
 
 #[test]
-fn a_log_that_is_read_over_the_link_is_read_anew_over_the_next() {
+fn log_read_on_main_connection_restarts_on_reconnect() {
     for log_over_link in [false, true] {
         let mut rig = Rig::with(Policy { log_over_link, ..POLICY });
         rig.driver.linked(0, rig.now());
@@ -532,7 +539,7 @@ fn a_log_that_is_read_over_the_link_is_read_anew_over_the_next() {
         rig.effects.replay = true;
         assert_eq!(rig.turn(), ["wake 1010000", "read log"]);
         rig.driver.unlinked(0.0, rig.now());
-        rig.later(50);
+        rig.advance(50);
         assert_eq!(rig.driver.is_reading_log(), !log_over_link);
         rig.driver.linked(0, rig.now());
         assert_eq!(rig.turn(), ["reconnected", "read log"][..=usize::from(log_over_link)]);
@@ -540,25 +547,25 @@ fn a_log_that_is_read_over_the_link_is_read_anew_over_the_next() {
 }
 
 #[test]
-fn what_has_changed_is_stored_now_and_then_and_later_after_a_failure() {
+fn saves_are_periodic_and_back_off_after_failure() {
     let lease = Lease::Standing { lease_ms: 3_600_000 };
     let mut rig = Rig::with(Policy { lease, save_every: Duration::from_millis(500), ..POLICY });
     rig.driver.linked(0, rig.now());
     rig.driver.begin(rig.now());
     rig.turn();
-    assert_eq!(rig.later(500), ["save"]);
-    assert!(rig.later(5_000).is_empty(), "a save is still in progress");
+    assert_eq!(rig.advance(500), ["save"]);
+    assert!(rig.advance(5_000).is_empty(), "a save is still in progress");
     for pause_ms in [1_000, 2_000, 4_000, 8_000, 15_000, 15_000] {
         rig.driver.saved(false, rig.now());
-        assert!(rig.later(pause_ms - 1).is_empty());
-        assert_eq!(rig.later(1), ["save"]);
+        assert!(rig.advance(pause_ms - 1).is_empty());
+        assert_eq!(rig.advance(1), ["save"]);
     }
     rig.driver.saved(true, rig.now());
-    assert_eq!(rig.later(500), ["save"]);
+    assert_eq!(rig.advance(500), ["save"]);
 }
 
 #[test]
-fn a_process_that_was_stopped_is_noticed_by_the_clock() {
+fn stall_is_detected_from_wall_clock() {
     let rig = Rig::new(STANDING);
     let mut watch = crate::Watch::new(rig.now());
     watch.expect(Duration::from_secs(2), rig.now());

@@ -15,14 +15,14 @@
 //! [`dayfly_amqp::Birth`]. If the older link is frozen, it finds out when it resumes reading.
 
 mod config;
+mod confirms;
 mod doctor;
 mod endpoint;
+mod error;
 mod greeting;
-mod journal;
 mod link;
-mod outcomes;
+mod log_reader;
 mod pool;
-mod refusal;
 mod topology;
 
 use std::fmt;
@@ -40,19 +40,19 @@ pub use config::AmqpConfig;
 pub use dayfly_amqp::{DeliveryLimit, QueueType, masked};
 pub use doctor::{FiniteLimits, Flaw, Found, Inspection, Permission, Purged, inspect, inspect_with_inboxes, purge};
 use endpoint::Endpoint;
-use pool::{Pool, Seat};
-use refusal::Refused;
+use error::BrokerContext;
+use pool::{ConnectionHandle, Pool};
 
 /// Maximum number of links that share a connection. The broker's channel limit may lower it.
 pub const LINKS_MAX: usize = 100;
 
 /// An AMQP broker client for one cluster. It connects when the first replica attaches.
 pub struct AmqpBroker {
-    shared: Arc<Shared>,
+    shared: Arc<AmqpContext>,
 }
 
 /// Configuration and connection pools shared by all links and log readers.
-struct Shared {
+struct AmqpContext {
     config: AmqpConfig,
     names: Names,
     endpoint: Arc<Endpoint>,
@@ -76,7 +76,7 @@ impl AmqpBroker {
         let endpoint = Arc::new(Endpoint::new(&config)?);
         let names = endpoint.names().clone();
         let [consuming, publishing] = [(); 2].map(|()| Pool::new(Arc::clone(&endpoint)));
-        Ok(Self { shared: Arc::new(Shared { config, names, endpoint, consuming, publishing }) })
+        Ok(Self { shared: Arc::new(AmqpContext { config, names, endpoint, consuming, publishing }) })
     }
 }
 
@@ -84,45 +84,45 @@ impl Broker for AmqpBroker {
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
         Box::pin(async move {
             let shared = &self.shared;
-            let (seat, publisher) = tokio::try_join!(shared.consuming.take(), shared.publisher())?;
-            let link = link::open(shared, seat.clone(), publisher, &attachment);
-            Ok(Box::new(shared.in_time(&seat, link).await?) as Box<dyn Link>)
+            let (connection, publisher) = tokio::try_join!(shared.consuming.take(), shared.publisher())?;
+            let link = link::open(shared, connection.clone(), publisher, &attachment);
+            Ok(Box::new(shared.with_timeout(&connection, link).await?) as Box<dyn Link>)
         })
     }
 
     fn servers(&self) -> BoxFuture<'_, Option<usize>> {
         Box::pin(async move {
             // Ignore connection errors here. The `attach` call that follows reports them.
-            let seat = self.shared.consuming.take().await.ok()?;
+            let connection = self.shared.consuming.take().await.ok()?;
             let count = async {
-                let channel = seat.channel().await?;
+                let channel = connection.channel().await?;
                 // If the queue is missing, the cluster does not exist yet. The broker then closes
                 // the channel.
-                let found = topology::look_at(&channel, &self.shared.names.anyone).await;
+                let found = topology::declare_passive(&channel, &self.shared.names.anyone).await;
                 Ok(found.map_or(0, |found| found.consumers as usize))
             };
-            self.shared.in_time(&seat, count).await.ok()
+            self.shared.with_timeout(&connection, count).await.ok()
         })
     }
 
     fn may_have_lost_log<'a>(&'a self, inbox: Option<&'a str>) -> BoxFuture<'a, Result<bool, BrokerError>> {
         Box::pin(async move {
-            let Shared { config, names, consuming, .. } = &*self.shared;
+            let AmqpContext { config, names, consuming, .. } = &*self.shared;
             if config.log_bytes == 0 {
                 return Ok(false);
             }
-            let seat = consuming.take().await?;
-            let look = async {
-                let channel = seat.channel().await?;
+            let connection = consuming.take().await?;
+            let check = async {
+                let channel = connection.channel().await?;
                 for queue in inbox.map(|name| names.inbox(name)).iter().chain([&names.log]) {
                     if topology::is_absent(&channel, queue).await? {
-                        seat.note_declared(false);
+                        connection.note_declared(false);
                         return Ok(true);
                     }
                 }
                 Ok(false)
             };
-            self.shared.in_time(&seat, look).await
+            self.shared.with_timeout(&connection, check).await
         })
     }
 
@@ -137,48 +137,48 @@ impl Broker for AmqpBroker {
             if let Some(reason) = shared.publishing.blocked().await {
                 return Err(Refusal::blocked(&reason).into());
             }
-            let (seat, publisher) = tokio::try_join!(shared.consuming.take(), shared.publisher())?;
-            let reader = journal::open(shared, seat.clone(), publisher);
-            Ok(Box::new(shared.in_time(&seat, reader).await?) as Box<dyn LogReader>)
+            let (connection, publisher) = tokio::try_join!(shared.consuming.take(), shared.publisher())?;
+            let reader = log_reader::open(shared, connection.clone(), publisher);
+            Ok(Box::new(shared.with_timeout(&connection, reader).await?) as Box<dyn LogReader>)
         })
     }
 }
 
 /// A publishing channel with confirms enabled, and the handle of its pooled connection.
-struct Publisher {
-    seat: Seat,
+struct PublishChannel {
+    connection: ConnectionHandle,
     channel: Channel,
 }
 
-impl Shared {
-    async fn publisher(&self) -> Result<Publisher, BrokerError> {
+impl AmqpContext {
+    async fn publisher(&self) -> Result<PublishChannel, BrokerError> {
         loop {
-            let seat = self.publishing.take().await?;
-            let open = self.in_time(&seat, async {
-                let channel = seat.channel().await?;
+            let connection = self.publishing.take().await?;
+            let open = self.with_timeout(&connection, async {
+                let channel = connection.channel().await?;
                 let confirms = ConfirmSelectOptions { nowait: false };
-                channel.confirm_select(confirms).await.refused(|| "enabling publisher confirms".to_owned())?;
+                channel.confirm_select(confirms).await.broker_context(|| "enabling publisher confirms".to_owned())?;
                 Ok(channel)
             });
             tokio::select! {
                 biased;
-                channel = open => return Ok(Publisher { channel: channel?, seat }),
+                channel = open => return Ok(PublishChannel { channel: channel?, connection }),
                 // Another link has just published on this connection and got it blocked. Try
                 // another.
-                _ = seat.until_blocked() => {}
+                _ = connection.until_blocked() => {}
             }
         }
     }
 
     /// Runs a broker operation with a timeout, and marks the connection as dead if it expires.
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
-        seat: &Seat,
-        doing: impl Future<Output = Result<T, BrokerError>>,
+        connection: &ConnectionHandle,
+        operation: impl Future<Output = Result<T, BrokerError>>,
     ) -> Result<T, BrokerError> {
         let ms = self.config.connect_ms;
-        timeout(Duration::from_millis(ms), doing).await.unwrap_or_else(|_| {
-            seat.distrust();
+        timeout(Duration::from_millis(ms), operation).await.unwrap_or_else(|_| {
+            connection.mark_dead();
             let reason = format!("{} took longer than {ms} ms to respond", self.endpoint.address);
             Err(BrokerError::Unreachable(reason))
         })

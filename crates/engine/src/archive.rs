@@ -16,20 +16,20 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dayfly_host::storage::Part;
+use dayfly_host::storage::BundlePart;
 use dayfly_host::storage::compaction::{Compaction, writers_of};
 use futures_util::future::try_join_all;
 
-use self::catalog::{Catalog, Listing};
-use self::chain::{Chain, stored_bytes};
-use self::object::Name;
+use self::catalog::{ObjectCatalog, ObjectListing};
+use self::chain::{SaveChain, stored_bytes};
+use self::object::ObjectName;
 use crate::broker::BoxFuture;
-use crate::checkpoint::VaultError;
+use crate::checkpoint::CheckpointError;
 use crate::world::system_now_ms;
 
 /// Limits on concurrent requests and on their total bytes. A single larger object is fetched alone.
-const AT_ONCE: usize = 8;
-const AT_ONCE_BYTES: usize = 8 << 20;
+const CONCURRENT_REQUESTS: usize = 8;
+const CONCURRENT_BYTES: usize = 8 << 20;
 /// Maximum number of listings before a load fails because other replicas keep replacing objects.
 const LISTINGS_MAX: usize = 50;
 
@@ -39,17 +39,17 @@ const LISTINGS_MAX: usize = 50;
 /// in bounded time, and its error must name the store's location, as `Display` does.
 pub trait Objects: fmt::Display + Send + Sync {
     /// Lists all keys with the sizes of their objects in bytes.
-    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>>;
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, CheckpointError>>;
     /// Downloads an object whose listed size is `bytes`. Returns `None` if it no longer exists.
-    fn get(&self, key: String, bytes: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>>;
+    fn get(&self, key: String, bytes: usize) -> BoxFuture<'_, Result<Option<Bytes>, CheckpointError>>;
     /// Uploads an object atomically. After an error, the object may exist or may still appear
     /// later.
-    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>>;
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), CheckpointError>>;
     /// Deletes an object. Succeeds if the object does not exist.
-    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>>;
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), CheckpointError>>;
     /// Returns the transient error of the latest attempt, for an implementation that retries. A
     /// caller whose deadline passes during the retries reports it as the cause.
-    fn outage(&self) -> Option<VaultError> {
+    fn outage(&self) -> Option<CheckpointError> {
         None
     }
 }
@@ -58,7 +58,7 @@ pub trait Objects: fmt::Display + Send + Sync {
 ///
 /// # Errors
 /// Returns the error of the first request that fails.
-pub async fn probe(objects: &dyn Objects) -> Result<(), VaultError> {
+pub async fn probe(objects: &dyn Objects) -> Result<(), CheckpointError> {
     // Use an expired compaction claim as the test object, so that replicas delete it if it is left
     // behind.
     let key = object::claim(0);
@@ -70,43 +70,43 @@ pub async fn probe(objects: &dyn Objects) -> Result<(), VaultError> {
 
 /// Access to the state of the replica that is being checkpointed. Every call fails once the replica
 /// has discarded that state.
-pub(crate) trait Holder {
+pub(crate) trait ReplicaAccess {
     /// Joins checkpoint parts into the state. Returns the reason if the replica rejected one.
-    async fn join(&self, parts: Vec<Part>) -> Result<Option<String>, VaultError>;
+    async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError>;
     /// Returns the subset of `writers` that folding has retired.
-    async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, VaultError>;
+    async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, CheckpointError>;
     /// Returns all parts of the state, and the keys of those changed since the last successful
     /// save.
-    async fn snapshot(&self) -> Result<(Vec<Part>, Vec<String>), VaultError>;
+    async fn snapshot(&self) -> Result<(Vec<BundlePart>, Vec<String>), CheckpointError>;
 }
 
 /// One replica incarnation's view of the checkpoints in an object store.
-pub(crate) struct Archive {
+pub(crate) struct ObjectCheckpoints {
     objects: Arc<dyn Objects>,
-    catalog: Mutex<Catalog>,
-    chain: Mutex<Chain>,
+    catalog: Mutex<ObjectCatalog>,
+    chain: Mutex<SaveChain>,
 }
 
-impl Archive {
+impl ObjectCheckpoints {
     pub(crate) fn new(objects: Arc<dyn Objects>) -> Self {
         Self { objects, catalog: Mutex::default(), chain: Mutex::default() }
     }
 
     /// Loads everything stored before this call, even while other replicas append and compact.
-    pub(crate) async fn load(&self, holder: &impl Holder) -> Result<(), VaultError> {
+    pub(crate) async fn load(&self, replica: &impl ReplicaAccess) -> Result<(), CheckpointError> {
         // A listing is not a snapshot: during a compaction it can miss both the old objects and
         // their replacement. The next listing includes the replacement, so two complete passes are
         // needed.
-        let mut was_whole = false;
+        let mut was_complete = false;
         for _ in 0..LISTINGS_MAX {
             let listing = self.list().await?;
-            let is_whole = self.read(&listing, holder).await?;
-            if is_whole && was_whole {
+            let is_complete = self.read(&listing, replica).await?;
+            if is_complete && was_complete {
                 return self.catalog().end_load(&listing);
             }
-            was_whole |= is_whole;
+            was_complete |= is_complete;
         }
-        Err(VaultError(format!(
+        Err(CheckpointError(format!(
             "{} cannot be read: its objects are being replaced faster than they can be downloaded",
             self.objects
         )))
@@ -114,7 +114,11 @@ impl Archive {
 
     /// Stores the parts that changed since the last successful save, or a delta with the same
     /// changes if that saves enough. Deltas lengthen every later load until they are merged.
-    pub(crate) async fn append(&self, parts: Vec<Part>, delta: Option<Vec<Part>>) -> Result<(), VaultError> {
+    pub(crate) async fn append(
+        &self,
+        parts: Vec<BundlePart>,
+        delta: Option<Vec<BundlePart>>,
+    ) -> Result<(), CheckpointError> {
         self.catalog().note_parts(&parts);
         let delta = delta.filter(|delta| !delta.is_empty() && 2 * stored_bytes(delta) < stored_bytes(&parts));
         let changes = delta.unwrap_or(parts);
@@ -123,36 +127,36 @@ impl Archive {
         self.put(name, parts).await
     }
 
-    /// Returns the number of bytes of changes appended since the last [`Self::tidy`].
+    /// Returns the number of bytes of changes appended since the last [`Self::clean_up`].
     pub(crate) fn added_bytes(&self) -> usize {
         self.catalog().added_bytes
     }
 
     /// Deletes the objects that this replica knows to be superseded, without listing the store.
-    pub(crate) async fn prune(&self) -> Result<(), VaultError> {
+    pub(crate) async fn prune(&self) -> Result<(), CheckpointError> {
         let superseded = self.catalog().take_superseded();
         self.delete(superseded).await
     }
 
     /// Deletes superseded objects, and compacts if that is due and no other replica has claimed it.
     /// Returns `true` if no cleanup remains.
-    pub(crate) async fn tidy(&self, holder: &impl Holder) -> Result<bool, VaultError> {
+    pub(crate) async fn clean_up(&self, replica: &impl ReplicaAccess) -> Result<bool, CheckpointError> {
         // Start a new chain. A compaction may have replaced the old one, and extending it would
         // bring back outdated data.
-        *self.chain() = Chain::default();
+        *self.chain() = SaveChain::default();
         self.catalog().added_bytes = 0;
         let listing = self.list().await?;
-        let (garbage, is_all) = self.catalog().garbage(&listing);
+        let (garbage, is_clean) = self.catalog().garbage(&listing);
         self.delete(garbage).await?;
-        if self.due(&listing, holder).await?.is_none() {
-            return Ok(is_all);
+        if self.due(&listing, replica).await?.is_none() {
+            return Ok(is_clean);
         }
         if listing.claims.is_empty() {
             // The claim only avoids duplicate work. Concurrent compactions are both correct, and
             // their outputs are merged later.
             let claim = object::claim(system_now_ms());
             self.objects.put(claim.clone(), Bytes::new()).await?;
-            let merged = self.merge(&claim, holder).await;
+            let merged = self.merge(&claim, replica).await;
             merged.and(self.objects.delete(claim).await)?;
         }
         Ok(false)
@@ -164,28 +168,28 @@ impl Archive {
     }
 
     /// Returns an error for each object that could not be loaded.
-    pub(crate) fn unread(&self) -> Vec<VaultError> {
-        self.catalog().unread.values().map(VaultError::left).collect()
+    pub(crate) fn unread(&self) -> Vec<CheckpointError> {
+        self.catalog().unread.values().map(CheckpointError::left).collect()
     }
 
-    async fn merge(&self, claim: &str, holder: &impl Holder) -> Result<(), VaultError> {
+    async fn merge(&self, claim: &str, replica: &impl ReplicaAccess) -> Result<(), CheckpointError> {
         let listing = self.list().await?;
-        if listing.claims.first().is_some_and(|first| first != claim) || self.due(&listing, holder).await?.is_none() {
+        if listing.claims.first().is_some_and(|first| first != claim) || self.due(&listing, replica).await?.is_none() {
             return Ok(());
         }
-        self.read(&listing, holder).await?;
-        let Some(Compaction { rewrite, concatenate }) = self.due(&listing, holder).await? else { return Ok(()) };
+        self.read(&listing, replica).await?;
+        let Some(Compaction { rewrite, concatenate }) = self.due(&listing, replica).await? else { return Ok(()) };
         if let Some(objects) = concatenate {
             return self.concatenate(&listing, objects).await;
         }
         // Choose the objects to delete before taking the snapshot, so that the snapshot covers
         // them.
         let replaced = self.catalog().replaced(&listing, &rewrite);
-        let (parts, unsaved) = holder.snapshot().await?;
+        let (parts, unsaved) = replica.snapshot().await?;
         self.catalog().note_state(&parts);
         let parts = rewrite.select(parts, unsaved);
         if !parts.is_empty() {
-            self.put(Name::fresh(), parts).await?;
+            self.put(ObjectName::fresh(), parts).await?;
         }
         self.delete(replaced).await?;
         self.catalog().replaces_all = false;
@@ -193,9 +197,13 @@ impl Archive {
     }
 
     /// Replaces several objects with one that holds all their parts unchanged.
-    async fn concatenate(&self, listing: &Listing, objects: Vec<(Name, usize)>) -> Result<(), VaultError> {
+    async fn concatenate(
+        &self,
+        listing: &ObjectListing,
+        objects: Vec<(ObjectName, usize)>,
+    ) -> Result<(), CheckpointError> {
         let mut parts = Vec::new();
-        for batch in objects.chunks(AT_ONCE) {
+        for batch in objects.chunks(CONCURRENT_REQUESTS) {
             let bodies = batch.iter().map(|(name, bytes)| self.objects.get(name.to_string(), *bytes));
             for body in try_join_all(bodies).await? {
                 // The object is gone or unreadable. Give up, and decide again after the next
@@ -204,54 +212,63 @@ impl Archive {
                 parts.extend(found);
             }
         }
-        self.put(Name::fresh(), parts).await?;
+        self.put(ObjectName::fresh(), parts).await?;
         self.delete(listing.keys_of(&objects.iter().map(|(name, _)| name.chain).collect())).await
     }
 
     /// Uploads parts as one object, and records that the replica's state covers it.
-    async fn put(&self, name: Name, parts: Vec<Part>) -> Result<(), VaultError> {
+    async fn put(&self, name: ObjectName, parts: Vec<BundlePart>) -> Result<(), CheckpointError> {
         let writers = writers_of(&parts);
         self.objects.put(name.to_string(), object::encode(parts)).await?;
         self.catalog().note_contained(name, writers);
         Ok(())
     }
 
-    async fn due(&self, listing: &Listing, holder: &impl Holder) -> Result<Option<Compaction<Name>>, VaultError> {
+    async fn due(
+        &self,
+        listing: &ObjectListing,
+        replica: &impl ReplicaAccess,
+    ) -> Result<Option<Compaction<ObjectName>>, CheckpointError> {
         let writers = self.catalog().writers();
-        let retired = holder.retired(writers).await?;
+        let retired = replica.retired(writers).await?;
         Ok(self.catalog().due(listing, &retired.into_iter().collect()))
     }
 
     /// Downloads and joins the listed objects that were not read before. Returns whether all of
     /// them still existed.
-    async fn read(&self, listing: &Listing, holder: &impl Holder) -> Result<bool, VaultError> {
+    async fn read(&self, listing: &ObjectListing, replica: &impl ReplicaAccess) -> Result<bool, CheckpointError> {
         let mut unknown = self.catalog().unknown(listing).into_iter().peekable();
-        let mut is_whole = true;
+        let mut is_complete = true;
         while unknown.peek().is_some() {
             let (mut batch, mut total) = (Vec::new(), 0);
-            while let Some((name, bytes)) = unknown
-                .next_if(|(_, bytes)| batch.is_empty() || (batch.len() < AT_ONCE && total + bytes <= AT_ONCE_BYTES))
-            {
+            while let Some((name, bytes)) = unknown.next_if(|(_, bytes)| {
+                batch.is_empty() || (batch.len() < CONCURRENT_REQUESTS && total + bytes <= CONCURRENT_BYTES)
+            }) {
                 total += bytes;
                 batch.push(async move { self.objects.get(name.to_string(), bytes).await.map(|body| (name, body)) });
             }
             for (name, body) in try_join_all(batch).await? {
                 match body {
-                    Some(body) => self.hand_in(name, body, holder).await?,
-                    None => is_whole = false,
+                    Some(body) => self.join_object(name, body, replica).await?,
+                    None => is_complete = false,
                 }
             }
         }
-        Ok(is_whole)
+        Ok(is_complete)
     }
 
-    async fn hand_in(&self, name: Name, body: Bytes, holder: &impl Holder) -> Result<(), VaultError> {
+    async fn join_object(
+        &self,
+        name: ObjectName,
+        body: Bytes,
+        replica: &impl ReplicaAccess,
+    ) -> Result<(), CheckpointError> {
         let problem = match object::decode(body) {
             None => "is corrupt, or was written by a newer version".to_owned(),
             Some(parts) => {
                 self.catalog().note_read(&parts);
                 let writers = writers_of(&parts);
-                let Some(reason) = holder.join(parts).await? else {
+                let Some(reason) = replica.join(parts).await? else {
                     self.catalog().note_contained(name, writers);
                     return Ok(());
                 };
@@ -262,22 +279,22 @@ impl Archive {
         Ok(())
     }
 
-    async fn list(&self) -> Result<Listing, VaultError> {
-        Ok(Listing::of(self.objects.list().await?, system_now_ms()))
+    async fn list(&self) -> Result<ObjectListing, CheckpointError> {
+        Ok(ObjectListing::of(self.objects.list().await?, system_now_ms()))
     }
 
-    async fn delete(&self, keys: Vec<String>) -> Result<(), VaultError> {
-        for keys in keys.chunks(AT_ONCE) {
+    async fn delete(&self, keys: Vec<String>) -> Result<(), CheckpointError> {
+        for keys in keys.chunks(CONCURRENT_REQUESTS) {
             try_join_all(keys.iter().map(|key| self.objects.delete(key.clone()))).await?;
         }
         Ok(())
     }
 
-    fn chain(&self) -> MutexGuard<'_, Chain> {
+    fn chain(&self) -> MutexGuard<'_, SaveChain> {
         self.chain.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn catalog(&self) -> MutexGuard<'_, Catalog> {
+    fn catalog(&self) -> MutexGuard<'_, ObjectCatalog> {
         // Ignoring poisoning is safe: an object missing from the catalog is simply read again.
         self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
     }

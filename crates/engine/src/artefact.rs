@@ -34,12 +34,12 @@ impl Artefact {
     ///
     /// # Errors
     /// Returns any I/O error. A file that was already replaced is complete.
-    pub fn write(&self, folder: &Path) -> io::Result<()> {
+    pub fn write(&self, directory: &Path) -> io::Result<()> {
         let hash = format!("{}\n", self.component_hash);
         for (name, bytes) in [(CODE_FILE, self.code.as_slice()), (HASH_FILE, hash.as_bytes())] {
-            let written = folder.join(format!("{name}.new"));
+            let written = directory.join(format!("{name}.new"));
             std::fs::write(&written, bytes)?;
-            std::fs::rename(&written, folder.join(name))?;
+            std::fs::rename(&written, directory.join(name))?;
         }
         Ok(())
     }
@@ -48,8 +48,8 @@ impl Artefact {
     ///
     /// # Errors
     /// Fails if the hash file cannot be read or is malformed.
-    pub fn hash_in(folder: &Path) -> io::Result<String> {
-        let text = std::fs::read_to_string(folder.join(HASH_FILE))?;
+    pub fn hash_in(directory: &Path) -> io::Result<String> {
+        let text = std::fs::read_to_string(directory.join(HASH_FILE))?;
         let hash = text.trim_end();
         let is_hash = hash.len() == HASH_HEX_LEN && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
         let reason = || io::Error::new(io::ErrorKind::InvalidData, "the file does not contain 64 hex digits");
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hashes_are_those_of_sha_256() {
+    fn hash_hex_matches_sha256_test_vector() {
         assert_eq!(hash_hex(b"abc"), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::broker::BoxFuture;
-use crate::{LEAVE_PATIENCE, Objects, SystemWorld, VaultError, World};
+use crate::{CheckpointError, LEAVE_TIMEOUT, Objects, SystemWorld, World};
 use bytes::Bytes;
 use object_store::path::Path;
 use object_store::{Error, GetOptions, ListResult, ObjectStore, ObjectStoreExt};
@@ -24,7 +24,7 @@ use self::transport::{ExpectedBytes, ListingTimeout};
 
 /// How long a request is retried after transient failures. This is the longest time that a caller
 /// waits for the store, at shutdown. Callers with less time apply their own deadline.
-const RETRY_TIME: Duration = LEAVE_PATIENCE;
+const RETRY_TIME: Duration = LEAVE_TIMEOUT;
 /// Initial and maximum delay between attempts, in milliseconds. The maximum is low, so that a store
 /// that recovers shortly before a caller's deadline is still tried.
 const BACKOFF_MS: (u64, u64) = (50, 500);
@@ -33,11 +33,11 @@ const BACKOFF_MS: (u64, u64) = (50, 500);
 #[derive(Debug)]
 pub struct Bucket {
     store: Box<dyn ObjectStore>,
-    folder: Path,
+    directory: Path,
     url: String,
     listing_timeout: ListingTimeout,
     /// The failure of the latest attempt, if it was transient.
-    outage: Mutex<Option<VaultError>>,
+    outage: Mutex<Option<CheckpointError>>,
 }
 
 impl Bucket {
@@ -61,27 +61,27 @@ impl Bucket {
         if !is_name || prefix.contains(['?', '#']) {
             return Err(malformed());
         }
-        let folder = Path::parse(prefix).map_err(|_| malformed())?.join(cluster);
+        let directory = Path::parse(prefix).map_err(|_| malformed())?.join(cluster);
         let listing_timeout = ListingTimeout::default();
         let store = provider::open(scheme, bucket, listing_timeout.clone()).ok_or_else(malformed)?;
         let store = store.map_err(|reason| format!("cannot be used: {reason}"))?;
         Ok(Self {
             store,
-            url: format!("{scheme}://{bucket}/{folder}"),
-            folder,
+            url: format!("{scheme}://{bucket}/{directory}"),
+            directory,
             listing_timeout,
             outage: Mutex::default(),
         })
     }
 
     fn path(&self, key: String) -> Path {
-        self.folder.clone().join(key)
+        self.directory.clone().join(key)
     }
 
     /// Runs a request, retrying transient failures for [`RETRY_TIME`]. Every request is idempotent,
     /// because a key is only ever written with the same bytes. `action` follows the bucket's URL in
     /// error messages.
-    async fn retry<T, F>(&self, what: &str, request: impl Fn() -> F) -> Result<T, VaultError>
+    async fn retry<T, F>(&self, action: &str, request: impl Fn() -> F) -> Result<T, CheckpointError>
     where
         F: Future<Output = Result<T, Error>>,
     {
@@ -92,7 +92,7 @@ impl Bucket {
                     *self.lock_outage() = None;
                     return Ok(response);
                 }
-                Err(error) => self.describe(what, &error),
+                Err(error) => self.describe(action, &error),
             };
             let earlier = std::mem::replace(&mut *self.lock_outage(), is_transient.then(|| failure.clone()));
             if !is_transient || Instant::now() >= deadline {
@@ -112,7 +112,7 @@ impl Bucket {
     async fn list_once(&self) -> Result<ListResult, Error> {
         loop {
             let (began, timeout) = (Instant::now(), self.listing_timeout.get());
-            let outcome = self.store.list_with_delimiter(Some(&self.folder)).await;
+            let outcome = self.store.list_with_delimiter(Some(&self.directory)).await;
             if outcome.is_ok() {
                 self.listing_timeout.set(4 * began.elapsed());
                 return outcome;
@@ -134,21 +134,21 @@ impl Bucket {
     }
 
     /// Returns the message for a failed attempt, and whether the failure is transient.
-    fn describe(&self, what: &str, error: &Error) -> (VaultError, bool) {
+    fn describe(&self, action: &str, error: &Error) -> (CheckpointError, bool) {
         // Use only the root cause. The outer errors add the key and elapsed time, which would make
         // each repeated failure look like a new one.
         let cause = std::iter::successors(error.source(), |cause| (*cause).source()).last().unwrap_or(error);
-        (VaultError(format!("{self} {what}: {}", explained(&cause.to_string()))), cause.is::<Transient>())
+        (CheckpointError(format!("{self} {action}: {}", summarize_error(&cause.to_string()))), cause.is::<Transient>())
     }
 
-    fn lock_outage(&self) -> MutexGuard<'_, Option<VaultError>> {
+    fn lock_outage(&self) -> MutexGuard<'_, Option<CheckpointError>> {
         self.outage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Summarizes the store's error response in one line. The rest of the XML is omitted because it
 /// echoes the request, including its session token.
-fn explained(cause: &str) -> String {
+fn summarize_error(cause: &str) -> String {
     let element = |name: &str| cause.split_once(&format!("<{name}>"))?.1.split(['<', '\n']).next();
     let Some(code) = element("Code") else {
         return cause.lines().next().unwrap_or_default().chars().take(300).collect();
@@ -171,14 +171,14 @@ impl fmt::Display for Bucket {
 }
 
 impl Objects for Bucket {
-    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, CheckpointError>> {
         Box::pin(async move {
             let objects = self.retry("cannot be listed", || self.list_once()).await?.objects;
             Ok(objects.iter().filter_map(|it| Some((it.location.filename()?.to_owned(), it.size as usize))).collect())
         })
     }
 
-    fn get(&self, key: String, bytes: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>> {
+    fn get(&self, key: String, bytes: usize) -> BoxFuture<'_, Result<Option<Bytes>, CheckpointError>> {
         Box::pin(async move {
             let path = self.path(key);
             let get = || async {
@@ -194,14 +194,14 @@ impl Objects for Bucket {
         })
     }
 
-    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(async move {
             let path = self.path(key);
             self.retry("cannot be written", || self.store.put(&path, body.clone().into())).await.map(drop)
         })
     }
 
-    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(async move {
             let path = self.path(key);
             let delete = || async {
@@ -214,7 +214,7 @@ impl Objects for Bucket {
         })
     }
 
-    fn outage(&self) -> Option<VaultError> {
+    fn outage(&self) -> Option<CheckpointError> {
         self.lock_outage().clone()
     }
 }

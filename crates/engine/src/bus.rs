@@ -20,8 +20,8 @@ use crate::broker::{
 use crate::contract::Frame;
 use crate::world::VirtualClock;
 
-pub use dayfly_host::memory_broker::Bounds as BusConfig;
-use state::{Clock, LinkId, Queues, State};
+pub use dayfly_host::memory_broker::MemoryBrokerLimits as BusConfig;
+use state::{BusClock, BusState, LinkId, Queues};
 
 /// Fault injection settings for the in-process broker. Probabilities range from 0 to 1 and default
 /// to 0.
@@ -71,10 +71,10 @@ pub struct BusStats {
 /// The in-process broker of one cluster. Clones share the same state.
 #[derive(Clone)]
 pub struct Bus {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<BusState>>,
 }
 
-fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
+fn lock(state: &Mutex<BusState>) -> MutexGuard<'_, BusState> {
     // Ignoring poisoning is safe, because no method can panic while the state is partly updated.
     state.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -88,17 +88,17 @@ impl fmt::Debug for Bus {
 impl Bus {
     /// Creates a bus with the given queue limits that uses the real clock.
     pub fn new(config: BusConfig) -> Self {
-        Self::on(Clock::Monotonic(Instant::now()), config)
+        Self::on(BusClock::Monotonic(Instant::now()), config)
     }
 
     /// Creates a bus that uses a virtual clock. After advancing the clock, call [`Bus::poll`] to
     /// deliver delayed messages. TTLs and inbox expiry are applied lazily by the next call.
     pub fn with_clock(config: BusConfig, clock: VirtualClock) -> Self {
-        Self::on(Clock::Virtual(clock), config)
+        Self::on(BusClock::Virtual(clock), config)
     }
 
-    fn on(clock: Clock, config: BusConfig) -> Self {
-        Self { state: Arc::new(Mutex::new(State::new(clock, config))) }
+    fn on(clock: BusClock, config: BusConfig) -> Self {
+        Self { state: Arc::new(Mutex::new(BusState::new(clock, config))) }
     }
 
     /// Connects a replica, as a synchronous [`Broker::attach`].
@@ -189,7 +189,7 @@ impl LogReader for BusLogReader {
 
 /// A replica's connection to a [`Bus`].
 pub struct BusLink {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<BusState>>,
     id: LinkId,
     wake: Arc<Notify>,
     backlog: usize,

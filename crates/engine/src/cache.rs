@@ -14,30 +14,30 @@ use wasmtime::component::Component;
 
 /// Age after which cache files are deleted. Every Dayfly version adds a file, and nothing else
 /// cleans them up.
-const KEPT: Duration = Duration::from_secs(30 * 24 * 3_600);
+const MAX_AGE: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Returns `$XDG_CACHE_HOME/dayfly` or `~/.cache/dayfly`, provided that only the current user can
 /// write to it. Its contents are executed as native code.
-pub(crate) fn folder_of_user() -> Option<PathBuf> {
+pub(crate) fn user_cache_directory() -> Option<PathBuf> {
     let absolute = |variable| env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute());
     let caches = absolute("XDG_CACHE_HOME").or_else(|| Some(absolute("HOME")?.join(".cache")))?;
-    let folder = caches.join("dayfly");
-    make_private(&folder).ok()?;
-    is_private(&folder).then_some(folder)
+    let directory = caches.join("dayfly");
+    make_private(&directory).ok()?;
+    is_private(&directory).then_some(directory)
 }
 
 #[cfg(unix)]
-fn make_private(folder: &Path) -> io::Result<()> {
+fn make_private(directory: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt as _;
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)
+    DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
 #[cfg(unix)]
-fn is_private(folder: &Path) -> bool {
+fn is_private(directory: &Path) -> bool {
     use std::os::unix::fs::MetadataExt as _;
     const WRITABLE_BY_OTHERS: u32 = 0o022;
     let user = rustix::process::geteuid().as_raw();
-    fs::symlink_metadata(folder)
+    fs::symlink_metadata(directory)
         .is_ok_and(|found| found.is_dir() && found.uid() == user && found.mode() & WRITABLE_BY_OTHERS == 0)
 }
 
@@ -54,10 +54,10 @@ fn is_private(_: &Path) -> bool {
 
 /// Loads a component's machine code from the cache, or compiles the component and caches the
 /// result.
-pub(crate) fn component(engine: &Engine, bytes: &[u8], hash: &str, folder: &Path) -> wasmtime::Result<Component> {
+pub(crate) fn component(engine: &Engine, bytes: &[u8], hash: &str, directory: &Path) -> wasmtime::Result<Component> {
     let mut settings = DefaultHasher::new();
     engine.precompile_compatibility_hash().hash(&mut settings);
-    let path = folder.join(format!("{hash}-{:016x}.cwasm", settings.finish()));
+    let path = directory.join(format!("{hash}-{:016x}.cwasm", settings.finish()));
     // SAFETY: only this user can write to the directory. Files are written atomically, and named
     // after the component hash and engine settings that they were compiled with.
     if let Ok(found) = unsafe { Component::deserialize_file(engine, &path) } {
@@ -65,20 +65,20 @@ pub(crate) fn component(engine: &Engine, bytes: &[u8], hash: &str, folder: &Path
     }
     let compiled = Component::new(engine, bytes)?;
     // Ignore write errors: a full or read-only disk only makes the next start slower.
-    let _ = compiled.serialize().map(|code| keep(&path, &code));
+    let _ = compiled.serialize().map(|code| write_cache_file(&path, &code));
     Ok(compiled)
 }
 
 /// Writes a cache file atomically and durably, and deletes expired files.
-fn keep(path: &Path, code: &[u8]) -> io::Result<()> {
-    let own = path.with_extension(format!("{}.new", std::process::id()));
-    let mut file = File::create(&own)?;
+fn write_cache_file(path: &Path, code: &[u8]) -> io::Result<()> {
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    let mut file = File::create(&temporary)?;
     file.write_all(code)?;
     file.sync_all()?;
-    fs::rename(&own, path)?;
+    fs::rename(&temporary, path)?;
     for entry in fs::read_dir(path.parent().unwrap_or(path))?.flatten() {
         let written = entry.metadata()?.modified()?;
-        if written.elapsed().is_ok_and(|age| age > KEPT) {
+        if written.elapsed().is_ok_and(|age| age > MAX_AGE) {
             fs::remove_file(entry.path())?;
         }
     }
@@ -104,22 +104,22 @@ mod tests {
         component.get_export(None, name).is_some()
     }
 
-    fn files(folder: &Path) -> Vec<PathBuf> {
-        fs::read_dir(folder)
+    fn files(directory: &Path) -> Vec<PathBuf> {
+        fs::read_dir(directory)
             .expect("the cache directory is accessible")
             .map(|entry| entry.expect("an entry").path())
             .collect()
     }
 
     #[test]
-    fn code_is_compiled_once_and_again_if_its_file_is_broken() {
-        let folder = ScratchPath::new("cache");
-        make_private(&folder).expect("the cache directory is accessible");
+    fn cached_code_is_reused_unless_corrupt() {
+        let directory = ScratchPath::new("cache");
+        make_private(&directory).expect("the cache directory is accessible");
         let engine = Engine::default();
-        let component = |bytes: &[u8]| component(&engine, bytes, &hash_hex(bytes), &folder);
+        let component = |bytes: &[u8]| component(&engine, bytes, &hash_hex(bytes), &directory);
         let (first, other) = (named("first"), named("other"));
         assert!(exports(&component(&first).expect("it compiles"), "first"));
-        let file = files(&folder).pop().expect("a cache file was written");
+        let file = files(&directory).pop().expect("a cache file was written");
 
         // Replace the cached code with another component's, to prove that the cache is used.
         fs::write(&file, engine.precompile_component(&other).expect("it compiles")).expect("it is written");
@@ -130,21 +130,21 @@ mod tests {
         assert!(exports(&component(&first).expect("it loads"), "first"));
 
         // Writing a new cache file deletes expired ones.
-        let long_ago = SystemTime::now() - KEPT - Duration::from_secs(60);
+        let long_ago = SystemTime::now() - MAX_AGE - Duration::from_secs(60);
         File::options().append(true).open(&file).and_then(|file| file.set_modified(long_ago)).expect("mtime is set");
         component(&other).expect("it compiles");
-        let left = files(&folder);
+        let left = files(&directory);
         assert!(left.len() == 1 && !left.contains(&file), "{left:?}");
     }
 
     #[cfg(unix)]
     #[test]
-    fn a_folder_in_which_others_may_write_is_not_trusted() {
+    fn world_writable_cache_directory_is_not_trusted() {
         use std::os::unix::fs::PermissionsExt as _;
-        let folder = ScratchPath::new("cache");
-        make_private(&folder).expect("the cache directory is accessible");
-        assert!(is_private(&folder));
-        fs::set_permissions(&folder, fs::Permissions::from_mode(0o777)).expect("the test owns the directory");
-        assert!(!is_private(&folder));
+        let directory = ScratchPath::new("cache");
+        make_private(&directory).expect("the cache directory is accessible");
+        assert!(is_private(&directory));
+        fs::set_permissions(&directory, fs::Permissions::from_mode(0o777)).expect("the test owns the directory");
+        assert!(!is_private(&directory));
     }
 }

@@ -12,35 +12,35 @@ use std::sync::{Mutex, PoisonError};
 use crate::broker::BoxFuture;
 use crate::contract::Part;
 
-pub use directory::DirectoryVault;
-pub use lock::{FolderLock, first_name};
+pub use directory::DirectoryStore;
+pub use lock::{DirectoryLock, first_name};
 
 /// A store of checkpoint parts by key. Loading joins the parts, so it is safe to mix parts from
 /// several replicas or to load outdated ones.
-pub trait Vault: Send + Sync {
+pub trait CheckpointStore: Send + Sync {
     /// Loads all parts. On an error, the replica starts empty and bootstraps from its peers.
     /// Unreadable data is left in place.
-    fn load(&self) -> BoxFuture<'_, Result<Loaded, VaultError>>;
+    fn load(&self) -> BoxFuture<'_, Result<Loaded, CheckpointError>>;
 
     /// Stores parts with distinct keys, replacing earlier parts under those keys. After an error,
     /// any of them may have been stored, and the next save passes them again.
-    fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), VaultError>>;
+    fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), CheckpointError>>;
 
     /// Returns the keys of the parts that the replica has loaded or stored. Only these may be
-    /// passed to [`Vault::remove`].
+    /// passed to [`CheckpointStore::remove`].
     fn keys(&self) -> Vec<String> {
         Vec::new()
     }
 
     /// Removes the parts of retired writers. Parts left behind by an error are harmless.
-    fn remove(&self, _keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn remove(&self, _keys: Vec<String>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(async { Ok(()) })
     }
 
     /// Records that the replica rejected a loaded part, perhaps because a newer version wrote it,
     /// and returns the error to report. A persistent store must never overwrite that part.
-    fn refused(&self, part: &Part, reason: &str) -> VaultError {
-        VaultError(format!("part {}: {reason}", part.key))
+    fn refused(&self, part: &Part, reason: &str) -> CheckpointError {
+        CheckpointError(format!("part {}: {reason}", part.key))
     }
 }
 
@@ -50,16 +50,16 @@ pub struct Loaded {
     /// The parts that were read intact.
     pub parts: Vec<Part>,
     /// An error for each part that could not be read.
-    pub broken: Vec<VaultError>,
+    pub broken: Vec<CheckpointError>,
 }
 
 /// An error from reading or writing a checkpoint store. The message is for users and includes the
 /// path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("stored state: {0}")]
-pub struct VaultError(pub String);
+pub struct CheckpointError(pub String);
 
-impl VaultError {
+impl CheckpointError {
     /// Creates the error for a file or directory that could not be loaded and was left in place.
     pub fn left(what: impl std::fmt::Display) -> Self {
         Self(format!("{what}. It was left in place and will be read again at the next start"))
@@ -69,10 +69,10 @@ impl VaultError {
 /// An in-memory checkpoint store. It can outlive replicas, which lets tests inspect and reload
 /// their saves.
 #[derive(Debug, Default)]
-pub struct MemoryVault(Mutex<BTreeMap<String, Vec<u8>>>);
+pub struct MemoryStore(Mutex<BTreeMap<String, Vec<u8>>>);
 
-impl Vault for MemoryVault {
-    fn load(&self) -> BoxFuture<'_, Result<Loaded, VaultError>> {
+impl CheckpointStore for MemoryStore {
+    fn load(&self) -> BoxFuture<'_, Result<Loaded, CheckpointError>> {
         Box::pin(async move {
             let stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             let parts = stored.iter().map(|(key, chunk)| Part { key: key.clone(), chunk: chunk.clone() }).collect();
@@ -80,7 +80,7 @@ impl Vault for MemoryVault {
         })
     }
 
-    fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(async move {
             let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             stored.extend(parts.into_iter().map(|part| (part.key, part.chunk)));
@@ -92,7 +92,7 @@ impl Vault for MemoryVault {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).keys().cloned().collect()
     }
 
-    fn remove(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn remove(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(async move {
             let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             for key in &keys {
@@ -103,6 +103,6 @@ impl Vault for MemoryVault {
     }
 }
 
-fn failed(path: &Path, what: &str, error: &std::io::Error) -> VaultError {
-    VaultError(format!("{} {what}: {error}", path.display()))
+fn failed(path: &Path, what: &str, error: &std::io::Error) -> CheckpointError {
+    CheckpointError(format!("{} {what}: {error}", path.display()))
 }

@@ -6,21 +6,21 @@
 //! handles only commands: there are no ticks, deliveries or acknowledgements.
 //!
 //! The connection, log replay, storage, watches, webhooks and instance recycling each own their
-//! state in a module. They borrow the [`Component`] to call the replica.
+//! state in a module. They borrow the [`DrivenInstance`] to call the replica.
 
-mod archived;
-mod calling;
 mod component;
 mod connection;
 mod counters;
-mod moving;
 mod native;
+mod object_storage;
+mod recycling;
 mod replay;
 mod reporter;
 mod responses;
-mod stored;
+mod storage;
 mod subscription;
 mod watches;
+mod webhooks;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,19 +31,19 @@ use dayfly_driver::{Driver, Policy, Task, awaits_lease};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
-use self::calling::{Called, Webhooks};
-use self::component::Component;
-use self::connection::{Connection, ConnectionEvent};
+use self::component::DrivenInstance;
+use self::connection::{ConnectionEvent, ConnectionManager};
 pub(crate) use self::counters::Counters;
 pub use self::counters::{Latency, Received, Sent, Traffic, Volume};
-use self::moving::Recycler;
-use self::native::{Asked, Clock, Reply, Waiting};
-use self::replay::{Read, Replay};
-use self::reporter::Reporter;
-use self::responses::nothing;
-use self::stored::{Storage, StorageEvent};
+use self::native::{ConfirmWaiter, DriverClock, QueuedInvocation, ResponseChannel};
+use self::recycling::Recycler;
+use self::replay::{LogReadResult, LogReplayer};
+use self::reporter::StatusPublisher;
+use self::responses::no_effects;
+use self::storage::{Checkpointer, StorageEvent};
 pub use self::subscription::Watched;
-use self::watches::Watches;
+use self::watches::WatchedReads;
+use self::webhooks::{WebhookResult, Webhooks};
 use crate::broker::{Attachment, Broker, Link};
 use crate::contract::{Effects, Receipt, Request, Response, Timestamp};
 use crate::instance::Instance;
@@ -51,24 +51,24 @@ use crate::lost::Lost;
 use crate::options::{Confirm, Grant, ReplicaOptions};
 use crate::report::{Ended, Phase, Report};
 use crate::runtime::Runtime;
-use crate::world::Chance;
+use crate::world::Rng;
 
 /// A message from a `Replica` handle to its event loop.
-pub(crate) enum Command {
+pub(crate) enum LoopCommand {
     Invoke {
         request: Request,
-        answer: oneshot::Sender<Response>,
+        responder: oneshot::Sender<Response>,
         taken: Arc<AtomicBool>,
     },
     /// Subscribes to a read, to receive a new response whenever the result changes.
     Watch {
         request: Request,
-        answers: oneshot::Sender<Watched>,
+        subscriber: oneshot::Sender<Watched>,
     },
     /// Serves a request without waking the replica. A frozen replica drops the request.
     Peek {
         request: Request,
-        answer: oneshot::Sender<Response>,
+        responder: oneshot::Sender<Response>,
     },
     Wake {
         until_ms: Timestamp,
@@ -86,13 +86,13 @@ pub(crate) enum Command {
     },
     /// Freezes the replica, waiting up to `timeout` for a broker that confirms no writes.
     Suspend {
-        patience: Duration,
+        timeout: Duration,
         done: oneshot::Sender<()>,
     },
     /// Shuts the replica down gracefully, waiting up to `timeout` for a broker that confirms no
     /// writes.
     Leave {
-        patience: Duration,
+        timeout: Duration,
         done: oneshot::Sender<()>,
     },
 }
@@ -101,7 +101,7 @@ pub(crate) enum Command {
 /// to close.
 pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of commands handled before the broker is polled again.
-const COMMANDS_A_TURN: usize = 32;
+const COMMANDS_PER_TURN: usize = 32;
 /// Maximum length of a single wait. The component's timers use the wall clock, which may jump, and
 /// a process pause is only detected if it outlasts the wait.
 const WAIT_MAX: Duration = Duration::from_secs(2);
@@ -109,64 +109,64 @@ const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The reason for exiting the event loop. A broken connection is not one, since the loop
 /// reconnects.
 #[derive(Debug)]
-struct End(Ended);
+struct LoopExit(Ended);
 
-impl From<Lost> for End {
+impl From<Lost> for LoopExit {
     fn from(lost: Lost) -> Self {
         Self(Ended::Lost(lost))
     }
 }
 
 /// A component instance on which `lifecycle.start` has been called.
-pub(crate) struct Begun {
+pub(crate) struct StartedInstance {
     /// The runtime, used to create a replacement instance for recycling.
     pub(crate) runtime: Runtime,
     pub(crate) instance: Instance,
     /// The effects returned by `lifecycle.start`.
     pub(crate) effects: Effects,
     /// Whether the configured broker log was missing before the replica connected.
-    pub(crate) doubts_log: bool,
+    pub(crate) log_may_be_lost: bool,
 }
 
 /// The event loop of one replica, with all the state that it owns.
-pub(crate) struct Drive {
-    component: Component,
-    commands: mpsc::Receiver<Command>,
+pub(crate) struct EventLoop {
+    component: DrivenInstance,
+    commands: mpsc::Receiver<LoopCommand>,
     /// A command that arrived during suspension and needs the replica awake. It is handled next.
-    next_command: Option<Command>,
+    next_command: Option<LoopCommand>,
     /// Callers waiting for a wake, suspend or leave command to complete.
     waiting: Vec<oneshot::Sender<()>>,
-    replay: Replay,
-    storage: Storage,
-    watches: Watches,
+    replay: LogReplayer,
+    storage: Checkpointer,
+    watches: WatchedReads,
     webhooks: Webhooks,
     recycler: Recycler,
-    reporter: Reporter,
+    reporter: StatusPublisher,
     counters: Counters,
 }
 
 /// The event that ended a wait of the event loop.
-enum Turn {
+enum LoopEvent {
     /// A command, or `None` if all handles to the replica were dropped.
-    Command(Option<Command>),
+    LoopCommand(Option<LoopCommand>),
     Connection(ConnectionEvent),
-    Read(Read),
+    Read(LogReadResult),
     Storage(StorageEvent),
-    Called(Called),
+    Called(WebhookResult),
     Due,
 }
 
-impl Drive {
+impl EventLoop {
     pub(crate) fn new(
-        commands: mpsc::Receiver<Command>,
-        Begun { runtime, instance, effects, doubts_log }: Begun,
+        commands: mpsc::Receiver<LoopCommand>,
+        StartedInstance { runtime, instance, effects, log_may_be_lost }: StartedInstance,
         broker: Arc<dyn Broker>,
         attachment: Attachment,
         link: Box<dyn Link>,
         options: ReplicaOptions,
     ) -> Self {
         let counters = Counters::default();
-        let clock = Clock::new();
+        let clock = DriverClock::new();
         let policy = Policy {
             lease: options.lease,
             confirm: Duration::from_millis(options.confirm_ms),
@@ -178,23 +178,23 @@ impl Drive {
         };
         let mut driver = Driver::new(policy, clock.now());
         driver.linked(0, clock.now());
-        if doubts_log {
+        if log_may_be_lost {
             driver.doubt_log();
         }
         // The RNGs only add jitter to retries, so a fixed seed is an acceptable fallback.
-        let rng = || Chance::new(getrandom::u64().unwrap_or(0));
-        let connection = Connection::new(Arc::clone(&broker), attachment, link, clock, rng(), counters.clone());
+        let rng = || Rng::new(getrandom::u64().unwrap_or(0));
+        let connection = ConnectionManager::new(Arc::clone(&broker), attachment, link, clock, rng(), counters.clone());
         let mut drive = Self {
-            component: Component { instance, driver, connection, options, clock, epoch: 0 },
+            component: DrivenInstance { instance, driver, connection, options, clock, epoch: 0 },
             commands,
             next_command: None,
             waiting: Vec::new(),
-            replay: Replay::new(broker, rng(), counters.clone()),
-            storage: Storage::default(),
-            watches: Watches::new(),
+            replay: LogReplayer::new(broker, rng(), counters.clone()),
+            storage: Checkpointer::default(),
+            watches: WatchedReads::new(),
             webhooks: Webhooks::default(),
             recycler: Recycler::new(runtime),
-            reporter: Reporter::new(),
+            reporter: StatusPublisher::new(),
             counters,
         };
         drive.component.take(effects);
@@ -205,8 +205,8 @@ impl Drive {
         self.reporter.report.subscribe()
     }
 
-    pub(crate) fn news(&self) -> watch::Receiver<Report> {
-        self.reporter.news.subscribe()
+    pub(crate) fn major_changes(&self) -> watch::Receiver<Report> {
+        self.reporter.major_changes.subscribe()
     }
 
     pub(crate) fn counters(&self) -> Counters {
@@ -215,25 +215,25 @@ impl Drive {
 
     /// Runs the replica until it stops. Cancelling this future kills the replica.
     pub(crate) async fn run(mut self) {
-        let Err(End(ended)) = self.live().await;
+        let Err(LoopExit(ended)) = self.run_loop().await;
         // Dropping `self` publishes this reason and closes the channels of all waiting callers.
         self.reporter.ended = ended;
     }
 
-    async fn live(&mut self) -> Result<std::convert::Infallible, End> {
+    async fn run_loop(&mut self) -> Result<std::convert::Infallible, LoopExit> {
         self.storage.load(&mut self.component).await?;
         self.component.driver.begin(self.component.clock.now());
-        self.expect(Duration::ZERO);
+        self.expect_wait(Duration::ZERO);
         loop {
-            self.carry_out().await?;
-            self.storage.tidy_if_due(&mut self.component)?;
+            self.run_tasks().await?;
+            self.storage.clean_up_if_due(&mut self.component)?;
             self.watches.notify(&mut self.component, &mut self.storage)?;
             self.webhooks.begin(&mut self.component, &mut self.storage)?;
             self.storage.save_if_awaited(&mut self.component)?;
             self.watches.release(self.component.connection.name());
-            self.tell();
+            self.publish_report();
             if !self.component.driver.is_waking() && !self.component.driver.is_parting() {
-                self.answer_waiting();
+                self.notify_waiters();
             }
             let Some(due) = self.component.driver.due(self.component.clock.now()) else {
                 let command = match self.next_command.take() {
@@ -241,31 +241,31 @@ impl Drive {
                     None => self.commands.recv().await,
                 };
                 // Time spent frozen is expected, so reset the stall detector.
-                self.expect(Duration::ZERO);
-                self.obey(command.ok_or(End(Ended::Killed))?).await?;
+                self.expect_wait(Duration::ZERO);
+                self.handle_command(command.ok_or(LoopExit(Ended::Killed))?).await?;
                 continue;
             };
             // Check for a stall twice per iteration: here for the work just done, and below for the
             // wait.
-            self.component.connection.notice_gap(&mut self.component.driver).await;
+            self.component.connection.check_for_stall(&mut self.component.driver).await;
             let wait_until = self.component.clock.at(due).min(Instant::now() + WAIT_MAX);
             let wait_until = self.watches.due().map_or(wait_until, |due| due.min(wait_until));
-            self.expect(wait_until.saturating_duration_since(Instant::now()));
+            self.expect_wait(wait_until.saturating_duration_since(Instant::now()));
             let (is_ready, epoch) = (!self.component.driver.is_waking(), self.component.epoch);
             let turn = tokio::select! {
-                command = self.commands.recv(), if is_ready && self.next_command.is_none() => Turn::Command(command),
-                event = self.component.connection.next() => Turn::Connection(event),
-                read = self.replay.next() => Turn::Read(read),
-                event = self.storage.next(epoch, is_ready) => Turn::Storage(event),
-                called = self.webhooks.next(epoch), if is_ready => Turn::Called(called),
-                () = sleep_until(wait_until) => Turn::Due,
+                command = self.commands.recv(), if is_ready && self.next_command.is_none() => LoopEvent::LoopCommand(command),
+                event = self.component.connection.next() => LoopEvent::Connection(event),
+                read = self.replay.next() => LoopEvent::Read(read),
+                event = self.storage.next(epoch, is_ready) => LoopEvent::Storage(event),
+                called = self.webhooks.next(epoch), if is_ready => LoopEvent::Called(called),
+                () = sleep_until(wait_until) => LoopEvent::Due,
             };
-            self.component.connection.notice_gap(&mut self.component.driver).await;
+            self.component.connection.check_for_stall(&mut self.component.driver).await;
             match turn {
-                Turn::Command(Some(command)) => {
-                    self.obey(command).await?;
-                    self.obey_waiting().await?;
-                    self.carry_out().await?;
+                LoopEvent::LoopCommand(Some(command)) => {
+                    self.handle_command(command).await?;
+                    self.handle_queued_commands().await?;
+                    self.run_tasks().await?;
                     if !self.commands.is_empty() {
                         // If HTTP I/O shares this thread, let it send responses and receive
                         // confirms before more requests are handled.
@@ -273,24 +273,24 @@ impl Drive {
                     }
                     // A command may block until its own timeout. Reset the stall detector so this
                     // is not mistaken for a freeze.
-                    self.expect(Duration::ZERO);
+                    self.expect_wait(Duration::ZERO);
                 }
-                Turn::Command(None) => return Err(End(Ended::Killed)),
-                Turn::Connection(event) => self.component.connection.handle(&mut self.component.driver, event)?,
-                Turn::Read(read) => self.replay.handle(&mut self.component, read),
-                Turn::Storage(event) => {
+                LoopEvent::LoopCommand(None) => return Err(LoopExit(Ended::Killed)),
+                LoopEvent::Connection(event) => self.component.connection.handle(&mut self.component.driver, event)?,
+                LoopEvent::Read(read) => self.replay.handle(&mut self.component, read),
+                LoopEvent::Storage(event) => {
                     self.storage.handle(&mut self.component, event)?;
-                    self.expect(Duration::ZERO);
+                    self.expect_wait(Duration::ZERO);
                 }
-                Turn::Called((id, outcome)) => {
+                LoopEvent::Called((id, outcome)) => {
                     let effects = self.component.instance.settle_call(id, outcome)?;
                     self.component.take(effects);
                 }
-                Turn::Due => {
-                    self.component.driver.retain_answers(Waiting::is_there);
-                    self.carry_out().await?;
-                    self.move_if_worth().await?;
-                    self.expect(Duration::ZERO);
+                LoopEvent::Due => {
+                    self.component.driver.retain_responses(ConfirmWaiter::is_connected);
+                    self.run_tasks().await?;
+                    self.recycle_if_worthwhile().await?;
+                    self.expect_wait(Duration::ZERO);
                 }
             }
         }
@@ -298,58 +298,68 @@ impl Drive {
 
     /// Handles already queued commands in one batch. Under load, polling the broker and timers
     /// between commands would cost more than serving them.
-    async fn obey_waiting(&mut self) -> Result<(), End> {
-        for _ in 1..COMMANDS_A_TURN {
+    async fn handle_queued_commands(&mut self) -> Result<(), LoopExit> {
+        for _ in 1..COMMANDS_PER_TURN {
             if !self.component.driver.is_awake() || self.component.driver.is_waking() {
                 break;
             }
             let Ok(command) = self.commands.try_recv() else { break };
-            self.obey(command).await?;
+            self.handle_command(command).await?;
         }
         Ok(())
     }
 
-    async fn obey(&mut self, command: Command) -> Result<(), End> {
-        if !matches!(command, Command::Invoke { .. } | Command::Watch { .. } | Command::Peek { .. }) {
+    async fn handle_command(&mut self, command: LoopCommand) -> Result<(), LoopExit> {
+        if !matches!(command, LoopCommand::Invoke { .. } | LoopCommand::Watch { .. } | LoopCommand::Peek { .. }) {
             // Finish earlier requests first, to preserve the order of commands.
-            self.carry_out().await?;
+            self.run_tasks().await?;
         }
         // Read the time only in the arms that need it, since most commands are plain requests.
         let clock = self.component.clock;
         match command {
-            Command::Peek { request, answer } => {
-                self.component.driver.look(Asked { request, reply: Reply::Once(answer), taken: None })
-            }
+            LoopCommand::Peek { request, responder } => self.component.driver.look(QueuedInvocation {
+                request,
+                reply: ResponseChannel::Once(responder),
+                taken: None,
+            }),
             // Dropping the command closes its channel, which signals that it was not executed.
             _ if self.component.driver.is_leaving() => {}
-            Command::Suspend { patience, done } => {
-                self.component.driver.suspend(patience, clock.now());
+            LoopCommand::Suspend { timeout, done } => {
+                self.component.driver.suspend(timeout, clock.now());
                 self.waiting.push(done);
             }
             command if self.component.driver.is_parting() => {
                 self.next_command = Some(command);
                 self.component.driver.hurry(clock.now());
             }
-            Command::Invoke { request, answer, taken } => {
-                self.component.driver.ask(Asked { request, reply: Reply::Once(answer), taken: Some(taken) });
+            LoopCommand::Invoke { request, responder, taken } => {
+                self.component.driver.ask(QueuedInvocation {
+                    request,
+                    reply: ResponseChannel::Once(responder),
+                    taken: Some(taken),
+                });
             }
-            Command::Watch { request, answers } => {
-                self.component.driver.ask(Asked { request, reply: Reply::Changes(answers), taken: None });
+            LoopCommand::Watch { request, subscriber } => {
+                self.component.driver.ask(QueuedInvocation {
+                    request,
+                    reply: ResponseChannel::Changes(subscriber),
+                    taken: None,
+                });
             }
-            Command::Wake { until_ms, done } => {
+            LoopCommand::Wake { until_ms, done } => {
                 self.component.driver.wake(Some(until_ms), clock.now());
                 self.waiting.push(done);
             }
-            Command::Grant { grant, done } => {
+            LoopCommand::Grant { grant, done } => {
                 self.component.driver.grant(grant, clock.now());
                 self.waiting.push(done);
             }
-            Command::Deliver { bodies, done } => {
-                self.component.driver.hand_in(bodies, Waiting::Bringer(done), clock.now())
+            LoopCommand::Deliver { bodies, done } => {
+                self.component.driver.hand_in(bodies, ConfirmWaiter::Delivery(done), clock.now())
             }
-            Command::Leave { patience, done } => {
+            LoopCommand::Leave { timeout, done } => {
                 self.storage.save_ahead(&mut self.component)?;
-                self.component.driver.leave(patience, clock.now());
+                self.component.driver.leave(timeout, clock.now());
                 self.waiting.push(done);
             }
         }
@@ -357,16 +367,16 @@ impl Drive {
     }
 
     /// Runs the driver's tasks until none are left.
-    async fn carry_out(&mut self) -> Result<(), End> {
+    async fn run_tasks(&mut self) -> Result<(), LoopExit> {
         while let Some(task) = self.component.driver.next(self.component.clock.now()) {
-            let has_answered = self.component.act();
+            let has_responded = self.component.run_actions();
             match task {
                 Task::Wake(until_ms) => {
                     let effects = self.component.instance.wake(until_ms)?;
                     self.component.take(effects);
                     // Publish the status now, so that a client receiving the next response sees the
                     // replica as awake.
-                    self.tell();
+                    self.publish_report();
                 }
                 Task::Tick => {
                     let effects = self.component.instance.tick()?;
@@ -386,7 +396,7 @@ impl Drive {
                 }
                 Task::Settle(receipts) => {
                     self.counters.settled(&receipts);
-                    if has_answered && self.component.driver.unanswered() == 0 {
+                    if has_responded && self.component.driver.unanswered() == 0 {
                         // If HTTP I/O shares this thread, let it send the responses first. No other
                         // client is waiting for the call below.
                         tokio::task::yield_now().await;
@@ -406,7 +416,7 @@ impl Drive {
                     self.component.instance.check_cluster_keys()?;
                     self.component.take(effects);
                 }
-                Task::Invoke(asked) => self.invoke(asked)?,
+                Task::Invoke(pending) => self.invoke(pending)?,
                 Task::Reconnected => self.component.instance.reconnected()?,
                 Task::DoubtLog => {
                     if let Some(effects) = self.component.instance.doubt_log()? {
@@ -423,7 +433,7 @@ impl Drive {
                     self.component
                         .driver
                         .unsent(usize::try_from(writes).unwrap_or(usize::MAX), self.component.clock.now());
-                    self.tell();
+                    self.publish_report();
                 }
                 Task::Connect => self.component.connection.begin_attaching(),
                 Task::Disconnect => {
@@ -432,7 +442,7 @@ impl Drive {
                     {
                         self.component.driver.abandoned_link();
                     }
-                    self.expect(Duration::ZERO);
+                    self.expect_wait(Duration::ZERO);
                 }
                 Task::Retire => {
                     if let Some(link) = self.component.connection.take_link() {
@@ -440,25 +450,25 @@ impl Drive {
                     }
                     // Publish the final status first, so that the caller of `leave` can check that
                     // all writes were stored and sent.
-                    self.tell();
-                    self.answer_waiting();
-                    return Err(End(Ended::Left));
+                    self.publish_report();
+                    self.notify_waiters();
+                    return Err(LoopExit(Ended::Left));
                 }
                 Task::ReadLog => self.replay.start(),
                 Task::Load => {
                     self.storage.load(&mut self.component).await?;
-                    self.expect(Duration::ZERO);
+                    self.expect_wait(Duration::ZERO);
                 }
                 Task::Save => {
                     self.storage.save_periodically(&mut self.component)?;
                 }
                 Task::SaveAll => {
                     self.storage.save(&mut self.component).await?;
-                    self.expect(Duration::ZERO);
+                    self.expect_wait(Duration::ZERO);
                 }
             }
         }
-        self.component.act();
+        self.component.run_actions();
         if !self.component.driver.is_reading_log() {
             self.replay.stop();
         }
@@ -466,26 +476,26 @@ impl Drive {
     }
 
     /// Notifies the callers whose wake, suspend or leave command has completed.
-    fn answer_waiting(&mut self) {
+    fn notify_waiters(&mut self) {
         for done in self.waiting.drain(..) {
             // The caller may have dropped its receiver.
             let _ = done.send(());
         }
     }
 
-    fn invoke(&mut self, Asked { mut request, reply, taken }: Asked) -> Result<(), End> {
-        let answer = match reply {
-            Reply::Once(answer) => answer,
-            Reply::Changes(answers) => {
+    fn invoke(&mut self, QueuedInvocation { mut request, reply, taken }: QueuedInvocation) -> Result<(), LoopExit> {
+        let responder = match reply {
+            ResponseChannel::Once(responder) => responder,
+            ResponseChannel::Changes(subscriber) => {
                 let watched = self.watches.watch(&mut self.component, &mut self.storage, request)?;
                 // The caller may have dropped its receiver.
-                let _ = answers.send(watched);
+                let _ = subscriber.send(watched);
                 return Ok(());
             }
         };
         // Skip the request if the client has disconnected, since the response could not be
         // delivered.
-        if answer.is_closed() {
+        if responder.is_closed() {
             return Ok(());
         }
         if let Some(taken) = &taken {
@@ -493,28 +503,31 @@ impl Drive {
         }
         let mut response = self.component.instance.invoke(&request)?;
         self.storage.complete_status(&request, &mut response);
-        let effects = std::mem::replace(&mut response.effects, nothing());
+        let effects = std::mem::replace(&mut response.effects, no_effects());
         if awaits_lease(&response.headers, &mut request.headers) {
             if let Some(taken) = &taken {
                 taken.store(false, Ordering::SeqCst);
             }
-            self.component
-                .driver
-                .park(Asked { request, reply: Reply::Once(answer), taken }, self.component.clock.now());
+            self.component.driver.park(
+                QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken },
+                self.component.clock.now(),
+            );
             self.component.take(effects);
             return Ok(());
         }
         let confirm = if taken.is_some() { self.component.options.confirm } else { Confirm::Local };
         self.component.take_after(effects, |component| {
-            let answer = match component.disclosure(&request, &response) {
-                Some(disclosure) => self.storage.once_stored(component, answer, disclosure),
-                None => answer,
+            let responder = match component.disclosure(&request, &response) {
+                Some(disclosure) => self.storage.once_stored(component, responder, disclosure),
+                None => responder,
             };
             match response.after.filter(|_| confirm != Confirm::Local) {
-                None => drop(answer.send(response)),
-                Some(id) => {
-                    component.driver.answer_after(id, Waiting::Client { answer, response }, component.clock.now())
-                }
+                None => drop(responder.send(response)),
+                Some(id) => component.driver.respond_after(
+                    id,
+                    ConfirmWaiter::Client { reply: responder, response },
+                    component.clock.now(),
+                ),
             }
         });
         Ok(())
@@ -522,20 +535,20 @@ impl Drive {
 
     /// Moves the replica to a fresh instance if that frees a lot of memory and nothing is in
     /// flight.
-    async fn move_if_worth(&mut self) -> Result<(), End> {
+    async fn recycle_if_worthwhile(&mut self) -> Result<(), LoopExit> {
         if !self.recycler.is_worthwhile(&mut self.component)? {
             return Ok(());
         }
         if let Some(effects) = self.component.instance.send_burst()? {
             self.component.take(effects);
         }
-        let until = Instant::now() + moving::SETTLE_MAX;
+        let until = Instant::now() + recycling::SETTLE_MAX;
         while self.component.driver.unsettled() > 0 {
             match timeout_at(until, self.component.connection.next()).await {
                 Ok(event) => self.component.connection.handle(&mut self.component.driver, event)?,
                 Err(_) => return Ok(()),
             }
-            self.carry_out().await?;
+            self.run_tasks().await?;
         }
         // A save in progress refers to version numbers that only the current instance knows.
         let is_busy = self.storage.is_saving() || self.replay.is_reading() || self.component.driver.is_waking();
@@ -556,11 +569,11 @@ impl Drive {
     }
 
     /// Keeps the stall detector from mistaking a wait of this length for a freeze.
-    fn expect(&mut self, within: Duration) {
-        self.component.connection.expect(within);
+    fn expect_wait(&mut self, within: Duration) {
+        self.component.connection.expect_wait(within);
     }
 
-    fn tell(&self) {
+    fn publish_report(&self) {
         let mut report = Report {
             phase: match self.component.driver.awake_until_ms() {
                 Some(until_ms) => Phase::Awake { until_ms },

@@ -11,13 +11,13 @@ use crate::stopwatch::{TICK, thread_time};
 use crate::world::World;
 
 /// The data in the wasmtime store of one instance.
-pub(crate) struct Guest {
+pub(crate) struct InstanceData {
     pub(crate) world: Box<dyn World>,
     limits: Limits,
     /// The thread's CPU time at the call's first epoch deadline, at most one tick after the call
     /// began. Reading it lazily saves a system call for the vast majority of calls, which finish
     /// earlier.
-    began: Began,
+    began: CallStart,
     /// Number of times that the current call's deadline was extended.
     extensions: u32,
     overran: bool,
@@ -29,9 +29,9 @@ pub(crate) struct Guest {
 
 /// The starting point for measuring the CPU time of a call.
 #[derive(Clone, Copy, Debug)]
-enum Began {
+enum CallStart {
     /// The call has not reached its first epoch deadline yet.
-    Unwatched,
+    Unmeasured,
     /// The thread's CPU time at the first deadline, or `None` if the platform does not report it.
     At(Option<Duration>),
 }
@@ -39,12 +39,12 @@ enum Began {
 /// Maximum number of deadline extensions for a call whose thread was starved of CPU time.
 const EXTENSIONS_MAX: u32 = 9;
 
-impl Guest {
+impl InstanceData {
     pub(crate) fn new(world: Box<dyn World>, limits: Limits) -> Self {
         Self {
             world,
             limits,
-            began: Began::Unwatched,
+            began: CallStart::Unmeasured,
             extensions: 0,
             overran: false,
             refused_bytes: None,
@@ -54,7 +54,7 @@ impl Guest {
 
     /// Resets the per-call state before a new call.
     pub(crate) fn begin_call(&mut self) {
-        self.began = Began::Unwatched;
+        self.began = CallStart::Unmeasured;
         self.extensions = 0;
         self.refused_bytes = None;
     }
@@ -79,12 +79,12 @@ impl Guest {
 
     /// Handles an epoch deadline. The first one starts the CPU time measurement. Later ones abort
     /// the call, unless its thread was starved of CPU time.
-    pub(crate) fn on_deadline(mut store: StoreContextMut<'_, Guest>) -> wasmtime::Result<UpdateDeadline> {
+    pub(crate) fn on_deadline(mut store: StoreContextMut<'_, InstanceData>) -> wasmtime::Result<UpdateDeadline> {
         let guest = store.data_mut();
         let limit = Duration::from_millis(guest.limits.call_ms.into());
         let now = thread_time();
-        let Began::At(began) = guest.began else {
-            guest.began = Began::At(now);
+        let CallStart::At(began) = guest.began else {
+            guest.began = CallStart::At(now);
             return Ok(UpdateDeadline::Continue(guest.call_ticks()));
         };
         let used = match (began, now) {
@@ -100,7 +100,7 @@ impl Guest {
     }
 }
 
-impl ResourceLimiter for Guest {
+impl ResourceLimiter for InstanceData {
     fn memory_growing(&mut self, _current: usize, desired: usize, _max: Option<usize>) -> wasmtime::Result<bool> {
         let granted = desired as u64 <= self.limits.memory_rounded();
         if granted {

@@ -3,7 +3,7 @@
 use wasmtime::Result;
 use wasmtime::component::{ComponentType, Lift, Linker, Lower};
 
-use crate::guest::Guest;
+use crate::guest::InstanceData;
 
 /// Maximum number of random bytes per call. The component only requests 8 or 16.
 const RANDOM_BYTES_MAX: u64 = 64 * 1024;
@@ -17,7 +17,7 @@ struct Datetime {
 }
 
 /// Defines the two WASI imports. A component that imports anything else fails to instantiate.
-pub(crate) fn add_to_linker(linker: &mut Linker<Guest>) -> Result<()> {
+pub(crate) fn add_to_linker(linker: &mut Linker<InstanceData>) -> Result<()> {
     // Version 0.2.0 satisfies any 0.2.x import, and these functions have not changed since.
     let mut clock = linker.instance("wasi:clocks/wall-clock@0.2.0")?;
     clock.func_wrap("now", |mut store, ()| {

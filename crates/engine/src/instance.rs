@@ -9,7 +9,7 @@ use wasmtime::{Engine, Store};
 
 use crate::calls::{Call, CallReply};
 use crate::contract::{self, Config, Effects, Part, Receipt, Request, Response, Saved, Started};
-use crate::guest::Guest;
+use crate::guest::InstanceData;
 use crate::keys::{Keys, Pass};
 use crate::limits::{KeyLimits, Limits};
 use crate::lost::{CallError, Cause, Lost};
@@ -17,7 +17,7 @@ use crate::world::World;
 
 /// Maximum number of part keys passed per call, to bound the component's memory, which never
 /// shrinks.
-const KEYS_A_CALL: usize = 1_024;
+const KEYS_PER_CALL: usize = 1_024;
 const JOURNAL: &str = "dayfly:replica/journal@0.1.0";
 
 /// The parameters of `inbox.receive`.
@@ -27,10 +27,10 @@ type Bodies<'a> = (&'a [&'a [u8]],);
 ///
 /// Once a call has returned [`Lost`], all later calls return the same error without running.
 pub struct Instance {
-    store: Store<Guest>,
+    store: Store<InstanceData>,
     instance: component::Instance,
     replica: contract::Replica,
-    overlay: Option<Overlay>,
+    overlay: Option<OverlayExports>,
     /// The `bursts.send` export, which older components lack.
     send_burst: Option<TypedFunc<(), (Effects,)>>,
     /// The `changes.changed` export, cached on first use.
@@ -51,20 +51,25 @@ type Neighbours<'a> = (&'a [String], u32);
 /// The exports of the `overlay` interface. Older components lack it, so it is not part of the
 /// generated bindings.
 #[derive(Clone, Copy)]
-struct Overlay {
+struct OverlayExports {
     set_neighbours: Func,
     elements: Func,
 }
 
-impl Overlay {
-    fn find(store: &mut Store<Guest>, instance: &component::Instance) -> Option<Self> {
+impl OverlayExports {
+    fn find(store: &mut Store<InstanceData>, instance: &component::Instance) -> Option<Self> {
         let mut function = |name| function(store, instance, "dayfly:replica/overlay@0.1.0", name);
         Some(Self { set_neighbours: function("set-neighbours")?, elements: function("elements")? })
     }
 }
 
 /// Looks up an optional export of the component.
-fn function(store: &mut Store<Guest>, instance: &component::Instance, interface: &str, name: &str) -> Option<Func> {
+fn function(
+    store: &mut Store<InstanceData>,
+    instance: &component::Instance,
+    interface: &str,
+    name: &str,
+) -> Option<Func> {
     let interface = instance.get_export_index(&mut *store, None, interface)?;
     let index = instance.get_export_index(&mut *store, Some(&interface), name)?;
     instance.get_func(&mut *store, index)
@@ -79,20 +84,20 @@ impl fmt::Debug for Instance {
 impl Instance {
     pub(crate) fn new(
         engine: &Engine,
-        pre: &contract::ReplicaPre<Guest>,
+        pre: &contract::ReplicaPre<InstanceData>,
         limits: Limits,
         world: Box<dyn World>,
     ) -> Result<Self, Lost> {
-        let mut store = Store::new(engine, Guest::new(world, limits));
+        let mut store = Store::new(engine, InstanceData::new(world, limits));
         store.limiter(|guest| guest);
-        store.epoch_deadline_callback(Guest::on_deadline);
+        store.epoch_deadline_callback(InstanceData::on_deadline);
         begin_call(&mut store);
-        let made = pre.instance_pre().instantiate(&mut store).and_then(|instance| {
+        let instantiated = pre.instance_pre().instantiate(&mut store).and_then(|instance| {
             let replica = contract::Replica::new(&mut store, &instance)?;
             let send_burst = function(&mut store, &instance, "dayfly:replica/bursts@0.1.0", "send");
             Ok((instance, replica, send_burst.map(|send| send.typed(&store)).transpose()?))
         });
-        match made {
+        match instantiated {
             Ok((instance, replica, send_burst)) => Ok(Self {
                 store,
                 instance,
@@ -170,7 +175,7 @@ impl Instance {
     /// Calls `moving.pack` to serialize the replica for a new instance. Returns `None` if that is
     /// not possible right now, or if the component does not support it.
     pub fn pack(&mut self) -> Result<Option<Vec<Vec<u8>>>, Lost> {
-        let Some(pack) = self.function_of_moving("pack") else { return Ok(None) };
+        let Some(pack) = self.moving_export("pack") else { return Ok(None) };
         self.call(|store, _| {
             let pack = pack.typed::<(), (Option<Vec<Vec<u8>>>,)>(&*store)?;
             pack.call(store, ()).map(|(pieces,)| pieces)
@@ -180,7 +185,7 @@ impl Instance {
     /// Calls `moving.unpack`, instead of [`Self::start`], to resume a packed replica. Data packed
     /// by a different component is rejected.
     pub fn unpack(&mut self, config: &Config, pieces: &[Vec<u8>]) -> Result<Effects, CallError> {
-        let Some(unpack) = self.function_of_moving("unpack") else {
+        let Some(unpack) = self.moving_export("unpack") else {
             return Err(CallError::Refused(
                 "this component cannot resume from the state of another instance".to_owned(),
             ));
@@ -193,45 +198,45 @@ impl Instance {
     }
 
     /// Looks up an export of `moving`. It is not cached, since recycling is rare.
-    fn function_of_moving(&mut self, name: &str) -> Option<Func> {
+    fn moving_export(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/moving@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
     /// Calls `folding.hold` to prevent folding. Must precede [`Self::start`] or [`Self::unpack`].
     /// Does nothing for an older component, which never folds.
     pub fn hold_folding(&mut self) -> Result<(), Lost> {
-        let Some(hold) = self.function_of_folding("hold") else { return Ok(()) };
+        let Some(hold) = self.folding_export("hold") else { return Ok(()) };
         self.call(|store, _| hold.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
     /// Calls `folding.generation`. Returns 0 for a component without folding.
     pub fn folding_generation(&mut self) -> Result<u64, Lost> {
-        let Some(generation) = self.function_of_folding("generation") else { return Ok(0) };
+        let Some(generation) = self.folding_export("generation") else { return Ok(0) };
         self.call(|store, _| Ok(generation.typed::<(), (u64,)>(&*store)?.call(store, ())?.0))
     }
 
     /// Calls `folding.retired`, which returns the part keys in `keys` that belong to retired
     /// writers.
     pub fn retired(&mut self, keys: &[String]) -> Result<Vec<String>, Lost> {
-        let Some(ask) = self.function_of_folding("retired") else { return Ok(Vec::new()) };
+        let Some(export) = self.folding_export("retired") else { return Ok(Vec::new()) };
         self.call(|store, _| {
-            let ask = ask.typed::<(&[String],), (Vec<String>,)>(&*store)?;
+            let export = export.typed::<(&[String],), (Vec<String>,)>(&*store)?;
             let mut retired = Vec::new();
-            for keys in keys.chunks(KEYS_A_CALL) {
-                retired.extend(ask.call(&mut *store, (keys,))?.0);
+            for keys in keys.chunks(KEYS_PER_CALL) {
+                retired.extend(export.call(&mut *store, (keys,))?.0);
             }
             Ok(retired)
         })
     }
 
-    fn function_of_folding(&mut self, name: &str) -> Option<Func> {
+    fn folding_export(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/folding@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
     /// Calls `changes.watch` to register a read, and returns its watch id. Returns `None` if the
     /// component does not report changes.
     pub fn watch(&mut self, request: &Request) -> Result<Option<u64>, Lost> {
-        let Some(watch) = self.function_of_changes("watch") else { return Ok(None) };
+        let Some(watch) = self.changes_export("watch") else { return Ok(None) };
         self.call(|store, _| {
             watch.typed::<(&Request,), (u64,)>(&*store)?.call(store, (request,)).map(|(watch,)| Some(watch))
         })
@@ -239,7 +244,7 @@ impl Instance {
 
     /// Calls `changes.unwatch` to unregister a watch.
     pub fn unwatch(&mut self, watch: u64) -> Result<(), Lost> {
-        let Some(unwatch) = self.function_of_changes("unwatch") else { return Ok(()) };
+        let Some(unwatch) = self.changes_export("unwatch") else { return Ok(()) };
         self.call(|store, _| unwatch.typed::<(u64,), ()>(&*store)?.call(store, (watch,)))
     }
 
@@ -249,7 +254,7 @@ impl Instance {
         let changed = match self.changed {
             Some(changed) => changed,
             None => {
-                let Some(changed) = self.function_of_changes("changed") else { return Ok(None) };
+                let Some(changed) = self.changes_export("changed") else { return Ok(None) };
                 let changed = self.call(|store, _| changed.typed(store))?;
                 *self.changed.insert(changed)
             }
@@ -258,7 +263,7 @@ impl Instance {
     }
 
     /// Looks up an export of `changes` on demand, since most replicas are never watched.
-    fn function_of_changes(&mut self, name: &str) -> Option<Func> {
+    fn changes_export(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/changes@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
@@ -281,7 +286,7 @@ impl Instance {
     /// Calls `calls.allow` to set the hosts that webhooks may contact. Must precede [`Self::start`]
     /// or [`Self::unpack`]. Does nothing for a component without webhooks.
     pub fn allow_calls(&mut self, hosts: &str) -> Result<(), CallError> {
-        let (Some(allow), Some(take)) = (self.function_of_calls("allow"), self.function_of_calls("take")) else {
+        let (Some(allow), Some(take)) = (self.calls_export("allow"), self.calls_export("take")) else {
             return Ok(());
         };
         self.take_calls = Some(self.call(|store, _| take.typed(store))?);
@@ -299,19 +304,19 @@ impl Instance {
     /// Calls `calls.settle` with the result of a webhook call.
     pub fn settle_call(&mut self, id: u64, outcome: Result<CallReply, String>) -> Result<Effects, Lost> {
         let settle = self
-            .function_of_calls("settle")
-            .ok_or_else(|| unfit("this component does not support outbound calls".to_owned()))?;
+            .calls_export("settle")
+            .ok_or_else(|| not_started("this component does not support outbound calls".to_owned()))?;
         self.call(|store, _| Ok(settle.typed::<_, (Effects,)>(&*store)?.call(store, (id, outcome))?.0))
     }
 
-    fn function_of_calls(&mut self, name: &str) -> Option<Func> {
+    fn calls_export(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/calls@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
     /// Calls `access.set-keys`. If this fails, the instance must not be used.
     pub(crate) fn set_keys(&mut self, keys: &Keys) -> Result<(), Lost> {
-        let (Some(set), Some(check)) = (self.function_of_access("set-keys"), self.function_of_access("check")) else {
-            return Err(unfit(
+        let (Some(set), Some(check)) = (self.access_export("set-keys"), self.access_export("check")) else {
+            return Err(not_started(
                 "this component does not support token keys or cluster keys: use a newer one".to_owned(),
             ));
         };
@@ -322,21 +327,21 @@ impl Instance {
             set.typed(&*store)?.call(store, (&*keys.cluster, token_keys, cluster_keys))
         })?;
         self.check = Some(check);
-        outcome.map_err(unfit)
+        outcome.map_err(not_started)
     }
 
     /// Calls `idempotency.set-limits`. If this fails, the instance must not be used.
     pub(crate) fn limit_keys(&mut self, KeyLimits { window_ms, budget_bytes }: KeyLimits) -> Result<(), Lost> {
         let set = function(&mut self.store, &self.instance, "dayfly:replica/idempotency@0.1.0", "set-limits");
-        let set = set.ok_or_else(|| unfit("this component has no settings for idempotency keys".to_owned()))?;
+        let set = set.ok_or_else(|| not_started("this component has no settings for idempotency keys".to_owned()))?;
         let (outcome,): (Result<(), String>,) =
             self.call(|store, _| set.typed(&*store)?.call(store, (window_ms, budget_bytes)))?;
-        outcome.map_err(unfit)
+        outcome.map_err(not_started)
     }
 
     /// Calls `access.check` to authorize a request.
     pub(crate) fn check(&mut self, request: &Request) -> Result<Result<Pass, Response>, Lost> {
-        let check = self.check.ok_or_else(|| unfit("no token keys are set".to_owned()))?;
+        let check = self.check.ok_or_else(|| not_started("no token keys are set".to_owned()))?;
         // SAFETY: `set_keys` has checked this signature.
         let check = unsafe { TypedFunc::<(&Request,), Checked>::new_unchecked(check) };
         Ok(self.call(|store, _| check.call(store, (request,)))?.0)
@@ -345,12 +350,12 @@ impl Instance {
     /// Returns whether part of the checkpoint or broker log must be encrypted again with the
     /// current key. Fails if a cluster key needed to read them is missing.
     pub(crate) fn check_cluster_keys(&mut self) -> Result<bool, Lost> {
-        let Some(ask) = self.function_of_access("needs-resealing") else { return Ok(false) };
-        let (outcome,): (Result<bool, String>,) = self.call(|store, _| ask.typed(&*store)?.call(store, ()))?;
-        outcome.map_err(unfit)
+        let Some(export) = self.access_export("needs-resealing") else { return Ok(false) };
+        let (outcome,): (Result<bool, String>,) = self.call(|store, _| export.typed(&*store)?.call(store, ()))?;
+        outcome.map_err(not_started)
     }
 
-    fn function_of_access(&mut self, name: &str) -> Option<Func> {
+    fn access_export(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/access@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
@@ -405,7 +410,7 @@ impl Instance {
         };
         self.call(|store, _| {
             let set = overlay.set_neighbours.typed::<Neighbours<'_>, (Result<Effects, String>,)>(&*store)?;
-            set.call(store, (neighbours, interval_ms)).map(|(answer,)| answer)
+            set.call(store, (neighbours, interval_ms)).map(|(result,)| result)
         })?
         .map_err(CallError::Refused)
     }
@@ -422,9 +427,9 @@ impl Instance {
 
     /// Returns the `overlay` exports (`wit/overlay.wit`), if the component has them. They are
     /// looked up on first use, since most instances are never part of an overlay.
-    fn overlay(&mut self) -> Option<Overlay> {
+    fn overlay(&mut self) -> Option<OverlayExports> {
         if self.overlay.is_none() && self.lost.is_none() {
-            self.overlay = Overlay::find(&mut self.store, &self.instance);
+            self.overlay = OverlayExports::find(&mut self.store, &self.instance);
         }
         self.overlay
     }
@@ -442,7 +447,7 @@ impl Instance {
 
     fn call<T>(
         &mut self,
-        call: impl FnOnce(&mut Store<Guest>, &contract::Replica) -> wasmtime::Result<T>,
+        call: impl FnOnce(&mut Store<InstanceData>, &contract::Replica) -> wasmtime::Result<T>,
     ) -> Result<T, Lost> {
         if let Some(lost) = &self.lost {
             return Err(lost.clone());
@@ -456,18 +461,18 @@ impl Instance {
     }
 }
 
-pub(crate) fn unfit(detail: String) -> Lost {
+pub(crate) fn not_started(detail: String) -> Lost {
     Lost { cause: Cause::NotStarted, detail }
 }
 
-fn begin_call(store: &mut Store<Guest>) {
+fn begin_call(store: &mut Store<InstanceData>) {
     store.data_mut().begin_call();
     store.set_epoch_deadline(1);
 }
 
 /// Returns the default configuration from `wit/lifecycle.wit` for a native replica of `cluster`.
 /// The replica gets a random name.
-pub fn usual_config(cluster: &str) -> Config {
+pub fn default_config(cluster: &str) -> Config {
     Config {
         cluster: cluster.to_owned(),
         name: None,

@@ -49,6 +49,7 @@ pub mod bus;
 mod cache;
 pub mod calls;
 pub mod checkpoint;
+mod compat;
 pub mod contract;
 mod drive;
 mod guest;
@@ -77,17 +78,21 @@ pub use artefact::Artefact;
 pub use broker::{Attachment, Broker, BrokerError, Delivery, Link, LinkEvent, LogReader, Source};
 pub use bus::{Bus, BusConfig, BusLink, BusStats, Faults};
 pub use calls::{Call, CallReply, Calls};
-pub use checkpoint::{DirectoryVault, FolderLock, Loaded, MemoryVault, Vault, VaultError, first_name};
+pub use checkpoint::{
+    CheckpointError, CheckpointStore, DirectoryLock, DirectoryStore, Loaded, MemoryStore, first_name,
+};
+#[allow(deprecated, reason = "these are the deprecated aliases")]
+pub use compat::{Chance, DirectoryVault, FolderLock, LEAVE_PATIENCE, MemoryVault, Vault, VaultError, usual_config};
 pub use dayfly_amqp::Secret;
 pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched};
-pub use instance::{Instance, usual_config};
+pub use instance::{Instance, default_config};
 pub use limits::{KeyLimits, Limits};
 pub use lost::{CallError, Cause, Lost};
 pub use options::{Confirm, Grant, Lease, ReplicaOptions};
-pub use replica::{InvokeError, LEAVE_PATIENCE, Replica, SERVED_MS, StartError};
+pub use replica::{InvokeError, LEAVE_TIMEOUT, Replica, SERVED_MS, StartError};
 pub use report::{Ended, Phase, Report};
 pub use runtime::Runtime;
 pub use runtime_error::RuntimeError;
 #[cfg(feature = "compiler")]
 pub use target::Target;
-pub use world::{Chance, SystemWorld, VirtualClock, VirtualWorld, World};
+pub use world::{Rng, SystemWorld, VirtualClock, VirtualWorld, World};

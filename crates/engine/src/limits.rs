@@ -44,10 +44,10 @@ const PAGE_BYTES: u64 = 64 * 1024;
 /// machines.
 const ADDRESS_BYTES_MAX: u64 = 64 << 40;
 /// Size of a memory slot that covers the guest's whole 32-bit address space.
-const ROOMY_SLOT_BYTES: u64 = 4 << 30;
+const FULL_SLOT_BYTES: u64 = 4 << 30;
 /// Size of the guard region after a full-size slot, so that accesses with typical constant offsets
 /// need no bounds check.
-const ROOMY_GUARD_BYTES: u64 = 32 << 20;
+const FULL_GUARD_BYTES: u64 = 32 << 20;
 /// Maximum core instances per component. The replica has one module, plus up to three shims added
 /// by the component encoding.
 const CORE_INSTANCES_PER_COMPONENT: u32 = 8;
@@ -81,7 +81,7 @@ impl Limits {
     /// Returns the instance memory limit that `wit/lifecycle.wit` requires for a store of
     /// `store_bytes`. It includes the copies made by the largest requests, and is rarely reached.
     pub fn memory_for(store_bytes: u64, keys: KeyLimits) -> u64 {
-        (7 * store_bytes + keys.budget_bytes.unwrap_or(store_bytes) + MEMORY_FLOOR_BYTES).min(ROOMY_SLOT_BYTES)
+        (7 * store_bytes + keys.budget_bytes.unwrap_or(store_bytes) + MEMORY_FLOOR_BYTES).min(FULL_SLOT_BYTES)
     }
 
     /// Returns limits suited to a store of `store_bytes`. The call time limit grows with the store,
@@ -114,12 +114,12 @@ impl Limits {
 
     /// Returns the memory layout. It depends only on the limits and not on the machine, because
     /// machine code is specific to a layout and precompiled components must be portable.
-    pub(crate) fn layout(&self) -> Layout {
-        let roomy = ROOMY_SLOT_BYTES + ROOMY_GUARD_BYTES;
-        if u64::from(self.instances).saturating_mul(roomy) <= ADDRESS_BYTES_MAX {
-            Layout { slot_bytes: ROOMY_SLOT_BYTES, guard_bytes: ROOMY_GUARD_BYTES }
+    pub(crate) fn layout(&self) -> MemoryLayout {
+        let full_slot = FULL_SLOT_BYTES + FULL_GUARD_BYTES;
+        if u64::from(self.instances).saturating_mul(full_slot) <= ADDRESS_BYTES_MAX {
+            MemoryLayout { slot_bytes: FULL_SLOT_BYTES, guard_bytes: FULL_GUARD_BYTES }
         } else {
-            Layout { slot_bytes: self.memory_rounded(), guard_bytes: 0 }
+            MemoryLayout { slot_bytes: self.memory_rounded(), guard_bytes: 0 }
         }
     }
 
@@ -181,12 +181,12 @@ fn engine(config: &Config) -> Result<Engine, RuntimeError> {
 /// explicit check. If that many full-size slots do not fit, each slot is as large as the memory
 /// limit and every access is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Layout {
+pub(crate) struct MemoryLayout {
     slot_bytes: u64,
     guard_bytes: u64,
 }
 
-impl fmt::Display for Layout {
+impl fmt::Display for MemoryLayout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "slots of {} bytes with guards of {}", self.slot_bytes, self.guard_bytes)
     }

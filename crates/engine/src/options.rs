@@ -8,12 +8,12 @@ pub use dayfly_driver::{Grant, Lease};
 
 use crate::archive::Objects;
 use crate::calls::Calls;
-use crate::checkpoint::Vault;
+use crate::checkpoint::CheckpointStore;
 use crate::contract::Config;
 
 /// How long a leaving replica waits for a broker that confirms no writes. This is below the 30 s
 /// grace period after which many supervisors kill a process.
-pub const LEAVE_PATIENCE: Duration = Duration::from_secs(20);
+pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The durability that a write must reach before it is acknowledged to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct ReplicaOptions {
     pub lease: Lease,
     /// The checkpoint store. It is loaded before the first wake, and saved to periodically and when
     /// the replica freezes or leaves.
-    pub vault: Option<Arc<dyn Vault>>,
+    pub vault: Option<Arc<dyn CheckpointStore>>,
     /// An object store shared by all replicas. If set, it is used instead of the checkpoint store
     /// above.
     pub objects: Option<Arc<dyn Objects>>,

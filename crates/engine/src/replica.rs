@@ -13,9 +13,9 @@ use tokio::task::AbortHandle;
 
 use crate::broker::{Attachment, Broker, BrokerError};
 use crate::contract::{Request, Response};
-use crate::drive::{self, Command, Counters, Traffic, Watched};
+use crate::drive::{self, Counters, LoopCommand, Traffic, Watched};
 use crate::lost::{CallError, Lost};
-pub use crate::options::LEAVE_PATIENCE;
+pub use crate::options::LEAVE_TIMEOUT;
 use crate::options::{Confirm, Grant, Lease, ReplicaOptions};
 use crate::report::{Ended, Phase, Report};
 use crate::runtime::Runtime;
@@ -60,13 +60,13 @@ const COMMANDS_MAX: usize = 256;
 /// handle is dropped.
 #[derive(Clone)]
 pub struct Replica {
-    shared: Arc<Shared>,
+    shared: Arc<ReplicaHandleState>,
 }
 
-struct Shared {
+struct ReplicaHandleState {
     name: String,
     incarnation: u64,
-    commands: mpsc::Sender<Command>,
+    commands: mpsc::Sender<LoopCommand>,
     report: watch::Receiver<Report>,
     news: watch::Receiver<Report>,
     counters: Counters,
@@ -99,9 +99,9 @@ impl Replica {
             return Err(StartError::Config("`confirm` is `stored`, but no checkpoint store is configured".to_owned()));
         }
         options.config.component_hash = runtime.component_hash().to_owned();
-        let stays = !matches!(options.lease, Lease::Granted { .. });
-        let would_search_briefly = stays && (1..SERVED_MS).contains(&options.config.bootstrap_ms);
-        if would_search_briefly && broker.servers().await.is_some_and(|servers| servers > 0) {
+        let is_long_running = !matches!(options.lease, Lease::Granted { .. });
+        let has_short_bootstrap = is_long_running && (1..SERVED_MS).contains(&options.config.bootstrap_ms);
+        if has_short_bootstrap && broker.servers().await.is_some_and(|servers| servers > 0) {
             options.config.bootstrap_ms = SERVED_MS;
         }
         let mut instance = runtime.instantiate(world).map_err(StartError::Instance)?;
@@ -117,17 +117,18 @@ impl Replica {
         }
         let started = instance.start(&options.config).map_err(failed)?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
-        let doubts_log = broker.may_have_lost_log(None).await.map_err(StartError::Broker)?;
+        let log_may_be_lost = broker.may_have_lost_log(None).await.map_err(StartError::Broker)?;
         // Attach before publishing the first frame, so that the inbox buffers messages sent during
         // bootstrap.
         let link = broker.attach(attachment.clone()).await.map_err(StartError::Broker)?;
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (name, incarnation) = (started.name, started.incarnation);
-        let begun = drive::Begun { runtime: runtime.clone(), instance, effects: started.effects, doubts_log };
-        let drive = drive::Drive::new(receiver, begun, broker, attachment, link, options);
-        let (report, news, counters) = (drive.report(), drive.news(), drive.counters());
+        let started_instance =
+            drive::StartedInstance { runtime: runtime.clone(), instance, effects: started.effects, log_may_be_lost };
+        let drive = drive::EventLoop::new(receiver, started_instance, broker, attachment, link, options);
+        let (report, news, counters) = (drive.report(), drive.major_changes(), drive.counters());
         let task = tokio::spawn(drive.run()).abort_handle();
-        Ok(Self { shared: Arc::new(Shared { name, incarnation, commands, report, news, counters, task }) })
+        Ok(Self { shared: Arc::new(ReplicaHandleState { name, incarnation, commands, report, news, counters, task }) })
     }
 
     /// Returns the replica's name.
@@ -165,11 +166,11 @@ impl Replica {
     /// under [`Lease::Granted`]. A write is acknowledged according to [`ReplicaOptions::confirm`].
     pub async fn invoke(&self, mut request: Request) -> Result<Response, InvokeError> {
         forget_lease(&mut request.headers);
-        let (answer, answered) = oneshot::channel();
+        let (responder, response) = oneshot::channel();
         let taken = Arc::new(AtomicBool::new(false));
-        let command = Command::Invoke { request, answer, taken: Arc::clone(&taken) };
+        let command = LoopCommand::Invoke { request, responder, taken: Arc::clone(&taken) };
         self.shared.commands.send(command).await.map_err(|_| InvokeError::NotTaken)?;
-        answered.await.map_err(|_| match taken.load(Ordering::SeqCst) {
+        response.await.map_err(|_| match taken.load(Ordering::SeqCst) {
             true => InvokeError::InDoubt,
             false => InvokeError::NotTaken,
         })
@@ -179,23 +180,27 @@ impl Replica {
     /// woken as for [`Replica::invoke`]. Watches do not keep a replica awake, and end when it
     /// freezes.
     pub async fn watch_read(&self, request: Request) -> Result<Watched, InvokeError> {
-        let (answers, watched) = oneshot::channel();
-        self.shared.commands.send(Command::Watch { request, answers }).await.map_err(|_| InvokeError::NotTaken)?;
+        let (subscriber, watched) = oneshot::channel();
+        self.shared
+            .commands
+            .send(LoopCommand::Watch { request, subscriber })
+            .await
+            .map_err(|_| InvokeError::NotTaken)?;
         watched.await.map_err(|_| InvokeError::NotTaken)
     }
 
     /// Sends a read request without waking the replica or keeping it awake, for monitoring. Returns
     /// `None` if the replica is frozen or has stopped.
     pub async fn peek(&self, request: Request) -> Option<Response> {
-        let (answer, answered) = oneshot::channel();
-        self.shared.commands.send(Command::Peek { request, answer }).await.ok()?;
-        answered.await.ok()
+        let (responder, response) = oneshot::channel();
+        self.shared.commands.send(LoopCommand::Peek { request, responder }).await.ok()?;
+        response.await.ok()
     }
 
     /// Wakes the replica or keeps it awake until `until_ms`, in milliseconds since the Unix epoch.
     /// Completes once the replica is awake, or returns `false` if it has stopped.
     pub async fn wake(&self, until_ms: u64) -> bool {
-        self.command(|done| Command::Wake { until_ms, done }).await
+        self.command(|done| LoopCommand::Wake { until_ms, done }).await
     }
 
     /// Grants an awake period to a replica with [`Lease::Granted`]. Completes once the replica is
@@ -204,7 +209,7 @@ impl Replica {
     /// The current period may be extended but is never shortened. Idleness does not end it before
     /// the end of a grant that has no idle timeout.
     pub async fn grant(&self, grant: Grant) -> bool {
-        self.command(|done| Command::Grant { grant, done }).await
+        self.command(|done| LoopCommand::Grant { grant, done }).await
     }
 
     /// Injects frames that the host received from the broker outside the replica's own connection.
@@ -213,7 +218,7 @@ impl Replica {
     /// acknowledged. Returns `false` if it freezes or stops first; the frames must then be
     /// delivered again, to any replica.
     pub async fn deliver(&self, bodies: Vec<Bytes>) -> bool {
-        self.command(|done| Command::Deliver { bodies, done }).await
+        self.command(|done| LoopCommand::Deliver { bodies, done }).await
     }
 
     /// Flushes the replica's frames and freezes it, keeping its inbox. Returns `false` if the
@@ -227,21 +232,21 @@ impl Replica {
 
     /// Like `suspend`, but waits until all writes are confirmed or the broker has made no progress
     /// for `timeout`. Any command except [`Replica::peek`] cuts the wait short.
-    pub async fn suspend_within(&self, patience: Duration) -> bool {
-        self.command(|done| Command::Suspend { patience, done }).await
+    pub async fn suspend_within(&self, timeout: Duration) -> bool {
+        self.command(|done| LoopCommand::Suspend { timeout, done }).await
     }
 
     /// Shuts the replica down gracefully and deletes its inbox, like [`Replica::leave_within`] with
-    /// [`LEAVE_PATIENCE`]. Returns `false` if it had already stopped.
+    /// [`LEAVE_TIMEOUT`]. Returns `false` if it had already stopped.
     pub async fn leave(&self) -> bool {
-        self.leave_within(LEAVE_PATIENCE).await
+        self.leave_within(LEAVE_TIMEOUT).await
     }
 
     /// Shuts the replica down once all its writes are confirmed or the broker has made no progress
     /// for `timeout`. [`Report::unsent_writes`] then holds the number of unconfirmed writes. A
     /// replica with nothing to send does not wait for an unreachable broker.
-    pub async fn leave_within(&self, patience: Duration) -> bool {
-        self.command(|done| Command::Leave { patience, done }).await
+    pub async fn leave_within(&self, timeout: Duration) -> bool {
+        self.command(|done| LoopCommand::Leave { timeout, done }).await
     }
 
     /// Stops the replica immediately, without flushing writes or notifying peers. Its inbox remains
@@ -267,9 +272,9 @@ impl Replica {
         }
     }
 
-    async fn command(&self, command: impl FnOnce(oneshot::Sender<()>) -> Command) -> bool {
-        let (done, carried_out) = oneshot::channel();
-        self.shared.commands.send(command(done)).await.is_ok() && carried_out.await.is_ok()
+    async fn command(&self, command: impl FnOnce(oneshot::Sender<()>) -> LoopCommand) -> bool {
+        let (done, completed) = oneshot::channel();
+        self.shared.commands.send(command(done)).await.is_ok() && completed.await.is_ok()
     }
 
     /// Waits up to `within` for the replica to have no pending work, and returns whether it became
@@ -281,7 +286,7 @@ impl Replica {
     }
 }
 
-impl Drop for Shared {
+impl Drop for ReplicaHandleState {
     fn drop(&mut self) {
         self.task.abort();
     }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use crate::broker::BrokerError;
-use crate::checkpoint::VaultError;
+use crate::checkpoint::CheckpointError;
 use crate::lost::Lost;
 
 /// The lifecycle phase of a replica.
@@ -90,8 +90,8 @@ pub struct Report {
     /// `false` without a checkpoint store.
     pub stored_whole: bool,
     /// Errors for stored data that could not be loaded or compacted. That data was left in place.
-    pub unread: Arc<[VaultError]>,
+    pub unread: Arc<[CheckpointError]>,
     /// The result of the last save, or `None` before the first. After a failure, writes since the
     /// last successful save exist only in the memory of this replica and its peers.
-    pub stored: Option<Result<(), VaultError>>,
+    pub stored: Option<Result<(), CheckpointError>>,
 }

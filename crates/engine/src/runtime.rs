@@ -11,7 +11,7 @@ use crate::artefact::{Artefact, CODE_FILE, HASH_FILE};
 #[cfg(feature = "compiler")]
 use crate::cache;
 use crate::contract::ReplicaPre;
-use crate::guest::Guest;
+use crate::guest::InstanceData;
 use crate::imports;
 use crate::instance::Instance;
 use crate::keys::Keys;
@@ -26,13 +26,13 @@ use crate::world::{SystemWorld, World};
 /// A compiled component with a pool of instance slots. Clones are cheap and share the same pool.
 #[derive(Clone)]
 pub struct Runtime {
-    shared: Arc<Shared>,
+    shared: Arc<CompiledRuntime>,
     keys: Arc<Keys>,
     key_limits: KeyLimits,
 }
 
-struct Shared {
-    pre: ReplicaPre<Guest>,
+struct CompiledRuntime {
+    pre: ReplicaPre<InstanceData>,
     engine: Engine,
     component_hash: String,
     limits: Limits,
@@ -54,8 +54,8 @@ impl Runtime {
         limits.check()?;
         let engine = limits.compiler(Target::Host)?;
         let hash = crate::artefact::hash_hex(component);
-        let compiled = match cache::folder_of_user() {
-            Some(folder) => cache::component(&engine, component, &hash, &folder),
+        let compiled = match cache::user_cache_directory() {
+            Some(directory) => cache::component(&engine, component, &hash, &directory),
             None => Component::new(&engine, component),
         };
         let compiled = compiled.map_err(|error| RuntimeError::Compile(format!("{error:#}")))?;
@@ -88,14 +88,15 @@ impl Runtime {
     ///
     /// # Errors
     /// Returns [`RuntimeError::Artefact`] if a file is missing, corrupt or incompatible.
-    pub unsafe fn map(folder: &Path, limits: Limits) -> Result<Self, RuntimeError> {
+    pub unsafe fn map(directory: &Path, limits: Limits) -> Result<Self, RuntimeError> {
         limits.check()?;
-        let refuse =
-            |file: &str, reason: String| RuntimeError::Artefact(format!("{}: {reason}", folder.join(file).display()));
-        let hash = Artefact::hash_in(folder).map_err(|error| refuse(HASH_FILE, error.to_string()))?;
+        let refuse = |file: &str, reason: String| {
+            RuntimeError::Artefact(format!("{}: {reason}", directory.join(file).display()))
+        };
+        let hash = Artefact::hash_in(directory).map_err(|error| refuse(HASH_FILE, error.to_string()))?;
         let engine = limits.engine()?;
         // SAFETY: the caller guarantees that the file is unmodified output of `precompile`.
-        let compiled = unsafe { Component::deserialize_file(&engine, folder.join(CODE_FILE)) }.map_err(|error| {
+        let compiled = unsafe { Component::deserialize_file(&engine, directory.join(CODE_FILE)) }.map_err(|error| {
             let reason = format!(
                 "the file is corrupt, or was compiled by another version, for another CPU, or for a memory layout \
                  other than the requested one ({}); precompile it again: {error:#}",
@@ -117,7 +118,7 @@ impl Runtime {
         imports::add_to_linker(&mut linker).map_err(contract)?;
         let pre = ReplicaPre::new(linker.instantiate_pre(component).map_err(contract)?).map_err(contract)?;
         let ticker = Ticker::start(&engine);
-        let shared = Arc::new(Shared { pre, engine, component_hash, limits, ticker });
+        let shared = Arc::new(CompiledRuntime { pre, engine, component_hash, limits, ticker });
         Ok(Self { shared, keys: Arc::default(), key_limits: KeyLimits::default() })
     }
 

@@ -3,7 +3,7 @@
 use dayfly_host::settings::ReplicaSettings;
 
 use crate::contract::Config;
-use crate::{KeyLimits, usual_config};
+use crate::{KeyLimits, default_config};
 
 impl From<&ReplicaSettings> for Config {
     fn from(settings: &ReplicaSettings) -> Self {
@@ -16,7 +16,7 @@ impl From<&ReplicaSettings> for Config {
             combine_ms: settings.combine_ms,
             store_bytes: settings.store_bytes,
             log_bytes: settings.log_bytes,
-            ..usual_config(&settings.cluster)
+            ..default_config(&settings.cluster)
         }
     }
 }
@@ -29,15 +29,15 @@ impl From<&ReplicaSettings> for KeyLimits {
 
 #[cfg(test)]
 mod tests {
-    use dayfly_host::settings::{Kind, NATIVE, Values, table};
+    use dayfly_host::settings::{NATIVE, SettingKind, SettingValues, table};
 
     use super::*;
 
     #[test]
-    fn the_table_agrees_with_the_defaults_of_the_library() {
-        let settings = ReplicaSettings::new(&Values::read(NATIVE, |_| None).unwrap()).unwrap();
-        assert_eq!(Config::from(&settings), usual_config("local"));
+    fn settings_table_defaults_match_library_defaults() {
+        let settings = ReplicaSettings::new(&SettingValues::read(NATIVE, |_| None).unwrap()).unwrap();
+        assert_eq!(Config::from(&settings), default_config("local"));
         assert_eq!(settings.idempotency_ms, KeyLimits::default().window_ms);
-        assert_eq!(table::CONFIRM.kind, Kind::Choice(&crate::Confirm::WORDS));
+        assert_eq!(table::CONFIRM.kind, SettingKind::Choice(&crate::Confirm::WORDS));
     }
 }

@@ -13,17 +13,17 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// A background thread that increments an engine's epoch until this value is dropped.
 pub(crate) struct Ticker {
-    over: Arc<AtomicBool>,
+    stopped: Arc<AtomicBool>,
     thread: thread::JoinHandle<()>,
 }
 
 impl Ticker {
     pub(crate) fn start(engine: &Engine) -> Self {
-        let over = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::new(AtomicBool::new(false));
         let thread = {
-            let (over, engine) = (Arc::clone(&over), engine.weak());
+            let (stopped, engine) = (Arc::clone(&stopped), engine.weak());
             thread::Builder::new().name("epoch".to_owned()).spawn(move || {
-                while !over.load(Ordering::Relaxed) {
+                while !stopped.load(Ordering::Relaxed) {
                     thread::sleep(TICK);
                     let Some(engine) = engine.upgrade() else { return };
                     engine.increment_epoch();
@@ -32,7 +32,7 @@ impl Ticker {
         };
         // Without this thread, time limits would not be enforced, so it is not safe to continue.
         let thread = thread.expect("failed to spawn the epoch thread");
-        Self { over, thread }
+        Self { stopped, thread }
     }
 
     /// Panics if the epoch thread has exited, since a guest could then run forever. Only a bug can
@@ -44,7 +44,7 @@ impl Ticker {
 
 impl Drop for Ticker {
     fn drop(&mut self) {
-        self.over.store(true, Ordering::Relaxed);
+        self.stopped.store(true, Ordering::Relaxed);
     }
 }
 

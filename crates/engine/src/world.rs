@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use dayfly_host::Rng as Chance;
+pub use dayfly_host::Rng;
 pub(crate) use dayfly_host::clock::system_now;
 pub use dayfly_host::clock::system_now_ms;
 
@@ -63,14 +63,14 @@ impl VirtualClock {
 #[derive(Clone, Debug)]
 pub struct VirtualWorld {
     clock: VirtualClock,
-    chance: Chance,
+    rng: Rng,
 }
 
 impl VirtualWorld {
     /// Creates a virtual world. Instances in one simulation should share the clock and use
     /// different seeds.
     pub fn new(clock: VirtualClock, seed: u64) -> Self {
-        Self { clock, chance: Chance::new(seed) }
+        Self { clock, rng: Rng::new(seed) }
     }
 }
 
@@ -80,7 +80,7 @@ impl World for VirtualWorld {
     }
 
     fn random_u64(&mut self) -> u64 {
-        self.chance.next_u64()
+        self.rng.next_u64()
     }
 }
 

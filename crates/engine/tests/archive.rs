@@ -13,8 +13,8 @@ use bytes::Bytes;
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::{Config, Request};
 use dayfly_engine::{
-    Bus, BusConfig, Chance, Confirm, DirectoryVault, Limits, Objects, Replica, ReplicaOptions, Runtime, SystemWorld,
-    Vault, VaultError,
+    Bus, BusConfig, CheckpointError, CheckpointStore, Confirm, DirectoryStore, Limits, Objects, Replica,
+    ReplicaOptions, Rng, Runtime, SystemWorld,
 };
 use dayfly_test_support::poll::eventually;
 use futures_util::future::join_all;
@@ -26,17 +26,17 @@ const VISITS: &str = "/v1/data/gcounter/visits";
 type Content = BTreeMap<String, Bytes>;
 
 #[derive(Default)]
-struct Store(Mutex<State>);
+struct FakeObjectStore(Mutex<FakeObjectStoreState>);
 
 #[derive(Default)]
-struct State {
+struct FakeObjectStoreState {
     content: Content,
     /// If set, requests are delayed at random, and some fail before or after they take effect.
-    chance: Option<Chance>,
+    rng: Option<Rng>,
     /// If set, uploads whose key has this prefix block until the field is cleared.
-    held: Option<&'static str>,
+    blocked_prefix: Option<&'static str>,
     /// Number of 10 ms sleeps by blocked uploads. Nonzero once an upload has been blocked.
-    waited: usize,
+    blocked_polls: usize,
     is_down: bool,
     /// Number of increments that replicas have acknowledged to the test.
     confirmed: u64,
@@ -48,12 +48,12 @@ struct State {
     history: Vec<(Content, u64)>,
 }
 
-impl Store {
+impl FakeObjectStore {
     fn of(content: Content) -> Arc<Self> {
-        Arc::new(Self(Mutex::new(State { content, ..State::default() })))
+        Arc::new(Self(Mutex::new(FakeObjectStoreState { content, ..FakeObjectStoreState::default() })))
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, FakeObjectStoreState> {
         self.0.lock().expect("the lock is not poisoned")
     }
 
@@ -63,45 +63,45 @@ impl Store {
         (std::mem::take(&mut state.uploaded_bytes), std::mem::take(&mut state.billed_requests))
     }
 
-    async fn request<T>(&self, work: impl FnOnce(&mut State) -> T) -> Result<T, VaultError> {
-        let fate = self.state().chance.as_mut().map(|chance| (chance.next_f64() * 100.0) as u64);
-        if let Some(fate) = fate {
-            sleep(Duration::from_millis(fate % 5)).await;
+    async fn request<T>(&self, work: impl FnOnce(&mut FakeObjectStoreState) -> T) -> Result<T, CheckpointError> {
+        let roll = self.state().rng.as_mut().map(|rng| (rng.next_f64() * 100.0) as u64);
+        if let Some(roll) = roll {
+            sleep(Duration::from_millis(roll % 5)).await;
         }
-        let done = (fate != Some(0) && !self.state().is_down).then(|| work(&mut self.state()));
-        done.filter(|_| fate != Some(1)).ok_or_else(|| VaultError("the store fails".to_owned()))
+        let done = (roll != Some(0) && !self.state().is_down).then(|| work(&mut self.state()));
+        done.filter(|_| roll != Some(1)).ok_or_else(|| CheckpointError("the store fails".to_owned()))
     }
 }
 
-impl fmt::Display for Store {
+impl fmt::Display for FakeObjectStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("memory")
     }
 }
 
-impl Objects for Store {
-    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, VaultError>> {
+impl Objects for FakeObjectStore {
+    fn list(&self) -> BoxFuture<'_, Result<BTreeMap<String, usize>, CheckpointError>> {
         self.state().billed_requests += 1;
         Box::pin(self.request(|state| state.content.iter().map(|(key, body)| (key.clone(), body.len())).collect()))
     }
 
-    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, VaultError>> {
+    fn get(&self, key: String, _: usize) -> BoxFuture<'_, Result<Option<Bytes>, CheckpointError>> {
         self.state().billed_requests += 1;
         Box::pin(self.request(move |state| state.content.get(&key).cloned()))
     }
 
-    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), CheckpointError>> {
         self.state().billed_requests += 1;
         self.state().uploaded_bytes += body.len();
         Box::pin(async move {
-            while self.state().held.is_some_and(|held| key.starts_with(held)) {
-                self.state().waited += 1;
+            while self.state().blocked_prefix.is_some_and(|blocked_prefix| key.starts_with(blocked_prefix)) {
+                self.state().blocked_polls += 1;
                 sleep(Duration::from_millis(10)).await;
             }
             self.request(|state| {
                 // With fault injection on, discard compaction claims so that replicas compact
                 // concurrently.
-                if state.chance.is_none() || !key.starts_with("claim") {
+                if state.rng.is_none() || !key.starts_with("claim") {
                     assert!(state.content.insert(key, body).is_none(), "an object is overwritten");
                 }
             })
@@ -109,7 +109,7 @@ impl Objects for Store {
         })
     }
 
-    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn delete(&self, key: String) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(self.request(move |state| {
             if state.content.remove(&key).is_some() {
                 state.history.push((state.content.clone(), state.confirmed));
@@ -120,11 +120,11 @@ impl Objects for Store {
 
 /// Starts a replica on a private bus, so that it exchanges data with other replicas only through
 /// `store`.
-async fn start(store: &Arc<Store>) -> Replica {
+async fn start(store: &Arc<FakeObjectStore>) -> Replica {
     start_with(store, |_| {}).await
 }
 
-async fn start_with(store: &Arc<Store>, change: impl FnOnce(&mut ReplicaOptions)) -> Replica {
+async fn start_with(store: &Arc<FakeObjectStore>, change: impl FnOnce(&mut ReplicaOptions)) -> Replica {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
         Runtime::new(&guest::replica_component(), Limits { instances: 64, ..Limits::default() }).expect("it compiles")
     });
@@ -154,8 +154,8 @@ async fn overwrite(replica: &Replica) -> u16 {
 
 /// Returns the JSON body of `GET path`, or `None` if the replica has stopped.
 async fn read(replica: &Replica, path: &str) -> Option<Value> {
-    let answer = replica.invoke(request("GET", path, String::new())).await.ok()?;
-    Some(serde_json::from_slice(&answer.body).expect("it is JSON"))
+    let response = replica.invoke(request("GET", path, String::new())).await.ok()?;
+    Some(serde_json::from_slice(&response.body).expect("it is JSON"))
 }
 
 async fn visits(replica: &Replica) -> Option<u64> {
@@ -164,23 +164,23 @@ async fn visits(replica: &Replica) -> Option<u64> {
 
 /// Returns the counter value that would survive if all replicas died now, by starting a replica on
 /// a copy of `store`.
-async fn stored_visits(store: &Store) -> Option<u64> {
-    let copy = Store::of(store.state().content.clone());
+async fn stored_visits(store: &FakeObjectStore) -> Option<u64> {
+    let copy = FakeObjectStore::of(store.state().content.clone());
     visits(&start(&copy).await).await
 }
 
 #[tokio::test]
-async fn at_every_step_of_saves_and_merges_the_store_has_all_that_was_confirmed() {
-    let store = Arc::new(Store::default());
-    store.state().chance = Some(Chance::new(1));
-    let lives = async |lane| {
-        for life in 0..12 {
+async fn acknowledged_writes_survive_every_compaction_step() {
+    let store = Arc::new(FakeObjectStore::default());
+    store.state().rng = Some(Rng::new(1));
+    let run_replicas = async |lane| {
+        for round in 0..12 {
             let before = store.state().confirmed;
             let replica = start(&store).await;
             let Some(found) = visits(&replica).await else { continue };
             assert!(found >= before, "a new replica found {found} of {before}");
             overwrite(&replica).await;
-            for _ in 0..life + lane {
+            for _ in 0..round + lane {
                 if increment(&replica).await == 200 {
                     store.state().confirmed += 1;
                 }
@@ -188,18 +188,18 @@ async fn at_every_step_of_saves_and_merges_the_store_has_all_that_was_confirmed(
             replica.kill();
         }
     };
-    join_all((0..4).map(lives)).await;
+    join_all((0..4).map(run_replicas)).await;
     let history = std::mem::take(&mut store.state().history);
     assert!(history.len() > 50, "only {} objects were deleted", history.len());
     for (content, confirmed) in history {
-        let found = stored_visits(&Store::of(content)).await;
+        let found = stored_visits(&FakeObjectStore::of(content)).await;
         assert!(found >= Some(confirmed), "{found:?} of {confirmed}");
     }
 }
 
 #[tokio::test]
-async fn many_short_lives_leave_few_objects_and_do_not_rewrite_a_large_one() {
-    let store = Arc::new(Store::default());
+async fn compaction_merges_small_objects_only() {
+    let store = Arc::new(FakeObjectStore::default());
     assert_eq!(overwrite(&start(&store).await).await, 200);
     let large = store.state().content.keys().next().cloned().expect("it is stored");
     for _ in 0..60 {
@@ -213,7 +213,7 @@ async fn many_short_lives_leave_few_objects_and_do_not_rewrite_a_large_one() {
 }
 
 /// Writes about 2 MB, all of which share a checkpoint part with the replica's next writes.
-async fn fill(replica: &Replica) {
+async fn write_bulk_data(replica: &Replica) {
     for key in 0..40 {
         let path = format!("/v1/data/lwwregister/{key}");
         assert_eq!(write(replica, &path, json!({"set": "x".repeat(50_000)})).await, 200);
@@ -221,11 +221,11 @@ async fn fill(replica: &Replica) {
 }
 
 #[tokio::test]
-async fn uploads_and_requests_follow_the_changes_and_not_the_state() {
+async fn upload_cost_scales_with_changes_not_state_size() {
     const WRITES: usize = 4_000;
-    let store = Arc::new(Store::default());
+    let store = Arc::new(FakeObjectStore::default());
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
-    fill(&replica).await;
+    write_bulk_data(&replica).await;
     store.take_traffic();
     for _ in 0..WRITES {
         assert_eq!(increment(&replica).await, 200);
@@ -239,37 +239,37 @@ async fn uploads_and_requests_follow_the_changes_and_not_the_state() {
 
 #[tokio::test]
 async fn the_delta_of_a_failed_save_is_not_lost() {
-    let store = Arc::new(Store::default());
+    let store = Arc::new(FakeObjectStore::default());
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
-    fill(&replica).await;
+    write_bulk_data(&replica).await;
     store.state().is_down = true;
     // This write's delta is too large for the next save to include again.
     assert_eq!(overwrite(&replica).await, 503);
     store.state().is_down = false;
     assert_eq!(increment(&replica).await, 200);
     let root = read(&replica, "/v1/status").await.expect("the replica is running")["root"].take();
-    let copy = Store::of(store.state().content.clone());
+    let copy = FakeObjectStore::of(store.state().content.clone());
     assert_eq!(read(&start(&copy).await, "/v1/status").await.expect("the replica is running")["root"], root);
 }
 
 #[tokio::test]
-async fn a_write_that_changes_nothing_is_confirmed_only_once_what_it_relies_on_is_stored() {
-    let store = Arc::new(Store::default());
+async fn retry_is_acknowledged_only_after_original_is_stored() {
+    let store = Arc::new(FakeObjectStore::default());
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
     assert_eq!(visits(&replica).await, Some(0));
-    let mut once = request("POST", VISITS, json!({"increment": 1}).to_string());
-    once.headers.push(("idempotency-key".into(), "0123456789abcdef".into()));
+    let mut idempotent_write = request("POST", VISITS, json!({"increment": 1}).to_string());
+    idempotent_write.headers.push(("idempotency-key".into(), "0123456789abcdef".into()));
     for (is_down, status) in [(true, 503), (true, 503), (false, 200)] {
         store.state().is_down = is_down;
-        assert_eq!(replica.invoke(once.clone()).await.expect("the replica is running").status, status);
+        assert_eq!(replica.invoke(idempotent_write.clone()).await.expect("the replica is running").status, status);
     }
     assert_eq!(stored_visits(&store).await, Some(1));
 }
 
 #[tokio::test]
-async fn a_trigger_write_is_stored_before_a_read_or_a_watch_reveals_it() {
+async fn trigger_write_is_stored_before_it_is_visible() {
     for is_watched in [false, true] {
-        let store = Arc::new(Store::default());
+        let store = Arc::new(FakeObjectStore::default());
         let replica = start_with(&store, |options| options.save_every_ms = 0).await;
         let watch = replica.watch_read(request("GET", VISITS, String::new()));
         let mut watched = if is_watched { Some(watch.await.expect("the replica is running")) } else { None };
@@ -288,7 +288,7 @@ async fn a_trigger_write_is_stored_before_a_read_or_a_watch_reveals_it() {
         // fire the trigger again, but under another writer id.
         let revealed = read(&replica, "/v1/status").await.expect("the replica is running")["root"].clone();
         replica.kill();
-        let copy = Store::of(store.state().content.clone());
+        let copy = FakeObjectStore::of(store.state().content.clone());
         let successor = start(&copy).await;
         assert_eq!(
             read(&successor, "/v1/status").await.expect("the replica is running")["root"],
@@ -299,8 +299,8 @@ async fn a_trigger_write_is_stored_before_a_read_or_a_watch_reveals_it() {
 }
 
 #[tokio::test]
-async fn while_the_store_fails_no_read_or_watch_reveals_an_unstored_write() {
-    let store = Arc::new(Store::default());
+async fn unstored_write_is_invisible_during_store_outage() {
+    let store = Arc::new(FakeObjectStore::default());
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
     let get = || request("GET", VISITS, String::new());
     assert_eq!(increment(&replica).await, 200);
@@ -323,17 +323,17 @@ async fn while_the_store_fails_no_read_or_watch_reveals_an_unstored_write() {
 }
 
 #[tokio::test]
-async fn a_replica_that_is_frozen_in_a_merge_for_longer_than_the_retention_loses_nothing() {
-    let store = Arc::new(Store::default());
+async fn long_freeze_during_compaction_loses_nothing() {
+    let store = Arc::new(FakeObjectStore::default());
     for _ in 0..3 {
         let replica = start_with(&store, |options| options.save_every_ms = 0).await;
         assert_eq!((increment(&replica).await, overwrite(&replica).await), (200, 200));
     }
-    store.state().held = Some("claim");
+    store.state().blocked_prefix = Some("claim");
     let replica = start_with(&store, |options| options.config.retention_ms = 2_000).await;
-    eventually("it begins to merge", async || store.state().waited > 0).await;
+    eventually("it begins to merge", async || store.state().blocked_polls > 0).await;
     assert!(replica.suspend().await, "the freeze does not wait for ever");
-    store.state().held = None;
+    store.state().blocked_prefix = None;
     sleep(Duration::from_millis(2_100)).await;
     assert_eq!(increment(&replica).await, 200);
     let status = read(&replica, "/v1/status").await.expect("the replica is running");
@@ -343,12 +343,12 @@ async fn a_replica_that_is_frozen_in_a_merge_for_longer_than_the_retention_loses
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_stays_and_does_not_pass_for_an_empty_database() {
-    let store = Arc::new(Store::default());
+async fn corrupt_object_is_reported_and_kept() {
+    let store = Arc::new(FakeObjectStore::default());
     assert_eq!(increment(&start(&store).await).await, 200);
-    let (key, sound) = store.state().content.pop_first().expect("it is stored");
-    let others = Content::from([(key.clone(), sound.slice(..sound.len() - 1)), ("notes".to_owned(), sound.clone())]);
-    let ended = start(&Store::of(others.clone())).await.ended().await.to_string();
+    let (key, intact) = store.state().content.pop_first().expect("it is stored");
+    let others = Content::from([(key.clone(), intact.slice(..intact.len() - 1)), ("notes".to_owned(), intact.clone())]);
+    let ended = start(&FakeObjectStore::of(others.clone())).await.ended().await.to_string();
     assert!(ended.contains(&format!("{key} is corrupt")), "{ended}");
 
     assert_eq!(overwrite(&start(&store).await).await, 200);
@@ -358,13 +358,13 @@ async fn what_cannot_be_read_stays_and_does_not_pass_for_an_empty_database() {
     assert!(replica.report().unread[0].0.contains(&key));
     replica.leave().await;
     assert_eq!(store.state().content.len(), 3, "the rest is merged");
-    assert!(store.state().content.insert(key, sound).is_some());
+    assert!(store.state().content.insert(key, intact).is_some());
     assert_eq!(stored_visits(&store).await, Some(1));
 }
 
 #[tokio::test]
-async fn a_store_that_was_emptied_is_filled_again() {
-    let store = Arc::new(Store::default());
+async fn emptied_store_is_repopulated() {
+    let store = Arc::new(FakeObjectStore::default());
     let first = start(&store).await;
     assert_eq!((increment(&first).await, overwrite(&first).await), (200, 200));
     first.leave().await;
@@ -377,20 +377,20 @@ async fn a_store_that_was_emptied_is_filled_again() {
 
 /// Lets six replicas each increment a counter and die, then waits until a successor has folded
 /// their writers and deleted their checkpoint parts. `keys` lists the stored parts.
-async fn fold(store: &Arc<Store>, vault: Option<DirectoryVault>, keys: impl Fn() -> Vec<String>) {
-    let hurried = |options: &mut ReplicaOptions| {
+async fn fold(store: &Arc<FakeObjectStore>, directory_store: Option<DirectoryStore>, keys: impl Fn() -> Vec<String>) {
+    let short_retention = |options: &mut ReplicaOptions| {
         (options.config.retention_ms, options.config.skew_ms) = (4_000, 100);
-        if let Some(vault) = vault.clone() {
+        if let Some(directory_store) = directory_store.clone() {
             options.objects = None;
-            options.vault = Some(Arc::new(vault));
+            options.vault = Some(Arc::new(directory_store));
         }
     };
     for _ in 0..6 {
-        assert_eq!(increment(&start_with(store, hurried).await).await, 200);
+        assert_eq!(increment(&start_with(store, short_retention).await).await, 200);
     }
     let dead = keys();
     assert_eq!(dead.len(), 6);
-    let successor = start_with(store, hurried).await;
+    let successor = start_with(store, short_retention).await;
     // One part may remain, because the folded sum can be stored under one of the dead writers.
     eventually("their parts are gone", async || {
         assert_eq!(visits(&successor).await, Some(6));
@@ -399,21 +399,21 @@ async fn fold(store: &Arc<Store>, vault: Option<DirectoryVault>, keys: impl Fn()
     })
     .await;
     successor.kill();
-    assert_eq!(visits(&start_with(store, hurried).await).await, Some(6));
+    assert_eq!(visits(&start_with(store, short_retention).await).await, Some(6));
 }
 
 #[tokio::test]
-async fn parts_of_folded_writers_leave_the_object_store_and_the_folder() {
-    let store = Arc::new(Store::default());
+async fn checkpoint_parts_of_folded_writers_are_deleted() {
+    let store = Arc::new(FakeObjectStore::default());
     let in_store = || {
         let header = "dayfly-object-1\n".len() + 32;
         let bundles = store.state().content.clone().into_values();
         let parts = bundles.filter_map(|body| dayfly_host::storage::bundle::decode(body.get(header..)?)).flatten();
         parts.map(|part| part.key).collect()
     };
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("folded");
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("folded");
     // Remove the directory of an earlier run, if there is one.
-    let _ = std::fs::remove_dir_all(&folder);
-    let vault = DirectoryVault::open(&folder).expect("it can be made");
-    tokio::join!(fold(&store, None, in_store), fold(&store, Some(vault.clone()), || vault.keys()));
+    let _ = std::fs::remove_dir_all(&directory);
+    let directory_store = DirectoryStore::open(&directory).expect("it can be made");
+    tokio::join!(fold(&store, None, in_store), fold(&store, Some(directory_store.clone()), || directory_store.keys()));
 }

@@ -10,19 +10,19 @@ const RETENTION_MS: u64 = 10_000;
 /// Bytes that each message counts towards a queue's size limit, in addition to its body.
 const OVERHEAD: usize = 64;
 
-struct Bench {
+struct BusFixture {
     bus: Bus,
     clock: VirtualClock,
     next_id: u64,
 }
 
-impl Bench {
+impl BusFixture {
     fn new(config: BusConfig) -> Self {
         let clock = VirtualClock::at_ms(1_000);
         Self { bus: Bus::with_clock(config, clock.clone()), clock, next_id: 0 }
     }
 
-    fn usual() -> Self {
+    fn with_defaults() -> Self {
         Self::new(BusConfig::default())
     }
 
@@ -73,33 +73,33 @@ fn one(name: &str) -> Route {
 }
 
 #[test]
-fn everyone_reaches_each_inbox_the_senders_own_included() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b, mut c) = (bench.connect("a"), bench.connect("b"), bench.connect("c"));
-    assert_eq!(bench.publish(&mut a, Route::Everyone, b"hello"), Verdict::Confirmed);
+fn broadcast_reaches_every_inbox_including_sender() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b, mut c) = (fixture.connect("a"), fixture.connect("b"), fixture.connect("c"));
+    assert_eq!(fixture.publish(&mut a, Route::Everyone, b"hello"), Verdict::Confirmed);
     for link in [&mut a, &mut b, &mut c] {
         assert_eq!(bodies(link), [b"hello"]);
     }
 }
 
 #[test]
-fn one_reaches_that_inbox_in_order() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+fn unicast_delivers_in_order() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     for body in [b"1", b"2", b"3"] {
-        assert_eq!(bench.publish(&mut a, one("b"), body), Verdict::Confirmed);
+        assert_eq!(fixture.publish(&mut a, one("b"), body), Verdict::Confirmed);
     }
     assert_eq!(bodies(&mut b), [b"1", b"2", b"3"]);
     assert!(bodies(&mut a).is_empty());
 }
 
 #[test]
-fn frames_of_one_publish_are_settled_each_in_order() {
-    let bench = Bench::usual();
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+fn frames_are_settled_individually_in_order() {
+    let fixture = BusFixture::with_defaults();
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     let frame = |id, to| Frame { id, route: one(to), body: vec![id as u8], ttl_ms: None };
     a.publish(vec![frame(1, "b"), frame(2, "nobody"), frame(3, "b")]);
-    let receipt = |id, verdict| Receipt { id, verdict };
+    let receipt = |id, outcome| Receipt { id, verdict: outcome };
     assert_eq!(
         a.try_next(),
         Some(LinkEvent::Settled(vec![
@@ -112,113 +112,113 @@ fn frames_of_one_publish_are_settled_each_in_order() {
 }
 
 #[test]
-fn an_inbox_keeps_what_comes_while_nobody_is_attached() {
-    let mut bench = Bench::usual();
-    let (mut a, b) = (bench.connect("a"), bench.connect("b"));
+fn inbox_buffers_messages_while_detached() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, b) = (fixture.connect("a"), fixture.connect("b"));
     drop(b);
-    assert_eq!(bench.publish(&mut a, Route::Everyone, b"while b is frozen"), Verdict::Confirmed);
-    bench.clock.advance_ms(RETENTION_MS - 1);
-    let mut b = bench.connect("b");
+    assert_eq!(fixture.publish(&mut a, Route::Everyone, b"while b is frozen"), Verdict::Confirmed);
+    fixture.clock.advance_ms(RETENTION_MS - 1);
+    let mut b = fixture.connect("b");
     assert_eq!(b.backlog(), 1);
     assert_eq!(bodies(&mut b), [b"while b is frozen"]);
 }
 
 #[test]
-fn an_inbox_vanishes_when_unused_for_the_retention_and_its_sender_is_told() {
-    let mut bench = Bench::usual();
-    let (mut a, b) = (bench.connect("a"), bench.connect("b"));
+fn unused_inbox_expires_and_becomes_unroutable() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, b) = (fixture.connect("a"), fixture.connect("b"));
     drop(b);
-    assert_eq!(bench.publish(&mut a, one("b"), b"lost"), Verdict::Confirmed);
-    bench.clock.advance_ms(RETENTION_MS);
-    assert_eq!(bench.publish(&mut a, one("b"), b"too late"), Verdict::Unroutable);
-    assert_eq!(bench.bus.stats().expired_inboxes, 1);
-    let mut b = bench.connect("b");
+    assert_eq!(fixture.publish(&mut a, one("b"), b"lost"), Verdict::Confirmed);
+    fixture.clock.advance_ms(RETENTION_MS);
+    assert_eq!(fixture.publish(&mut a, one("b"), b"too late"), Verdict::Unroutable);
+    assert_eq!(fixture.bus.stats().expired_inboxes, 1);
+    let mut b = fixture.connect("b");
     assert_eq!(b.backlog(), 0);
     assert!(bodies(&mut b).is_empty());
     // The recreated inbox has a consumer, so it does not expire.
-    bench.clock.advance_ms(2 * RETENTION_MS);
-    assert_eq!(bench.publish(&mut a, one("b"), b"here"), Verdict::Confirmed);
+    fixture.clock.advance_ms(2 * RETENTION_MS);
+    assert_eq!(fixture.publish(&mut a, one("b"), b"here"), Verdict::Confirmed);
 }
 
 #[test]
-fn a_name_that_never_was_is_unroutable() {
-    let mut bench = Bench::usual();
-    let mut a = bench.connect("a");
-    assert_eq!(bench.publish(&mut a, one("nobody"), b"?"), Verdict::Unroutable);
-    assert_eq!(bench.bus.stats().unroutable, 1);
+fn unknown_inbox_is_unroutable() {
+    let mut fixture = BusFixture::with_defaults();
+    let mut a = fixture.connect("a");
+    assert_eq!(fixture.publish(&mut a, one("nobody"), b"?"), Verdict::Unroutable);
+    assert_eq!(fixture.bus.stats().unroutable, 1);
 }
 
 #[tokio::test]
-async fn a_replica_that_leaves_takes_its_inbox_with_it() {
-    let mut bench = Bench::usual();
-    let (mut a, b) = (bench.connect("a"), bench.connect("b"));
+async fn retire_deletes_inbox() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, b) = (fixture.connect("a"), fixture.connect("b"));
     (Box::new(b) as Box<dyn Link>).retire().await;
-    assert_eq!(bench.publish(&mut a, one("b"), b"?"), Verdict::Unroutable);
+    assert_eq!(fixture.publish(&mut a, one("b"), b"?"), Verdict::Unroutable);
 }
 
 #[test]
-fn a_full_inbox_drops_its_oldest_and_confirms() {
-    let mut bench = Bench::new(BusConfig { inbox_bytes: 3 * (100 + OVERHEAD), ..BusConfig::default() });
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+fn full_inbox_drops_oldest_message_and_confirms() {
+    let mut fixture = BusFixture::new(BusConfig { inbox_bytes: 3 * (100 + OVERHEAD), ..BusConfig::default() });
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     for number in 0..5 {
-        assert_eq!(bench.publish(&mut a, one("b"), &[number; 100]), Verdict::Confirmed);
+        assert_eq!(fixture.publish(&mut a, one("b"), &[number; 100]), Verdict::Confirmed);
     }
-    assert_eq!(bench.bus.inbox_load("b"), Some((3, 3 * (100 + OVERHEAD))));
+    assert_eq!(fixture.bus.inbox_load("b"), Some((3, 3 * (100 + OVERHEAD))));
     assert_eq!(bodies(&mut b), [[2; 100], [3; 100], [4; 100]]);
-    assert_eq!(bench.bus.stats().dropped, 2);
+    assert_eq!(fixture.bus.stats().dropped, 2);
 }
 
 #[test]
-fn what_is_larger_than_an_inbox_is_dropped_and_the_bound_holds() {
-    let mut bench = Bench::new(BusConfig { inbox_bytes: 1_000, ..BusConfig::default() });
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
-    assert_eq!(bench.publish(&mut a, one("b"), &[0; 2_000]), Verdict::Confirmed);
-    assert_eq!(bench.bus.inbox_load("b"), Some((0, 0)));
+fn message_larger_than_inbox_is_dropped() {
+    let mut fixture = BusFixture::new(BusConfig { inbox_bytes: 1_000, ..BusConfig::default() });
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
+    assert_eq!(fixture.publish(&mut a, one("b"), &[0; 2_000]), Verdict::Confirmed);
+    assert_eq!(fixture.bus.inbox_load("b"), Some((0, 0)));
     assert!(bodies(&mut b).is_empty());
 }
 
 #[test]
-fn empty_messages_meet_the_bound_too() {
-    let mut bench = Bench::new(BusConfig { inbox_bytes: 1_000, ..BusConfig::default() });
-    let (mut a, _b) = (bench.connect("a"), bench.connect("b"));
+fn empty_messages_count_towards_size_limit() {
+    let mut fixture = BusFixture::new(BusConfig { inbox_bytes: 1_000, ..BusConfig::default() });
+    let (mut a, _b) = (fixture.connect("a"), fixture.connect("b"));
     for _ in 0..100 {
-        bench.publish(&mut a, one("b"), b"");
+        fixture.publish(&mut a, one("b"), b"");
     }
-    assert_eq!(bench.bus.inbox_load("b"), Some((1_000 / OVERHEAD, 1_000 / OVERHEAD * OVERHEAD)));
+    assert_eq!(fixture.bus.inbox_load("b"), Some((1_000 / OVERHEAD, 1_000 / OVERHEAD * OVERHEAD)));
 }
 
 #[test]
-fn a_message_is_worth_nothing_after_its_time_to_live() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+fn expired_messages_are_not_delivered() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     b.serve_anyone(true);
-    bench.publish_with(&mut a, one("b"), b"short", Some(50));
-    bench.publish_with(&mut a, one("b"), b"long", Some(5_000));
-    bench.publish_with(&mut a, one("b"), b"for good", None);
-    bench.publish_with(&mut a, Route::Anyone, b"short, anyone", Some(50));
-    bench.clock.advance_ms(50);
+    fixture.publish_with(&mut a, one("b"), b"short", Some(50));
+    fixture.publish_with(&mut a, one("b"), b"long", Some(5_000));
+    fixture.publish_with(&mut a, one("b"), b"for good", None);
+    fixture.publish_with(&mut a, Route::Anyone, b"short, anyone", Some(50));
+    fixture.clock.advance_ms(50);
     assert_eq!(bodies(&mut b), [b"long".to_vec(), b"for good".to_vec()]);
     // The expired message must not occupy one of the consumer's prefetch slots.
     for _ in 0..BusConfig::default().anyone_prefetch {
-        bench.publish(&mut a, Route::Anyone, b"again");
+        fixture.publish(&mut a, Route::Anyone, b"again");
     }
     assert_eq!(bodies(&mut b).len(), BusConfig::default().anyone_prefetch);
 }
 
 #[test]
-fn what_was_not_acknowledged_comes_again_and_is_marked() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+fn unacknowledged_messages_are_redelivered_and_flagged() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     for body in [b"1", b"2", b"3"] {
-        bench.publish(&mut a, one("b"), body);
+        fixture.publish(&mut a, one("b"), body);
     }
     let first = take(&mut b);
     assert!(first.iter().all(|delivery| !delivery.redelivered && delivery.source == Source::Inbox));
     b.acknowledge(&[first[1].tag, 9_999]);
     // Dropping the connection simulates a crash.
     drop(b);
-    bench.publish(&mut a, one("b"), b"4");
-    let mut b = bench.connect("b");
+    fixture.publish(&mut a, one("b"), b"4");
+    let mut b = fixture.connect("b");
     assert_eq!(b.backlog(), 3);
     let again: Vec<_> =
         take(&mut b).into_iter().map(|delivery| (delivery.body.to_vec(), delivery.redelivered)).collect();
@@ -226,26 +226,27 @@ fn what_was_not_acknowledged_comes_again_and_is_marked() {
 }
 
 #[test]
-fn what_was_acknowledged_does_not_come_again() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
-    bench.publish(&mut a, one("b"), b"1");
+fn acknowledged_messages_are_not_redelivered() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
+    fixture.publish(&mut a, one("b"), b"1");
     assert_eq!(bodies(&mut b).len(), 1);
     drop(b);
-    assert!(bodies(&mut bench.connect("b")).is_empty());
+    assert!(bodies(&mut fixture.connect("b")).is_empty());
 }
 
 #[test]
-fn anyone_goes_round_those_that_serve() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b, mut c, mut d) = (bench.connect("a"), bench.connect("b"), bench.connect("c"), bench.connect("d"));
+fn anyone_queue_is_round_robin() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b, mut c, mut d) =
+        (fixture.connect("a"), fixture.connect("b"), fixture.connect("c"), fixture.connect("d"));
     for link in [&mut b, &mut c, &mut d] {
         link.serve_anyone(true);
         // Subscribing twice must not double a consumer's share of the messages.
         link.serve_anyone(true);
     }
     for number in 0..6 {
-        assert_eq!(bench.publish(&mut a, Route::Anyone, &[number]), Verdict::Confirmed);
+        assert_eq!(fixture.publish(&mut a, Route::Anyone, &[number]), Verdict::Confirmed);
     }
     assert!(bodies(&mut a).is_empty());
     assert_eq!(bodies(&mut b), [[0], [3]]);
@@ -256,29 +257,29 @@ fn anyone_goes_round_those_that_serve() {
 }
 
 #[test]
-fn anyone_waits_for_somebody_to_serve_and_passes_on_what_the_dead_held() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b, mut c) = (bench.connect("a"), bench.connect("b"), bench.connect("c"));
-    assert_eq!(bench.publish(&mut a, Route::Anyone, b"1"), Verdict::Confirmed);
-    assert_eq!(bench.publish(&mut a, Route::Anyone, b"2"), Verdict::Confirmed);
+fn anyone_queue_buffers_and_fails_over() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b, mut c) = (fixture.connect("a"), fixture.connect("b"), fixture.connect("c"));
+    assert_eq!(fixture.publish(&mut a, Route::Anyone, b"1"), Verdict::Confirmed);
+    assert_eq!(fixture.publish(&mut a, Route::Anyone, b"2"), Verdict::Confirmed);
     assert!(take(&mut b).is_empty());
     b.serve_anyone(true);
     assert_eq!(take(&mut b).len(), 2);
     c.serve_anyone(true);
     assert!(take(&mut c).is_empty());
     drop(b);
-    let passed_on: Vec<_> =
+    let redelivered: Vec<_> =
         take(&mut c).into_iter().map(|delivery| (delivery.body.to_vec(), delivery.redelivered)).collect();
-    assert_eq!(passed_on, [(b"1".to_vec(), true), (b"2".to_vec(), true)]);
+    assert_eq!(redelivered, [(b"1".to_vec(), true), (b"2".to_vec(), true)]);
 }
 
 #[test]
-fn who_no_longer_serves_gives_back_what_it_has_not_seen() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b, mut c) = (bench.connect("a"), bench.connect("b"), bench.connect("c"));
+fn cancelled_anyone_consumer_requeues_unread_messages() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b, mut c) = (fixture.connect("a"), fixture.connect("b"), fixture.connect("c"));
     b.serve_anyone(true);
-    bench.publish(&mut a, Route::Anyone, b"1");
-    bench.publish(&mut a, Route::Anyone, b"2");
+    fixture.publish(&mut a, Route::Anyone, b"1");
+    fixture.publish(&mut a, Route::Anyone, b"2");
     b.serve_anyone(false);
     assert!(take(&mut b).is_empty());
     c.serve_anyone(true);
@@ -287,75 +288,76 @@ fn who_no_longer_serves_gives_back_what_it_has_not_seen() {
 }
 
 #[test]
-fn a_busy_server_of_anyone_is_passed_over() {
-    let mut bench = Bench::new(BusConfig { anyone_prefetch: 1, ..BusConfig::default() });
-    let (mut a, mut b, mut c) = (bench.connect("a"), bench.connect("b"), bench.connect("c"));
+fn anyone_queue_skips_busy_consumer() {
+    let mut fixture = BusFixture::new(BusConfig { anyone_prefetch: 1, ..BusConfig::default() });
+    let (mut a, mut b, mut c) = (fixture.connect("a"), fixture.connect("b"), fixture.connect("c"));
     b.serve_anyone(true);
     c.serve_anyone(true);
-    bench.publish(&mut a, Route::Anyone, b"1");
-    bench.publish(&mut a, Route::Anyone, b"2");
+    fixture.publish(&mut a, Route::Anyone, b"1");
+    fixture.publish(&mut a, Route::Anyone, b"2");
     let held = take(&mut b);
     assert_eq!(bodies(&mut c), [b"2"]);
     for body in [b"3", b"4"] {
-        bench.publish(&mut a, Route::Anyone, body);
+        fixture.publish(&mut a, Route::Anyone, body);
         assert!(take(&mut b).is_empty());
         assert_eq!(bodies(&mut c), [body]);
     }
     b.acknowledge(&[held[0].tag]);
-    bench.publish(&mut a, Route::Anyone, b"5");
+    fixture.publish(&mut a, Route::Anyone, b"5");
     assert_eq!(bodies(&mut b), [b"5"]);
 }
 
 #[test]
-fn the_queue_anyone_is_bounded() {
+fn anyone_queue_is_bounded() {
     let bound = 2 * (10 + OVERHEAD);
-    let mut bench = Bench::new(BusConfig { anyone_bytes: bound, anyone_prefetch: 1, ..BusConfig::default() });
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+    let mut fixture = BusFixture::new(BusConfig { anyone_bytes: bound, anyone_prefetch: 1, ..BusConfig::default() });
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     for _ in 0..2 {
-        assert_eq!(bench.publish_with(&mut a, Route::Anyone, &[0; 10], Some(100)), Verdict::Confirmed);
+        assert_eq!(fixture.publish_with(&mut a, Route::Anyone, &[0; 10], Some(100)), Verdict::Confirmed);
     }
     // The queue is full and has no consumer, so the frame is unroutable.
-    assert_eq!(bench.publish(&mut a, Route::Anyone, &[1; 10]), Verdict::Unroutable);
+    assert_eq!(fixture.publish(&mut a, Route::Anyone, &[1; 10]), Verdict::Unroutable);
     // Expired messages no longer count towards the size limit.
-    bench.clock.advance_ms(100);
+    fixture.clock.advance_ms(100);
     for _ in 0..2 {
-        assert_eq!(bench.publish(&mut a, Route::Anyone, &[2; 10]), Verdict::Confirmed);
+        assert_eq!(fixture.publish(&mut a, Route::Anyone, &[2; 10]), Verdict::Confirmed);
     }
     // The new consumer prefetches one message, which frees space for exactly one more.
     b.serve_anyone(true);
-    assert_eq!(bench.publish(&mut a, Route::Anyone, &[3; 10]), Verdict::Confirmed);
-    assert_eq!(bench.publish(&mut a, Route::Anyone, &[4; 10]), Verdict::Failed);
+    assert_eq!(fixture.publish(&mut a, Route::Anyone, &[3; 10]), Verdict::Confirmed);
+    assert_eq!(fixture.publish(&mut a, Route::Anyone, &[4; 10]), Verdict::Failed);
 }
 
 #[test]
 fn combiner_has_one_consumer_at_a_time_and_fails_over() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b, mut c) = (bench.connect("a"), bench.connect("b"), bench.connect("c"));
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b, mut c) = (fixture.connect("a"), fixture.connect("b"), fixture.connect("c"));
     for body in [b"1", b"2"] {
-        assert_eq!(bench.publish(&mut b, Route::Combiner, body), Verdict::Confirmed);
+        assert_eq!(fixture.publish(&mut b, Route::Combiner, body), Verdict::Confirmed);
     }
     let held = take(&mut a);
     assert_eq!(held.len(), 2);
     assert!(held.iter().all(|delivery| delivery.source == Source::Combiner));
     assert!(take(&mut b).is_empty() && take(&mut c).is_empty());
     a.acknowledge(&[held[0].tag]);
-    bench.publish(&mut b, Route::Combiner, b"3");
+    fixture.publish(&mut b, Route::Combiner, b"3");
     drop(a);
-    let passed_on: Vec<_> =
+    let redelivered: Vec<_> =
         take(&mut b).into_iter().map(|delivery| (delivery.body.to_vec(), delivery.redelivered)).collect();
-    assert_eq!(passed_on, [(b"2".to_vec(), true), (b"3".to_vec(), false)]);
+    assert_eq!(redelivered, [(b"2".to_vec(), true), (b"3".to_vec(), false)]);
     assert!(take(&mut c).is_empty());
 }
 
 #[test]
-fn combiner_waits_when_nobody_is_there_and_is_bounded() {
-    let mut bench = Bench::new(BusConfig { combiner_bytes: 2 * (1 + OVERHEAD), prefetch: 1, ..BusConfig::default() });
-    let mut a = bench.connect("a");
-    let verdicts: Vec<_> = (0..4).map(|number| bench.publish(&mut a, Route::Combiner, &[number])).collect();
+fn combiner_queue_buffers_up_to_its_limit() {
+    let mut fixture =
+        BusFixture::new(BusConfig { combiner_bytes: 2 * (1 + OVERHEAD), prefetch: 1, ..BusConfig::default() });
+    let mut a = fixture.connect("a");
+    let outcomes: Vec<_> = (0..4).map(|number| fixture.publish(&mut a, Route::Combiner, &[number])).collect();
     // The consumer prefetches one message and the queue holds two, so the fourth frame is rejected.
-    assert_eq!(verdicts, [Verdict::Confirmed, Verdict::Confirmed, Verdict::Confirmed, Verdict::Failed]);
+    assert_eq!(outcomes, [Verdict::Confirmed, Verdict::Confirmed, Verdict::Confirmed, Verdict::Failed]);
     drop(a);
-    let mut b = bench.connect("b");
+    let mut b = fixture.connect("b");
     let mut got = Vec::new();
     loop {
         let batch = bodies(&mut b);
@@ -369,10 +371,10 @@ fn combiner_waits_when_nobody_is_there_and_is_bounded() {
 
 #[test]
 fn batches_are_bounded_in_number_and_bytes() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     for _ in 0..=BATCH_MESSAGES_MAX {
-        bench.publish(&mut a, one("b"), b"small");
+        fixture.publish(&mut a, one("b"), b"small");
     }
     let Some(LinkEvent::Delivered(batch)) = b.try_next() else { panic!("messages wait") };
     assert_eq!(batch.len(), BATCH_MESSAGES_MAX);
@@ -380,25 +382,25 @@ fn batches_are_bounded_in_number_and_bytes() {
 
     let large = vec![0; BATCH_BYTES_MAX * 2 / 5];
     for _ in 0..3 {
-        bench.publish(&mut a, one("b"), &large);
+        fixture.publish(&mut a, one("b"), &large);
     }
     let Some(LinkEvent::Delivered(batch)) = b.try_next() else { panic!("messages wait") };
     assert_eq!(batch.len(), 2);
     assert_eq!(take(&mut b).len(), 1);
     // A message that exceeds the batch size limit is delivered in a batch by itself.
-    bench.publish(&mut a, one("b"), &vec![0; BATCH_BYTES_MAX * 2]);
-    bench.publish(&mut a, one("b"), b"small");
+    fixture.publish(&mut a, one("b"), &vec![0; BATCH_BYTES_MAX * 2]);
+    fixture.publish(&mut a, one("b"), b"small");
     let Some(LinkEvent::Delivered(batch)) = b.try_next() else { panic!("messages wait") };
     assert_eq!(batch.len(), 1);
     assert_eq!(take(&mut b).len(), 1);
 }
 
 #[test]
-fn who_does_not_acknowledge_is_given_no_more_than_the_prefetch() {
-    let mut bench = Bench::new(BusConfig { prefetch: 10, ..BusConfig::default() });
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+fn prefetch_limits_unacknowledged_deliveries() {
+    let mut fixture = BusFixture::new(BusConfig { prefetch: 10, ..BusConfig::default() });
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
     for _ in 0..25 {
-        bench.publish(&mut a, one("b"), b"x");
+        fixture.publish(&mut a, one("b"), b"x");
     }
     let held = take(&mut b);
     assert_eq!(held.len(), 10);
@@ -407,57 +409,57 @@ fn who_does_not_acknowledge_is_given_no_more_than_the_prefetch() {
 }
 
 #[test]
-fn of_two_links_to_one_inbox_the_later_has_it() {
-    let mut bench = Bench::usual();
-    let (mut a, mut earlier) = (bench.connect("a"), bench.connect("b"));
-    bench.publish(&mut a, one("b"), b"1");
+fn later_connection_takes_over_inbox() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut earlier) = (fixture.connect("a"), fixture.connect("b"));
+    fixture.publish(&mut a, one("b"), b"1");
     assert_eq!(take(&mut earlier).len(), 1);
-    let mut later = bench.connect("b");
+    let mut later = fixture.connect("b");
     assert_eq!(earlier.try_next(), Some(LinkEvent::Broken(BrokerError::TakenOver)));
     assert_eq!(earlier.try_next(), None);
     earlier.publish(vec![Frame { id: 1, route: Route::Everyone, body: vec![1], ttl_ms: None }]);
     assert_eq!(bodies(&mut later), [b"1"]);
     // Dropping the replaced connection must not start the inbox's expiry timer.
     drop(earlier);
-    bench.clock.advance_ms(RETENTION_MS);
-    assert_eq!(bench.publish(&mut a, one("b"), b"2"), Verdict::Confirmed);
+    fixture.clock.advance_ms(RETENTION_MS);
+    assert_eq!(fixture.publish(&mut a, one("b"), b"2"), Verdict::Confirmed);
     assert_eq!(bodies(&mut later), [b"2"]);
 }
 
 #[test]
-fn a_cut_link_hears_so_and_attaches_again() {
-    let mut bench = Bench::usual();
-    let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
-    bench.publish(&mut a, one("b"), b"1");
+fn cut_connection_reports_error_and_can_reattach() {
+    let mut fixture = BusFixture::with_defaults();
+    let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
+    fixture.publish(&mut a, one("b"), b"1");
     assert_eq!(take(&mut b).len(), 1);
-    assert!(bench.bus.cut("b"));
+    assert!(fixture.bus.cut("b"));
     assert!(matches!(b.try_next(), Some(LinkEvent::Broken(BrokerError::Unreachable(_)))));
     drop(b);
-    assert!(!bench.bus.cut("b"));
-    assert_eq!(bodies(&mut bench.connect("b")), [b"1"]);
+    assert!(!fixture.bus.cut("b"));
+    assert_eq!(bodies(&mut fixture.connect("b")), [b"1"]);
 }
 
 #[test]
-fn faults_lose_double_delay_and_fail_as_the_seed_says() {
+fn injected_faults_are_deterministic_per_seed() {
     const FRAMES: u64 = 1_000;
     let run = |seed: u64| {
         let faults = Faults { seed, drop: 0.1, duplicate: 0.1, delay: 0.2, delay_ms_max: 100, fail: 0.1 };
-        let mut bench = Bench::usual();
-        bench.bus.set_faults(faults);
-        let (mut a, mut b) = (bench.connect("a"), bench.connect("b"));
+        let mut fixture = BusFixture::with_defaults();
+        fixture.bus.set_faults(faults);
+        let (mut a, mut b) = (fixture.connect("a"), fixture.connect("b"));
         let mut failed = Vec::new();
         let mut got: Vec<u64> = Vec::new();
         let number = |body: Vec<u8>| u64::from_le_bytes(body.try_into().expect("eight bytes"));
         for index in 0..FRAMES {
-            if bench.publish(&mut a, one("b"), &index.to_le_bytes()) == Verdict::Failed {
+            if fixture.publish(&mut a, one("b"), &index.to_le_bytes()) == Verdict::Failed {
                 failed.push(index);
             }
-            bench.clock.advance_ms(1);
+            fixture.clock.advance_ms(1);
             got.extend(bodies(&mut b).into_iter().map(number));
         }
-        while let Some(due_ms) = bench.bus.next_due_ms() {
-            bench.clock.set_ms(due_ms);
-            bench.bus.poll();
+        while let Some(due_ms) = fixture.bus.next_due_ms() {
+            fixture.clock.set_ms(due_ms);
+            fixture.bus.poll();
             got.extend(bodies(&mut b).into_iter().map(number));
         }
         (failed, got)
@@ -478,7 +480,7 @@ fn faults_lose_double_delay_and_fail_as_the_seed_says() {
 }
 
 #[tokio::test]
-async fn a_link_that_waits_is_woken_by_what_comes() {
+async fn delivery_wakes_waiting_consumer() {
     let bus = Bus::new(BusConfig::default());
     let attachment = |name: &str| Attachment { name: name.to_owned(), retention_ms: RETENTION_MS };
     let mut a = bus.attach(attachment("a")).await.expect("the bus is there");
@@ -491,7 +493,7 @@ async fn a_link_that_waits_is_woken_by_what_comes() {
 }
 
 #[tokio::test]
-async fn a_link_that_waits_is_woken_when_a_delayed_message_is_due() {
+async fn delayed_delivery_wakes_waiting_consumer() {
     let faults = Faults { delay: 1.0, delay_ms_max: 30, ..Faults::default() };
     let bus = Bus::new(BusConfig::default());
     bus.set_faults(faults);

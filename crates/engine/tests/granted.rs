@@ -15,7 +15,7 @@ use dayfly_engine::{
 };
 
 /// Timeout for expected events, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// A duration in milliseconds that no test reaches.
 const LONG_MS: u64 = 600_000;
 const PATH: &str = "/v1/data/pncounter/visits";
@@ -33,15 +33,15 @@ async fn start(bus: &Bus, name: &str, first: Grant) -> Replica {
     replica
 }
 
-fn quiet(ms: u64) -> Grant {
+fn until_idle(ms: u64) -> Grant {
     Grant { until_ms: system_now_ms() + LONG_MS, quiet_ms: Some(ms) }
 }
 
-fn lasting(ms: u64) -> Grant {
+fn fixed_grant(ms: u64) -> Grant {
     Grant { until_ms: system_now_ms() + ms, quiet_ms: None }
 }
 
-async fn ask(replica: &Replica, method: &str, body: &str) -> Result<Response, InvokeError> {
+async fn send_request(replica: &Replica, method: &str, body: &str) -> Result<Response, InvokeError> {
     let (query, headers) = (String::new(), Vec::new());
     let request = Request { method: method.into(), path: PATH.into(), query, headers, body: body.into() };
     replica.invoke(request).await
@@ -49,11 +49,11 @@ async fn ask(replica: &Replica, method: &str, body: &str) -> Result<Response, In
 
 async fn phase(replica: &Replica, wanted: impl Fn(&Phase) -> bool) -> Phase {
     let mut report = replica.watch();
-    let found = tokio::time::timeout(PATIENCE, report.wait_for(|report| wanted(&report.phase))).await;
+    let found = tokio::time::timeout(TIMEOUT, report.wait_for(|report| wanted(&report.phase))).await;
     found.expect("it comes in time").expect("the report channel is open").phase.clone()
 }
 
-fn until(replica: &Replica) -> Option<u64> {
+fn awake_until(replica: &Replica) -> Option<u64> {
     match replica.report().phase {
         Phase::Awake { until_ms } => Some(until_ms),
         Phase::Frozen | Phase::Ended(_) => None,
@@ -61,60 +61,60 @@ fn until(replica: &Replica) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_invocation_neither_prolongs_a_granted_period_nor_begins_one() {
+async fn request_neither_extends_nor_starts_granted_period() {
     let bus = Bus::new(BusConfig::default());
-    let first = lasting(LONG_MS);
+    let first = fixed_grant(LONG_MS);
     let a = start(&bus, "a", first).await;
-    assert_eq!(until(&a), Some(first.until_ms));
-    assert_eq!(ask(&a, "POST", r#"{"increment":1}"#).await.map(|response| response.status), Ok(200));
-    assert_eq!(until(&a), Some(first.until_ms));
+    assert_eq!(awake_until(&a), Some(first.until_ms));
+    assert_eq!(send_request(&a, "POST", r#"{"increment":1}"#).await.map(|response| response.status), Ok(200));
+    assert_eq!(awake_until(&a), Some(first.until_ms));
     assert!(a.suspend().await);
-    assert_eq!(ask(&a, "GET", "").await.map(|response| response.status), Err(InvokeError::NotTaken));
+    assert_eq!(send_request(&a, "GET", "").await.map(|response| response.status), Err(InvokeError::NotTaken));
     assert_eq!((a.report().phase, a.report().wakes), (Phase::Frozen, 1));
 
-    assert!(a.grant(lasting(LONG_MS)).await);
-    assert_eq!(ask(&a, "GET", "").await.map(|response| response.status), Ok(200));
+    assert!(a.grant(fixed_grant(LONG_MS)).await);
+    assert_eq!(send_request(&a, "GET", "").await.map(|response| response.status), Ok(200));
     assert_eq!(a.report().wakes, 2);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_period_ends_by_itself() {
+async fn replica_freezes_when_granted_period_ends() {
     let bus = Bus::new(BusConfig::default());
-    let a = start(&bus, "a", lasting(300)).await;
+    let a = start(&bus, "a", fixed_grant(300)).await;
     phase(&a, |phase| *phase == Phase::Frozen).await;
-    assert!(a.grant(lasting(LONG_MS)).await);
-    assert!(until(&a).is_some());
+    assert!(a.grant(fixed_grant(LONG_MS)).await);
+    assert!(awake_until(&a).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn quiet_ends_a_period_early_and_a_lasting_one_is_held() {
+async fn idleness_ends_period_early_unless_fixed() {
     let bus = Bus::new(BusConfig::default());
-    let a = start(&bus, "a", quiet(50)).await;
-    assert_eq!(ask(&a, "POST", r#"{"increment":1}"#).await.map(|response| response.status), Ok(200));
+    let a = start(&bus, "a", until_idle(50)).await;
+    assert_eq!(send_request(&a, "POST", r#"{"increment":1}"#).await.map(|response| response.status), Ok(200));
     phase(&a, |phase| *phase == Phase::Frozen).await;
     assert_eq!(a.report().unsettled, 0);
 
     // A fixed-length awake period is not shortened by a later grant that is shorter or ends when
     // idle.
-    let held = lasting(LONG_MS);
+    let held = fixed_grant(LONG_MS);
     assert!(a.grant(held).await);
     assert!(a.grant(Grant { until_ms: system_now_ms() + 1, quiet_ms: Some(1) }).await);
-    assert!(a.quiet(PATIENCE).await);
+    assert!(a.quiet(TIMEOUT).await);
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert_eq!(until(&a), Some(held.until_ms));
+    assert_eq!(awake_until(&a), Some(held.until_ms));
     // The host can still suspend the replica before the granted period ends.
     assert!(a.suspend().await);
     assert_eq!(a.report().phase, Phase::Frozen);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_host_hands_in_is_taken_in_and_answered_for() {
+async fn frames_delivered_by_host_are_applied() {
     // Capture the broadcast frames of replica `a` in an extra inbox, to pass them to `b` directly.
     let bus = Bus::new(BusConfig::default());
     let tap = Attachment { name: "tap".to_owned(), retention_ms: LONG_MS };
     let mut link = bus.attach(tap).await.expect("it attaches");
-    let a = start(&bus, "a", quiet(50)).await;
-    assert_eq!(ask(&a, "POST", r#"{"increment":3}"#).await.map(|response| response.status), Ok(200));
+    let a = start(&bus, "a", until_idle(50)).await;
+    assert_eq!(send_request(&a, "POST", r#"{"increment":3}"#).await.map(|response| response.status), Ok(200));
     phase(&a, |phase| *phase == Phase::Frozen).await;
     let mut bodies: Vec<Bytes> = Vec::new();
     while let Some(event) = link.try_next() {
@@ -124,12 +124,12 @@ async fn what_a_host_hands_in_is_taken_in_and_answered_for() {
     }
     assert!(!bodies.is_empty());
 
-    let apart = Bus::new(BusConfig::default());
-    let b = start(&apart, "b", lasting(LONG_MS)).await;
+    let separate_bus = Bus::new(BusConfig::default());
+    let b = start(&separate_bus, "b", fixed_grant(LONG_MS)).await;
     bodies.push(Bytes::from_static(b"no frame"));
     assert!(b.deliver(bodies.clone()).await);
     assert!(b.deliver(Vec::new()).await);
-    let read = ask(&b, "GET", "").await.expect("the replica responds");
+    let read = send_request(&b, "GET", "").await.expect("the replica responds");
     assert!(String::from_utf8_lossy(&read.body).contains(r#""value":3"#));
     // A frozen replica rejects delivered frames.
     assert!(b.suspend().await);
@@ -137,15 +137,15 @@ async fn what_a_host_hands_in_is_taken_in_and_answered_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_is_not_confirmed_by_the_end_of_the_period_goes_out_in_the_next() {
+async fn unconfirmed_write_is_resent_in_next_period() {
     let bus = Bus::new(BusConfig::default());
-    let a = start(&bus, "a", lasting(LONG_MS)).await;
+    let a = start(&bus, "a", fixed_grant(LONG_MS)).await;
     bus.set_faults(Faults { fail: 1.0, ..Faults::default() });
-    let answer = ask(&a, "POST", r#"{"increment":1}"#).await.expect("the replica responds");
-    assert_eq!(answer.status, 503);
+    let response = send_request(&a, "POST", r#"{"increment":1}"#).await.expect("the replica responds");
+    assert_eq!(response.status, 503);
     assert!(a.suspend().await);
     bus.set_faults(Faults::default());
-    assert!(a.grant(quiet(50)).await);
+    assert!(a.grant(until_idle(50)).await);
     phase(&a, |phase| *phase == Phase::Frozen).await;
     assert_eq!(a.report().unsettled, 0);
 }

@@ -29,31 +29,31 @@ fn hostile() -> Instance {
 /// Asserts that `outcome` failed with `cause` and `detail`, that later calls to `instance` fail in
 /// the same way, and that other instances still work.
 fn lost<T: std::fmt::Debug>(instance: &mut Instance, outcome: Result<T, Lost>, cause: Cause, detail: &str) {
-    let lost = outcome.expect_err("the guest is hostile");
-    assert_eq!(lost.cause, cause, "{lost}");
-    assert!(lost.to_string().contains(detail), "{lost}");
-    assert_eq!(instance.lost(), Some(&lost));
-    assert_eq!(instance.receive(&[b"frame"]).expect_err("it is lost"), lost);
+    let error = outcome.expect_err("the guest is hostile");
+    assert_eq!(error.cause, cause, "{error}");
+    assert!(error.to_string().contains(detail), "{error}");
+    assert_eq!(instance.lost(), Some(&error));
+    assert_eq!(instance.receive(&[b"frame"]).expect_err("it is lost"), error);
     assert!(hostile().receive(&[b"frame"]).is_ok());
 }
 
 #[test]
-fn a_component_without_overlays_refuses_neighbours_and_goes_on() {
+fn old_component_rejects_neighbours_and_keeps_working() {
     // The hostile guest exports only the original interfaces, like a component from before
     // overlays.
     let mut instance = hostile();
     let neighbours = ["b".to_owned()];
-    let refused = instance.set_neighbours(&neighbours, 1_000).expect_err("it has no such function");
+    let error = instance.set_neighbours(&neighbours, 1_000).expect_err("it has no such function");
     assert!(
-        matches!(&refused, CallError::Refused(reason) if reason.contains("does not support overlay neighbours")),
-        "{refused}"
+        matches!(&error, CallError::Refused(reason) if reason.contains("does not support overlay neighbours")),
+        "{error}"
     );
     assert_eq!(instance.elements(b"frame"), Ok(None));
     assert!(instance.receive(&[b"frame"]).is_ok());
 }
 
 #[test]
-fn writes_that_wait_for_others_go_out_when_the_host_says_so() {
+fn write_batch_is_sent_on_host_request() {
     let limits = Limits { instances: 1, ..Limits::default() };
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
     // The virtual clock never advances, so no timer can send the write batch.
@@ -85,7 +85,7 @@ fn writes_that_wait_for_others_go_out_when_the_host_says_so() {
 }
 
 #[test]
-fn a_guest_that_loops_is_stopped() {
+fn looping_guest_hits_time_limit() {
     let mut instance = hostile();
     let began = Instant::now();
     let outcome = instance.tick();
@@ -97,14 +97,14 @@ fn a_guest_that_loops_is_stopped() {
 }
 
 #[test]
-fn a_guest_that_swells_is_stopped_at_its_bound() {
+fn growing_guest_hits_memory_limit() {
     let mut instance = hostile();
     let outcome = instance.wake(0);
     lost(&mut instance, outcome, Cause::OutOfMemory, &MEMORY_BYTES.to_string());
 }
 
 #[test]
-fn a_frame_that_does_not_fit_the_guest_loses_the_guest_only() {
+fn oversized_frame_kills_only_its_instance() {
     let mut instance = hostile();
     let body = vec![0; MEMORY_BYTES as usize];
     let outcome = instance.receive(&[&body]);
@@ -112,21 +112,21 @@ fn a_frame_that_does_not_fit_the_guest_loses_the_guest_only() {
 }
 
 #[test]
-fn a_guest_that_traps_is_lost() {
+fn trap_kills_instance() {
     let mut instance = hostile();
     let outcome = instance.suspend();
     lost(&mut instance, outcome, Cause::Trapped, "unreachable");
 }
 
 #[test]
-fn a_guest_that_wants_endless_randomness_is_lost() {
+fn excessive_random_request_kills_instance() {
     let mut instance = hostile();
     let outcome = instance.leave();
     lost(&mut instance, outcome, Cause::Trapped, "random bytes");
 }
 
 #[test]
-fn a_guest_that_recurses_without_end_is_lost() {
+fn stack_overflow_kills_instance() {
     let mut instance = hostile();
     let request = Request {
         method: "GET".to_owned(),
@@ -140,7 +140,7 @@ fn a_guest_that_recurses_without_end_is_lost() {
 }
 
 #[test]
-fn answers_that_lie_outside_the_memory_are_refused() {
+fn out_of_bounds_results_trap() {
     let mut instance = hostile();
     let outcome = instance.settle(&[Receipt { id: 1, verdict: Verdict::Confirmed }]);
     lost(&mut instance, outcome, Cause::Trapped, "");
@@ -150,7 +150,7 @@ fn answers_that_lie_outside_the_memory_are_refused() {
 }
 
 #[test]
-fn a_text_that_is_no_utf_8_is_refused() {
+fn invalid_utf8_result_traps() {
     let mut instance = hostile();
     let outcome = instance.load(&Part { key: "a".to_owned(), chunk: vec![1] });
     let Err(CallError::Lost(cause)) = outcome else { panic!("{outcome:?}") };
@@ -158,7 +158,7 @@ fn a_text_that_is_no_utf_8_is_refused() {
 }
 
 #[test]
-fn what_is_no_replica_is_refused() {
+fn invalid_component_or_limits_are_rejected() {
     let limits = Limits { instances: 1, ..Limits::default() };
     let compile = Runtime::new(b"\0asm", limits).expect_err("no component");
     assert!(matches!(compile, RuntimeError::Compile(_)), "{compile}");
@@ -173,27 +173,27 @@ fn what_is_no_replica_is_refused() {
 }
 
 /// Creates an empty temporary directory for the test `name`.
-fn folder(name: &str) -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("artefact-{name}"));
-    match fs::remove_dir_all(&folder) {
+fn empty_directory(name: &str) -> PathBuf {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("artefact-{name}"));
+    match fs::remove_dir_all(&directory) {
         Err(error) if error.kind() != ErrorKind::NotFound => panic!("{error}"),
-        _ => fs::create_dir_all(&folder).expect("the directory can be created"),
+        _ => fs::create_dir_all(&directory).expect("the directory can be created"),
     }
-    folder
+    directory
 }
 
 #[test]
-fn an_artefact_runs_as_its_component_does_and_only_where_memories_lie_alike() {
+fn artefact_loads_only_with_same_memory_layout() {
     let limits = Limits { instances: 2, memory_bytes: MEMORY_BYTES, call_ms: 300 };
     let component = guest::hostile_component();
-    let folder = folder("layout");
-    let make = |limits| Runtime::precompile(&component, limits, Target::Host).expect("it compiles").write(&folder);
+    let directory = empty_directory("layout");
+    let make = |limits| Runtime::precompile(&component, limits, Target::Host).expect("it compiles").write(&directory);
     make(limits).expect("it is written");
     // Limits that keep the memory layout can reuse the artifact, and the limits passed to `map` are
     // the ones enforced.
     for limits in [limits, Limits { instances: 1, memory_bytes: 2 * MEMORY_BYTES, call_ms: 200 }] {
         // SAFETY: the artifact in this directory was written by `precompile` above.
-        let runtime = unsafe { Runtime::map(&folder, limits) }.expect("it loads");
+        let runtime = unsafe { Runtime::map(&directory, limits) }.expect("it loads");
         assert_eq!(runtime.component_hash(), dayfly_engine::artefact::hash_hex(&component));
         let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
         assert!(instance.start(&guest::config("c", "a")).is_ok());
@@ -205,12 +205,12 @@ fn an_artefact_runs_as_its_component_does_and_only_where_memories_lie_alike() {
     // checks, which the artifact was compiled without.
     let other = Limits { instances: 100_000, ..limits };
     // SAFETY: the artifact in this directory was written by `precompile` above.
-    let refused = unsafe { Runtime::map(&folder, other) }.expect_err("another layout");
-    let RuntimeError::Artefact(reason) = refused else { panic!("{refused}") };
+    let error = unsafe { Runtime::map(&directory, other) }.expect_err("another layout");
+    let RuntimeError::Artefact(reason) = error else { panic!("{error}") };
     assert!(reason.contains("slots of 16777216 bytes") && reason.contains("precompile it again"), "{reason}");
     make(other).expect("it is written");
     // SAFETY: the artifact in this directory was just rewritten by `precompile`.
-    let runtime = unsafe { Runtime::map(&folder, other) }.expect("it loads");
+    let runtime = unsafe { Runtime::map(&directory, other) }.expect("it loads");
     let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
     assert!(instance.start(&guest::config("c", "a")).is_ok());
     let outcome = instance.wake(0);
@@ -218,7 +218,7 @@ fn an_artefact_runs_as_its_component_does_and_only_where_memories_lie_alike() {
 }
 
 #[test]
-fn an_artefact_names_the_processors_it_is_for_and_not_the_one_that_made_it() {
+fn artefact_targets_requested_cpu_not_build_machine() {
     let limits = Limits { instances: 2, memory_bytes: MEMORY_BYTES, call_ms: 300 };
     let component = guest::hostile_component();
     let code = |target| Runtime::precompile(&component, limits, target).map(|artefact| artefact.code);
@@ -236,27 +236,27 @@ fn an_artefact_names_the_processors_it_is_for_and_not_the_one_that_made_it() {
 }
 
 #[test]
-fn a_folder_without_an_artefact_is_refused_by_what_is_missing() {
+fn incomplete_artefact_error_names_the_problem() {
     let limits = Limits { instances: 1, ..Limits::default() };
-    let folder = folder("broken");
-    let refusal = || {
+    let directory = empty_directory("broken");
+    let map_error = || {
         // SAFETY: the directory never holds a valid artifact, so `map` fails before any code runs.
-        match unsafe { Runtime::map(&folder, limits) } {
+        match unsafe { Runtime::map(&directory, limits) } {
             Err(RuntimeError::Artefact(reason)) => reason,
             other => panic!("{other:?}"),
         }
     };
-    assert!(refusal().contains("replica.sha256"), "{}", refusal());
-    fs::write(folder.join("replica.sha256"), "abc").expect("it is written");
-    assert!(refusal().contains("64 hex digits"), "{}", refusal());
-    fs::write(folder.join("replica.sha256"), "0".repeat(64)).expect("it is written");
-    assert!(refusal().contains("replica.cwasm"), "{}", refusal());
-    fs::write(folder.join("replica.cwasm"), [0; 100]).expect("it is written");
-    assert!(refusal().contains("precompile it again"), "{}", refusal());
+    assert!(map_error().contains("replica.sha256"), "{}", map_error());
+    fs::write(directory.join("replica.sha256"), "abc").expect("it is written");
+    assert!(map_error().contains("64 hex digits"), "{}", map_error());
+    fs::write(directory.join("replica.sha256"), "0".repeat(64)).expect("it is written");
+    assert!(map_error().contains("replica.cwasm"), "{}", map_error());
+    fs::write(directory.join("replica.cwasm"), [0; 100]).expect("it is written");
+    assert!(map_error().contains("precompile it again"), "{}", map_error());
 }
 
 #[test]
-fn there_is_room_for_so_many_and_a_dead_one_makes_room() {
+fn instance_limit_is_enforced_and_slots_are_reused() {
     let limits = Limits { instances: 2, memory_bytes: MEMORY_BYTES, call_ms: 300 };
     let runtime = Runtime::new(&guest::hostile_component(), limits).expect("it compiles");
     let first = runtime.instantiate(SystemWorld).expect("an instance slot is free");
@@ -267,17 +267,17 @@ fn there_is_room_for_so_many_and_a_dead_one_makes_room() {
 }
 
 #[test]
-fn the_replica_refuses_a_bad_configuration_and_takes_a_mended_one() {
+fn start_can_be_retried_after_invalid_config() {
     let limits = Limits { instances: 1, ..Limits::default() };
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
     let mut replica = runtime
         .instantiate(VirtualWorld::new(VirtualClock::at_ms(1_700_000_000_000), 1))
         .expect("an instance slot is free");
-    let refused = replica.start(&guest::config("Not A Name", "a")).expect_err("no name");
-    let CallError::Refused(reason) = refused else { panic!("{refused}") };
+    let error = replica.start(&guest::config("Not A Name", "a")).expect_err("no name");
+    let CallError::Refused(reason) = error else { panic!("{error}") };
     assert!(reason.starts_with("cluster must be"), "{reason}");
-    let mended = replica.start(&guest::config("c", "a")).expect("it starts");
-    assert_eq!(mended.name, "a");
+    let started = replica.start(&guest::config("c", "a")).expect("it starts");
+    assert_eq!(started.name, "a");
 }
 
 /// Returns the proportional set size (PSS) of this process in bytes. RSS would count the constant
@@ -298,13 +298,13 @@ fn a_thousand_replicas_fit_a_small_process() {
         // Rerun this test in a child process, so that concurrent tests do not affect the memory
         // measurement.
         let program = std::env::current_exe().expect("it runs");
-        let mut alone = std::process::Command::new(program);
-        alone.args(["--exact", "a_thousand_replicas_fit_a_small_process", "--nocapture"]).env(ALONE, "1");
-        let output = alone.output().expect("it runs once more");
-        let told = String::from_utf8_lossy(&output.stdout);
+        let mut child = std::process::Command::new(program);
+        child.args(["--exact", "a_thousand_replicas_fit_a_small_process", "--nocapture"]).env(ALONE, "1");
+        let output = child.output().expect("it runs once more");
+        let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(
-            output.status.success() && told.contains("1 passed"),
-            "{told}{}",
+            output.status.success() && stdout.contains("1 passed"),
+            "{stdout}{}",
             String::from_utf8_lossy(&output.stderr)
         );
         return;
@@ -330,10 +330,10 @@ fn a_thousand_replicas_fit_a_small_process() {
 }
 
 /// The name of a component export, and a function that calls it.
-type Step = (&'static str, fn(&mut Instance) -> Result<(), CallError>);
+type NamedCall = (&'static str, fn(&mut Instance) -> Result<(), CallError>);
 
 /// The calls that require a started replica. The test adds `invoke` to them.
-const STEPS: [Step; 9] = [
+const STEPS: [NamedCall; 9] = [
     ("wake", |replica| Ok(replica.wake(NOW_MS + 1_000).map(drop)?)),
     ("tick", |replica| Ok(replica.tick().map(drop)?)),
     ("suspend", |replica| Ok(replica.suspend().map(drop)?)),
@@ -362,7 +362,7 @@ fn status(replica: &mut Instance) -> Result<u16, Lost> {
 }
 
 #[test]
-fn a_call_before_the_start_or_a_second_start_traps_and_loses_that_instance_only() {
+fn call_before_start_or_second_start_traps() {
     let limits = Limits { instances: 4, ..Limits::default() };
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
     let fresh = |seed| {
@@ -372,7 +372,7 @@ fn a_call_before_the_start_or_a_second_start_traps_and_loses_that_instance_only(
     let mut good = fresh(1);
     good.start(&guest::config("c", "good")).expect("it starts");
 
-    let invoke: Step = ("invoke", |replica| Ok(status(replica).map(drop)?));
+    let invoke: NamedCall = ("invoke", |replica| Ok(status(replica).map(drop)?));
     for (seed, (name, step)) in (2..).zip(STEPS.into_iter().chain([invoke])) {
         let mut replica = fresh(seed);
         let early = step(&mut replica).expect_err(name);

@@ -11,14 +11,14 @@ use serde_json::{Value, json};
 const BODY_BYTES_MAX: usize = 2 << 20;
 const PAYLOAD_BYTES: usize = 65_000;
 
-struct Client {
+struct LimitsTestClient {
     instance: Instance,
     random: u64,
     /// Counter that makes every generated element, field and key unique.
     serial: u64,
 }
 
-impl Client {
+impl LimitsTestClient {
     fn start(runtime: &Runtime, store_bytes: u64, seed: u64) -> Self {
         let mut instance = runtime.instantiate(SystemWorld).expect("an instance slot is free");
         instance.start(&Config { store_bytes, bootstrap_ms: 0, burst_ms: 0, ..guest::config("c", "a") }).unwrap();
@@ -113,7 +113,7 @@ fn no_valid_request_traps_a_nearly_full_replica() {
         let memory_bytes = Limits::memory_for(store_bytes, KeyLimits::default());
         let runtime = Runtime::new(&component, Limits { instances: 1, memory_bytes, call_ms: 0 }).expect("it compiles");
         for seed in 0..4 {
-            let mut client = Client::start(&runtime, store_bytes, seed);
+            let mut client = LimitsTestClient::start(&runtime, store_bytes, seed);
             let statuses = std::iter::repeat_with(|| client.grow(seed));
             assert_eq!(statuses.take(10_000).find(|status| *status >= 300), Some(507), "seed {seed}");
             let mut kinds: Vec<u64> = (0..17).chain(0..17).collect();

@@ -10,11 +10,11 @@ use dayfly_engine::contract::{Config, Frame, Request, Response};
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{
     Attachment, Broker, BrokerError, Bus, BusConfig, Cause, Confirm, Ended, Faults, InvokeError, Lease, Limits, Link,
-    LinkEvent, LogReader, MemoryVault, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
+    LinkEvent, LogReader, MemoryStore, Phase, Replica, ReplicaOptions, Runtime, StartError, SystemWorld,
 };
 
 /// Timeout for expected events, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn runtime() -> Runtime {
     static RUNTIME: OnceLock<Runtime> = OnceLock::new();
@@ -23,12 +23,12 @@ fn runtime() -> Runtime {
 }
 
 /// An in-process bus and the options for the replicas that a test starts on it.
-struct Cluster {
+struct BusCluster {
     bus: Bus,
     options: ReplicaOptions,
 }
 
-impl Cluster {
+impl BusCluster {
     fn new() -> Self {
         let config = Config { bootstrap_ms: 0, ..guest::config("c", "a") };
         Self { bus: Bus::new(BusConfig::default()), options: ReplicaOptions::standing(config) }
@@ -58,8 +58,8 @@ impl Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_waits_for_others_only_while_an_earlier_one_is_under_way() {
-    let mut cluster = Cluster::new();
+async fn sequential_writes_skip_batching_delay() {
+    let mut cluster = BusCluster::new();
     cluster.options.config.burst_ms = 1_000;
     let replica = cluster.start("a").await;
     let writes = async {
@@ -68,17 +68,17 @@ async fn a_write_waits_for_others_only_while_an_earlier_one_is_under_way() {
         }
     };
     // If each write waited for the 1 s batching delay, the 60 writes would exceed the timeout.
-    tokio::time::timeout(PATIENCE, writes).await.expect("none waits");
+    tokio::time::timeout(TIMEOUT, writes).await.expect("none waits");
 }
 
 /// A broker that publishes every frame but drops all confirms.
-struct Silent(Bus);
+struct NoConfirmBroker(Bus);
 
-struct SilentLink(Box<dyn Link>);
+struct NoConfirmLink(Box<dyn Link>);
 
-impl Broker for Silent {
+impl Broker for NoConfirmBroker {
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
-        Box::pin(async move { Ok(Box::new(SilentLink(self.0.attach(attachment).await?)) as Box<dyn Link>) })
+        Box::pin(async move { Ok(Box::new(NoConfirmLink(self.0.attach(attachment).await?)) as Box<dyn Link>) })
     }
 
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
@@ -86,7 +86,7 @@ impl Broker for Silent {
     }
 }
 
-impl Link for SilentLink {
+impl Link for NoConfirmLink {
     fn publish(&mut self, frames: Vec<Frame>) {
         self.0.publish(frames);
     }
@@ -150,7 +150,7 @@ fn text(response: &Response) -> String {
 }
 
 /// Polls `GET path` until the response body contains `wanted`.
-async fn shows(replica: &Replica, path: &str, wanted: &str) {
+async fn wait_for_body(replica: &Replica, path: &str, wanted: &str) {
     let began = Instant::now();
     loop {
         let response = call(replica, "GET", path, "").await;
@@ -158,14 +158,14 @@ async fn shows(replica: &Replica, path: &str, wanted: &str) {
             return;
         }
         let name = replica.name();
-        assert!(began.elapsed() < PATIENCE, "{name}: {path} has no {wanted}: {} {}", response.status, text(&response));
+        assert!(began.elapsed() < TIMEOUT, "{name}: {path} has no {wanted}: {} {}", response.status, text(&response));
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 async fn phase(replica: &Replica, wanted: impl Fn(&Phase) -> bool) -> Phase {
     let mut report = replica.watch();
-    let found = tokio::time::timeout(PATIENCE, report.wait_for(|report| wanted(&report.phase))).await;
+    let found = tokio::time::timeout(TIMEOUT, report.wait_for(|report| wanted(&report.phase))).await;
     found.expect("it comes in time").expect("the report channel is open").phase.clone()
 }
 
@@ -173,32 +173,32 @@ const VISITS: &str = "/v1/data/pncounter/visits";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_confirmed_write_reaches_every_replica() {
-    let cluster = Cluster::new();
+    let cluster = BusCluster::new();
     let (a, b, c) = (cluster.start("a").await, cluster.start("b").await, cluster.start("c").await);
     let response = increment(&a).await;
     assert_eq!(response.status, 200, "{}", text(&response));
     for replica in [&a, &b, &c] {
-        shows(replica, VISITS, r#""value":1"#).await;
-        assert!(replica.quiet(PATIENCE).await);
+        wait_for_body(replica, VISITS, r#""value":1"#).await;
+        assert!(replica.quiet(TIMEOUT).await);
     }
     assert!(a.report().unsettled == 0 && matches!(a.report().phase, Phase::Awake { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_newcomer_is_handed_what_was_written_before_it_came() {
-    let cluster = Cluster::new();
+async fn new_replica_bootstraps_earlier_writes() {
+    let cluster = BusCluster::new();
     let a = cluster.start("a").await;
     for _ in 0..10 {
         assert_eq!(increment(&a).await.status, 200);
     }
     let b = cluster.start("b").await;
-    shows(&b, VISITS, r#""value":10"#).await;
-    shows(&b, "/v1/status", r#""complete":true"#).await;
+    wait_for_body(&b, VISITS, r#""value":10"#).await;
+    wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_that_the_broker_does_not_confirm_is_answered_so() {
-    let mut cluster = Cluster::new();
+async fn rejected_publish_returns_unconfirmed() {
+    let mut cluster = BusCluster::new();
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);
     cluster.bus.set_faults(Faults { fail: 1.0, ..Faults::default() });
@@ -207,21 +207,21 @@ async fn a_write_that_the_broker_does_not_confirm_is_answered_so() {
     assert!(text(&response).contains(r#""code":"unconfirmed""#), "{}", text(&response));
     assert!(response.headers.contains(&("dayfly-replica".to_owned(), "a".to_owned())));
     // The unconfirmed write is still applied locally, and reads do not need the broker.
-    shows(&a, VISITS, r#""value":2"#).await;
+    wait_for_body(&a, VISITS, r#""value":2"#).await;
 
     cluster.options.confirm = Confirm::Local;
     let b = cluster.start("b").await;
     assert_eq!(increment(&b).await.status, 200);
     cluster.bus.set_faults(Faults::default());
-    shows(&a, VISITS, r#""value":3"#).await;
-    shows(&b, VISITS, r#""value":3"#).await;
+    wait_for_body(&a, VISITS, r#""value":3"#).await;
+    wait_for_body(&b, VISITS, r#""value":3"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_broker_that_says_nothing_is_waited_for_no_longer_than_told() {
-    let mut cluster = Cluster::new();
+async fn missing_confirm_times_out() {
+    let mut cluster = BusCluster::new();
     cluster.options.confirm_ms = 300;
-    let a = cluster.start_on(Arc::new(Silent(cluster.bus.clone())), "a").await.expect("it starts");
+    let a = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "a").await.expect("it starts");
     let began = Instant::now();
     let response = increment(&a).await;
     assert!(response.status == 503 && text(&response).contains("unconfirmed"), "{}", text(&response));
@@ -232,31 +232,31 @@ async fn a_broker_that_says_nothing_is_waited_for_no_longer_than_told() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_the_whole_database_says_so_until_it_is_frozen() {
-    let cluster = Cluster::new();
-    let a = cluster.start_on(Arc::new(Silent(cluster.bus.clone())), "a").await.expect("it starts");
+async fn replica_reports_complete_until_frozen() {
+    let cluster = BusCluster::new();
+    let a = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "a").await.expect("it starts");
     a.watch().wait_for(|report| report.complete).await.expect("the first replica becomes complete");
     let freezing = tokio::spawn({
         let a = a.clone();
         async move { a.suspend_within(Duration::from_millis(300)).await }
     });
     // Without confirms the freeze runs until its timeout, which leaves time to sample the report.
-    let mut looks = 0;
+    let mut samples = 0;
     while let report = a.report()
         && matches!(report.phase, Phase::Awake { .. })
     {
         assert!(report.complete, "the host relies on this flag to protect the last complete replica");
-        looks += 1;
+        samples += 1;
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    assert!(freezing.await.expect("it does not panic") && looks > 10, "{looks} samples");
+    assert!(freezing.await.expect("it does not panic") && samples > 10, "{samples} samples");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_replica_does_nothing_and_catches_up_when_it_wakes() {
-    let cluster = Cluster::new();
+async fn frozen_replica_catches_up_on_wake() {
+    let cluster = BusCluster::new();
     let (a, b) = (cluster.start("a").await, cluster.start("b").await);
-    shows(&b, "/v1/status", r#""complete":true"#).await;
+    wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     assert!(b.suspend().await);
     assert_eq!(b.report().phase, Phase::Frozen);
     let wakes = b.report().wakes;
@@ -275,8 +275,8 @@ async fn a_frozen_replica_does_nothing_and_catches_up_when_it_wakes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_invoked_replica_is_awake_for_its_time_or_until_it_is_quiet() {
-    let cluster = Cluster::invoked(1_000, None);
+async fn invoked_replica_freezes_at_deadline_or_when_idle() {
+    let cluster = BusCluster::invoked(1_000, None);
     let a = cluster.start("a").await;
     phase(&a, |phase| *phase == Phase::Frozen).await;
     let began = Instant::now();
@@ -292,7 +292,7 @@ async fn an_invoked_replica_is_awake_for_its_time_or_until_it_is_quiet() {
     assert_eq!(a.peek(request("GET", VISITS, "")).await, None);
     assert_eq!(a.report().phase, Phase::Frozen);
 
-    let cluster = Cluster::invoked(60_000, Some(100));
+    let cluster = BusCluster::invoked(60_000, Some(100));
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);
     phase(&a, |phase| *phase == Phase::Frozen).await;
@@ -302,8 +302,8 @@ async fn an_invoked_replica_is_awake_for_its_time_or_until_it_is_quiet() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_standing_replica_renews_its_lease() {
-    let mut cluster = Cluster::new();
+async fn standing_replica_renews_awake_period() {
+    let mut cluster = BusCluster::new();
     cluster.options.lease = Lease::Standing { lease_ms: 1_000 };
     let a = cluster.start("a").await;
     let first = phase(&a, |phase| matches!(phase, Phase::Awake { .. })).await;
@@ -313,19 +313,19 @@ async fn a_standing_replica_renews_its_lease() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_replica_ends_at_once_and_its_callers_are_told() {
-    let cluster = Cluster::new();
+async fn kill_fails_pending_and_later_requests() {
+    let cluster = BusCluster::new();
     let (a, b) = (cluster.start("a").await, cluster.start("b").await);
-    shows(&b, "/v1/status", r#""complete":true"#).await;
+    wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     assert_eq!(increment(&a).await.status, 200);
     // This replica never receives confirms, so the write below is still pending when it is killed.
-    let slow = cluster.start_on(Arc::new(Silent(cluster.bus.clone())), "slow").await.expect("it starts");
+    let slow = cluster.start_on(Arc::new(NoConfirmBroker(cluster.bus.clone())), "slow").await.expect("it starts");
     let in_doubt = {
         let slow = slow.clone();
         tokio::spawn(async move { slow.invoke(request("POST", VISITS, r#"{"increment":1}"#)).await })
     };
     let mut report = slow.watch();
-    let taken = tokio::time::timeout(PATIENCE, report.wait_for(|report| report.invocations == 1)).await;
+    let taken = tokio::time::timeout(TIMEOUT, report.wait_for(|report| report.invocations == 1)).await;
     drop(taken.expect("it takes the request in time").expect("the replica is running"));
     slow.kill();
     assert_eq!(in_doubt.await.expect("it ends"), Err(InvokeError::InDoubt));
@@ -336,14 +336,14 @@ async fn a_killed_replica_ends_at_once_and_its_callers_are_told() {
     // The other replicas keep working. The in-doubt write was published before the kill, so it
     // counts too.
     assert_eq!(increment(&b).await.status, 200);
-    shows(&a, VISITS, r#""value":3"#).await;
+    wait_for_body(&a, VISITS, r#""value":3"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_leaves_is_gone_for_the_others() {
-    let cluster = Cluster::new();
+async fn leaving_replica_is_marked_gone() {
+    let cluster = BusCluster::new();
     let (a, b) = (cluster.start("a").await, cluster.start("b").await);
-    shows(&a, "/v1/members", r#""name":"b""#).await;
+    wait_for_body(&a, "/v1/members", r#""name":"b""#).await;
     assert!(b.leave().await);
     assert_eq!(b.ended().await, Ended::Left);
     assert_eq!(cluster.bus.inbox_load("b"), None);
@@ -355,28 +355,28 @@ async fn a_replica_that_leaves_is_gone_for_the_others() {
         if !b_is_there {
             break;
         }
-        assert!(began.elapsed() < PATIENCE, "{members}");
+        assert!(began.elapsed() < TIMEOUT, "{members}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cut_link_is_mended_and_nothing_is_lost() {
-    let cluster = Cluster::new();
+async fn reconnect_loses_no_writes() {
+    let cluster = BusCluster::new();
     let (a, b) = (cluster.start("a").await, cluster.start("b").await);
-    shows(&b, "/v1/status", r#""complete":true"#).await;
+    wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     for round in 1..=20 {
         assert!(cluster.bus.cut("a"));
         assert!(cluster.bus.cut("b"));
         let response = increment(&a).await;
         assert!(response.status == 200 || response.status == 503, "{}", text(&response));
-        shows(&b, VISITS, &format!(r#""value":{round}"#)).await;
+        wait_for_body(&b, VISITS, &format!(r#""value":{round}"#)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn of_two_replicas_with_one_name_the_earlier_ends() {
-    let cluster = Cluster::new();
+async fn duplicate_name_stops_earlier_replica() {
+    let cluster = BusCluster::new();
     let earlier = cluster.start("a").await;
     let later = cluster.start("a").await;
     assert_eq!(earlier.ended().await, Ended::Refused(BrokerError::TakenOver));
@@ -384,11 +384,11 @@ async fn of_two_replicas_with_one_name_the_earlier_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn stored_state_is_handed_in_at_the_start_and_after_too_long_a_freeze() {
-    let mut cluster = Cluster::new();
+async fn checkpoint_is_loaded_at_start_and_after_long_freeze() {
+    let mut cluster = BusCluster::new();
     cluster.options.config.retention_ms = 1_000;
     cluster.options.config.skew_ms = 0;
-    cluster.options.vault = Some(Arc::new(MemoryVault::default()));
+    cluster.options.vault = Some(Arc::new(MemoryStore::default()));
     cluster.options.lease = Lease::Invoked { awake_ms: 500, quiet_ms: Some(50) };
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);
@@ -404,15 +404,15 @@ async fn stored_state_is_handed_in_at_the_start_and_after_too_long_a_freeze() {
     a.kill();
 
     let again = cluster.start("again").await;
-    shows(&again, VISITS, r#""value":1"#).await;
+    wait_for_body(&again, VISITS, r#""value":1"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn faults_of_the_broker_are_healed() {
-    let cluster = Cluster::new();
+async fn replicas_converge_after_broker_faults() {
+    let cluster = BusCluster::new();
     let replicas = [cluster.start("a").await, cluster.start("b").await, cluster.start("c").await];
     for replica in &replicas {
-        shows(replica, "/v1/status", r#""complete":true"#).await;
+        wait_for_body(replica, "/v1/status", r#""complete":true"#).await;
     }
     cluster.bus.set_faults(Faults { seed: 1, drop: 0.3, duplicate: 0.3, delay: 0.3, delay_ms_max: 50, fail: 0.2 });
     let mut written = 0;
@@ -427,23 +427,23 @@ async fn faults_of_the_broker_are_healed() {
     assert_eq!(increment(&replicas[0]).await.status, 200);
     written += 1;
     for replica in &replicas {
-        shows(replica, VISITS, &format!(r#""value":{written}"#)).await;
+        wait_for_body(replica, VISITS, &format!(r#""value":{written}"#)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_bad_configuration_is_refused() {
-    let mut cluster = Cluster::new();
+async fn invalid_config_is_rejected() {
+    let mut cluster = BusCluster::new();
     cluster.options.config.frame_bytes = 1;
     let error = cluster.try_start("a").await.expect_err("it is out of bounds");
     assert!(matches!(&error, StartError::Config(reason) if reason.starts_with("frame-bytes")), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_guest_that_hangs_or_traps_ends_its_replica_and_nothing_else() {
+async fn failing_guest_stops_only_its_replica() {
     let limits = Limits { instances: 4, memory_bytes: 16 << 20, call_ms: 200 };
     let hostile = Runtime::new(&guest::hostile_component(), limits).expect("it compiles");
-    let cluster = Cluster::new();
+    let cluster = BusCluster::new();
     let good = cluster.start("a").await;
     let start = |lease| {
         let broker: Arc<dyn Broker> = Arc::new(cluster.bus.clone());
@@ -451,11 +451,11 @@ async fn a_guest_that_hangs_or_traps_ends_its_replica_and_nothing_else() {
         Replica::start(&hostile, broker, SystemWorld, options)
     };
     // The hostile guest exhausts its memory in `wake`.
-    let swelling = start(Lease::Standing { lease_ms: 1_000 }).await.expect("it starts");
-    let Ended::Lost(lost) = swelling.ended().await else { panic!("{swelling:?}") };
+    let out_of_memory = start(Lease::Standing { lease_ms: 1_000 }).await.expect("it starts");
+    let Ended::Lost(lost) = out_of_memory.ended().await else { panic!("{out_of_memory:?}") };
     assert_eq!(lost.cause, Cause::OutOfMemory);
-    let swelling = start(Lease::Invoked { awake_ms: 1_000, quiet_ms: None }).await.expect("it starts");
-    assert!(swelling.invoke(request("GET", VISITS, "")).await.is_err());
-    assert!(matches!(swelling.ended().await, Ended::Lost(_)));
+    let out_of_memory = start(Lease::Invoked { awake_ms: 1_000, quiet_ms: None }).await.expect("it starts");
+    assert!(out_of_memory.invoke(request("GET", VISITS, "")).await.is_err());
+    assert!(matches!(out_of_memory.ended().await, Ended::Lost(_)));
     assert_eq!(increment(&good).await.status, 200);
 }

@@ -51,7 +51,7 @@ fn value(response: &Response) -> Value {
 }
 
 #[tokio::test]
-async fn streams_share_a_response_only_if_their_session_tokens_are_satisfied() {
+async fn streams_share_response_only_with_satisfied_tokens() {
     let replica = start().await;
     let mut first = stream(&replica, VISITS, &increment(&replica, VISITS).await).await;
     let mut second = stream(&replica, VISITS, &increment(&replica, OTHER).await).await;
@@ -67,7 +67,7 @@ async fn streams_share_a_response_only_if_their_session_tokens_are_satisfied() {
 }
 
 #[tokio::test]
-async fn a_stream_that_joins_a_paced_read_sees_its_own_write_first() {
+async fn stream_joining_throttled_watch_reads_own_write() {
     const PATH: &str = "/v1/data/lwwregister/latest";
     let (replica, mut streams) = (start().await, Vec::new());
     let token = increment(&replica, OTHER).await;
@@ -82,7 +82,7 @@ async fn a_stream_that_joins_a_paced_read_sees_its_own_write_first() {
 }
 
 #[tokio::test]
-async fn a_response_is_freed_with_its_last_subscriber_even_if_the_key_never_changes() {
+async fn response_is_freed_with_last_subscriber() {
     let replica = start().await;
     let mut watched = stream(&replica, VISITS, &increment(&replica, VISITS).await).await;
     let response = Arc::downgrade(&next(&mut watched).await);

@@ -6,17 +6,17 @@ use std::fmt::Write;
 use indicatif::HumanCount;
 use serde_json::Value;
 
-use super::published::{Published, distinct};
-use super::report::Report;
+use super::published::{PublishedResult, distinct};
+use super::report::ExperimentReport;
 
-impl Report {
+impl ExperimentReport {
     /// Formats the ratio of a published result to this report's metric. Returns `None` unless the
     /// report references that result, has the same cluster size and has a positive value.
-    fn times(&self, theirs: &Published) -> Option<String> {
+    fn ratio_to(&self, theirs: &PublishedResult) -> Option<String> {
         let places = self.scenario.get("places").and_then(Value::as_array);
         let replicas = places.map(|places| places.iter().filter_map(|place| place.get("replicas")?.as_u64()).sum());
-        let is_alike = theirs.replicas.is_none_or(|count| replicas == Some(u64::from(count)));
-        let ours = self.figures.get(&theirs.figure).filter(|ours| is_alike && **ours > 0.0)?;
+        let is_same_size = theirs.replicas.is_none_or(|count| replicas == Some(u64::from(count)));
+        let ours = self.figures.get(&theirs.figure).filter(|ours| is_same_size && **ours > 0.0)?;
         self.published.contains(theirs).then(|| format!("x{:.3}", theirs.value / ours))
     }
 
@@ -34,7 +34,7 @@ impl Report {
 
 /// Formats a number for a table: integers with thousands separators, other values with three
 /// decimals.
-pub fn shown(number: f64) -> String {
+pub fn format_number(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e15 {
         let whole = HumanCount(number.abs() as u64);
         return if number < 0.0 { format!("-{whole}") } else { whole.to_string() };
@@ -44,7 +44,7 @@ pub fn shown(number: f64) -> String {
 
 /// Formats a table with one row per metric and one column per report. With exactly two reports,
 /// each row also shows the ratio of the second to the first.
-pub fn table(reports: &[Report]) -> String {
+pub fn table(reports: &[ExperimentReport]) -> String {
     let mut out = String::new();
     for (number, report) in reports.iter().enumerate() {
         // Writing to a `String` cannot fail.
@@ -55,7 +55,7 @@ pub fn table(reports: &[Report]) -> String {
     for name in names {
         let _ = write!(out, "{name:width$}");
         for report in reports {
-            let value = report.figures.get(name).map_or_else(|| "-".to_owned(), |value| shown(*value));
+            let value = report.figures.get(name).map_or_else(|| "-".to_owned(), |value| format_number(*value));
             let _ = write!(out, "  {value:>18}");
         }
         if let [first, second] = reports
@@ -71,11 +71,11 @@ pub fn table(reports: &[Report]) -> String {
     for source in sources {
         let _ = writeln!(out, "\nPublished by {source}, with the ratio to Dayfly's result:");
         for figure in published.iter().filter(|published| published.source == *source) {
-            let _ = write!(out, "{:width$}  {:>18}", figure.figure, shown(figure.value));
+            let _ = write!(out, "{:width$}  {:>18}", figure.figure, format_number(figure.value));
             for report in reports {
-                let _ = write!(out, "  {:>9}", report.times(figure).unwrap_or_else(|| "-".to_owned()));
+                let _ = write!(out, "  {:>9}", report.ratio_to(figure).unwrap_or_else(|| "-".to_owned()));
             }
-            let _ = writeln!(out, "  {}", figure.told());
+            let _ = writeln!(out, "  {}", figure.label());
         }
     }
     out
@@ -86,21 +86,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_stand_side_by_side() {
-        let told = |bytes: f64| -> Report {
+    fn table_shows_metrics_and_ratios() {
+        let report = |bytes: f64| -> ExperimentReport {
             let text = serde_json::json!({
                 "schema": 1, "figures": { "a_bytes": bytes }, "scenario": { "title": "t", "seed": 1 }
             });
             serde_json::from_value(text).expect("a report")
         };
-        let published = Published {
+        let published = PublishedResult {
             figure: "a_bytes".to_owned(),
             of: "their way".to_owned(),
             replicas: None,
             value: 9_000.0,
             source: "Them".to_owned(),
         };
-        let table = table(&[Report { published: vec![published], ..told(2_000.0) }, told(3_000.5)]);
+        let table = table(&[ExperimentReport { published: vec![published], ..report(2_000.0) }, report(3_000.5)]);
         let last = table.lines().last().expect("there are lines");
         assert!(table.contains("\nPublished by Them, with the ratio to Dayfly's result:\na_bytes"), "{table}");
         // The second report does not reference the published result, so its column shows `-`.

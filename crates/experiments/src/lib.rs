@@ -10,14 +10,13 @@
 //! and `report` collect the results, and `page` renders them as HTML. `month` is a separate
 //! experiment with a smaller model.
 
-mod agenda;
 mod broker;
-mod center;
+mod built_in;
 mod clients;
 mod compare;
+mod coordinator;
 mod measure;
 mod message;
-mod moment;
 mod month;
 mod network;
 mod node;
@@ -28,9 +27,10 @@ mod published;
 mod report;
 mod run;
 mod scenario;
-mod shipped;
 mod tables;
+mod timed_queue;
 mod trace;
+mod virtual_time;
 
 use std::fs;
 use std::io::{Write, stdout};
@@ -42,14 +42,14 @@ use std::thread::available_parallelism;
 
 use anyhow::Context;
 use clap::{Args, Subcommand};
-use dayfly_cli::Progress;
+use dayfly_cli::ProgressReporter;
 
+use self::built_in::BUILT_IN;
 use self::compare::table;
 use self::month::MonthScenario;
-use self::page::{Sheet, page};
-use self::report::{Report, report};
-use self::scenario::Scenario;
-use self::shipped::SHIPPED;
+use self::page::{PageReport, page};
+use self::report::{ExperimentReport, report};
+use self::scenario::ExperimentScenario;
 use self::tables::{TablesArgs, tables};
 
 const HELP: &str = "\
@@ -78,11 +78,11 @@ Exit codes:
 #[command(after_help = HELP)]
 pub struct ExperimentArgs {
     #[command(subcommand)]
-    command: Command,
+    command: ExperimentCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum ExperimentCommand {
     /// Run a scenario. The same scenario, seed and binary produce the same results with any number
     /// of threads
     Run(RunArgs),
@@ -168,32 +168,33 @@ struct RunArgs {
 /// Runs a `dayfly experiment` subcommand. Replicas are instances of the WebAssembly `component`.
 ///
 /// # Errors
-/// Returns [`Wrong`] if the arguments, a scenario or a report are invalid, and other errors if the
+/// Returns [`InvalidExperimentInput`] if the arguments, a scenario or a report are invalid, and other errors if the
 /// run or I/O fails.
 pub fn experiment(args: &ExperimentArgs, component: &'static [u8]) -> anyhow::Result<ExitCode> {
     match &args.command {
-        Command::Run(args) => return run_one(args, component),
-        Command::Tables(args) => return tables(args, component),
-        Command::List => list()?,
-        Command::Show { name } => {
+        ExperimentCommand::Run(args) => return run_one(args, component),
+        ExperimentCommand::Tables(args) => return tables(args, component),
+        ExperimentCommand::List => list()?,
+        ExperimentCommand::Show { name } => {
             let is_report = name.ends_with(".json");
-            let text = if is_report { table(&[Report::read(name)?]) } else { shipped::text_of(name)? };
+            let text = if is_report { table(&[ExperimentReport::read(name)?]) } else { built_in::text_of(name)? };
             stdout().write_all(text.as_bytes())?;
         }
-        Command::Report { reports, html } => {
-            let sheets = reports.iter().map(|path| Ok(Sheet::of(Report::read(path)?, path)?));
+        ExperimentCommand::Report { reports, html } => {
+            let sheets = reports.iter().map(|path| Ok(PageReport::of(ExperimentReport::read(path)?, path)?));
             write_page(sheets.collect::<anyhow::Result<_>>()?, html)?;
         }
-        Command::Compare { reports } => {
-            let reports = reports.iter().map(|path| Report::read(path)).collect::<anyhow::Result<Vec<_>>>()?;
+        ExperimentCommand::Compare { reports } => {
+            let reports =
+                reports.iter().map(|path| ExperimentReport::read(path)).collect::<anyhow::Result<Vec<_>>>()?;
             stdout().write_all(table(&reports).as_bytes())?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn write_page(sheets: Vec<Sheet>, path: &Path) -> anyhow::Result<()> {
-    write(path, &page(&Sheet::in_order(sheets))?)
+fn write_page(sheets: Vec<PageReport>, path: &Path) -> anyhow::Result<()> {
+    write(path, &page(&PageReport::sorted(sheets))?)
 }
 
 fn write(path: &Path, text: &str) -> anyhow::Result<()> {
@@ -201,13 +202,13 @@ fn write(path: &Path, text: &str) -> anyhow::Result<()> {
 }
 
 fn list() -> anyhow::Result<()> {
-    let width = SHIPPED.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
-    for (name, _) in SHIPPED {
+    let width = BUILT_IN.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
+    for (name, _) in BUILT_IN {
         if let Some(MonthScenario { title, month }) = MonthScenario::find(name)? {
             writeln!(stdout(), "{name:width$}  {:>6} replicas  {:>6} h    {title}", month.replicas, month.hours)?;
             continue;
         }
-        let scenario = shipped::scenario(name)?;
+        let scenario = built_in::scenario(name)?;
         let (replicas, minutes) = (scenario.replicas(), scenario.total_s() / 60.0);
         let overlays: Vec<&str> = scenario.overlays.keys().map(String::as_str).collect();
         let overlays = if overlays.is_empty() { String::new() } else { format!(" [--overlay {}]", overlays.join("|")) };
@@ -217,13 +218,13 @@ fn list() -> anyhow::Result<()> {
 }
 
 impl RunArgs {
-    fn scenario(&self) -> anyhow::Result<Scenario> {
-        let mut scenario = shipped::scenario(&self.scenario)?;
+    fn scenario(&self) -> anyhow::Result<ExperimentScenario> {
+        let mut scenario = built_in::scenario(&self.scenario)?;
         if let Some(replicas) = self.replicas {
             scenario = scenario.with_replicas(replicas);
         }
         if let Some(name) = &self.overlay {
-            scenario = scenario.in_overlay(name)?;
+            scenario = scenario.with_overlay(name)?;
         }
         scenario.seed = self.seed.unwrap_or(scenario.seed);
         scenario.seconds = self.seconds.unwrap_or(scenario.seconds);
@@ -236,14 +237,17 @@ fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode>
         return month.run(args, component);
     }
     if args.svg.is_some() {
-        return Err(Wrong("--svg only applies to scenarios with a [month] table; use --html".to_owned()).into());
+        return Err(InvalidExperimentInput(
+            "--svg only applies to scenarios with a [month] table; use --html".to_owned(),
+        )
+        .into());
     }
     let scenario = args.scenario()?;
     let threads = args.threads.map_or_else(|| available_parallelism().map_or(1, usize::from), usize::from);
 
     let stop = stop_on_interrupt()?;
     let length_ms = (scenario.total_s() * 1_000.0) as u64;
-    let progress = Progress::begin(args.quiet, Some(length_ms), "{wide_bar} {percent:>3}%  {msg}");
+    let progress = ProgressReporter::begin(args.quiet, Some(length_ms), "{wide_bar} {percent:>3}%  {msg}");
     let outcome = run::run(scenario, component, threads, &stop, &progress);
     progress.end();
     let mut run = outcome?;
@@ -254,7 +258,7 @@ fn run_one(args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode>
         write(path, &(json.clone() + "\n"))?;
     }
     if let Some(path) = &args.html {
-        write_page(vec![Sheet::of(report.clone(), "this run")?], path)?;
+        write_page(vec![PageReport::of(report.clone(), "this run")?], path)?;
     }
     if args.json {
         writeln!(stdout(), "{json}")?;
@@ -289,4 +293,4 @@ fn stop_on_interrupt() -> anyhow::Result<Arc<AtomicBool>> {
 /// run.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Wrong(pub String);
+pub struct InvalidExperimentInput(pub String);

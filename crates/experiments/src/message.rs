@@ -5,13 +5,13 @@ use std::sync::Arc;
 use dayfly_engine::Source;
 use dayfly_engine::contract::{FrameId, Receipt, Request, Route};
 
-use super::moment::Moment;
+use super::virtual_time::VirtualMicros;
 
 /// Identifies a replica within a run. Ids are assigned in start order and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct NodeId(pub u32);
+pub struct ModelNodeId(pub u32);
 
-impl NodeId {
+impl ModelNodeId {
     pub fn index(self) -> usize {
         self.0 as usize
     }
@@ -20,7 +20,7 @@ impl NodeId {
 /// The kind of route that a frame takes. Frames are opaque to hosts, so repair traffic is
 /// recognized by its routes, `One` and `Anyone`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Way {
+pub enum ModelRouteKind {
     Everyone,
     /// To one named replica: repair responses, and requests to a specific peer.
     One,
@@ -32,7 +32,7 @@ pub enum Way {
     Log,
 }
 
-impl Way {
+impl ModelRouteKind {
     pub const ALL: [Self; 5] = [Self::Everyone, Self::One, Self::Anyone, Self::Combiner, Self::Log];
 
     pub fn name(self) -> &'static str {
@@ -58,7 +58,7 @@ impl Way {
 
 /// The contents of a frame, shared by all of its queued copies.
 #[derive(Debug)]
-pub struct Body {
+pub struct ModelFrameBody {
     pub bytes: Vec<u8>,
     /// Hash of `bytes`, used in the run's trace.
     pub digest: u64,
@@ -67,55 +67,55 @@ pub struct Body {
 
 /// A frame that a replica publishes to the broker.
 #[derive(Debug)]
-pub struct Frame {
+pub struct ModelFrame {
     /// The id assigned by the sender, which the broker's receipt refers to.
     pub id: FrameId,
     pub route: Route,
-    pub body: Arc<Body>,
+    pub body: Arc<ModelFrameBody>,
     pub ttl_ms: Option<u32>,
 }
 
 /// A frame in a broker queue, with its sender and route kind.
 #[derive(Clone, Debug)]
-pub struct Message {
-    pub body: Arc<Body>,
-    pub from: NodeId,
-    pub way: Way,
+pub struct ModelMessage {
+    pub body: Arc<ModelFrameBody>,
+    pub from: ModelNodeId,
+    pub route_kind: ModelRouteKind,
 }
 
-impl AsRef<[u8]> for Message {
+impl AsRef<[u8]> for ModelMessage {
     fn as_ref(&self) -> &[u8] {
         &self.body.bytes
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct Invocation {
+pub struct ModelInvocation {
     pub id: u64,
     /// The HTTP request, or `None` if the invocation only wakes the replica.
     pub request: Option<Box<Request>>,
     pub wants_body: bool,
     /// Whether to measure when other replicas see this request's write.
-    pub follow: bool,
+    pub track: bool,
 }
 
 /// An event that a replica's host receives from the broker, platform or coordinator.
 #[derive(Debug)]
-pub enum Input {
+pub enum ModelHostInput {
     /// Starts the replica.
     Start,
     /// Connection `link` is established, and the inbox holds `backlog` messages.
     Attached { link: u32, backlog: usize },
     /// The broker delivers a message on connection `link`.
-    Deliver { link: u32, source: Source, tag: u64, body: Arc<Body> },
+    Deliver { link: u32, source: Source, tag: u64, body: Arc<ModelFrameBody> },
     /// The broker reports the outcome of a publish on connection `link`.
     Settled { link: u32, receipt: Receipt },
     /// The next batch of the broker log. `end` marks the last batch.
-    Log { link: u32, bodies: Vec<Arc<Body>>, end: bool },
+    Log { link: u32, bodies: Vec<Arc<ModelFrameBody>>, end: bool },
     /// The broker connection was lost.
     Cut,
     /// The platform invokes the replica.
-    Invoke(Box<Invocation>),
+    Invoke(Box<ModelInvocation>),
     /// Makes the host report when the replica has seen the write identified by the session `token`.
     Watch { write: u64, token: Arc<str> },
     /// Kills the replica without a graceful shutdown.
@@ -123,23 +123,23 @@ pub enum Input {
 }
 
 /// An input for a host, with its arrival time and recipient.
-pub type Reach = (Moment, NodeId, Input);
+pub type ScheduledInput = (VirtualMicros, ModelNodeId, ModelHostInput);
 
 /// An action of a replica's host and its time. The times of one host's outputs never decrease.
 #[derive(Debug)]
-pub struct Output {
-    pub at: Moment,
-    pub what: Deed,
+pub struct ModelHostOutput {
+    pub at: VirtualMicros,
+    pub action: ModelHostAction,
 }
 
 #[derive(Debug)]
-pub enum Deed {
+pub enum ModelHostAction {
     /// Opens a broker connection with the id `link`.
     Attach { link: u32 },
     /// Closes the broker connection, or loses it because the replica stopped.
     Detach,
     /// Publishes a frame on connection `link`.
-    Publish { link: u32, frame: Frame },
+    Publish { link: u32, frame: ModelFrame },
     /// Starts (`true`) or stops (`false`) consuming the `anyone` queue.
     Serve(bool),
     /// Acknowledges the messages with these delivery tags.
@@ -147,13 +147,13 @@ pub enum Deed {
     /// Requests the contents of the broker log.
     ReadLog { link: u32 },
     /// Responds to an invocation.
-    Answer(Box<Answer>),
+    ModelResponse(Box<ModelResponse>),
     /// The replica finished its first bootstrap, after beginning `periods` awake periods.
     Complete { periods: u32 },
     /// The replica is now frozen.
     Frozen,
     /// The replica has stopped permanently.
-    Ended(End),
+    Ended(ModelExitReason),
     /// The replica has seen a tracked write.
     Seen { write: u64 },
     /// The replica was frozen or stopped before it saw a tracked write.
@@ -161,20 +161,20 @@ pub enum Deed {
 }
 
 #[derive(Debug)]
-pub struct Answer {
+pub struct ModelResponse {
     pub id: u64,
     /// The HTTP status, or 0 if the invocation had no request. A write that the broker did not
     /// confirm in time has status 503.
     pub status: u16,
     pub body: Vec<u8>,
     /// The time at which the replica applied the request.
-    pub applied: Moment,
+    pub applied: VirtualMicros,
     /// The write's session token, if the write is tracked.
     pub token: Option<Arc<str>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ModelExitReason {
     Killed,
     Lost(String),
 }

@@ -18,14 +18,14 @@ use anyhow::Context;
 use dayfly_engine::{Limits, Runtime};
 use serde::{Deserialize, Serialize};
 
-use self::run::Run;
-use crate::page::{Curves, Mark, Series, Unit, panels, plain_page};
-use crate::progress::simulated;
+use self::run::MonthRun;
+use crate::page::{Curves, Series, SeriesStyle, Unit, panels, plain_page};
+use crate::progress::progress_line;
 use crate::scenario::within;
-use crate::{Progress, RunArgs, Wrong, shipped, stop_on_interrupt, write};
+use crate::{InvalidExperimentInput, ProgressReporter, RunArgs, built_in, stop_on_interrupt, write};
 
 /// The measured metrics, as pairs of report name and display title.
-const FIGURES: [(&str, &str); 9] = [
+const METRICS: [(&str, &str); 9] = [
     ("store_bytes", "store"),
     ("writers", "writers"),
     ("entries", "entries"),
@@ -67,30 +67,32 @@ struct MonthReport {
     component: String,
     note: Option<String>,
     interrupted: bool,
-    runs: Vec<History>,
+    runs: Vec<MonthHistory>,
 }
 
 /// The measurements of one run, with or without folding.
 #[derive(Serialize)]
-struct History {
+struct MonthHistory {
     name: &'static str,
     /// Total confirmed increments. The run fails if a counter's value differs from its confirmed
     /// increments.
     increments: u64,
-    /// The mean of each metric in [`FIGURES`], by hour.
+    /// The mean of each metric in [`METRICS`], by hour.
     hours: BTreeMap<u64, BTreeMap<&'static str, f64>>,
 }
 
 impl MonthScenario {
     /// Loads a built-in scenario or a scenario file. Returns `None` if it has no `[month]` table.
-    pub fn find(name: &str) -> Result<Option<Self>, Wrong> {
-        let text = shipped::text_of(name)?;
+    pub fn find(name: &str) -> Result<Option<Self>, InvalidExperimentInput> {
+        let text = built_in::text_of(name)?;
         let is_month = text.parse::<toml::Table>().is_ok_and(|table| table.contains_key("month"));
-        is_month.then(|| toml::from_str(&text).map_err(|error| Wrong(format!("{name}: {error}")))).transpose()
+        is_month
+            .then(|| toml::from_str(&text).map_err(|error| InvalidExperimentInput(format!("{name}: {error}"))))
+            .transpose()
     }
 
     pub fn run(mut self, args: &RunArgs, component: &'static [u8]) -> anyhow::Result<ExitCode> {
-        self.month.apply(args).map_err(Wrong)?;
+        self.month.apply(args).map_err(InvalidExperimentInput)?;
         let report = self.measure(args, component)?;
         let json = serde_json::to_string_pretty(&report)? + "\n";
         let (table, svg) = (report.table(), report.plot()?);
@@ -112,8 +114,8 @@ impl MonthScenario {
             if !folds && !month.baseline {
                 break;
             }
-            let progress = Progress::begin(args.quiet, Some(month.hours), "{wide_bar} {percent:>3}%  {msg}");
-            let (mut run, mut hours, began) = (Run::new(month, &runtime, folds), BTreeMap::new(), Instant::now());
+            let progress = ProgressReporter::begin(args.quiet, Some(month.hours), "{wide_bar} {percent:>3}%  {msg}");
+            let (mut run, mut hours, began) = (MonthRun::new(month, &runtime, folds), BTreeMap::new(), Instant::now());
             for hour in (0..=month.hours).take_while(|_| !is_stopped()) {
                 let is_measured =
                     matches!(hour, 2 | 4 | SETTLED_HOUR | 12 | 24) || hour % 48 == 0 || hour == month.hours;
@@ -121,14 +123,14 @@ impl MonthScenario {
                 if is_measured {
                     let mean = |index: usize| samples.iter().map(|it| it[index]).sum::<f64>() / samples.len() as f64;
                     hours
-                        .insert(hour, FIGURES.iter().zip(0..).map(|((name, _), index)| (*name, mean(index))).collect());
+                        .insert(hour, METRICS.iter().zip(0..).map(|((name, _), index)| (*name, mean(index))).collect());
                 }
                 let [done_s, total_s] = [hour, month.hours].map(|hours| hours as f64 * 3_600.0);
-                let line = || simulated(done_s, total_s, began.elapsed().as_secs_f64(), month.replicas as usize);
+                let line = || progress_line(done_s, total_s, began.elapsed().as_secs_f64(), month.replicas as usize);
                 progress.update(hour, || format!("{name}: {}", line()));
             }
             progress.end();
-            runs.push(History { name, increments: run.increments(), hours });
+            runs.push(MonthHistory { name, increments: run.increments(), hours });
         }
         let component = runtime.component_hash().to_owned();
         Ok(MonthReport { scenario: self, component, note: args.note.clone(), interrupted: is_stopped(), runs })
@@ -161,10 +163,13 @@ impl MonthReport {
             let head =
                 row(run.name, [format!("after {SETTLED_HOUR} h"), format!("after {last} h"), "ratio".to_owned()]);
             let rule = row(&"-".repeat(26), [13, 13, 7].map(|width| "-".repeat(width)));
-            let rows = FIGURES.map(|(name, title)| {
+            let rows = METRICS.map(|(name, title)| {
                 let unit = Unit::of(name);
-                let shown = |value: f64| unit.told(if unit == Unit::Count { value.round() } else { value });
-                row(title, [shown(early[name]), shown(late[name]), format!("{:.2}", late[name] / early[name])])
+                let format_value = |value: f64| unit.format(if unit == Unit::Count { value.round() } else { value });
+                row(
+                    title,
+                    [format_value(early[name]), format_value(late[name]), format!("{:.2}", late[name] / early[name])],
+                )
             });
             Some(format!("{head}{rule}{}\nAll counters were exact: {} increments.\n", rows.concat(), run.increments))
         });
@@ -172,11 +177,11 @@ impl MonthReport {
     }
 
     fn plot(&self) -> anyhow::Result<String> {
-        panels(&FIGURES.map(|(name, title)| {
+        panels(&METRICS.map(|(name, title)| {
             let series = self.runs.iter().map(|run| Series {
                 name: run.name.to_owned(),
                 points: run.hours.iter().map(|(hour, means)| (*hour as f64 / 24.0, means[name])).collect(),
-                mark: Mark::Line,
+                style: SeriesStyle::Line,
             });
             let (x, y) = (("days", Unit::Count), Unit::of(name));
             Curves { title: title.to_owned(), x, y, series: series.collect(), note: String::new() }

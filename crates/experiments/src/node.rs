@@ -5,7 +5,7 @@
 //! all calls that the driver requests, each of which takes some virtual time. Messages that arrive
 //! meanwhile are batched into one later call, as on a real host.
 //!
-//! A host never accesses another replica and only emits [`Output`] values, so hosts can take their
+//! A host never accesses another replica and only emits [`ModelHostOutput`] values, so hosts can take their
 //! turns in parallel.
 
 mod counter;
@@ -20,25 +20,25 @@ use dayfly_driver::{Driver, Lease, Policy};
 use dayfly_engine::contract::Config;
 use dayfly_engine::{Instance, Runtime, VirtualClock};
 
-pub use self::counter::Counter;
-use self::model::Model;
-use super::agenda::Agenda;
-use super::message::{Input, NodeId, Output};
-use super::moment::Moment;
-use super::trace::Trace;
+pub use self::counter::FrameElementCounter;
+use self::model::ModelHostTypes;
+use super::message::{ModelHostInput, ModelHostOutput, ModelNodeId};
+use super::timed_queue::TimedQueue;
+use super::trace::RunTraceHash;
+use super::virtual_time::VirtualMicros;
 
 #[derive(Clone, Debug)]
-pub struct Habits {
+pub struct ModelHostSettings {
     /// If true, the replica stays awake until it is killed. Otherwise it is only awake after an
     /// invocation.
-    pub stands: bool,
+    pub is_long_running: bool,
     /// Length of each awake period that the replica announces.
-    pub awake: Moment,
+    pub awake: VirtualMicros,
     /// Idle time after which an awake period ends early, or `None` if it never does.
-    pub quiet: Option<Moment>,
+    pub quiet: Option<VirtualMicros>,
     /// Time that a frozen replica needs to resume before it connects to the broker.
-    pub thaw: Moment,
-    pub call: Moment,
+    pub thaw: VirtualMicros,
+    pub call: VirtualMicros,
     /// Additional processing time per KiB of frames, in microseconds.
     pub kib_us: u64,
     pub counts_elements: bool,
@@ -56,78 +56,78 @@ const CONFIRM_MAX: Duration = Duration::from_secs(10);
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
-    Unborn,
-    Begun,
+enum ModelNodeState {
+    NotStarted,
+    Running,
     Dead,
 }
 
-pub struct Node {
-    id: NodeId,
+pub struct ModelNode {
+    id: ModelNodeId,
     config: Config,
     /// The replica's overlay neighbours, or `None` if it broadcasts to all replicas.
     overlay: Option<Arc<Neighbours>>,
-    habits: Arc<Habits>,
+    settings: Arc<ModelHostSettings>,
     runtime: Runtime,
     seed: u64,
     clock: VirtualClock,
     /// The component instance, or `None` before the replica starts and after it stops.
     instance: Option<Instance>,
-    life: Life,
-    driver: Driver<Model>,
+    state: ModelNodeState,
+    driver: Driver<ModelHostTypes>,
     link: Option<u32>,
     links: u32,
-    inputs: Agenda<Input>,
+    inputs: TimedQueue<ModelHostInput>,
     /// The virtual time at which the host's current calls finish.
-    busy_until: Moment,
+    busy_until: VirtualMicros,
     /// Tracked writes that this replica has not seen yet, as pairs of write id and session token.
     watches: Vec<(u64, Arc<str>)>,
     /// Whether a check of `watches` is already queued in the driver.
-    is_looking: bool,
+    is_check_queued: bool,
     serves_anyone: bool,
     has_been_complete: bool,
     pub calls: u64,
-    outputs: Vec<Output>,
-    pub trace: Trace,
+    outputs: Vec<ModelHostOutput>,
+    pub trace: RunTraceHash,
 }
 
-impl Node {
-    pub fn new(id: NodeId, config: Config, habits: Arc<Habits>, runtime: Runtime, seed: u64) -> Self {
-        let driver = Self::driver(&habits);
+impl ModelNode {
+    pub fn new(id: ModelNodeId, config: Config, settings: Arc<ModelHostSettings>, runtime: Runtime, seed: u64) -> Self {
+        let driver = Self::driver(&settings);
         Self {
             id,
             config,
             overlay: None,
-            habits,
+            settings,
             runtime,
             seed,
             clock: VirtualClock::at_ms(0),
             instance: None,
-            life: Life::Unborn,
+            state: ModelNodeState::NotStarted,
             driver,
             link: None,
             links: 0,
-            inputs: Agenda::default(),
-            busy_until: Moment::ZERO,
+            inputs: TimedQueue::default(),
+            busy_until: VirtualMicros::ZERO,
             watches: Vec::new(),
-            is_looking: false,
+            is_check_queued: false,
             serves_anyone: false,
             has_been_complete: false,
             calls: 0,
             outputs: Vec::new(),
-            trace: Trace::default(),
+            trace: RunTraceHash::default(),
         }
     }
 
-    fn driver(habits: &Habits) -> Driver<Model> {
-        let ms = |time: Moment| time.0 / 1_000;
-        let lease = match habits.stands {
-            true => Lease::Standing { lease_ms: ms(habits.awake) },
-            false => Lease::Invoked { awake_ms: ms(habits.awake), quiet_ms: habits.quiet.map(ms) },
+    fn driver(settings: &ModelHostSettings) -> Driver<ModelHostTypes> {
+        let ms = |time: VirtualMicros| time.0 / 1_000;
+        let lease = match settings.is_long_running {
+            true => Lease::Standing { lease_ms: ms(settings.awake) },
+            false => Lease::Invoked { awake_ms: ms(settings.awake), quiet_ms: settings.quiet.map(ms) },
         };
         let (confirm, settle, save_every) = (CONFIRM_MAX, SETTLE_MAX, Duration::ZERO);
         let policy = Policy { lease, confirm, settle, prompt: false, save_every, log_over_link: true, is_model: false };
-        Driver::new(policy, Moment::ZERO.into())
+        Driver::new(policy, VirtualMicros::ZERO.into())
     }
 
     pub fn with_neighbours(mut self, neighbours: Neighbours) -> Self {
@@ -135,7 +135,7 @@ impl Node {
         self
     }
 
-    pub fn id(&self) -> NodeId {
+    pub fn id(&self) -> ModelNodeId {
         self.id
     }
 
@@ -143,12 +143,12 @@ impl Node {
         self.config.name.as_deref().unwrap_or_default()
     }
 
-    pub fn reach(&mut self, at: Moment, input: Input) {
-        self.inputs.plan(at, input);
+    pub fn push_input(&mut self, at: VirtualMicros, input: ModelHostInput) {
+        self.inputs.schedule(at, input);
     }
 
     pub fn is_dead(&self) -> bool {
-        self.life == Life::Dead
+        self.state == ModelNodeState::Dead
     }
 
     pub fn is_awake(&self) -> bool {
@@ -165,24 +165,24 @@ impl Node {
         self.instance.as_ref().map_or(0, Instance::memory_bytes)
     }
 
-    pub fn take_outputs(&mut self) -> Vec<Output> {
+    pub fn take_outputs(&mut self) -> Vec<ModelHostOutput> {
         std::mem::take(&mut self.outputs)
     }
 
     /// Returns the time of the host's next turn, or `None` if it is idle until an input arrives.
-    pub fn next(&self) -> Option<Moment> {
+    pub fn next(&self) -> Option<VirtualMicros> {
         let input = self.inputs.next();
-        let due = self.driver.due(self.busy_until.into()).filter(|_| self.life == Life::Begun);
-        let next = [input, due.map(Moment::from)].into_iter().flatten().min()?;
+        let due = self.driver.due(self.busy_until.into()).filter(|_| self.state == ModelNodeState::Running);
+        let next = [input, due.map(VirtualMicros::from)].into_iter().flatten().min()?;
         Some(next.max(self.busy_until))
     }
 
-    /// Runs all turns that start before `end`. Afterwards, [`Node::next`] is not earlier than
+    /// Runs all turns that start before `end`. Afterwards, [`ModelNode::next`] is not earlier than
     /// `end`.
-    pub fn run_until(&mut self, end: Moment, counter: &Counter) {
+    pub fn run_until(&mut self, end: VirtualMicros, counter: &FrameElementCounter) {
         while let Some(now) = self.next().filter(|next| *next < end) {
-            while let Some((_, input)) = self.inputs.take(|next| next <= now) {
-                self.absorb(input, now);
+            while let Some((_, input)) = self.inputs.pop_if(|next| next <= now) {
+                self.handle_input(input, now);
             }
             self.turn(now, counter);
         }
@@ -191,7 +191,7 @@ impl Node {
     /// Sends a GET request outside the simulation, taking no virtual time and discarding its
     /// effects. Call this only after the run has ended. Returns the status and body, or `None` if
     /// the instance is gone or fails.
-    pub fn inquire(&mut self, path: &str) -> Option<(u16, Vec<u8>)> {
+    pub fn inspect(&mut self, path: &str) -> Option<(u16, Vec<u8>)> {
         let response = self.instance.as_mut()?.invoke(&get(path)).ok()?;
         Some((response.status, response.body))
     }

@@ -11,13 +11,13 @@ use std::fmt::Write;
 use quick_xml::escape::escape;
 use serde_json::Value;
 
-pub use self::plot::{Curves, Mark, Series, panels};
+pub use self::plot::{Curves, Series, SeriesStyle, panels};
 pub use self::unit::Unit;
-use super::compare::shown;
-use super::published::{Published, distinct};
-use super::report::Report;
-use super::scenario::Scenario;
-use crate::Wrong;
+use super::compare::format_number;
+use super::published::{PublishedResult, distinct};
+use super::report::ExperimentReport;
+use super::scenario::ExperimentScenario;
+use crate::InvalidExperimentInput;
 
 /// The start of every page. Its content security policy blocks all external resources.
 const HEAD: &str = r#"<!DOCTYPE html>
@@ -31,24 +31,26 @@ const HEAD: &str = r#"<!DOCTYPE html>
 
 const STYLE: &str = include_str!("page/style.css");
 
-pub struct Sheet {
-    told: Report,
-    scenario: Scenario,
+pub struct PageReport {
+    report: ExperimentReport,
+    scenario: ExperimentScenario,
     name: String,
 }
 
-impl Sheet {
-    pub fn of(told: Report, path: &str) -> Result<Self, Wrong> {
-        let scenario: Scenario = serde_json::from_value(told.scenario.clone()).map_err(|error| {
-            Wrong(format!("{path}: its scenario cannot be read ({error}); repeat the run with this version of dayfly"))
+impl PageReport {
+    pub fn of(report: ExperimentReport, path: &str) -> Result<Self, InvalidExperimentInput> {
+        let scenario: ExperimentScenario = serde_json::from_value(report.scenario.clone()).map_err(|error| {
+            InvalidExperimentInput(format!(
+                "{path}: its scenario cannot be read ({error}); repeat the run with this version of dayfly"
+            ))
         })?;
-        Ok(Self { told, scenario, name: String::new() })
+        Ok(Self { report, scenario, name: String::new() })
     }
 
     /// Sorts the reports by title, cluster size and seed, and names them in that order.
-    pub fn in_order(mut sheets: Vec<Self>) -> Vec<Self> {
+    pub fn sorted(mut sheets: Vec<Self>) -> Vec<Self> {
         sheets.sort_by_cached_key(|sheet| {
-            (sheet.scenario.title.clone(), sheet.scenario.replicas(), sheet.scenario.seed, sheet.told.trace.clone())
+            (sheet.scenario.title.clone(), sheet.scenario.replicas(), sheet.scenario.seed, sheet.report.trace.clone())
         });
         for (sheet, number) in sheets.iter_mut().zip(1..) {
             let scenario = &sheet.scenario;
@@ -59,7 +61,7 @@ impl Sheet {
     }
 
     fn heading(&self) -> String {
-        let interrupted = if self.told.interrupted { ", interrupted" } else { "" };
+        let interrupted = if self.report.interrupted { ", interrupted" } else { "" };
         format!(
             "{} ({} replicas, seed {}{interrupted})",
             self.scenario.title,
@@ -71,28 +73,28 @@ impl Sheet {
 
 /// Escapes `text` for XML and removes characters that XML cannot represent.
 fn escaped(text: &str) -> String {
-    let sayable = |c: &char| matches!(c, '\n' | '\t') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'));
-    escape(text.chars().filter(sayable).collect::<String>()).into_owned()
+    let is_allowed = |c: &char| matches!(c, '\n' | '\t') || !(c.is_control() || matches!(c, '\u{fffe}' | '\u{ffff}'));
+    escape(text.chars().filter(is_allowed).collect::<String>()).into_owned()
 }
 
-pub fn page(sheets: &[Sheet]) -> anyhow::Result<String> {
+pub fn page(sheets: &[PageReport]) -> anyhow::Result<String> {
     let title = match sheets {
         [sheet] => sheet.heading(),
         _ => format!("{} experiments", sheets.len()),
     };
     let mut out = opening(&title);
     if let Some(first) = sheets.first() {
-        paragraph(&mut out, "nature", &first.told.nature);
+        paragraph(&mut out, "nature", &first.report.nature);
     }
     match sheets {
         [sheet] => {
             paragraph(&mut out, "about", &sheet.scenario.about);
             facts(&mut out, sheet);
-            section(&mut out, "Plots", &(plots::published(sheets)? + &plots::of_one(sheet)?));
+            section(&mut out, "Plots", &(plots::published(sheets)? + &plots::single_report_plots(sheet)?));
         }
         _ => {
             list(&mut out, sheets);
-            section(&mut out, "Compared", &(plots::published(sheets)? + &plots::of_many(sheets)?));
+            section(&mut out, "Compared", &(plots::published(sheets)? + &plots::comparison_plots(sheets)?));
         }
     }
     figures(&mut out, sheets);
@@ -106,7 +108,7 @@ pub fn page(sheets: &[Sheet]) -> anyhow::Result<String> {
             );
             paragraph(&mut out, "about", &sheet.scenario.about);
             facts(&mut out, sheet);
-            section(&mut out, "Plots", &plots::of_one(sheet)?);
+            section(&mut out, "Plots", &plots::single_report_plots(sheet)?);
         }
         rest(&mut out, sheet);
         let text = toml::to_string_pretty(&sheet.scenario)?;
@@ -141,14 +143,14 @@ fn section(out: &mut String, title: &str, plots: &str) {
 }
 
 /// A table row: its heading and its cells.
-type Row = (String, Vec<String>);
+type HtmlRow = (String, Vec<String>);
 
-fn row((head, cells): Row) -> String {
+fn row((head, cells): HtmlRow) -> String {
     let cells: String = cells.iter().map(|cell| format!("<td>{}</td>", escaped(cell))).collect();
     format!("<tr><th scope=\"row\">{}</th>{cells}</tr>\n", escaped(&head))
 }
 
-fn table(out: &mut String, head: &[&str], rows: impl Iterator<Item = Row>) {
+fn table(out: &mut String, head: &[&str], rows: impl Iterator<Item = HtmlRow>) {
     let head: String = head.iter().map(|cell| format!("<th scope=\"col\">{}</th>", escaped(cell))).collect();
     let rows: String = rows.map(row).collect();
     let _ = writeln!(
@@ -159,62 +161,62 @@ fn table(out: &mut String, head: &[&str], rows: impl Iterator<Item = Row>) {
 
 /// Writes a table of the parameters needed to reproduce the run, such as the seed and component
 /// hash.
-fn facts(out: &mut String, sheet: &Sheet) {
-    let told = &sheet.told;
+fn facts(out: &mut String, sheet: &PageReport) {
+    let report = &sheet.report;
     let facts = [
         ("seed", sheet.scenario.seed.to_string()),
         ("replicas", sheet.scenario.replicas().to_string()),
-        ("measured", format!("{} s of virtual time", told.counted_s)),
-        ("program", format!("dayfly {}", told.version)),
-        ("component", told.component.clone()),
-        ("trace", told.trace.clone()),
+        ("measured", format!("{} s of virtual time", report.counted_s)),
+        ("program", format!("dayfly {}", report.version)),
+        ("component", report.component.clone()),
+        ("trace", report.trace.clone()),
     ];
     let rows: String = facts.map(|(name, value)| row((name.to_owned(), vec![value]))).concat();
     let _ = writeln!(out, "<table class=\"facts\">\n<tbody>\n{rows}</tbody>\n</table>");
 }
 
-fn list(out: &mut String, sheets: &[Sheet]) {
-    let rows = sheets.iter().map(|Sheet { told, scenario, name }| {
-        let title = format!("{}{}", scenario.title, if told.interrupted { " (interrupted)" } else { "" });
-        let component = told.component.chars().take(12).collect();
-        (name.clone(), vec![title, told.version.clone(), component, told.trace.clone()])
+fn list(out: &mut String, sheets: &[PageReport]) {
+    let rows = sheets.iter().map(|PageReport { report, scenario, name }| {
+        let title = format!("{}{}", scenario.title, if report.interrupted { " (interrupted)" } else { "" });
+        let component = report.component.chars().take(12).collect();
+        (name.clone(), vec![title, report.version.clone(), component, report.trace.clone()])
     });
     table(out, &["experiment", "title", "program", "component", "trace"], rows);
 }
 
-fn figures(out: &mut String, sheets: &[Sheet]) {
-    let names: BTreeSet<&String> = sheets.iter().flat_map(|sheet| sheet.told.figures.keys()).collect();
+fn figures(out: &mut String, sheets: &[PageReport]) {
+    let names: BTreeSet<&String> = sheets.iter().flat_map(|sheet| sheet.report.figures.keys()).collect();
     let columns = sheets.iter().map(|sheet| if sheets.len() == 1 { "value" } else { &sheet.name });
     let head: Vec<&str> = std::iter::once("metric").chain(columns).collect();
     let row = |name: &String| {
-        let values = sheets.iter().map(|sheet| sheet.told.figures.get(name).copied());
-        (name.clone(), values.map(|value| value.map_or_else(|| "-".to_owned(), shown)).collect())
+        let values = sheets.iter().map(|sheet| sheet.report.figures.get(name).copied());
+        (name.clone(), values.map(|value| value.map_or_else(|| "-".to_owned(), format_number)).collect())
     };
     out.push_str("<h2>All metrics</h2>\n");
     table(out, &head, names.into_iter().map(row));
 }
 
 /// Writes a table that compares each published result with the run of the same cluster size.
-fn published(out: &mut String, sheets: &[Sheet]) {
-    let all = distinct(sheets.iter().flat_map(|sheet| &sheet.told.published));
+fn published(out: &mut String, sheets: &[PageReport]) {
+    let all = distinct(sheets.iter().flat_map(|sheet| &sheet.report.published));
     if all.is_empty() {
         return;
     }
-    let row = |theirs: &Published| {
-        let is_alike = |sheet: &&Sheet| {
+    let row = |theirs: &PublishedResult| {
+        let is_comparable = |sheet: &&PageReport| {
             theirs.replicas.is_none_or(|replicas| replicas == sheet.scenario.replicas())
-                && sheet.told.published.contains(theirs)
+                && sheet.report.published.contains(theirs)
         };
         // If several runs reference this result, prefer the one with the fewest references. It is
         // the most specific match, because it names the same overlay.
-        let ours = sheets.iter().filter(is_alike).min_by_key(|sheet| sheet.told.published.len());
-        let ours = ours.and_then(|sheet| sheet.told.figures.get(&theirs.figure));
+        let ours = sheets.iter().filter(is_comparable).min_by_key(|sheet| sheet.report.published.len());
+        let ours = ours.and_then(|sheet| sheet.report.figures.get(&theirs.figure));
         let ratio = ours.filter(|ours| **ours > 0.0).map(|ours| format!("{:.2}", theirs.value / ours));
         let cells = vec![
             theirs.of.clone(),
             theirs.replicas.map_or_else(String::new, |replicas| replicas.to_string()),
-            shown(theirs.value),
-            ours.map_or_else(|| "-".to_owned(), |ours| shown(*ours)),
+            format_number(theirs.value),
+            ours.map_or_else(|| "-".to_owned(), |ours| format_number(*ours)),
             ratio.unwrap_or_else(|| "-".to_owned()),
             theirs.source.clone(),
         ];
@@ -226,14 +228,14 @@ fn published(out: &mut String, sheets: &[Sheet]) {
 }
 
 /// Writes a table of the report's remaining fields, one row per value.
-fn rest(out: &mut String, sheet: &Sheet) {
+fn rest(out: &mut String, sheet: &PageReport) {
     out.push_str("<h2>Other report fields</h2>\n");
     // Omit `wall`, which differs between runs, so that the page is reproducible.
-    let told = sheet.told.rest.iter().filter(|(name, _)| *name != "wall");
-    table(out, &["name", "value"], told.flat_map(|(name, value)| values(name, value)));
+    let report = sheet.report.rest.iter().filter(|(name, _)| *name != "wall");
+    table(out, &["name", "value"], report.flat_map(|(name, value)| values(name, value)));
 }
 
-fn values(name: &str, value: &Value) -> Vec<Row> {
+fn values(name: &str, value: &Value) -> Vec<HtmlRow> {
     let text = match value {
         Value::Object(members) => {
             return members.iter().flat_map(|(member, value)| values(&format!("{name}.{member}"), value)).collect();
@@ -243,7 +245,7 @@ fn values(name: &str, value: &Value) -> Vec<Row> {
             return items.flat_map(|(index, value)| values(&format!("{name}[{index}]"), value)).collect();
         }
         Value::String(text) => text.clone(),
-        Value::Number(number) => number.as_f64().map_or_else(|| number.to_string(), shown),
+        Value::Number(number) => number.as_f64().map_or_else(|| number.to_string(), format_number),
         Value::Bool(_) | Value::Null => value.to_string(),
     };
     vec![(name.to_owned(), vec![text])]
@@ -254,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_xml_cannot_say_is_left_out() {
+    fn escaping_removes_invalid_xml_characters() {
         assert_eq!(escaped("a\u{0}\u{b}<b>\n\"&'\u{ffff}é"), "a&lt;b&gt;\n&quot;&amp;&apos;é");
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Published {
+pub struct PublishedResult {
     /// The name of the corresponding report metric, such as `delivered_bytes`.
     pub figure: String,
     pub of: String,
@@ -17,8 +17,8 @@ pub struct Published {
     pub source: String,
 }
 
-impl Published {
-    pub fn told(&self) -> String {
+impl PublishedResult {
+    pub fn label(&self) -> String {
         self.replicas.map_or_else(|| self.of.clone(), |replicas| format!("{}, {replicas} replicas", self.of))
     }
 }
@@ -32,7 +32,7 @@ const TABLES: &[(&str, &str)] = &[
 const COLUMNS: &str = "workload,overlay,algorithm,replicas,figure,value";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Row<'a> {
+pub struct PublishedRow<'a> {
     pub workload: &'a str,
     pub overlay: &'a str,
     pub algorithm: &'a str,
@@ -43,7 +43,7 @@ pub struct Row<'a> {
     pub value: Option<f64>,
 }
 
-impl<'a> Row<'a> {
+impl<'a> PublishedRow<'a> {
     fn read(line: &'a str) -> Option<Self> {
         let [workload, overlay, algorithm, replicas, figure, value] = *line.split(',').collect::<Vec<_>>() else {
             return None;
@@ -53,7 +53,7 @@ impl<'a> Row<'a> {
     }
 }
 
-fn read(text: &str) -> Result<(&str, Vec<Row<'_>>), String> {
+fn read(text: &str) -> Result<(&str, Vec<PublishedRow<'_>>), String> {
     let mut lines = text.lines();
     let source = lines
         .next()
@@ -62,13 +62,13 @@ fn read(text: &str) -> Result<(&str, Vec<Row<'_>>), String> {
     if lines.next() != Some(COLUMNS) {
         return Err(format!("the header must be {COLUMNS}"));
     }
-    let rows = lines.map(|line| Row::read(line).ok_or_else(|| format!("{line:?} is not a valid row")));
+    let rows = lines.map(|line| PublishedRow::read(line).ok_or_else(|| format!("{line:?} is not a valid row")));
     Ok((source, rows.collect::<Result<_, _>>()?))
 }
 
 /// Returns the citation and the rows selected by `reference`, which has the form `TABLE: WORKLOAD
 /// [OVERLAY [ALGORITHM]]`.
-pub fn rows(reference: &str) -> Result<(&'static str, Vec<Row<'static>>), String> {
+pub fn rows(reference: &str) -> Result<(&'static str, Vec<PublishedRow<'static>>), String> {
     let (name, rest) = reference.split_once(": ").ok_or_else(|| {
         format!(
             "{reference:?} is not of the form \"TABLE: WORKLOAD\", \"TABLE: WORKLOAD OVERLAY\" or \
@@ -82,23 +82,23 @@ pub fn rows(reference: &str) -> Result<(&'static str, Vec<Row<'static>>), String
     let (source, all) = read(text).map_err(|error| format!("{name}: {error}"))?;
     let mut words = rest.splitn(3, ' ');
     let [workload, overlay, algorithm] = std::array::from_fn(|_| words.next());
-    let is_meant = |row: &&Row| {
+    let is_selected = |row: &&PublishedRow| {
         let named = [(workload, row.workload), (overlay, row.overlay), (algorithm, row.algorithm)];
         named.iter().all(|(name, of_row)| name.is_none_or(|name| name == *of_row))
     };
-    let meant: Vec<Row> = all.iter().filter(is_meant).copied().collect();
-    if meant.is_empty() {
+    let selected: Vec<PublishedRow> = all.iter().filter(is_selected).copied().collect();
+    if selected.is_empty() {
         let known: BTreeSet<String> = all.iter().map(|row| format!("{} {}", row.workload, row.overlay)).collect();
         let known: Vec<String> = known.into_iter().collect();
         return Err(format!("{name} has no results for {rest:?}; it has {}", known.join(", ")));
     }
-    Ok((source, meant))
+    Ok((source, selected))
 }
 
 /// Returns the published results selected by `reference`, omitting runs that failed.
-pub fn named(reference: &str) -> Result<Vec<Published>, String> {
+pub fn named(reference: &str) -> Result<Vec<PublishedResult>, String> {
     let (source, rows) = rows(reference)?;
-    let figures: Vec<Published> = rows.iter().filter_map(|row| published(row, source)).collect();
+    let figures: Vec<PublishedResult> = rows.iter().filter_map(|row| published(row, source)).collect();
     if figures.is_empty() {
         Err(format!("{reference:?} has no results, because all of its published runs failed"))
     } else {
@@ -107,8 +107,8 @@ pub fn named(reference: &str) -> Result<Vec<Published>, String> {
 }
 
 /// Removes duplicate results and sorts the rest into display order.
-pub fn distinct<'a>(all: impl Iterator<Item = &'a Published>) -> Vec<&'a Published> {
-    let mut distinct: Vec<&Published> = Vec::new();
+pub fn distinct<'a>(all: impl Iterator<Item = &'a PublishedResult>) -> Vec<&'a PublishedResult> {
+    let mut distinct: Vec<&PublishedResult> = Vec::new();
     for figure in all {
         if !distinct.contains(&figure) {
             distinct.push(figure);
@@ -124,8 +124,8 @@ fn order(figure: &str) -> (bool, &str) {
     (!figure.ends_with("_elements"), figure)
 }
 
-fn published(row: &Row<'_>, source: &str) -> Option<Published> {
-    Some(Published {
+fn published(row: &PublishedRow<'_>, source: &str) -> Option<PublishedResult> {
+    Some(PublishedResult {
         figure: row.figure.to_owned(),
         of: format!("{}, {}", row.overlay, row.algorithm),
         replicas: Some(row.replicas),
@@ -142,7 +142,7 @@ pub mod tests {
     const FIGURES: &[&str] = &["delivered_bytes", "delivered_to_others_bytes", "delivered_to_others_elements"];
 
     /// Returns the rows of all embedded tables, each with its table's name.
-    pub fn all() -> Vec<(&'static str, Row<'static>)> {
+    pub fn all() -> Vec<(&'static str, PublishedRow<'static>)> {
         let of_table = |(name, text): &(&'static str, &'static str)| {
             let rows = read(text).expect("the table is valid").1;
             rows.into_iter().map(|row| (*name, row)).collect::<Vec<_>>()
@@ -151,7 +151,7 @@ pub mod tests {
     }
 
     #[test]
-    fn tables_are_sound_and_name_figures_of_reports() {
+    fn tables_are_valid_and_name_report_metrics() {
         for (name, text) in TABLES {
             let (source, rows) = read(text).unwrap_or_else(|error| panic!("{name}: {error}"));
             assert!(source.contains("arXiv") && source.len() > 60, "{name}: {source}");
@@ -171,7 +171,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_scenario_names_a_workload_and_may_name_an_overlay() {
+    fn references_select_workload_overlay_and_algorithm() {
         let lasp = named("lasp-ppdp17: advertisement-counter").expect("it is there");
         let most = lasp.iter().map(|figure| figure.value).fold(0.0, f64::max);
         // The paper has three curves with six cluster sizes each, and two of those runs failed.

@@ -10,25 +10,25 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::broker::Flow;
-use super::center::Center;
 use super::clients::{VIEW_PATH, number, stock_name, texts};
-use super::measure::{Interval, Spread};
-use super::message::Way;
-use super::published::Published;
-use super::run::Run;
-use crate::Wrong;
+use super::coordinator::ModelCoordinator;
+use super::measure::{DurationSummary, Interval};
+use super::message::ModelRouteKind;
+use super::published::PublishedResult;
+use super::run::CompletedRun;
+use crate::InvalidExperimentInput;
 
 /// Version of the report format. Increment it when a metric is removed or changes its meaning.
 const SCHEMA: u32 = 1;
 
 /// A disclaimer included in every report, so that results are not mistaken for cloud measurements.
-const NATURE: &str = "Each replica was a real instance of the component. The broker, network, platform, clients and time were simulated.";
+const DISCLAIMER: &str = "Each replica was a real instance of the component. The broker, network, platform, clients and time were simulated.";
 
 /// The results of one run. Fields that are missing in reports from older versions get default
 /// values.
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(default)]
-pub struct Report {
+pub struct ExperimentReport {
     pub schema: u32,
     pub nature: String,
     pub version: String,
@@ -38,16 +38,16 @@ pub struct Report {
     /// Length of the measured period, in virtual seconds.
     pub counted_s: f64,
     /// The scalar metrics, which `dayfly experiment compare` lists.
-    pub figures: Figures,
+    pub figures: ReportMetrics,
     pub trace: String,
     pub scenario: Value,
     pub ways: BTreeMap<String, Directions>,
-    pub convergence: Spread,
-    pub staleness: Spread,
-    pub fills: Spread,
+    pub convergence: DurationSummary,
+    pub staleness: DurationSummary,
+    pub fills: DurationSummary,
     pub distributions: Distributions,
     pub series: Vec<Interval>,
-    pub published: Vec<Published>,
+    pub published: Vec<PublishedResult>,
     /// Untyped sections such as `requests`, `broker`, `platform` and `cost`. They include `wall`,
     /// which holds real resource use and differs between runs.
     #[serde(flatten)]
@@ -55,7 +55,7 @@ pub struct Report {
 }
 
 /// Scalar metrics, sorted by name. Each name includes its unit.
-pub type Figures = BTreeMap<String, f64>;
+pub type ReportMetrics = BTreeMap<String, f64>;
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 pub struct Directions {
@@ -75,42 +75,42 @@ pub struct Distributions {
     pub fill_ms: Vec<f64>,
 }
 
-impl Report {
+impl ExperimentReport {
     pub fn read(path: &str) -> anyhow::Result<Self> {
         let text = fs::read_to_string(path).with_context(|| path.to_owned())?;
         let report: Self = serde_json::from_str(&text)
-            .map_err(|error| Wrong(format!("{path} is not an experiment report: {error}")))?;
+            .map_err(|error| InvalidExperimentInput(format!("{path} is not an experiment report: {error}")))?;
         if report.schema != SCHEMA {
-            let refusal =
+            let message =
                 format!("{path} has report schema {}, but this version of dayfly reads schema {SCHEMA}", report.schema);
-            return Err(Wrong(refusal).into());
+            return Err(InvalidExperimentInput(message).into());
         }
         Ok(report)
     }
 }
 
-fn looks(run: &mut Run) -> Figures {
-    let mut figures = Figures::new();
+fn final_replica_metrics(run: &mut CompletedRun) -> ReportMetrics {
+    let mut figures = ReportMetrics::new();
     let mut roots = BTreeSet::new();
-    let (mut living, mut awake, mut complete, mut memory, mut asked) = (0, 0, 0, 0, 0);
+    let (mut living, mut awake, mut complete, mut memory, mut repair_requests) = (0, 0, 0, 0, 0);
     for node in run.nodes.iter_mut().filter(|node| !node.is_dead()) {
         let (memory_bytes, is_awake, is_complete) = (node.memory_bytes(), node.is_awake(), node.is_complete());
-        let Some((200, body)) = node.inquire("/v1/status") else { continue };
+        let Some((200, body)) = node.inspect("/v1/status") else { continue };
         let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let told = |name: &str| status[name].as_u64().unwrap_or_default();
+        let field = |name: &str| status[name].as_u64().unwrap_or_default();
         living += 1;
         memory += memory_bytes;
         awake += u64::from(is_awake);
         complete += u64::from(is_complete);
-        asked += status["repair"]["asked"].as_u64().unwrap_or_default();
+        repair_requests += status["repair"]["asked"].as_u64().unwrap_or_default();
         if is_awake {
             roots.insert(status["root"].to_string());
         }
         for (name, value) in [
-            ("entries", told("entries")),
-            ("context_writers", told("writers")),
-            ("members", told("members")),
-            ("store_bytes", told("store_bytes")),
+            ("entries", field("entries")),
+            ("context_writers", field("writers")),
+            ("members", field("members")),
+            ("store_bytes", field("store_bytes")),
             ("memory_bytes", memory_bytes),
         ] {
             let most = figures.entry(format!("replica_{name}_max")).or_insert(0.0);
@@ -123,7 +123,7 @@ fn looks(run: &mut Run) -> Figures {
         ("replicas_complete", complete),
         ("replicas_roots", roots.len() as u64),
         ("replicas_memory_bytes", memory),
-        ("repair_asked", asked),
+        ("repair_asked", repair_requests),
     ];
     figures.extend(counts.map(|(name, count)| (name.to_owned(), count as f64)));
     figures
@@ -132,76 +132,81 @@ fn looks(run: &mut Run) -> Figures {
 /// Returns the impression limit and each advertisement's final impression count, read from a
 /// bootstrapped replica. A bounded counter's value would hide an overcount, so for those the
 /// clients' successful decrements are used instead.
-fn advertisements(run: &mut Run) -> (u64, Vec<u64>) {
-    let Some((count, wanted)) = run.center.clients.advertised() else { return (0, Vec::new()) };
-    let sold = &run.center.clients.sold;
+fn advertisements(run: &mut CompletedRun) -> (u64, Vec<u64>) {
+    let Some((count, limit)) = run.coordinator.clients.advertised() else { return (0, Vec::new()) };
+    let sold = &run.coordinator.clients.decrements;
     if !sold.is_empty() {
-        return (wanted, (0..count).map(|number| sold.get(&stock_name(number)).copied().unwrap_or(0)).collect());
+        return (limit, (0..count).map(|number| sold.get(&stock_name(number)).copied().unwrap_or(0)).collect());
     }
     let Some(node) = run.nodes.iter_mut().find(|node| node.is_complete()) else { return (0, Vec::new()) };
-    let mut shown = |advertisement| match node.inquire(&format!("/v1/data/gcounter/shown-{advertisement}")) {
+    let mut shown = |advertisement| match node.inspect(&format!("/v1/data/gcounter/shown-{advertisement}")) {
         Some((200, body)) => number(&body),
         Some(_) | None => 0,
     };
-    (wanted, (0..count).map(&mut shown).collect())
+    (limit, (0..count).map(&mut shown).collect())
 }
 
 /// Returns the largest number of advertisements left in any replica's view, or `None` if the view
 /// does not exist.
-fn offered(run: &mut Run) -> Option<usize> {
-    let views = run.nodes.iter_mut().filter_map(|node| node.inquire(VIEW_PATH));
+fn offered(run: &mut CompletedRun) -> Option<usize> {
+    let views = run.nodes.iter_mut().filter_map(|node| node.inspect(VIEW_PATH));
     views.filter(|(status, _)| *status == 200).map(|(_, body)| texts(&body).len()).max()
 }
 
-pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
-    let mut figures = looks(run);
-    let (wanted, shown) = advertisements(run);
+pub fn report(run: &mut CompletedRun, note: Option<&str>) -> anyhow::Result<ExperimentReport> {
+    let mut figures = final_replica_metrics(run);
+    let (limit, shown) = advertisements(run);
     figures.extend(offered(run).map(|left| ("advertisements_left".to_owned(), left as f64)));
-    let Center { books, broker, platform, .. } = &run.center;
+    let ModelCoordinator { metrics: books, broker, platform, .. } = &run.coordinator;
     let (waiting, unacknowledged) = broker.waiting();
-    let accounted = broker.tally().accounts_for(waiting + unacknowledged);
-    let tally = broker.tally().since(&books.before);
+    let accounted = broker.stats().accounts_for(waiting + unacknowledged);
+    let stats = broker.stats().since(&books.before);
     let cost = platform.cost(run.now);
-    let convergence = books.sight.convergence.spread();
-    let staleness = books.sight.staleness.spread();
+    let convergence = books.visibility.convergence.summary();
+    let staleness = books.visibility.staleness.summary();
     let distributions = Distributions {
-        convergence_ms: books.sight.convergence.percentiles_ms(),
-        staleness_ms: books.sight.staleness.percentiles_ms(),
-        fill_ms: books.fills.percentiles_ms(),
+        convergence_ms: books.visibility.convergence.percentiles_ms(),
+        staleness_ms: books.visibility.staleness.percentiles_ms(),
+        fill_ms: books.bootstraps.percentiles_ms(),
     };
-    let directions = |way: Way| {
-        let (published, delivered) = (tally.published[way as usize], tally.delivered[way as usize]);
+    let directions = |way: ModelRouteKind| {
+        let (published, delivered) = (stats.published[way as usize], stats.delivered[way as usize]);
         (way.name().to_owned(), Directions { published, delivered })
     };
 
     let mut set = |name: &str, value: f64| figures.insert(name.to_owned(), value);
     let sum = |flows: &[Flow]| flows.iter().sum::<Flow>();
-    let others = sum(&tally.delivered).since(tally.delivered_own);
+    let others = sum(&stats.delivered).since(stats.delivered_own);
     let mut flows = vec![
-        ("published", sum(&tally.published)),
-        ("delivered", sum(&tally.delivered)),
+        ("published", sum(&stats.published)),
+        ("delivered", sum(&stats.delivered)),
         ("delivered_to_others", others),
     ];
     if run.scenario.active_overlay().is_none() {
         // In an overlay, deltas are also addressed to single replicas, so repair traffic cannot be
         // identified by its route.
-        flows.push(("repair_delivered", sum(&tally.delivered[Way::One as usize..=Way::Anyone as usize])));
+        flows.push((
+            "repair_delivered",
+            sum(&stats.delivered[ModelRouteKind::One as usize..=ModelRouteKind::Anyone as usize]),
+        ));
     }
     for (name, flow) in flows {
         set(&format!("{name}_messages"), flow.messages as f64);
         set(&format!("{name}_bytes"), flow.bytes as f64);
         set(&format!("{name}_elements"), flow.elements as f64);
     }
-    for (name, spread) in [("convergence", convergence), ("staleness", staleness), ("fill", books.fills.spread())] {
-        set(&format!("{name}_count"), spread.count as f64);
-        set(&format!("{name}_p50_ms"), spread.p50_ms);
-        set(&format!("{name}_p99_ms"), spread.p99_ms);
-        set(&format!("{name}_max_ms"), spread.max_ms);
+    for (name, summary) in
+        [("convergence", convergence), ("staleness", staleness), ("fill", books.bootstraps.summary())]
+    {
+        set(&format!("{name}_count"), summary.count as f64);
+        set(&format!("{name}_p50_ms"), summary.p50_ms);
+        set(&format!("{name}_p99_ms"), summary.p99_ms);
+        set(&format!("{name}_max_ms"), summary.max_ms);
     }
-    set("convergence_unseen_writes", books.sight.open() as f64);
-    set("staleness_asleep", books.sight.gone as f64);
-    set("fill_periods_max", f64::from(books.fill_periods_max));
-    set("invocations", platform.census.invocations as f64);
+    set("convergence_unseen_writes", books.visibility.open() as f64);
+    set("staleness_asleep", books.visibility.gone as f64);
+    set("fill_periods_max", f64::from(books.bootstrap_periods_max));
+    set("invocations", platform.stats.invocations as f64);
     if let Some(cost) = cost {
         set("cost_gb_s", cost.gb_s);
         set("cost_usd", cost.usd);
@@ -216,29 +221,28 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
         }
     }
     if !shown.is_empty() {
-        set("overcount", shown.iter().map(|shown| shown.saturating_sub(wanted)).sum::<u64>() as f64);
+        set("overcount", shown.iter().map(|shown| shown.saturating_sub(limit)).sum::<u64>() as f64);
         set("shown", shown.iter().sum::<u64>() as f64);
     }
 
-    let series = books
-        .series
-        .iter()
-        .enumerate()
-        .map(|(index, interval)| Interval { staleness: books.sight.spread_of(index as u64), ..interval.clone() });
+    let series = books.series.iter().enumerate().map(|(index, interval)| Interval {
+        staleness: books.visibility.staleness_in(index as u64),
+        ..interval.clone()
+    });
     let requests = std::iter::zip(run.scenario.clients.iter().map(|spec| &spec.name), &books.requests);
-    let advertisements = shown.iter().map(|shown| json!({ "wanted": wanted, "shown": shown }));
+    let advertisements = shown.iter().map(|shown| json!({ "wanted": limit, "shown": shown }));
     let rest = json!({
         "requests": requests.collect::<BTreeMap<_, _>>(),
-        "broker": tally,
+        "broker": stats,
         // Unlike `broker`, these counts cover the whole run, including the warm-up.
         "copies": { "accounted": accounted, "waiting": waiting, "unacknowledged": unacknowledged },
-        "platform": platform.census,
+        "platform": platform.stats,
         "cost": cost,
         "advertisements": advertisements.collect::<Vec<_>>(),
         "lost_reasons": books.lost_reasons,
         "wall": {
             "seconds": (run.took.as_secs_f64() * 1_000.0).round() / 1_000.0,
-            "processor_seconds": processor_seconds(),
+            "processor_seconds": cpu_seconds(),
             "threads": run.threads,
             "calls": run.nodes.iter().map(|node| node.calls).sum::<u64>(),
             "windows": run.windows.0,
@@ -247,9 +251,9 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
             "memory_peak_bytes": memory_peak_bytes(),
         },
     });
-    Ok(Report {
+    Ok(ExperimentReport {
         schema: SCHEMA,
-        nature: NATURE.to_owned(),
+        nature: DISCLAIMER.to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         component: run.component_hash.clone(),
         interrupted: run.interrupted,
@@ -257,19 +261,19 @@ pub fn report(run: &mut Run, note: Option<&str>) -> anyhow::Result<Report> {
         figures,
         trace: run.trace().to_string(),
         scenario: serde_json::to_value(&run.scenario)?,
-        ways: Way::ALL.into_iter().map(directions).collect(),
+        ways: ModelRouteKind::ALL.into_iter().map(directions).collect(),
         convergence,
         staleness,
-        fills: books.fills.spread(),
+        fills: books.bootstraps.summary(),
         distributions,
         series: series.collect(),
-        published: run.scenario.all_published().map_err(Wrong)?,
+        published: run.scenario.all_published().map_err(InvalidExperimentInput)?,
         rest: serde_json::from_value(rest)?,
     })
 }
 
 /// Returns the user and system CPU time of this process in seconds, from Linux's `/proc`.
-fn processor_seconds() -> Option<f64> {
+fn cpu_seconds() -> Option<f64> {
     /// `USER_HZ`, the clock tick rate used in `/proc`, which is fixed by the kernel ABI.
     const TICKS_PER_SECOND: f64 = 100.0;
     let stat = fs::read_to_string("/proc/self/stat").ok()?;

@@ -20,26 +20,26 @@ use dayfly_engine::{Limits, Runtime};
 use rayon::ThreadPoolBuilder;
 use rayon::iter::{IndexedParallelIterator, IntoParallelRefMutIterator, ParallelIterator};
 
-use super::Progress;
-use super::center::{Center, Round};
-use super::message::NodeId;
-use super::moment::Moment;
-use super::node::{Counter, Node};
-use super::progress::simulated;
-use super::scenario::Scenario;
-use super::trace::Trace;
+use super::ProgressReporter;
+use super::coordinator::{ModelCoordinator, WindowOutput};
+use super::message::ModelNodeId;
+use super::node::{FrameElementCounter, ModelNode};
+use super::progress::progress_line;
+use super::scenario::ExperimentScenario;
+use super::trace::RunTraceHash;
+use super::virtual_time::VirtualMicros;
 
-const PROGRESS: Duration = Duration::from_millis(100);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 const CLUSTER: &str = "experiment";
 
-pub struct Run {
-    pub scenario: Arc<Scenario>,
+pub struct CompletedRun {
+    pub scenario: Arc<ExperimentScenario>,
     pub component_hash: String,
     /// All replicas, including stopped ones, indexed by node id.
     #[expect(clippy::vec_box, reason = "they are large, and passed from thread to thread")]
-    pub nodes: Vec<Box<Node>>,
-    pub center: Center,
-    pub now: Moment,
+    pub nodes: Vec<Box<ModelNode>>,
+    pub coordinator: ModelCoordinator,
+    pub now: VirtualMicros,
     pub interrupted: bool,
     /// Wall-clock duration of the run.
     pub took: Duration,
@@ -49,7 +49,7 @@ pub struct Run {
 }
 
 /// Returns the configuration shared by all replicas. The platform sets the name, region and zone.
-fn config(scenario: &Scenario, component_hash: &str) -> Config {
+fn config(scenario: &ExperimentScenario, component_hash: &str) -> Config {
     let replica = &scenario.replica;
     Config {
         cluster: CLUSTER.to_owned(),
@@ -71,43 +71,43 @@ fn config(scenario: &Scenario, component_hash: &str) -> Config {
     }
 }
 
-struct Progressing {
-    nodes: Vec<Option<Box<Node>>>,
+struct HostScheduler {
+    nodes: Vec<Option<Box<ModelNode>>>,
     /// The time of each host's next turn, indexed by node id. Heap entries with a different time
     /// are stale.
-    scheduled: Vec<Moment>,
-    agenda: BinaryHeap<Reverse<(Moment, NodeId)>>,
+    scheduled: Vec<VirtualMicros>,
+    heap: BinaryHeap<Reverse<(VirtualMicros, ModelNodeId)>>,
 }
 
-impl Progressing {
-    fn next(&mut self) -> Option<Moment> {
-        while let Some(Reverse((at, id))) = self.agenda.peek() {
+impl HostScheduler {
+    fn next(&mut self) -> Option<VirtualMicros> {
+        while let Some(Reverse((at, id))) = self.heap.peek() {
             if self.scheduled[id.index()] == *at {
                 return Some(*at);
             }
-            self.agenda.pop();
+            self.heap.pop();
         }
         None
     }
 
-    fn schedule(&mut self, id: NodeId) {
+    fn schedule(&mut self, id: ModelNodeId) {
         let node = self.nodes[id.index()].as_ref().expect("hosts are returned to the scheduler after each window");
-        let next = node.next().unwrap_or(Moment::NEVER);
+        let next = node.next().unwrap_or(VirtualMicros::NEVER);
         if self.scheduled[id.index()] != next {
             self.scheduled[id.index()] = next;
-            if next < Moment::NEVER {
-                self.agenda.push(Reverse((next, id)));
+            if next < VirtualMicros::NEVER {
+                self.heap.push(Reverse((next, id)));
             }
         }
     }
 
     /// Removes and returns the hosts that have a turn before `end`, ordered by node id.
     #[expect(clippy::vec_box, reason = "they are large, and passed from thread to thread")]
-    fn take_due(&mut self, end: Moment) -> Vec<Box<Node>> {
+    fn take_due(&mut self, end: VirtualMicros) -> Vec<Box<ModelNode>> {
         let mut ids = Vec::new();
         while self.next().is_some_and(|next| next < end) {
-            if let Some(Reverse((_, id))) = self.agenda.pop() {
-                self.scheduled[id.index()] = Moment::NEVER;
+            if let Some(Reverse((_, id))) = self.heap.pop() {
+                self.scheduled[id.index()] = VirtualMicros::NEVER;
                 ids.push(id);
             }
         }
@@ -118,12 +118,12 @@ impl Progressing {
 
 /// Runs a scenario with the given WebAssembly component until the scenario ends or `stop` is set.
 pub fn run(
-    scenario: Scenario,
+    scenario: ExperimentScenario,
     component: &[u8],
     threads: usize,
     stop: &AtomicBool,
-    progress: &Progress,
-) -> anyhow::Result<Run> {
+    progress: &ProgressReporter,
+) -> anyhow::Result<CompletedRun> {
     let scenario = Arc::new(scenario);
     // Disable the call timeout, because a reproducible run must not depend on real time.
     let limits = Limits { instances: scenario.instances(), memory_bytes: scenario.memory_mib() << 20, call_ms: 0 };
@@ -131,65 +131,65 @@ pub fn run(
     let runtime = Runtime::new(component, limits)?;
     let component_hash = runtime.component_hash().to_owned();
     let config = config(&scenario, &component_hash);
-    let counter = Counter::new(runtime.clone(), &config);
-    let mut center = Center::new(&scenario, config, runtime);
-    let lookahead = center.lookahead();
-    let end = Moment::from_s(scenario.total_s());
-    let mut progressing = Progressing { nodes: Vec::new(), scheduled: Vec::new(), agenda: BinaryHeap::new() };
-    let (mut now, mut windows, mut turns) = (Moment::ZERO, 0, 0);
-    let mut told = began;
+    let counter = FrameElementCounter::new(runtime.clone(), &config);
+    let mut coordinator = ModelCoordinator::new(&scenario, config, runtime);
+    let lookahead = coordinator.lookahead();
+    let end = VirtualMicros::from_s(scenario.total_s());
+    let mut scheduler = HostScheduler { nodes: Vec::new(), scheduled: Vec::new(), heap: BinaryHeap::new() };
+    let (mut now, mut windows, mut turns) = (VirtualMicros::ZERO, 0, 0);
+    let mut last_progress = began;
     let pool = ThreadPoolBuilder::new().num_threads(threads).thread_name(|number| format!("replicas-{number}"));
     // Run the whole loop on the pool's threads, so that a thread outside the pool does not have to
     // be woken after every window.
     pool.build().context("cannot start a worker thread")?.install(|| {
         while !stop.load(Ordering::Relaxed) {
-            let [turn, event] = [progressing.next(), center.next()].map(|next| next.unwrap_or(Moment::NEVER));
+            let [turn, event] = [scheduler.next(), coordinator.next()].map(|next| next.unwrap_or(VirtualMicros::NEVER));
             now = turn.min(event);
             if now >= end {
                 break;
             }
             let until = (event.min(turn + lookahead) + lookahead).min(end);
-            let mut due = progressing.take_due(until);
+            let mut due = scheduler.take_due(until);
             windows += 1;
             turns += due.len() as u64;
             due.par_iter_mut().with_max_len(1).for_each(|node| node.run_until(until, &counter));
             let mut ids = Vec::with_capacity(due.len());
             for mut node in due {
-                node.take_outputs().into_iter().for_each(|output| center.hear(node.id(), output));
+                node.take_outputs().into_iter().for_each(|output| coordinator.accept_output(node.id(), output));
                 ids.push(node.id());
                 let index = node.id().index();
-                progressing.nodes[index] = Some(node);
+                scheduler.nodes[index] = Some(node);
             }
-            let Round { born, reach } = center.run_until((until + lookahead).min(end));
+            let WindowOutput { started: born, inputs: reach } = coordinator.run_until((until + lookahead).min(end));
             for node in born {
-                progressing.nodes.push(Some(node));
-                progressing.scheduled.push(Moment::NEVER);
+                scheduler.nodes.push(Some(node));
+                scheduler.scheduled.push(VirtualMicros::NEVER);
             }
             for (at, id, input) in reach {
                 assert!(at >= until, "{input:?} reaches {id:?} within the window");
-                progressing.nodes[id.index()]
+                scheduler.nodes[id.index()]
                     .as_mut()
                     .expect("hosts are returned to the scheduler after each window")
-                    .reach(at, input);
+                    .push_input(at, input);
                 ids.push(id);
             }
             ids.sort_unstable();
             ids.dedup();
-            ids.into_iter().for_each(|id| progressing.schedule(id));
-            if told.elapsed() >= PROGRESS {
-                told = Instant::now();
-                let replicas = center.platform.living();
-                let line = || simulated(now.as_s(), end.as_s(), began.elapsed().as_secs_f64(), replicas);
+            ids.into_iter().for_each(|id| scheduler.schedule(id));
+            if last_progress.elapsed() >= PROGRESS_INTERVAL {
+                last_progress = Instant::now();
+                let replicas = coordinator.platform.living();
+                let line = || progress_line(now.as_s(), end.as_s(), began.elapsed().as_secs_f64(), replicas);
                 progress.update(now.0 / 1_000, line);
             }
         }
     });
     let interrupted = stop.load(Ordering::Relaxed);
-    Ok(Run {
+    Ok(CompletedRun {
         scenario,
         component_hash,
-        nodes: progressing.nodes.into_iter().flatten().collect(),
-        center,
+        nodes: scheduler.nodes.into_iter().flatten().collect(),
+        coordinator,
         now: if interrupted { now } else { end },
         interrupted,
         took: began.elapsed(),
@@ -198,17 +198,17 @@ pub fn run(
     })
 }
 
-impl Run {
-    pub fn trace(&self) -> Trace {
-        let mut trace = self.center.trace;
-        self.nodes.iter().for_each(|node| trace.number(node.trace.value()));
-        let tally = self.center.broker.tally();
+impl CompletedRun {
+    pub fn trace(&self) -> RunTraceHash {
+        let mut trace = self.coordinator.trace;
+        self.nodes.iter().for_each(|node| trace.add(node.trace.value()));
+        let tally = self.coordinator.broker.stats();
         for flow in tally.published.iter().chain(&tally.delivered) {
-            [flow.messages, flow.bytes, flow.elements].into_iter().for_each(|number| trace.number(number));
+            [flow.messages, flow.bytes, flow.elements].into_iter().for_each(|number| trace.add(number));
         }
         [tally.copies, tally.acknowledged, tally.lost, tally.expired, tally.dropped, tally.vanished]
             .into_iter()
-            .for_each(|number| trace.number(number));
+            .for_each(|number| trace.add(number));
         trace
     }
 }

@@ -10,10 +10,13 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 
 pub use self::check::within;
-pub use self::clients::{Ask, At, Campaign, Clients, Does, Offer, Retwis, Rhythm};
-pub use self::overlay::{Overlay, Topology};
-use super::published::{self, Published};
-use crate::Wrong;
+pub use self::clients::{
+    AdvertisementSource, ArrivalPattern, Campaign, ClientGroup, ClientPlacement, ClientWorkload, RequestTemplate,
+    Retwis,
+};
+pub use self::overlay::{ScenarioOverlay, Topology};
+use super::published::{self, PublishedResult};
+use crate::InvalidExperimentInput;
 
 /// Defines a scenario table as a struct whose fields each have a default and, optionally, a valid
 /// range.
@@ -51,7 +54,7 @@ const LATENCY_MS: RangeInclusive<f64> = 0.05..=10_000.0;
 /// fields are rejected.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Scenario {
+pub struct ExperimentScenario {
     /// A one-line description of the scenario.
     pub title: String,
     /// The scenario's purpose, and which parameters were chosen here instead of taken from a paper.
@@ -69,14 +72,14 @@ pub struct Scenario {
     /// measured too.
     #[serde(default)]
     pub settle_s: f64,
-    pub places: Vec<Place>,
+    pub places: Vec<ScenarioLocation>,
     #[serde(default)]
     pub replica: ReplicaPart,
     /// The name of the entry in `overlays` to use, or `None` if replicas broadcast to all peers.
     pub overlay: Option<String>,
     /// The overlay topologies that the scenario can run with, by name.
     #[serde(default)]
-    pub overlays: BTreeMap<String, Overlay>,
+    pub overlays: BTreeMap<String, ScenarioOverlay>,
     #[serde(default)]
     pub network: Network,
     #[serde(default)]
@@ -85,9 +88,9 @@ pub struct Scenario {
     #[serde(default)]
     pub platform: Platform,
     #[serde(default)]
-    pub clients: Vec<Clients>,
+    pub clients: Vec<ClientGroup>,
     #[serde(default)]
-    pub outages: Vec<Outage>,
+    pub outages: Vec<ScenarioOutage>,
     #[serde(default)]
     pub measure: Measure,
     /// References to results in `crates/experiments/published` to compare with, each of the form
@@ -96,12 +99,12 @@ pub struct Scenario {
     pub published_from: Vec<String>,
     /// Additional published results to compare with, defined in the scenario itself.
     #[serde(default)]
-    pub published: Vec<Published>,
+    pub published: Vec<PublishedResult>,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Place {
+pub struct ScenarioLocation {
     /// The region name: 1 to 32 characters from `a-z`, `0-9` and `-`.
     pub region: String,
     /// The zone name, with the same syntax as the region name.
@@ -167,7 +170,7 @@ part! {
         /// One-way latency between regions that are not listed in `pairs`, in milliseconds.
         other_region_ms: f64 = 40.0, LATENCY_MS;
         /// Latencies between specific pairs of regions.
-        pairs: Vec<Pair> = Vec::new();
+        pairs: Vec<RegionPair> = Vec::new();
         /// Maximum random extra latency, as a fraction of the base latency. Messages on one
         /// connection stay in order.
         jitter: f64 = 0.1, 0.0..=10.0;
@@ -180,7 +183,7 @@ part! {
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Pair {
+pub struct RegionPair {
     pub between: [String; 2],
     /// One-way latency between the two regions, in milliseconds.
     pub ms: f64,
@@ -232,7 +235,7 @@ pub enum PlatformKind {
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
-pub enum Processor {
+pub enum CpuArchitecture {
     #[default]
     #[serde(rename = "arm64")]
     Arm64,
@@ -275,7 +278,7 @@ part! {
         ramp: u32 = 1_000, 0.0..=1_000_000.0;
         /// Billed memory per environment, in MiB.
         memory_mib: u32 = 128, 128.0..=10_240.0;
-        processor: Processor = Processor::Arm64;
+        processor: CpuArchitecture = CpuArchitecture::Arm64;
     }
 }
 
@@ -291,7 +294,7 @@ pub enum OutageKind {
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Outage {
+pub struct ScenarioOutage {
     pub region: String,
     pub kind: OutageKind,
     /// Start of the outage, in seconds after the warm-up.
@@ -321,16 +324,16 @@ fn zone_a() -> String {
     "a".to_owned()
 }
 
-impl Scenario {
+impl ExperimentScenario {
     /// Parses and validates a scenario. The error names the invalid field.
-    pub fn read(text: &str) -> Result<Self, Wrong> {
-        let scenario: Self = toml::from_str(text).map_err(|error| Wrong(error.to_string()))?;
+    pub fn read(text: &str) -> Result<Self, InvalidExperimentInput> {
+        let scenario: Self = toml::from_str(text).map_err(|error| InvalidExperimentInput(error.to_string()))?;
         scenario.checked()
     }
 
     /// Returns the scenario if it is valid, or an error that names the invalid field.
-    pub fn checked(self) -> Result<Self, Wrong> {
-        self.check().map_err(Wrong)?;
+    pub fn checked(self) -> Result<Self, InvalidExperimentInput> {
+        self.check().map_err(InvalidExperimentInput)?;
         Ok(self)
     }
 
@@ -355,11 +358,11 @@ impl Scenario {
 
     /// Selects the overlay `name`, and uses its title and published results in place of the
     /// scenario's.
-    pub fn in_overlay(mut self, name: &str) -> Result<Self, Wrong> {
+    pub fn with_overlay(mut self, name: &str) -> Result<Self, InvalidExperimentInput> {
         let Some(overlay) = self.overlays.get(name) else {
             let names: Vec<&str> = self.overlays.keys().map(String::as_str).collect();
             let known = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-            return Err(Wrong(format!("the scenario has no overlay {name:?}; it has {known}")));
+            return Err(InvalidExperimentInput(format!("the scenario has no overlay {name:?}; it has {known}")));
         };
         self.title = overlay.title.clone();
         self.published_from = overlay.published_from.clone();
@@ -367,17 +370,17 @@ impl Scenario {
         Ok(self)
     }
 
-    pub fn active_overlay(&self) -> Option<&Overlay> {
+    pub fn active_overlay(&self) -> Option<&ScenarioOverlay> {
         self.overlays.get(self.overlay.as_deref()?)
     }
 
-    pub fn shown(&self, shown_per_replica: f64) -> u64 {
+    pub fn impression_limit(&self, shown_per_replica: f64) -> u64 {
         (shown_per_replica * f64::from(self.replicas())).round() as u64
     }
 
     /// Returns all published results to compare with: first those from `published_from`, then those
     /// from `published`.
-    pub fn all_published(&self) -> Result<Vec<Published>, String> {
+    pub fn all_published(&self) -> Result<Vec<PublishedResult>, String> {
         let mut all = Vec::new();
         for reference in &self.published_from {
             all.append(&mut published::named(reference)?);

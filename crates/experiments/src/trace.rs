@@ -7,18 +7,18 @@ const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0000_0100_0000_01b3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trace(u64);
+pub struct RunTraceHash(u64);
 
-impl Default for Trace {
+impl Default for RunTraceHash {
     fn default() -> Self {
         Self(OFFSET)
     }
 }
 
-impl Trace {
-    pub fn number(&mut self, number: u64) {
+impl RunTraceHash {
+    pub fn add(&mut self, input: u64) {
         // The rotation makes the hash depend on input order, and the multiplication mixes the bits.
-        self.0 = (self.0.rotate_left(23) ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        self.0 = (self.0.rotate_left(23) ^ input).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 ^= self.0 >> 29;
     }
 
@@ -27,7 +27,7 @@ impl Trace {
     }
 }
 
-impl fmt::Display for Trace {
+impl fmt::Display for RunTraceHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)
     }
@@ -40,8 +40,8 @@ pub fn digest(bytes: &[u8]) -> u64 {
 /// Derives a separate seed for each purpose from the run's seed, so that random draws for one
 /// purpose do not affect the others.
 pub fn seed_for(seed: u64, purpose: &str, index: u64) -> u64 {
-    let mut trace = Trace::default();
-    [seed, digest(purpose.as_bytes()), index].into_iter().for_each(|number| trace.number(number));
+    let mut trace = RunTraceHash::default();
+    [seed, digest(purpose.as_bytes()), index].into_iter().for_each(|input| trace.add(input));
     trace.value()
 }
 
@@ -50,10 +50,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_trace_tells_order_and_content() {
+    fn trace_depends_on_order_and_content() {
         let of = |numbers: &[u64]| {
-            let mut trace = Trace::default();
-            numbers.iter().for_each(|number| trace.number(*number));
+            let mut trace = RunTraceHash::default();
+            numbers.iter().for_each(|input| trace.add(*input));
             trace.value()
         };
         assert_eq!(of(&[1, 2]), of(&[1, 2]));

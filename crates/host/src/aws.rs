@@ -6,7 +6,7 @@ pub mod sigv4;
 use http::request::Builder;
 
 pub use self::credentials::Credentials;
-use self::sigv4::{KeyPair, Request, sign};
+use self::sigv4::{KeyPair, SignableRequest, sign};
 use crate::clock::system_now;
 
 /// Adds Signature Version 4 headers to a request for the Lambda Invoke API or a function URL. A
@@ -19,7 +19,8 @@ pub fn sign_for_lambda(request: Builder, body: &[u8], region: &str, credentials:
     let (method, path, query) = (method.as_str(), uri.path(), uri.query().unwrap_or_default());
     let Credentials { access_key_id, secret_access_key, session_token } = credentials;
     let keys = KeyPair { access_key_id, secret_access_key, session_token: session_token.as_deref() };
-    let headers = sign(Request { method, host: &host, path, query, body, region, service: "lambda", now_s }, keys);
+    let headers =
+        sign(SignableRequest { method, host: &host, path, query, body, region, service: "lambda", now_s }, keys);
     // Set `Host` explicitly. The HTTP client would omit a default port, and the header would no
     // longer match the signature.
     headers.into_iter().fold(request.header("host", host), |request, (name, value)| request.header(name, value))

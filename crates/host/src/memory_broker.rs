@@ -29,13 +29,13 @@
 //! broker.acknowledge(&"a", &[delivery.tag], now);
 //! ```
 
-mod bounds;
 mod broker;
+mod limits;
 mod log;
 mod queue;
 
-pub use bounds::Bounds;
-pub use broker::{Broker, Counts, Delivery};
-pub use dayfly_amqp::{Route, Source, Verdict};
-pub use log::{ENTRY_OVERHEAD_BYTES, Log};
-pub use queue::{MESSAGE_OVERHEAD_BYTES, Message};
+pub use broker::{MemoryBroker, MemoryDelivery, MessageCounts};
+pub use dayfly_amqp::{BrokerOutcome, Route, Source};
+pub use limits::MemoryBrokerLimits;
+pub use log::{ENTRY_OVERHEAD_BYTES, MemoryLog};
+pub use queue::{MESSAGE_OVERHEAD_BYTES, QueuedMessage};

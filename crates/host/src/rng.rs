@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rng_repeats_with_its_seed_and_spreads() {
+    fn rng_is_deterministic_and_covers_its_range() {
         let draw = |seed| -> Vec<u64> {
             let mut rng = Rng::new(seed);
             (0..100).map(|_| rng.below(10)).collect()

@@ -20,8 +20,8 @@ mod setting;
 pub mod table;
 mod values;
 
-pub use kind::{Kind, Value, is_name};
+pub use kind::{SettingKind, SettingValue, is_name};
 pub use names::{closest, environment_variable, spin_variable, unknown_variables};
 pub use replica::{ReplicaSettings, log_mib};
-pub use setting::{Default, LAMBDA, NATIVE, SPIN, Setting};
-pub use values::{Origin, SettingError, Values};
+pub use setting::{LAMBDA, NATIVE, SPIN, Setting, SettingDefault};
+pub use values::{SettingError, SettingOrigin, SettingValues};

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::future::Future;
 
 pub use backlog::Backlog;
-pub use bundle::{BUNDLE_BYTES_MAX, Part};
+pub use bundle::{BUNDLE_BYTES_MAX, BundlePart};
 use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_of};
 
 /// The current key separator, and the legacy one that is still read.
@@ -35,7 +35,7 @@ const DELTA_SUFFIX: &str = "-delta";
 pub const WRITES_MAX: usize = 32;
 
 /// An asynchronous key-value store. Errors are human-readable messages.
-pub trait Values {
+pub trait KeyValueBackend {
     /// Returns the value of a key, or `None` if the key does not exist.
     fn get(&self, key: &str) -> impl Future<Output = Result<Option<Vec<u8>>, String>>;
     /// Sets the value of a key.
@@ -47,29 +47,29 @@ pub trait Values {
 }
 
 /// The result of the component's `checkpoint.save`.
-pub struct Saved {
+pub struct SavedParts {
     /// The state version, to pass as `since` to the next save.
     pub version: u64,
     /// The parts that changed since the requested version.
-    pub parts: Vec<Part>,
+    pub parts: Vec<BundlePart>,
 }
 
 /// One instance's handle to a cluster's checkpoints in a shared key-value store.
-pub struct Shelf<V> {
+pub struct KeyValueCheckpoints<V> {
     values: V,
     cluster: String,
     /// A unique instance id, which keeps this instance's keys distinct from all others.
     instance: String,
     next: Cell<u64>,
     /// The stored values whose content this instance has merged. Only these may be deleted.
-    known: RefCell<BTreeMap<String, Value>>,
+    known: RefCell<BTreeMap<String, KnownValue>>,
     /// The component's state version at the last checkpoint.
     version: Cell<u64>,
     /// Whether the next checkpoint must rewrite the whole state.
     replaces_all: Cell<bool>,
 }
 
-struct Value {
+struct KnownValue {
     bytes: usize,
     /// The writers whose parts a checkpoint bundle contains. `None` for a delta or a write frame.
     writers: Option<Writers>,
@@ -77,10 +77,10 @@ struct Value {
 
 /// The data that was loaded from the key-value store.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Loaded {
+pub struct LoadedValues {
     /// Chunks for `checkpoint.load`, each with the key that it was read from.
     pub parts: Vec<(String, Vec<u8>)>,
-    /// Delta chunks with their keys. Load them after the parts and after [`Shelf::note_version`].
+    /// Delta chunks with their keys. Load them after the parts and after [`KeyValueCheckpoints::note_version`].
     pub deltas: Vec<(String, Vec<u8>)>,
     /// Write frames to pass to `checkpoint.replay` after the parts are loaded.
     pub writes: Vec<Vec<u8>>,
@@ -88,7 +88,7 @@ pub struct Loaded {
     pub broken: Vec<String>,
 }
 
-impl<V: Values> Shelf<V> {
+impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// Creates a handle for `cluster`. `instance` must be globally unique and must not contain `:`.
     pub fn new(values: V, cluster: &str, instance: &str) -> Self {
         Self {
@@ -106,9 +106,9 @@ impl<V: Values> Shelf<V> {
     ///
     /// # Errors
     /// Fails if the store does. Partial results are discarded, so call `load` again.
-    pub async fn load(&self) -> Result<Loaded, String> {
+    pub async fn load(&self) -> Result<LoadedValues, String> {
         self.known.borrow_mut().clear();
-        let mut loaded = Loaded::default();
+        let mut loaded = LoadedValues::default();
         // Add values to `known` only on success. Otherwise a later compaction could delete data
         // that the caller never merged.
         let mut read = BTreeMap::new();
@@ -128,13 +128,13 @@ impl<V: Values> Shelf<V> {
                 let bytes = value.len();
                 if is_write {
                     loaded.writes.push(value);
-                    read.insert(key, Value { bytes, writers: None });
+                    read.insert(key, KnownValue { bytes, writers: None });
                 } else if let Some(parts) = bundle::decode(&value) {
                     let is_delta = key.ends_with(DELTA_SUFFIX);
                     let writers = (!is_delta).then(|| writers_of(&parts));
                     let chunks = if is_delta { &mut loaded.deltas } else { &mut loaded.parts };
                     chunks.extend(parts.into_iter().map(|part| (key.clone(), part.chunk)));
-                    read.insert(key, Value { bytes, writers });
+                    read.insert(key, KnownValue { bytes, writers });
                 } else {
                     loaded.broken.push(key);
                 }
@@ -148,12 +148,12 @@ impl<V: Values> Shelf<V> {
 
     /// Protects a value from compaction because the component rejected one of its parts, which may
     /// come from a newer version.
-    pub fn leave(&self, key: &str) {
+    pub fn preserve(&self, key: &str) {
         self.known.borrow_mut().remove(key);
     }
 
     /// Protects all values known so far from compaction.
-    pub fn leave_all(&self) {
+    pub fn preserve_all(&self) {
         self.known.borrow_mut().clear();
     }
 
@@ -172,12 +172,12 @@ impl<V: Values> Shelf<V> {
     ///
     /// # Errors
     /// The store fails; the value may have been stored.
-    pub async fn store_delta(&self, parts: Vec<Part>) -> Result<(), String> {
+    pub async fn store_delta(&self, parts: Vec<BundlePart>) -> Result<(), String> {
         let (key, mut value) = (self.fresh_key("state") + DELTA_SUFFIX, Vec::new());
         bundle::encode_whole(&mut value, parts);
         let bytes = value.len();
         self.values.set(&key, value).await?;
-        self.known.borrow_mut().insert(key, Value { bytes, writers: None });
+        self.known.borrow_mut().insert(key, KnownValue { bytes, writers: None });
         Ok(())
     }
 
@@ -189,11 +189,11 @@ impl<V: Values> Shelf<V> {
     /// Returns whether a stored bundle contains a retired writer. `retired` calls the component's
     /// `folding.retired`.
     pub fn has_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> bool {
-        !self.with_retired(retired).is_empty()
+        !self.retired_writers(retired).is_empty()
     }
 
     /// Returns the retired writers that appear in known bundles.
-    fn with_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Writers {
+    fn retired_writers(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Writers {
         let named: Writers = self.known.borrow().values().filter_map(|value| value.writers.clone()).flatten().collect();
         retired(&Vec::from_iter(named)).into_iter().collect()
     }
@@ -208,20 +208,20 @@ impl<V: Values> Shelf<V> {
     /// Fails if the store does. No data is lost, since the next call stores the remaining changes.
     pub async fn bundle(
         &self,
-        mut save: impl FnMut(u64) -> Saved,
+        mut save: impl FnMut(u64) -> SavedParts,
         retired: impl FnOnce(&[String]) -> Vec<String>,
     ) -> Result<usize, String> {
         let changed = save(self.version.get());
-        let outdated = self.with_retired(retired);
+        let outdated = self.retired_writers(retired);
         let has_writes = self.known.borrow().values().any(|value| value.writers.is_none());
         if changed.parts.is_empty() && outdated.is_empty() && !has_writes && !self.replaces_all.get() {
             self.version.set(changed.version);
             return Ok(0);
         }
         // Both saves see the same state, because there is no `await` between them.
-        let Saved { version, parts } = save(0);
+        let SavedParts { version, parts } = save(0);
         let part_bytes = parts.iter().map(|part| (part.key.clone(), part.stored_bytes())).collect();
-        let unsaved_bytes = changed.parts.iter().map(Part::stored_bytes).sum();
+        let unsaved_bytes = changed.parts.iter().map(BundlePart::stored_bytes).sum();
         let (rewrite, merged) = self.plan(&LiveState { part_bytes: &part_bytes, unsaved_bytes, retired: &outdated });
         let parts = rewrite.select(parts, changed.parts.into_iter().map(|part| part.key));
         let mut stored = 0;
@@ -229,7 +229,7 @@ impl<V: Values> Shelf<V> {
             let key = self.fresh_key("state");
             let (bytes, writers) = (bundle.bytes.len(), Some(bundle.writers));
             self.values.set(&key, bundle.bytes).await?;
-            self.known.borrow_mut().insert(key, Value { bytes, writers });
+            self.known.borrow_mut().insert(key, KnownValue { bytes, writers });
             stored += bytes;
         }
         self.version.set(version);
@@ -269,7 +269,8 @@ impl<V: Values> Shelf<V> {
     /// Returns `Some(true)` for the key of a write frame, `Some(false)` for a bundle, and `None`
     /// for a key that does not belong to this cluster.
     fn is_write(&self, key: &str) -> Option<bool> {
-        let is_of = |kind: &str| SEPARATORS.iter().any(|separator| key.starts_with(&self.prefix(kind, *separator)));
-        if is_of("write") { Some(true) } else { is_of("state").then_some(false) }
+        let has_prefix =
+            |kind: &str| SEPARATORS.iter().any(|separator| key.starts_with(&self.prefix(kind, *separator)));
+        if has_prefix("write") { Some(true) } else { has_prefix("state").then_some(false) }
     }
 }

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use dayfly_host::settings::{LAMBDA, NATIVE, Origin, ReplicaSettings, SPIN, Values, render, table, unknown_variables};
+use dayfly_host::settings::{
+    LAMBDA, NATIVE, ReplicaSettings, SPIN, SettingOrigin, SettingValues, render, table, unknown_variables,
+};
 use proptest::prelude::*;
 
 const HOSTS: [&str; 3] = [NATIVE, LAMBDA, SPIN];
 
 fn read(host: &'static str, given: &[(&str, &str)]) -> Result<ReplicaSettings, String> {
-    let values = Values::read(host, |name| {
+    let values = SettingValues::read(host, |name| {
         let (_, value) = given.iter().find(|(other, _)| *other == name)?;
-        Some((value.to_string(), Origin::Variable(name.to_owned())))
+        Some((value.to_string(), SettingOrigin::Variable(name.to_owned())))
     })?;
     Ok(ReplicaSettings::new(&values)?)
 }
@@ -42,7 +44,7 @@ fn all_hosts_share_defaults_and_spellings() {
 }
 
 #[test]
-fn released_spellings_of_the_broker_log_keep_their_meaning() {
+fn legacy_broker_log_settings_keep_their_meaning() {
     let sized = [("log", "false"), ("log-mib", "16")];
     assert_eq!(read(NATIVE, &sized).unwrap().log_bytes, 0);
     assert_eq!(read(LAMBDA, &sized).unwrap().log_bytes, 16 << 20);
@@ -50,7 +52,7 @@ fn released_spellings_of_the_broker_log_keep_their_meaning() {
 }
 
 #[test]
-fn unknown_variables_get_a_warning_with_the_closest_match() {
+fn unknown_variables_warn_with_closest_match() {
     let names = ["PATH", "DAYFLY_LOG", "DAYFLY_URL", "DAYFLY_SERVICE_HOST", "DAYFLY_TOKEN_KEY", "DAYFLY_XYZZY"];
     assert_eq!(
         unknown_variables(names.map(str::to_owned)),

@@ -12,7 +12,9 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use dayfly_host::Rng;
-use dayfly_host::storage::{BUNDLE_BYTES_MAX, Loaded, Part, Saved, Shelf, Values, WRITES_MAX};
+use dayfly_host::storage::{
+    BUNDLE_BYTES_MAX, BundlePart, KeyValueBackend, KeyValueCheckpoints, LoadedValues, SavedParts, WRITES_MAX,
+};
 use proptest::prelude::*;
 
 type Dots = BTreeMap<(u8, u32), bool>;
@@ -36,8 +38,8 @@ fn encode(dots: &Dots) -> Vec<u8> {
 }
 
 /// Builds the parts that `journal.take` would return for these changes.
-fn delta(dots: &Dots) -> Vec<Part> {
-    let part = |(dot, live): (&(u8, u32), &bool)| Part {
+fn delta(dots: &Dots) -> Vec<BundlePart> {
+    let part = |(dot, live): (&(u8, u32), &bool)| BundlePart {
         key: format!("{:02x}-delta", dot.0),
         chunk: encode(&Dots::from([(*dot, *live)])),
     };
@@ -51,7 +53,7 @@ fn decode(bytes: &[u8]) -> Dots {
 
 /// A model of the component's checkpointed state.
 #[derive(Default)]
-struct Component {
+struct ModelComponent {
     dots: Dots,
     /// The version at which each part last changed, keyed by writer and by whether the part is at
     /// or above `cut`.
@@ -63,43 +65,43 @@ struct Component {
     is_large: bool,
 }
 
-impl Component {
+impl ModelComponent {
     fn join(&mut self, dots: &Dots) {
         for (writer, seq) in join(&mut self.dots, dots) {
             self.changed.insert((writer, seq >= self.cut), self.version);
         }
     }
 
-    fn save(&mut self, since: u64) -> Saved {
+    fn save(&mut self, since: u64) -> SavedParts {
         let mut parts = Vec::new();
         for (&(writer, is_high), _) in self.changed.iter().filter(|(_, at)| since == 0 || **at > since) {
             let all = self.dots.range((writer, 0)..=(writer, u32::MAX)).map(|(dot, live)| (*dot, *live));
             let dots: Dots = all.filter(|(dot, _)| (dot.1 >= self.cut) == is_high).collect();
             if !dots.is_empty() {
-                parts.push(Part { key: format!("{writer:02x}-{}", u8::from(is_high)), chunk: encode(&dots) });
+                parts.push(BundlePart { key: format!("{writer:02x}-{}", u8::from(is_high)), chunk: encode(&dots) });
             }
         }
         if self.is_large && since == 0 {
-            parts.push(Part { key: "large-0".to_owned(), chunk: vec![0; BUNDLE_BYTES_MAX] });
+            parts.push(BundlePart { key: "large-0".to_owned(), chunk: vec![0; BUNDLE_BYTES_MAX] });
         }
         self.version += 1;
-        Saved { version: self.version - 1, parts }
+        SavedParts { version: self.version - 1, parts }
     }
 }
 
 /// A shared mock store. Each operation yields before and after it takes effect. If `fails` is set,
 /// it may fail at either point.
 #[derive(Clone)]
-struct Stored {
+struct MockKeyValueStore {
     values: Rc<RefCell<BTreeMap<String, Vec<u8>>>>,
-    chance: Rc<RefCell<Rng>>,
+    rng: Rc<RefCell<Rng>>,
     fails: bool,
 }
 
 /// A future that yields once, so that other tasks can run.
-struct Turn(bool);
+struct YieldOnce(bool);
 
-impl Future for Turn {
+impl Future for YieldOnce {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<()> {
@@ -107,20 +109,20 @@ impl Future for Turn {
     }
 }
 
-impl Stored {
+impl MockKeyValueStore {
     async fn operate<T>(&self, operate: impl FnOnce(&mut BTreeMap<String, Vec<u8>>) -> T) -> Result<T, String> {
-        Turn(false).await;
-        let fate = if self.fails { self.chance.borrow_mut().below(40) } else { 2 };
-        if fate == 0 {
+        YieldOnce(false).await;
+        let fault = if self.fails { self.rng.borrow_mut().below(40) } else { 2 };
+        if fault == 0 {
             return Err("failed before taking effect".to_owned());
         }
         let done = operate(&mut self.values.borrow_mut());
-        Turn(false).await;
-        if fate == 1 { Err("failed after taking effect".to_owned()) } else { Ok(done) }
+        YieldOnce(false).await;
+        if fault == 1 { Err("failed after taking effect".to_owned()) } else { Ok(done) }
     }
 }
 
-impl Values for Stored {
+impl KeyValueBackend for MockKeyValueStore {
     async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, String> {
         self.operate(|values| values.get(key).cloned()).await
     }
@@ -139,7 +141,7 @@ impl Values for Stored {
 }
 
 /// Polls a future to completion without running other tasks.
-fn at_once<T>(future: impl Future<Output = T>) -> T {
+fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = Box::pin(future);
     loop {
         if let Poll::Ready(done) = future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -149,9 +151,9 @@ fn at_once<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Returns the state that a new instance would load now.
-fn state_of(stored: &Stored) -> Dots {
-    let whole = Stored { fails: false, ..stored.clone() };
-    let loaded = at_once(Shelf::new(whole, "c", "reader").load()).expect("this store works");
+fn state_of(store: &MockKeyValueStore) -> Dots {
+    let whole = MockKeyValueStore { fails: false, ..store.clone() };
+    let loaded = block_on(KeyValueCheckpoints::new(whole, "c", "reader").load()).expect("this store works");
     assert_eq!(loaded.broken, Vec::<String>::new());
     let mut dots = Dots::new();
     for chunk in loaded.parts.iter().chain(&loaded.deltas).map(|(_, chunk)| chunk).chain(&loaded.writes) {
@@ -161,25 +163,25 @@ fn state_of(stored: &Stored) -> Dots {
 }
 
 /// Runs one instance: it loads the state, then writes and checkpoints at random.
-async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
-    let draw = |bound| stored.chance.borrow_mut().below(bound);
-    let shelf = Shelf::new(stored.clone(), "c", &format!("i{number}"));
+async fn live(store: MockKeyValueStore, acknowledged: Rc<RefCell<Dots>>, number: u8) {
+    let draw = |bound| store.rng.borrow_mut().below(bound);
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", &format!("i{number}"));
     let cut = u32::try_from(draw(12)).expect("it is small");
-    let mut component = Component { version: 1, cut, is_large: draw(4) > 0, ..Component::default() };
+    let mut component = ModelComponent { version: 1, cut, is_large: draw(4) > 0, ..ModelComponent::default() };
     let (before, loaded) = loop {
         let before = acknowledged.borrow().clone();
-        match shelf.load().await {
+        match checkpoints.load().await {
             Ok(loaded) => break (before, loaded),
             // Sometimes continue without loading, as an instance may after a long freeze.
-            Err(_) if draw(2) == 0 => break (Dots::new(), Loaded::default()),
+            Err(_) if draw(2) == 0 => break (Dots::new(), LoadedValues::default()),
             Err(_) => {}
         }
     };
     loaded.parts.iter().for_each(|(_, part)| component.join(&decode(part)));
-    shelf.note_version(component.save(u64::MAX).version);
+    checkpoints.note_version(component.save(u64::MAX).version);
     loaded.deltas.iter().for_each(|(_, delta)| component.join(&decode(delta)));
     loaded.writes.iter().for_each(|write| component.join(&decode(write)));
-    assert_eq!(lacks(&component.dots, &before), vec![], "a concurrent compaction hid writes from the load");
+    assert_eq!(missing_dots(&component.dots, &before), vec![], "a concurrent compaction hid writes from the load");
     let mut seq = 0;
     for _ in 0..draw(60) {
         match draw(10) {
@@ -192,19 +194,19 @@ async fn live(stored: Stored, acknowledged: Rc<RefCell<Dots>>, number: u8) {
                     write.insert(live[draw(live.len() as u64) as usize], false);
                 }
                 component.join(&write);
-                if shelf.store_delta(delta(&write)).await.is_ok() {
+                if checkpoints.store_delta(delta(&write)).await.is_ok() {
                     join(&mut acknowledged.borrow_mut(), &write);
                 }
             }
             // Receive a peer's change that is not in the store.
             7 => component
                 .join(&Dots::from([((200 + number % 8, u32::try_from(draw(40)).expect("small")), draw(2) == 0)])),
-            _ => drop(shelf.bundle(|since| component.save(since), |_| Vec::new()).await),
+            _ => drop(checkpoints.bundle(|since| component.save(since), |_| Vec::new()).await),
         }
     }
 }
 
-fn lacks(state: &Dots, acknowledged: &Dots) -> Vec<(u8, u32)> {
+fn missing_dots(state: &Dots, acknowledged: &Dots) -> Vec<(u8, u32)> {
     let has = |(dot, live): (&(u8, u32), &bool)| state.get(dot).is_some_and(|known| *live || !known);
     acknowledged.iter().filter(|(dot, live)| !has((dot, live))).map(|(dot, _)| *dot).collect()
 }
@@ -214,17 +216,17 @@ proptest! {
 
     /// At any moment, a new instance must load every acknowledged write.
     #[test]
-    fn nothing_that_was_acknowledged_is_ever_missing(seed in any::<u64>(), fails in any::<bool>()) {
-        let chance = Rc::new(RefCell::new(Rng::new(seed)));
-        let stored = Stored { values: Rc::default(), chance: Rc::clone(&chance), fails };
+    fn acknowledged_writes_are_never_lost(seed in any::<u64>(), fails in any::<bool>()) {
+        let rng = Rc::new(RefCell::new(Rng::new(seed)));
+        let store = MockKeyValueStore { values: Rc::default(), rng: Rc::clone(&rng), fails };
         let acknowledged = Rc::new(RefCell::new(Dots::new()));
         let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = Vec::new();
-        let mut born = 0;
-        while born < 20 || !tasks.is_empty() {
-            let draw = |bound| chance.borrow_mut().below(bound);
-            if born < 20 && (tasks.is_empty() || (tasks.len() < 4 && draw(20) == 0)) {
-                born += 1;
-                tasks.push(Box::pin(live(stored.clone(), Rc::clone(&acknowledged), born)));
+        let mut started = 0;
+        while started < 20 || !tasks.is_empty() {
+            let draw = |bound| rng.borrow_mut().below(bound);
+            if started < 20 && (tasks.is_empty() || (tasks.len() < 4 && draw(20) == 0)) {
+                started += 1;
+                tasks.push(Box::pin(live(store.clone(), Rc::clone(&acknowledged), started)));
             }
             let index = draw(tasks.len() as u64) as usize;
             let ended = tasks[index].as_mut().poll(&mut Context::from_waker(Waker::noop())).is_ready();
@@ -232,17 +234,17 @@ proptest! {
             if ended || draw(400) == 0 {
                 drop(tasks.swap_remove(index));
             }
-            prop_assert_eq!(lacks(&state_of(&stored), &acknowledged.borrow()), vec![]);
+            prop_assert_eq!(missing_dots(&state_of(&store), &acknowledged.borrow()), vec![]);
         }
     }
 }
 
 #[test]
-fn a_long_life_leaves_few_values_and_little_waste() {
-    let chance = Rc::new(RefCell::new(Rng::new(1)));
-    let stored = Stored { values: Rc::default(), chance, fails: false };
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    let mut component = Component { version: 1, cut: 100, ..Component::default() };
+fn long_run_leaves_few_values_and_little_waste() {
+    let rng = Rc::new(RefCell::new(Rng::new(1)));
+    let store = MockKeyValueStore { values: Rc::default(), rng, fails: false };
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    let mut component = ModelComponent { version: 1, cut: 100, ..ModelComponent::default() };
     let mut bundled = 0;
     for seq in 1..=20_000_u32 {
         // Each write removes its predecessor, except that one in a hundred survives.
@@ -251,67 +253,68 @@ fn a_long_life_leaves_few_values_and_little_waste() {
             write.insert((1, seq - 1), false);
         }
         component.join(&write);
-        at_once(shelf.store_delta(delta(&write))).expect("it is stored");
-        if shelf.has_many_writes() {
-            bundled += at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+        block_on(checkpoints.store_delta(delta(&write))).expect("it is stored");
+        if checkpoints.has_many_writes() {
+            bundled +=
+                block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
         }
     }
     let state: usize = component.dots.len() * 6;
-    let values = stored.values.borrow().clone();
+    let values = store.values.borrow().clone();
     let bytes: usize = values.values().map(Vec::len).sum();
     assert!(values.len() <= WRITES_MAX + 8, "{} values", values.len());
     assert!(bytes <= 3 * state + BUNDLE_BYTES_MAX, "{bytes} bytes for a state of {state}");
     assert!(bundled > state);
-    assert_eq!(state_of(&stored), component.dots);
+    assert_eq!(state_of(&store), component.dots);
 }
 
 #[test]
 fn a_small_state_is_stored_without_outdated_copies() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    let mut component = Component { version: 1, cut: 100, ..Component::default() };
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    let mut component = ModelComponent { version: 1, cut: 100, ..ModelComponent::default() };
     component.join(&(0..10).flat_map(|writer| (1..=200).map(move |seq| ((writer, seq), true))).collect());
     for writer in 0..10 {
         component.join(&Dots::from([((writer, 1), false)]));
-        at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-        let (bytes, state) = (stored.values.borrow().values().map(Vec::len).sum::<usize>(), component.dots.len() * 6);
+        block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+        let (bytes, state) = (store.values.borrow().values().map(Vec::len).sum::<usize>(), component.dots.len() * 6);
         assert!(bytes <= state + state / 16, "{bytes} bytes for a state of {state}");
     }
-    assert_eq!(state_of(&stored), component.dots);
+    assert_eq!(state_of(&store), component.dots);
 }
 
 #[test]
-fn what_the_component_refuses_stays_in_the_store() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
-    written(&Shelf::new(stored.clone(), "c", "newer"), 1);
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    let loaded = at_once(shelf.load()).expect("the store works");
+fn rejected_values_are_preserved() {
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+    store_one_write(&KeyValueCheckpoints::new(store.clone(), "c", "newer"), 1);
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    let loaded = block_on(checkpoints.load()).expect("the store works");
     assert_eq!(loaded.parts.len(), 1);
-    shelf.leave(&loaded.parts[0].0);
-    written(&shelf, 2);
-    assert_eq!(state_of(&stored), Dots::from([((1, 1), true), ((2, 1), true)]));
+    checkpoints.preserve(&loaded.parts[0].0);
+    store_one_write(&checkpoints, 2);
+    assert_eq!(state_of(&store), Dots::from([((1, 1), true), ((2, 1), true)]));
 }
 
 /// Stores a checkpoint that contains one write by `writer`.
-fn written(shelf: &Shelf<Stored>, writer: u8) {
-    let mut component = Component { version: 1, cut: 5, ..Component::default() };
+fn store_one_write(checkpoints: &KeyValueCheckpoints<MockKeyValueStore>, writer: u8) {
+    let mut component = ModelComponent { version: 1, cut: 5, ..ModelComponent::default() };
     component.join(&Dots::from([((writer, 1), true)]));
-    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
 }
 
 #[test]
-fn stores_with_the_narrowest_bounds_take_keys_and_values_and_former_keys_are_replaced() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
-    written(&Shelf::new(stored.clone(), "c", "earlier"), 1);
-    let renamed = stored.values.borrow().iter().map(|(key, value)| (key.replace(':', "/"), value.clone())).collect();
-    *stored.values.borrow_mut() = renamed;
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    let loaded = at_once(shelf.load()).expect("the store works");
+fn legacy_keys_are_replaced_by_portable_keys() {
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+    store_one_write(&KeyValueCheckpoints::new(store.clone(), "c", "earlier"), 1);
+    let renamed = store.values.borrow().iter().map(|(key, value)| (key.replace(':', "/"), value.clone())).collect();
+    *store.values.borrow_mut() = renamed;
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    let loaded = block_on(checkpoints.load()).expect("the store works");
     assert!(loaded.parts.len() + loaded.writes.len() > 0 && loaded.broken.is_empty(), "legacy keys must be loaded");
-    let mut component = Component { version: 1, cut: 5, ..Component::default() };
+    let mut component = ModelComponent { version: 1, cut: 5, ..ModelComponent::default() };
     component.join(&Dots::from([((1, 1), true), ((2, 1), true)]));
-    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-    for key in stored.values.borrow().keys() {
+    block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    for key in store.values.borrow().keys() {
         // Azure Cosmos DB rejects these characters in an id.
         assert!(!key.contains(['/', '\\', '?', '#']), "{key}");
         // DynamoDB limits an item, including its key, to 400 KB.
@@ -320,68 +323,68 @@ fn stores_with_the_narrowest_bounds_take_keys_and_values_and_former_keys_are_rep
 }
 
 #[test]
-fn what_is_of_others_in_the_same_store_is_left_alone() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+fn foreign_and_corrupt_values_are_preserved() {
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let foreign = [("dayfly/c", "x"), ("dayfly/c/other/1", "x"), ("dayfly/cc/state/1", "x"), ("app", "x")];
     for (key, value) in foreign {
-        stored.values.borrow_mut().insert(key.to_owned(), value.as_bytes().to_vec());
+        store.values.borrow_mut().insert(key.to_owned(), value.as_bytes().to_vec());
     }
-    stored.values.borrow_mut().insert("dayfly/c/state/odd".to_owned(), vec![9]);
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    let loaded = at_once(shelf.load()).expect("the store works");
+    store.values.borrow_mut().insert("dayfly/c/state/odd".to_owned(), vec![9]);
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    let loaded = block_on(checkpoints.load()).expect("the store works");
     assert_eq!((loaded.parts.len(), loaded.writes.len(), loaded.broken), (0, 0, vec!["dayfly/c/state/odd".to_owned()]));
-    let mut component = Component { version: 1, cut: 5, ..Component::default() };
+    let mut component = ModelComponent { version: 1, cut: 5, ..ModelComponent::default() };
     component.join(&Dots::from([((1, 1), true)]));
-    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-    assert_eq!(stored.values.borrow().len(), foreign.len() + 2, "undecodable values must be kept");
+    block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    assert_eq!(store.values.borrow().len(), foreign.len() + 2, "undecodable values must be kept");
 }
 
 #[test]
-fn a_bundle_that_names_a_forgotten_writer_is_replaced() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    let mut component = Component { version: 1, cut: 5, ..Component::default() };
+fn bundle_with_retired_writer_is_replaced() {
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    let mut component = ModelComponent { version: 1, cut: 5, ..ModelComponent::default() };
     component.join(&Dots::from([((1, 1), true), ((2, 1), true)]));
-    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
     component.dots.remove(&(1, 1));
     let retired = |named: &[String]| named.iter().filter(|writer| *writer == "01").cloned().collect();
-    assert!(shelf.has_retired(retired));
-    at_once(shelf.bundle(|since| component.save(since), retired)).expect("it is bundled");
-    assert!(!shelf.has_retired(retired));
-    assert_eq!(state_of(&stored), Dots::from([((2, 1), true)]));
+    assert!(checkpoints.has_retired(retired));
+    block_on(checkpoints.bundle(|since| component.save(since), retired)).expect("it is bundled");
+    assert!(!checkpoints.has_retired(retired));
+    assert_eq!(state_of(&store), Dots::from([((2, 1), true)]));
 }
 
 #[test]
-fn frames_stored_by_an_earlier_version_are_loaded_and_replaced() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+fn legacy_write_frames_are_loaded_and_replaced() {
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let (key, write) = ("dayfly:c:write:earlier-0", Dots::from([((1, 1), true)]));
-    stored.values.borrow_mut().insert(key.to_owned(), encode(&write));
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    assert_eq!(at_once(shelf.load()).expect("the store works").writes, [encode(&write)]);
-    let mut component = Component { version: 1, cut: 5, ..Component::default() };
+    store.values.borrow_mut().insert(key.to_owned(), encode(&write));
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    assert_eq!(block_on(checkpoints.load()).expect("the store works").writes, [encode(&write)]);
+    let mut component = ModelComponent { version: 1, cut: 5, ..ModelComponent::default() };
     component.join(&write);
-    at_once(shelf.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
-    assert!(!stored.values.borrow().contains_key(key));
-    assert_eq!(state_of(&stored), write);
+    block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
+    assert!(!store.values.borrow().contains_key(key));
+    assert_eq!(state_of(&store), write);
 }
 
 #[test]
-fn small_writers_leave_few_values_and_do_not_rewrite_large_ones() {
-    let stored = Stored { values: Rc::default(), chance: Rc::new(RefCell::new(Rng::new(1))), fails: false };
-    let shelf = Shelf::new(stored.clone(), "c", "i");
-    let part = |key: String, bytes| Part { key, chunk: vec![0; bytes] };
+fn small_writers_do_not_rewrite_large_ones() {
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+    let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
+    let part = |key: String, bytes| BundlePart { key, chunk: vec![0; bytes] };
     // Each writer's small second part ends up in a separate value, between two full ones.
     let large = |writer| [part(format!("a{writer}-0"), BUNDLE_BYTES_MAX), part(format!("a{writer}-1"), 45_000)];
-    let mut parts: Vec<Part> = (0..20).flat_map(large).collect();
-    let checkpoint = |parts: &[Part]| {
-        let save = |since| Saved { version: parts.len() as u64, parts: parts[since as usize..].to_vec() };
-        at_once(shelf.bundle(save, |_| Vec::new())).expect("it is bundled")
+    let mut parts: Vec<BundlePart> = (0..20).flat_map(large).collect();
+    let checkpoint = |parts: &[BundlePart]| {
+        let save = |since| SavedParts { version: parts.len() as u64, parts: parts[since as usize..].to_vec() };
+        block_on(checkpoints.bundle(save, |_| Vec::new())).expect("it is bundled")
     };
     checkpoint(&parts);
     for writer in 0..100 {
         parts.push(part(format!("b{writer}-0"), 100));
         assert!(checkpoint(&parts) < 12_000, "with writer {writer}");
-        assert!(stored.values.borrow().len() <= 40 + 7, "with writer {writer}");
+        assert!(store.values.borrow().len() <= 40 + 7, "with writer {writer}");
     }
-    assert_eq!(at_once(shelf.load()).expect("the store works").parts.len(), parts.len());
+    assert_eq!(block_on(checkpoints.load()).expect("the store works").parts.len(), parts.len());
 }

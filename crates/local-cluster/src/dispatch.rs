@@ -14,21 +14,21 @@ use dayfly_engine::{InvokeError, Replica, Watched};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::found::FOUNDING_QUIET;
-use super::platform::{Asker, LocalPlatform, Region, Settings, State, Turn};
-use super::slot::Slot;
-use dayfly_server::Refusal;
+use super::platform::{LocalClusterSettings, LocalPlatform, LocalPlatformState, QueuedRequest, Region, ReplicaPermit};
+use super::slot::ReplicaSlot;
+use super::startup::STARTUP_NOTICE_DELAY;
+use dayfly_server::HttpServerError;
 
 const QUEUE_WAIT: Duration = Duration::from_secs(10);
 
 /// A request's position in the dispatch queue. Dropping it removes the request from the queue.
-struct Place<'a> {
+struct QueueTicket<'a> {
     platform: &'a LocalPlatform,
     number: u64,
-    told: oneshot::Receiver<Result<Turn, Refusal>>,
+    receiver: oneshot::Receiver<Result<ReplicaPermit, HttpServerError>>,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueueTicket<'_> {
     fn drop(&mut self) {
         self.platform.lock().queue.remove(&self.number);
     }
@@ -36,11 +36,11 @@ impl Drop for Place<'_> {
 
 impl LocalPlatform {
     /// Sends a request to the named replica, or to any. It waits in the queue if all are busy.
-    pub async fn invoke(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Response, Refusal> {
+    pub async fn invoke(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Response, HttpServerError> {
         let deadline = Instant::now() + QUEUE_WAIT;
         loop {
-            let turn = self.turn(name, deadline).await?;
-            match (turn.replica.invoke(request.clone()).await, name) {
+            let permit = self.acquire_permit(name, deadline).await?;
+            match (permit.replica.invoke(request.clone()).await, name) {
                 (Ok(response), _) => {
                     self.traffic.count(&request, &response);
                     return Ok(response);
@@ -49,71 +49,77 @@ impl LocalPlatform {
                 // The replica stopped before it accepted the request, so retry on another one.
                 (Err(InvokeError::NotTaken), None) if Instant::now() < deadline => {}
                 (Err(InvokeError::NotTaken), None) => {
-                    return Err(Refusal::NoReplica("the replicas stopped before accepting the request".to_owned()));
+                    return Err(HttpServerError::NoReplica(
+                        "the replicas stopped before accepting the request".to_owned(),
+                    ));
                 }
-                (Err(InvokeError::InDoubt), _) => return Err(Refusal::InDoubt),
+                (Err(InvokeError::InDoubt), _) => return Err(HttpServerError::InDoubt),
             }
         }
     }
 
     /// Starts a watch on the named replica, or on any. It holds a permit only during setup.
-    pub async fn watch(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Watched, Refusal> {
-        let turn = self.turn(name, Instant::now() + QUEUE_WAIT).await?;
-        let ended = |_| Refusal::NoReplica("the replica stopped before accepting the request".to_owned());
-        turn.replica.watch_read(request).await.map_err(ended)
+    pub async fn watch(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Watched, HttpServerError> {
+        let permit = self.acquire_permit(name, Instant::now() + QUEUE_WAIT).await?;
+        let ended = |_| HttpServerError::NoReplica("the replica stopped before accepting the request".to_owned());
+        permit.replica.watch_read(request).await.map_err(ended)
     }
 
-    async fn turn(self: &Arc<Self>, name: Option<&str>, deadline: Instant) -> Result<Turn, Refusal> {
-        let mut place = self.queue_up(name)?;
+    async fn acquire_permit(
+        self: &Arc<Self>,
+        name: Option<&str>,
+        deadline: Instant,
+    ) -> Result<ReplicaPermit, HttpServerError> {
+        let mut ticket = self.enqueue(name)?;
         self.dispatch();
-        if name.is_none() && self.lock().is_too_long_for(place.number, &self.settings) {
-            return Err(Refusal::NoReplica("all replicas are busy and the request backlog is full".to_owned()));
+        if name.is_none() && self.lock().is_backlog_exceeded(ticket.number, &self.settings) {
+            return Err(HttpServerError::NoReplica("all replicas are busy and the request backlog is full".to_owned()));
         }
         // Loading stored state can take long, so fail early while the first replica is starting.
-        let until = self.founding_since().map_or(deadline, |since| deadline.min(since + FOUNDING_QUIET));
-        match timeout_at(until, &mut place.told).await {
-            Ok(Ok(told)) => told,
-            Ok(Err(_)) => Err(name.filter(|_| !self.lock().closed).map_or_else(ending, gone)),
-            Err(_) => Err(Refusal::NoReplica(match name {
-                _ if self.founding_since().is_some() => self.founding_reason().to_owned(),
+        let until = self.starting_since().map_or(deadline, |since| deadline.min(since + STARTUP_NOTICE_DELAY));
+        match timeout_at(until, &mut ticket.receiver).await {
+            Ok(Ok(granted)) => granted,
+            Ok(Err(_)) => Err(name.filter(|_| !self.lock().closed).map_or_else(shutting_down, gone)),
+            Err(_) => Err(HttpServerError::NoReplica(match name {
+                _ if self.starting_since().is_some() => self.starting_reason().to_owned(),
                 Some(name) => format!("the replica {name} is busy"),
                 None => "all replicas are busy".to_owned(),
             })),
         }
     }
 
-    fn queue_up(&self, name: Option<&str>) -> Result<Place<'_>, Refusal> {
-        let (tell, told) = oneshot::channel();
+    fn enqueue(&self, name: Option<&str>) -> Result<QueueTicket<'_>, HttpServerError> {
+        let (sender, receiver) = oneshot::channel();
         let mut state = self.lock();
         if state.closed {
-            return Err(ending());
+            return Err(shutting_down());
         }
         if let Some(name) = name
-            && state.slots.get(name).is_none_or(|slot| slot.verdict.is_some())
+            && state.slots.get(name).is_none_or(|slot| slot.kill_reason.is_some())
         {
             return Err(gone(name));
         }
-        state.places += 1;
-        let number = state.places;
-        state.queue.insert(number, Asker { name: name.map(str::to_owned), tell });
-        Ok(Place { platform: self, number, told })
+        state.last_ticket += 1;
+        let number = state.last_ticket;
+        state.queue.insert(number, QueuedRequest { name: name.map(str::to_owned), sender });
+        Ok(QueueTicket { platform: self, number, receiver })
     }
 
     /// Assigns free replicas to queued requests in FIFO order, and starts more replicas if needed.
     /// Call this after any change that may allow an assignment.
     pub(crate) fn dispatch(self: &Arc<Self>) {
-        let (handed, starts) = {
+        let (assigned, starts) = {
             let mut state = self.lock();
             if state.closed {
                 return;
             }
-            let handed = state.hand_out(self.settings.concurrency);
-            (handed, self.begin_for_queue(&mut state))
+            let assigned = state.assign_replicas(self.settings.concurrency);
+            (assigned, self.begin_for_queue(&mut state))
         };
-        for (asker, replica) in handed {
+        for (waiter, replica) in assigned {
             // If the waiter has just gone, the permit is dropped here and passes to the next
             // request.
-            drop(asker.tell.send(Ok(Turn { platform: Arc::clone(self), replica })));
+            drop(waiter.sender.send(Ok(ReplicaPermit { platform: Arc::clone(self), replica })));
         }
         for start in starts {
             let platform = Arc::clone(self);
@@ -121,7 +127,7 @@ impl LocalPlatform {
                 // Each failed start rejects one waiting request, so the retries are bounded.
                 if let Err(error) = start.run().await {
                     let first = platform.lock().first_for_any();
-                    first.into_iter().for_each(|asker| asker.refuse(Refusal::NoReplica(error.to_string())));
+                    first.into_iter().for_each(|waiter| waiter.reject(HttpServerError::NoReplica(error.to_string())));
                     platform.dispatch();
                 }
             });
@@ -129,45 +135,45 @@ impl LocalPlatform {
     }
 
     /// Returns the region that is furthest below its target replica count.
-    pub(crate) fn barest_region(&self, state: &State) -> usize {
+    pub(crate) fn neediest_region(&self, state: &LocalPlatformState) -> usize {
         let regions = self.settings.regions.iter().enumerate();
-        let lack = |(region, Region { number, .. }): (usize, &Region)| {
+        let deficit = |(region, Region { number, .. }): (usize, &Region)| {
             let alive = state.slots.values().filter(|slot| slot.region == region).count() + state.starting[region];
             (*number as i64 - alive as i64, region)
         };
-        regions.map(lack).max().map_or(0, |(_, region)| region)
+        regions.map(deficit).max().map_or(0, |(_, region)| region)
     }
 }
 
-impl State {
+impl LocalPlatformState {
     /// Dequeues the requests that can get a replica now, and counts them against that replica's
     /// concurrency limit.
-    fn hand_out(&mut self, concurrency: usize) -> Vec<(Asker, Replica)> {
-        let mut handed = Vec::new();
+    fn assign_replicas(&mut self, concurrency: usize) -> Vec<(QueuedRequest, Replica)> {
+        let mut assigned = Vec::new();
         let mut any_is_left = true;
         let mut next = 0;
         while !self.free.is_empty()
-            && let Some((number, asker)) = self.queue.range(next..).next()
+            && let Some((number, waiter)) = self.queue.range(next..).next()
         {
             let number = *number;
             next = number + 1;
-            let place = match &asker.name {
+            let free_key = match &waiter.name {
                 Some(name) => self.slots.get(name).map(|slot| slot.used).filter(|used| self.free.contains_key(used)),
-                None if any_is_left => self.best(),
+                None if any_is_left => self.choose_replica(),
                 None => None,
             };
-            any_is_left &= asker.name.is_some() || place.is_some();
-            let Some(used) = place else { continue };
+            any_is_left &= waiter.name.is_some() || free_key.is_some();
+            let Some(used) = free_key else { continue };
             let slot = self.free.get(&used).and_then(|name| self.slots.get_mut(name));
-            if let (Some(slot), Some(asker)) = (slot, self.queue.remove(&number)) {
-                slot.under_way += 1;
-                handed.push((asker, slot.replica.clone()));
-                if slot.under_way >= concurrency {
+            if let (Some(slot), Some(waiter)) = (slot, self.queue.remove(&number)) {
+                slot.in_flight += 1;
+                assigned.push((waiter, slot.replica.clone()));
+                if slot.in_flight >= concurrency {
                     self.free.remove(&used);
                 }
             }
         }
-        handed
+        assigned
     }
 
     /// Chooses a replica for a request that names none, and returns its key in `free`.
@@ -175,28 +181,32 @@ impl State {
     /// Prefers the most recently used complete replica, and an awake one over a frozen one. A
     /// bootstrapping replica would report existing keys as missing, so it is only chosen if no
     /// complete replica is alive.
-    fn best(&self) -> Option<i64> {
-        let (mut frozen, mut unfilled, mut unfilled_frozen) = (None, None, None);
+    fn choose_replica(&self) -> Option<i64> {
+        let (mut frozen, mut bootstrapping, mut bootstrapping_frozen) = (None, None, None);
         for (used, name) in self.free.iter().rev() {
             let Some(slot) = self.slots.get(name) else { continue };
             let kind = match (slot.is_complete(), slot.is_awake()) {
                 (true, true) => return Some(*used),
                 (true, false) => &mut frozen,
-                (false, true) => &mut unfilled,
-                (false, false) => &mut unfilled_frozen,
+                (false, true) => &mut bootstrapping,
+                (false, false) => &mut bootstrapping_frozen,
             };
             kind.get_or_insert(*used);
         }
-        let is_complete = |slot: &Slot| slot.verdict.is_none() && slot.is_complete();
-        if frozen.is_some() || self.slots.values().any(is_complete) { frozen } else { unfilled.or(unfilled_frozen) }
+        let is_complete = |slot: &ReplicaSlot| slot.kill_reason.is_none() && slot.is_complete();
+        if frozen.is_some() || self.slots.values().any(is_complete) {
+            frozen
+        } else {
+            bootstrapping.or(bootstrapping_frozen)
+        }
     }
 
     /// Returns a permit and marks the replica as most recently used, unless it has stopped.
     pub(crate) fn release(&mut self, name: &str) {
-        let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.verdict.is_none() && !slot.has_ended()) else {
+        let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.kill_reason.is_none() && !slot.has_ended()) else {
             return;
         };
-        slot.under_way -= 1;
+        slot.in_flight -= 1;
         self.free.remove(&slot.used);
         self.uses += 1;
         slot.used = self.uses;
@@ -204,29 +214,29 @@ impl State {
     }
 
     pub(crate) fn waiting_for_any(&self) -> usize {
-        self.queue.values().filter(|asker| asker.name.is_none()).count()
+        self.queue.values().filter(|waiter| waiter.name.is_none()).count()
     }
 
-    fn first_for_any(&mut self) -> Option<Asker> {
-        let number = *self.queue.iter().find(|(_, asker)| asker.name.is_none())?.0;
+    fn first_for_any(&mut self) -> Option<QueuedRequest> {
+        let number = *self.queue.iter().find(|(_, waiter)| waiter.name.is_none())?.0;
         self.queue.remove(&number)
     }
 
     /// Returns whether this request is still queued and the backlog exceeds its limit. Requests
     /// that the starting replicas will absorb do not count.
-    fn is_too_long_for(&self, number: u64, settings: &Settings) -> bool {
+    fn is_backlog_exceeded(&self, number: u64, settings: &LocalClusterSettings) -> bool {
         self.queue.len() > settings.queue_max
             && self.queue.contains_key(&number)
-            && self.waiting_for_any() > settings.queue_max + self.coming() * settings.concurrency
+            && self.waiting_for_any() > settings.queue_max + self.pending_replicas() * settings.concurrency
     }
 }
 
-pub fn gone(name: &str) -> Refusal {
-    Refusal::NoReplica(format!("there is no replica named {name} in this process"))
+pub fn gone(name: &str) -> HttpServerError {
+    HttpServerError::NoReplica(format!("there is no replica named {name} in this process"))
 }
 
-pub fn ending() -> Refusal {
-    Refusal::NoReplica("the cluster is shutting down".to_owned())
+pub fn shutting_down() -> HttpServerError {
+    HttpServerError::NoReplica("the cluster is shutting down".to_owned())
 }
 
 #[cfg(test)]
@@ -234,33 +244,37 @@ mod tests {
     use std::pin::{Pin, pin};
     use std::task::Poll;
 
-    use dayfly_engine::{Bus, BusConfig, Lease, Limits, ReplicaOptions, Runtime, usual_config};
+    use dayfly_engine::{Bus, BusConfig, Lease, Limits, ReplicaOptions, Runtime, default_config};
     use dayfly_test_support::poll::TIMEOUT;
 
     use super::*;
-    use crate::platform::Mortality;
+    use crate::platform::KillPolicy;
 
-    async fn founded(concurrency: usize, replicas_max: usize, mortality: Option<Mortality>) -> Arc<LocalPlatform> {
-        let mut options = ReplicaOptions::standing(usual_config("local"));
+    async fn start_platform(
+        concurrency: usize,
+        replicas_max: usize,
+        mortality: Option<KillPolicy>,
+    ) -> Arc<LocalPlatform> {
+        let mut options = ReplicaOptions::standing(default_config("local"));
         if mortality.is_some() {
             options.lease = Lease::Invoked { awake_ms: 1_000, quiet_ms: Some(100) };
         }
-        let settings = Settings {
+        let settings = LocalClusterSettings {
             options,
             regions: vec![Region { name: "local".to_owned(), number: 1 }],
-            founds: true,
-            name_mark: String::new(),
+            is_new_cluster: true,
+            name_tag: String::new(),
             concurrency,
-            mortality,
+            kill_policy: mortality,
             replicas_max,
             queue_max: 100,
             seed: 1,
-            estate: None,
+            data_directory: None,
         };
         let runtime = Runtime::new(dayfly_embed::COMPONENT, Limits::default()).expect("it compiles");
         let broker = Arc::new(Bus::new(BusConfig::default()));
         let platform = LocalPlatform::new(runtime, broker, tokio::runtime::Handle::current(), settings);
-        platform.found().await.expect("they start");
+        platform.start_cluster().await.expect("they start");
         platform
     }
 
@@ -275,55 +289,59 @@ mod tests {
     }
 
     /// Polls the future once and returns whether it completed.
-    async fn is_done<T>(mut asked: Pin<&mut impl Future<Output = T>>) -> bool {
-        std::future::poll_fn(|cx| Poll::Ready(asked.as_mut().poll(cx).is_ready())).await
+    async fn is_done<T>(mut pending: Pin<&mut impl Future<Output = T>>) -> bool {
+        std::future::poll_fn(|cx| Poll::Ready(pending.as_mut().poll(cx).is_ready())).await
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_turn_that_its_request_does_not_live_to_use_goes_to_the_next() {
-        let platform = founded(1, 1, None).await;
-        let late = Instant::now() + TIMEOUT;
+    async fn unused_permit_passes_to_next_request() {
+        let platform = start_platform(1, 1, None).await;
+        let deadline = Instant::now() + TIMEOUT;
         for name in [None, Some("local-1")] {
-            let turn = platform.turn(name, late).await.expect("no other request is queued");
-            let mut second = Box::pin(platform.turn(None, late));
-            let mut third = pin!(platform.turn(name, late));
+            let permit = platform.acquire_permit(name, deadline).await.expect("no other request is queued");
+            let mut second = Box::pin(platform.acquire_permit(None, deadline));
+            let mut third = pin!(platform.acquire_permit(name, deadline));
             assert!(!is_done(second.as_mut()).await && !is_done(third.as_mut()).await);
             // The second request receives the permit, but is dropped before it is polled again.
-            drop(turn);
+            drop(permit);
             drop(second);
-            assert!(timeout_at(late, third).await.is_ok_and(|turn| turn.is_ok()));
+            assert!(timeout_at(deadline, third).await.is_ok_and(|permit| permit.is_ok()));
         }
         assert!(platform.lock().queue.is_empty() && platform.lock().free.len() == 1);
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_request_that_is_dropped_anywhere_keeps_nothing() {
-        let platform = founded(2, 2, Some(Mortality { idle: TIMEOUT, mean_life: None })).await;
-        for looks in 0..12 {
+    async fn dropped_request_leaks_no_permit() {
+        let platform = start_platform(2, 2, Some(KillPolicy { idle: TIMEOUT, mean_life: None })).await;
+        for polls in 0..12 {
             for name in [None, Some("local-1")] {
-                let mut asked: Vec<_> = (0..4).map(|_| Box::pin(platform.invoke(name, write()))).collect();
-                for _ in 0..looks {
-                    for asked in &mut asked {
-                        if is_done(asked.as_mut()).await {
-                            *asked = Box::pin(platform.invoke(name, write()));
+                let mut pending: Vec<_> = (0..4).map(|_| Box::pin(platform.invoke(name, write()))).collect();
+                for _ in 0..polls {
+                    for pending in &mut pending {
+                        if is_done(pending.as_mut()).await {
+                            *pending = Box::pin(platform.invoke(name, write()));
                         }
                     }
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
-                drop(asked);
+                drop(pending);
                 assert!(platform.lock().queue.is_empty());
-                let answer = tokio::time::timeout(TIMEOUT, platform.invoke(name, write())).await;
-                assert_eq!(answer.map(|answer| answer.map(|answer| answer.status)), Ok(Ok(200)), "{looks} polls");
+                let response = tokio::time::timeout(TIMEOUT, platform.invoke(name, write())).await;
+                assert_eq!(
+                    response.map(|response| response.map(|response| response.status)),
+                    Ok(Ok(200)),
+                    "{polls} polls"
+                );
             }
         }
         // Wait for any replica that is still starting on behalf of a dropped request.
-        let late = Instant::now() + TIMEOUT;
-        while platform.lock().coming() > 0 {
-            assert!(Instant::now() < late);
+        let deadline = Instant::now() + TIMEOUT;
+        while platform.lock().pending_replicas() > 0 {
+            assert!(Instant::now() < deadline);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         let state = platform.lock();
         assert_eq!(state.free.len(), state.slots.len());
-        assert!(state.slots.values().all(|slot| slot.under_way == 0));
+        assert!(state.slots.values().all(|slot| slot.in_flight == 0));
     }
 }

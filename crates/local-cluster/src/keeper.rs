@@ -5,11 +5,11 @@
 //! how long each has been frozen, and the `GET /v1/status` of the awake ones. Its rules are:
 //!
 //! 1. A region below its target gets new replicas, which stay awake until they are complete.
-//! 2. [`Policy::awake_min`] complete replicas are always awake, as bootstrap sources.
+//! 2. [`LocalKeeperPolicy::awake_min`] complete replicas are always awake, as bootstrap sources.
 //! 3. Frozen replicas are woken in turn, so they drain their inboxes and are not reclaimed.
 //! 4. An old replica is no longer woken once others are complete, so the platform reclaims it.
 //!
-//! Rule 3 takes the longest-frozen replica first, and reaches each within [`Policy::wake_within`].
+//! Rule 3 takes the longest-frozen replica first, and reaches each within [`LocalKeeperPolicy::wake_within`].
 //! The database survives as long as one complete replica does, whether awake or frozen.
 
 use std::collections::BTreeSet;
@@ -20,12 +20,12 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::census::Entry;
 use super::platform::LocalPlatform;
+use super::stats::RosterEntry;
 
 /// How a keeper maintains an ephemeral cluster.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Policy {
+pub struct LocalKeeperPolicy {
     /// The approximate interval at which each frozen replica is woken.
     pub wake_within: Duration,
     /// The minimum number of complete replicas to keep awake.
@@ -34,17 +34,17 @@ pub struct Policy {
     pub renew_age: Duration,
 }
 
-const LOOK: Duration = Duration::from_millis(250);
+const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time for which a bootstrapping replica is kept awake.
-const FILL_MAX: Duration = Duration::from_secs(60);
+const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
 /// At most one in this many of a region's replicas is retired at a time.
 const RENEWED_AT_ONCE: usize = 4;
 
 /// Starts and wakes replicas, so that the database outlives each of them.
-pub struct Keeper {
+pub struct LocalKeeper {
     platform: Arc<LocalPlatform>,
     /// The wake policy. With `None`, the keeper only replaces lost replicas.
-    policy: Option<Policy>,
+    policy: Option<LocalKeeperPolicy>,
     /// The replicas that have reported being complete.
     complete: BTreeSet<String>,
     /// The replicas that are no longer woken, so that they get reclaimed.
@@ -54,9 +54,9 @@ pub struct Keeper {
     last_round: Instant,
 }
 
-impl Keeper {
+impl LocalKeeper {
     /// Creates a keeper. Only ephemeral clusters have a policy.
-    pub fn new(platform: Arc<LocalPlatform>, policy: Option<Policy>) -> Self {
+    pub fn new(platform: Arc<LocalPlatform>, policy: Option<LocalKeeperPolicy>) -> Self {
         let due = vec![0.0; platform.settings.regions.len()];
         Self { platform, policy, complete: BTreeSet::new(), retired: BTreeSet::new(), due, last_round: Instant::now() }
     }
@@ -65,7 +65,7 @@ impl Keeper {
     pub async fn keep(mut self) {
         loop {
             tokio::select! {
-                () = tokio::time::sleep(LOOK) => {}
+                () = tokio::time::sleep(ROUND_INTERVAL) => {}
                 () = self.platform.changed.notified() => {}
             }
             self.round().await;
@@ -77,9 +77,9 @@ impl Keeper {
         if let Some(policy) = self.policy {
             self.complete
                 .extend(self.platform.statuses().await.into_iter().filter(|(_, s)| s.complete).map(|(name, _)| name));
-            let lives = |name: &String| roster.iter().any(|entry| entry.name == *name);
-            self.complete.retain(lives);
-            self.retired.retain(lives);
+            let is_alive = |name: &String| roster.iter().any(|entry| entry.name == *name);
+            self.complete.retain(is_alive);
+            self.retired.retain(is_alive);
             self.retire(&roster, policy);
             self.wake(&roster, policy).await;
         }
@@ -87,7 +87,7 @@ impl Keeper {
     }
 
     /// Retires the oldest replica of each region if enough others are complete (rule 4).
-    fn retire(&mut self, roster: &[Entry], policy: Policy) {
+    fn retire(&mut self, roster: &[RosterEntry], policy: LocalKeeperPolicy) {
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let here = || roster.iter().filter(move |entry| entry.region == region);
             let retired = here().filter(|entry| self.retired.contains(&entry.name)).count();
@@ -104,19 +104,19 @@ impl Keeper {
 
     /// Wakes bootstrapping replicas, enough complete ones, and those whose turn has come (rules 1
     /// to 3).
-    async fn wake(&mut self, roster: &[Entry], policy: Policy) {
+    async fn wake(&mut self, roster: &[RosterEntry], policy: LocalKeeperPolicy) {
         let mut wake: BTreeSet<&str> = BTreeSet::new();
         let kept = || roster.iter().filter(|entry| !self.retired.contains(&entry.name));
         for entry in kept() {
-            let incomplete = !self.complete.contains(&entry.name) && entry.age < FILL_MAX;
+            let incomplete = !self.complete.contains(&entry.name) && entry.age < BOOTSTRAP_MAX;
             if incomplete && entry.frozen_for.is_some() {
                 wake.insert(&entry.name);
             }
         }
-        let is_complete = |entry: &&Entry| self.complete.contains(&entry.name);
+        let is_complete = |entry: &&RosterEntry| self.complete.contains(&entry.name);
         // Retired replicas count too, since they can serve a bootstrap while they are awake.
         let awake = roster.iter().filter(is_complete).filter(|entry| entry.frozen_for.is_none()).count();
-        let longest_frozen = |mut entries: Vec<&'_ Entry>| -> Vec<String> {
+        let longest_frozen = |mut entries: Vec<&'_ RosterEntry>| -> Vec<String> {
             entries.retain(|entry| entry.frozen_for.is_some());
             entries.sort_by_key(|entry| std::cmp::Reverse(entry.frozen_for));
             entries.into_iter().map(|entry| entry.name.clone()).collect()
@@ -127,9 +127,9 @@ impl Keeper {
         // As a last resort, wake any replica, even a retired one, so that new replicas can
         // bootstrap.
         if awake == 0 && chosen.is_empty() {
-            let complete: Vec<&Entry> = roster.iter().filter(is_complete).collect();
-            let able = if complete.is_empty() { roster.iter().collect() } else { complete };
-            chosen.extend(longest_frozen(able).into_iter().take(1));
+            let complete: Vec<&RosterEntry> = roster.iter().filter(is_complete).collect();
+            let candidates = if complete.is_empty() { roster.iter().collect() } else { complete };
+            chosen.extend(longest_frozen(candidates).into_iter().take(1));
         }
         let passed = std::mem::replace(&mut self.last_round, Instant::now()).elapsed();
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
@@ -152,9 +152,9 @@ impl Keeper {
 
     /// Starts replicas in regions below their target (rule 1). Starts run in the background, and a
     /// failed one is retried in the next round.
-    fn start_missing(&self, roster: &[Entry]) {
+    fn start_missing(&self, roster: &[RosterEntry]) {
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
-            let stays = |entry: &&Entry| !entry.is_overdue && !self.retired.contains(&entry.name);
+            let stays = |entry: &&RosterEntry| !entry.is_overdue && !self.retired.contains(&entry.name);
             let here = roster.iter().filter(|entry| entry.region == region).filter(stays);
             let missing = wanted.number.saturating_sub(here.count() + self.platform.lock().starting[region]);
             for _ in 0..missing {

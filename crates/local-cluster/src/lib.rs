@@ -1,24 +1,24 @@
 //! The cluster behind `dayfly up`: many replicas in one process, started, frozen and killed as a
 //! serverless platform would do it.
 //!
-//! [`LocalPlatform`] owns the replicas and dispatches requests to them. [`Keeper`] keeps enough of
-//! them alive, [`Estate`] manages their data directories, and [`Reporter`] prints the status line.
+//! [`LocalPlatform`] owns the replicas and dispatches requests to them. [`LocalKeeper`] keeps enough of
+//! them alive, [`ClusterDataDirectory`] manages their data directories, and [`StatusLinePrinter`] prints the status line.
 
-mod census;
+mod backend;
+mod data_directory;
 mod dispatch;
-mod end;
-mod estate;
-mod found;
-mod house;
 mod keeper;
 mod platform;
 mod report;
 mod slot;
+mod startup;
+mod stats;
+mod termination;
 mod waking;
 
-pub use estate::{Estate, replicas_in};
-pub use found::FOUNDING_QUIET;
-pub use house::Platforms;
-pub use keeper::{Keeper, Policy};
-pub use platform::{LocalPlatform, Mortality, Region, Settings};
-pub use report::Reporter;
+pub use backend::LocalClusterBackend;
+pub use data_directory::{ClusterDataDirectory, replicas_in};
+pub use keeper::{LocalKeeper, LocalKeeperPolicy};
+pub use platform::{KillPolicy, LocalClusterSettings, LocalPlatform, Region};
+pub use report::StatusLinePrinter;
+pub use startup::STARTUP_NOTICE_DELAY;

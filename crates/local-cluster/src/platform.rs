@@ -7,35 +7,35 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use dayfly_engine::world::system_now_ms;
-use dayfly_engine::{Broker, Chance, Ended, Lease, Phase, Replica, ReplicaOptions, Report, Runtime, Vault};
-use dayfly_server::Refusal;
-use dayfly_server::metrics::{self, Answers, Status};
+use dayfly_engine::{Broker, CheckpointStore, Ended, Lease, Phase, Replica, ReplicaOptions, Report, Rng, Runtime};
+use dayfly_server::HttpServerError;
+use dayfly_server::metrics::{self, ResponseCounts, StatusMetrics};
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tracing::{error, warn};
 
-use super::census::{Census, Entry, Traffic};
-use super::estate::Estate;
-use super::slot::{Slot, Verdict};
+use super::data_directory::ClusterDataDirectory;
+use super::slot::{KillReason, ReplicaSlot};
+use super::stats::{ClientTrafficCounters, ClusterStats, RosterEntry};
 
 /// The configuration of a local cluster.
 #[derive(Clone)]
-pub struct Settings {
+pub struct LocalClusterSettings {
     /// The options common to all replicas. The name, region and zone are set per replica.
     pub options: ReplicaOptions,
     /// The regions that the replicas are labeled with.
     pub regions: Vec<Region>,
     /// Whether the cluster is known to be new, so that the first replica can skip bootstrapping.
-    pub founds: bool,
+    pub is_new_cluster: bool,
     /// A possibly empty tag before the number in each replica name, which keeps names unique on a
     /// shared broker.
-    pub name_mark: String,
+    pub name_tag: String,
     /// The maximum number of concurrent requests per replica.
     pub concurrency: usize,
     /// When the platform kills replicas, or `None` if it never does.
-    pub mortality: Option<Mortality>,
+    pub kill_policy: Option<KillPolicy>,
     /// The maximum number of replicas. Below it, another is started whenever all are busy.
     pub replicas_max: usize,
     /// The maximum number of requests that may wait for a replica.
@@ -43,13 +43,13 @@ pub struct Settings {
     /// Seeds the random lifetimes.
     pub seed: u64,
     /// The data directory, if state is stored on disk.
-    pub estate: Option<Arc<Estate>>,
+    pub data_directory: Option<Arc<ClusterDataDirectory>>,
 }
 
-impl Settings {
+impl LocalClusterSettings {
     /// Returns whether state is saved to a directory or a bucket.
     pub fn stores(&self) -> bool {
-        self.estate.is_some() || self.options.stores()
+        self.data_directory.is_some() || self.options.stores()
     }
 }
 
@@ -64,7 +64,7 @@ pub struct Region {
 
 /// The conditions under which the platform kills a replica.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Mortality {
+pub struct KillPolicy {
     /// How long a replica may stay frozen before it is reclaimed.
     pub idle: Duration,
     /// The mean of the random lifetime, which is capped at three times the mean. `None` disables
@@ -76,27 +76,27 @@ const STATUS_MAX: Duration = Duration::from_millis(500);
 
 /// Owns the replicas of a local cluster.
 pub struct LocalPlatform {
-    pub(crate) settings: Settings,
+    pub(crate) settings: LocalClusterSettings,
     pub(crate) runtime: Runtime,
     pub(crate) broker: Arc<dyn Broker>,
     /// The runtime that runs the replicas. It is separate from the HTTP runtime, so that a long
     /// call into a component does not stall connections.
     pub(crate) replicas: Handle,
-    state: Mutex<State>,
+    state: Mutex<LocalPlatformState>,
     /// The counters of client requests and operations.
-    pub traffic: Traffic,
-    pub(crate) answers: Answers,
+    pub traffic: ClientTrafficCounters,
+    pub(crate) response_counts: ResponseCounts,
     pub(crate) changed: Notify,
 }
 
-pub(crate) struct State {
-    pub(crate) slots: BTreeMap<String, Slot>,
+pub(crate) struct LocalPlatformState {
+    pub(crate) slots: BTreeMap<String, ReplicaSlot>,
     /// The replicas that can accept a request, keyed by their `used` value.
     pub(crate) free: BTreeMap<i64, String>,
     /// The requests waiting for a replica, keyed by ticket number in arrival order.
-    pub(crate) queue: BTreeMap<u64, Asker>,
+    pub(crate) queue: BTreeMap<u64, QueuedRequest>,
     /// The last ticket number that was issued.
-    pub(crate) places: u64,
+    pub(crate) last_ticket: u64,
     /// The number of replicas per region that are starting and have no slot yet.
     pub(crate) starting: Vec<usize>,
     /// The last `used` value assigned after a request. Counts up from zero.
@@ -104,32 +104,37 @@ pub(crate) struct State {
     /// The last `used` value assigned to a new replica. Counts down from zero.
     pub(crate) unused: i64,
     pub(crate) names: u64,
-    pub(crate) chance: Chance,
-    pub(crate) counted: Census,
+    pub(crate) rng: Rng,
+    pub(crate) stats: ClusterStats,
     /// When the first replica began starting, or `None` once it serves requests.
-    pub(crate) founding_since: Option<Instant>,
+    pub(crate) starting_since: Option<Instant>,
     /// Whether all initial replicas have started. Until then, none is started on demand.
-    pub(crate) founded: bool,
+    pub(crate) is_started: bool,
     /// Set at shutdown, after which no replica is started.
     pub(crate) closed: bool,
 }
 
 impl LocalPlatform {
     /// Creates a platform without replicas. [`Self::found`] starts them.
-    pub fn new(runtime: Runtime, broker: Arc<dyn Broker>, replicas: Handle, settings: Settings) -> Arc<Self> {
-        let state = State {
+    pub fn new(
+        runtime: Runtime,
+        broker: Arc<dyn Broker>,
+        replicas: Handle,
+        settings: LocalClusterSettings,
+    ) -> Arc<Self> {
+        let state = LocalPlatformState {
             slots: BTreeMap::new(),
             free: BTreeMap::new(),
             queue: BTreeMap::new(),
-            places: 0,
+            last_ticket: 0,
             starting: vec![0; settings.regions.len()],
             uses: 0,
             unused: 0,
             names: 0,
-            chance: Chance::new(settings.seed),
-            counted: Census::default(),
-            founding_since: Some(Instant::now()),
-            founded: false,
+            rng: Rng::new(settings.seed),
+            stats: ClusterStats::default(),
+            starting_since: Some(Instant::now()),
+            is_started: false,
             closed: false,
         };
         Arc::new(Self {
@@ -138,21 +143,22 @@ impl LocalPlatform {
             broker,
             replicas,
             state: Mutex::new(state),
-            traffic: Traffic::default(),
-            answers: Answers::default(),
+            traffic: ClientTrafficCounters::default(),
+            response_counts: ResponseCounts::default(),
             changed: Notify::new(),
         })
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, LocalPlatformState> {
         // Ignoring poisoning is safe, because no code panics between related updates of the state.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) async fn vault(&self, options: &ReplicaOptions) -> Option<Arc<dyn Vault>> {
-        let (estate, name) = (Arc::clone(self.settings.estate.as_ref()?), options.config.name.clone()?);
-        let vault = tokio::task::spawn_blocking(move || estate.vault(&name)).await.ok()?;
-        Some(Arc::new(vault))
+    pub(crate) async fn checkpoint_store(&self, options: &ReplicaOptions) -> Option<Arc<dyn CheckpointStore>> {
+        let (data_directory, name) = (Arc::clone(self.settings.data_directory.as_ref()?), options.config.name.clone()?);
+        let checkpoint_store =
+            tokio::task::spawn_blocking(move || data_directory.checkpoint_store(&name)).await.ok()?;
+        Some(Arc::new(checkpoint_store))
     }
 
     /// Records whether an awake replica is complete, so that this is still known when it is frozen.
@@ -174,27 +180,27 @@ impl LocalPlatform {
     }
 
     /// Removes a stopped replica from the platform, updates the statistics and notifies the keeper.
-    pub(crate) fn bury(self: &Arc<Self>, name: &str, ended: &Ended) {
+    pub(crate) fn remove_stopped(self: &Arc<Self>, name: &str, ended: &Ended) {
         let mut state = self.lock();
         let Some(slot) = state.slots.remove(name) else { return };
         state.free.remove(&slot.used);
         // Dropping their senders fails the requests that were queued for this replica.
-        state.queue.retain(|_, asker| asker.name.as_deref() != Some(name));
-        let counted = &mut state.counted;
-        match (slot.verdict, ended) {
-            (Some(Verdict::Killed), _) => counted.killed += 1,
-            (Some(Verdict::Reclaimed), _) => counted.reclaimed += 1,
+        state.queue.retain(|_, waiter| waiter.name.as_deref() != Some(name));
+        let stats = &mut state.stats;
+        match (slot.kill_reason, ended) {
+            (Some(KillReason::Killed), _) => stats.killed += 1,
+            (Some(KillReason::Reclaimed), _) => stats.reclaimed += 1,
             (None, Ended::Left) => {}
             (None, Ended::Killed | Ended::Lost(_) | Ended::Refused(_)) => {
-                counted.lost += 1;
+                stats.lost += 1;
                 error!(replica = name, "replica lost: {ended}");
             }
         }
         // Use the replicas' live reports, as the reaper does, because the cached flags may lag.
-        let was_last = slot.complete && !state.slots.values().any(Slot::is_complete) && !state.closed;
-        state.counted.complete_losses += u64::from(was_last);
+        let was_last = slot.complete && !state.slots.values().any(ReplicaSlot::is_complete) && !state.closed;
+        state.stats.complete_losses += u64::from(was_last);
         if state.slots.is_empty() && !state.closed {
-            state.counted.extinctions += 1;
+            state.stats.extinctions += 1;
         }
         let left = state.slots.len();
         drop(state);
@@ -219,17 +225,17 @@ impl LocalPlatform {
         }
     }
 
-    pub(crate) fn roster(&self) -> Vec<Entry> {
+    pub(crate) fn roster(&self) -> Vec<RosterEntry> {
         let now = std::time::Instant::now();
         let mut state = self.lock();
-        let living = state.slots.iter_mut().filter(|(_, slot)| slot.verdict.is_none());
-        let entry = |(name, slot): (&String, &mut Slot)| {
-            slot.look(now);
+        let living = state.slots.iter_mut().filter(|(_, slot)| slot.kill_reason.is_none());
+        let entry = |(name, slot): (&String, &mut ReplicaSlot)| {
+            slot.update_frozen_since(now);
             let frozen_for = slot.frozen_since.map(|since| now.saturating_duration_since(since));
-            Entry {
+            RosterEntry {
                 name: name.clone(),
                 region: slot.region,
-                age: now.saturating_duration_since(slot.born),
+                age: now.saturating_duration_since(slot.started_at),
                 frozen_for,
                 is_overdue: slot.dies_at.is_some_and(|at| at <= now),
             }
@@ -237,28 +243,28 @@ impl LocalPlatform {
         living.map(entry).collect()
     }
 
-    pub(crate) fn census(&self) -> Census {
+    pub(crate) fn stats(&self) -> ClusterStats {
         let state = self.lock();
         let awake = state.slots.values().filter(|slot| slot.is_awake()).count();
         let dormant = state.slots.len() - awake;
         let complete = state.slots.values().filter(|slot| slot.complete).count();
-        Census { awake, dormant, complete, ..state.counted }
+        ClusterStats { awake, dormant, complete, ..state.stats }
     }
 
     /// Queries `GET /v1/status` on all awake replicas, without waking any or extending their awake
     /// periods.
-    pub async fn statuses(&self) -> Vec<(String, Status)> {
+    pub async fn statuses(&self) -> Vec<(String, StatusMetrics)> {
         let awake: Vec<Replica> = {
             let state = self.lock();
             state.slots.values().filter(|slot| slot.is_awake()).map(|slot| slot.replica.clone()).collect()
         };
-        let mut asked = JoinSet::new();
+        let mut queries = JoinSet::new();
         for replica in awake {
-            asked.spawn(async move {
+            queries.spawn(async move {
                 Some((replica.name().to_owned(), metrics::status_within(&replica, STATUS_MAX).await?))
             });
         }
-        asked.join_all().await.into_iter().flatten().collect()
+        queries.join_all().await.into_iter().flatten().collect()
     }
 
     pub(crate) fn replicas(&self) -> Vec<Replica> {
@@ -267,27 +273,27 @@ impl LocalPlatform {
 }
 
 /// A request that is queued for a replica.
-pub struct Asker {
+pub struct QueuedRequest {
     /// The requested replica, or `None` for any.
     pub name: Option<String>,
     /// Delivers the permit. It is dropped if the replica stops or the cluster shuts down.
-    pub(crate) tell: oneshot::Sender<Result<Turn, Refusal>>,
+    pub(crate) sender: oneshot::Sender<Result<ReplicaPermit, HttpServerError>>,
 }
 
-impl Asker {
-    pub fn refuse(self, refusal: Refusal) {
+impl QueuedRequest {
+    pub fn reject(self, error: HttpServerError) {
         // The send fails only if the client has already disconnected.
-        let _ = self.tell.send(Err(refusal));
+        let _ = self.sender.send(Err(error));
     }
 }
 
 /// A permit to send one request to a replica. Dropping it passes the capacity to the next request.
-pub(crate) struct Turn {
+pub(crate) struct ReplicaPermit {
     pub(crate) platform: Arc<LocalPlatform>,
     pub(crate) replica: Replica,
 }
 
-impl Drop for Turn {
+impl Drop for ReplicaPermit {
     fn drop(&mut self) {
         self.platform.lock().release(self.replica.name());
         self.platform.dispatch();

@@ -7,30 +7,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_cli::text::grouped;
-use dayfly_server::metrics::Status;
+use dayfly_server::metrics::StatusMetrics;
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use super::census::Census;
 use super::platform::LocalPlatform;
+use super::stats::ClusterStats;
 
-const EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
-struct Line {
+struct ClusterStatusLine {
     second: u64,
     #[serde(flatten)]
-    census: Census,
+    census: ClusterStats,
     operations: u64,
     operations_per_second: u64,
     requests: u64,
     #[serde(flatten)]
-    roots: Roots,
+    roots: DigestSummary,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-struct Roots {
+struct DigestSummary {
     /// The number of replicas that reported their status.
     #[serde(skip)]
     asked: usize,
@@ -42,8 +42,8 @@ struct Roots {
     entries: u64,
 }
 
-impl Roots {
-    fn of(statuses: &[Status]) -> Self {
+impl DigestSummary {
+    fn of(statuses: &[StatusMetrics]) -> Self {
         Self {
             asked: statuses.len(),
             different: statuses.iter().map(|status| &status.root).collect::<BTreeSet<_>>().len(),
@@ -58,7 +58,7 @@ impl Roots {
     }
 }
 
-impl Line {
+impl ClusterStatusLine {
     fn to_json(&self) -> serde_json::Value {
         let mut line = json!(self);
         line["gone"] = json!(self.census.gone());
@@ -67,7 +67,7 @@ impl Line {
     }
 
     fn to_text(&self) -> String {
-        let Census { awake, dormant, started, killed, reclaimed, lost, complete, complete_losses, extinctions } =
+        let ClusterStats { awake, dormant, started, killed, reclaimed, lost, complete, complete_losses, extinctions } =
             self.census;
         let roots = match self.roots.agree() {
             None => "no digest".to_owned(),
@@ -105,21 +105,21 @@ impl Line {
 }
 
 /// Prints the cluster's status to standard output.
-pub struct Reporter {
+pub struct StatusLinePrinter {
     platform: Arc<LocalPlatform>,
     json: bool,
     began: Instant,
     operations: u64,
 }
 
-impl Reporter {
+impl StatusLinePrinter {
     /// Creates a reporter that prints text, or JSON lines.
     pub fn new(platform: Arc<LocalPlatform>, json: bool) -> Self {
         Self { platform, json, began: Instant::now(), operations: 0 }
     }
 
     /// Prints one message: `object` in JSON mode, and `text` otherwise.
-    pub fn say(&self, text: &str, object: &serde_json::Value) -> io::Result<()> {
+    pub fn print(&self, text: &str, object: &serde_json::Value) -> io::Result<()> {
         let mut out = io::stdout().lock();
         if self.json { writeln!(out, "{object}") } else { writeln!(out, "{text}") }?;
         out.flush()
@@ -127,24 +127,25 @@ impl Reporter {
 
     /// Prints a status line every second, until the output is closed.
     pub async fn report(mut self) -> io::Result<()> {
-        let mut every = interval(EVERY);
+        let mut every = interval(REPORT_INTERVAL);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         every.tick().await;
         loop {
             every.tick().await;
             let line = self.line().await;
-            self.say(&line.to_text(), &line.to_json())?;
+            self.print(&line.to_text(), &line.to_json())?;
         }
     }
 
-    async fn line(&mut self) -> Line {
-        let statuses: Vec<Status> = self.platform.statuses().await.into_iter().map(|(_, status)| status).collect();
-        let roots = Roots::of(&statuses);
+    async fn line(&mut self) -> ClusterStatusLine {
+        let statuses: Vec<StatusMetrics> =
+            self.platform.statuses().await.into_iter().map(|(_, status)| status).collect();
+        let roots = DigestSummary::of(&statuses);
         let operations = self.platform.traffic.operations();
         let operations_per_second = operations - std::mem::replace(&mut self.operations, operations);
-        Line {
+        ClusterStatusLine {
             second: self.began.elapsed().as_secs(),
-            census: self.platform.census(),
+            census: self.platform.stats(),
             operations,
             operations_per_second,
             requests: self.platform.traffic.requests(),
@@ -157,23 +158,30 @@ impl Reporter {
 mod tests {
     use super::*;
 
-    fn status(root: &str, complete: bool) -> Status {
-        Status { root: root.to_owned(), entries: 3, complete, ..Status::default() }
+    fn status(root: &str, complete: bool) -> StatusMetrics {
+        StatusMetrics { root: root.to_owned(), entries: 3, complete, ..StatusMetrics::default() }
     }
 
-    fn line(statuses: &[Status]) -> Line {
-        Line {
+    fn line(statuses: &[StatusMetrics]) -> ClusterStatusLine {
+        ClusterStatusLine {
             second: 12,
-            census: Census { awake: 2, dormant: 1, started: 5, killed: 1, reclaimed: 1, ..Census::default() },
+            census: ClusterStats {
+                awake: 2,
+                dormant: 1,
+                started: 5,
+                killed: 1,
+                reclaimed: 1,
+                ..ClusterStats::default()
+            },
             operations: 1_234_567,
             operations_per_second: 999,
             requests: 7,
-            roots: Roots::of(statuses),
+            roots: DigestSummary::of(statuses),
         }
     }
 
     #[test]
-    fn a_line_tells_whether_all_roots_agree() {
+    fn line_shows_whether_digests_agree() {
         let same = line(&[status("x", true), status("x", true)]);
         assert!(
             same.to_text().ends_with("1,234,567 operations (999/s)  3 entries, digests agree"),
@@ -188,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_tells_when_no_complete_replica_was_left() {
+    fn line_shows_loss_of_last_complete_replica() {
         let mut line = line(&[status("x", false)]);
         assert!(!line.to_text().contains("COMPLETE"), "{}", line.to_text());
         line.census.complete_losses = 1;

@@ -5,20 +5,20 @@ use std::time::{Duration, Instant};
 use dayfly_engine::{Phase, Replica};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum KillReason {
     Killed,
     Reclaimed,
 }
 
-pub struct Slot {
+pub struct ReplicaSlot {
     pub replica: Replica,
     /// The index of the replica's region in the platform's settings.
     pub region: usize,
     /// The replica's rank in most-recently-used order. Higher is more recent, and negative means
     /// never used.
     pub used: i64,
-    pub under_way: usize,
-    pub born: Instant,
+    pub in_flight: usize,
+    pub started_at: Instant,
     /// When the replica is due to be killed, or `None` for never.
     pub dies_at: Option<Instant>,
     /// When the replica was first observed to be frozen, or `None` while it is awake.
@@ -28,27 +28,27 @@ pub struct Slot {
     pub kept_until: Option<Instant>,
     /// Whether the replica has loaded the stored state and woken once, so that it can serve
     /// requests.
-    pub is_able: bool,
+    pub is_ready: bool,
     /// Whether the replica had finished bootstrapping when it was last awake.
     pub complete: bool,
     /// Why the platform killed the replica. Once set, the replica gets no more requests.
-    pub verdict: Option<Verdict>,
+    pub kill_reason: Option<KillReason>,
 }
 
-impl Slot {
+impl ReplicaSlot {
     pub fn new(replica: Replica, region: usize, used: i64) -> Self {
         Self {
             replica,
             region,
             used,
-            under_way: 0,
-            born: Instant::now(),
+            in_flight: 0,
+            started_at: Instant::now(),
             dies_at: None,
             frozen_since: None,
             kept_until: None,
-            is_able: false,
+            is_ready: false,
             complete: false,
-            verdict: None,
+            kill_reason: None,
         }
     }
 
@@ -70,15 +70,15 @@ impl Slot {
         matches!(self.replica.report().phase, Phase::Ended(_))
     }
 
-    pub fn look(&mut self, now: Instant) {
+    pub fn update_frozen_since(&mut self, now: Instant) {
         self.frozen_since = match self.replica.report().phase {
             // A replica that is still loading also reports `Frozen`, but must not count as idle.
-            Phase::Frozen if self.is_able => self.frozen_since.or(Some(now)),
+            Phase::Frozen if self.is_ready => self.frozen_since.or(Some(now)),
             Phase::Frozen | Phase::Awake { .. } | Phase::Ended(_) => None,
         };
     }
 
-    pub fn live(&mut self, life: Option<Duration>) {
-        self.dies_at = life.map(|life| Instant::now() + life);
+    pub fn set_lifetime(&mut self, lifetime: Option<Duration>) {
+        self.dies_at = lifetime.map(|lifetime| Instant::now() + lifetime);
     }
 }

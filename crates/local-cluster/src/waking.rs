@@ -6,22 +6,22 @@ use std::time::{Duration, Instant};
 
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{Lease, Replica};
-use dayfly_server::{Refusal, Woken};
+use dayfly_server::{HttpServerError, Woken};
 
-use super::dispatch::{ending, gone};
-use super::platform::{LocalPlatform, State};
-use super::slot::Slot;
+use super::dispatch::{gone, shutting_down};
+use super::platform::{LocalPlatform, LocalPlatformState};
+use super::slot::ReplicaSlot;
 
 /// Reserves a replica for one wake request, so that concurrent requests choose other replicas. If
 /// it is dropped before the replica is awake, the previous reservation is restored.
-struct Hold {
+struct WakeReservation {
     platform: Arc<LocalPlatform>,
     replica: Replica,
     before: Option<Instant>,
     is_awake: bool,
 }
 
-impl Drop for Hold {
+impl Drop for WakeReservation {
     fn drop(&mut self) {
         if !self.is_awake
             && let Some(slot) = self.platform.lock().slots.get_mut(self.replica.name())
@@ -37,59 +37,63 @@ impl LocalPlatform {
     /// Without a name, it prefers an unreserved replica: the longest-frozen one, then an awake one.
     /// If all are reserved, it starts a new replica or, at the replica limit, uses the one whose
     /// reservation ends first.
-    pub async fn wake_for(self: &Arc<Self>, name: Option<&str>, period: Duration) -> Result<Woken, Refusal> {
+    pub async fn wake_for(self: &Arc<Self>, name: Option<&str>, period: Duration) -> Result<Woken, HttpServerError> {
         let began = Instant::now();
-        let stands = !matches!(self.settings.options.lease, Lease::Invoked { .. });
+        let always_awake = !matches!(self.settings.options.lease, Lease::Invoked { .. });
         let (mut hold, started) = match self.choose_to_wake(name, began + period)? {
             Some(hold) => (hold, None),
             None => {
-                let region = self.barest_region(&self.lock());
+                let region = self.neediest_region(&self.lock());
                 let started = self.start(region, false).await;
-                let replica = started.map_err(|error| Refusal::NoReplica(error.to_string()))?;
-                let replica = replica.ok_or_else(ending)?;
+                let replica = started.map_err(|error| HttpServerError::NoReplica(error.to_string()))?;
+                let replica = replica.ok_or_else(shutting_down)?;
                 (self.hold(&mut self.lock(), &replica, began + period), Some(began))
             }
         };
         let replica = hold.replica.clone();
-        if !stands && !replica.wake(system_now_ms() + period.as_millis() as u64).await {
-            return Err(Refusal::NoReplica("the replica stopped before it woke up".to_owned()));
+        if !always_awake && !replica.wake(system_now_ms() + period.as_millis() as u64).await {
+            return Err(HttpServerError::NoReplica("the replica stopped before it woke up".to_owned()));
         }
         hold.is_awake = true;
-        Ok(Woken { replica, started, stands })
+        Ok(Woken { replica, started, always_awake })
     }
 
-    fn hold(self: &Arc<Self>, state: &mut State, replica: &Replica, until: Instant) -> Hold {
+    fn hold(self: &Arc<Self>, state: &mut LocalPlatformState, replica: &Replica, until: Instant) -> WakeReservation {
         let before = state.slots.get_mut(replica.name()).and_then(|slot| {
             let before = slot.kept_until;
             slot.kept_until = before.max(Some(until));
             before
         });
-        Hold { platform: Arc::clone(self), replica: replica.clone(), before, is_awake: false }
+        WakeReservation { platform: Arc::clone(self), replica: replica.clone(), before, is_awake: false }
     }
 
     /// Chooses a replica and reserves it until `until`. Returns `None` if a new replica should be
     /// started.
-    fn choose_to_wake(self: &Arc<Self>, name: Option<&str>, until: Instant) -> Result<Option<Hold>, Refusal> {
+    fn choose_to_wake(
+        self: &Arc<Self>,
+        name: Option<&str>,
+        until: Instant,
+    ) -> Result<Option<WakeReservation>, HttpServerError> {
         let now = Instant::now();
         let mut state = self.lock();
         if state.closed {
-            return Err(ending());
+            return Err(shutting_down());
         }
-        let living = |slot: &&mut Slot| slot.verdict.is_none();
+        let living = |slot: &&mut ReplicaSlot| slot.kill_reason.is_none();
         let slot = match name {
             Some(name) => {
                 let slot = state.slots.get_mut(name).filter(living);
                 slot.ok_or_else(|| gone(name))?
             }
             None => {
-                if !state.founded {
-                    return Err(Refusal::NoReplica(self.founding_reason().to_owned()));
+                if !state.is_started {
+                    return Err(HttpServerError::NoReplica(self.starting_reason().to_owned()));
                 }
-                state.slots.values_mut().for_each(|slot| slot.look(now));
+                state.slots.values_mut().for_each(|slot| slot.update_frozen_since(now));
                 let has_room = state.slots.len() + state.starting.iter().sum::<usize>() < self.settings.replicas_max;
                 // Rank unreserved replicas first, longest-frozen first, then reserved ones by
                 // reservation end.
-                let rank = |slot: &&mut Slot| {
+                let rank = |slot: &&mut ReplicaSlot| {
                     let held = slot.kept_until.filter(|until| *until > now);
                     (held, slot.frozen_since.is_none(), slot.frozen_since)
                 };
@@ -97,7 +101,9 @@ impl LocalPlatform {
                     Some(slot) if slot.kept_until.is_none_or(|until| until <= now) || !has_room => slot,
                     Some(_) | None if has_room => return Ok(None),
                     Some(_) | None => {
-                        return Err(Refusal::NoReplica("the maximum number of replicas has been reached".to_owned()));
+                        return Err(HttpServerError::NoReplica(
+                            "the maximum number of replicas has been reached".to_owned(),
+                        ));
                     }
                 }
             }

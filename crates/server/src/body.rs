@@ -14,44 +14,44 @@ use tokio::sync::mpsc;
 pub const BODY_BYTES_MAX: usize = 2 << 20;
 
 /// The body of an HTTP response: either buffered or an event stream.
-pub enum Body {
+pub enum ServerBody {
     /// A body that is completely in memory.
     Whole(Full<Bytes>),
     /// A stream of server-sent events, which ends when the sender is dropped.
     Events(mpsc::Receiver<Bytes>),
 }
 
-impl Default for Body {
+impl Default for ServerBody {
     fn default() -> Self {
         Self::Whole(Full::default())
     }
 }
 
-impl From<Vec<u8>> for Body {
+impl From<Vec<u8>> for ServerBody {
     fn from(bytes: Vec<u8>) -> Self {
         Self::Whole(Full::from(bytes))
     }
 }
 
-impl From<Bytes> for Body {
+impl From<Bytes> for ServerBody {
     fn from(bytes: Bytes) -> Self {
         Self::Whole(Full::new(bytes))
     }
 }
 
-impl From<String> for Body {
+impl From<String> for ServerBody {
     fn from(text: String) -> Self {
         Self::Whole(Full::from(text))
     }
 }
 
-impl From<&'static str> for Body {
+impl From<&'static str> for ServerBody {
     fn from(text: &'static str) -> Self {
         Self::Whole(Full::from(text))
     }
 }
 
-impl hyper::body::Body for Body {
+impl hyper::body::Body for ServerBody {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -77,12 +77,12 @@ impl hyper::body::Body for Body {
     }
 }
 
-pub(super) fn response_of(answer: contract::Response) -> Response<Body> {
-    let mut response = Response::new(Body::from(answer.body));
+pub(super) fn response_of(reply: contract::Response) -> Response<ServerBody> {
+    let mut response = Response::new(ServerBody::from(reply.body));
     // An invalid status code would be a bug in the component. Send 500 instead of dropping the
     // response.
-    *response.status_mut() = StatusCode::from_u16(answer.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    for (name, value) in answer.headers {
+    *response.status_mut() = StatusCode::from_u16(reply.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    for (name, value) in reply.headers {
         // Use static names for the common headers, to avoid parsing them for every response.
         let name = match name.as_str() {
             "content-type" => Ok(header::CONTENT_TYPE),

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use dayfly_engine::contract::Response;
 use hyper::body::Bytes;
 
-use super::Refusal;
+use super::HttpServerError;
 
 /// A body up to this size is not charged.
 pub const FREE_BYTES: usize = 16 * 1024;
@@ -47,8 +47,8 @@ impl Budget {
     }
 
     /// Fails if the budget is exhausted.
-    pub fn check(&self) -> Result<(), Refusal> {
-        if self.used.load(Ordering::Relaxed) < self.limit { Ok(()) } else { Err(Refusal::BuffersFull) }
+    pub fn check(&self) -> Result<(), HttpServerError> {
+        if self.used.load(Ordering::Relaxed) < self.limit { Ok(()) } else { Err(HttpServerError::BuffersFull) }
     }
 
     /// Charges `bytes` unconditionally, even if the budget is exhausted.
@@ -66,7 +66,7 @@ impl Budget {
     }
 
     /// Returns the body of a watch response without copying it, charging it once for all watchers.
-    pub fn share(self: &Arc<Self>, response: &Arc<Response>) -> Result<Bytes, Refusal> {
+    pub fn share(self: &Arc<Self>, response: &Arc<Response>) -> Result<Bytes, HttpServerError> {
         let mut all = self.lock();
         let shared = match all.get(&address(response)).and_then(Weak::upgrade) {
             Some(shared) => shared,
@@ -92,7 +92,7 @@ fn address(response: &Arc<Response>) -> usize {
 
 impl Charge {
     /// Raises the charge to `bytes`. Fails if the budget is exhausted.
-    pub fn grow_to(&mut self, bytes: usize) -> Result<(), Refusal> {
+    pub fn grow_to(&mut self, bytes: usize) -> Result<(), HttpServerError> {
         if bytes > self.bytes.max(FREE_BYTES) {
             self.budget.check()?;
             self.budget.used.fetch_add(bytes - self.bytes, Ordering::Relaxed);
@@ -152,22 +152,22 @@ mod tests {
     }
 
     #[test]
-    fn watchers_of_one_response_share_its_bytes_and_its_charge() {
+    fn watchers_share_one_body_and_one_charge() {
         let (budget, first, second) = (Budget::new(LARGE), response(), response());
         let bodies: Vec<Bytes> = (0..100).map(|_| budget.share(&first).unwrap()).collect();
         assert!(bodies.iter().all(|body| body.as_ptr() == first.body.as_ptr()));
-        assert_eq!(budget.share(&second), Err(Refusal::BuffersFull));
+        assert_eq!(budget.share(&second), Err(HttpServerError::BuffersFull));
         drop(bodies);
         assert!(budget.lock().is_empty());
         assert!(budget.share(&second).is_ok());
     }
 
     #[test]
-    fn only_large_bodies_are_rejected_while_the_budget_is_used_up() {
+    fn exhausted_budget_rejects_only_large_bodies() {
         let budget = Budget::new(LARGE);
         let (held, mut charge) = (budget.hold(vec![0; 3 * LARGE]), budget.charge(0));
         assert_eq!(charge.grow_to(FREE_BYTES), Ok(()));
-        assert_eq!(charge.grow_to(FREE_BYTES + 1), Err(Refusal::BuffersFull));
+        assert_eq!(charge.grow_to(FREE_BYTES + 1), Err(HttpServerError::BuffersFull));
         drop(held);
         assert_eq!(charge.grow_to(LARGE), Ok(()));
         drop(charge);

@@ -6,41 +6,41 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tracing::warn;
 
-use crate::fullness::Fullness;
-use crate::metrics::{ClockOff, Status};
+use crate::metrics::{SkewedPeer, StatusMetrics};
+use crate::usage_warnings::UsageWarnings;
 
-const LOOK: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Logs when a peer's clock becomes skewed and when it recovers. Runs forever.
 ///
 /// `query` returns the status of this process's awake replicas, which all share one clock.
-pub async fn follow(ask: impl AsyncFn() -> Vec<Status>) {
-    let (mut told, mut fullness) = (BTreeSet::new(), Fullness::default());
+pub async fn follow(query: impl AsyncFn() -> Vec<StatusMetrics>) {
+    let (mut reported, mut usage_warnings) = (BTreeSet::new(), UsageWarnings::default());
     loop {
-        sleep(LOOK).await;
-        let statuses = ask().await;
+        sleep(POLL_INTERVAL).await;
+        let statuses = query().await;
         // Without an awake replica there is no new information, so keep the previous state.
         if !statuses.is_empty() {
             let usages: Vec<_> = statuses.iter().filter_map(|status| status.usage).collect();
-            fullness.note(&usages).iter().for_each(|warning| warn!("{warning}"));
+            usage_warnings.note(&usages).iter().for_each(|warning| warn!("{warning}"));
             let off = statuses.into_iter().flat_map(|status| status.clocks_off);
-            note(&mut told, off).iter().for_each(|change| warn!("{change}"));
+            note(&mut reported, off).iter().for_each(|change| warn!("{change}"));
         }
     }
 }
 
 /// Updates the set of peers with skewed clocks, and returns a log message for each change.
-fn note(told: &mut BTreeSet<String>, off: impl Iterator<Item = ClockOff>) -> Vec<String> {
+fn note(reported: &mut BTreeSet<String>, off: impl Iterator<Item = SkewedPeer>) -> Vec<String> {
     let off: BTreeMap<String, i64> = off.map(|clock| (clock.name, clock.ahead_ms)).collect();
-    let begun = off.iter().filter(|(name, _)| !told.contains(*name)).map(|(name, ahead_ms)| {
+    let begun = off.iter().filter(|(name, _)| !reported.contains(*name)).map(|(name, ahead_ms)| {
         let by = ahead_ms.unsigned_abs() as f64 / 1_000.0;
         let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
         format!("the clock of {name} is {by:.1} s {side} this machine's clock")
     });
-    let over = told.iter().filter(|name| !off.contains_key(*name));
+    let over = reported.iter().filter(|name| !off.contains_key(*name));
     let over = over.map(|name| format!("the clock of {name} is back in sync, or {name} is gone"));
     let changes = begun.chain(over).collect();
-    *told = off.into_keys().collect();
+    *reported = off.into_keys().collect();
     changes
 }
 
@@ -49,10 +49,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_is_told_once_and_again_when_it_is_over() {
-        let mut told = BTreeSet::new();
+    fn skew_and_recovery_are_each_logged_once() {
+        let mut reported = BTreeSet::new();
         let mut note = |off: &[(&str, i64)]| {
-            note(&mut told, off.iter().map(|&(name, ahead_ms)| ClockOff { name: name.into(), ahead_ms }))
+            note(&mut reported, off.iter().map(|&(name, ahead_ms)| SkewedPeer { name: name.into(), ahead_ms }))
         };
         let late = "the clock of a is 10.1 s behind this machine's clock";
         // Two local replicas may report the same peer, which must be logged only once.

@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dayfly_host::settings::Values;
+use dayfly_host::settings::SettingValues;
 use dayfly_host::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
 use hyper::Request;
 use hyper::body::Incoming;
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use super::budget::Budget;
 use super::socket::Socket;
-use super::{House, Refusal, Sender, Server, files};
+use super::{HttpServer, HttpServerError, ReplicaBackend, ResponseSender, files};
 
 /// The maximum size of a request head. A 1 KiB key can take 3 KiB when percent-encoded, and a
 /// session token can list 16 writers.
@@ -39,7 +39,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The server's limits on concurrent clients and their buffers.
 #[derive(Clone, Copy, Debug)]
-pub struct Connections {
+pub struct ConnectionLimits {
     /// The maximum number of active connections. Further ones wait in the listen backlog.
     pub served: usize,
     /// The maximum number of long polls and event streams, in addition to `served`.
@@ -48,9 +48,9 @@ pub struct Connections {
     pub buffer_bytes: usize,
 }
 
-impl Connections {
+impl ConnectionLimits {
     /// Reads the limits from the settings.
-    pub fn of(values: &Values) -> Self {
+    pub fn of(values: &SettingValues) -> Self {
         Self {
             served: values.number(&CONNECTIONS) as usize,
             waiting: values.number(&WATCHES) as usize,
@@ -61,79 +61,86 @@ impl Connections {
 
 /// One connection's share of the server's limits. While its client waits for a change, the
 /// connection holds a watch permit instead of a connection permit.
-pub struct Seat {
-    room: Arc<Semaphore>,
-    place: Mutex<Option<OwnedSemaphorePermit>>,
+pub struct ConnectionSlot {
+    connection_permits: Arc<Semaphore>,
+    permit: Mutex<Option<OwnedSemaphorePermit>>,
     waiting: Arc<Semaphore>,
-    over: watch::Receiver<bool>,
+    shutdown: watch::Receiver<bool>,
     pub(super) budget: Arc<Budget>,
 }
 
 /// A permit for a long poll or event stream. Dropping it makes the connection count as active
 /// again.
-pub struct Waiting {
-    seat: Arc<Seat>,
-    _place: OwnedSemaphorePermit,
+pub struct WatchPermit {
+    slot: Arc<ConnectionSlot>,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Seat {
+impl ConnectionSlot {
     /// Exchanges the connection permit for a watch permit. Fails if the watch limit is reached.
-    pub fn wait(self: &Arc<Self>) -> Result<Waiting, Refusal> {
-        let place = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| Refusal::TooManyWait)?;
+    pub fn wait(self: &Arc<Self>) -> Result<WatchPermit, HttpServerError> {
+        let permit = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| HttpServerError::TooManyWatches)?;
         self.set(None);
-        Ok(Waiting { seat: Arc::clone(self), _place: place })
+        Ok(WatchPermit { slot: Arc::clone(self), _permit: permit })
     }
 
-    fn set(&self, place: Option<OwnedSemaphorePermit>) {
-        *self.place.lock().unwrap_or_else(PoisonError::into_inner) = place;
+    fn set(&self, permit: Option<OwnedSemaphorePermit>) {
+        *self.permit.lock().unwrap_or_else(PoisonError::into_inner) = permit;
     }
 
     /// Returns whether the server is shutting down.
-    pub fn is_over(&self) -> bool {
-        *self.over.borrow()
+    pub fn is_shutting_down(&self) -> bool {
+        *self.shutdown.borrow()
     }
 
     /// Waits until the server starts shutting down.
-    pub async fn over(&self) {
+    pub async fn shutdown(&self) {
         // A dropped sender also counts as a shutdown.
-        let _ = self.over.clone().wait_for(|over| *over).await;
+        let _ = self.shutdown.clone().wait_for(|shutdown| *shutdown).await;
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WatchPermit {
     fn drop(&mut self) {
         // If no connection permit is free, continue without one. The connection is already open,
         // and no new ones are accepted until others close.
-        self.seat.set(Arc::clone(&self.seat.room).try_acquire_owned().ok());
+        self.slot.set(Arc::clone(&self.slot.connection_permits).try_acquire_owned().ok());
     }
 }
 
 /// Serves connections until `shutdown` becomes true. It then stops accepting new ones, and waits
 /// for open connections until a grace period has passed.
-pub async fn serve<H: House>(
+pub async fn serve<H: ReplicaBackend>(
     listener: TcpListener,
-    server: Server<H>,
-    connections_max: Connections,
-    sender: Option<Sender>,
-    mut over: watch::Receiver<bool>,
+    server: HttpServer<H>,
+    connections_max: ConnectionLimits,
+    sender: Option<ResponseSender>,
+    mut shutdown: watch::Receiver<bool>,
 ) {
-    files::permit_all();
-    let room = Arc::new(Semaphore::new(connections_max.served));
+    files::raise_limit();
+    let connection_permits = Arc::new(Semaphore::new(connections_max.served));
     let waiting = Arc::new(Semaphore::new(connections_max.waiting));
     let budget = Budget::new(connections_max.buffer_bytes);
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {
-            accepted = accept(&listener, &room) => accepted,
+            accepted = accept(&listener, &connection_permits) => accepted,
             // A dropped sender also counts as a shutdown.
-            _ = over.wait_for(|over| *over) => break,
+            _ = shutdown.wait_for(|shutdown| *shutdown) => break,
         };
         match accepted {
             Ok((stream, permit)) => {
-                let (room, waiting, budget) = (Arc::clone(&room), Arc::clone(&waiting), Arc::clone(&budget));
-                let seat = Seat { room, place: Mutex::new(Some(permit)), waiting, over: over.clone(), budget };
+                let (connection_permits, waiting, budget) =
+                    (Arc::clone(&connection_permits), Arc::clone(&waiting), Arc::clone(&budget));
+                let slot = ConnectionSlot {
+                    connection_permits,
+                    permit: Mutex::new(Some(permit)),
+                    waiting,
+                    shutdown: shutdown.clone(),
+                    budget,
+                };
                 let (socket, server) = (Socket::new(stream, sender.clone()), server.clone());
-                connections.spawn(async move { serve_one(socket, &server, Arc::new(seat)).await });
+                connections.spawn(async move { serve_one(socket, &server, Arc::new(slot)).await });
             }
             Err(_) => sleep(ACCEPT_PAUSE).await,
         }
@@ -145,18 +152,21 @@ pub async fn serve<H: House>(
     let _ = tokio::time::timeout(GRACE, all_end).await;
 }
 
-async fn accept(listener: &TcpListener, room: &Arc<Semaphore>) -> io::Result<(TcpStream, OwnedSemaphorePermit)> {
-    let permit = Arc::clone(room).acquire_owned().await.expect("it is never closed");
+async fn accept(
+    listener: &TcpListener,
+    connection_permits: &Arc<Semaphore>,
+) -> io::Result<(TcpStream, OwnedSemaphorePermit)> {
+    let permit = Arc::clone(connection_permits).acquire_owned().await.expect("it is never closed");
     let (stream, _peer): (TcpStream, SocketAddr) = listener.accept().await?;
     stream.set_nodelay(true)?;
     Ok((stream, permit))
 }
 
-async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>) {
+async fn serve_one<H: ReplicaBackend>(socket: Socket, server: &HttpServer<H>, slot: Arc<ConnectionSlot>) {
     let outgoing = socket.outgoing();
-    let answer = async |request: Request<Incoming>| {
+    let handler = async |request: Request<Incoming>| {
         outgoing.note_request(request.method());
-        Ok::<_, Infallible>(server.answer(request, &seat).await)
+        Ok::<_, Infallible>(server.handle_request(request, &slot).await)
     };
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -167,12 +177,12 @@ async fn serve_one<H: House>(socket: Socket, server: &Server<H>, seat: Arc<Seat>
         // Without vectored writes, each connection would copy large bodies into its buffer and keep
         // that memory.
         .writev(true)
-        .serve_connection(TokioIo::new(socket), service_fn(answer));
+        .serve_connection(TokioIo::new(socket), service_fn(handler));
     let mut connection = pin!(connection);
     // Connection errors are ignored: the client has either received its response or disconnected.
     tokio::select! {
         _ = connection.as_mut() => return,
-        () = seat.over() => connection.as_mut().graceful_shutdown(),
+        () = slot.shutdown() => connection.as_mut().graceful_shutdown(),
     }
     let _ = connection.await;
 }

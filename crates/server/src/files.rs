@@ -3,7 +3,7 @@
 
 /// Raises the soft limit on open files to the hard limit.
 #[cfg(unix)]
-pub fn permit_all() {
+pub fn raise_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let maximum = getrlimit(Resource::Nofile).maximum;
     // If this fails, connections beyond the current limit wait.
@@ -12,13 +12,13 @@ pub fn permit_all() {
 
 /// Does nothing, since only Unix systems have this limit.
 #[cfg(not(unix))]
-pub fn permit_all() {}
+pub fn raise_limit() {}
 
 #[cfg(all(test, unix))]
 mod tests {
     #[test]
-    fn a_process_may_open_as_many_files_as_the_system_permits() {
-        super::permit_all();
+    fn soft_limit_is_raised_to_hard_limit() {
+        super::raise_limit();
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
         assert_eq!(limit.current, limit.maximum);
     }

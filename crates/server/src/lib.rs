@@ -1,31 +1,31 @@
 //! The HTTP server of `dayfly node` and `dayfly up`.
 //!
-//! [`Server`] routes requests to a [`House`], which owns the replicas. [`connection`] accepts
-//! connections and enforces their limits. [`metrics`], [`life`] and [`clocks`] monitor the
+//! [`HttpServer`] routes requests to a [`ReplicaBackend`], which owns the replicas. [`connection`] accepts
+//! connections and enforces their limits. [`metrics`], [`lifecycle`] and [`clocks`] monitor the
 //! replicas.
 
 mod body;
 mod budget;
 pub mod clocks;
 pub mod connection;
+mod console;
+mod cors;
+mod error;
 mod files;
-mod fullness;
-pub mod life;
+pub mod lifecycle;
 pub mod metrics;
-mod page;
-mod refusal;
 mod request_id;
 mod sender;
 mod server;
 pub mod signals;
 mod socket;
-mod strangers;
-mod waiting;
+mod usage_warnings;
 mod wake;
+mod watch;
 
-pub use body::Body;
-pub use connection::Connections;
-pub use refusal::Refusal;
-pub use sender::Sender;
-pub use server::{House, Readiness, Server};
+pub use body::ServerBody;
+pub use connection::ConnectionLimits;
+pub use error::HttpServerError;
+pub use sender::ResponseSender;
+pub use server::{HttpServer, Readiness, ReplicaBackend};
 pub use wake::Woken;

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dayfly_engine::{Chance, SystemWorld, World};
+use dayfly_engine::{Rng, SystemWorld, World};
 use hyper::http::{HeaderMap, HeaderName, HeaderValue};
 
 /// The header that carries the request id, in both requests and responses.
@@ -20,7 +20,7 @@ pub fn of(headers: &HeaderMap) -> HeaderValue {
     headers.get(&HEADER).filter(fits).cloned().unwrap_or_else(|| {
         // Seed from the OS only once, to avoid a system call per request.
         static SEED: LazyLock<AtomicU64> = LazyLock::new(|| AtomicU64::new(SystemWorld.random_u64()));
-        let name = format!("{:016x}", Chance::new(SEED.fetch_add(1, Ordering::Relaxed)).next_u64());
+        let name = format!("{:016x}", Rng::new(SEED.fetch_add(1, Ordering::Relaxed)).next_u64());
         HeaderValue::try_from(name).expect("hex digits are a valid header value")
     })
 }
@@ -30,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_short_and_printable_names_are_taken_over() {
+    fn only_short_printable_ids_are_accepted() {
         let named = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(&HEADER, HeaderValue::from_str(value).expect("the header value is valid"));

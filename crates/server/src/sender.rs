@@ -18,16 +18,16 @@ use tokio::sync::mpsc;
 /// Smaller batches are written directly, which is faster than waking the sender thread.
 const BATCH_MIN: usize = 8;
 
-type Batch = Vec<Arc<Outgoing>>;
+type Batch = Vec<Arc<SharedWriteHalf>>;
 
 /// A cloneable handle to the sender thread, which exits when the last handle is dropped.
 #[derive(Clone)]
-pub struct Sender {
-    queue: mpsc::UnboundedSender<Arc<Outgoing>>,
+pub struct ResponseSender {
+    queue: mpsc::UnboundedSender<Arc<SharedWriteHalf>>,
     takes_writes: bool,
 }
 
-impl Sender {
+impl ResponseSender {
     /// Starts the sender thread.
     ///
     /// `takes_writes` should be false if writes wait for the broker. Their responses become ready
@@ -57,15 +57,15 @@ impl Sender {
 }
 
 /// The write half of a socket, shared between its connection task and the sender thread.
-pub struct Outgoing {
-    state: Mutex<State>,
+pub struct SharedWriteHalf {
+    state: Mutex<WriteHalfState>,
     /// Set when the sender could not write everything, so the connection must write the rest. It is
     /// outside the mutex because the sender holds that while writing.
     is_stuck: AtomicBool,
-    answers_write: AtomicBool,
+    is_write_response: AtomicBool,
 }
 
-struct State {
+struct WriteHalfState {
     half: OwnedWriteHalf,
     /// Bytes to write before any others. At most one write is buffered, which bounds the memory
     /// used by a client that does not read.
@@ -73,15 +73,15 @@ struct State {
     connection: Waker,
 }
 
-impl Outgoing {
+impl SharedWriteHalf {
     pub fn new(half: OwnedWriteHalf) -> Self {
-        let state = State { half, unsent: Vec::new(), connection: Waker::noop().clone() };
-        Self { state: Mutex::new(state), is_stuck: AtomicBool::new(false), answers_write: AtomicBool::new(false) }
+        let state = WriteHalfState { half, unsent: Vec::new(), connection: Waker::noop().clone() };
+        Self { state: Mutex::new(state), is_stuck: AtomicBool::new(false), is_write_response: AtomicBool::new(false) }
     }
 
     /// Records whether the next response belongs to a write request.
     pub fn note_request(&self, method: &Method) {
-        self.answers_write.store(!method.is_safe(), Ordering::Relaxed);
+        self.is_write_response.store(!method.is_safe(), Ordering::Relaxed);
     }
 
     /// Queues `bytes` for the sender, or writes them directly if no sender takes them.
@@ -89,10 +89,10 @@ impl Outgoing {
         self: &Arc<Self>,
         cx: &mut Context<'_>,
         bytes: &[u8],
-        sender: Option<&Sender>,
+        sender: Option<&ResponseSender>,
     ) -> Poll<io::Result<usize>> {
-        let mut state = ready!(self.poll_emptied(cx))?;
-        let sender = sender.filter(|sender| sender.takes_writes || !self.answers_write.load(Ordering::Relaxed));
+        let mut state = ready!(self.poll_drained(cx))?;
+        let sender = sender.filter(|sender| sender.takes_writes || !self.is_write_response.load(Ordering::Relaxed));
         if sender.is_none_or(|sender| sender.queue.send(Arc::clone(self)).is_err()) {
             return Pin::new(&mut state.half).poll_write(cx, bytes);
         }
@@ -103,7 +103,7 @@ impl Outgoing {
 
     /// Writes directly to the socket, after any buffered bytes.
     pub fn poll_write_vectored(&self, cx: &mut Context<'_>, slices: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut ready!(self.poll_emptied(cx))?.half).poll_write_vectored(cx, slices)
+        Pin::new(&mut ready!(self.poll_drained(cx))?.half).poll_write_vectored(cx, slices)
     }
 
     pub fn is_stuck(&self) -> bool {
@@ -111,17 +111,17 @@ impl Outgoing {
     }
 
     pub fn poll_flush(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_emptied(cx).map_ok(drop)
+        self.poll_drained(cx).map_ok(drop)
     }
 
     pub fn poll_shutdown(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut ready!(self.poll_emptied(cx))?.half).poll_shutdown(cx)
+        Pin::new(&mut ready!(self.poll_drained(cx))?.half).poll_shutdown(cx)
     }
 
     /// Writes any bytes that the sender has not written yet, and returns the locked state.
-    fn poll_emptied(&self, cx: &mut Context<'_>) -> Poll<io::Result<MutexGuard<'_, State>>> {
+    fn poll_drained(&self, cx: &mut Context<'_>) -> Poll<io::Result<MutexGuard<'_, WriteHalfState>>> {
         let mut guard = self.lock();
-        let State { half, unsent, .. } = &mut *guard;
+        let WriteHalfState { half, unsent, .. } = &mut *guard;
         while !unsent.is_empty() {
             match ready!(Pin::new(&mut *half).poll_write(cx, unsent))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
@@ -135,7 +135,7 @@ impl Outgoing {
     /// Makes one non-blocking write attempt. On failure the connection task is woken to retry, and
     /// sees any error itself.
     fn send(&self) {
-        let State { half, unsent, connection } = &mut *self.lock();
+        let WriteHalfState { half, unsent, connection } = &mut *self.lock();
         if unsent.is_empty() {
             return;
         }
@@ -147,7 +147,7 @@ impl Outgoing {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, WriteHalfState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

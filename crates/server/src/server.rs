@@ -8,8 +8,8 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use dayfly_engine::{Gate, SystemWorld, Watched, World, contract};
-use dayfly_host::http::origin::Strangers;
-use dayfly_host::http::wait::{TYPE, Waits, is_read};
+use dayfly_host::http::origin::OriginPolicy;
+use dayfly_host::http::wait::{TYPE, WaitOptions, is_read};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::request::Parts;
@@ -18,10 +18,10 @@ use tracing::{debug, info};
 
 use super::body::{BODY_BYTES_MAX, response_of};
 use super::budget::{Charge, FREE_BYTES};
-use super::connection::Seat;
-use super::refusal::Refusal;
+use super::connection::ConnectionSlot;
+use super::error::HttpServerError;
 use super::wake::{self, Woken};
-use super::{Body, page, request_id, strangers, waiting};
+use super::{ServerBody, console, cors, request_id, watch};
 
 /// The timeout for reading a request body.
 const BODY_MAX: Duration = Duration::from_secs(30);
@@ -31,27 +31,28 @@ const LOGGED_PATH_CHARS: usize = 200;
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 
 /// The source of replicas behind the HTTP server: a single node or a local cluster.
-pub trait House: Clone + Send + Sync + 'static {
+pub trait ReplicaBackend: Clone + Send + Sync + 'static {
     /// Sends a request to the named replica, or to any replica if `name` is `None`.
     fn invoke(
         &self,
         name: Option<&str>,
         request: contract::Request,
-    ) -> impl Future<Output = Result<contract::Response, Refusal>> + Send;
+    ) -> impl Future<Output = Result<contract::Response, HttpServerError>> + Send;
 
     /// Starts a watch, which yields a new response whenever the result of the read changes.
     fn watch(
         &self,
         name: Option<&str>,
         request: contract::Request,
-    ) -> impl Future<Output = Result<Watched, Refusal>> + Send;
+    ) -> impl Future<Output = Result<Watched, HttpServerError>> + Send;
 
     /// Keeps the named replica awake for `period`. Without a name, it chooses a replica that no
     /// other wake request holds, or starts one.
-    fn wake(&self, name: Option<&str>, period: Duration) -> impl Future<Output = Result<Woken, Refusal>> + Send;
+    fn wake(&self, name: Option<&str>, period: Duration)
+    -> impl Future<Output = Result<Woken, HttpServerError>> + Send;
 
     /// Returns whether any replica is alive, for `/healthz`.
-    fn lives(&self) -> bool;
+    fn is_alive(&self) -> bool;
 
     /// Returns whether a complete, connected replica can serve requests, for `/readyz`.
     fn readiness(&self) -> Readiness;
@@ -79,60 +80,60 @@ pub enum Readiness {
 
 /// The HTTP request handler for a backend of replicas.
 #[derive(Clone, Debug)]
-pub struct Server<H> {
-    house: H,
-    strangers: Arc<Strangers>,
+pub struct HttpServer<H> {
+    backend: H,
+    origin_policy: Arc<OriginPolicy>,
     gate: Option<Arc<Gate>>,
 }
 
-impl<H: House> Server<H> {
+impl<H: ReplicaBackend> HttpServer<H> {
     /// Creates a server with an origin policy. If a `gate` is set, requests need an access token.
-    pub fn new(house: H, strangers: Strangers, gate: Option<Gate>) -> Self {
-        Self { house, strangers: Arc::new(strangers), gate: gate.map(Arc::new) }
+    pub fn new(backend: H, origin_policy: OriginPolicy, gate: Option<Gate>) -> Self {
+        Self { backend, origin_policy: Arc::new(origin_policy), gate: gate.map(Arc::new) }
     }
 
     /// Handles one request and returns its response.
-    pub async fn answer(&self, request: Request<Incoming>, seat: &Arc<Seat>) -> Response<Body> {
+    pub async fn handle_request(&self, request: Request<Incoming>, slot: &Arc<ConnectionSlot>) -> Response<ServerBody> {
         let began = Instant::now();
         let (parts, body) = request.into_parts();
         let id = request_id::of(&parts.headers);
-        let mut response = match strangers::admit(&self.strangers, &parts) {
-            Ok(page) => {
-                let mut response = match strangers::permission(&parts, &page) {
-                    Some(permission) => permission,
-                    None => route(&self.house, self.gate.as_deref(), &parts, body, seat).await,
+        let mut response = match cors::admit(&self.origin_policy, &parts) {
+            Ok(origin) => {
+                let mut response = match cors::preflight(&parts, &origin) {
+                    Some(preflight) => preflight,
+                    None => route(&self.backend, self.gate.as_deref(), &parts, body, slot).await,
                 };
-                strangers::show(page, response.headers_mut());
+                cors::add_cors_headers(origin, response.headers_mut());
                 response
             }
-            Err(refusal) => refusal.into_response(),
+            Err(error) => error.into_response(),
         };
-        self.house.count(response.status().as_u16());
+        self.backend.count(response.status().as_u16());
         log(&parts, &id, &response, began);
         response.headers_mut().insert(&request_id::HEADER, id);
         response
     }
 }
 
-async fn route<H: House>(
-    house: &H,
+async fn route<H: ReplicaBackend>(
+    backend: &H,
     gate: Option<&Gate>,
     parts: &Parts,
     body: Incoming,
-    seat: &Arc<Seat>,
-) -> Response<Body> {
+    slot: &Arc<ConnectionSlot>,
+) -> Response<ServerBody> {
     let path = parts.uri.path();
     match path {
         "/healthz" | "/readyz" | "/metrics" if !matches!(parts.method, Method::GET | Method::HEAD) => {
-            return Refusal::OnlyGet.into_response();
+            return HttpServerError::OnlyGet.into_response();
         }
-        "/healthz" => return health(house.lives()),
-        "/readyz" => return ready(house.readiness()),
+        "/healthz" => return health(backend.is_alive()),
+        "/readyz" => return ready(backend.readiness()),
         "/metrics" => {
-            if let Err(refused) = authorize(gate, parts, &mut request_of(parts, path.to_owned(), Vec::new())) {
-                return *refused;
+            if let Err(rejection) = authorize(gate, parts, &mut request_of(parts, path.to_owned(), Vec::new())) {
+                return *rejection;
             }
-            let mut response = Response::new(Body::from(Box::pin(house.metrics()).await));
+            let mut response = Response::new(ServerBody::from(Box::pin(backend.metrics()).await));
             response.headers_mut().insert(header::CONTENT_TYPE, METRICS_TYPE);
             return response;
         }
@@ -143,49 +144,49 @@ async fn route<H: House>(
         None => (None, path.to_owned()),
     };
     if !path.starts_with("/v1/") {
-        return match page::file(parts.uri.path()) {
+        return match console::file(parts.uri.path()) {
             Some(file) if matches!(parts.method, Method::GET | Method::HEAD) => file,
-            Some(_) => Refusal::OnlyGet.into_response(),
-            None => Refusal::NoSuchPath.into_response(),
+            Some(_) => HttpServerError::OnlyGet.into_response(),
+            None => HttpServerError::NoSuchPath.into_response(),
         };
     }
     if path == "/v1/wake" && parts.method != Method::POST {
-        return Refusal::OnlyPost.into_response();
+        return HttpServerError::OnlyPost.into_response();
     }
-    let mut charge = seat.budget.charge(0);
+    let mut charge = slot.budget.charge(0);
     let body = match read(body, &mut charge).await {
         Ok(body) => body,
-        Err(refusal) => return refusal.into_response(),
+        Err(error) => return error.into_response(),
     };
     let mut request = request_of(parts, path, body);
-    let waits = match authorize(gate, parts, &mut request) {
-        Ok(expiry_ms) => waits_of(parts).until(expiry_ms, || SystemWorld.now_ms()),
-        Err(refused) => return *refused,
+    let wait_options = match authorize(gate, parts, &mut request) {
+        Ok(expiry_ms) => wait_options_of(parts).until(expiry_ms, || SystemWorld.now_ms()),
+        Err(rejection) => return *rejection,
     };
     if request.path == "/v1/wake" {
-        return Box::pin(wake_one(house, name, &request.body)).await.unwrap_or_else(Refusal::into_response);
+        return Box::pin(wake_one(backend, name, &request.body)).await.unwrap_or_else(HttpServerError::into_response);
     }
-    if waits.is_stream(&request.path) {
-        return Box::pin(waiting::stream(house, name, request, waits, seat))
+    if wait_options.is_stream(&request.path) {
+        return Box::pin(watch::stream(backend, name, request, wait_options, slot))
             .await
-            .unwrap_or_else(Refusal::into_response);
+            .unwrap_or_else(HttpServerError::into_response);
     }
     let only_reads = is_read(&request.method, &request.path);
-    let answer = match waits.patience {
-        Some(patience) => Box::pin(waiting::answer(house, name, request, patience, seat)).await,
-        None => house.invoke(name, request).await,
+    let reply = match wait_options.timeout {
+        Some(timeout) => Box::pin(watch::long_poll(backend, name, request, timeout, slot)).await,
+        None => backend.invoke(name, request).await,
     };
     drop(charge);
-    let respond = |mut answer: contract::Response| {
+    let respond = |mut reply: contract::Response| {
         // Only reads can be rejected here. A write has already been applied, so its response is
         // sent even if the buffer budget is exhausted.
-        if only_reads && answer.body.len() > FREE_BYTES {
-            seat.budget.check()?;
+        if only_reads && reply.body.len() > FREE_BYTES {
+            slot.budget.check()?;
         }
-        let body = seat.budget.hold(std::mem::take(&mut answer.body));
-        Ok(response_of(answer).map(|_| Body::from(body)))
+        let body = slot.budget.hold(std::mem::take(&mut reply.body));
+        Ok(response_of(reply).map(|_| ServerBody::from(body)))
     };
-    answer.and_then(respond).unwrap_or_else(Refusal::into_response)
+    reply.and_then(respond).unwrap_or_else(HttpServerError::into_response)
 }
 
 /// Checks a request's access token, and returns the token's expiry time.
@@ -196,77 +197,82 @@ fn authorize(
     gate: Option<&Gate>,
     parts: &Parts,
     request: &mut contract::Request,
-) -> Result<Option<u64>, Box<Response<Body>>> {
+) -> Result<Option<u64>, Box<Response<ServerBody>>> {
     let Some(gate) = gate else { return Ok(None) };
-    let for_the_api = request.headers.len();
+    let api_header_count = request.headers.len();
     for name in ["authorization", "dayfly-authorization", "origin"] {
         let values = parts.headers.get_all(name).iter();
         request.headers.extend(values.map(|value| (name.to_owned(), String::from_utf8_lossy(value.as_bytes()).into())));
     }
-    let unchecked = |lost| Refusal::NoReplica(format!("the token could not be checked: {lost}")).into_response();
+    let unchecked =
+        |lost| HttpServerError::NoReplica(format!("the token could not be checked: {lost}")).into_response();
     let pass = gate.check(request).map_err(unchecked)?.map_err(response_of)?;
-    request.headers.truncate(for_the_api);
+    request.headers.truncate(api_header_count);
     request.query = pass.query;
     Ok(pass.until)
 }
 
 /// Parses the long-poll and streaming options from the request headers.
-fn waits_of(parts: &Parts) -> Waits {
+fn wait_options_of(parts: &Parts) -> WaitOptions {
     let names = ["accept", "prefer", "last-event-id"].into_iter();
     let headers = names.filter_map(|name| Some((name, parts.headers.get(name)?.to_str().ok()?)));
-    Waits::of(parts.method.as_str(), headers)
+    WaitOptions::of(parts.method.as_str(), headers)
 }
 
-async fn wake_one<H: House>(house: &H, name: Option<&str>, body: &[u8]) -> Result<Response<Body>, Refusal> {
+async fn wake_one<H: ReplicaBackend>(
+    backend: &H,
+    name: Option<&str>,
+    body: &[u8],
+) -> Result<Response<ServerBody>, HttpServerError> {
     let period = wake::period(body)?;
-    wake::answer(house.wake(name, period).await?, period).await
+    wake::respond(backend.wake(name, period).await?, period).await
 }
 
 /// Logs a request at `debug` level, or at `info` if an API request failed with a 5xx status.
-fn log(parts: &Parts, id: &HeaderValue, response: &Response<Body>, began: Instant) {
+fn log(parts: &Parts, id: &HeaderValue, response: &Response<ServerBody>, began: Instant) {
     let status = response.status().as_u16();
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
     let path = || dayfly_cli::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
     let replica = || response.headers().get("dayfly-replica").map(text).unwrap_or_default();
     let ms = || began.elapsed().as_millis() as u64;
     // Health checks are frequent, so their failures stay at `debug` level.
-    let probes = || !parts.uri.path().contains("/v1/");
+    let is_health_check = || !parts.uri.path().contains("/v1/");
     // `tracing` needs a constant level at each call site, hence the two calls.
-    if status >= 500 && !probes() {
+    if status >= 500 && !is_health_check() {
         info!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms = ms(), "request");
     } else {
         debug!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms = ms(), "request");
     }
 }
 
-fn health(lives: bool) -> Response<Body> {
-    let mut response = Response::new(Body::from(if lives { "ok\n" } else { "no replica\n" }));
-    *response.status_mut() = if lives { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+fn health(is_alive: bool) -> Response<ServerBody> {
+    let mut response = Response::new(ServerBody::from(if is_alive { "ok\n" } else { "no replica\n" }));
+    *response.status_mut() = if is_alive { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     response
 }
 
-fn ready(readiness: Readiness) -> Response<Body> {
+fn ready(readiness: Readiness) -> Response<ServerBody> {
     match readiness {
-        Readiness::Ready => Response::new(Body::from("ready\n")),
-        Readiness::NotReady { code, message } => Refusal::NotReady { code, message }.into_response(),
+        Readiness::Ready => Response::new(ServerBody::from("ready\n")),
+        Readiness::NotReady { code, message } => HttpServerError::NotReady { code, message }.into_response(),
     }
 }
 
 /// Reads a request body, enforcing the size limit, the timeout and the buffer budget.
-async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusal> {
+async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, HttpServerError> {
     if body.is_end_stream() {
         return Ok(Vec::new());
     }
     // Reject an oversized `Content-Length` without reading the body.
     if body.size_hint().lower() > BODY_BYTES_MAX as u64 {
-        return Err(Refusal::BodyTooLarge);
+        return Err(HttpServerError::BodyTooLarge);
     }
     let mut collecting = pin!(async {
         let mut bytes = Vec::new();
         while let Some(frame) = body.frame().await {
-            let data = frame.map_err(|_| Refusal::BodyBroken)?.into_data().unwrap_or_default();
+            let data = frame.map_err(|_| HttpServerError::BodyBroken)?.into_data().unwrap_or_default();
             if bytes.len() + data.len() > BODY_BYTES_MAX {
-                return Err(Refusal::BodyTooLarge);
+                return Err(HttpServerError::BodyTooLarge);
             }
             // Charge bytes as they arrive, so that merely declaring a large body uses no budget.
             charge.grow_to(bytes.len() + data.len())?;
@@ -278,14 +284,14 @@ async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, Refusa
     match poll_fn(|cx| Poll::Ready(collecting.as_mut().poll(cx))).await {
         Poll::Ready(collected) => collected,
         Poll::Pending => {
-            Box::pin(tokio::time::timeout(BODY_MAX, collecting)).await.map_err(|_| Refusal::BodyTooSlow)?
+            Box::pin(tokio::time::timeout(BODY_MAX, collecting)).await.map_err(|_| HttpServerError::BodyTooSlow)?
         }
     }
 }
 
 /// Returns whether the API reads this header (`docs/reference/http-api.md`). Others are dropped,
 /// since browsers send many and each would be copied into the component.
-fn is_for_the_api(name: &HeaderName, value: &HeaderValue) -> bool {
+fn is_api_header(name: &HeaderName, value: &HeaderValue) -> bool {
     match name.as_str() {
         // JSON is the default, so only other content types need to be passed on.
         "content-type" => value != "application/json",
@@ -301,7 +307,7 @@ fn request_of(parts: &Parts, path: String, body: Vec<u8>) -> contract::Request {
     let headers = parts
         .headers
         .iter()
-        .filter(|(name, value)| is_for_the_api(name, value))
+        .filter(|(name, value)| is_api_header(name, value))
         .map(|(name, value)| (name.as_str().to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
     contract::Request {
         method: parts.method.as_str().to_owned(),

@@ -6,7 +6,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Identical signals within this window count as one, because `timeout` signals both the process
 /// and its process group.
-const ONE_WISH: Duration = Duration::from_millis(500);
+const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
 /// Listens for SIGINT (Ctrl-C) and SIGTERM.
 pub struct Signals {
@@ -32,7 +32,7 @@ impl Signals {
                 _ = self.interrupt.recv() => SignalKind::interrupt(),
                 _ = self.terminate.recv() => SignalKind::terminate(),
             };
-            if self.last.is_none_or(|(last, at)| last != kind || at.elapsed() >= ONE_WISH) {
+            if self.last.is_none_or(|(last, at)| last != kind || at.elapsed() >= DUPLICATE_WINDOW) {
                 self.last = Some((kind, Instant::now()));
                 return;
             }

@@ -1,4 +1,4 @@
-//! A client socket with a write timeout, which can delegate small responses to a [`Sender`].
+//! A client socket with a write timeout, which can delegate small responses to a [`ResponseSender`].
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use tokio::net::tcp::OwnedReadHalf;
 use tokio::time::{Sleep, sleep};
 
-use super::sender::{Outgoing, Sender};
+use super::sender::{ResponseSender, SharedWriteHalf};
 
 /// How long a write may stall, because the client is not reading, before the connection fails.
 const WRITE_MAX: Duration = Duration::from_secs(15);
@@ -21,18 +21,18 @@ const DEFERRED_BYTES_MAX: usize = 1024;
 
 pub struct Socket {
     incoming: OwnedReadHalf,
-    outgoing: Arc<Outgoing>,
-    sender: Option<Sender>,
+    outgoing: Arc<SharedWriteHalf>,
+    sender: Option<ResponseSender>,
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
 impl Socket {
-    pub fn new(stream: TcpStream, sender: Option<Sender>) -> Self {
+    pub fn new(stream: TcpStream, sender: Option<ResponseSender>) -> Self {
         let (incoming, outgoing) = stream.into_split();
-        Self { incoming, outgoing: Arc::new(Outgoing::new(outgoing)), sender, stalled: None }
+        Self { incoming, outgoing: Arc::new(SharedWriteHalf::new(outgoing)), sender, stalled: None }
     }
 
-    pub fn outgoing(&self) -> Arc<Outgoing> {
+    pub fn outgoing(&self) -> Arc<SharedWriteHalf> {
         Arc::clone(&self.outgoing)
     }
 
@@ -114,7 +114,7 @@ mod tests {
     use tokio::task::spawn_blocking;
 
     use super::*;
-    use crate::Body;
+    use crate::ServerBody;
 
     async fn pair() -> (std::net::TcpStream, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -124,12 +124,12 @@ mod tests {
     }
 
     /// Serves a connection that responds to each request with its path in angle brackets.
-    fn echo(stream: TcpStream, sender: &Sender) {
+    fn echo(stream: TcpStream, sender: &ResponseSender) {
         let io = TokioIo::new(Socket::new(stream, Some(sender.clone())));
-        let answer = async |request: Request<_>| {
-            Ok::<_, Infallible>(Response::new(Body::from(format!("<{}>", request.uri().path()))))
+        let handler = async |request: Request<_>| {
+            Ok::<_, Infallible>(Response::new(ServerBody::from(format!("<{}>", request.uri().path()))))
         };
-        tokio::spawn(http1::Builder::new().writev(false).serve_connection(io, service_fn(answer)));
+        tokio::spawn(http1::Builder::new().writev(false).serve_connection(io, service_fn(handler)));
     }
 
     fn read_until(client: &mut std::net::TcpStream, end: &str) -> String {
@@ -143,14 +143,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_that_finds_the_socket_full_goes_out_when_the_client_reads() {
+    async fn response_to_full_socket_is_sent_later() {
         for connection in ["keep-alive", "close"] {
             let (mut client, stream) = pair().await;
             // Fill the socket repeatedly, because the kernel may grow its buffers.
             while tokio::time::timeout(Duration::from_millis(300), stream.writable()).await.is_ok() {
                 while stream.try_write(&[b' '; 4096]).is_ok() {}
             }
-            echo(stream, &Sender::start(true).unwrap());
+            echo(stream, &ResponseSender::start(true).unwrap());
             write!(client, "GET /last HTTP/1.1\r\nconnection: {connection}\r\n\r\n").unwrap();
             sleep(Duration::from_millis(200)).await;
             let read = spawn_blocking(move || read_until(&mut client, "</last>")).await.unwrap();
@@ -159,8 +159,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn many_clients_get_short_and_long_answers_whole_and_in_order() {
-        let sender = Sender::start(true).unwrap();
+    async fn mixed_size_responses_arrive_intact_and_in_order() {
+        let sender = ResponseSender::start(true).unwrap();
         let padding = |number| if number % 3 == 0 { DEFERRED_BYTES_MAX } else { 0 };
         let paths: Vec<String> = (0..11).map(|number| format!("/{number}{}", "x".repeat(padding(number)))).collect();
         let requests: String = paths.iter().map(|path| format!("GET {path} HTTP/1.1\r\n\r\n")).collect();
@@ -177,8 +177,8 @@ mod tests {
         }
         for mut client in clients {
             let read = spawn_blocking(move || read_until(&mut client, "</10>")).await.unwrap();
-            let answered: Vec<&str> = read.split(['<', '>']).skip(1).step_by(2).collect();
-            assert_eq!(answered, paths);
+            let echoed: Vec<&str> = read.split(['<', '>']).skip(1).step_by(2).collect();
+            assert_eq!(echoed, paths);
         }
     }
 }

@@ -10,7 +10,7 @@ use hyper::http::{HeaderValue, Response, header};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use super::{Body, Refusal};
+use super::{HttpServerError, ServerBody};
 use crate::metrics;
 
 /// The allowed range of the awake period, in seconds.
@@ -26,27 +26,27 @@ pub struct Woken {
     /// The start time, if the replica was started for this request.
     pub started: Option<Instant>,
     /// Whether the replica is permanently awake, regardless of the requested period.
-    pub stands: bool,
+    pub always_awake: bool,
 }
 
 /// Parses the awake period from a request body.
-pub fn period(body: &[u8]) -> Result<Duration, Refusal> {
+pub fn period(body: &[u8]) -> Result<Duration, HttpServerError> {
     let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
-    wake::period(&parsed, SECONDS).ok_or(Refusal::BadWake)
+    wake::period(&parsed, SECONDS).ok_or(HttpServerError::BadWake)
 }
 
 /// Waits up to half of the period for the replica to bootstrap, then builds the wake response.
-pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Refusal> {
-    let Woken { replica, started, stands } = woken;
+pub async fn respond(woken: Woken, period: Duration) -> Result<Response<ServerBody>, HttpServerError> {
+    let Woken { replica, started, always_awake } = woken;
     let mut report = replica.watch();
     let settled = report.wait_for(|report| report.complete || matches!(report.phase, Phase::Ended(_)));
     // A timeout or a stopped replica shows in the report that is read below.
     let _ = timeout(period / 2, settled).await;
-    let filled = started.map(|started| started.elapsed());
+    let bootstrap_time = started.map(|started| started.elapsed());
     let report = replica.report();
     let until_ms = match report.phase {
-        Phase::Ended(_) => return Err(Refusal::NoReplica("the woken replica has stopped".to_owned())),
-        Phase::Awake { until_ms } if stands => until_ms.max(system_now_ms() + period.as_millis() as u64),
+        Phase::Ended(_) => return Err(HttpServerError::NoReplica("the woken replica has stopped".to_owned())),
+        Phase::Awake { until_ms } if always_awake => until_ms.max(system_now_ms() + period.as_millis() as u64),
         Phase::Awake { until_ms } => until_ms,
         // The replica has just frozen again, so its awake period ends now.
         Phase::Frozen => system_now_ms(),
@@ -55,11 +55,11 @@ pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Re
         replica: replica.name(),
         complete: report.complete,
         awake_until: Some(until_ms),
-        filled_ms: filled.filter(|_| report.complete).map(|filled| filled.as_millis() as u64),
+        filled_ms: bootstrap_time.filter(|_| report.complete).map(|bootstrap_time| bootstrap_time.as_millis() as u64),
         root: root(&replica).await.as_deref(),
     }
     .to_json();
-    let mut response = Response::new(Body::from(body.to_string()));
+    let mut response = Response::new(ServerBody::from(body.to_string()));
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     if let Ok(name) = HeaderValue::try_from(replica.name()) {
         response.headers_mut().insert("dayfly-replica", name);
@@ -69,8 +69,8 @@ pub async fn answer(woken: Woken, period: Duration) -> Result<Response<Body>, Re
 
 /// Returns the replica's state digest, or `None` if it does not respond in time.
 async fn root(replica: &Replica) -> Option<String> {
-    let answer = timeout(STATUS_MAX, replica.peek(metrics::peeking("/v1/status", ""))).await.ok()??;
-    let status: Value = serde_json::from_slice(&answer.body).ok()?;
+    let response = timeout(STATUS_MAX, replica.peek(metrics::peek_request("/v1/status", ""))).await.ok()??;
+    let status: Value = serde_json::from_slice(&response.body).ok()?;
     status["root"].as_str().map(str::to_owned)
 }
 
@@ -79,11 +79,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wake_says_for_how_many_seconds() {
+    fn period_is_parsed_and_validated() {
         assert_eq!(period(br#"{"seconds":30}"#), Ok(Duration::from_secs(30)));
         assert_eq!(period(br#"{"seconds":1.5,"more":1}"#), Ok(Duration::from_millis(1_500)));
         for wrong in [&b""[..], b"30", b"{}", br#"{"seconds":"30"}"#, br#"{"seconds":0}"#, br#"{"seconds":841}"#] {
-            assert_eq!(period(wrong), Err(Refusal::BadWake), "{wrong:?}");
+            assert_eq!(period(wrong), Err(HttpServerError::BadWake), "{wrong:?}");
         }
     }
 }

@@ -9,13 +9,13 @@ use serde_json::Value;
 
 /// A parsed HTTP response. Header names are in lower case.
 #[derive(Debug)]
-pub struct Answer {
+pub struct RawHttpResponse {
     pub status: u16,
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl RawHttpResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
     }
@@ -36,11 +36,11 @@ impl Answer {
 }
 
 /// A TCP connection to the server under test.
-pub struct Connection {
+pub struct RawHttpConnection {
     pub stream: TcpStream,
 }
 
-impl Connection {
+impl RawHttpConnection {
     pub fn open(address: SocketAddr) -> Self {
         let stream = TcpStream::connect(address).expect("the server is listening");
         stream.set_read_timeout(Some(crate::poll::TIMEOUT)).expect("it can be set");
@@ -48,7 +48,7 @@ impl Connection {
     }
 
     /// Sends one request on a new connection and returns the response.
-    pub fn ask(address: SocketAddr, method: &str, path: &str, body: Option<&Value>) -> Answer {
+    pub fn request(address: SocketAddr, method: &str, path: &str, body: Option<&Value>) -> RawHttpResponse {
         let body = body.map(Value::to_string);
         let described =
             body.iter().map(|body| format!("content-type: application/json\r\ncontent-length: {}\r\n", body.len()));
@@ -56,7 +56,7 @@ impl Connection {
         let mut connection = Self::open(address);
         let whole = head + &described.collect::<String>() + "\r\n" + &body.unwrap_or_default();
         connection.write(whole.as_bytes());
-        connection.answer()
+        connection.read_response()
     }
 
     pub fn write(&mut self, bytes: &[u8]) {
@@ -65,7 +65,7 @@ impl Connection {
 
     /// Reads one response, skipping `100 Continue`. The body is read only if it has a
     /// `Content-Length`.
-    pub fn answer(&mut self) -> Answer {
+    pub fn read_response(&mut self) -> RawHttpResponse {
         self.stream.set_read_timeout(Some(crate::poll::TIMEOUT)).expect("it can be set");
         let mut reader = BufReader::new(&mut self.stream);
         let mut line = String::new();
@@ -83,11 +83,11 @@ impl Connection {
             if status == 100 {
                 continue;
             }
-            let mut answer = Answer { status, headers, body: Vec::new() };
-            let length = answer.header("content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
-            answer.body.resize(length, 0);
-            reader.read_exact(&mut answer.body).expect("the body is as long as it says");
-            return answer;
+            let mut response = RawHttpResponse { status, headers, body: Vec::new() };
+            let length = response.header("content-length").and_then(|length| length.parse().ok()).unwrap_or(0);
+            response.body.resize(length, 0);
+            reader.read_exact(&mut response.body).expect("the body is as long as it says");
+            return response;
         }
     }
 }

@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_given_once_though_nobody_listens_on_it_yet() {
+    fn port_stays_reserved_before_server_binds() {
         let port = free_port().unwrap();
         assert_eq!(reserve(port).unwrap_err().kind(), io::ErrorKind::AddrInUse);
         TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the server can have it");

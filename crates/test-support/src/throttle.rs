@@ -17,18 +17,18 @@ const PIECE_BYTES: usize = 16 << 10;
 pub fn throttle(to: SocketAddr, bytes_per_second: u64) -> Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
-    hand_on_from(listener, to, bytes_per_second);
+    throttle_on(listener, to, bytes_per_second);
     Ok(address)
 }
 
 /// Starts a throttling proxy to `to` on an existing listener.
-pub fn hand_on_from(listener: TcpListener, to: SocketAddr, bytes_per_second: u64) {
+pub fn throttle_on(listener: TcpListener, to: SocketAddr, bytes_per_second: u64) {
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             let Ok(server) = TcpStream::connect(to) else { continue };
             let (Ok(client_read), Ok(server_read)) = (client.try_clone(), server.try_clone()) else { continue };
-            thread::spawn(move || hand_on(client_read, server, u64::MAX));
-            thread::spawn(move || hand_on(server_read, client, bytes_per_second));
+            thread::spawn(move || forward(client_read, server, u64::MAX));
+            thread::spawn(move || forward(server_read, client, bytes_per_second));
         }
     });
 }
@@ -36,24 +36,24 @@ pub fn hand_on_from(listener: TcpListener, to: SocketAddr, bytes_per_second: u64
 /// A TCP proxy that can simulate an outage. While it is cut, it closes all existing and new
 /// connections.
 #[derive(Debug)]
-pub struct Line {
+pub struct OutageProxy {
     address: SocketAddr,
-    state: Arc<Mutex<LineState>>,
+    state: Arc<Mutex<OutageProxyState>>,
 }
 
 #[derive(Debug, Default)]
-struct LineState {
+struct OutageProxyState {
     is_cut: bool,
     /// The client and server sockets of all proxied connections.
     open: Vec<TcpStream>,
 }
 
-impl Line {
+impl OutageProxy {
     /// Starts a proxy to `server` on a free loopback port. It runs until the process exits.
     pub fn to(server: SocketAddr) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let line = Self { address: listener.local_addr()?, state: Arc::default() };
-        let state = Arc::clone(&line.state);
+        let proxy = Self { address: listener.local_addr()?, state: Arc::default() };
+        let state = Arc::clone(&proxy.state);
         thread::spawn(move || {
             for client in listener.incoming().map_while(Result::ok) {
                 let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -63,11 +63,11 @@ impl Line {
                 let Ok(server) = TcpStream::connect(server) else { continue };
                 let (Ok(client_read), Ok(server_read)) = (client.try_clone(), server.try_clone()) else { continue };
                 state.open.extend([client.try_clone(), server.try_clone()].into_iter().flatten());
-                thread::spawn(move || hand_on(client_read, server, u64::MAX));
-                thread::spawn(move || hand_on(server_read, client, u64::MAX));
+                thread::spawn(move || forward(client_read, server, u64::MAX));
+                thread::spawn(move || forward(server_read, client, u64::MAX));
             }
         });
-        Ok(line)
+        Ok(proxy)
     }
 
     /// Returns the address that clients connect to.
@@ -86,13 +86,13 @@ impl Line {
     }
 
     /// Ends the outage, so that new connections are forwarded again.
-    pub fn mend(&self) {
+    pub fn restore(&self) {
         self.state.lock().unwrap_or_else(PoisonError::into_inner).is_cut = false;
     }
 }
 
 /// Copies data at a limited rate until either socket closes, then shuts down both.
-fn hand_on(mut from: TcpStream, mut to: TcpStream, bytes_per_second: u64) {
+fn forward(mut from: TcpStream, mut to: TcpStream, bytes_per_second: u64) {
     let mut piece = vec![0; PIECE_BYTES];
     let (began, mut passed) = (Instant::now(), 0_u64);
     while let Ok(count @ 1..) = from.read(&mut piece) {

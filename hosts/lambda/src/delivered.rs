@@ -9,26 +9,26 @@ use std::task::{Context, Poll};
 use lambda_runtime::tower::{Layer, Service};
 use lambda_runtime::{Error, LambdaInvocation};
 
-use crate::host::Host;
+use crate::host::LambdaHost;
 
-pub struct Delivered {
-    pub host: Arc<Host>,
+pub struct DeliveryLayer {
+    pub host: Arc<LambdaHost>,
 }
 
-impl<S> Layer<S> for Delivered {
-    type Service = Telling<S>;
+impl<S> Layer<S> for DeliveryLayer {
+    type Service = DeliveryService<S>;
 
-    fn layer(&self, inner: S) -> Telling<S> {
-        Telling { inner, host: Arc::clone(&self.host) }
+    fn layer(&self, inner: S) -> DeliveryService<S> {
+        DeliveryService { inner, host: Arc::clone(&self.host) }
     }
 }
 
-pub struct Telling<S> {
+pub struct DeliveryService<S> {
     inner: S,
-    host: Arc<Host>,
+    host: Arc<LambdaHost>,
 }
 
-impl<S> Service<LambdaInvocation> for Telling<S>
+impl<S> Service<LambdaInvocation> for DeliveryService<S>
 where
     S: Service<LambdaInvocation, Response = (), Error = Error>,
     S::Future: Send + 'static,
@@ -47,7 +47,7 @@ where
         let sent = self.inner.call(invocation);
         Box::pin(async move {
             let outcome = sent.await;
-            host.note_answered(id);
+            host.record_completed(id);
             outcome
         })
     }

@@ -7,7 +7,9 @@ use std::time::Duration;
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{AmqpConfig, Confirm, KeyLimits, Keys};
-use dayfly_host::settings::{LAMBDA, Origin, ReplicaSettings, SettingError, Values, environment_variable, table};
+use dayfly_host::settings::{
+    LAMBDA, ReplicaSettings, SettingError, SettingOrigin, SettingValues, environment_variable, table,
+};
 
 /// Allowed range of the linger time after a response. A Lambda invocation lasts 900 s at most.
 const LINGER_SECONDS: (f64, f64) = (0.0, 900.0);
@@ -20,7 +22,7 @@ const QUIET_DEFAULT: Duration = Duration::from_millis(250);
 const CONNECT_MS: u64 = 5_000;
 
 #[derive(Clone, Debug)]
-pub struct Environment {
+pub struct LambdaSettings {
     pub broker: AmqpConfig,
     pub config: Config,
     pub keys: Keys,
@@ -34,9 +36,9 @@ pub struct Environment {
     pub trigger_hosts: Option<String>,
     /// Whether a write batch is sent immediately when no frame is in flight. False if a fixed
     /// batching delay is configured.
-    pub prompt: bool,
+    pub adaptive_batching: bool,
     /// How long a request waits for the bootstrap to finish before it is served from partial state.
-    pub fill: Duration,
+    pub bootstrap_wait: Duration,
     pub linger: Linger,
     /// Directory of the precompiled component. `None` means the directory of the executable.
     pub component_dir: Option<PathBuf>,
@@ -51,7 +53,7 @@ pub enum Linger {
     Quiet(Duration),
 }
 
-impl Environment {
+impl LambdaSettings {
     pub fn read(get: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
         let values = values(get)?;
         let settings = ReplicaSettings::new(&values)?;
@@ -88,8 +90,8 @@ impl Environment {
             save_every: Duration::from_secs_f64(values.seconds(&table::SAVE_SECONDS)),
             hold_folding: settings.hold_folding,
             trigger_hosts: values.list_given(&table::TRIGGER_HOSTS).map(|hosts| hosts.join(",")),
-            prompt: !values.is_given(&table::BURST_MS),
-            fill: Duration::from_millis(values.fill_ms()),
+            adaptive_batching: !values.is_given(&table::BURST_MS),
+            bootstrap_wait: Duration::from_millis(values.bootstrap_wait_ms()),
             linger: linger(&values)?,
             component_dir: values.text_given(&table::COMPONENT_DIR).map(PathBuf::from),
         })
@@ -120,9 +122,10 @@ impl Logging {
 
 /// Parses all settings. An empty variable counts as unset, since the deployment templates leave
 /// optional variables empty.
-fn values(get: impl Fn(&str) -> Option<String>) -> Result<Values, SettingError> {
-    let lookup = |name: &str| Some((get(name).filter(|value| !value.is_empty())?, Origin::Variable(name.to_owned())));
-    Values::read(LAMBDA, |name| {
+fn values(get: impl Fn(&str) -> Option<String>) -> Result<SettingValues, SettingError> {
+    let lookup =
+        |name: &str| Some((get(name).filter(|value| !value.is_empty())?, SettingOrigin::Variable(name.to_owned())));
+    SettingValues::read(LAMBDA, |name| {
         lookup(&environment_variable(name)).or_else(|| match name {
             "region" => lookup("AWS_REGION"),
             "linger" => lookup("LINGER"),
@@ -131,7 +134,7 @@ fn values(get: impl Fn(&str) -> Option<String>) -> Result<Values, SettingError> 
     })
 }
 
-fn linger(values: &Values) -> Result<Linger, SettingError> {
+fn linger(values: &SettingValues) -> Result<Linger, SettingError> {
     let text = values.text(&table::LINGER);
     let parsed = match text.strip_prefix("quiet:") {
         Some(rest) => seconds(rest, QUIET_SECONDS).map(Linger::Quiet),
@@ -153,14 +156,16 @@ fn seconds(text: &str, (min, max): (f64, f64)) -> Option<Duration> {
 mod tests {
     use super::*;
 
-    fn read(given: &[(&str, &str)]) -> Result<Environment, String> {
-        Environment::read(|name| given.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned()))
+    fn read(variables: &[(&str, &str)]) -> Result<LambdaSettings, String> {
+        LambdaSettings::read(|name| {
+            variables.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned())
+        })
     }
 
     const BROKER: (&str, &str) = ("DAYFLY_BROKER", "amqp://u:secret@h");
 
     #[test]
-    fn a_broker_is_all_that_is_needed() {
+    fn only_the_broker_is_required() {
         let environment = read(&[BROKER, ("AWS_REGION", "eu-north-1"), ("DAYFLY_ZONE", "")]).expect("valid settings");
         assert_eq!((environment.config.host.as_str(), environment.config.region.as_str()), ("lambda", "eu-north-1"));
         assert_eq!((environment.config.zone.as_str(), environment.config.name), ("", None));
@@ -170,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_say_otherwise() {
+    fn variables_override_defaults() {
         let environment = read(&[
             BROKER,
             ("DAYFLY_CLUSTER", "c-1"),
@@ -194,8 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_out_of_bounds_is_named_with_its_bound() {
-        let reason = |given: &[(&str, &str)]| read(given).expect_err("invalid settings");
+    fn errors_name_the_variable_and_its_range() {
+        let reason = |variables: &[(&str, &str)]| read(variables).expect_err("invalid settings");
         assert!(reason(&[]).starts_with("DAYFLY_BROKER is missing"));
         for (name, value, bound) in [
             ("DAYFLY_STORE_MIB", "4000", "a number from 1 to 1024"),

@@ -10,14 +10,14 @@ use serde_json::Value;
 pub const WAKE_SECONDS_MAX: f64 = 900.0;
 
 #[derive(Debug)]
-pub enum Invocation {
+pub enum InvocationEvent {
     Http(Request),
     Wake { seconds: f64 },
-    Messages(Messages),
+    MessageBatch(MessageBatch),
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Messages {
+pub struct MessageBatch {
     pub bodies: Vec<Vec<u8>>,
     /// Number of messages that were dropped because they are not valid base64.
     pub broken: usize,
@@ -29,18 +29,18 @@ const ACCEPTED: &str = concat!(
     r#"("rmqMessagesByQueue")"#
 );
 
-impl Invocation {
+impl InvocationEvent {
     pub fn read(event: Value) -> Result<Self, String> {
-        Self::of(event).map_err(|reason| format!("{reason}; {ACCEPTED}"))
+        Self::parse(event).map_err(|reason| format!("{reason}; {ACCEPTED}"))
     }
 
-    fn of(event: Value) -> Result<Self, String> {
+    fn parse(event: Value) -> Result<Self, String> {
         let Value::Object(fields) = &event else { return Err("the event is not a JSON object".to_owned()) };
         if let Some(wake) = fields.get("wake") {
-            return seconds_of(wake).map(|seconds| Self::Wake { seconds });
+            return wake_seconds(wake).map(|seconds| Self::Wake { seconds });
         }
         if fields.contains_key("rmqMessagesByQueue") {
-            return queue::read(event).map(Self::Messages);
+            return queue::read(event).map(Self::MessageBatch);
         }
         if event.pointer("/requestContext/http").is_some() || fields.contains_key("httpMethod") {
             return http::read(event).map(Self::Http);
@@ -51,7 +51,7 @@ impl Invocation {
 }
 
 /// Returns the `seconds` field of a wake request, or an error that states the allowed range.
-pub fn seconds_of(wake: &Value) -> Result<f64, String> {
+pub fn wake_seconds(wake: &Value) -> Result<f64, String> {
     let seconds = wake.get("seconds").and_then(Value::as_f64);
     let in_bounds = seconds.filter(|seconds| *seconds > 0.0 && *seconds <= WAKE_SECONDS_MAX);
     in_bounds.ok_or_else(|| format!("a wake request needs `seconds`: a number above 0 and up to {WAKE_SECONDS_MAX}"))
@@ -64,18 +64,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wake_says_for_how_long() {
-        assert!(matches!(Invocation::read(json!({"wake": {"seconds": 30}})), Ok(Invocation::Wake { seconds: 30.0 })));
+    fn wake_event_requires_valid_seconds() {
+        assert!(matches!(
+            InvocationEvent::read(json!({"wake": {"seconds": 30}})),
+            Ok(InvocationEvent::Wake { seconds: 30.0 })
+        ));
         for wrong in [json!({}), json!({"seconds": 0}), json!({"seconds": "30"}), json!({"seconds": 901}), json!(30)] {
-            let error = Invocation::read(json!({ "wake": wrong })).expect_err("invalid event");
+            let error = InvocationEvent::read(json!({ "wake": wrong })).expect_err("invalid event");
             assert!(error.contains("above 0 and up to 900") && error.contains("supported events are"), "{error}");
         }
     }
 
     #[test]
-    fn an_unknown_event_is_told_what_is_accepted() {
+    fn unknown_event_error_lists_supported_events() {
         for event in [json!({"source": "aws.events", "detail-type": "Scheduled Invocation"}), json!([1]), json!(null)] {
-            let error = Invocation::read(event).expect_err("invalid event");
+            let error = InvocationEvent::read(event).expect_err("invalid event");
             assert!(error.contains("rmqMessagesByQueue") && error.contains("wake"), "{error}");
         }
     }

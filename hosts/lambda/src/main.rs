@@ -6,14 +6,14 @@
 //! may snapshot and clone the process at that point, so it must not have an identity, random state
 //! or connections yet.
 
-mod answer;
 mod delivered;
 mod environment;
 mod event;
 mod host;
-mod life;
+mod lifecycle;
 mod logging;
 mod platform;
+mod response;
 
 use std::env;
 use std::path::PathBuf;
@@ -26,10 +26,10 @@ use lambda_runtime::service_fn;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{debug, error, warn};
 
-use crate::delivered::Delivered;
-use crate::environment::{Environment, Logging};
-use crate::host::Host;
-use crate::life::Life;
+use crate::delivered::DeliveryLayer;
+use crate::environment::{LambdaSettings, Logging};
+use crate::host::LambdaHost;
+use crate::lifecycle::ReplicaManager;
 use crate::platform::RuntimeApi;
 
 const API_VARIABLE: &str = "AWS_LAMBDA_RUNTIME_API";
@@ -44,9 +44,9 @@ const WORKERS: usize = 2;
 
 /// Time limit for a graceful shutdown, just under the 500 ms that Lambda allows a function with an
 /// extension.
-const FAREWELL_MAX: Duration = Duration::from_millis(400);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(400);
 
-struct Unfit {
+struct InitError {
     kind: &'static str,
     reason: String,
 }
@@ -79,7 +79,7 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
     let platform = RuntimeApi::new(address).map_err(|error| format!("{API_VARIABLE}: {error}"))?;
     let host = match prepare() {
         Ok(host) => Arc::new(host),
-        Err(Unfit { kind, reason }) => {
+        Err(InitError { kind, reason }) => {
             if let Err(error) = platform.report_init_error(kind, &reason).await {
                 error!("{error}");
             }
@@ -88,7 +88,7 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
     };
     match platform.register().await {
         Ok(extension) => {
-            host.will_linger();
+            host.enable_linger();
             let host = Arc::clone(&host);
             tokio::spawn(async move { host.linger(&extension).await });
         }
@@ -97,30 +97,30 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
             warn!("cannot register the Lambda extension, so the replica is frozen before each response: {error}")
         }
     }
-    tokio::spawn(end_when_told(Arc::clone(&host)));
+    tokio::spawn(shut_down_on_sigterm(Arc::clone(&host)));
     debug!(ms = began.elapsed().as_secs_f64() * 1_000.0, "ready for events");
-    let delivered = Delivered { host: Arc::clone(&host) };
-    let answer = move |event| {
+    let delivered = DeliveryLayer { host: Arc::clone(&host) };
+    let handler = move |event| {
         let host = Arc::clone(&host);
-        async move { host.answer(event).await }
+        async move { host.handle_event(event).await }
     };
-    let runtime = lambda_runtime::Runtime::new(service_fn(answer)).layer(delivered);
+    let runtime = lambda_runtime::Runtime::new(service_fn(handler)).layer(delivered);
     runtime.run().await.map_err(|error| error.to_string())
 }
 
 /// Shuts down gracefully on SIGTERM, which Lambda sends to a function with an extension 500 ms
 /// before it terminates the environment.
-async fn end_when_told(host: Arc<Host>) {
+async fn shut_down_on_sigterm(host: Arc<LambdaHost>) {
     // Without a signal handler the replica cannot announce that it leaves, and peers treat it as
     // dormant.
-    let Ok(mut told) = signal(SignalKind::terminate()) else { return };
-    told.recv().await;
-    host.leave(tokio::time::Instant::now() + FAREWELL_MAX).await;
+    let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return };
+    sigterm.recv().await;
+    host.leave(tokio::time::Instant::now() + SHUTDOWN_TIMEOUT).await;
     std::process::exit(0);
 }
 
-fn prepare() -> Result<Host, Unfit> {
-    let bad = |reason: String| Unfit { kind: "Dayfly.Environment", reason };
+fn prepare() -> Result<LambdaHost, InitError> {
+    let bad = |reason: String| InitError { kind: "Dayfly.Environment", reason };
     let logging = Logging::read(variable);
     logging::start(logging.as_ref().unwrap_or(&Logging::default()));
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
@@ -129,7 +129,7 @@ fn prepare() -> Result<Host, Unfit> {
     if let Some(name) = LAMBDA_VARIABLES.iter().find(|name| variable(name).is_none()) {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));
     }
-    let environment = Environment::read(variable).map_err(bad)?;
+    let environment = LambdaSettings::read(variable).map_err(bad)?;
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
     // The hard memory limit covers the worst case. Four times the store size is enough for a full
     // store with its views.
@@ -142,11 +142,12 @@ fn prepare() -> Result<Host, Unfit> {
             memory_bytes >> 20
         );
     }
-    let folder = component_folder(&environment).map_err(|reason| Unfit { kind: "Dayfly.Component", reason })?;
+    let directory =
+        component_directory(&environment).map_err(|reason| InitError { kind: "Dayfly.Component", reason })?;
     // SAFETY: the artifact was produced by `Runtime::precompile` and cannot change, because Lambda
     // mounts the package read-only.
-    let runtime = unsafe { Runtime::map(&folder, limits) };
-    let runtime = runtime.map_err(|error| Unfit { kind: "Dayfly.Component", reason: error.to_string() })?;
+    let runtime = unsafe { Runtime::map(&directory, limits) };
+    let runtime = runtime.map_err(|error| InitError { kind: "Dayfly.Component", reason: error.to_string() })?;
     let runtime = runtime.with_key_limits(environment.key_limits).with_keys(environment.keys.clone()).map_err(bad)?;
     if let Some(hosts) = &environment.trigger_hosts {
         let mut instance = runtime.instantiate(SystemWorld).map_err(|lost| bad(lost.to_string()))?;
@@ -157,13 +158,13 @@ fn prepare() -> Result<Host, Unfit> {
         warn!("without DAYFLY_TOKEN_KEYS, anyone who can invoke this function can read, change and delete everything");
     }
     let linger = environment.linger;
-    let life = Life::new(runtime, environment).map_err(|error| bad(format!("DAYFLY_BROKER: {error}")))?;
-    Ok(Host::new(life, gate, linger))
+    let manager = ReplicaManager::new(runtime, environment).map_err(|error| bad(format!("DAYFLY_BROKER: {error}")))?;
+    Ok(LambdaHost::new(manager, gate, linger))
 }
 
-fn component_folder(environment: &Environment) -> Result<PathBuf, String> {
-    if let Some(folder) = &environment.component_dir {
-        return Ok(folder.clone());
+fn component_directory(environment: &LambdaSettings) -> Result<PathBuf, String> {
+    if let Some(directory) = &environment.component_dir {
+        return Ok(directory.clone());
     }
     let program =
         env::current_exe().map_err(|error| format!("cannot determine the path of this executable: {error}"))?;

@@ -38,7 +38,7 @@ impl RuntimeApi {
     /// Registers the internal extension. Must be called before the runtime polls for the first
     /// event.
     pub async fn register(self) -> Result<Extension, String> {
-        // Internal extensions may not subscribe to the `SHUTDOWN` event.
+        // Internal extensions may not subscribe to the `SHUTDOWN_GRACE` event.
         let body = json!({ "events": ["INVOKE"] });
         let headers = [("lambda-extension-name", NAME)];
         let (identifier, _) = self.call(Method::POST, "/2020-01-01/extension/register", &headers, Some(&body)).await?;
@@ -82,7 +82,7 @@ pub struct Extension {
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Invoked {
+pub struct InvokeEvent {
     /// The request id of the invocation, which the runtime also receives with the event.
     pub request_id: String,
     pub deadline_ms: u64,
@@ -91,7 +91,7 @@ pub struct Invoked {
 impl Extension {
     /// Signals that the extension is done and waits for the next invocation. Lambda may freeze the
     /// function in the meantime.
-    pub async fn next(&self) -> Result<Invoked, String> {
+    pub async fn next(&self) -> Result<InvokeEvent, String> {
         const PATH: &str = "/2020-01-01/extension/event/next";
         let headers = [(IDENTIFIER, self.identifier.as_str())];
         let (_, body) = self.platform.call(Method::GET, PATH, &headers, None).await?;

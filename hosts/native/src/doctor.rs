@@ -5,13 +5,13 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Args;
-use dayfly_cli::{Table, text};
+use dayfly_cli::{TextTable, text};
 use dayfly_engine::amqp::{self, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use serde_json::json;
 
 use crate::replica;
-use crate::settings::{Doctor, Given, masked};
+use crate::settings::{Doctor, SettingsArgs, masked};
 
 const HELP: &str = "\
 Inspects the broker and tests the operations that replicas need, using a temporary queue and exchange
@@ -46,18 +46,18 @@ pub struct DoctorArgs {
     json: bool,
 
     #[command(flatten)]
-    given: Given<Doctor>,
+    given: SettingsArgs<Doctor>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum CheckStatus {
     Ok,
     Warn,
     Fail,
 }
 
-impl Verdict {
-    fn word(self) -> &'static str {
+impl CheckStatus {
+    fn label(self) -> &'static str {
         match self {
             Self::Ok => "ok",
             Self::Warn => "warn",
@@ -68,21 +68,21 @@ impl Verdict {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Check {
-    verdict: Verdict,
+    status: CheckStatus,
     what: String,
     advice: Option<String>,
 }
 
 fn ok(what: String) -> Check {
-    Check { verdict: Verdict::Ok, what, advice: None }
+    Check { status: CheckStatus::Ok, what, advice: None }
 }
 
 fn warn(what: String, advice: &str) -> Check {
-    Check { verdict: Verdict::Warn, ..fail(what, advice) }
+    Check { status: CheckStatus::Warn, ..fail(what, advice) }
 }
 
 fn fail(what: String, advice: &str) -> Check {
-    Check { verdict: Verdict::Fail, what, advice: Some(advice.to_owned()) }
+    Check { status: CheckStatus::Fail, what, advice: Some(advice.to_owned()) }
 }
 
 /// The oldest RabbitMQ version that has the queue and stream features that Dayfly needs.
@@ -94,11 +94,11 @@ const CHANNELS_MIN: u16 = 2;
 /// replica's messages, and a shorter one disconnects busy replicas.
 const HEARTBEAT_S: std::ops::RangeInclusive<u16> = 5..=120;
 /// A queue with more pending messages than this triggers a backlog warning.
-const WAITING_MANY: u32 = 1_000;
+const BACKLOG_WARNING: u32 = 1_000;
 
 pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
     let values = crate::settings::load(&args.given)?;
-    let config = replica::bounded(&values, replica::amqp_needed(&values)?);
+    let config = replica::with_queue_settings(&values, replica::require_amqp(&values)?);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut checks = match runtime.block_on(amqp::inspect_with_inboxes(&config, &args.inbox)) {
         Ok((inspection, limits)) => {
@@ -106,10 +106,12 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
             checks.extend(examine(&inspection, &limits, &config));
             checks
         }
-        Err(error) => vec![unreached(&config, &error)],
+        Err(error) => vec![connection_failure(&config, &error)],
     };
-    checks.extend(replica::open_to_all(&values).map(|what| warn(what, "create a key with `dayfly token key`")));
-    let healthy = checks.iter().all(|check| check.verdict != Verdict::Fail);
+    checks.extend(
+        replica::unauthenticated_warning(&values).map(|what| warn(what, "create a key with `dayfly token key`")),
+    );
+    let healthy = checks.iter().all(|check| check.status != CheckStatus::Fail);
     print(&checks, healthy, args.json)?;
     Ok(if healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
@@ -119,19 +121,19 @@ fn print(checks: &[Check], healthy: bool, json: bool) -> io::Result<()> {
     if json {
         let checks: Vec<_> = checks
             .iter()
-            .map(|check| json!({ "verdict": check.verdict.word(), "what": check.what, "advice": check.advice }))
+            .map(|check| json!({ "verdict": check.status.label(), "what": check.what, "advice": check.advice }))
             .collect();
         return writeln!(out, "{}", json!({ "healthy": healthy, "checks": checks }));
     }
-    let mut table = Table::bare();
+    let mut table = TextTable::bare();
     for check in checks {
         let advice = check.advice.as_deref().map_or_else(String::new, |advice| format!("→ {advice}"));
-        table.push([check.verdict.word().to_owned(), text::printable(&check.what), advice]);
+        table.push([check.status.label().to_owned(), text::printable(&check.what), advice]);
     }
     write!(out, "{table}")
 }
 
-fn unreached(config: &AmqpConfig, error: &BrokerError) -> Check {
+fn connection_failure(config: &AmqpConfig, error: &BrokerError) -> Check {
     let advice = match error {
         BrokerError::Unreachable(reason) if reason.contains("takes no messages") => Some(
             "free memory or disk on the broker's machine, or raise its limits (vm_memory_high_watermark, disk_free_limit)",
@@ -146,14 +148,14 @@ fn unreached(config: &AmqpConfig, error: &BrokerError) -> Check {
         }
         BrokerError::TakenOver => Some("stop the other replica that uses the same name"),
     };
-    let said = match error {
+    let detail = match error {
         // The broker is reachable but at a resource limit, so omit the "unreachable" wording.
         BrokerError::Unreachable(reason) if reason.contains("takes no ") => reason.clone(),
         other => other.to_string(),
     };
     // The engine's error messages never contain the password, so only the URL needs masking.
-    let what = format!("{}: {said}", masked(&config.url));
-    Check { verdict: Verdict::Fail, what, advice: advice.map(str::to_owned) }
+    let what = format!("{}: {detail}", masked(&config.url));
+    Check { status: CheckStatus::Fail, what, advice: advice.map(str::to_owned) }
 }
 
 fn examine(inspection: &Inspection, limits: &FiniteLimits, config: &AmqpConfig) -> Vec<Check> {
@@ -184,7 +186,7 @@ fn examine(inspection: &Inspection, limits: &FiniteLimits, config: &AmqpConfig) 
     });
     checks.extend(inspection.found.iter().map(|found| match limits.get(&found.name) {
         Some(limit) => finite_delivery_limit(found, *limit),
-        None => leftover(found, &config.cluster),
+        None => check_existing_resource(found, &config.cluster),
     }));
     checks
 }
@@ -220,16 +222,16 @@ fn permission(permission: &Permission) -> Check {
     }
 }
 
-fn leftover(found: &Found, cluster: &str) -> Check {
+fn check_existing_resource(found: &Found, cluster: &str) -> Check {
     let name = &found.name;
     if !found.exists {
         return ok(format!("{name} does not exist yet: the first replica will declare it"));
     }
     match &found.flaw {
-        Some(Flaw::Down(said)) => {
+        Some(Flaw::Down(detail)) => {
             let advice = "restart that broker node. With --queue-type quorum and three broker nodes, a cluster keeps \
                  working while one is down";
-            return fail(format!("{name} is unavailable: {said}"), advice);
+            return fail(format!("{name} is unavailable: {detail}"), advice);
         }
         Some(Flaw::OtherType) => {
             let advice = format!(
@@ -257,7 +259,7 @@ fn leftover(found: &Found, cluster: &str) -> Check {
         );
         return warn(what, &advice);
     }
-    if messages > WAITING_MANY {
+    if messages > BACKLOG_WARNING {
         return warn(what, "the replicas are not keeping up: add replicas, or increase --burst-ms");
     }
     ok(what)
@@ -296,12 +298,15 @@ mod tests {
 
     #[test]
     fn versions_are_compared_by_their_numbers() {
-        for (number, verdict) in
-            [("3.9.27", Verdict::Fail), ("3.10.8", Verdict::Ok), ("4.0.1-rc.1", Verdict::Ok), ("four", Verdict::Warn)]
-        {
-            assert_eq!(version("RabbitMQ", number).verdict, verdict, "{number}");
+        for (number, status) in [
+            ("3.9.27", CheckStatus::Fail),
+            ("3.10.8", CheckStatus::Ok),
+            ("4.0.1-rc.1", CheckStatus::Ok),
+            ("four", CheckStatus::Warn),
+        ] {
+            assert_eq!(version("RabbitMQ", number).status, status, "{number}");
         }
-        assert_eq!(version("Other", "5.0").verdict, Verdict::Warn);
+        assert_eq!(version("Other", "5.0").status, CheckStatus::Warn);
     }
 
     fn found(name: &str, exists: bool, held: Option<(u32, u32)>, flaw: Option<Flaw>) -> Found {
@@ -310,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_comes_with_advice() {
+    fn every_problem_has_advice() {
         let inspection = Inspection {
             product: "RabbitMQ".to_owned(),
             version: "3.8.0".to_owned(),
@@ -331,18 +336,18 @@ mod tests {
             ],
         };
         let checks = examine(&inspection, &FiniteLimits::new(), &AmqpConfig::new("amqp://h", "c"));
-        let verdicts: Vec<Verdict> = checks.iter().map(|check| check.verdict).collect();
-        use Verdict::{Fail, Ok, Warn};
-        assert_eq!(verdicts, [Fail, Ok, Fail, Fail, Ok, Warn, Ok, Warn, Ok, Ok, Warn, Fail]);
+        let statuses: Vec<CheckStatus> = checks.iter().map(|check| check.status).collect();
+        use CheckStatus::{Fail, Ok, Warn};
+        assert_eq!(statuses, [Fail, Ok, Fail, Fail, Ok, Warn, Ok, Warn, Ok, Ok, Warn, Fail]);
         for check in checks {
-            assert_eq!(check.advice.is_some(), check.verdict != Ok, "{check:?}");
+            assert_eq!(check.advice.is_some(), check.status != Ok, "{check:?}");
         }
     }
 
     #[test]
     fn a_password_in_an_error_is_hidden() {
         let config = AmqpConfig::new("amqp://me:secret@h/", "c");
-        let check = unreached(&config, &BrokerError::Unreachable("no route".to_owned()));
+        let check = connection_failure(&config, &BrokerError::Unreachable("no route".to_owned()));
         assert!(!check.what.contains("secret") && check.what.contains("me:***@h"), "{}", check.what);
     }
 }

@@ -8,12 +8,12 @@ use tracing_subscriber::fmt;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::settings::Values;
+use crate::settings::SettingValues;
 use crate::settings::table::{LOG_FORMAT, LOG_LEVEL};
 
 /// Installs the global logger, using `level` unless the settings specify a log level. Must be
 /// called only once.
-pub fn start(values: &Values, level: LevelFilter) {
+pub fn start(values: &SettingValues, level: LevelFilter) {
     let level = values.text_given(&LOG_LEVEL).map_or(level, |word| match word.parse() {
         Ok(level) => level,
         // The settings parser accepts only valid level names.

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser, Subcommand};
 use dayfly_cli::{self as commands, Failure};
 use dayfly_embed::COMPONENT;
-use dayfly_experiments::{ExperimentArgs, Wrong};
+use dayfly_experiments::{ExperimentArgs, InvalidExperimentInput};
 
 mod doctor;
 mod logging;
@@ -73,13 +73,13 @@ Exit codes:
 /// describes the HTTP API.
 #[derive(Debug, Parser)]
 #[command(name = "dayfly", version, after_help = AFTER_HELP, arg_required_else_help = true)]
-struct Program {
+struct DayflyCli {
     #[command(subcommand)]
-    command: Command,
+    command: DayflyCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum DayflyCommand {
     Up(Box<UpArgs>),
     Node(Box<NodeArgs>),
     Keep(Box<commands::KeepArgs>),
@@ -106,50 +106,50 @@ enum Command {
 }
 
 /// Runs a subcommand. Commands that return `()` exit with code 0 on success.
-fn run(command: Command) -> anyhow::Result<ExitCode> {
+fn run(command: DayflyCommand) -> anyhow::Result<ExitCode> {
     // `up` and `node` report these warnings through their logger, which may write JSON.
-    if !matches!(command, Command::Up(_) | Command::Node(_)) {
+    if !matches!(command, DayflyCommand::Up(_) | DayflyCommand::Node(_)) {
         settings::warnings().iter().for_each(|warning| eprintln!("dayfly: {warning}"));
     }
     match command {
-        Command::Up(args) => up::run(*args)?,
-        Command::Node(args) => node::run(&args)?,
-        Command::Keep(args) => commands::keep(&args)?,
-        Command::Get(args) => commands::get(&args)?,
-        Command::Update(args) => commands::update(&args)?,
-        Command::Delete(args) => commands::delete(&args)?,
-        Command::Watch(args) => commands::watch(&args)?,
-        Command::Keys(args) => commands::keys(&args)?,
-        Command::View(args) => commands::view(&args)?,
-        Command::Trigger(args) => commands::trigger(&args)?,
-        Command::Members(args) => commands::members(&args)?,
-        Command::Status(args) => commands::status(&args)?,
-        Command::Usage(args) => commands::usage(&args)?,
-        Command::Precompile(args) => precompile::run(&args)?,
-        Command::Token(args) => token::run(&args)?,
-        Command::Config(args) => settings::config(&args)?,
-        Command::Completions(args) => manual::completions(&args, Program::command())?,
-        Command::Man(args) => manual::man(&args, Program::command())?,
-        Command::Load(args) => return commands::load(&args),
-        Command::Doctor(args) => return doctor::run(&args),
-        Command::Purge(args) => return purge::run(&args),
-        Command::Experiment(args) => return dayfly_experiments::experiment(&args, COMPONENT),
-        Command::Conformance(args) => return commands::conformance(&args),
+        DayflyCommand::Up(args) => up::run(*args)?,
+        DayflyCommand::Node(args) => node::run(&args)?,
+        DayflyCommand::Keep(args) => commands::keep(&args)?,
+        DayflyCommand::Get(args) => commands::get(&args)?,
+        DayflyCommand::Update(args) => commands::update(&args)?,
+        DayflyCommand::Delete(args) => commands::delete(&args)?,
+        DayflyCommand::Watch(args) => commands::watch(&args)?,
+        DayflyCommand::Keys(args) => commands::keys(&args)?,
+        DayflyCommand::View(args) => commands::view(&args)?,
+        DayflyCommand::Trigger(args) => commands::trigger(&args)?,
+        DayflyCommand::Members(args) => commands::members(&args)?,
+        DayflyCommand::Status(args) => commands::status(&args)?,
+        DayflyCommand::Usage(args) => commands::usage(&args)?,
+        DayflyCommand::Precompile(args) => precompile::run(&args)?,
+        DayflyCommand::Token(args) => token::run(&args)?,
+        DayflyCommand::Config(args) => settings::config(&args)?,
+        DayflyCommand::Completions(args) => manual::completions(&args, DayflyCli::command())?,
+        DayflyCommand::Man(args) => manual::man(&args, DayflyCli::command())?,
+        DayflyCommand::Load(args) => return commands::load(&args),
+        DayflyCommand::Doctor(args) => return doctor::run(&args),
+        DayflyCommand::Purge(args) => return purge::run(&args),
+        DayflyCommand::Experiment(args) => return dayfly_experiments::experiment(&args, COMPONENT),
+        DayflyCommand::Conformance(args) => return commands::conformance(&args),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn main() -> ExitCode {
-    run(Program::parse().command).unwrap_or_else(|error| {
+    run(DayflyCli::parse().command).unwrap_or_else(|error| {
         // A closed stdout, as in `dayfly keys | head`, is not an error.
-        let hung_up = |cause: &io::Error| cause.kind() == io::ErrorKind::BrokenPipe;
-        if error.downcast_ref::<io::Error>().is_some_and(hung_up) {
+        let is_broken_pipe = |cause: &io::Error| cause.kind() == io::ErrorKind::BrokenPipe;
+        if error.downcast_ref::<io::Error>().is_some_and(is_broken_pipe) {
             return ExitCode::SUCCESS;
         }
         eprintln!("dayfly: {error:#}");
         match error.downcast_ref::<Failure>() {
             Some(failure) => ExitCode::from(failure.exit_code()),
-            None if error.is::<Wrong>() || error.is::<settings::SettingError>() => ExitCode::from(2),
+            None if error.is::<InvalidExperimentInput>() || error.is::<settings::SettingError>() => ExitCode::from(2),
             None => ExitCode::FAILURE,
         }
     })

@@ -33,7 +33,7 @@ pub fn completions(args: &CompletionsArgs, mut program: Command) -> Result<()> {
     Ok(stdout().write_all(&script)?)
 }
 
-pub fn man(ManArgs { folder }: &ManArgs, program: Command) -> Result<()> {
-    let written = fs::create_dir_all(folder).and_then(|()| clap_mangen::generate_to(program, folder));
-    written.with_context(|| format!("cannot write man pages into {}", folder.display()))
+pub fn man(ManArgs { folder: directory }: &ManArgs, program: Command) -> Result<()> {
+    let written = fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(program, directory));
+    written.with_context(|| format!("cannot write man pages into {}", directory.display()))
 }

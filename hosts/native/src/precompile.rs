@@ -32,8 +32,8 @@ Exit codes: 0 success, 1 compiling or writing failed, 2 usage error";
 #[command(after_help = HELP)]
 pub struct PrecompileArgs {
     /// CPU architecture to compile for
-    #[arg(long, value_enum, default_value_t = Processor::X86_64)]
-    target: Processor,
+    #[arg(long, value_enum, default_value_t = TargetArchitecture::X86_64)]
+    target: TargetArchitecture,
 
     /// Output directory
     #[arg(value_name = "DIR")]
@@ -42,7 +42,7 @@ pub struct PrecompileArgs {
 
 /// The target CPU architectures, named as in AWS Lambda.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum Processor {
+enum TargetArchitecture {
     /// 64-bit x86 with AVX2
     #[value(name = "x86_64")]
     X86_64,
@@ -52,15 +52,15 @@ enum Processor {
 
 pub fn run(args: &PrecompileArgs) -> anyhow::Result<()> {
     let target = match args.target {
-        Processor::X86_64 => Target::X86_64,
-        Processor::Arm64 => Target::Arm64,
+        TargetArchitecture::X86_64 => Target::X86_64,
+        TargetArchitecture::Arm64 => Target::Arm64,
     };
     // The limits affect only the memory layout, which is the same for every host with fewer than
     // 16,000 replicas, so the defaults suffice.
     let artefact = Runtime::precompile(COMPONENT, Limits::default(), target)?;
-    let unwritten = |file: &str| format!("cannot write {}", args.folder.join(file).display());
-    fs::create_dir_all(&args.folder).with_context(|| unwritten(""))?;
-    artefact.write(&args.folder).with_context(|| unwritten(CODE_FILE))?;
+    let write_error = |file: &str| format!("cannot write {}", args.folder.join(file).display());
+    fs::create_dir_all(&args.folder).with_context(|| write_error(""))?;
+    artefact.write(&args.folder).with_context(|| write_error(CODE_FILE))?;
     println!("{}  {} bytes", args.folder.join(CODE_FILE).display(), artefact.code.len());
     println!("{}  {}", args.folder.join(HASH_FILE).display(), artefact.component_hash);
     Ok(())

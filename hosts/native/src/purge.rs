@@ -14,7 +14,7 @@ use dayfly_engine::amqp::{self, Found};
 use serde_json::{Value, json};
 
 use crate::replica;
-use crate::settings::{Given, Purge, masked};
+use crate::settings::{Purge, SettingsArgs, masked};
 
 const HELP: &str = "\
 Deletes the cluster's exchange, its `anyone` and `combiner` queues, its broker log and its inboxes, with
@@ -62,7 +62,7 @@ pub struct PurgeArgs {
     json: bool,
 
     #[command(flatten)]
-    given: Given<Purge>,
+    given: SettingsArgs<Purge>,
 }
 
 const MANAGEMENT_MAX: Duration = Duration::from_secs(30);
@@ -70,7 +70,7 @@ const MANAGEMENT_BYTES_MAX: u64 = 64 << 20;
 
 pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     let values = crate::settings::load(&args.given)?;
-    let config = replica::amqp_needed(&values)?;
+    let config = replica::require_amqp(&values)?;
     // Fail before contacting the broker if the confirmation prompt cannot be shown.
     let reason =
         "cannot prompt for confirmation because standard input is not a terminal: pass --yes to skip the prompt";
@@ -81,7 +81,7 @@ pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     if let Some(url) = &args.management {
         for (name, consumers) in Management::new(url, &config)?.inboxes(&config.cluster)? {
             let what = || format!("the inbox of {name} has a consumer, or had one a few seconds ago");
-            ensure!(consumers == 0 || args.force, attached(&what()));
+            ensure!(consumers == 0 || args.force, replicas_connected(&what()));
             if !inboxes.contains(&name) {
                 inboxes.push(name);
             }
@@ -89,7 +89,7 @@ pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     }
     for Found { name, consumers, .. } in &inspection.found {
         let consumers = consumers.unwrap_or(0);
-        ensure!(consumers == 0 || args.force, attached(&format!("{name} has {consumers} consumers")));
+        ensure!(consumers == 0 || args.force, replicas_connected(&format!("{name} has {consumers} consumers")));
     }
     if !args.yes && !confirmed(&config, &inspection.found, &inboxes)? {
         eprintln!("dayfly: nothing was removed");
@@ -106,7 +106,7 @@ pub fn run(args: &PurgeArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn attached(what: &str) -> Failure {
+fn replicas_connected(what: &str) -> Failure {
     Failure::Denied(format!("replicas are connected ({what}): stop them first, or pass --force"))
 }
 
@@ -122,9 +122,9 @@ fn confirmed(config: &AmqpConfig, found: &[Found], inboxes: &[String]) -> io::Re
     }
     write!(out, "To delete them and their messages, type the cluster's name: ")?;
     out.flush()?;
-    let mut answer = String::new();
-    io::stdin().lock().read_line(&mut answer)?;
-    Ok(answer.trim() == config.cluster)
+    let mut input = String::new();
+    io::stdin().lock().read_line(&mut input)?;
+    Ok(input.trim() == config.cluster)
 }
 
 fn report(removed: &[Found], json: bool) -> io::Result<()> {
@@ -157,7 +157,7 @@ impl Management {
         let wrong = || Failure::Usage("--management must be http://USER:PASSWORD@HOST:PORT".to_owned());
         parse_url(url).map_err(|_| wrong())?;
         let rest = url.strip_prefix("http://").ok_or_else(wrong)?;
-        let (own, host) = rest.rsplit_once('@').map_or((None, rest), |(who, host)| (Some(who), host));
+        let (own, host) = rest.rsplit_once('@').map_or((None, rest), |(credentials, host)| (Some(credentials), host));
         let host = host.trim_end_matches('/');
         if host.is_empty() {
             return Err(wrong());
@@ -165,8 +165,9 @@ impl Management {
         let broker = config.url.split_once("://").map_or("", |(_, rest)| rest);
         let broker = broker.split('?').next().unwrap_or_default();
         let (authority, vhost) = broker.split_once('/').unwrap_or((broker, ""));
-        let who = own.or_else(|| authority.rsplit_once('@').map(|(who, _)| who)).unwrap_or("guest:guest");
-        let decoded = percent_decoded(who).ok_or_else(wrong)?;
+        let credentials =
+            own.or_else(|| authority.rsplit_once('@').map(|(credentials, _)| credentials)).unwrap_or("guest:guest");
+        let decoded = percent_decoded(credentials).ok_or_else(wrong)?;
         Ok(Self {
             base: format!("http://{host}"),
             authorization: format!("Basic {}", BASE64_STANDARD.encode(decoded)),
@@ -183,9 +184,9 @@ impl Management {
             .http_status_as_error(false)
             .build()
             .into();
-        let answer = agent.get(&url).header("authorization", &self.authorization).call();
-        let mut answer = answer.map_err(|error| failed(error.to_string()))?;
-        let status = answer.status().as_u16();
+        let response = agent.get(&url).header("authorization", &self.authorization).call();
+        let mut response = response.map_err(|error| failed(error.to_string()))?;
+        let status = response.status().as_u16();
         if status != 200 {
             return Err(failed(format!(
                 "HTTP status {status}: {}",
@@ -196,7 +197,7 @@ impl Management {
                 }
             )));
         }
-        let body = answer.body_mut().with_config().limit(MANAGEMENT_BYTES_MAX).read_to_string();
+        let body = response.body_mut().with_config().limit(MANAGEMENT_BYTES_MAX).read_to_string();
         let queues: Value = serde_json::from_str(&body.map_err(|error| failed(error.to_string()))?)
             .map_err(|_| failed("the response is not a list of queues".to_owned()))?;
         let prefix = format!("dayfly.{cluster}.node.");
@@ -213,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_management_plug_in_is_asked_as_the_broker_is() {
+    fn management_api_defaults_to_broker_credentials() {
         let broker = AmqpConfig::new("amqp://me:p%40ss@h:1/v%2Fh", "c");
         let management = Management::new("http://m:15672/", &broker).expect("valid URL");
         assert_eq!(management.base, "http://m:15672");
@@ -221,8 +222,9 @@ mod tests {
         assert_eq!(management.authorization, "Basic bWU6cEBzcw==");
         let own = Management::new("http://a:b@m:1", &AmqpConfig::new("amqp://h", "c")).expect("valid URL");
         assert_eq!((own.authorization.as_str(), own.vhost.as_str()), ("Basic YTpi", "%2F"));
-        let asked = Management::new("http://m", &AmqpConfig::new("amqp://h/v?heartbeat=9", "c")).expect("valid URL");
-        assert_eq!(asked.vhost, "v");
+        let with_query =
+            Management::new("http://m", &AmqpConfig::new("amqp://h/v?heartbeat=9", "c")).expect("valid URL");
+        assert_eq!(with_query.vhost, "v");
         for wrong in ["https://m", "m:15672", "http://", "http://a:%zz@m", "http://m:156720"] {
             assert!(Management::new(wrong, &broker).is_err(), "{wrong}");
         }

@@ -15,7 +15,7 @@ use dayfly_engine::{
     AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, KeyLimits, Keys, Limits, Objects,
     ReplicaOptions, Runtime, StartError, archive,
 };
-use dayfly_host::http::origin::Strangers;
+use dayfly_host::http::origin::OriginPolicy;
 use dayfly_host::settings::{ReplicaSettings, log_mib};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
@@ -26,39 +26,39 @@ use crate::settings::table::{
     HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, QUEUE_TYPE, SAVE_SECONDS, STORE_MIB,
     TOKEN_KEYS, TRIGGER_HOSTS,
 };
-use crate::settings::{SettingError, Values};
+use crate::settings::{SettingError, SettingValues};
 
 /// Default write batching delay when responses do not wait for the broker (`confirm=local`).
 /// Batching pays off because one frame costs as much as dozens of responses.
-const UNAWAITED_BURST_MS: u32 = 20;
-const LEASE_SECONDS_MIN: f64 = 1.0;
+const LOCAL_CONFIRM_BATCH_MS: u32 = 20;
+const AWAKE_SECONDS_MIN: f64 = 1.0;
 /// How long remaining tasks get to finish when a tokio runtime shuts down.
 const SHUTDOWN_MAX: Duration = Duration::from_secs(1);
 
 /// Builds the component configuration that all replicas share, without a name, region or zone.
-pub fn config(values: &Values) -> Result<Config, SettingError> {
+pub fn config(values: &SettingValues) -> Result<Config, SettingError> {
     let mut config = Config::from(&ReplicaSettings::new(values)?);
     if confirm(values) == Confirm::Stored && values.text_given(&DATA).is_none() {
         return Err(values.reject(&CONFIRM, "can be `stored` only with --data"));
     }
-    if is_prompt(values) && confirm(values) == Confirm::Local {
-        config.burst_ms = UNAWAITED_BURST_MS;
+    if uses_adaptive_batching(values) && confirm(values) == Confirm::Local {
+        config.burst_ms = LOCAL_CONFIRM_BATCH_MS;
     }
     Ok(config)
 }
 
-pub fn limits(values: &Values, instances: u32) -> Limits {
+pub fn limits(values: &SettingValues, instances: u32) -> Limits {
     Limits::for_store(instances, values.number(&STORE_MIB) << 20, key_limits(values))
 }
 
-fn key_limits(values: &Values) -> KeyLimits {
+fn key_limits(values: &SettingValues) -> KeyLimits {
     let budget_bytes = values.number_given(&IDEMPOTENCY_MIB).map(|mib| mib << 20);
     KeyLimits { window_ms: 1_000 * values.number(&IDEMPOTENCY_SECONDS), budget_bytes }
 }
 
 /// Compiles the component and configures it with the token and cluster keys. Reserves one instance
 /// beyond `limits` for checking access tokens.
-pub fn runtime(values: &Values, limits: Limits) -> anyhow::Result<Runtime> {
+pub fn runtime(values: &SettingValues, limits: Limits) -> anyhow::Result<Runtime> {
     let [token_keys, cluster_keys] = [&TOKEN_KEYS, &CLUSTER_KEYS].map(|keys| values.secret_given(keys).cloned());
     let keys = Keys { cluster: values.text(&CLUSTER).to_owned(), token_keys, cluster_keys };
     let runtime = Runtime::new(COMPONENT, Limits { instances: limits.instances + 1, ..limits });
@@ -68,7 +68,7 @@ pub fn runtime(values: &Values, limits: Limits) -> anyhow::Result<Runtime> {
 
 /// Returns a warning if the server listens on a non-loopback address without requiring access
 /// tokens.
-pub fn open_to_all(values: &Values) -> Option<String> {
+pub fn unauthenticated_warning(values: &SettingValues) -> Option<String> {
     let address = values.address(&LISTEN);
     let is_open = !address.ip().is_loopback() && values.secret_given(&TOKEN_KEYS).is_none();
     is_open
@@ -76,23 +76,23 @@ pub fn open_to_all(values: &Values) -> Option<String> {
 }
 
 /// Builds the options for an always-awake replica, without a name or a checkpoint store.
-pub fn options(values: &Values, config: Config) -> ReplicaOptions {
+pub fn options(values: &SettingValues, config: Config) -> ReplicaOptions {
     let mut options = ReplicaOptions::standing(config);
     options.confirm = confirm(values);
     options.hold_folding = values.switch(&HOLD_FOLDING);
     options.calls = values.list_given(&TRIGGER_HOSTS).map(|hosts| dayfly_engine::webhook::calls(hosts.join(",")));
-    options.prompt = is_prompt(values);
+    options.prompt = uses_adaptive_batching(values);
     options.save_every_ms = (values.seconds(&SAVE_SECONDS) * 1_000.0) as u64;
     options
 }
 
 /// Returns the value of `--data` if it is a directory rather than a bucket URL.
-pub fn folder(values: &Values) -> Option<&str> {
+pub fn directory(values: &SettingValues) -> Option<&str> {
     values.text_given(&DATA).filter(|data| !Bucket::is_url(data))
 }
 
 /// Returns the startup warning that data is held only in memory, or `None` if it is persisted.
-pub fn memory_only_notice(values: &Values) -> Option<&'static str> {
+pub fn memory_only_notice(values: &SettingValues) -> Option<&'static str> {
     match (values.text_given(&DATA), values.text_given(&BROKER)) {
         (Some(_), _) => None,
         (None, Some(_)) if log_mib(values) > 0 => None,
@@ -108,7 +108,7 @@ pub fn memory_only_notice(values: &Values) -> Option<&'static str> {
 
 /// Opens the bucket if `--data` is a bucket URL, and verifies access to it. Blocks during the
 /// check.
-pub fn bucket(values: &Values) -> anyhow::Result<Option<Arc<dyn Objects>>> {
+pub fn bucket(values: &SettingValues) -> anyhow::Result<Option<Arc<dyn Objects>>> {
     let Some(url) = values.text_given(&DATA).filter(|data| Bucket::is_url(data)) else { return Ok(None) };
     let bucket = Bucket::open(url, values.text(&CLUSTER)).map_err(|reason| values.reject(&DATA, &reason))?;
     run_on_this_thread(|_| async { Ok(archive::probe(&bucket).await?) })?;
@@ -116,9 +116,9 @@ pub fn bucket(values: &Values) -> anyhow::Result<Option<Arc<dyn Objects>>> {
 }
 
 /// Binds the HTTP listener, and returns it together with its URL.
-pub async fn listen(values: &Values) -> anyhow::Result<(TcpListener, String)> {
+pub async fn listen(values: &SettingValues) -> anyhow::Result<(TcpListener, String)> {
     let address = values.address(&LISTEN);
-    if let Some(warning) = open_to_all(values) {
+    if let Some(warning) = unauthenticated_warning(values) {
         tracing::warn!("{warning}");
     }
     let listener = TcpListener::bind(address).await;
@@ -141,10 +141,10 @@ pub fn run_on_threads<F: Future<Output = anyhow::Result<()>>>(
         number.map(|number| builder.worker_threads(number));
         builder.thread_name(name).enable_all().build().context("cannot start worker threads")
     };
-    let (behind, front) = (threads("replica", replicas)?, threads("http", sockets)?);
-    let ended = front.block_on(run(behind.handle().clone()));
-    behind.shutdown_timeout(SHUTDOWN_MAX);
-    front.shutdown_timeout(SHUTDOWN_MAX);
+    let (replica_runtime, http_runtime) = (threads("replica", replicas)?, threads("http", sockets)?);
+    let ended = http_runtime.block_on(run(replica_runtime.handle().clone()));
+    replica_runtime.shutdown_timeout(SHUTDOWN_MAX);
+    http_runtime.shutdown_timeout(SHUTDOWN_MAX);
     ended
 }
 
@@ -157,44 +157,44 @@ pub fn run_on_this_thread<F: Future<Output = anyhow::Result<()>>>(run: impl FnOn
     ended
 }
 
-pub fn strangers(values: &Values, listener: &TcpListener) -> io::Result<Strangers> {
+pub fn origin_policy(values: &SettingValues, listener: &TcpListener) -> io::Result<OriginPolicy> {
     let list = |setting| values.list_given(setting).unwrap_or_default().to_vec();
     // Only local clients can reach a loopback address, so an unknown `Host` header indicates DNS
     // rebinding.
     let only_by_own_names = listener.local_addr()?.ip().is_loopback();
-    Ok(Strangers { origins: list(&ALLOW_ORIGIN), hosts: list(&ALLOW_HOST), only_by_own_names })
+    Ok(OriginPolicy { origins: list(&ALLOW_ORIGIN), hosts: list(&ALLOW_HOST), check_host: only_by_own_names })
 }
 
-fn confirm(values: &Values) -> Confirm {
+fn confirm(values: &SettingValues) -> Confirm {
     Confirm::of_word(values.text(&CONFIRM)).expect("the settings parser accepts only valid values")
 }
 
 /// Returns whether write batching is adaptive, delaying a write only while others are in flight.
 /// Setting `--burst-ms` selects a fixed delay instead, for fewer messages.
-fn is_prompt(values: &Values) -> bool {
+fn uses_adaptive_batching(values: &SettingValues) -> bool {
     !values.is_given(&BURST_MS)
 }
 
-pub fn lease(values: &Values) -> Result<Option<Duration>, SettingError> {
+pub fn awake_period(values: &SettingValues) -> Result<Option<Duration>, SettingError> {
     match values.seconds_given(&AWAKE_SECONDS) {
-        Some(seconds) if seconds < LEASE_SECONDS_MIN => {
+        Some(seconds) if seconds < AWAKE_SECONDS_MIN => {
             Err(values.reject(&AWAKE_SECONDS, "must be at least 1 for replicas that are always awake"))
         }
         seconds => Ok(seconds.map(Duration::from_secs_f64)),
     }
 }
 
-pub enum Brokerage {
+pub enum BrokerChoice {
     Bus(BusConfig),
     Amqp(AmqpConfig),
 }
 
-impl Brokerage {
+impl BrokerChoice {
     /// Selects RabbitMQ if `--broker` is set, and the in-process broker otherwise.
-    pub fn of(values: &Values) -> Self {
+    pub fn of(values: &SettingValues) -> Self {
         let inbox_bytes = values.number(&INBOX_MIB) << 20;
         match amqp(values) {
-            Some(config) => Self::Amqp(AmqpConfig { inbox_bytes, ..bounded(values, config) }),
+            Some(config) => Self::Amqp(AmqpConfig { inbox_bytes, ..with_queue_settings(values, config) }),
             None => {
                 let (inbox_bytes, log_bytes) = (inbox_bytes as usize, (log_mib(values) << 20) as usize);
                 Self::Bus(BusConfig { inbox_bytes, log_bytes, ..BusConfig::default() })
@@ -211,28 +211,28 @@ impl Brokerage {
     }
 
     /// Returns whether the broker is in-process, so that no other process can join the cluster.
-    pub fn is_private(&self) -> bool {
+    pub fn is_in_process(&self) -> bool {
         matches!(self, Self::Bus(_))
     }
 }
 
 /// Returns the RabbitMQ connection settings with default limits, or `None` if `--broker` is not
 /// set.
-pub fn amqp(values: &Values) -> Option<AmqpConfig> {
+pub fn amqp(values: &SettingValues) -> Option<AmqpConfig> {
     let url = values.text_given(&BROKER)?;
     let ca_file = values.text_given(&CA_FILE).map(PathBuf::from);
     Some(AmqpConfig { ca_file, ..AmqpConfig::new(url, values.text(&CLUSTER)) })
 }
 
 /// Applies the configured broker log size and queue type to `config`.
-pub fn bounded(values: &Values, config: AmqpConfig) -> AmqpConfig {
+pub fn with_queue_settings(values: &SettingValues, config: AmqpConfig) -> AmqpConfig {
     let queue_type =
         QueueType::of_word(values.text(&QUEUE_TYPE)).expect("the settings parser accepts only valid values");
     AmqpConfig { log_bytes: log_mib(values) << 20, queue_type, ..config }
 }
 
 /// Like [`amqp`], but returns a usage error if no broker is configured.
-pub fn amqp_needed(values: &Values) -> Result<AmqpConfig, Failure> {
+pub fn require_amqp(values: &SettingValues) -> Result<AmqpConfig, Failure> {
     let missing = "no broker is configured: pass --broker amqp://USER:PASSWORD@HOST, or set DAYFLY_BROKER or \
         `broker` in dayfly.toml";
     amqp(values).ok_or_else(|| Failure::Usage(missing.to_owned()))
@@ -243,7 +243,7 @@ pub fn broker_failure(error: &BrokerError) -> Failure {
     let text = error.to_string();
     match error {
         BrokerError::Unreachable(_) => Failure::NoBroker(text),
-        BrokerError::Refused(_) => Failure::BrokerRefused(text),
+        BrokerError::Refused(_) => Failure::BrokerRejected(text),
         BrokerError::TakenOver => Failure::TakenOver(text),
     }
 }

@@ -7,11 +7,11 @@ use anyhow::{Result, anyhow, ensure};
 use clap::{Args, Subcommand, ValueEnum};
 use dayfly_cli::text::printable;
 use dayfly_cli::{Failure, duration};
-use dayfly_crypto::{Claims, Grant, Right, TokenKeys, new_ed25519_keys, new_secret, read_unverified};
+use dayfly_crypto::{AccessClaims, AccessGrant, Right, TokenKeys, new_ed25519_keys, new_secret, read_unverified};
 use dayfly_engine::{Secret, SystemWorld, World};
 
 use crate::settings::table::TOKEN_KEYS;
-use crate::settings::{Given, Token};
+use crate::settings::{SettingsArgs, Token};
 
 const HELP: &str = "\
 Examples:
@@ -30,15 +30,15 @@ Exit codes: 0 success, 1 the token is not valid (`explain`), 2 usage error";
 #[command(after_help = HELP)]
 pub struct TokenArgs {
     #[command(subcommand)]
-    command: Command,
+    command: TokenCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum TokenCommand {
     /// Generate and print a key
     Key {
         #[arg(default_value = "hs256")]
-        kind: KeyKind,
+        kind: GeneratedKeyKind,
     },
     /// Print a new access token, signed with the first key in --token-keys
     Make(MakeArgs),
@@ -47,12 +47,12 @@ enum Command {
         #[arg(env = "DAYFLY_TOKEN", hide_env_values = true)]
         token: Secret,
         #[command(flatten)]
-        given: Given<Token>,
+        given: SettingsArgs<Token>,
     },
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum KeyKind {
+enum GeneratedKeyKind {
     /// A shared secret for --token-keys, which both signs and verifies tokens
     Hs256,
     /// A key pair for --token-keys on two lines: the private key for the token issuer, then the
@@ -94,30 +94,30 @@ struct MakeArgs {
     lasts: Duration,
 
     #[command(flatten)]
-    given: Given<Token>,
+    given: SettingsArgs<Token>,
 }
 
 pub fn run(args: &TokenArgs) -> Result<()> {
     let mut out = io::stdout().lock();
     match &args.command {
-        Command::Key { kind } => Ok(writeln!(out, "{}", new_key(*kind))?),
-        Command::Make(args) => Ok(writeln!(out, "{}", make(args)?)?),
-        Command::Explain { token, given } => explain(token.expose().trim(), keys(given)?, &mut out),
+        TokenCommand::Key { kind } => Ok(writeln!(out, "{}", new_key(*kind))?),
+        TokenCommand::Make(args) => Ok(writeln!(out, "{}", make(args)?)?),
+        TokenCommand::Explain { token, given } => explain(token.expose().trim(), keys(given)?, &mut out),
     }
 }
 
-fn new_key(kind: KeyKind) -> String {
+fn new_key(kind: GeneratedKeyKind) -> String {
     let id = format!("{:08x}", SystemWorld.random_u64() >> 32);
     let mut random = [0; 32];
     random.as_chunks_mut().0.fill_with(|| SystemWorld.random_u64().to_le_bytes());
     match kind {
-        KeyKind::Hs256 => format!("{id}:hs256:{}", new_secret(random)),
-        KeyKind::Ed25519 => new_ed25519_keys(&id, random).join("\n"),
-        KeyKind::Cluster => new_secret(random),
+        GeneratedKeyKind::Hs256 => format!("{id}:hs256:{}", new_secret(random)),
+        GeneratedKeyKind::Ed25519 => new_ed25519_keys(&id, random).join("\n"),
+        GeneratedKeyKind::Cluster => new_secret(random),
     }
 }
 
-fn keys(given: &Given<Token>) -> Result<Option<TokenKeys>, Failure> {
+fn keys(given: &SettingsArgs<Token>) -> Result<Option<TokenKeys>, Failure> {
     let keys = crate::settings::load(given)
         .map_err(|error| Failure::Usage(error.0))?
         .secret_given(&TOKEN_KEYS)
@@ -129,12 +129,12 @@ fn make(args: &MakeArgs) -> Result<String, Failure> {
     let missing = "no signing key: set DAYFLY_TOKEN_KEYS or --token-keys; create a key with `dayfly token key`";
     let keys = keys(&args.given)?.ok_or_else(|| Failure::Usage(missing.to_owned()))?;
     let is_named = |right: &Right| args.may.iter().any(|name| name == "all" || *name == right.to_string());
-    let grant = |prefix: &String| Grant {
+    let grant = |prefix: &String| AccessGrant {
         may: Right::ALL.into_iter().filter(is_named).collect(),
         prefix: prefix.clone(),
         types: args.types.clone(),
     };
-    let claims = Claims {
+    let claims = AccessClaims {
         exp: SystemWorld.now_ms().div_ceil(1_000) + args.lasts.as_secs(),
         nbf: None,
         aud: args.audience.clone(),
@@ -151,7 +151,7 @@ fn explain(token: &str, keys: Option<TokenKeys>, out: &mut impl Write) -> Result
     let all_or = |list: &Option<Vec<String>>| list.as_ref().map_or("all".to_owned(), |list| list.join(", "));
     let mut line = |title: &str, text: &str| writeln!(out, "{title:<10} {}", printable(text));
     line("key", id.as_deref().unwrap_or("not named"))?;
-    for Grant { may, prefix, types } in &claims.grants {
+    for AccessGrant { may, prefix, types } in &claims.grants {
         let may: Vec<String> = may.iter().map(Right::to_string).collect();
         line("may", &format!("{} (prefix: {prefix:?}; types: {})", may.join(", "), all_or(types)))?;
     }

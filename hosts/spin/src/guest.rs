@@ -5,37 +5,37 @@
 //! borrowed across an await. One task cannot wake another, so a task that waits for another polls
 //! every millisecond.
 
-mod answer;
-mod calling;
+mod broker;
 mod clock;
 mod connection;
+mod cors;
 mod drive;
 mod host;
-mod invoking;
+mod invoke;
 mod journal;
-mod life;
 mod linger;
-mod link;
 mod log;
-mod pages;
+mod long_poll;
 mod policy;
+mod replica;
+mod response;
 mod socket;
 mod tls;
 mod values;
-mod waiting;
+mod webhook;
 mod writes;
 
 use std::rc::Rc;
 
-use dayfly_host::http::wait::Waits;
+use dayfly_host::http::wait::WaitOptions;
 use spin_sdk::http::body::IncomingBodyExt;
 use spin_sdk::http::{Error, IntoResponse, Request};
 use spin_sdk::http_service;
 use spin_sdk::wasip3::http::types::Response;
 
-use self::answer::refusal;
 use self::bindings::dayfly::replica::{access, api};
-use self::host::{Busy, Host};
+use self::host::{RequestGuard, SpinHost};
+use self::response::error_response;
 
 mod bindings {
     //! Bindings for the interfaces of the replica component, which Spin composes with this one.
@@ -69,21 +69,21 @@ mod bindings {
 const BODY_BYTES_MAX: usize = (2 << 20) + 1;
 
 thread_local! {
-    static HOST: Rc<Host> = Rc::default();
+    static HOST: Rc<SpinHost> = Rc::default();
 }
 
 #[http_service]
 async fn handle(request: Request) -> Result<Response, Error> {
     let host = HOST.with(Rc::clone);
     let (head, body) = request.into_parts();
-    let _busy = Busy::new(&host);
+    let _busy = RequestGuard::new(&host);
     let settings = match host.settings().await {
         Ok(settings) => settings,
-        Err(refused) => return refused.into_response().map_err(Error::from),
+        Err(rejection) => return rejection.into_response().map_err(Error::from),
     };
-    let page = match pages::admit(settings, &head.method, &head.uri, &head.headers) {
-        Ok(page) => page,
-        Err(answer) => return answer.into_response().map_err(Error::from),
+    let cors_origin = match cors::admit(settings, &head.method, &head.uri, &head.headers) {
+        Ok(cors_origin) => cors_origin,
+        Err(response) => return response.into_response().map_err(Error::from),
     };
     let mut chunks = body.stream();
     let mut body = Vec::new();
@@ -93,7 +93,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
             Ok(chunk) => body.extend_from_slice(&chunk[..chunk.len().min(BODY_BYTES_MAX - body.len())]),
             Err(error) => {
                 let text = format!("the request body was truncated: {error}");
-                return refusal(400, "broken_body", &text).into_response().map_err(Error::from);
+                return error_response(400, "broken_body", &text).into_response().map_err(Error::from);
             }
         }
     }
@@ -112,24 +112,27 @@ async fn handle(request: Request) -> Result<Response, Error> {
     if settings.token_keys.is_some() {
         match access::check(&request) {
             Ok(pass) => (request.query, expiry_ms) = (pass.query, pass.until),
-            Err(refused) => return pages::show(page, refused.into()).into_response().map_err(Error::from),
+            Err(rejection) => {
+                return cors::add_cors_headers(cors_origin, rejection.into()).into_response().map_err(Error::from);
+            }
         }
     }
-    if let Err(refused) = host.begin().await {
-        return pages::show(page, refused).into_response().map_err(Error::from);
+    if let Err(rejection) = host.ensure_awake().await {
+        return cors::add_cors_headers(cors_origin, rejection).into_response().map_err(Error::from);
     }
     if [dayfly_host::http::wake::PATH, "/v1/linger"].contains(&&*request.path) {
-        return linger::answer(&host, &request).await.into_response().map_err(Error::from);
+        return linger::handle_wake(&host, &request).await.into_response().map_err(Error::from);
     }
     let headers = request.headers.iter().map(|(name, value)| (&**name, &**value));
-    let waits = Waits::of(&request.method, headers).until(expiry_ms, clock::now_ms);
+    let waits = WaitOptions::of(&request.method, headers).until(expiry_ms, clock::now_ms);
     if waits.is_stream(&request.path) {
-        let stream = waiting::stream(&host, request, waits, |answer| pages::show(page, answer)).await;
+        let stream =
+            long_poll::stream(&host, request, waits, |response| cors::add_cors_headers(cors_origin, response)).await;
         return stream.into_response().map_err(Error::from);
     }
-    let answer = match waits.patience {
-        Some(patience) => waiting::answer(&host, &request, patience).await,
-        None => host.answer(&request).await,
+    let response = match waits.timeout {
+        Some(max_wait) => long_poll::poll(&host, &request, max_wait).await,
+        None => host.handle_request(&request).await,
     };
-    pages::show(page, answer).into_response().map_err(Error::from)
+    cors::add_cors_headers(cors_origin, response).into_response().map_err(Error::from)
 }

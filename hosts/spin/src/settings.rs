@@ -1,13 +1,13 @@
 //! Reads the application's settings from Spin variables, which `spin.toml` declares.
 
 use dayfly_amqp::Secret;
-use dayfly_host::http::origin::{Strangers, host_of, is_loopback};
-use dayfly_host::settings::{Origin, ReplicaSettings, SPIN, Values, spin_variable, table};
+use dayfly_host::http::origin::{OriginPolicy, host_of, is_loopback};
+use dayfly_host::settings::{ReplicaSettings, SPIN, SettingOrigin, SettingValues, spin_variable, table};
 
 /// The point at which a write is acknowledged. With `Both` and `Store`, reads do not reveal a write
 /// before it is in the key-value store either.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Confirm {
+pub enum SpinConfirm {
     /// Acknowledge once the write is in the key-value store and confirmed by the broker.
     Both,
     /// Acknowledge once the write is in the key-value store. It survives the loss of all Spin
@@ -20,14 +20,14 @@ pub enum Confirm {
     Local,
 }
 
-impl Confirm {
+impl SpinConfirm {
     /// Returns whether a write must be in the key-value store before it is acknowledged.
-    pub fn by_store(self) -> bool {
+    pub fn requires_store(self) -> bool {
         matches!(self, Self::Both | Self::Store)
     }
 
     /// Returns whether the broker must confirm a write before it is acknowledged.
-    pub fn by_broker(self) -> bool {
+    pub fn requires_broker(self) -> bool {
         matches!(self, Self::Both | Self::Broker)
     }
 }
@@ -35,7 +35,7 @@ impl Confirm {
 /// The settings of the Spin host. Times are in milliseconds and sizes in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the other fields are documented in wit/lifecycle.wit")]
-pub struct Settings {
+pub struct SpinSettings {
     pub shared: ReplicaSettings,
     /// The broker URL, `amqp://USER:PASSWORD@HOST:PORT/VHOST`.
     pub broker: String,
@@ -46,9 +46,9 @@ pub struct Settings {
     pub region: String,
     pub zone: String,
     pub component_hash: String,
-    pub confirm: Confirm,
+    pub confirm: SpinConfirm,
     /// How long a new instance waits for its bootstrap before it serves the first request.
-    pub fill_ms: u64,
+    pub bootstrap_wait_ms: u64,
     /// Idle time after which an instance disconnects from the broker, since Spin is about to drop
     /// it.
     pub idle_ms: u64,
@@ -67,26 +67,26 @@ pub struct Settings {
 /// Name of the variable with the component's hash, which is set during packaging.
 const COMPONENT_HASH: &str = "component_hash";
 
-/// Returns the names of all variables that [`Settings::read`] may look up.
+/// Returns the names of all variables that [`SpinSettings::read`] may look up.
 pub fn variables() -> impl Iterator<Item = String> {
     table::used_by(SPIN).flat_map(|setting| setting.names).copied().chain([COMPONENT_HASH]).map(spin_variable)
 }
 
-impl Settings {
+impl SpinSettings {
     /// Reads the settings, looking up each variable with `variable`. An empty value counts as
     /// unset.
     ///
     /// # Errors
     /// Fails if a variable is missing or invalid. The message names it and its allowed values.
     pub fn read(variable: impl Fn(&str) -> Option<String>) -> Result<Self, String> {
-        let values = Values::read(SPIN, |name| {
+        let values = SettingValues::read(SPIN, |name| {
             let name = spin_variable(name);
             let mut value = variable(&name).map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())?;
             // Earlier releases treated the URL scheme as case-insensitive, so keep accepting that.
             if let Some(end) = value.find("://").filter(|_| name == table::BROKER.key) {
                 value[..end].make_ascii_lowercase();
             }
-            Some((value, Origin::Variable(name)))
+            Some((value, SettingOrigin::Variable(name)))
         })?;
         let text = |setting| values.text_given(setting).map(str::to_owned);
         let secret = |setting| values.secret_given(setting).cloned();
@@ -101,13 +101,13 @@ impl Settings {
             zone: values.text(&table::ZONE).to_owned(),
             component_hash: variable(COMPONENT_HASH).unwrap_or_default(),
             confirm: match values.text(&table::CONFIRM) {
-                "stored" | "both" => Confirm::Both,
-                "store" => Confirm::Store,
-                "broker" => Confirm::Broker,
-                "local" => Confirm::Local,
+                "stored" | "both" => SpinConfirm::Both,
+                "store" => SpinConfirm::Store,
+                "broker" => SpinConfirm::Broker,
+                "local" => SpinConfirm::Local,
                 other => unreachable!("the table has no choice {other}"),
             },
-            fill_ms: values.fill_ms(),
+            bootstrap_wait_ms: values.bootstrap_wait_ms(),
             idle_ms: values.number(&table::IDLE_MS),
             allow_origin: list(&table::ALLOW_ORIGIN),
             allow_host: list(&table::ALLOW_HOST),
@@ -124,15 +124,20 @@ impl Settings {
     /// An application on `localhost` is private and must be protected from arbitrary web pages. A
     /// deployed application relies on its operator's access control, unless `allow_origin` or
     /// `allow_host` is set.
-    pub fn strangers(&self, asked: Option<&str>) -> Option<Strangers> {
+    pub fn origin_policy(&self, request_host: Option<&str>) -> Option<OriginPolicy> {
         let (origins, hosts) = (self.allow_origin.clone(), self.allow_host.clone());
         let only_by_own_names = !hosts.is_empty();
-        if origins.is_empty() && !only_by_own_names && !asked.is_some_and(is_loopback) {
+        if origins.is_empty() && !only_by_own_names && !request_host.is_some_and(is_loopback) {
             return None;
         }
         // Without `allow_host`, treat the request's own host as the application's name.
-        let asked = asked.filter(|_| !only_by_own_names).map(|asked| host_of(asked).to_owned());
-        Some(Strangers { origins, hosts: hosts.into_iter().chain(asked).collect(), only_by_own_names })
+        let request_host =
+            request_host.filter(|_| !only_by_own_names).map(|request_host| host_of(request_host).to_owned());
+        Some(OriginPolicy {
+            origins,
+            hosts: hosts.into_iter().chain(request_host).collect(),
+            check_host: only_by_own_names,
+        })
     }
 }
 
@@ -140,14 +145,14 @@ impl Settings {
 mod tests {
     use super::*;
 
-    fn read(given: &[(&str, &str)]) -> Result<Settings, String> {
-        Settings::read(|name| given.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned()))
+    fn read(given: &[(&str, &str)]) -> Result<SpinSettings, String> {
+        SpinSettings::read(|name| given.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned()))
     }
 
     #[test]
-    fn only_the_broker_has_to_be_given() {
+    fn only_the_broker_is_required() {
         let settings = read(&[("broker", "amqp://h")]).expect("default settings");
-        assert_eq!((settings.shared.cluster.as_str(), settings.confirm), ("local", Confirm::Both));
+        assert_eq!((settings.shared.cluster.as_str(), settings.confirm), ("local", SpinConfirm::Both));
         assert_eq!(
             (settings.shared.frame_bytes, settings.shared.retention_ms, settings.shared.log_bytes),
             (65_536, 7_200_000, 0)
@@ -158,14 +163,16 @@ mod tests {
     }
 
     #[test]
-    fn pages_are_kept_from_what_is_local_and_from_what_a_setting_keeps_them() {
-        let may = |given: &[(&str, &str)], asked: &str, origin: &str| {
+    fn origins_are_restricted_on_localhost_or_by_settings() {
+        let is_allowed = |given: &[(&str, &str)], request_host: &str, origin: &str| {
             let settings = read(&[&[("broker", "amqp://h")], given].concat()).expect("settings");
-            settings.strangers(Some(asked)).is_none_or(|strangers| strangers.admit(Some(asked), Some(origin)).is_ok())
+            settings
+                .origin_policy(Some(request_host))
+                .is_none_or(|policy| policy.admit(Some(request_host), Some(origin)).is_ok())
         };
         let shop = &[("allow_origin", "https://a.example, https://shop.example")][..];
         let named = &[("allow_host", "db.example")][..];
-        for (given, asked, origin, expected) in [
+        for (given, request_host, origin, expected) in [
             (&[][..], "127.0.0.1:3000", "https://evil.example", false),
             (&[], "localhost:3000", "http://localhost:5173", true),
             (&[], "db.example", "https://shop.example", true),
@@ -176,12 +183,12 @@ mod tests {
             (named, "db.example", "https://db.example", true),
             (named, "evil.example:3000", "http://evil.example:3000", false),
         ] {
-            assert_eq!(may(given, asked, origin), expected, "{given:?} {asked} {origin}");
+            assert_eq!(is_allowed(given, request_host, origin), expected, "{given:?} {request_host} {origin}");
         }
     }
 
     #[test]
-    fn what_is_wrong_is_told_by_the_name_of_its_variable() {
+    fn errors_name_the_invalid_variable() {
         let cases = [
             (&[][..], "broker is missing"),
             (&[("broker", "")], "broker is missing"),

@@ -1,7 +1,7 @@
 //! Checks that the `spin.toml` template declares the same variables and defaults as the guest.
 
 use dayfly_host::settings::render;
-use dayfly_spin::settings::Settings;
+use dayfly_spin::settings::SpinSettings;
 
 /// Renders the manifest template. Placeholders that these tests do not need are left in.
 fn manifest() -> toml::Table {
@@ -10,37 +10,37 @@ fn manifest() -> toml::Table {
 }
 
 #[test]
-fn each_default_of_the_manifest_is_the_usual_value() {
+fn manifest_defaults_match_guest_defaults() {
     let manifest = manifest();
     let variables = manifest["variables"].as_table().expect("a table");
     let broker = |name: &str| (name == "broker").then(|| "amqp://broker".to_owned());
-    let usual = Settings::read(broker).expect("only the broker is required");
+    let defaults = SpinSettings::read(broker).expect("only the broker is required");
     for name in variables.keys() {
-        let default = |asked: &str| {
-            let default = variables.get(asked).and_then(|variable| variable.get("default"));
-            broker(asked).or_else(|| Some(default.filter(|_| asked == name)?.as_str()?.to_owned()))
+        let default = |requested: &str| {
+            let default = variables.get(requested).and_then(|variable| variable.get("default"));
+            broker(requested).or_else(|| Some(default.filter(|_| requested == name)?.as_str()?.to_owned()))
         };
-        assert_eq!(Settings::read(default), Ok(usual.clone()), "{name}");
+        assert_eq!(SpinSettings::read(default), Ok(defaults.clone()), "{name}");
     }
 }
 
 #[test]
 fn every_variable_of_the_guest_is_in_the_manifest() {
     let manifest = manifest();
-    let passed_on = manifest["component"]["dayfly"]["variables"].as_table().expect("a table");
+    let bindings = manifest["component"]["dayfly"]["variables"].as_table().expect("a table");
     // Record the name of every variable that `SpinSettings::read` looks up.
-    let asked = std::cell::RefCell::new(Vec::new());
-    let answer = |name: &str| {
-        asked.borrow_mut().push(name.to_owned());
+    let requested = std::cell::RefCell::new(Vec::new());
+    let lookup = |name: &str| {
+        requested.borrow_mut().push(name.to_owned());
         (name == "broker").then(|| "amqp://broker".to_owned())
     };
-    Settings::read(answer).expect("settings");
-    let asked = asked.into_inner();
-    assert!(asked.len() > 10, "{asked:?}");
-    for name in &asked {
-        assert!(passed_on.contains_key(name), "{name}");
+    SpinSettings::read(lookup).expect("settings");
+    let requested = requested.into_inner();
+    assert!(requested.len() > 10, "{requested:?}");
+    for name in &requested {
+        assert!(bindings.contains_key(name), "{name}");
     }
-    for name in passed_on.keys() {
-        assert!(asked.contains(name), "the guest does not read {name}");
+    for name in bindings.keys() {
+        assert!(requested.contains(name), "the guest does not read {name}");
     }
 }

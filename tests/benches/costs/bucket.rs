@@ -9,15 +9,15 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use dayfly_engine::contract::{Config, Request};
-use dayfly_engine::{Bus, BusConfig, Chance, Confirm, Replica, ReplicaOptions, SystemWorld, usual_config};
+use dayfly_engine::{Bus, BusConfig, Confirm, Replica, ReplicaOptions, Rng, SystemWorld, default_config};
 use dayfly_tests::component::runtime;
 use dayfly_tests::objects::{BilledTraffic, MemoryObjects};
 use serde_json::{Value, json};
 
-use crate::Case;
+use crate::CostCase;
 
 /// The object-store cases. Their size parameter is the size of the state in kilobytes.
-pub const CASES: [Case; 2] = [
+pub const CASES: [CostCase; 2] = [
     ("bucket", 220, |kilobytes| measure(kilobytes, Confirm::Broker)),
     ("bucket-stored", 220, |kilobytes| measure(kilobytes, Confirm::Stored)),
 ];
@@ -40,7 +40,7 @@ async fn measure(kilobytes: usize, confirm: Confirm) -> Result<Value> {
         (Arc::new(MemoryObjects::default()), Arc::new(Bus::new(BusConfig::default())), Vec::new());
     for name in ["a", "b", "c"] {
         let mut options =
-            ReplicaOptions::standing(Config { name: Some(name.into()), bootstrap_ms: 0, ..usual_config("c") });
+            ReplicaOptions::standing(Config { name: Some(name.into()), bootstrap_ms: 0, ..default_config("c") });
         options.objects = Some(store.clone());
         (options.confirm, options.save_every_ms) = (confirm, 10 * SECOND_MS);
         replicas.push(Replica::start(&runtime()?, bus.clone(), SystemWorld, options).await?);
@@ -52,7 +52,7 @@ async fn measure(kilobytes: usize, confirm: Confirm) -> Result<Value> {
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
     store.take_traffic();
-    let (mut seconds, mut random) = (tokio::time::interval(Duration::from_millis(SECOND_MS)), Chance::new(1));
+    let (mut seconds, mut random) = (tokio::time::interval(Duration::from_millis(SECOND_MS)), Rng::new(1));
     for _ in 0..INCREMENTS {
         seconds.tick().await;
         write(&replicas[0], json!([{"type": "gcounter", "key": random.below(100).to_string(), "increment": 1}]))

@@ -8,15 +8,15 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::Answer;
-use dayfly_tests::client::Client;
-use dayfly_tests::process::Process;
+use dayfly_conformance::http::TestResponse;
+use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::process::DayflyProcess;
 use serde_json::{Value, json};
 
-use crate::Case;
+use crate::CostCase;
 
-pub const CASES: [Case; 11] = [
-    ("alone", 100_000, alone),
+pub const CASES: [CostCase; 11] = [
+    ("alone", 100_000, large_map),
     ("streams", 1_500, |count| streams(count, |key| format!("/v1/data/gcounter/{key}"))),
     ("prefix-streams", 1_500, |count| streams(count, |key| format!("/v1/data?prefix={key}:"))),
     ("views", 100_000, views),
@@ -35,19 +35,19 @@ const COUNTER: &str = "/v1/data/gcounter/visits";
 const MAP: &str = "/v1/data/map/large";
 const SET: &str = "/v1/data/orset/large";
 const BATCH: usize = 500;
-const MEASURED: Duration = Duration::from_secs(5);
+const MEASUREMENT_TIME: Duration = Duration::from_secs(5);
 
-struct Server {
-    process: Process,
-    client: Client,
+struct LatencyServer {
+    process: DayflyProcess,
+    client: RawHttpClient,
 }
 
-impl Server {
+impl LatencyServer {
     fn start() -> Result<Self> {
         let limits = ["--store-mib", "1024", "--connections", "20000", "--watches", "20000"];
         let up = ["up", "--json", "--listen", "127.0.0.1:0", "--replicas", "1"];
-        let process = Process::listening(&[up, limits].concat())?;
-        Ok(Self { client: Client::new(process.url())?, process })
+        let process = DayflyProcess::listening(&[up, limits].concat())?;
+        Ok(Self { client: RawHttpClient::new(process.url())?, process })
     }
 
     fn with_map(fields: usize) -> Result<Self> {
@@ -58,7 +58,7 @@ impl Server {
         Ok(server)
     }
 
-    fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<Answer> {
+    fn send(&mut self, method: &str, path: &str, body: &Value) -> Result<TestResponse> {
         let headers = [("prefer".to_owned(), b"return=minimal".to_vec())];
         let response = self.client.send(method, path, &headers, body.to_string().as_bytes())?;
         ensure!(response.status < 300, "{method} {path}: {}", String::from_utf8_lossy(&response.body));
@@ -70,7 +70,7 @@ impl Server {
     }
 
     /// Opens an event stream and waits for the response status line.
-    fn follow(&self, path: &str, headers: &str) -> Result<TcpStream> {
+    fn subscribe(&self, path: &str, headers: &str) -> Result<TcpStream> {
         let mut stream = TcpStream::connect(self.process.url().trim_start_matches("http://"))
             .context("more open files may be needed: see `ulimit -n`")?;
         write!(stream, "GET {path} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n{headers}\r\n")?;
@@ -80,10 +80,10 @@ impl Server {
         Ok(stream)
     }
 
-    /// Repeats a write for [`MEASURED`] and returns latency statistics.
+    /// Repeats a write for [`MEASUREMENT_TIME`] and returns latency statistics.
     fn time(&mut self, path: &str, body: &Value) -> Result<Value> {
         let began = Instant::now();
-        self.time_until(path, body, || began.elapsed() > MEASURED)
+        self.time_until(path, body, || began.elapsed() > MEASUREMENT_TIME)
     }
 
     fn time_until(&mut self, path: &str, body: &Value, is_done: impl Fn() -> bool) -> Result<Value> {
@@ -113,23 +113,23 @@ fn increments(fields: Range<usize>) -> Value {
     json!({"update": update})
 }
 
-fn alone(fields: usize) -> Result<Value> {
-    Server::with_map(fields)?.time(MAP, &increments(0..1))
+fn large_map(fields: usize) -> Result<Value> {
+    LatencyServer::with_map(fields)?.time(MAP, &increments(0..1))
 }
 
 /// Times increments while `count` subscriptions to other keys are open, each with a session token.
 fn streams(count: usize, path_of: fn(usize) -> String) -> Result<Value> {
-    let (mut server, increment) = (Server::start()?, json!({"increment": 1}));
+    let (mut server, increment) = (LatencyServer::start()?, json!({"increment": 1}));
     let written = server.send("POST", COUNTER, &increment)?;
     let after = format!("dayfly-after: {}\r\n", written.header("dayfly-context").context("no session token")?);
-    let streams = (0..count).map(|key| server.follow(&path_of(key), &after));
+    let streams = (0..count).map(|key| server.subscribe(&path_of(key), &after));
     let _open: Vec<TcpStream> = streams.collect::<Result<_>>()?;
     server.time(COUNTER, &increment)
 }
 
 /// Times increments of a map that has ten views, each over one field.
 fn views(fields: usize) -> Result<Value> {
-    let mut server = Server::with_map(fields)?;
+    let mut server = LatencyServer::with_map(fields)?;
     for view in 0..10 {
         let query = json!({"from": {"prefix": "large"}, "steps": [{"sum": format!("/value/{view}/gcounter")}]});
         server.send("PUT", &format!("/v1/views/{view}"), &query)?;
@@ -144,15 +144,15 @@ fn views(fields: usize) -> Result<Value> {
 
 /// Times increments of a map while one client is subscribed to it.
 fn watcher(fields: usize, query: &str) -> Result<Value> {
-    let mut server = Server::with_map(fields)?;
-    let mut stream = server.follow(&format!("{MAP}{query}"), "")?;
+    let mut server = LatencyServer::with_map(fields)?;
+    let mut stream = server.subscribe(&format!("{MAP}{query}"), "")?;
     thread::spawn(move || io::copy(&mut stream, &mut io::sink()));
     server.time(MAP, &increments(0..1))
 }
 
 /// Times increments of a counter that has `count` triggers, none of which fires.
 fn triggers(count: usize) -> Result<Value> {
-    let mut server = Server::start()?;
+    let mut server = LatencyServer::start()?;
     for trigger in 0..count {
         let when = json!({"type": "gcounter", "key": "visits", "until": 1_000_000_000 + trigger});
         let write = json!([{"type": "ewflag", "key": "fired", "enable": true}]);
@@ -164,14 +164,14 @@ fn triggers(count: usize) -> Result<Value> {
 /// Times increments while `keys` keys expire at once, until they are garbage-collected. A second
 /// client polls the status meanwhile.
 fn expiry(keys: usize) -> Result<Value> {
-    let mut server = Server::start()?;
+    let mut server = LatencyServer::start()?;
     let deadline =
         (SystemTime::now() + Duration::from_micros(2_000_000 + 60 * keys as u64)).duration_since(UNIX_EPOCH)?;
     for first in (0..keys).step_by(BATCH) {
         let set = |key: usize| json!({"type": "lwwregister", "key": key.to_string(), "set": 1, "expires_at": deadline.as_millis()});
         server.send("POST", "/v1/batch", &(first..first + BATCH).map(set).collect())?;
     }
-    let mut other = Client::new(server.process.url())?;
+    let mut other = RawHttpClient::new(server.process.url())?;
     let collected = thread::spawn(move || {
         while other.get("/v1/status")?.json()?["entries"].as_u64() > Some(10) {
             thread::sleep(Duration::from_millis(500));
@@ -186,7 +186,7 @@ fn expiry(keys: usize) -> Result<Value> {
 /// Times the deletion of one key. At ten times its default size, the key nearly fills a default
 /// store.
 fn deletion(items: usize, path: &str, operation: fn(Range<usize>) -> Value) -> Result<Value> {
-    let mut server = Server::start()?;
+    let mut server = LatencyServer::start()?;
     for first in (0..items).step_by(BATCH) {
         server.send("POST", path, &operation(first..first + BATCH))?;
     }

@@ -6,15 +6,15 @@ mod latency;
 
 use anyhow::Result;
 use clap::Parser;
-use dayfly_tests::bench::Arguments;
+use dayfly_tests::bench::BenchmarkArguments;
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = BenchmarkArguments::parse();
     let scales: &[usize] = if arguments.quick { &[1] } else { &[1, 10] };
     for (name, size, measure) in latency::CASES.into_iter().chain(bucket::CASES) {
         for size in scales.iter().map(|scale| scale * size) {
             let name = format!("costs/{name}/{size}");
-            if arguments.takes(&name) {
+            if arguments.is_selected(&name) {
                 let mut result = measure(size)?;
                 if arguments.json {
                     result["case"] = name.into();
@@ -29,4 +29,4 @@ fn main() -> Result<()> {
 }
 
 /// A benchmark case: its name, its default size, and the function that measures it at a given size.
-type Case = (&'static str, usize, fn(usize) -> Result<serde_json::Value>);
+type CostCase = (&'static str, usize, fn(usize) -> Result<serde_json::Value>);

@@ -4,86 +4,92 @@ use std::time::Duration;
 
 /// How a write is broadcast to the other replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum DisseminationMode {
     /// Each replica publishes its frames to all others.
     Direct,
     /// Each replica sends its deltas to the combiner, which joins and broadcasts them periodically.
     Combined {
         /// The combiner's interval in milliseconds (`config.combine-ms`).
-        gather_ms: u32,
+        interval_ms: u32,
     },
 }
 
 /// The modes to compare: direct, combined at the default interval, and combined at a short one.
-pub const WAYS: [Way; 3] = [Way::Direct, Way::Combined { gather_ms: 100 }, Way::Combined { gather_ms: 20 }];
+pub const MODES: [DisseminationMode; 3] = [
+    DisseminationMode::Direct,
+    DisseminationMode::Combined { interval_ms: 100 },
+    DisseminationMode::Combined { interval_ms: 20 },
+];
 
-impl Way {
+impl DisseminationMode {
     /// Returns the values of `config.combine-above` and `config.combine-ms` that force this mode.
     pub fn settings(self) -> (u32, u32) {
         match self {
             Self::Direct => (u32::MAX, 100),
-            Self::Combined { gather_ms } => (0, gather_ms),
+            Self::Combined { interval_ms } => (0, interval_ms),
         }
     }
 
     /// Returns the column label for the results table.
-    pub fn shown(self) -> String {
+    pub fn label(self) -> String {
         match self {
             Self::Direct => "direct".to_owned(),
-            Self::Combined { gather_ms } => format!("comb {gather_ms}"),
+            Self::Combined { interval_ms } => format!("comb {interval_ms}"),
         }
     }
 }
 
 /// A cluster configuration to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Case {
+pub struct DisseminationCase {
     /// The number of replicas.
     pub replicas: usize,
     /// The broadcast mode that all replicas use.
-    pub way: Way,
+    pub mode: DisseminationMode,
 }
 
-impl Case {
+impl DisseminationCase {
     /// Returns the name that the command-line filter is matched against.
     pub fn name(self) -> String {
-        match self.way {
-            Way::Direct => format!("dissemination/direct/{}", self.replicas),
-            Way::Combined { gather_ms } => format!("dissemination/combined-{gather_ms}-ms/{}", self.replicas),
+        match self.mode {
+            DisseminationMode::Direct => format!("dissemination/direct/{}", self.replicas),
+            DisseminationMode::Combined { interval_ms } => {
+                format!("dissemination/combined-{interval_ms}-ms/{}", self.replicas)
+            }
         }
     }
 }
 
 /// Sample counts and time limits for each case.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
+pub struct CaseLimits {
     /// Maximum number of writes in the latency phase.
-    pub writes_max: usize,
+    pub max_writes: usize,
     /// Time after which the latency phase starts no more writes.
     pub latency: Duration,
     /// Number of isolated writes for which broker traffic is counted.
-    pub spaced: usize,
+    pub isolated_writes: usize,
     /// Duration of the load phase, excluding its warm-up.
     pub load: Duration,
     /// Maximum time to wait for the cluster to become idle after the load phase.
-    pub rest_max: Duration,
+    pub idle_timeout: Duration,
 }
 
-impl Extent {
+impl CaseLimits {
     /// Limits for a full run, which measures nine cases in under six minutes.
     pub const FULL: Self = Self {
-        writes_max: 200,
+        max_writes: 200,
         latency: Duration::from_secs(10),
-        spaced: 4,
+        isolated_writes: 4,
         load: Duration::from_secs(5),
-        rest_max: Duration::from_secs(8),
+        idle_timeout: Duration::from_secs(8),
     };
     /// Limits for `--quick`, a smoke test that measures six cases in under a minute.
     pub const QUICK: Self = Self {
-        writes_max: 30,
+        max_writes: 30,
         latency: Duration::from_millis(1_500),
-        spaced: 1,
+        isolated_writes: 1,
         load: Duration::from_millis(1_500),
-        rest_max: Duration::from_secs(2),
+        idle_timeout: Duration::from_secs(2),
     };
 }

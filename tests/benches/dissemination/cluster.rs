@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use dayfly_engine::amqp::{self, AmqpConfig};
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::{
-    AmqpBroker, Broker, Keys, Lease, Phase, Replica, ReplicaOptions, SystemWorld, Traffic, usual_config,
+    AmqpBroker, Broker, Keys, Lease, Phase, Replica, ReplicaOptions, SystemWorld, Traffic, default_config,
 };
 use dayfly_tests::bench::cluster_keys;
 use dayfly_tests::component::runtime;
@@ -15,36 +15,36 @@ use serde::Deserialize;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::case::Case;
-use crate::sight::{SeenBroker, Sight};
+use crate::case::DisseminationCase;
+use crate::observer::{DeliveryObserver, ObservedBroker};
 
 /// Interval between convergence checks, and therefore the resolution of convergence times.
-pub const ROUND: Duration = Duration::from_millis(50);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time for a cluster to become ready.
-const START_MAX: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Length of the awake period: long enough that renewals are never counted as write traffic.
-const LEASE_MS: u64 = 3_600_000;
+const AWAKE_PERIOD_MS: u64 = 3_600_000;
 
 /// A running cluster.
-pub struct Cluster {
+pub struct BenchCluster {
     /// The replicas, sorted by name.
     pub replicas: Vec<Replica>,
     /// Observes the frames on the replicas' broker connections.
-    pub sight: Arc<Sight>,
+    pub observer: Arc<DeliveryObserver>,
     config: AmqpConfig,
 }
 
 /// The fields of `/v1/status` that the benchmark uses.
 #[derive(Clone, Debug, Deserialize)]
-struct Status {
+struct PolledStatus {
     root: String,
     complete: bool,
     unsettled: u64,
-    repair: RepairStatus,
+    repair: PolledRepairStatus,
 }
 
 #[derive(Clone, Copy, Debug, Deserialize)]
-struct RepairStatus {
+struct PolledRepairStatus {
     sessions: u64,
     pending_ranges: u64,
     asked: u64,
@@ -53,7 +53,7 @@ struct RepairStatus {
 
 /// Monotonic counters, summed over all replicas.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Totals {
+pub struct TrafficTotals {
     /// Messages published to the broker.
     pub published: u64,
     /// Total body size of the published messages.
@@ -63,7 +63,7 @@ pub struct Totals {
     /// Total body size of the delivered messages.
     pub delivered_bytes: u64,
     /// Expected deliveries. A broadcast counts once per replica.
-    pub due: u64,
+    pub expected_deliveries: u64,
     /// Messages that the broker marked as possibly delivered before.
     pub redelivered: u64,
     /// Frames that the broker rejected, returned or never confirmed.
@@ -78,49 +78,53 @@ pub struct Totals {
     pub freeze_gaps: u64,
 }
 
-impl Cluster {
+impl BenchCluster {
     /// Starts the replicas, each with a separate broker connection, and waits until they converge.
     ///
     /// # Errors
     /// Fails if a replica does not start or the cluster is not ready in time.
-    pub async fn start(url: &str, case: Case) -> Result<Self> {
+    pub async fn start(url: &str, case: DisseminationCase) -> Result<Self> {
         let cluster = format!("bench-{}-{:08x}", std::process::id(), case_number(case));
         let config = AmqpConfig::new(url, cluster);
-        let sight = Arc::new(Sight::of(&config.cluster)?);
-        let mut replicas = vec![start_replica(0, config.clone(), case, Arc::clone(&sight)).await?];
+        let observer = Arc::new(DeliveryObserver::of(&config.cluster)?);
+        let mut replicas = vec![start_replica(0, config.clone(), case, Arc::clone(&observer)).await?];
         let mut starting = JoinSet::new();
         for index in 1..case.replicas {
-            starting.spawn(start_replica(index, config.clone(), case, Arc::clone(&sight)));
+            starting.spawn(start_replica(index, config.clone(), case, Arc::clone(&observer)));
         }
         while let Some(started) = starting.join_next().await {
             replicas.push(started??);
         }
         replicas.sort_unstable_by_key(|replica| replica.name().to_owned());
-        let cluster = Self { replicas, sight, config };
-        ensure!(cluster.agree(START_MAX).await?.is_some(), "the cluster is not ready after {} s", START_MAX.as_secs());
+        let cluster = Self { replicas, observer, config };
+        ensure!(
+            cluster.await_convergence(START_TIMEOUT).await?.is_some(),
+            "the cluster is not ready after {} s",
+            START_TIMEOUT.as_secs()
+        );
         Ok(cluster)
     }
 
     /// Waits until all replicas have the same state and no pending work. Returns the time taken, at
-    /// a resolution of [`ROUND`], or `None` if it exceeds `within`.
+    /// a resolution of [`POLL_INTERVAL`], or `None` if it exceeds `within`.
     ///
     /// # Errors
     /// Fails if a replica has stopped.
-    pub async fn agree(&self, within: Duration) -> Result<Option<Duration>> {
+    pub async fn await_convergence(&self, within: Duration) -> Result<Option<Duration>> {
         let begun = Instant::now();
         loop {
             let waited = begun.elapsed();
-            if self.agrees().await? {
+            if self.has_converged().await? {
                 return Ok(Some(waited));
             }
             if waited > within {
                 return Ok(None);
             }
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn agrees(&self) -> Result<bool> {
+    async fn has_converged(&self) -> Result<bool> {
         let mut root = None;
         for replica in &self.replicas {
             let status = status(replica).await?;
@@ -135,11 +139,11 @@ impl Cluster {
     }
 
     /// Waits until all replicas report that they are idle, with no delayed announcements pending.
-    /// Returns the time taken, at a resolution of [`ROUND`], or `None` if it exceeds `within`.
+    /// Returns the time taken, at a resolution of [`POLL_INTERVAL`], or `None` if it exceeds `within`.
     /// Sends no requests to the replicas.
-    pub async fn rest(&self, within: Duration) -> Option<Duration> {
+    pub async fn await_idle(&self, within: Duration) -> Option<Duration> {
         let begun = Instant::now();
-        let mut at_rest_since = None;
+        let mut idle_since = None;
         loop {
             let waited = begun.elapsed();
             let is_quiet = |replica: &Replica| {
@@ -149,17 +153,17 @@ impl Cluster {
             if self.replicas.iter().all(is_quiet) {
                 // Require several idle checks in a row, since a replica's last frame may still be
                 // in flight.
-                let since = *at_rest_since.get_or_insert(waited);
-                if waited - since >= 3 * ROUND {
+                let since = *idle_since.get_or_insert(waited);
+                if waited - since >= 3 * POLL_INTERVAL {
                     return Some(since);
                 }
             } else {
-                at_rest_since = None;
+                idle_since = None;
             }
             if waited > within {
                 return None;
             }
-            sleep(ROUND).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -167,8 +171,8 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if a replica has stopped.
-    pub async fn totals(&self) -> Result<Totals> {
-        let mut totals = Totals::default();
+    pub async fn totals(&self) -> Result<TrafficTotals> {
+        let mut totals = TrafficTotals::default();
         for replica in &self.replicas {
             totals.add_traffic(replica.traffic(), self.replicas.len() as u64);
             let repair = status(replica).await?.repair;
@@ -180,17 +184,17 @@ impl Cluster {
     }
 
     /// Returns the number of messages not yet delivered. Sends no requests to the replicas.
-    pub fn waiting(&self) -> u64 {
-        let mut totals = Totals::default();
+    pub fn undelivered(&self) -> u64 {
+        let mut totals = TrafficTotals::default();
         self.replicas.iter().for_each(|replica| totals.add_traffic(replica.traffic(), self.replicas.len() as u64));
-        totals.due.saturating_sub(totals.delivered)
+        totals.expected_deliveries.saturating_sub(totals.delivered)
     }
 
     /// Stops the replicas and removes the cluster's resources from the broker.
     ///
     /// # Errors
     /// Fails if the broker rejects the cleanup.
-    pub async fn end(self) -> Result<()> {
+    pub async fn shut_down(self) -> Result<()> {
         let names: Vec<String> = self.replicas.iter().map(|replica| replica.name().to_owned()).collect();
         self.replicas.iter().for_each(Replica::kill);
         for replica in &self.replicas {
@@ -202,7 +206,7 @@ impl Cluster {
     }
 }
 
-impl Totals {
+impl TrafficTotals {
     fn add_traffic(&mut self, traffic: Traffic, replicas: u64) {
         let (sent, received) = (traffic.sent, traffic.received);
         for volume in [sent.everyone, sent.one, sent.anyone, sent.combiner, sent.log] {
@@ -213,7 +217,8 @@ impl Totals {
             self.delivered += volume.frames;
             self.delivered_bytes += volume.bytes;
         }
-        self.due += sent.everyone.frames * replicas + sent.one.frames + sent.anyone.frames + sent.combiner.frames;
+        self.expected_deliveries +=
+            sent.everyone.frames * replicas + sent.one.frames + sent.anyone.frames + sent.combiner.frames;
         self.redelivered += received.redelivered;
         self.unsent += traffic.unroutable + traffic.failed;
         self.reconnections += traffic.reconnections;
@@ -226,7 +231,7 @@ impl Totals {
             published_bytes: self.published_bytes - before.published_bytes,
             delivered: self.delivered - before.delivered,
             delivered_bytes: self.delivered_bytes - before.delivered_bytes,
-            due: self.due - before.due,
+            expected_deliveries: self.expected_deliveries - before.expected_deliveries,
             redelivered: self.redelivered - before.redelivered,
             unsent: self.unsent - before.unsent,
             reconnections: self.reconnections - before.reconnections,
@@ -238,13 +243,18 @@ impl Totals {
 }
 
 /// Returns a number that makes the cluster name unique among the cases of a run.
-fn case_number(case: Case) -> u64 {
-    let (above, gather_ms) = case.way.settings();
-    u64::from(above == 0) << 28 | u64::from(gather_ms) << 16 | case.replicas as u64
+fn case_number(case: DisseminationCase) -> u64 {
+    let (above, interval_ms) = case.mode.settings();
+    u64::from(above == 0) << 28 | u64::from(interval_ms) << 16 | case.replicas as u64
 }
 
-async fn start_replica(index: usize, broker: AmqpConfig, case: Case, sight: Arc<Sight>) -> Result<Replica> {
-    let (combine_above, combine_ms) = case.way.settings();
+async fn start_replica(
+    index: usize,
+    broker: AmqpConfig,
+    case: DisseminationCase,
+    observer: Arc<DeliveryObserver>,
+) -> Result<Replica> {
+    let (combine_above, combine_ms) = case.mode.settings();
     let config = Config {
         // Zero-padded, so that sorting by name also sorts by index.
         name: Some(format!("r{index:03}")),
@@ -252,26 +262,27 @@ async fn start_replica(index: usize, broker: AmqpConfig, case: Case, sight: Arc<
         bootstrap_ms: if index == 0 { 0 } else { 1_000 },
         combine_above,
         combine_ms,
-        ..usual_config(&broker.cluster)
+        ..default_config(&broker.cluster)
     };
-    let lease = Lease::Standing { lease_ms: LEASE_MS };
+    let lease = Lease::Standing { lease_ms: AWAKE_PERIOD_MS };
     let options = ReplicaOptions { lease, ..ReplicaOptions::standing(config) };
     // Use one broker client per replica, so that connections are not shared, as with separate
     // processes.
-    let broker: Arc<dyn Broker> = Arc::new(SeenBroker { broker: AmqpBroker::new(broker)?, replica: index, sight });
+    let broker: Arc<dyn Broker> =
+        Arc::new(ObservedBroker { broker: AmqpBroker::new(broker)?, replica: index, observer });
     let keys = Keys { cluster_keys: cluster_keys().map(Into::into), ..Keys::default() };
     let runtime = runtime()?.with_keys(keys).map_err(anyhow::Error::msg)?;
     let replica = Replica::start(&runtime, broker, SystemWorld, options).await?;
     Ok(replica)
 }
 
-async fn status(replica: &Replica) -> Result<Status> {
-    let answer = replica.peek(request("GET", "/v1/status", String::new())).await;
-    let answer = answer.with_context(|| format!("{} {}", replica.name(), ending(replica)))?;
-    Ok(serde_json::from_slice(&answer.body)?)
+async fn status(replica: &Replica) -> Result<PolledStatus> {
+    let response = replica.peek(request("GET", "/v1/status", String::new())).await;
+    let response = response.with_context(|| format!("{} {}", replica.name(), describe_phase(replica)))?;
+    Ok(serde_json::from_slice(&response.body)?)
 }
 
-fn ending(replica: &Replica) -> String {
+fn describe_phase(replica: &Replica) -> String {
     match replica.report().phase {
         Phase::Ended(ended) => format!("has stopped: {ended}"),
         phase @ (Phase::Awake { .. } | Phase::Frozen) => format!("does not respond: {phase:?}"),
@@ -284,19 +295,19 @@ fn ending(replica: &Replica) -> String {
 /// Fails if the replica has stopped.
 pub async fn write(replica: &Replica, key: &str, value: &str) -> Result<Response> {
     let path = format!("/v1/data/lwwregister/{key}");
-    let answer = replica.invoke(request("POST", &path, format!(r#"{{"set":"{value}"}}"#))).await;
-    answer.with_context(|| format!("{} {}", replica.name(), ending(replica)))
+    let response = replica.invoke(request("POST", &path, format!(r#"{{"set":"{value}"}}"#))).await;
+    response.with_context(|| format!("{} {}", replica.name(), describe_phase(replica)))
 }
 
 /// Returns whether the register `key` holds `value` at `replica`.
 ///
 /// # Errors
 /// Fails if the replica has stopped.
-pub async fn shows(replica: &Replica, key: &str, value: &str) -> Result<bool> {
+pub async fn has_value(replica: &Replica, key: &str, value: &str) -> Result<bool> {
     let path = format!("/v1/data/lwwregister/{key}");
-    let answer = replica.peek(request("GET", &path, String::new())).await;
-    let answer = answer.with_context(|| format!("{} {}", replica.name(), ending(replica)))?;
-    Ok(String::from_utf8_lossy(&answer.body).contains(&format!(r#""value":"{value}""#)))
+    let response = replica.peek(request("GET", &path, String::new())).await;
+    let response = response.with_context(|| format!("{} {}", replica.name(), describe_phase(replica)))?;
+    Ok(String::from_utf8_lossy(&response.body).contains(&format!(r#""value":"{value}""#)))
 }
 
 fn request(method: &str, path: &str, body: String) -> Request {

@@ -4,13 +4,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use dayfly_tests::chance::Chance;
+use dayfly_tests::rng::SimRng;
 use tokio::time::{sleep, timeout};
 
-use crate::case::Extent;
-use crate::cluster::{Cluster, shows, write};
-use crate::measured::Latency;
-use crate::spread::Spread;
+use crate::case::CaseLimits;
+use crate::cluster::{BenchCluster, has_value, write};
+use crate::percentiles::DurationPercentiles;
+use crate::results::LatencyResults;
 
 /// Number of untimed writes before the measurement.
 const WARM_UP: usize = 10;
@@ -18,10 +18,10 @@ const WARM_UP: usize = 10;
 /// the load phase should include that delay.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Maximum time for a write to reach all replicas, long enough for repair to deliver it.
-const PRESENCE_MAX: Duration = Duration::from_secs(60);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The latencies of one write.
-struct Times {
+struct WriteLatencies {
     to_confirmed: Duration,
     /// Time from the acknowledgement until all replicas had the write; zero if they had it earlier.
     confirmed_to_all: Duration,
@@ -33,43 +33,47 @@ struct Times {
 /// # Errors
 /// Fails if a write is rejected, does not reach all replicas, or cannot be read at a replica that
 /// received it.
-pub async fn measure(cluster: &Cluster, extent: Extent, chance: &mut Chance) -> Result<Latency> {
+pub async fn measure(cluster: &BenchCluster, limits: CaseLimits, rng: &mut SimRng) -> Result<LatencyResults> {
     for number in 0..WARM_UP {
-        time_one(cluster, &format!("warm-up-{number:08}"), chance, true).await?;
+        time_write(cluster, &format!("warm-up-{number:08}"), rng, true).await?;
     }
     let begun = Instant::now();
     let mut times = Vec::new();
-    while times.len() < extent.writes_max && begun.elapsed() < extent.latency {
-        times.push(time_one(cluster, &format!("timed-{:010}", times.len()), chance, false).await?);
+    while times.len() < limits.max_writes && begun.elapsed() < limits.latency {
+        times.push(time_write(cluster, &format!("timed-{:010}", times.len()), rng, false).await?);
     }
-    let spread = |time: fn(&Times) -> Duration| Spread::of(times.iter().map(time).collect());
-    Ok(Latency {
-        to_confirmed: spread(|times| times.to_confirmed),
-        confirmed_to_all: spread(|times| times.confirmed_to_all),
-        to_all: spread(|times| times.to_all),
+    let percentiles = |time: fn(&WriteLatencies) -> Duration| DurationPercentiles::of(times.iter().map(time).collect());
+    Ok(LatencyResults {
+        to_confirmed: percentiles(|times| times.to_confirmed),
+        confirmed_to_all: percentiles(|times| times.confirmed_to_all),
+        to_all: percentiles(|times| times.to_all),
     })
 }
 
-async fn time_one(cluster: &Cluster, value: &str, chance: &mut Chance, check_all: bool) -> Result<Times> {
+async fn time_write(cluster: &BenchCluster, value: &str, rng: &mut SimRng, check_all: bool) -> Result<WriteLatencies> {
     let count = cluster.replicas.len();
-    let mut any = || chance.below(count as u64) as usize;
+    let mut any = || rng.below(count as u64) as usize;
     let (writer, reader) = (any(), any());
-    cluster.sight.seek(value, writer, count);
+    cluster.observer.track(value, writer, count);
     let begun = Instant::now();
-    let answer = write(&cluster.replicas[writer], "timed", value).await?;
+    let response = write(&cluster.replicas[writer], "timed", value).await?;
     let confirmed = Instant::now();
-    ensure!(answer.status == 200, "a write was rejected: {}", String::from_utf8_lossy(&answer.body));
-    let Ok(last) = timeout(PRESENCE_MAX, cluster.sight.found_by_all()).await else {
-        let (found, seconds) = (cluster.sight.found_by(), PRESENCE_MAX.as_secs());
+    ensure!(response.status == 200, "a write was rejected: {}", String::from_utf8_lossy(&response.body));
+    let Ok(last) = timeout(PROPAGATION_TIMEOUT, cluster.observer.await_all_merged()).await else {
+        let (found, seconds) = (cluster.observer.merged_count(), PROPAGATION_TIMEOUT.as_secs());
         anyhow::bail!("{value} is on {found} of {count} replicas only after {seconds} s");
     };
     let last = last.max(begun);
     let readers = if check_all { 0..count } else { reader..reader + 1 };
     for replica in &cluster.replicas[readers] {
-        ensure!(shows(replica, "timed", value).await?, "{} received {value} but does not return it", replica.name());
+        ensure!(
+            has_value(replica, "timed", value).await?,
+            "{} received {value} but does not return it",
+            replica.name()
+        );
     }
     sleep(PAUSE).await;
-    Ok(Times {
+    Ok(WriteLatencies {
         to_confirmed: confirmed - begun,
         confirmed_to_all: last.saturating_duration_since(confirmed),
         to_all: last.max(confirmed) - begun,

@@ -4,25 +4,25 @@
 //! (`wrk`), which all share one machine. The configurations are measured in turn over several short
 //! rounds, and the median is reported, so that background load affects all of them equally.
 
-mod contest;
 mod listing;
-mod reconciling;
 mod redis;
+mod repair;
+mod throughput;
 mod token;
 mod wrk;
 
 use anyhow::Result;
 use clap::Parser;
-use dayfly_tests::bench::Arguments;
+use dayfly_tests::bench::BenchmarkArguments;
 use serde::Serialize;
 
-use crate::contest::{CLIENTS, Row};
-use crate::listing::{Listing, Memory};
-use crate::reconciling::Reconciling;
+use crate::listing::{ListingTime, NodeMemory};
+use crate::repair::RepairOverhead;
+use crate::throughput::{CLIENTS, ThroughputRow};
 
 /// The duration and data sizes of a run.
 #[derive(Clone, Copy)]
-pub struct Extent {
+pub struct HttpBenchLimits {
     /// Number of times that each configuration is measured.
     rounds: usize,
     /// Duration of each measurement in seconds.
@@ -31,30 +31,30 @@ pub struct Extent {
     keys: [usize; 2],
 }
 
-const FULL: Extent = Extent { rounds: 9, seconds: 1, keys: [100_000, 1_000_000] };
-const QUICK: Extent = Extent { rounds: 1, seconds: 1, keys: [10_000, 100_000] };
+const FULL: HttpBenchLimits = HttpBenchLimits { rounds: 9, seconds: 1, keys: [100_000, 1_000_000] };
+const QUICK: HttpBenchLimits = HttpBenchLimits { rounds: 1, seconds: 1, keys: [10_000, 100_000] };
 
 /// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
-struct Outcome {
+struct HttpBenchReport {
     cores: usize,
     clients: [u32; CLIENTS.len()],
-    requests_a_second: Vec<Row>,
-    listing: [Listing; 2],
-    memory_mib: Memory,
-    bytes_a_difference: Reconciling,
+    requests_a_second: Vec<ThroughputRow>,
+    listing: [ListingTime; 2],
+    memory_mib: NodeMemory,
+    bytes_a_difference: RepairOverhead,
     token_us: [f64; 2],
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
-    let extent = if arguments.quick { QUICK } else { FULL };
-    let requests_a_second = contest::run(extent)?;
-    let (listing, memory_mib) = listing::measure(extent.keys)?;
-    let bytes_a_difference = reconciling::count()?;
+    let arguments = BenchmarkArguments::parse();
+    let limits = if arguments.quick { QUICK } else { FULL };
+    let requests_a_second = throughput::run(limits)?;
+    let (listing, memory_mib) = listing::measure(limits.keys)?;
+    let bytes_a_difference = repair::count()?;
     let cores = std::thread::available_parallelism()?.get();
     let clients = CLIENTS;
-    let outcome = Outcome {
+    let report = HttpBenchReport {
         cores,
         clients,
         requests_a_second,
@@ -64,15 +64,15 @@ fn main() -> Result<()> {
         token_us: token::check_us()?,
     };
     if arguments.json {
-        println!("{}", serde_json::to_string_pretty(&outcome)?);
+        println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        print(&outcome);
+        print(&report);
     }
     Ok(())
 }
 
-fn print(outcome: &Outcome) {
-    let Outcome {
+fn print(report: &HttpBenchReport) {
+    let HttpBenchReport {
         cores,
         clients,
         requests_a_second,
@@ -80,7 +80,7 @@ fn print(outcome: &Outcome) {
         memory_mib,
         bytes_a_difference,
         token_us: [new_us, known_us],
-    } = outcome;
+    } = report;
     println!("\nRequests per second on {cores} cores, shared by the servers, the broker and the load generator\n");
     let last = clients.len() - 1;
     let columns = clients.map(|clients| clients.to_string()).join(" | ");
@@ -90,11 +90,11 @@ fn print(outcome: &Outcome) {
         let rates = row.requests_a_second.map(|each| format!("{each:.0}")).join(" | ");
         println!("| {} | {rates} | {:.0} µs |", row.name, row.processor_us[last]);
     }
-    let Memory { empty, full, emptied } = memory_mib;
-    let Reconciling { missed, removed, both } = bytes_a_difference;
+    let NodeMemory { empty, full, emptied } = memory_mib;
+    let RepairOverhead { missed, removed, both } = bytes_a_difference;
     let keys = listing[1].keys;
     println!("\n| measurement | result | for comparison |\n|---|---|---|");
-    for Listing { keys, page_ms } in listing {
+    for ListingTime { keys, page_ms } in listing {
         println!("| listing a page of 1,000 keys out of {keys} | {page_ms:.2} ms | |");
     }
     println!(

@@ -3,12 +3,12 @@
 use std::time::Instant;
 
 use anyhow::{Context, Error, Result, ensure};
-use dayfly_core::keys::{Claims, Grant, Right, TokenKeys, new_ed25519_keys};
+use dayfly_core::keys::{AccessClaims, AccessGrant, Right, TokenKeys, new_ed25519_keys};
 use dayfly_engine::contract::Request;
 use dayfly_engine::{Gate, Keys};
 use dayfly_tests::component::runtime;
 
-use crate::contest::median;
+use crate::throughput::median;
 
 /// Returns the median time in microseconds to authorize an increment with an EdDSA token: first for
 /// a new token, then for one seen before.
@@ -18,8 +18,8 @@ pub fn check_us() -> Result<[f64; 2]> {
     let gate = Gate::of(&runtime.map_err(Error::msg)?).context("the runtime has no token keys")?;
     let signer = TokenKeys::parse(&private).map_err(Error::msg)?;
     let request = |user| {
-        let grant = Grant { may: vec![Right::Read, Right::Write], prefix: format!("user-{user}-"), types: None };
-        let token = signer.sign(&Claims { exp: u32::MAX.into(), grants: vec![grant], ..Claims::default() });
+        let grant = AccessGrant { may: vec![Right::Read, Right::Write], prefix: format!("user-{user}-"), types: None };
+        let token = signer.sign(&AccessClaims { exp: u32::MAX.into(), grants: vec![grant], ..AccessClaims::default() });
         Ok(Request {
             method: "POST".to_owned(),
             path: format!("/v1/data/gcounter/user-{user}-visits"),

@@ -7,20 +7,20 @@ use anyhow::{Context, Result, bail, ensure};
 use dayfly_test_support::ScratchPath;
 
 /// A temporary Lua script that makes `wrk` build requests and print its results.
-pub struct Script(ScratchPath);
+pub struct WrkScript(ScratchPath);
 
 /// The results of one `wrk` run.
-pub struct Seen {
+pub struct WrkResults {
     /// Completed requests per second.
     pub requests_a_second: f64,
     /// Median response time in milliseconds.
     pub latency_ms: f64,
     /// CPU time per request in microseconds, for the whole machine: server, broker, clients and
     /// kernel.
-    pub processor_us: f64,
+    pub cpu_us: f64,
 }
 
-const TELL: &str = "
+const PRINT_RESULTS: &str = "
 function done(summary, latency, requests)
   local e = summary.errors
   local failed = e.connect + e.read + e.write + e.status + e.timeout
@@ -46,7 +46,7 @@ local function next_key()
 end
 ";
 
-impl Script {
+impl WrkScript {
     /// Creates a script that sends increments without an idempotency key or a session token.
     pub fn increments() -> Result<Self> {
         Self::write("", "POST /v1/data/gcounter/", INCREMENT_HEAD, INCREMENT_BODY)
@@ -71,29 +71,33 @@ impl Script {
         let request = format!(
             r"'{start}key-' .. math.random(0, {KEYS} - 1) .. ' HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n{body}'"
         );
-        let (file, text) =
-            (ScratchPath::new("requests.lua"), format!("{definitions}function request() return {request} end{TELL}"));
+        let (file, text) = (
+            ScratchPath::new("requests.lua"),
+            format!("{definitions}function request() return {request} end{PRINT_RESULTS}"),
+        );
         fs::write(&file, text).with_context(|| file.display().to_string())?;
         Ok(Self(file))
     }
 
     /// Runs the script against `url` with `clients` connections for `seconds` seconds.
-    pub fn run(&self, url: &str, clients: u32, seconds: u32) -> Result<Seen> {
+    pub fn run(&self, url: &str, clients: u32, seconds: u32) -> Result<WrkResults> {
         let mut wrk = Command::new("wrk");
         wrk.args(["-t1", &format!("-c{clients}"), &format!("-d{seconds}s"), "-s"]).arg(&*self.0).arg(url);
         let busy_before_us = busy_us()?;
         let output = wrk.output().context("wrk")?;
-        let processor_us = busy_us()? - busy_before_us;
+        let cpu_us = busy_us()? - busy_before_us;
         let text = String::from_utf8_lossy(&output.stdout);
-        let told =
+        let summary =
             text.lines().find_map(|line| line.strip_prefix("result ")).with_context(|| format!("wrk {url}: {text}"))?;
-        let numbers: Vec<f64> = told.split(' ').map(str::parse).collect::<Result<_, _>>()?;
-        let [requests, duration_us, latency_us, failed] = numbers[..] else { bail!("unexpected wrk output: {told}") };
+        let numbers: Vec<f64> = summary.split(' ').map(str::parse).collect::<Result<_, _>>()?;
+        let [requests, duration_us, latency_us, failed] = numbers[..] else {
+            bail!("unexpected wrk output: {summary}")
+        };
         ensure!(failed == 0.0 && requests > 0.0, "{url}: {failed} of {requests} requests failed");
-        Ok(Seen {
+        Ok(WrkResults {
             requests_a_second: requests * 1e6 / duration_us,
             latency_ms: latency_us / 1e3,
-            processor_us: processor_us / requests,
+            cpu_us: cpu_us / requests,
         })
     }
 }

@@ -16,48 +16,48 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use dayfly_tests::bench::{Arguments, load_average};
+use dayfly_tests::bench::{BenchmarkArguments, load_average};
 use serde::Serialize;
 
-use crate::hour::{CASES, Hour};
-use crate::memory::Held;
-use crate::start::Start;
+use crate::hour::{CASES, HourlyCost};
+use crate::memory::FunctionMemory;
+use crate::start::StartupTimes;
 
 /// Environment variable that holds the path of the zip, whose size is reported.
 const ZIP_VARIABLE: &str = "DAYFLY_BENCH_ZIP";
 
 /// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
-struct Outcome {
+struct LambdaBenchReport {
     cores: usize,
     /// The one-minute load average before and after the run.
     load_average: [Option<f64>; 2],
     zip_bytes: Option<u64>,
-    start: Option<Start>,
-    memory: Option<Held>,
-    hours: Vec<Hour>,
+    start: Option<StartupTimes>,
+    memory: Option<FunctionMemory>,
+    hours: Vec<HourlyCost>,
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = BenchmarkArguments::parse();
     let window = Duration::from_secs(if arguments.quick { 60 } else { 180 });
     let before = load_average();
     let zip = std::env::var_os(ZIP_VARIABLE);
     let zip_bytes = zip.map(|zip| std::fs::metadata(&zip).with_context(|| format!("{zip:?}"))).transpose()?;
     let (mut start, mut memory, mut hours) = (None, None, Vec::new());
-    if arguments.takes("lambda/start") {
+    if arguments.is_selected("lambda/start") {
         eprintln!("lambda/start");
         start = Some(start::measure()?);
     }
-    if arguments.takes("lambda/memory") {
+    if arguments.is_selected("lambda/memory") {
         eprintln!("lambda/memory");
         memory = Some(memory::measure()?);
     }
-    for case in CASES.iter().filter(|case| arguments.takes(case.name)) {
+    for case in CASES.iter().filter(|case| arguments.is_selected(case.name)) {
         eprintln!("{}", case.name);
         hours.push(hour::measure(case, window)?);
     }
-    let outcome = Outcome {
+    let report = LambdaBenchReport {
         cores: std::thread::available_parallelism()?.get(),
         load_average: [before, load_average()],
         zip_bytes: zip_bytes.map(|zip| zip.len()),
@@ -66,13 +66,13 @@ fn main() -> Result<()> {
         hours,
     };
     ensure!(
-        outcome.start.is_some() || outcome.memory.is_some() || !outcome.hours.is_empty(),
+        report.start.is_some() || report.memory.is_some() || !report.hours.is_empty(),
         "no benchmark matches the filter"
     );
     if arguments.json {
-        println!("{}", serde_json::to_string_pretty(&outcome)?);
+        println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        print!("{}", table::table(&outcome));
+        print!("{}", table::table(&report));
     }
     Ok(())
 }

@@ -4,19 +4,19 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use dayfly_core::config::Config;
-use dayfly_core::store::Range;
+use dayfly_core::store::DotRange;
 use dayfly_engine::contract::{Effects, FrameId, Part, Receipt, Request, Verdict};
 use dayfly_engine::{Instance, VirtualClock, World};
 use dayfly_tests::component::{from_config, from_request, runtime};
 
-use crate::Subject;
-use crate::database::{Additions, CHANCE, LARGE, NOW, database};
+use crate::BenchSubject;
+use crate::database::{LARGE, NOW, RANDOM_VALUE, RemoteAdditions, database};
 use crate::requests::{self, CLUSTER, PAUSE_MS};
 
-pub struct ThroughComponent {
+pub struct ComponentSubject {
     instance: Instance,
     clock: VirtualClock,
-    additions: Additions,
+    additions: RemoteAdditions,
     published: Vec<FrameId>,
 }
 
@@ -28,12 +28,12 @@ impl World for BenchWorld {
     }
 
     fn random_u64(&mut self) -> u64 {
-        CHANCE
+        RANDOM_VALUE
     }
 }
 
-impl ThroughComponent {
-    fn note(&mut self, effects: &Effects) {
+impl ComponentSubject {
+    fn record_frames(&mut self, effects: &Effects) {
         self.published.extend(effects.frames.iter().map(|frame| frame.id));
     }
 
@@ -43,7 +43,7 @@ impl ThroughComponent {
         for request in requests {
             let response = self.instance.invoke(request).expect("the instance should not trap");
             assert!(matches!(response.status, 200 | 204), "{}", response.status);
-            self.note(&response.effects);
+            self.record_frames(&response.effects);
             black_box(response);
         }
         let time = begun.elapsed();
@@ -51,7 +51,7 @@ impl ThroughComponent {
         let confirmed = |id| Receipt { id, verdict: Verdict::Confirmed };
         let receipts: Vec<Receipt> = std::mem::take(&mut self.published).into_iter().map(confirmed).collect();
         let effects = self.instance.settle(&receipts).expect("the instance should not trap");
-        self.note(&effects);
+        self.record_frames(&effects);
         time
     }
 
@@ -59,23 +59,23 @@ impl ThroughComponent {
         let begun = Instant::now();
         let effects = self.instance.receive(&[frame]).expect("the instance should not trap");
         let time = begun.elapsed();
-        self.note(&effects);
+        self.record_frames(&effects);
         time
     }
 }
 
-impl Subject for ThroughComponent {
+impl BenchSubject for ComponentSubject {
     const NAME: &'static str = "component";
 
     fn new(writers: u64) -> Self {
         let store = database(writers);
-        let additions = Additions::new(writers, &store);
+        let additions = RemoteAdditions::new(writers, &store);
         let clock = VirtualClock::at_ms(NOW.0);
         let runtime = runtime().expect("the component is built");
         let mut instance = runtime.instantiate(BenchWorld(clock.clone())).expect("there is room for an instance");
-        let config = Config { name: Some("own".to_owned()), bootstrap_ms: 0, ..Config::usual(CLUSTER) };
+        let config = Config { name: Some("own".to_owned()), bootstrap_ms: 0, ..Config::with_defaults(CLUSTER) };
         instance.start(&from_config(&config)).expect("the configuration is within bounds");
-        for piece in store.walk_down(Range::ALL, None, usize::MAX) {
+        for piece in store.walk_down(DotRange::ALL, None, usize::MAX) {
             let part = Part { key: "any".to_owned(), chunk: piece.chunk.encode() };
             instance.load(&part).expect("a chunk of a store can be loaded");
         }
@@ -101,9 +101,9 @@ impl Subject for ThroughComponent {
     }
 
     fn merge(&mut self) -> Duration {
-        let (_, chunk, gone) = self.additions.next();
+        let (_, chunk, removal) = self.additions.next();
         let time = self.receive(&requests::frame(chunk));
-        self.receive(&requests::frame(gone));
+        self.receive(&requests::frame(removal));
         time
     }
 

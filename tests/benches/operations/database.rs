@@ -23,11 +23,11 @@ pub const COUNTER_KEY: &str = "counter";
 /// The start time of every subject. The time and the random value are fixed, so that each subject
 /// derives the same writer id, that of the database's first writer.
 pub const NOW: Timestamp = Timestamp(1_750_000_000_000);
-pub const CHANCE: u64 = 0x1234_5678_9abc_def0;
+pub const RANDOM_VALUE: u64 = 0x1234_5678_9abc_def0;
 
 /// Returns the writer id that the subject uses for local writes.
 pub fn own_writer() -> WriterId {
-    WriterId::fresh(NOW, &mut || CHANCE)
+    WriterId::generate(NOW, &mut || RANDOM_VALUE)
 }
 
 /// Returns `count` writer ids, starting with the subject's.
@@ -60,7 +60,7 @@ pub fn database(writer_count: u64) -> Store {
 /// Generates remote deltas that add 1,000 elements to the large set, and deltas that remove them
 /// again. The elements come from all other writers, or from one extra writer if there are no
 /// others.
-pub struct Additions {
+pub struct RemoteAdditions {
     writers: Vec<(WriterId, u64)>,
     /// Total number of elements generated so far.
     added: u64,
@@ -69,7 +69,7 @@ pub struct Additions {
 /// Number of entries in each generated delta.
 pub const ADDITIONS: u64 = 1_000;
 
-impl Additions {
+impl RemoteAdditions {
     pub fn new(writer_count: u64, database: &Store) -> Self {
         let others = writers(writer_count.max(2)).into_iter().skip(1);
         let tail = |writer| database.seen(writer).map_or(0, |seen| seen.max());
@@ -98,7 +98,7 @@ impl Additions {
             parts.push(ChunkPart { writer: *writer, context: Intervals::span(*tail + 1, *tail + share), entries });
             *tail += share;
         }
-        let gone = parts.iter().map(|part| ChunkPart { entries: ChunkEntries::new(), ..part.clone() }).collect();
-        (elements, Chunk { cells, parts }, Chunk { cells: Vec::new(), parts: gone })
+        let removals = parts.iter().map(|part| ChunkPart { entries: ChunkEntries::new(), ..part.clone() }).collect();
+        (elements, Chunk { cells, parts }, Chunk { cells: Vec::new(), parts: removals })
     }
 }

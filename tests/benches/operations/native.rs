@@ -4,29 +4,29 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use dayfly_core::config::Config;
-use dayfly_core::effect::{Effects, FrameId, Receipt, Verdict};
+use dayfly_core::effect::{Effects, FrameId, PublishOutcome, Receipt};
 use dayfly_core::http::Request;
 use dayfly_core::replica::Replica;
-use dayfly_core::store::Range;
+use dayfly_core::store::DotRange;
 use dayfly_core::time::{Timestamp, Turn};
 
-use crate::Subject;
-use crate::database::{ADDITIONS, Additions, CHANCE, NOW, database};
+use crate::BenchSubject;
+use crate::database::{ADDITIONS, NOW, RANDOM_VALUE, RemoteAdditions, database};
 use crate::requests::{self, CLUSTER, PAUSE_MS};
 
-pub struct NativeReplica {
+pub struct ReplicaSubject {
     replica: Replica,
     now: Timestamp,
-    additions: Additions,
+    additions: RemoteAdditions,
     published: Vec<FrameId>,
 }
 
-impl NativeReplica {
+impl ReplicaSubject {
     fn call<T>(&mut self, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
-        call(&mut self.replica, &mut Turn { now: self.now, chance: &mut || CHANCE })
+        call(&mut self.replica, &mut Turn { now: self.now, chance: &mut || RANDOM_VALUE })
     }
 
-    fn note(&mut self, effects: &Effects) {
+    fn record_frames(&mut self, effects: &Effects) {
         self.published.extend(effects.frames.iter().map(|frame| frame.id));
     }
 
@@ -36,15 +36,15 @@ impl NativeReplica {
         for request in requests {
             let response = self.call(|replica, turn| replica.invoke(request, turn));
             assert!(matches!(response.status, 200 | 204), "{}", response.status);
-            self.note(&response.effects);
+            self.record_frames(&response.effects);
             black_box(response);
         }
         let time = begun.elapsed();
         self.now = self.now.plus_ms(PAUSE_MS);
-        let confirmed = |id| Receipt { id, verdict: Verdict::Confirmed };
+        let confirmed = |id| Receipt { id, verdict: PublishOutcome::Confirmed };
         let receipts: Vec<Receipt> = std::mem::take(&mut self.published).into_iter().map(confirmed).collect();
         let effects = self.call(|replica, turn| replica.settle(&receipts, turn));
-        self.note(&effects);
+        self.record_frames(&effects);
         time
     }
 
@@ -53,21 +53,21 @@ impl NativeReplica {
         let begun = Instant::now();
         let effects = self.call(|replica, turn| replica.receive(&bodies, turn));
         let time = begun.elapsed();
-        self.note(&effects);
+        self.record_frames(&effects);
         time
     }
 }
 
-impl Subject for NativeReplica {
+impl BenchSubject for ReplicaSubject {
     const NAME: &'static str = "replica";
 
     fn new(writers: u64) -> Self {
         let store = database(writers);
-        let additions = Additions::new(writers, &store);
-        let config = Config { name: Some("own".to_owned()), bootstrap_ms: 0, ..Config::usual(CLUSTER) };
-        let mut turn = Turn { now: NOW, chance: &mut || CHANCE };
+        let additions = RemoteAdditions::new(writers, &store);
+        let config = Config { name: Some("own".to_owned()), bootstrap_ms: 0, ..Config::with_defaults(CLUSTER) };
+        let mut turn = Turn { now: NOW, chance: &mut || RANDOM_VALUE };
         let (mut replica, _) = Replica::start(config, &mut turn).expect("the configuration is within bounds");
-        for piece in store.walk_down(Range::ALL, None, usize::MAX) {
+        for piece in store.walk_down(DotRange::ALL, None, usize::MAX) {
             replica.load(&piece.chunk.encode(), &mut turn).expect("a chunk of a store can be loaded");
         }
         replica.wake(NOW.plus_ms(3_600_000), &mut turn);
@@ -89,10 +89,10 @@ impl Subject for NativeReplica {
 
     fn merge(&mut self) -> Duration {
         let before = self.replica.store().entry_count();
-        let (_, chunk, gone) = self.additions.next();
+        let (_, chunk, removal) = self.additions.next();
         let time = self.receive(requests::frame(chunk));
         assert_eq!(self.replica.store().entry_count() as u64, before as u64 + ADDITIONS);
-        self.receive(requests::frame(gone));
+        self.receive(requests::frame(removal));
         time
     }
 

@@ -3,10 +3,10 @@
 use dayfly_core::chunk::Chunk;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::Era;
-use dayfly_core::frame::{Body, Frame};
+use dayfly_core::frame::{Frame, FrameBody};
 use dayfly_core::http::Request;
-use dayfly_core::member::Record;
-use dayfly_core::snapshot::LogMark;
+use dayfly_core::member::MemberRecord;
+use dayfly_core::snapshot::LogGrowth;
 use dayfly_core::time::Timestamp;
 
 use crate::database::{COUNTER_KEY, LARGE_KEY, NOW, SMALL_KEY};
@@ -58,7 +58,7 @@ pub fn read_set() -> Request {
 
 /// Encodes `chunk` as a delta frame from another replica.
 pub fn frame(chunk: Chunk) -> Vec<u8> {
-    let sender = Record {
+    let sender = MemberRecord {
         name: "another".to_owned(),
         incarnation: 1,
         left: false,
@@ -72,8 +72,8 @@ pub fn frame(chunk: Chunk) -> Vec<u8> {
         sender,
         complete: true,
         root: Digest::default(),
-        log: LogMark::default(),
-        body: Body::Delta(chunk),
+        log: LogGrowth::default(),
+        body: FrameBody::Delta(chunk),
     };
     frame.encode(CLUSTER)
 }

@@ -9,15 +9,15 @@ use dayfly_core::store::{Store, Write};
 use dayfly_core::types;
 use dayfly_core::types::operation::Operation;
 
-use crate::Subject;
-use crate::database::{ADDITIONS, Additions, COUNTER_KEY, LARGE_KEY, SMALL_KEY, database, own_writer};
+use crate::BenchSubject;
+use crate::database::{ADDITIONS, COUNTER_KEY, LARGE_KEY, RemoteAdditions, SMALL_KEY, database, own_writer};
 
-pub struct NativeStore {
+pub struct StoreSubject {
     store: Store,
-    additions: Additions,
+    additions: RemoteAdditions,
 }
 
-impl NativeStore {
+impl StoreSubject {
     fn write(&mut self, key: &str, data_type: DataType, operation: &Operation) {
         let mut write = Write::begin(&mut self.store, own_writer(), usize::MAX / 2);
         types::apply(&mut write, key, data_type, operation, Stamp(0)).expect("there is room");
@@ -35,12 +35,12 @@ impl NativeStore {
     }
 }
 
-impl Subject for NativeStore {
+impl BenchSubject for StoreSubject {
     const NAME: &'static str = "store";
 
     fn new(writers: u64) -> Self {
         let store = database(writers);
-        Self { additions: Additions::new(writers, &store), store }
+        Self { additions: RemoteAdditions::new(writers, &store), store }
     }
 
     fn add(&mut self, elements: &[String]) -> Duration {
@@ -61,12 +61,12 @@ impl Subject for NativeStore {
     }
 
     fn merge(&mut self) -> Duration {
-        let (_, chunk, gone) = self.additions.next();
+        let (_, chunk, removal) = self.additions.next();
         let begun = Instant::now();
         let joined = self.store.join(&chunk);
         let time = begun.elapsed();
         assert_eq!(joined.added as u64, ADDITIONS);
-        self.store.join(&gone);
+        self.store.join(&removal);
         time
     }
 

@@ -4,23 +4,23 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use dayfly_tests::application::Application;
+use dayfly_tests::application::SpinApplication;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use crate::{Times, alone, timed};
+use crate::{ResponseTimes, start_application, timed};
 
 /// A benchmark case: its name and the amount of stored data.
-pub struct Size {
+pub struct ColdCase {
     pub name: &'static str,
     bytes: u64,
 }
 
 /// The checkpoint sizes to measure.
-pub const SIZES: [Size; 3] = [
-    Size { name: "spin/cold/empty", bytes: 0 },
-    Size { name: "spin/cold/1MB", bytes: 1_000_000 },
-    Size { name: "spin/cold/10MB", bytes: 10_000_000 },
+pub const SIZES: [ColdCase; 3] = [
+    ColdCase { name: "spin/cold/empty", bytes: 0 },
+    ColdCase { name: "spin/cold/1MB", bytes: 1_000_000 },
+    ColdCase { name: "spin/cold/10MB", bytes: 10_000_000 },
 ];
 
 /// Set elements per write.
@@ -30,26 +30,27 @@ const ELEMENT_BYTES: usize = 60;
 
 /// Cold request times for one checkpoint size.
 #[derive(Serialize)]
-pub struct Cold {
+pub struct ColdResults {
     name: &'static str,
     pub stored_bytes: u64,
     pub values: u64,
-    pub request: Times,
+    pub request: ResponseTimes,
 }
 
 /// Stores at least `size` of data, then times `times` requests that each start a new instance.
-pub fn measure(size: &Size, times: usize) -> Result<Cold> {
-    let (application, _state) = alone("cold", &[])?;
+pub fn measure(size: &ColdCase, times: usize) -> Result<ColdResults> {
+    let (application, _state) = start_application("cold", &[])?;
     let mut elements = 0;
-    while stored(&application, "stored_bytes")? < size.bytes {
+    while storage_stat(&application, "stored_bytes")? < size.bytes {
         let element = |number: usize| format!("{:0ELEMENT_BYTES$}", elements + number);
         let batch: Vec<String> = (0..BATCH).map(element).collect();
-        let answer = application.post(&format!("/v1/data/orset/set{}", elements / 5_000), &json!({ "add": batch }))?;
-        ensure!(answer.status == 200, "{answer:?}");
+        let response =
+            application.post(&format!("/v1/data/orset/set{}", elements / 5_000), &json!({ "add": batch }))?;
+        ensure!(response.status == 200, "{response:?}");
         elements += BATCH;
     }
     // Let the instance shut down gracefully, which compacts the stored data.
-    await_end(&application)?;
+    await_exit(&application)?;
     let mut requests = Vec::new();
     for _ in 0..times {
         let (time, status) = timed(|| application.status())?;
@@ -60,23 +61,23 @@ pub fn measure(size: &Size, times: usize) -> Result<Cold> {
         // dead one.
         sleep(Duration::from_millis(300));
     }
-    Ok(Cold {
+    Ok(ColdResults {
         name: size.name,
-        stored_bytes: stored(&application, "stored_bytes")?,
-        values: stored(&application, "keys")?,
-        request: Times::of(requests),
+        stored_bytes: storage_stat(&application, "stored_bytes")?,
+        values: storage_stat(&application, "keys")?,
+        request: ResponseTimes::of(requests),
     })
 }
 
 /// Waits until all instances have exited.
-fn await_end(application: &Application) -> Result<()> {
+fn await_exit(application: &SpinApplication) -> Result<()> {
     while application.stats()?["instances"] != 0 {
         sleep(Duration::from_millis(50));
     }
     Ok(())
 }
 
-fn stored(application: &Application, what: &str) -> Result<u64> {
+fn storage_stat(application: &SpinApplication, what: &str) -> Result<u64> {
     let stats: Value = application.stats()?;
     stats["kv"][what].as_u64().with_context(|| format!("no {what}: {stats}"))
 }

@@ -11,33 +11,33 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use dayfly_tests::application::{Application, Platform, StateFolder};
-use dayfly_tests::bench::{Arguments, load_average};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::bench::{BenchmarkArguments, load_average};
 use dayfly_tests::node::fresh_cluster;
 use serde::Serialize;
 
-use crate::cold::{Cold, SIZES};
-use crate::warm::{CONFIRMS, Warm};
+use crate::cold::{ColdResults, SIZES};
+use crate::warm::{CONFIRMS, WarmResults};
 
 /// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
-struct Outcome {
+struct SpinBenchReport {
     cores: usize,
     /// The one-minute load average before and after the run.
     load_average: [Option<f64>; 2],
-    cold: Vec<Cold>,
-    warm: Vec<Warm>,
+    cold: Vec<ColdResults>,
+    warm: Vec<WarmResults>,
 }
 
 /// Percentiles of response times, in milliseconds.
 #[derive(Serialize)]
-struct Times {
+struct ResponseTimes {
     p50_ms: f64,
     p99_ms: f64,
     max_ms: f64,
 }
 
-impl Times {
+impl ResponseTimes {
     /// Computes the percentiles of `times`, which must not be empty.
     fn of(mut times: Vec<Duration>) -> Self {
         times.sort_unstable();
@@ -46,7 +46,7 @@ impl Times {
     }
 }
 
-impl std::fmt::Display for Times {
+impl std::fmt::Display for ResponseTimes {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{:>9.2} {:>9.2} {:>9.2}", self.p50_ms, self.p99_ms, self.max_ms)
     }
@@ -60,48 +60,48 @@ fn timed<T>(run: impl FnOnce() -> Result<T>) -> Result<(Duration, T)> {
 }
 
 /// Starts an application in a new cluster, and returns it along with its state directory.
-fn alone(what: &str, variables: &[(&str, &str)]) -> Result<(Application, StateFolder)> {
+fn start_application(what: &str, variables: &[(&str, &str)]) -> Result<(SpinApplication, StateFolder)> {
     let state = StateFolder::new()?;
-    Ok((Application::start(Platform::Ours, &fresh_cluster(what), &state, variables)?, state))
+    Ok((SpinApplication::start(SpinRuntime::Emulator, &fresh_cluster(what), &state, variables)?, state))
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = BenchmarkArguments::parse();
     let before = load_average();
     let (mut cold, mut warm) = (Vec::new(), Vec::new());
-    for size in SIZES.iter().filter(|size| arguments.takes(size.name)) {
+    for size in SIZES.iter().filter(|size| arguments.is_selected(size.name)) {
         eprintln!("{}", size.name);
         cold.push(cold::measure(size, if arguments.quick { 5 } else { 40 })?);
     }
-    for confirm in CONFIRMS.iter().filter(|confirm| arguments.takes(confirm.name)) {
+    for confirm in CONFIRMS.iter().filter(|confirm| arguments.is_selected(confirm.name)) {
         eprintln!("{}", confirm.name);
         warm.push(warm::measure(confirm, if arguments.quick { 100 } else { 2_000 })?);
     }
     ensure!(!cold.is_empty() || !warm.is_empty(), "no benchmark matches the filter");
     let cores = std::thread::available_parallelism()?.get();
-    let outcome = Outcome { cores, load_average: [before, load_average()], cold, warm };
+    let report = SpinBenchReport { cores, load_average: [before, load_average()], cold, warm };
     if arguments.json {
-        println!("{}", serde_json::to_string_pretty(&outcome)?);
+        println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
-        print(&outcome);
+        print(&report);
     }
     Ok(())
 }
 
-fn print(outcome: &Outcome) {
-    let shown = |load: Option<f64>| load.map_or_else(|| "unknown".to_owned(), |load| format!("{load:.1}"));
-    let [before, after] = outcome.load_average.map(shown);
-    println!("\nThe packaged application on {} cores. Load average: {before} before, {after} after.\n", outcome.cores);
+fn print(report: &SpinBenchReport) {
+    let format_load = |load: Option<f64>| load.map_or_else(|| "unknown".to_owned(), |load| format!("{load:.1}"));
+    let [before, after] = report.load_average.map(format_load);
+    println!("\nThe packaged application on {} cores. Load average: {before} before, {after} after.\n", report.cores);
     println!("{:<44} {:>9} {:>9} {:>9}", "milliseconds", "p50", "p99", "max");
-    for cold in &outcome.cold {
+    for cold in &report.cold {
         let label = format!("cold request, {} stored in {} values", megabytes(cold.stored_bytes), cold.values);
         println!("{label:<44} {}", cold.request);
     }
-    for warm in &outcome.warm {
+    for warm in &report.warm {
         println!("{:<44} {}", format!("read, confirm = {}", warm.confirm), warm.read);
         println!("{:<44} {}", format!("write, confirm = {}", warm.confirm), warm.write);
     }
-    for warm in &outcome.warm {
+    for warm in &report.warm {
         println!(
             "confirm = {}: a write stores {:.0} bytes in {:.2} values, including compaction",
             warm.confirm, warm.stored_bytes_each, warm.sets_each

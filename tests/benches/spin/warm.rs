@@ -4,58 +4,58 @@ use anyhow::{Context, Result, ensure};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::{Times, alone, timed};
+use crate::{ResponseTimes, start_application, timed};
 
 /// A benchmark case: its name and the value of the `confirm` variable.
-pub struct Confirm {
+pub struct WarmCase {
     pub name: &'static str,
     value: &'static str,
 }
 
 /// The confirmation modes to measure.
-pub const CONFIRMS: [Confirm; 3] = [
-    Confirm { name: "spin/warm/both", value: "both" },
-    Confirm { name: "spin/warm/store", value: "store" },
-    Confirm { name: "spin/warm/broker", value: "broker" },
+pub const CONFIRMS: [WarmCase; 3] = [
+    WarmCase { name: "spin/warm/both", value: "both" },
+    WarmCase { name: "spin/warm/store", value: "store" },
+    WarmCase { name: "spin/warm/broker", value: "broker" },
 ];
 
 /// Warm request times and storage use for one confirmation mode.
 #[derive(Serialize)]
-pub struct Warm {
+pub struct WarmResults {
     pub confirm: &'static str,
-    pub read: Times,
-    pub write: Times,
+    pub read: ResponseTimes,
+    pub write: ResponseTimes,
     /// Average number of bytes written to the key-value store per write.
     pub stored_bytes_each: f64,
     pub sets_each: f64,
 }
 
 /// Times `times` writes, then `times` reads.
-pub fn measure(confirm: &Confirm, times: usize) -> Result<Warm> {
+pub fn measure(confirm: &WarmCase, times: usize) -> Result<WarmResults> {
     // As in production, Spin starts a new instance once an instance reaches its request limit.
-    let (application, _state) = alone("warm", &[("confirm", confirm.value)])?;
+    let (application, _state) = start_application("warm", &[("confirm", confirm.value)])?;
     ensure!(application.status()?.complete);
     let (mut reads, mut writes) = (Vec::new(), Vec::new());
     for _ in 0..times {
-        let (time, answer) = timed(|| application.post("/v1/data/gcounter/k", &json!({ "increment": 1 })))?;
-        ensure!(answer.status == 200, "{answer:?}");
+        let (time, response) = timed(|| application.post("/v1/data/gcounter/k", &json!({ "increment": 1 })))?;
+        ensure!(response.status == 200, "{response:?}");
         writes.push(time);
     }
     for _ in 0..times {
-        let (time, answer) = timed(|| application.get("/v1/data/gcounter/k"))?;
-        ensure!(answer.status == 200, "{answer:?}");
+        let (time, response) = timed(|| application.get("/v1/data/gcounter/k"))?;
+        ensure!(response.status == 200, "{response:?}");
         reads.push(time);
     }
     let stats = application.stats()?;
-    let each = |what: &str| -> Result<f64> {
+    let per_write = |what: &str| -> Result<f64> {
         let count = stats["kv"][what].as_f64().with_context(|| format!("no {what}: {stats}"))?;
         Ok(count / times as f64)
     };
-    Ok(Warm {
+    Ok(WarmResults {
         confirm: confirm.value,
-        read: Times::of(reads),
-        write: Times::of(writes),
-        stored_bytes_each: each("set_bytes")?,
-        sets_each: each("sets")?,
+        read: ResponseTimes::of(reads),
+        write: ResponseTimes::of(writes),
+        stored_bytes_each: per_write("set_bytes")?,
+        sets_each: per_write("sets")?,
     })
 }

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use dayfly_tests::bench::Arguments;
+use dayfly_tests::bench::BenchmarkArguments;
 use dayfly_tests::platform::Pid;
-use dayfly_tests::process::Process;
+use dayfly_tests::process::DayflyProcess;
 use serde::Serialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
@@ -19,7 +19,7 @@ const KEY: &str = "/v1/data/gcounter/watched";
 
 /// The results of a run, as printed by `--json`.
 #[derive(Serialize)]
-struct Outcome {
+struct WatchBenchReport {
     /// Median time in milliseconds from a write at one replica to the event at another.
     event_ms: f64,
     read_ms: f64,
@@ -32,9 +32,9 @@ struct Outcome {
 }
 
 /// A minimal HTTP client with one persistent connection.
-struct Client(BufReader<TcpStream>);
+struct SubscriberClient(BufReader<TcpStream>);
 
-impl Client {
+impl SubscriberClient {
     async fn open(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
@@ -42,7 +42,7 @@ impl Client {
         Ok(Self(BufReader::with_capacity(512, stream)))
     }
 
-    async fn ask(&mut self, method: &str, path: &str, headers: &str, body: &str) -> Result<()> {
+    async fn send_request(&mut self, method: &str, path: &str, headers: &str, body: &str) -> Result<()> {
         let length = body.len();
         let request =
             format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\n{headers}content-length: {length}\r\n\r\n{body}");
@@ -50,13 +50,13 @@ impl Client {
     }
 
     /// Reads a response that has a `content-length`, and returns its body.
-    async fn answer(&mut self) -> Result<String> {
+    async fn read_response(&mut self) -> Result<String> {
         let (mut line, mut length) = (String::new(), 0);
         while line != "\r\n" {
             line.clear();
             ensure!(self.0.read_line(&mut line).await? > 0, "the connection was closed");
-            if let Some(told) = line.strip_prefix("content-length: ") {
-                length = told.trim().parse()?;
+            if let Some(header) = line.strip_prefix("content-length: ") {
+                length = header.trim().parse()?;
             }
         }
         let mut body = vec![0; length];
@@ -64,12 +64,12 @@ impl Client {
         Ok(String::from_utf8(body)?)
     }
 
-    async fn follow(&mut self, path: &str) -> Result<()> {
-        self.ask("GET", path, "accept: text/event-stream\r\n", "").await
+    async fn subscribe(&mut self, path: &str) -> Result<()> {
+        self.send_request("GET", path, "accept: text/event-stream\r\n", "").await
     }
 
     /// Reads events until one contains `value`.
-    async fn until(&mut self, value: u64) -> Result<()> {
+    async fn await_value(&mut self, value: u64) -> Result<()> {
         let (wanted, mut line) = (format!("\"value\":{value}}}"), String::new());
         while !line.contains(&wanted) {
             line.clear();
@@ -91,85 +91,89 @@ fn ms(since: Instant) -> f64 {
 /// Returns the median time for a write at one replica to appear at another: as an event, and by
 /// polling.
 async fn latency(address: &str, rounds: u64) -> Result<(f64, f64)> {
-    let (mut writer, mut reader, mut watcher) =
-        (Client::open(address).await?, Client::open(address).await?, Client::open(address).await?);
-    let there = format!("/replicas/local-2{KEY}");
-    watcher.follow(&there).await?;
+    let (mut writer, mut reader, mut watcher) = (
+        SubscriberClient::open(address).await?,
+        SubscriberClient::open(address).await?,
+        SubscriberClient::open(address).await?,
+    );
+    let remote_path = format!("/replicas/local-2{KEY}");
+    watcher.subscribe(&remote_path).await?;
     let (mut events, mut reads) = (Vec::new(), Vec::new());
     for value in 1..=2 * rounds {
         let began = Instant::now();
-        writer.ask("POST", &format!("/replicas/local-1{KEY}"), "", r#"{"increment":1}"#).await?;
+        writer.send_request("POST", &format!("/replicas/local-1{KEY}"), "", r#"{"increment":1}"#).await?;
         if value % 2 == 0 {
-            watcher.until(value).await?;
+            watcher.await_value(value).await?;
             events.push(ms(began));
         } else {
             loop {
-                reader.ask("GET", &there, "", "").await?;
-                if reader.answer().await?.contains(&format!("\"value\":{value}}}")) {
+                reader.send_request("GET", &remote_path, "", "").await?;
+                if reader.read_response().await?.contains(&format!("\"value\":{value}}}")) {
                     break;
                 }
             }
             reads.push(ms(began));
-            watcher.until(value).await?;
+            watcher.await_value(value).await?;
         }
-        writer.answer().await?;
+        writer.read_response().await?;
     }
     Ok((median(events), median(reads)))
 }
 
-async fn measure(watchers: usize, rounds: u64) -> Result<Outcome> {
-    let most = (watchers + 100).to_string();
+async fn measure(watchers: usize, rounds: u64) -> Result<WatchBenchReport> {
+    let limit = (watchers + 100).to_string();
     let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--replicas", "2"];
-    let server = Process::listening(&[&arguments[..], &["--connections", &most, "--watches", &most]].concat())?;
+    let server = DayflyProcess::listening(&[&arguments[..], &["--connections", &limit, "--watches", &limit]].concat())?;
     let address = server.url().trim_start_matches("http://").to_owned();
     let (event_ms, read_ms) = latency(&address, rounds).await?;
 
     let resident = || anyhow::Ok(Pid::new(server.id()).memory()?.resident_kib as i64 * 1024);
     let mut clients = Vec::new();
     for _ in 0..watchers {
-        let mut client = Client::open(&address).await.context("more open files are needed: see `ulimit -n`")?;
-        client.ask("GET", KEY, "", "").await?;
-        client.answer().await?;
+        let mut client =
+            SubscriberClient::open(&address).await.context("more open files are needed: see `ulimit -n`")?;
+        client.send_request("GET", KEY, "", "").await?;
+        client.read_response().await?;
         clients.push(client);
     }
     let idle = resident()?;
     let value = 2 * rounds;
     for client in &mut clients {
-        client.follow(KEY).await?;
-        client.until(value).await?;
+        client.subscribe(KEY).await?;
+        client.await_value(value).await?;
     }
     let bytes_a_watcher = (resident()? - idle) / watchers as i64;
     let began = Instant::now();
-    let mut told = JoinSet::new();
+    let mut notified = JoinSet::new();
     for mut client in clients {
-        told.spawn(async move { client.until(value + 1).await.map(|()| (Instant::now(), client)) });
+        notified.spawn(async move { client.await_value(value + 1).await.map(|()| (Instant::now(), client)) });
     }
-    let mut writer = Client::open(&address).await?;
+    let mut writer = SubscriberClient::open(&address).await?;
     let wrote = Instant::now();
-    writer.ask("POST", KEY, "", r#"{"increment":1}"#).await?;
+    writer.send_request("POST", KEY, "", r#"{"increment":1}"#).await?;
     let mut last = began;
     let mut done = Vec::new();
-    while let Some(one) = told.join_next().await {
+    while let Some(one) = notified.join_next().await {
         let (at, client) = one??;
         last = last.max(at);
         done.push(client);
     }
     let all_told_ms = (last - wrote).as_secs_f64() * 1e3;
-    Ok(Outcome { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms })
+    Ok(WatchBenchReport { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms })
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = BenchmarkArguments::parse();
     let (watchers, rounds) = if arguments.quick { (500, 20) } else { (10_000, 500) };
     let tokio = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let outcome =
+    let report =
         tokio.block_on(async { tokio::time::timeout(Duration::from_secs(300), measure(watchers, rounds)).await })?;
-    let outcome = outcome.context("the benchmark failed")?;
+    let report = report.context("the benchmark failed")?;
     if arguments.json {
-        println!("{}", serde_json::to_string_pretty(&outcome)?);
+        println!("{}", serde_json::to_string_pretty(&report)?);
         return Ok(());
     }
-    let Outcome { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms } = outcome;
+    let WatchBenchReport { event_ms, read_ms, watchers, bytes_a_watcher, all_told_ms } = report;
     println!("| measurement | result | for comparison |\n|---|---|---|");
     println!(
         "| time from a write at one replica to the event at another | {event_ms:.2} ms | {read_ms:.2} ms to a read at that replica |"

@@ -17,7 +17,7 @@ const REGION: &str = "eu-north-1";
 /// A running Garage server. Dropping it kills the server and removes its data.
 pub struct Garage {
     server: Child,
-    folder: PathBuf,
+    directory: PathBuf,
     endpoint: String,
 }
 
@@ -25,16 +25,16 @@ impl Garage {
     /// Starts a server and creates the bucket `state`.
     pub fn start() -> Result<Self> {
         let (port, rpc_port) = (free_port()?, free_port()?);
-        let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("garage-{}-{port}", std::process::id()));
-        fs::create_dir_all(&folder)?;
+        let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("garage-{}-{port}", std::process::id()));
+        fs::create_dir_all(&directory)?;
         let config = format!(
             "metadata_dir = 'meta'\ndata_dir = 'data'\ndb_engine = 'sqlite'\nreplication_factor = 1\nrpc_secret = '{SECRET}'\n\
              rpc_bind_addr = '127.0.0.1:{rpc_port}'\nrpc_public_addr = '127.0.0.1:{rpc_port}'\n\
              [s3_api]\ns3_region = '{REGION}'\napi_bind_addr = '127.0.0.1:{port}'\n"
         );
-        fs::write(folder.join("garage.toml"), config)?;
-        let server = command(&folder, "server")?.stderr(File::create(folder.join("log"))?).spawn()?;
-        let garage = Self { server, folder, endpoint: format!("http://127.0.0.1:{port}") };
+        fs::write(directory.join("garage.toml"), config)?;
+        let server = command(&directory, "server")?.stderr(File::create(directory.join("log"))?).spawn()?;
+        let garage = Self { server, directory, endpoint: format!("http://127.0.0.1:{port}") };
         await_that("Garage responds", || Ok(garage.control("status").is_ok()))?;
         let node = garage.control("node id --quiet")?;
         garage.control(&format!("layout assign --zone here --capacity 1G {}", &node[..16]))?;
@@ -63,7 +63,7 @@ impl Garage {
 
     /// Writes a shared credentials file with the profile `dayfly`, and returns its path.
     pub fn profile(&self) -> Result<PathBuf> {
-        let file = self.folder.join("credentials");
+        let file = self.directory.join("credentials");
         fs::write(&file, format!("[dayfly]\naws_access_key_id = {KEY}\naws_secret_access_key = {SECRET}\n"))?;
         Ok(file)
     }
@@ -88,17 +88,17 @@ impl Garage {
         Ok(())
     }
 
-    fn control(&self, words: &str) -> Result<String> {
-        let output = command(&self.folder, words)?.output()?;
-        ensure!(output.status.success(), "garage {words}: {output:?}");
+    fn control(&self, arguments: &str) -> Result<String> {
+        let output = command(&self.directory, arguments)?.output()?;
+        ensure!(output.status.success(), "garage {arguments}: {output:?}");
         Ok(String::from_utf8(output.stdout)?)
     }
 }
 
-fn command(folder: &Path, words: &str) -> Result<Command> {
+fn command(directory: &Path, arguments: &str) -> Result<Command> {
     let missing = || format!("{VARIABLE} must name a program: run `cargo xtask test-bucket`");
     let mut command = Command::new(std::env::var_os(VARIABLE).with_context(missing)?);
-    command.env_clear().current_dir(folder).args(["--config", "garage.toml"]).args(words.split(' '));
+    command.env_clear().current_dir(directory).args(["--config", "garage.toml"]).args(arguments.split(' '));
     Ok(command)
 }
 
@@ -107,6 +107,6 @@ impl Drop for Garage {
         // Ignore errors, since a test may have killed the server already.
         let _ = self.server.kill();
         let _ = self.server.wait();
-        let _ = fs::remove_dir_all(&self.folder);
+        let _ = fs::remove_dir_all(&self.directory);
     }
 }

@@ -10,12 +10,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::{Answer, Request};
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::client::Client;
-use dayfly_tests::function::Function;
-use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::process::{Process, program_file};
+use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::function::SimulatedFunction;
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
+use dayfly_tests::process::{DayflyProcess, program_file};
 use serde_json::{Value, json};
 
 use self::garage::Garage;
@@ -23,18 +23,19 @@ use self::garage::Garage;
 const DATA: &str = "s3://state/some/prefix";
 const VISITS: &str = "/v1/data/gcounter/visits";
 /// Flags that disable periodic saves, so that data is saved only to acknowledge a write.
-const ONLY_CONFIRMED: [&str; 4] = ["--confirm", "stored", "--save-seconds", "0"];
+const SAVE_ON_WRITE_ONLY: [&str; 4] = ["--confirm", "stored", "--save-seconds", "0"];
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn nodes_that_are_killed_together_lose_no_write_confirmed_as_stored() -> Result<()> {
+fn stored_writes_survive_killing_all_nodes() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
-    let start = |name| Node::start_apart(program(garage)?, &cluster, name, &ONLY_CONFIRMED);
+    let start = |name| NodeProcess::start_in_process_group(program(garage)?, &cluster, name, &SAVE_ON_WRITE_ONLY);
     let nodes = [start("a")?, start("b")?, start("c")?];
-    nodes.iter().try_for_each(Node::await_ready)?;
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
     thread::scope(|scope| {
-        let clients: Vec<_> = nodes.iter().cycle().take(6).map(|node| scope.spawn(|| count(node.url(), 40))).collect();
+        let clients: Vec<_> =
+            nodes.iter().cycle().take(6).map(|node| scope.spawn(|| increment_times(node.url(), 40))).collect();
         clients.into_iter().try_for_each(|client| client.join().expect("a client thread panicked"))
     })?;
     drop(nodes);
@@ -44,36 +45,36 @@ fn nodes_that_are_killed_together_lose_no_write_confirmed_as_stored() -> Result<
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_local_cluster_that_is_killed_loses_no_write_confirmed_as_stored() -> Result<()> {
+fn stored_writes_survive_killing_a_local_cluster() -> Result<()> {
     let garage = &Garage::start()?;
     for run in 1..=3 {
-        let cluster = up(garage, &[&ONLY_CONFIRMED[..], &["--ephemeral", "--mean-life", "0"]].concat())?;
-        (1..=3).try_for_each(|replica| count(&format!("{}/replicas/local-{replica}", cluster.url()), run))?;
+        let cluster = up(garage, &[&SAVE_ON_WRITE_ONLY[..], &["--ephemeral", "--mean-life", "0"]].concat())?;
+        (1..=3).try_for_each(|replica| increment_times(&format!("{}/replicas/local-{replica}", cluster.url()), run))?;
     }
     expect_visits(&up(garage, &[])?, 18)?;
     let other = up(garage, &["--cluster", "other"])?;
-    expect(&Client::new(other.url())?.get(VISITS)?, 404, "")
+    expect(&RawHttpClient::new(other.url())?.get(VISITS)?, 404, "")
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn functions_that_are_killed_lose_no_write_confirmed_as_stored() -> Result<()> {
+fn stored_writes_survive_killing_functions() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
     // Linger for 30 s, so that the function is killed before it saves for a freeze.
     let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
     for visits in 1..=3 {
         let function = function(garage, &cluster, &settings)?;
-        let answer = function.post(VISITS, &json!({"increment": 1}))?;
+        let response = function.post(VISITS, &json!({"increment": 1}))?;
         function.kill()?;
-        expect(&answer, 200, &format!("\"value\":{visits}"))?;
+        expect(&response, 200, &format!("\"value\":{visits}"))?;
     }
     expect_visits(&up(garage, &["--cluster", &cluster])?, 3)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_function_stores_a_trigger_write_before_a_long_poll_reveals_it() -> Result<()> {
+fn function_saves_trigger_write_before_long_poll_returns() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
     let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
@@ -82,22 +83,27 @@ fn a_function_stores_a_trigger_write_before_a_long_poll_reveals_it() -> Result<(
         "when": {"type": "gcounter", "key": "shown", "until": 1},
         "write": [{"type": "gcounter", "key": "visits", "increment": 1}],
     });
-    let request = |method: &str, path: &str| Request { method: method.into(), path: path.into(), ..Request::default() };
-    expect(&function.ask(&Request { body: trigger.to_string().into(), ..request("PUT", "/v1/triggers/t") })?, 204, "")?;
+    let request =
+        |method: &str, path: &str| TestRequest { method: method.into(), path: path.into(), ..TestRequest::default() };
+    expect(
+        &function.request(&TestRequest { body: trigger.to_string().into(), ..request("PUT", "/v1/triggers/t") })?,
+        204,
+        "",
+    )?;
     expect(&function.post("/v1/data/gcounter/shown", &json!({"increment": 1}))?, 200, "")?;
     let headers = vec![("prefer".to_owned(), "wait=20".to_owned())];
-    let read = function.ask(&Request { query: "until=1".into(), headers, ..request("GET", VISITS) })?;
+    let read = function.request(&TestRequest { query: "until=1".into(), headers, ..request("GET", VISITS) })?;
     function.kill()?;
     expect(&read, 200, "\"value\":1")?;
     // The value would not show a loss, since the trigger would fire again. The session token does.
     let after = [("dayfly-after".to_owned(), read.header("dayfly-context").context("no session token")?.into())];
     let successor = up(garage, &["--cluster", &cluster])?;
-    expect(&Client::new(successor.url())?.send("GET", VISITS, &after, b"")?, 200, "\"value\":1")
+    expect(&RawHttpClient::new(successor.url())?.send("GET", VISITS, &after, b"")?, 200, "\"value\":1")
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_function_stores_before_it_is_frozen_and_does_not_start_without_its_bucket() -> Result<()> {
+fn function_saves_before_freeze_and_needs_bucket_to_start() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
     let first = function(garage, &cluster, &[])?;
@@ -113,22 +119,22 @@ fn a_function_stores_before_it_is_frozen_and_does_not_start_without_its_bucket()
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_store_that_hangs_hides_unstored_writes_and_catches_up() -> Result<()> {
+fn unsaved_writes_are_hidden_until_hung_store_recovers() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = up(garage, &["--confirm", "stored", "--replicas", "1", "--save-seconds", "1"])?;
-    let mut client = Client::new(cluster.url())?;
-    count(cluster.url(), 1)?;
+    let mut client = RawHttpClient::new(cluster.url())?;
+    increment_times(cluster.url(), 1)?;
     let stored_root = root(&cluster)?;
     garage.signal("-STOP")?;
     expect_visits(&cluster, 1)?;
     let began = Instant::now();
     thread::scope(|scope| {
-        let newcomer = scope.spawn(|| refuses(&mut program(garage)?, 1, "did not respond in time"));
+        let joiner = scope.spawn(|| expect_startup_failure(&mut program(garage)?, 1, "did not respond in time"));
         let writer = scope.spawn(|| expect(&increment(cluster.url())?, 503, "the write could not be saved"));
         await_that("the write is applied", || Ok(root(&cluster)? != stored_root))?;
         ensure!(!writer.is_finished(), "the status waited for the store");
-        expect(&Client::new(cluster.url())?.get(VISITS)?, 503, "writes that could not be saved")?;
-        [newcomer, writer].into_iter().try_for_each(|it| it.join().expect("a client thread panicked"))
+        expect(&RawHttpClient::new(cluster.url())?.get(VISITS)?, 503, "writes that could not be saved")?;
+        [joiner, writer].into_iter().try_for_each(|it| it.join().expect("a client thread panicked"))
     })?;
     ensure!(began.elapsed() < Duration::from_secs(30), "the requests waited for {:?}", began.elapsed());
     await_that("the replica is not ready", || Ok(expect(&client.get("/readyz")?, 503, "not_stored").is_ok()))?;
@@ -140,7 +146,7 @@ fn a_store_that_hangs_hides_unstored_writes_and_catches_up() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn the_bucket_stays_near_one_state_while_clusters_come_and_go() -> Result<()> {
+fn bucket_size_stays_bounded_across_restarts() -> Result<()> {
     let garage = &Garage::start()?;
     const VALUE_BYTES: u64 = 50_000;
     const KEYS: u64 = 4;
@@ -149,10 +155,10 @@ fn the_bucket_stays_near_one_state_while_clusters_come_and_go() -> Result<()> {
         let value = json!({"set": run.to_string().repeat(VALUE_BYTES as usize)}).to_string();
         for key in 0..KEYS {
             let path = format!("/v1/data/lwwregister/{key}");
-            expect(&Client::new(cluster.url())?.send("POST", &path, &[], value.as_bytes())?, 200, "")?;
+            expect(&RawHttpClient::new(cluster.url())?.send("POST", &path, &[], value.as_bytes())?, 200, "")?;
         }
-        count(cluster.url(), 1)?;
-        cluster.end()?;
+        increment_times(cluster.url(), 1)?;
+        cluster.shut_down()?;
     }
     let cluster = up(garage, &["--save-seconds", "0.1"])?;
     let state = KEYS * VALUE_BYTES;
@@ -163,7 +169,7 @@ fn the_bucket_stays_near_one_state_while_clusters_come_and_go() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn what_is_in_the_bucket_is_sealed_again_with_a_new_key() -> Result<()> {
+fn bucket_is_resealed_after_key_rotation() -> Result<()> {
     let garage = &Garage::start()?;
     let key = || {
         anyhow::Ok(
@@ -172,16 +178,16 @@ fn what_is_in_the_bucket_is_sealed_again_with_a_new_key() -> Result<()> {
     };
     let (old, new) = (key()?, key()?);
     let cluster = up(garage, &["--cluster-keys", &old])?;
-    count(cluster.url(), 2)?;
-    cluster.end()?;
-    refuses(program(garage)?.env("DAYFLY_CLUSTER_KEYS", &new), 1, "key")?;
-    up(garage, &["--cluster-keys", &format!("{new},{old}")])?.end()?;
+    increment_times(cluster.url(), 2)?;
+    cluster.shut_down()?;
+    expect_startup_failure(program(garage)?.env("DAYFLY_CLUSTER_KEYS", &new), 1, "key")?;
+    up(garage, &["--cluster-keys", &format!("{new},{old}")])?.shut_down()?;
     expect_visits(&up(garage, &["--cluster-keys", &new])?, 2)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_bucket_that_cannot_be_used_is_named_with_the_reason() -> Result<()> {
+fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
     let garage = &Garage::start()?;
     let profile = garage.profile()?;
     for (variable, value, code, reason) in [
@@ -193,17 +199,21 @@ fn a_bucket_that_cannot_be_used_is_named_with_the_reason() -> Result<()> {
         ("AWS_REGION", "elsewhere", 1, "AWS_REGION must be the bucket's"),
         ("AWS_ENDPOINT_URL_S3", "127.0.0.1", 2, "AWS_ENDPOINT_URL_S3 must be http"),
     ] {
-        refuses(program(garage)?.env(variable, value), code, reason)?;
+        expect_startup_failure(program(garage)?.env(variable, value), code, reason)?;
     }
-    refuses(program(garage)?.env_remove("DAYFLY_DATA").env("DAYFLY_CONFIRM", "stored"), 2, "only with --data")?;
+    expect_startup_failure(
+        program(garage)?.env_remove("DAYFLY_DATA").env("DAYFLY_CONFIRM", "stored"),
+        2,
+        "only with --data",
+    )?;
     garage.permit("deny --write")?;
     // The host lists before it writes, so a write error shows that the profile's credentials were
     // used.
     let mut by_profile = program(garage)?;
     by_profile.env_remove("AWS_ACCESS_KEY_ID").env("AWS_SHARED_CREDENTIALS_FILE", profile).env("AWS_PROFILE", "dayfly");
-    refuses(&mut by_profile, 1, "cannot be written: AccessDenied")?;
+    expect_startup_failure(&mut by_profile, 1, "cannot be written: AccessDenied")?;
     garage.signal("-KILL")?;
-    refuses(&mut program(garage)?, 1, "127.0.0.1 cannot be reached")
+    expect_startup_failure(&mut program(garage)?, 1, "127.0.0.1 cannot be reached")
 }
 
 fn program(garage: &Garage) -> Result<Command> {
@@ -213,51 +223,54 @@ fn program(garage: &Garage) -> Result<Command> {
 }
 
 /// Starts `dayfly up` on the bucket. Dropping the process sends it SIGKILL.
-fn up(garage: &Garage, arguments: &[&str]) -> Result<Process> {
-    Process::listening_apart(program(garage)?, &[&["up", "--json", "--listen", "127.0.0.1:0"], arguments].concat())
+fn up(garage: &Garage, arguments: &[&str]) -> Result<DayflyProcess> {
+    DayflyProcess::listening_in_process_group(
+        program(garage)?,
+        &[&["up", "--json", "--listen", "127.0.0.1:0"], arguments].concat(),
+    )
 }
 
-fn function(garage: &Garage, cluster: &str, settings: &[(&str, &str)]) -> Result<Function> {
-    Function::start(cluster, &[&garage.variables()[..], &[("DAYFLY_DATA", DATA)], settings].concat())
+fn function(garage: &Garage, cluster: &str, settings: &[(&str, &str)]) -> Result<SimulatedFunction> {
+    SimulatedFunction::start(cluster, &[&garage.variables()[..], &[("DAYFLY_DATA", DATA)], settings].concat())
 }
 
 /// Checks that `dayfly up` exits with `code` and prints `reason`, without leaking the secret key.
-fn refuses(program: &mut Command, code: i32, reason: &str) -> Result<()> {
+fn expect_startup_failure(program: &mut Command, code: i32, reason: &str) -> Result<()> {
     let mut child = program.args(["up", "--listen", "127.0.0.1:0"]).stderr(Stdio::piped()).spawn()?;
     let ended = await_that(reason, || Ok(child.try_wait()?.is_some()));
     child.kill()?;
     let output = child.wait_with_output()?;
-    let said = String::from_utf8(output.stderr)?;
+    let stderr = String::from_utf8(output.stderr)?;
     ensure!(
-        output.status.code() == Some(code) && said.contains(reason),
-        "{}, and no {reason:?} in: {said}",
+        output.status.code() == Some(code) && stderr.contains(reason),
+        "{}, and no {reason:?} in: {stderr}",
         output.status
     );
-    ensure!(!said.contains(garage::SECRET), "{said}");
+    ensure!(!stderr.contains(garage::SECRET), "{stderr}");
     ended
 }
 
-fn increment(url: &str) -> Result<Answer> {
-    Client::new(url)?.send("POST", VISITS, &[], br#"{"increment":1}"#)
+fn increment(url: &str) -> Result<TestResponse> {
+    RawHttpClient::new(url)?.send("POST", VISITS, &[], br#"{"increment":1}"#)
 }
 
-fn count(url: &str, times: u64) -> Result<()> {
+fn increment_times(url: &str, times: u64) -> Result<()> {
     (0..times).try_for_each(|_| expect(&increment(url)?, 200, ""))
 }
 
 /// Returns the state digest of a single-replica cluster.
-fn root(cluster: &Process) -> Result<Value> {
-    Ok(Client::new(cluster.url())?.get("/v1/status")?.json()?["root"].take())
+fn root(cluster: &DayflyProcess) -> Result<Value> {
+    Ok(RawHttpClient::new(cluster.url())?.get("/v1/status")?.json()?["root"].take())
 }
 
-fn expect_visits(cluster: &Process, visits: u64) -> Result<()> {
-    let read: Value = serde_json::from_slice(&Client::new(cluster.url())?.get(VISITS)?.body)?;
+fn expect_visits(cluster: &DayflyProcess, visits: u64) -> Result<()> {
+    let read: Value = serde_json::from_slice(&RawHttpClient::new(cluster.url())?.get(VISITS)?.body)?;
     ensure!(read["value"] == visits, "{read}, not {visits}");
     Ok(())
 }
 
-fn expect(answer: &Answer, status: u16, text: &str) -> Result<()> {
-    let body = String::from_utf8_lossy(&answer.body);
-    ensure!(answer.status == status && body.contains(text), "{} {body}, not {status} {text}", answer.status);
+fn expect(response: &TestResponse, status: u16, text: &str) -> Result<()> {
+    let body = String::from_utf8_lossy(&response.body);
+    ensure!(response.status == status && body.contains(text), "{} {body}, not {status} {text}", response.status);
     Ok(())
 }

@@ -11,7 +11,7 @@ use anyhow::Result;
 
 /// A fault to inject into one request.
 #[derive(Clone, Copy, Debug)]
-pub enum Fault {
+pub enum S3Fault {
     /// The proxy responds with this HTTP status and S3 error code.
     Status(u16, &'static str),
     /// The proxy closes the socket with the request unread, which resets the connection.
@@ -27,20 +27,20 @@ pub enum Fault {
 }
 
 /// Queued faults, each paired with the request-line prefix that it applies to.
-type Script = Arc<Mutex<VecDeque<(&'static str, Fault)>>>;
+type FaultQueue = Arc<Mutex<VecDeque<(&'static str, S3Fault)>>>;
 
 /// A running proxy. Its threads run until the test binary exits.
-pub struct Proxy {
+pub struct S3FaultProxy {
     /// The URL for `AWS_ENDPOINT_URL_S3`.
     pub endpoint: String,
-    script: Script,
+    script: FaultQueue,
 }
 
-impl Proxy {
+impl S3FaultProxy {
     /// Starts a proxy that forwards to `store`, given as `host:port`.
     pub fn start(store: &str) -> Result<Self> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        let proxy = Self { endpoint: format!("http://{}", listener.local_addr()?), script: Script::default() };
+        let proxy = Self { endpoint: format!("http://{}", listener.local_addr()?), script: FaultQueue::default() };
         let (store, script) = (store.to_owned(), Arc::clone(&proxy.script));
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
@@ -53,7 +53,7 @@ impl Proxy {
 
     /// Queues `faults` for the next requests that start with `method`, one fault per request. An
     /// empty `method` matches every request.
-    pub fn inject(&self, method: &'static str, faults: impl IntoIterator<Item = Fault>) {
+    pub fn inject(&self, method: &'static str, faults: impl IntoIterator<Item = S3Fault>) {
         self.script.lock().expect("no thread panicked").extend(faults.into_iter().map(|fault| (method, fault)));
     }
 
@@ -64,26 +64,26 @@ impl Proxy {
 }
 
 /// Handles one request and closes the connection.
-fn serve(mut client: TcpStream, store: &str, script: &Script) -> io::Result<()> {
+fn serve(mut client: TcpStream, store: &str, script: &FaultQueue) -> io::Result<()> {
     let mut start = [0; 16];
     client.peek(&mut start)?;
     let next =
         script.lock().expect("no thread panicked").pop_front_if(|(method, _)| start.starts_with(method.as_bytes()));
     let response = match next.map(|(_, fault)| fault) {
         None => forward(&read_request(&client)?, store)?,
-        Some(Fault::Reset) => return Ok(()),
-        Some(Fault::LostResponse) => return forward(&read_request(&client)?, store).map(drop),
-        Some(Fault::Hang) => return io::copy(&mut client, &mut io::sink()).map(drop),
-        Some(Fault::Delay(delay)) => {
+        Some(S3Fault::Reset) => return Ok(()),
+        Some(S3Fault::LostResponse) => return forward(&read_request(&client)?, store).map(drop),
+        Some(S3Fault::Hang) => return io::copy(&mut client, &mut io::sink()).map(drop),
+        Some(S3Fault::Delay(delay)) => {
             let request = read_request(&client)?;
             thread::sleep(delay);
             forward(&request, store)?
         }
-        Some(Fault::Truncated) => {
+        Some(S3Fault::Truncated) => {
             read_request(&client)?;
             b"HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\n<List".to_vec()
         }
-        Some(Fault::Status(status, code)) => {
+        Some(S3Fault::Status(status, code)) => {
             read_request(&client)?;
             let body = format!("<Error><Code>{code}</Code><Message>injected</Message></Error>");
             format!("HTTP/1.1 {status} Injected\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len())

@@ -7,41 +7,44 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::client::Client;
-use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::process::Process;
+use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
+use dayfly_tests::process::DayflyProcess;
 use serde_json::json;
 
 use crate::garage::Garage;
-use crate::proxy::{Fault, Proxy};
-use crate::{ONLY_CONFIRMED, VISITS, count, expect, expect_visits, function, increment, program, refuses, up};
+use crate::proxy::{S3Fault, S3FaultProxy};
+use crate::{
+    SAVE_ON_WRITE_ONLY, VISITS, expect, expect_startup_failure, expect_visits, function, increment, increment_times,
+    program, up,
+};
 
-const SLOW_DOWN: Fault = Fault::Status(503, "SlowDown");
+const SLOW_DOWN: S3Fault = S3Fault::Status(503, "SlowDown");
 
 /// Faults of every kind that fails immediately. Retrying all of them takes 2 to 4 seconds.
-const FAULTS: [Fault; 10] = [
+const FAULTS: [S3Fault; 10] = [
     SLOW_DOWN,
-    Fault::Status(500, "InternalError"),
-    Fault::Status(429, "TooManyRequests"),
-    Fault::Status(400, "RequestTimeout"),
-    Fault::Status(200, "InternalError"),
-    Fault::Reset,
-    Fault::LostResponse,
-    Fault::Truncated,
-    Fault::Status(502, ""),
+    S3Fault::Status(500, "InternalError"),
+    S3Fault::Status(429, "TooManyRequests"),
+    S3Fault::Status(400, "RequestTimeout"),
+    S3Fault::Status(200, "InternalError"),
+    S3Fault::Reset,
+    S3Fault::LostResponse,
+    S3Fault::Truncated,
+    S3Fault::Status(502, ""),
     SLOW_DOWN,
 ];
 
 /// A Garage server behind a fault-injecting proxy.
 struct FlakyStore {
     garage: Garage,
-    proxy: Proxy,
+    proxy: S3FaultProxy,
 }
 
 impl FlakyStore {
     fn start() -> Result<Self> {
         let garage = Garage::start()?;
-        Ok(Self { proxy: Proxy::start(garage.address())?, garage })
+        Ok(Self { proxy: S3FaultProxy::start(garage.address())?, garage })
     }
 
     fn program(&self) -> Result<Command> {
@@ -50,12 +53,12 @@ impl FlakyStore {
         Ok(command)
     }
 
-    fn up(&self, arguments: &[&str]) -> Result<Process> {
+    fn up(&self, arguments: &[&str]) -> Result<DayflyProcess> {
         let common = ["up", "--json", "--listen", "127.0.0.1:0", "--replicas", "1"];
-        Process::listening_apart(self.program()?, &[&common, arguments].concat())
+        DayflyProcess::listening_in_process_group(self.program()?, &[&common, arguments].concat())
     }
 
-    fn expect_all_faults_met(&self) -> Result<()> {
+    fn expect_all_faults_injected(&self) -> Result<()> {
         let left = self.proxy.clear();
         ensure!(left == 0, "the replica gave up with {left} faults left");
         Ok(())
@@ -64,44 +67,44 @@ impl FlakyStore {
     /// Checks that all faults were injected, and that a new cluster loads `visits` directly from
     /// the store.
     fn expect_stored(&self, cluster: &str, visits: u64) -> Result<()> {
-        self.expect_all_faults_met()?;
+        self.expect_all_faults_injected()?;
         expect_visits(&up(&self.garage, &["--cluster", cluster])?, visits)
     }
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_start_retries() -> Result<()> {
+fn startup_retries() -> Result<()> {
     let store = FlakyStore::start()?;
-    count(store.up(&ONLY_CONFIRMED)?.url(), 3)?;
+    increment_times(store.up(&SAVE_ON_WRITE_ONLY)?.url(), 3)?;
     // Fail the first listing, the deletion of the write-probe object, and the listing for the load.
-    store.proxy.inject("GET", FAULTS.into_iter().chain([Fault::Hang]));
+    store.proxy.inject("GET", FAULTS.into_iter().chain([S3Fault::Hang]));
     store.proxy.inject("DELETE", repeat_n(SLOW_DOWN, 5));
     store.proxy.inject("GET", FAULTS);
     expect_visits(&store.up(&[])?, 3)?;
-    store.expect_all_faults_met()
+    store.expect_all_faults_injected()
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_start_waits_for_listings_that_take_longer_than_other_requests_may() -> Result<()> {
+fn startup_waits_for_slow_listings() -> Result<()> {
     let store = FlakyStore::start()?;
-    count(store.up(&ONLY_CONFIRMED)?.url(), 3)?;
+    increment_times(store.up(&SAVE_ON_WRITE_ONLY)?.url(), 3)?;
     // Four timeouts of 5 s would use up the time for retries.
-    store.proxy.inject("GET /state?", repeat_n(Fault::Delay(Duration::from_secs(6)), 4));
+    store.proxy.inject("GET /state?", repeat_n(S3Fault::Delay(Duration::from_secs(6)), 4));
     expect_visits(&store.up(&[])?, 3)?;
-    store.expect_all_faults_met()
+    store.expect_all_faults_injected()
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_stored_write_retries() -> Result<()> {
     let store = FlakyStore::start()?;
-    let cluster = store.up(&ONLY_CONFIRMED)?;
+    let cluster = store.up(&SAVE_ON_WRITE_ONLY)?;
     store.proxy.inject("PUT", FAULTS);
-    count(cluster.url(), 1)?;
-    store.proxy.inject("PUT", [Fault::Hang]);
-    count(cluster.url(), 1)?;
+    increment_times(cluster.url(), 1)?;
+    store.proxy.inject("PUT", [S3Fault::Hang]);
+    increment_times(cluster.url(), 1)?;
     drop(cluster);
     store.expect_stored("local", 2)
 }
@@ -111,11 +114,11 @@ fn a_stored_write_retries() -> Result<()> {
 fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&["--save-seconds", "0.1"])?;
-    let mut client = Client::new(cluster.url())?;
+    let mut client = RawHttpClient::new(cluster.url())?;
     await_that("the replica is ready", || Ok(client.get("/readyz")?.status == 200))?;
     // Exclude `LostResponse`, so that the bucket stays empty until the last attempt.
-    store.proxy.inject("PUT", FAULTS.into_iter().filter(|fault| !matches!(fault, Fault::LostResponse)));
-    count(cluster.url(), 1)?;
+    store.proxy.inject("PUT", FAULTS.into_iter().filter(|fault| !matches!(fault, S3Fault::LostResponse)));
+    increment_times(cluster.url(), 1)?;
     await_that("the write is saved", || {
         expect(&client.get("/readyz")?, 200, "")?;
         Ok(store.garage.bytes()? > 0)
@@ -129,28 +132,29 @@ fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
 fn a_shutdown_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&["--save-seconds", "0"])?;
-    count(cluster.url(), 5)?;
-    store.proxy.inject("PUT", FAULTS.into_iter().chain([Fault::Hang; 2]));
-    cluster.end()?;
+    increment_times(cluster.url(), 5)?;
+    store.proxy.inject("PUT", FAULTS.into_iter().chain([S3Fault::Hang; 2]));
+    cluster.shut_down()?;
     store.expect_stored("local", 5)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_node_that_keeps_its_inbox_retries_for_longer_than_a_freeze() -> Result<()> {
+fn node_with_keep_retries_final_save_past_freeze_timeout() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
-    let node = Node::start_apart(store.program()?, &cluster, "a", &["--keep", "--save-seconds", "0"])?;
+    let node =
+        NodeProcess::start_in_process_group(store.program()?, &cluster, "a", &["--keep", "--save-seconds", "0"])?;
     node.await_ready()?;
-    count(node.url(), 5)?;
-    store.proxy.inject("PUT", [Fault::Hang, SLOW_DOWN, Fault::Hang]);
-    let status = node.end()?;
+    increment_times(node.url(), 5)?;
+    store.proxy.inject("PUT", [S3Fault::Hang, SLOW_DOWN, S3Fault::Hang]);
+    let status = node.shut_down()?;
     ensure!(status.success(), "{status}");
     store.expect_stored(&cluster, 5)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn a_function_retries_its_start_a_stored_write_and_the_save_before_a_freeze() -> Result<()> {
+fn function_retries_startup_writes_and_save_before_freeze() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
     for (visits, confirm) in [(1, "stored"), (2, "broker")] {
         let settings = [
@@ -171,15 +175,15 @@ fn a_function_retries_its_start_a_stored_write_and_the_save_before_a_freeze() ->
 
 #[test]
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
-fn an_outage_that_outlasts_the_deadline_is_reported_with_its_cause() -> Result<()> {
+fn long_outage_is_reported_with_its_cause() -> Result<()> {
     let store = FlakyStore::start()?;
-    let cluster = store.up(&ONLY_CONFIRMED)?;
-    count(cluster.url(), 1)?;
+    let cluster = store.up(&SAVE_ON_WRITE_ONLY)?;
+    increment_times(cluster.url(), 1)?;
     store.proxy.inject("", repeat_n(SLOW_DOWN, 1_000));
     expect(&increment(cluster.url())?, 503, "cannot be written: SlowDown")?;
-    refuses(&mut store.program()?, 1, "cannot be listed: SlowDown")?;
+    expect_startup_failure(&mut store.program()?, 1, "cannot be listed: SlowDown")?;
     store.proxy.clear();
-    cluster.end()?;
+    cluster.shut_down()?;
     store.expect_stored("local", 2)
 }
 
@@ -187,6 +191,6 @@ fn an_outage_that_outlasts_the_deadline_is_reported_with_its_cause() -> Result<(
 #[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
 fn a_permanent_failure_is_not_retried() -> Result<()> {
     let store = FlakyStore::start()?;
-    store.proxy.inject("", [Fault::Status(403, "AccessDenied")]);
-    refuses(&mut store.program()?, 1, "cannot be listed: AccessDenied")
+    store.proxy.inject("", [S3Fault::Status(403, "AccessDenied")]);
+    expect_startup_failure(&mut store.program()?, 1, "cannot be listed: AccessDenied")
 }

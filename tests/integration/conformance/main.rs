@@ -8,13 +8,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow, ensure};
-use dayfly_conformance::player::play;
-use dayfly_conformance::scenario::{Scenario, read_folder};
-use dayfly_conformance::stage::Runner;
-use dayfly_tests::application::Platform;
-use dayfly_tests::difference::{Difference, read_differences};
+use dayfly_conformance::backend::Runner;
+use dayfly_conformance::executor::run_scenario;
+use dayfly_conformance::scenario::{ConformanceScenario, read_directory};
+use dayfly_tests::application::SpinRuntime;
+use dayfly_tests::difference::{KnownDifference, read_differences};
 use dayfly_tests::lambda::LambdaRunner;
-use dayfly_tests::matrix::{self, Matrix, Outcome};
+use dayfly_tests::matrix::{self, MatrixCell, ResultMatrix};
 use dayfly_tests::native::NativeRunner;
 use dayfly_tests::node::NodeRunner;
 use dayfly_tests::program::ProgramRunner;
@@ -33,8 +33,8 @@ fn main() -> Result<()> {
     let mut arguments = Arguments::from_args();
     // The scenarios mostly wait, so use more threads than cores.
     arguments.test_threads.get_or_insert(8);
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let scenarios = read_folder(&folder.join("../crates/conformance/scenarios"))?;
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let scenarios = read_directory(&directory.join("../crates/conformance/scenarios"))?;
     let program = Arc::new(ProgramRunner::new());
     let mut runners: Vec<Arc<dyn Runner>> = vec![
         Arc::new(SteppedRunner::core()),
@@ -44,12 +44,12 @@ fn main() -> Result<()> {
         Arc::new(NodeRunner),
         Arc::new(LambdaRunner::Simulator),
         Arc::new(LambdaRunner::Watch),
-        Arc::new(SpinRunner(Platform::Ours)),
-        Arc::new(SpinRunner(Platform::Real)),
+        Arc::new(SpinRunner(SpinRuntime::Emulator)),
+        Arc::new(SpinRunner(SpinRuntime::Real)),
     ];
     let mut runner_names: Vec<&str> = runners.iter().map(|runner| runner.name()).collect();
     let scenario_names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
-    let differences = read_differences(&folder.join("known-differences.toml"), &runner_names, &scenario_names)?;
+    let differences = read_differences(&directory.join("known-differences.toml"), &runner_names, &scenario_names)?;
     if let Ok(chosen) = env::var(RUNNERS_VARIABLE) {
         let chosen: Vec<&str> = chosen.split(',').collect();
         let are_known = chosen.iter().all(|name| runner_names.contains(name));
@@ -57,7 +57,7 @@ fn main() -> Result<()> {
         runner_names.retain(|name| chosen.contains(name));
         runners.retain(|runner| chosen.contains(&runner.name()));
     }
-    let matrix = Arc::new(Matrix::new(scenarios.len(), runners.len()));
+    let matrix = Arc::new(ResultMatrix::new(scenarios.len(), runners.len()));
     let mut trials = Vec::new();
     for (runner_at, runner) in runners.iter().enumerate() {
         if !services::are_requested(&arguments) && !SELF_CONTAINED.contains(&runner.name()) {
@@ -65,18 +65,19 @@ fn main() -> Result<()> {
             continue;
         }
         for (scenario_at, scenario) in scenarios.iter().enumerate() {
-            let is_here = |known: &&Difference| known.runner == runner.name() && known.scenario == scenario.name;
-            let known = differences.iter().find(is_here).cloned();
+            let matches_trial =
+                |known: &&KnownDifference| known.runner == runner.name() && known.scenario == scenario.name;
+            let known = differences.iter().find(matches_trial).cloned();
             let (runner, scenario, matrix) = (runner.clone(), scenario.clone(), matrix.clone());
             let name = format!("{}::{}", runner.name(), scenario.name);
             trials.push(Trial::ignorable_test(name, move || {
                 // Record a failure first, in case the scenario panics.
-                matrix.note(scenario_at, runner_at, Outcome::Failed);
+                matrix.record(scenario_at, runner_at, MatrixCell::Failed);
                 let outcome = run(&*runner, &scenario, known.as_ref())?;
-                matrix.note(scenario_at, runner_at, outcome.clone());
+                matrix.record(scenario_at, runner_at, outcome.clone());
                 match outcome {
-                    Outcome::Refused(reason) => Ok(Completion::ignored_with(reason)),
-                    Outcome::Passed | Outcome::Known(_) | Outcome::Failed | Outcome::NotRun => {
+                    MatrixCell::Unsupported(reason) => Ok(Completion::ignored_with(reason)),
+                    MatrixCell::Passed | MatrixCell::Known(_) | MatrixCell::Failed | MatrixCell::NotRun => {
                         Ok(Completion::Completed)
                     }
                 }
@@ -85,7 +86,7 @@ fn main() -> Result<()> {
     }
     let conclusion = libtest_mimic::run(&arguments, trials);
     // `exit` below skips destructors, which would leave the child processes running.
-    program.end_all();
+    program.kill_idle();
     if let Some(file) = env::var_os(matrix::VARIABLE) {
         matrix.write(Path::new(&file), &scenario_names, &runner_names)?;
     }
@@ -94,20 +95,24 @@ fn main() -> Result<()> {
 
 /// Runs a scenario if the runner supports it. Returns an error for any failure except a known
 /// difference.
-fn run(runner: &dyn Runner, scenario: &Scenario, known: Option<&Difference>) -> Result<Outcome, Failed> {
-    let told = |error: anyhow::Error| Failed::from(format!("{error:#}"));
-    match (runner.refuses(scenario), known) {
-        (Some(reason), Some(_)) if runner.absence().is_none() => {
-            Err(told(anyhow!("the scenario is in tests/known-differences.toml, but this runner skips it: {reason}")))
-        }
-        (Some(reason), _) => Ok(Outcome::Refused(reason)),
+fn run(
+    runner: &dyn Runner,
+    scenario: &ConformanceScenario,
+    known: Option<&KnownDifference>,
+) -> Result<MatrixCell, Failed> {
+    let to_failure = |error: anyhow::Error| Failed::from(format!("{error:#}"));
+    match (runner.skip_reason(scenario), known) {
+        (Some(reason), Some(_)) if runner.unavailable_reason().is_none() => Err(to_failure(anyhow!(
+            "the scenario is in tests/known-differences.toml, but this runner skips it: {reason}"
+        ))),
+        (Some(reason), _) => Ok(MatrixCell::Unsupported(reason)),
         (None, Some(known)) => {
-            known.judge(play(runner, scenario)).map_err(told)?;
-            Ok(Outcome::Known(known.reason.clone()))
+            known.check(run_scenario(runner, scenario)).map_err(to_failure)?;
+            Ok(MatrixCell::Known(known.reason.clone()))
         }
         (None, None) => {
-            play(runner, scenario).map_err(told)?;
-            Ok(Outcome::Passed)
+            run_scenario(runner, scenario).map_err(to_failure)?;
+            Ok(MatrixCell::Passed)
         }
     }
 }

@@ -9,23 +9,23 @@ use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use axum::Router;
-use dayfly_conformance::http::{Answer, Request};
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{self, Application, StateFolder};
-use dayfly_tests::client::Client;
+use dayfly_tests::application::{self, SpinApplication, StateFolder};
+use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::gateway::{self, Gateway};
-use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::platform::{Front, Platform, Settings};
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
+use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 use dayfly_tests::process::program_file;
-use dayfly_tests::program::Program;
+use dayfly_tests::program::UpProcess;
 use serde_json::{Value, json};
 
 /// A loopback address on which the OS picks a free port.
-const ANYWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const LOOPBACK_ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Lower bound on the number of scenarios that can run through the HTTP API alone.
-const PLAYABLE: u64 = 45;
+const MIN_SCENARIOS: u64 = 45;
 
 fn conformance(url: &str, arguments: &[&str]) -> Result<Output> {
     Ok(Command::new(program_file()?).args(["conformance", "--url", url]).args(arguments).output()?)
@@ -45,22 +45,22 @@ fn report(url: &str, arguments: &[&str], code: i32) -> Result<Value> {
 }
 
 /// Checks that all scenarios pass on the deployment at `url`.
-fn passes(url: &str, arguments: &[&str]) -> Result<()> {
-    at_least_pass(PLAYABLE, url, arguments)
+fn expect_pass(url: &str, arguments: &[&str]) -> Result<()> {
+    expect_min_passed(MIN_SCENARIOS, url, arguments)
 }
 
 /// Checks that at least `least` scenarios pass, that none fails, and that an existing key is the
 /// only one left afterwards.
-fn at_least_pass(least: u64, url: &str, arguments: &[&str]) -> Result<()> {
-    let mut client = Client::new(url)?;
+fn expect_min_passed(least: u64, url: &str, arguments: &[&str]) -> Result<()> {
+    let mut client = RawHttpClient::new(url)?;
     let body = json!({"add": ["kept"]}).to_string();
     ensure!(
         client.send("POST", "/v1/data/gset/theirs", &[], body.as_bytes())?.status == 200,
         "cannot write the initial key"
     );
     let report = report(url, arguments, 0)?;
-    let told = |name: &str| report[name].as_u64().with_context(|| format!("no {name} in {report}"));
-    ensure!(told("passed")? >= least && told("failed")? == 0 && told("no_answer")? == 0, "{report}");
+    let count = |name: &str| report[name].as_u64().with_context(|| format!("no {name} in {report}"));
+    ensure!(count("passed")? >= least && count("failed")? == 0 && count("no_answer")? == 0, "{report}");
     ensure!(report["left"].is_null() && report["interrupted"] == false, "{report}");
     let left = json!([{"key": "theirs", "type": "gset"}]);
     // Poll, because the replica that responds may not have received the last deletions yet.
@@ -69,40 +69,40 @@ fn at_least_pass(least: u64, url: &str, arguments: &[&str]) -> Result<()> {
 
 #[test]
 fn a_local_cluster_passes() -> Result<()> {
-    let program = Program::up(&["--replicas", "3"])?;
-    passes(program.url(), &[])?;
-    program.end().map(|_| ())
+    let program = UpProcess::up(&["--replicas", "3"])?;
+    expect_pass(program.url(), &[])?;
+    program.shut_down().map(|_| ())
 }
 
 #[test]
 fn concurrent_and_repeated_runs_pass_on_one_deployment() -> Result<()> {
-    let program = Program::up(&["--replicas", "3"])?;
+    let program = UpProcess::up(&["--replicas", "3"])?;
     let url = program.url();
     thread::scope(|scope| {
         let runs = [(); 2].map(|()| scope.spawn(|| report(url, &[], 0)));
         runs.into_iter().try_for_each(|run| run.join().expect("a run does not panic").map(drop))
     })?;
-    passes(url, &[])?;
-    program.end().map(|_| ())
+    expect_pass(url, &[])?;
+    program.shut_down().map(|_| ())
 }
 
 #[test]
-fn a_cluster_whose_replicas_come_and_go_passes() -> Result<()> {
-    let program = Program::up(&["--replicas", "4", "--ephemeral", "--mean-life", "0"])?;
+fn ephemeral_cluster_passes() -> Result<()> {
+    let program = UpProcess::up(&["--replicas", "4", "--ephemeral", "--mean-life", "0"])?;
     let report = report(program.url(), &["--wake", program.url(), "--filter", "orset"], 0)?;
     ensure!(report["passed"].as_u64() > Some(0), "{report}");
-    program.end().map(|_| ())
+    program.shut_down().map(|_| ())
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn nodes_over_rabbitmq_pass() -> Result<()> {
     let cluster = fresh_cluster("deployment");
-    let nodes = ["one", "two"].map(|name| Node::start(&cluster, name, &[]));
-    let nodes: Vec<Node> = nodes.into_iter().collect::<Result<_>>()?;
-    nodes.iter().try_for_each(Node::await_ready)?;
-    passes(nodes[0].url(), &[])?;
-    nodes.into_iter().try_for_each(Node::leave)
+    let nodes = ["one", "two"].map(|name| NodeProcess::start(&cluster, name, &[]));
+    let nodes: Vec<NodeProcess> = nodes.into_iter().collect::<Result<_>>()?;
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
+    expect_pass(nodes[0].url(), &[])?;
+    nodes.into_iter().try_for_each(NodeProcess::leave)
 }
 
 #[test]
@@ -111,83 +111,88 @@ fn functions_pass() -> Result<()> {
     // A request to a function that is still lingering starts another environment. With a short
     // linger, four are enough.
     let variables = vec![("DAYFLY_LINGER".to_owned(), "0.2".to_owned())];
-    let settings = Settings { concurrency: 4, variables, ..Settings::of(&fresh_cluster("deployment")) };
-    let platform = Platform::start(settings);
-    let front = Front::listen(&platform, ANYWHERE)?;
+    let settings = LambdaPlatformSettings {
+        concurrency: 4,
+        variables,
+        ..LambdaPlatformSettings::for_cluster(&fresh_cluster("deployment"))
+    };
+    let platform = LambdaPlatform::start(settings);
+    let front = LambdaPlatformServer::listen(&platform, LOOPBACK_ANY_PORT)?;
     // Run only a subset, because each write keeps an environment busy while it lingers.
-    at_least_pass(5, &front.url(), &["--wake", &front.url(), "--filter", "set"])
+    expect_min_passed(5, &front.url(), &["--wake", &front.url(), "--filter", "set"])
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_application_for_spin_passes() -> Result<()> {
+fn spin_application_passes() -> Result<()> {
     let state = StateFolder::new()?;
-    let application = Application::start(application::Platform::Ours, &fresh_cluster("deployment"), &state, &[])?;
-    passes(application.url(), &["--wake", application.url()])?;
+    let application =
+        SpinApplication::start(application::SpinRuntime::Emulator, &fresh_cluster("deployment"), &state, &[])?;
+    expect_pass(application.url(), &["--wake", application.url()])?;
     application.kill()
 }
 
 /// A proxy handler that makes a correct deployment misbehave.
-type Meddler = fn(&mut Client, Request) -> Result<Answer>;
+type FaultyHandler = fn(&mut RawHttpClient, TestRequest) -> Result<TestResponse>;
 
 /// Applies each increment twice.
-fn twice(client: &mut Client, request: Request) -> Result<Answer> {
+fn double_increments(client: &mut RawHttpClient, request: TestRequest) -> Result<TestResponse> {
     if request.method == "POST" && request.path.starts_with("/v1/data/gcounter/") {
-        client.ask(&request)?;
+        client.request(&request)?;
     }
-    client.ask(&request)
+    client.request(&request)
 }
 
 /// Acknowledges deletions without applying them.
-fn forgetful(client: &mut Client, request: Request) -> Result<Answer> {
+fn ignore_deletions(client: &mut RawHttpClient, request: TestRequest) -> Result<TestResponse> {
     let in_a_batch = request.path == "/v1/batch" && String::from_utf8_lossy(&request.body).contains("\"delete\":true");
     if request.method != "DELETE" && !in_a_batch {
-        return client.ask(&request);
+        return client.request(&request);
     }
     let written = client.send("POST", "/v1/data/gcounter/none", &[], br#"{"increment":0}"#)?;
-    let mut answer = Answer { status: 204, headers: written.headers, body: Vec::new() };
-    answer.headers.retain(|(name, _)| name.starts_with("dayfly-"));
+    let mut response = TestResponse { status: 204, headers: written.headers, body: Vec::new() };
+    response.headers.retain(|(name, _)| name.starts_with("dayfly-"));
     if in_a_batch {
-        answer.status = 200;
-        answer.body = br#"{"applied":1}"#.to_vec();
+        response.status = 200;
+        response.body = br#"{"applied":1}"#.to_vec();
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Strips the `dayfly-replica` header from responses.
-fn nameless(client: &mut Client, request: Request) -> Result<Answer> {
-    let mut answer = client.ask(&request)?;
-    answer.headers.retain(|(name, _)| name != "dayfly-replica");
-    Ok(answer)
+fn strip_replica_header(client: &mut RawHttpClient, request: TestRequest) -> Result<TestResponse> {
+    let mut response = client.request(&request)?;
+    response.headers.retain(|(name, _)| name != "dayfly-replica");
+    Ok(response)
 }
 
-fn meddled(url: &str, meddler: Meddler) -> Result<Gateway> {
+fn faulty_proxy(url: &str, handler: FaultyHandler) -> Result<Gateway> {
     let url = Arc::new(url.to_owned());
     let handle = move |request: axum::extract::Request| {
         let url = Arc::clone(&url);
         async move {
             let request = gateway::read(request).await;
-            let asked = tokio::task::spawn_blocking(move || {
-                meddler(&mut Client::new(&url)?, request.context("a request that is too large")?)
+            let result = tokio::task::spawn_blocking(move || {
+                handler(&mut RawHttpClient::new(&url)?, request.context("a request that is too large")?)
             });
-            match asked.await {
-                Ok(Ok(answer)) => gateway::write(answer),
+            match result.await {
+                Ok(Ok(response)) => gateway::write(response),
                 other => gateway::respond(502, &[], format!("{other:?}")),
             }
         }
     };
-    Gateway::listen(Router::new().fallback(handle), ANYWHERE)
+    Gateway::listen(Router::new().fallback(handle), LOOPBACK_ANY_PORT)
 }
 
 #[test]
-fn bad_deployments_are_found_out() -> Result<()> {
-    let program = Program::up(&["--replicas", "1"])?;
-    for (meddler, filter, failed) in [
-        (twice as Meddler, "gcounter", "gcounter_counts"),
-        (forgetful, "delete_drops_a_key", "delete_drops_a_key"),
-        (nameless, "orset", "orset_adds_and_removes"),
+fn faulty_deployments_fail() -> Result<()> {
+    let program = UpProcess::up(&["--replicas", "1"])?;
+    for (handler, filter, failed) in [
+        (double_increments as FaultyHandler, "gcounter", "gcounter_counts"),
+        (ignore_deletions, "delete_drops_a_key", "delete_drops_a_key"),
+        (strip_replica_header, "orset", "orset_adds_and_removes"),
     ] {
-        let gateway = meddled(program.url(), meddler)?;
+        let gateway = faulty_proxy(program.url(), handler)?;
         let report = report(&gateway.url(), &["--filter", filter, "--timeout", "5"], 1)?;
         let cases = report["scenarios"].as_array().context("scenarios")?;
         let case =
@@ -195,15 +200,15 @@ fn bad_deployments_are_found_out() -> Result<()> {
         ensure!(case["outcome"] == "failed" && case["reason"].is_string(), "{case}");
         ensure!(report["left"].is_null() == (filter != failed), "{report}");
     }
-    program.end().map(|_| ())
+    program.shut_down().map(|_| ())
 }
 
 #[test]
 fn the_report_is_written_as_junit_xml_too() -> Result<()> {
-    let program = Program::up(&["--replicas", "1"])?;
+    let program = UpProcess::up(&["--replicas", "1"])?;
     let file = ScratchPath::new("junit.xml");
-    let shown = file.to_str().context("a path that is UTF-8")?;
-    let output = conformance(program.url(), &["--filter", "batch", "--junit", shown])?;
+    let path = file.to_str().context("a path that is UTF-8")?;
+    let output = conformance(program.url(), &["--filter", "batch", "--junit", path])?;
     let document = fs::read_to_string(&file)?;
     fs::remove_file(&file)?;
     let table = String::from_utf8_lossy(&output.stdout);
@@ -212,22 +217,22 @@ fn the_report_is_written_as_junit_xml_too() -> Result<()> {
         document.contains(r#"<testcase name="batch_applies_in_order""#) && document.contains("<skipped"),
         "{document}"
     );
-    program.end().map(|_| ())
+    program.shut_down().map(|_| ())
 }
 
 #[test]
-fn nobody_there_is_no_failure_of_a_scenario() -> Result<()> {
-    for (url, arguments, code, said) in [
+fn connection_and_usage_errors_have_distinct_exit_codes() -> Result<()> {
+    for (url, arguments, code, message) in [
         ("http://127.0.0.1:1", &[][..], 3, "cannot connect to"),
         ("http://127.0.0.1:1", &["--wake", "http://127.0.0.1:1"], 3, "no response from http://127.0.0.1:1"),
         ("http://127.0.0.1:1", &["--filter", "no such scenario"], 2, "no scenario name matches"),
         ("127.0.0.1", &[], 2, "expected"),
     ] {
         let output = conformance(url, arguments)?;
-        let told = String::from_utf8_lossy(&output.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(
-            output.status.code() == Some(code) && told.contains(said),
-            "{url} {arguments:?}: {} {told}",
+            output.status.code() == Some(code) && stderr.contains(message),
+            "{url} {arguments:?}: {} {stderr}",
             output.status
         );
     }

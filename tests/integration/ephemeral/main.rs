@@ -10,31 +10,31 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::TIMEOUT;
-use dayfly_tests::client::Client;
+use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::package_index::{changes, generate, operations};
-use dayfly_tests::plain::Plain;
 use dayfly_tests::process::program_file;
-use dayfly_tests::program::Program;
+use dayfly_tests::program::UpProcess;
+use dayfly_tests::sequential_model::SequentialModel;
 use serde_json::Value;
 
 /// Number of generated packages. Each takes three operations, and a quarter are changed later.
 const PACKAGES: usize = 1_500;
 /// Lines sent between pauses. The pauses make the load outlast the longest replica lifetime.
-const SLICE: usize = 50;
+const LINES_PER_PAUSE: usize = 50;
 const PAUSE: Duration = Duration::from_millis(100);
 /// The key in which `dayfly load` records its progress.
-const MARK: &str = "loaded/ephemeral";
+const PROGRESS_KEY: &str = "loaded/ephemeral";
 /// Mean replica lifetime. No replica lives longer than three times this value.
 const MEAN_LIFE_SECONDS: f64 = 2.0;
 
 #[test]
-fn a_load_outlives_every_replica() {
-    if let Err(error) = outlive() {
+fn loaded_data_outlives_every_replica() {
+    if let Err(error) = load_and_verify() {
         panic!("{error:#}");
     }
 }
 
-fn outlive() -> Result<()> {
+fn load_and_verify() -> Result<()> {
     let packages = generate(PACKAGES, 1);
     let lines: Vec<String> =
         operations(&packages).into_iter().chain(changes(&packages, 1)).map(|line| line.to_string()).collect();
@@ -42,7 +42,7 @@ fn outlive() -> Result<()> {
     let arguments = ["--replicas", "8", "--regions", "eu,us", "--ephemeral", "--awake", "0.6", "--idle", "2"];
     let lives = ["--mean-life", &mean_life, "--renew", "2", "--seed", "7"];
     // Folding would begin after about 25 s, and change the digest between two of the final reads.
-    let program = Program::up(&[&arguments[..], &lives[..], &["--hold-folding"]].concat())?;
+    let program = UpProcess::up(&[&arguments[..], &lives[..], &["--hold-folding"]].concat())?;
     let first: BTreeSet<String> = program.all_members(8)?.into_iter().collect();
 
     let began = Instant::now();
@@ -53,14 +53,14 @@ fn outlive() -> Result<()> {
     let gone: Vec<bool> = first.iter().map(|name| is_gone(&program, name)).collect::<Result<_>>()?;
     ensure!(gone.iter().all(|gone| *gone), "some initial replicas are still alive: {first:?}, gone: {gone:?}");
 
-    let mut expected = Plain::of_lines(lines.iter().map(String::as_str))?;
-    expected.put_mark(MARK, lines.len());
-    until_equal(&expected, program.url())?;
+    let mut expected = SequentialModel::from_lines(lines.iter().map(String::as_str))?;
+    expected.put_mark(PROGRESS_KEY, lines.len());
+    await_state(&expected, program.url())?;
     let from_replicas = read_from_replicas(&program, &expected)?;
     ensure!(from_replicas >= 2, "only {from_replicas} replicas were read");
 
-    let told = program.end()?;
-    let last = told.iter().rev().find(|line| line["second"].is_u64()).context("no per-second status line")?;
+    let output = program.shut_down()?;
+    let last = output.iter().rev().find(|line| line["second"].is_u64()).context("no per-second status line")?;
     ensure!(last["extinctions"] == 0 && last["lost"] == 0, "{last}");
     let ended = last["killed"].as_u64().unwrap_or(0) + last["reclaimed"].as_u64().unwrap_or(0);
     ensure!(ended >= 8, "{last}");
@@ -70,14 +70,14 @@ fn outlive() -> Result<()> {
 
 /// Pipes `lines` slowly into `dayfly load`. If a replica dies during a batch, the loader uses the
 /// progress key to determine whether the batch was applied.
-fn load(program: &Program, lines: &[String]) -> Result<()> {
+fn load(program: &UpProcess, lines: &[String]) -> Result<()> {
     let mut child = Command::new(program_file()?)
-        .args(["load", "-", "--json", "--quiet", "--retry", "30", "--mark", MARK, "--url", program.url()])
+        .args(["load", "-", "--json", "--quiet", "--retry", "30", "--mark", PROGRESS_KEY, "--url", program.url()])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
     let mut input = BufWriter::new(child.stdin.take().context("its input is piped")?);
-    for slice in lines.chunks(SLICE) {
+    for slice in lines.chunks(LINES_PER_PAUSE) {
         let sent = slice.iter().try_for_each(|line| writeln!(input, "{line}")).and_then(|()| input.flush());
         if sent.is_err() {
             // The loader exited early. Its summary, checked below, has the reason.
@@ -96,17 +96,17 @@ fn load(program: &Program, lines: &[String]) -> Result<()> {
 }
 
 /// Returns whether the platform reports that the replica `name` no longer exists.
-fn is_gone(program: &Program, name: &str) -> Result<bool> {
-    let answer = Client::new(program.url())?.get(&format!("/replicas/{name}/v1/status"))?;
-    Ok(answer.status == 503)
+fn is_gone(program: &UpProcess, name: &str) -> Result<bool> {
+    let response = RawHttpClient::new(program.url())?.get(&format!("/replicas/{name}/v1/status"))?;
+    Ok(response.status == 503)
 }
 
 /// Polls until the state equals `expected`. A replica that is bootstrapping or was just thawed may
 /// still lack some writes.
-fn until_equal(expected: &Plain, url: &str) -> Result<()> {
+fn await_state(expected: &SequentialModel, url: &str) -> Result<()> {
     let until = Instant::now() + TIMEOUT;
     loop {
-        let differences = expected.differences(&mut Client::new(url)?, 5);
+        let differences = expected.differences(&mut RawHttpClient::new(url)?, 5);
         if differences.as_ref().is_ok_and(Vec::is_empty) {
             return Ok(());
         }
@@ -117,13 +117,13 @@ fn until_equal(expected: &Plain, url: &str) -> Result<()> {
 
 /// Checks the full state and the state digest of up to about four individual replicas, and returns
 /// how many were checked.
-fn read_from_replicas(program: &Program, expected: &Plain) -> Result<usize> {
+fn read_from_replicas(program: &UpProcess, expected: &SequentialModel) -> Result<usize> {
     let mut roots = BTreeSet::new();
     let mut read = BTreeSet::new();
     let until = Instant::now() + TIMEOUT;
     while read.len() < 4 && Instant::now() < until {
         for name in program.members()? {
-            let client = &mut Client::new(&format!("{}/replicas/{name}", program.url()))?;
+            let client = &mut RawHttpClient::new(&format!("{}/replicas/{name}", program.url()))?;
             let status = client.get("/v1/status")?;
             let body: Value = serde_json::from_slice(&status.body)?;
             if status.status != 200 || body["complete"] != true || read.contains(&name) {

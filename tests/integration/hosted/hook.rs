@@ -12,17 +12,17 @@ use axum::response::{IntoResponse, Redirect, Response};
 use dayfly_tests::gateway::Gateway;
 
 /// Response delay of `/slow`. It is longer than any idle host stays awake.
-const SLOW: Duration = Duration::from_secs(3);
+const SLOW_DELAY: Duration = Duration::from_secs(3);
 
 /// A recorded request.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct RecordedCall {
     pub uri: Uri,
     pub headers: HeaderMap,
     pub body: Bytes,
 }
 
-impl Seen {
+impl RecordedCall {
     pub fn header(&self, name: &str) -> &str {
         self.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
     }
@@ -32,15 +32,16 @@ impl Seen {
 /// hangs, `/to?URL` redirects to the URL, and all other paths return 202.
 pub struct Hook {
     gateway: Gateway,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    calls: Arc<Mutex<Vec<RecordedCall>>>,
 }
 
 impl Hook {
     pub fn start() -> Result<Self> {
-        let seen = Arc::default();
-        let noted = Arc::clone(&seen);
-        let router = Router::new().fallback(axum::routing::post(move |head, body| answer(noted, head, body)));
-        Ok(Self { gateway: Gateway::listen(router, "127.0.0.1:0".parse()?)?, seen })
+        let calls = Arc::default();
+        let recorded = Arc::clone(&calls);
+        let router =
+            Router::new().fallback(axum::routing::post(move |head, body| handle_request(recorded, head, body)));
+        Ok(Self { gateway: Gateway::listen(router, "127.0.0.1:0".parse()?)?, calls })
     }
 
     pub fn url(&self) -> String {
@@ -53,21 +54,25 @@ impl Hook {
     }
 
     /// Returns the recorded requests whose path starts with `path`.
-    pub fn seen(&self, path: &str) -> Vec<Seen> {
-        self.seen.lock().unwrap().iter().filter(|seen| seen.uri.path().starts_with(path)).cloned().collect()
+    pub fn calls(&self, path: &str) -> Vec<RecordedCall> {
+        self.calls.lock().unwrap().iter().filter(|calls| calls.uri.path().starts_with(path)).cloned().collect()
     }
 }
 
-async fn answer(seen: Arc<Mutex<Vec<Seen>>>, Parts { uri, headers, .. }: Parts, body: Bytes) -> Response {
+async fn handle_request(
+    calls: Arc<Mutex<Vec<RecordedCall>>>,
+    Parts { uri, headers, .. }: Parts,
+    body: Bytes,
+) -> Response {
     if uri.path() == "/slow" {
-        tokio::time::sleep(SLOW).await;
+        tokio::time::sleep(SLOW_DELAY).await;
     }
     if uri.path() == "/never" {
         std::future::pending::<()>().await;
     }
-    let mut seen = seen.lock().unwrap();
-    let is_first = seen.iter().all(|earlier| earlier.uri != uri);
-    seen.push(Seen { uri: uri.clone(), headers, body });
+    let mut calls = calls.lock().unwrap();
+    let is_first = calls.iter().all(|earlier| earlier.uri != uri);
+    calls.push(RecordedCall { uri: uri.clone(), headers, body });
     match uri.path() {
         "/flaky" if is_first => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
         "/to" => Redirect::temporary(uri.query().unwrap_or_default()).into_response(),

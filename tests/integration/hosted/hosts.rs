@@ -5,17 +5,17 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_host::aws::sigv4::{KeyPair, Request, sign};
+use dayfly_host::aws::sigv4::{KeyPair, SignableRequest, sign};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{self, Application, StateFolder};
-use dayfly_tests::node::{Node, broker_url, fresh_cluster};
-use dayfly_tests::platform::{Front, Platform, Settings};
-use dayfly_tests::process::{Process, program_file};
-use dayfly_tests::program::Program;
+use dayfly_tests::application::{self, SpinApplication, StateFolder};
+use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
+use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
+use dayfly_tests::process::{DayflyProcess, program_file};
+use dayfly_tests::program::UpProcess;
 use serde_json::{Value, json};
 
-use crate::hook::{Hook, Seen};
-use crate::{ask, changes, expect, json_of, repeats};
+use crate::hook::{Hook, RecordedCall};
+use crate::{expect, idempotency, json_of, send_request, watches};
 
 /// Dummy AWS credentials.
 const KEYS: [(&str, &str); 3] =
@@ -45,16 +45,16 @@ fn define(url: &str, name: &str, action: &str, what: Value) -> Result<()> {
     expect(url, "PUT", &format!("/v1/triggers/{name}"), &definition, 204).map(drop)
 }
 
-fn reach_the_bound(url: &str) -> Result<()> {
+fn reach_threshold(url: &str) -> Result<()> {
     expect(url, "POST", "/v1/data/gcounter/shown", &json!({"increment": 3}), 200).map(drop)
 }
 
 fn trigger(url: &str, name: &str) -> Result<Value> {
-    Ok(json_of(&ask(url, "GET", &format!("/v1/triggers/{name}"), &[], &Value::Null)?))
+    Ok(json_of(&send_request(url, "GET", &format!("/v1/triggers/{name}"), &[], &Value::Null)?))
 }
 
 /// Waits until the trigger `name` is in the state `done`, and returns its status.
-fn done(url: &str, name: &str) -> Result<Value> {
+fn await_done(url: &str, name: &str) -> Result<Value> {
     let mut last = Value::Null;
     let is_done = await_that(name, || {
         last = trigger(url, name)?;
@@ -64,15 +64,15 @@ fn done(url: &str, name: &str) -> Result<Value> {
 }
 
 /// Waits until the trigger `name` reports an error that contains `reason`.
-fn failed(url: &str, name: &str, reason: &str) -> Result<()> {
+fn await_failure(url: &str, name: &str, reason: &str) -> Result<()> {
     let has_failed = || Ok(trigger(url, name)?["error"].as_str().is_some_and(|error| error.contains(reason)));
     await_that(name, has_failed).with_context(|| format!("{:?}", trigger(url, name)))
 }
 
-fn all_stories_hold(url: &str, hooks: &Hooks) -> Result<()> {
+fn run_common_checks(url: &str, hooks: &Hooks) -> Result<()> {
     decrements_wait_for_their_leases(url)?;
-    changes::streams_tell_changes(url)?;
-    changes::reads_wait(url)?;
+    watches::streams_report_changes(url)?;
+    watches::long_polls_wait(url)?;
     triggers_call(url, hooks)
 }
 
@@ -84,7 +84,7 @@ fn decrements_wait_for_their_leases(url: &str) -> Result<()> {
         // The host must strip a client's `dayfly-lease` header, which the component would reject as
         // an unknown lease.
         let headers = [("dayfly-after", after), ("prefer", "wait=30"), ("dayfly-lease", "7")];
-        last = ask(url, "POST", PATH, &headers, &json!({"decrement": 2}))?;
+        last = send_request(url, "POST", PATH, &headers, &json!({"decrement": 2}))?;
         ensure!((last.status, &json_of(&last)["value"]) == (status, &left), "{} {}", last.status, json_of(&last));
     }
     Ok(())
@@ -98,10 +98,10 @@ fn triggers_call(url: &str, Hooks { first, second, unlisted }: &Hooks) -> Result
     define(url, "function", "invoke", json!({"function": FUNCTION, "data": [1], "endpoint": first.url()}))?;
     let forbidden = json!({"when": {"type": "gcounter", "key": "k", "until": 0}, "call": {"url": unlisted.url()}});
     expect(url, "PUT", "/v1/triggers/forbidden", &forbidden, 403)?;
-    ensure!(first.seen("/").is_empty(), "a call before the bound was reached");
-    reach_the_bound(url)?;
+    ensure!(first.calls("/").is_empty(), "a call before the bound was reached");
+    reach_threshold(url)?;
 
-    let (id, calls) = (done(url, "flaky")?["id"].clone(), first.seen("/flaky"));
+    let (id, calls) = (await_done(url, "flaky")?["id"].clone(), first.calls("/flaky"));
     ensure!(calls.len() >= 2, "the call was not retried after a 500");
     for call in calls {
         let event = json!({"id": id, "trigger": "flaky", "when": {"type": "gcounter", "key": "shown", "until": 3}});
@@ -110,14 +110,14 @@ fn triggers_call(url: &str, Hooks { first, second, unlisted }: &Hooks) -> Result
         ensure!(call.header("content-type") == "application/json" && call.header("authorization").is_empty());
     }
 
-    let id = done(url, "near")?["id"].clone();
-    let moved = second.seen("/moved").pop().context("the redirect was not followed")?;
+    let id = await_done(url, "near")?["id"].clone();
+    let moved = second.calls("/moved").pop().context("the redirect was not followed")?;
     ensure!(id == moved.header("idempotency-key") && moved.header("x-key").is_empty(), "{moved:?}");
-    failed(url, "far", "redirect")?;
-    ensure!(unlisted.seen("/").is_empty(), "a host was called that is not listed");
+    await_failure(url, "far", "redirect")?;
+    ensure!(unlisted.calls("/").is_empty(), "a host was called that is not listed");
 
-    done(url, "function")?;
-    let invocation = first.seen("/2015-03-31/functions/").pop().context("the function was not invoked")?;
+    await_done(url, "function")?;
+    let invocation = first.calls("/2015-03-31/functions/").pop().context("the function was not invoked")?;
     ensure!(invocation.header("x-amz-invocation-type") == "Event", "{invocation:?}");
     ensure!(serde_json::from_slice::<Value>(&invocation.body)?["data"] == json!([1]), "{invocation:?}");
     ensure!(is_signed(&invocation)?, "{invocation:?}");
@@ -126,62 +126,64 @@ fn triggers_call(url: &str, Hooks { first, second, unlisted }: &Hooks) -> Result
 
 /// Returns whether the request has a valid SigV4 signature made with [`KEYS`] in the last five
 /// minutes.
-fn is_signed(seen: &Seen) -> Result<bool> {
+fn is_signed(call: &RecordedCall) -> Result<bool> {
     let [access_key_id, secret_access_key, token] = KEYS.map(|(_, value)| value);
     let keys = KeyPair { access_key_id, secret_access_key, session_token: Some(token) };
-    let (host, path, body) = (seen.header("host"), seen.uri.path(), &seen.body[..]);
+    let (host, path, body) = (call.header("host"), call.uri.path(), &call.body[..]);
     let now_s = SystemTime::now().duration_since(UNIX_EPOCH)?.as_secs();
     let request =
-        Request { method: "POST", host, path, query: "", body, region: "eu-west-1", service: "lambda", now_s };
-    let fits = |now_s| sign(Request { now_s, ..request }, keys).iter().all(|(name, value)| seen.header(name) == value);
+        SignableRequest { method: "POST", host, path, query: "", body, region: "eu-west-1", service: "lambda", now_s };
+    let fits =
+        |now_s| sign(SignableRequest { now_s, ..request }, keys).iter().all(|(name, value)| call.header(name) == value);
     Ok((now_s - 300..=now_s).any(fits))
 }
 
-fn a_call_is_given_up(url: &str, hook: &Hook) -> Result<()> {
+fn expect_call_timeout(url: &str, hook: &Hook) -> Result<()> {
     define(url, "never", "call", json!({"url": format!("{}/never", hook.url())}))?;
-    failed(url, "never", "no response within 10 s")
+    await_failure(url, "never", "no response within 10 s")
 }
 
 /// Checks that a pending trigger call keeps the host awake. No request is sent after the threshold
 /// is reached, so nothing else does.
-fn a_slow_call_is_waited_for(url: &str, hook: &Hook, await_sleep: impl Fn() -> Result<()>) -> Result<()> {
+fn expect_awake_during_call(url: &str, hook: &Hook, await_sleep: impl Fn() -> Result<()>) -> Result<()> {
     await_sleep()?;
     define(url, "slow", "call", json!({"url": format!("{}/slow", hook.url())}))?;
     await_sleep()?;
-    reach_the_bound(url)?;
+    reach_threshold(url)?;
     await_sleep()?;
-    ensure!(hook.seen("/slow").len() == 1, "the host slept before the call completed");
+    ensure!(hook.calls("/slow").len() == 1, "the host slept before the call completed");
     let slow = trigger(url, "slow")?;
     ensure!(slow["state"] == "done" && slow["attempts"] == 1, "{slow}");
     Ok(())
 }
 
 /// Returns a `dayfly` command that cannot find the AWS credentials of the test environment.
-fn program(folder: &StateFolder) -> Result<Command> {
+fn program(directory: &StateFolder) -> Result<Command> {
     let mut command = Command::new(program_file()?);
     for name in KEYS.map(|(name, _)| name).into_iter().chain(["AWS_PROFILE"]) {
         command.env_remove(name);
     }
-    command.env("AWS_SHARED_CREDENTIALS_FILE", folder.state().join("none"));
+    command.env("AWS_SHARED_CREDENTIALS_FILE", directory.state().join("none"));
     Ok(command)
 }
 
 const UP: [&str; 4] = ["up", "--json", "--listen", "127.0.0.1:0"];
 
 #[test]
-fn on_a_local_cluster_whose_log_shows_no_secret_of_a_call() -> Result<()> {
-    let (hooks, folder) = (Hooks::start()?, StateFolder::new()?);
-    let (mut command, log) = (program(&folder)?, folder.state().join("log"));
+fn local_cluster_passes_and_logs_no_call_secrets() -> Result<()> {
+    let (hooks, directory) = (Hooks::start()?, StateFolder::new()?);
+    let (mut command, log) = (program(&directory)?, directory.state().join("log"));
     command.envs(KEYS).env("DAYFLY_TRIGGER_HOSTS", hooks.listed()).stderr(File::create(&log)?);
-    let cluster = Process::listening_apart(command, &[&UP[..], &["--log-level", "trace"]].concat())?;
-    all_stories_hold(cluster.url(), &hooks)?;
-    a_call_is_given_up(cluster.url(), &hooks.first)?;
+    let cluster = DayflyProcess::listening_in_process_group(command, &[&UP[..], &["--log-level", "trace"]].concat())?;
+    run_common_checks(cluster.url(), &hooks)?;
+    expect_call_timeout(cluster.url(), &hooks.first)?;
     let preflight = [("origin", "http://localhost:1"), ("access-control-request-method", "PUT")];
-    let permission = ask(cluster.url(), "OPTIONS", "/v1/views/total", &preflight, &Value::Null)?;
+    let permission = send_request(cluster.url(), "OPTIONS", "/v1/views/total", &preflight, &Value::Null)?;
     ensure!(permission.header("access-control-allow-methods").is_some_and(|methods| methods.contains("PUT")));
-    let foreign = ask(cluster.url(), "PUT", "/v1/views/total", &[("origin", "https://other.example")], &json!({}))?;
+    let foreign =
+        send_request(cluster.url(), "PUT", "/v1/views/total", &[("origin", "https://other.example")], &json!({}))?;
     ensure!(foreign.status == 403, "{foreign:?}");
-    cluster.end()?;
+    cluster.shut_down()?;
     let log = fs::read_to_string(log)?;
     ensure!(log.contains("trigger call"), "{log}");
     for secret in ["a=b", "/moved", "x-key", "2015-03-31", KEYS[1].1, KEYS[2].1] {
@@ -192,14 +194,19 @@ fn on_a_local_cluster_whose_log_shows_no_secret_of_a_call() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn on_a_node_which_counts_it_all() -> Result<()> {
-    let (hooks, folder) = (Hooks::start()?, StateFolder::new()?);
-    let (mut command, file) = (program(&folder)?, folder.state().join("dayfly.toml"));
+fn node_passes_and_reports_metrics() -> Result<()> {
+    let (hooks, directory) = (Hooks::start()?, StateFolder::new()?);
+    let (mut command, file) = (program(&directory)?, directory.state().join("dayfly.toml"));
     command.envs(KEYS);
     fs::write(&file, format!("trigger-hosts = {}", json!([hooks.first.host(), hooks.second.host()])))?;
-    let node = Node::start_apart(command, &fresh_cluster("hosted"), "a", &["--config", &file.to_string_lossy()])?;
+    let node = NodeProcess::start_in_process_group(
+        command,
+        &fresh_cluster("hosted"),
+        "a",
+        &["--config", &file.to_string_lossy()],
+    )?;
     node.await_ready()?;
-    all_stories_hold(node.url(), &hooks)?;
+    run_common_checks(node.url(), &hooks)?;
     let metrics = String::from_utf8(node.client()?.get("/metrics")?.body)?;
     for (name, value) in [("views", 1), ("triggers_fired_total", 3), ("leases_granted_total", 2), ("leases_open", 0)] {
         ensure!(metrics.contains(&format!("\ndayfly_{name}{{replica=\"a\"}} {value}\n")), "{name}: {metrics}");
@@ -209,52 +216,58 @@ fn on_a_node_which_counts_it_all() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_invocation_without_credentials_fails_and_says_so() -> Result<()> {
-    let (hook, folder) = (Hook::start()?, StateFolder::new()?);
-    let cluster = Process::listening_apart(program(&folder)?, &[&UP[..], &["--trigger-hosts", &hook.host()]].concat())?;
-    let application = application(&folder, &hook.host(), &[])?;
+fn invoke_action_reports_missing_credentials() -> Result<()> {
+    let (hook, directory) = (Hook::start()?, StateFolder::new()?);
+    let cluster = DayflyProcess::listening_in_process_group(
+        program(&directory)?,
+        &[&UP[..], &["--trigger-hosts", &hook.host()]].concat(),
+    )?;
+    let application = application(&directory, &hook.host(), &[])?;
     for url in [cluster.url(), application.url()] {
         define(url, "function", "invoke", json!({"function": FUNCTION, "endpoint": hook.url()}))?;
-        reach_the_bound(url)?;
-        failed(url, "function", "no AWS credentials found")?;
+        reach_threshold(url)?;
+        await_failure(url, "function", "no AWS credentials found")?;
     }
-    ensure!(hook.seen("/").is_empty());
+    ensure!(hook.calls("/").is_empty());
     Ok(())
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_bad_entry_of_the_list_stops_the_start() -> Result<()> {
+fn invalid_trigger_host_prevents_startup() -> Result<()> {
     const BAD: &str = "127.0.0.1:99999";
-    let folder = StateFolder::new()?;
+    let directory = StateFolder::new()?;
     let output =
         Command::new("timeout").arg("60").arg(program_file()?).args(UP).args(["--trigger-hosts", BAD]).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.code() == Some(2) && said.contains("trigger-hosts") && said.contains(BAD), "{output:?}");
-    let refused = json_of(&expect(application(&folder, BAD, &[])?.url(), "GET", "/v1/status", &Value::Null, 503)?);
-    ensure!(refused.to_string().contains("trigger_hosts") && refused.to_string().contains(BAD), "{refused}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.code() == Some(2) && stderr.contains("trigger-hosts") && stderr.contains(BAD), "{output:?}");
+    let error = json_of(&expect(application(&directory, BAD, &[])?.url(), "GET", "/v1/status", &Value::Null, 503)?);
+    ensure!(error.to_string().contains("trigger_hosts") && error.to_string().contains(BAD), "{error}");
     ensure!(function(BAD, "quiet", 1).is_err(), "the function has started");
     Ok(())
 }
 
 /// Starts a simulated Lambda function and wakes one environment for `seconds`.
-fn function(hosts: &str, linger: &str, seconds: u64) -> Result<(Platform, Front)> {
+fn function(hosts: &str, linger: &str, seconds: u64) -> Result<(LambdaPlatform, LambdaPlatformServer)> {
     let variables = KEYS.into_iter().chain([("DAYFLY_TRIGGER_HOSTS", hosts), ("DAYFLY_LINGER", linger)]);
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let platform = Platform::start(Settings { variables, ..Settings::of(&fresh_cluster("hosted")) });
+    let platform = LambdaPlatform::start(LambdaPlatformSettings {
+        variables,
+        ..LambdaPlatformSettings::for_cluster(&fresh_cluster("hosted"))
+    });
     platform.wake_at_once(1, seconds)?;
-    let front = Front::listen(&platform, "127.0.0.1:0".parse()?)?;
+    let front = LambdaPlatformServer::listen(&platform, "127.0.0.1:0".parse()?)?;
     Ok((platform, front))
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn on_a_function() -> Result<()> {
+fn function_passes_common_checks() -> Result<()> {
     let hooks = Hooks::start()?;
     // Keep one environment awake, as a keeper would. One that starts while all others are frozen
     // would lack the earlier writes.
     let (_platform, front) = function(&hooks.listed(), "quiet", 900)?;
-    all_stories_hold(&front.url(), &hooks)
+    run_common_checks(&front.url(), &hooks)
 }
 
 #[test]
@@ -263,68 +276,69 @@ fn a_function_stays_awake_for_a_call() -> Result<()> {
     for linger in ["quiet", "0"] {
         let hook = Hook::start()?;
         let (platform, front) = function(&hook.host(), linger, 1)?;
-        a_slow_call_is_waited_for(&front.url(), &hook, || platform.await_idle()).context(linger)?;
+        expect_awake_during_call(&front.url(), &hook, || platform.await_idle()).context(linger)?;
     }
     Ok(())
 }
 
 /// Starts a Spin application that may call any loopback port, unless `variables` sets
 /// `trigger_address`.
-fn application(state: &StateFolder, hosts: &str, variables: &[(&str, &str)]) -> Result<Application> {
+fn application(state: &StateFolder, hosts: &str, variables: &[(&str, &str)]) -> Result<SpinApplication> {
     let mut variables = [variables, &[("trigger_hosts", hosts)]].concat();
     if variables.iter().all(|(name, _)| *name != "trigger_address") {
         variables.push(("trigger_address", "127.0.0.1:*"));
     }
-    Application::start(application::Platform::Ours, &fresh_cluster("hosted"), state, &variables)
+    SpinApplication::start(application::SpinRuntime::Emulator, &fresh_cluster("hosted"), state, &variables)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn on_an_application_for_spin() -> Result<()> {
+fn spin_passes_common_checks() -> Result<()> {
     let (hooks, state) = (Hooks::start()?, StateFolder::new()?);
     let names = KEYS.map(|(name, _)| name.to_lowercase());
     let keys: Vec<_> = names.iter().zip(KEYS).map(|(name, (_, value))| (&**name, value)).collect();
     let application = application(&state, &hooks.listed(), &keys)?;
-    all_stories_hold(application.url(), &hooks)?;
-    a_call_is_given_up(application.url(), &hooks.first)
+    run_common_checks(application.url(), &hooks)?;
+    expect_call_timeout(application.url(), &hooks.first)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_instance_on_spin_stays_awake_for_a_call_and_says_which_spin_forbids() -> Result<()> {
+fn spin_stays_awake_for_calls_and_reports_denied_hosts() -> Result<()> {
     let (hooks, state) = (Hooks::start()?, StateFolder::new()?);
     let application = application(&state, &hooks.listed(), &[("trigger_address", &hooks.first.host())])?;
     let await_sleep = || await_that("no instance is left", || Ok(application.stats()?["instances"] == 0));
-    a_slow_call_is_waited_for(application.url(), &hooks.first, await_sleep)?;
+    expect_awake_during_call(application.url(), &hooks.first, await_sleep)?;
     define(application.url(), "denied", "call", json!({"url": hooks.second.url()}))?;
-    failed(application.url(), "denied", "trigger_address")
+    await_failure(application.url(), "denied", "trigger_address")
 }
 
 #[test]
-fn a_write_that_reaches_two_replicas_of_a_local_cluster_at_once_counts_once() -> Result<()> {
-    let cluster = Process::listening(&[&UP[..], &["--burst-ms", "50"]].concat())?;
+fn concurrent_retry_at_two_replicas_counts_once() -> Result<()> {
+    let cluster = DayflyProcess::listening(&[&UP[..], &["--burst-ms", "50"]].concat())?;
     let [one, other] = ["local-1", "local-2"].map(|name| format!("{}/replicas/{name}", cluster.url()));
-    repeats::count_once(&[&one, &other], "paid")
+    idempotency::count_once(&[&one, &other], "paid")
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_write_that_reaches_several_hosts_at_once_counts_once() -> Result<()> {
+fn concurrent_retry_at_several_hosts_counts_once() -> Result<()> {
     let (cluster, state) = (fresh_cluster("repeats"), StateFolder::new()?);
     // Each host delays its frames, so the others apply the request too, even after a cold start.
     let delay_ms = "500";
-    let node = Node::start(&cluster, "a", &["--burst-ms", delay_ms])?;
+    let node = NodeProcess::start(&cluster, "a", &["--burst-ms", delay_ms])?;
     node.await_ready()?;
     let variables = vec![("DAYFLY_BURST_MS".into(), delay_ms.into())];
-    let platform = Platform::start(Settings { variables, ..Settings::of(&cluster) });
+    let platform =
+        LambdaPlatform::start(LambdaPlatformSettings { variables, ..LambdaPlatformSettings::for_cluster(&cluster) });
     platform.wake_at_once(1, 900)?;
-    let function = Front::listen(&platform, "127.0.0.1:0".parse()?)?;
-    let spin = Application::start(application::Platform::Ours, &cluster, &state, &[("burst_ms", delay_ms)])?;
+    let function = LambdaPlatformServer::listen(&platform, "127.0.0.1:0".parse()?)?;
+    let spin = SpinApplication::start(application::SpinRuntime::Emulator, &cluster, &state, &[("burst_ms", delay_ms)])?;
     spin.begin_linger(300)?;
-    spin.await_filled()?;
-    repeats::count_once(&[node.url(), &function.url()], "node-function")?;
-    repeats::count_once(&[&function.url(), spin.url()], "function-spin")?;
-    repeats::count_once(&[spin.url(), node.url()], "spin-node")?;
-    let up = Program::up(&["--replicas", "1", "--cluster", &cluster, "--broker", &broker_url()?])?;
-    repeats::count_once(&[node.url(), up.url(), &function.url(), spin.url()], "all")
+    spin.await_bootstrap()?;
+    idempotency::count_once(&[node.url(), &function.url()], "node-function")?;
+    idempotency::count_once(&[&function.url(), spin.url()], "function-spin")?;
+    idempotency::count_once(&[spin.url(), node.url()], "spin-node")?;
+    let up = UpProcess::up(&["--replicas", "1", "--cluster", &cluster, "--broker", &broker_url()?])?;
+    idempotency::count_once(&[node.url(), up.url(), &function.url(), spin.url()], "all")
 }

@@ -11,12 +11,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::{Answer, Request};
+use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::client::Client;
-use dayfly_tests::node::{Node, fresh_cluster, settle};
-use dayfly_tests::platform::{Front, Platform, Settings};
+use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::node::{NodeProcess, fresh_cluster, settle};
+use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 use dayfly_tests::process::program_file;
 use serde_json::{Value, json};
 
@@ -25,57 +25,57 @@ const POLL: Duration = Duration::from_millis(100);
 const KEPT: usize = 4;
 
 /// A loopback address on which the OS picks a free port.
-const ANYWHERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
+const LOOPBACK_ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Reads a whole number of seconds from an environment variable, with a default if it is unset.
-fn seconds(variable: &str, usual: u64) -> Result<u64> {
+fn seconds(variable: &str, default_value: u64) -> Result<u64> {
     match env::var(variable) {
         Ok(text) => text.parse().with_context(|| format!("{variable}: {text:?} is not a number of seconds")),
-        Err(_) => Ok(usual),
+        Err(_) => Ok(default_value),
     }
 }
 
-fn json_of(answer: &Answer) -> Result<Value> {
-    ensure!(answer.status == 200, "{} {}", answer.status, String::from_utf8_lossy(&answer.body));
-    Ok(serde_json::from_slice(&answer.body)?)
+fn json_of(response: &TestResponse) -> Result<Value> {
+    ensure!(response.status == 200, "{} {}", response.status, String::from_utf8_lossy(&response.body));
+    Ok(serde_json::from_slice(&response.body)?)
 }
 
-fn request(method: &str, path: &str, body: &Value) -> Request {
+fn request(method: &str, path: &str, body: &Value) -> TestRequest {
     let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
-    Request { method: method.into(), path: path.into(), body, ..Request::default() }
+    TestRequest { method: method.into(), path: path.into(), body, ..TestRequest::default() }
 }
 
 /// A running `dayfly keep --json` process, which is killed on drop.
-struct Keeper {
+struct KeeperCommand {
     child: Child,
-    told: Arc<Mutex<Vec<Value>>>,
+    events: Arc<Mutex<Vec<Value>>>,
 }
 
-impl Keeper {
+impl KeeperCommand {
     fn start(arguments: &[&str]) -> Result<Self> {
         let mut command = Command::new(program_file()?);
         command.args(["keep", "--json"]).args(arguments).stdin(Stdio::null()).stdout(Stdio::piped());
         let mut child = command.spawn()?;
         let out = child.stdout.take().context("its output is piped")?;
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let keep = Arc::clone(&told);
+        let events = Arc::new(Mutex::new(Vec::new()));
+        let sink = Arc::clone(&events);
         thread::spawn(move || {
             for line in BufReader::new(out).lines().map_while(Result::ok) {
                 let value = serde_json::from_str(&line).unwrap_or(Value::String(line));
-                keep.lock().unwrap_or_else(PoisonError::into_inner).push(value);
+                sink.lock().unwrap_or_else(PoisonError::into_inner).push(value);
             }
         });
-        Ok(Self { child, told })
+        Ok(Self { child, events })
     }
 
     /// Returns the JSON lines printed so far whose `event` field equals `event`.
-    fn told(&self, event: &str) -> Vec<Value> {
-        let told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        told.iter().filter(|line| line["event"] == event).cloned().collect()
+    fn events(&self, event: &str) -> Vec<Value> {
+        let events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
+        events.iter().filter(|line| line["event"] == event).cloned().collect()
     }
 
     /// Stops the keeper with SIGINT, and returns the last status that it printed.
-    fn end(mut self) -> Result<Value> {
+    fn stop(mut self) -> Result<Value> {
         let sent = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status()?;
         ensure!(sent.success(), "cannot send SIGINT to the keeper");
         let mut ended = None;
@@ -85,12 +85,12 @@ impl Keeper {
         })?;
         ensure!(ended.is_some_and(|ended| ended.success()), "the keeper ended with {ended:?}");
         // The reader thread may not have read the last output lines yet.
-        await_that("the keeper reports its exit", || Ok(!self.told("ended").is_empty()))?;
-        self.told("status").pop().context("the keeper printed no status")
+        await_that("the keeper reports its exit", || Ok(!self.events("ended").is_empty()))?;
+        self.events("status").pop().context("the keeper printed no status")
     }
 }
 
-impl Drop for Keeper {
+impl Drop for KeeperCommand {
     fn drop(&mut self) {
         // Ignore errors, since the process may have exited already.
         let _ = self.child.kill();
@@ -98,81 +98,84 @@ impl Drop for Keeper {
     }
 }
 
-fn names(platform: &Platform) -> BTreeSet<String> {
-    platform.standing().environments.into_iter().map(|environment| environment.name).collect()
+fn names(platform: &LambdaPlatform) -> BTreeSet<String> {
+    platform.stats().environments.into_iter().map(|environment| environment.name).collect()
 }
 
 /// The keeper prevents data loss on a platform that reclaims every environment at a fixed age.
 /// `tests/README.md` lists the variables that make this test run longer.
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
-    let lasts = Duration::from_secs(seconds("DAYFLY_KEEPER_LASTS", 60)?);
+fn value_outlives_every_environment() -> Result<()> {
+    let duration = Duration::from_secs(seconds("DAYFLY_KEEPER_LASTS", 60)?);
     let woken = seconds("DAYFLY_KEEPER_SECONDS", 5)?;
     let reclaim = seconds("DAYFLY_KEEPER_RECLAIM", 12)?;
     let cluster = fresh_cluster("keeper");
     let reclaim_after = Some(Duration::from_secs(reclaim));
-    let platform = Platform::start(Settings { reclaim_after, ..Settings::of(&cluster) });
-    let front = Front::listen(&platform, ANYWHERE)?;
+    let platform = LambdaPlatform::start(LambdaPlatformSettings {
+        reclaim_after,
+        ..LambdaPlatformSettings::for_cluster(&cluster)
+    });
+    let front = LambdaPlatformServer::listen(&platform, LOOPBACK_ANY_PORT)?;
     let (url, seconds) = (front.url(), woken.to_string());
     let target = format!("lambda:dayfly@local={KEPT}");
     let flags = ["--endpoint-url", &url, "--seconds", &seconds, "--memory-mb", "256", "--every", "1"];
-    let keeper = Keeper::start(&[&[target.as_str()][..], &flags].concat())?;
+    let keeper = KeeperCommand::start(&[&[target.as_str()][..], &flags].concat())?;
     let complete = |line: &&Value| line["complete"] == true;
-    await_that("four replicas are complete", || Ok(keeper.told("woken").iter().filter(complete).count() >= KEPT))?;
+    await_that("four replicas are complete", || Ok(keeper.events("woken").iter().filter(complete).count() >= KEPT))?;
 
-    let mut client = Client::new(&url)?;
+    let mut client = RawHttpClient::new(&url)?;
     let body = br#"{"increment":7}"#;
     let headers = [("content-type".to_owned(), b"application/json".to_vec())];
     let written = client.send("POST", "/v1/data/pncounter/start", &headers, body)?;
     ensure!(json_of(&written)?["value"] == 7, "{written:?}");
     let first = names(&platform);
-    let until = Instant::now() + lasts;
+    let until = Instant::now() + duration;
     while Instant::now() < until {
-        let lost = keeper.told("nobody_holds");
-        ensure!(lost.is_empty(), "{lost:?} {:?}", platform.standing());
+        let lost = keeper.events("nobody_holds");
+        ensure!(lost.is_empty(), "{lost:?} {:?}", platform.stats());
         thread::sleep(POLL);
     }
 
     // The read goes to a thawed replica or to a new one, which must bootstrap first.
     let mut read = Value::Null;
     await_that("a complete replica reads", || {
-        let answer = client.get("/v1/data/pncounter/start")?;
-        if answer.header("dayfly-complete") == Some("false") {
+        let response = client.get("/v1/data/pncounter/start")?;
+        if response.header("dayfly-complete") == Some("false") {
             return Ok(false);
         }
-        read = json_of(&answer)?["value"].clone();
+        read = json_of(&response)?["value"].clone();
         Ok(true)
     })?;
     ensure!(read == 7, "{read} of 7 is left");
     let last = names(&platform);
     ensure!(last.is_disjoint(&first), "{last:?} are still those of the start: {first:?}");
     let awake = |status: &Value| status["targets"][0]["awake"].as_u64().unwrap_or_default();
-    await_that("four replicas are awake", || Ok(keeper.told("status").last().map(awake) >= Some(KEPT as u64)))?;
-    ensure!(keeper.told("nobody_holds").is_empty());
+    await_that("four replicas are awake", || Ok(keeper.events("status").last().map(awake) >= Some(KEPT as u64)))?;
+    ensure!(keeper.events("nobody_holds").is_empty());
     // Find the fewest replicas awake at any time after the target was first reached.
-    let least = keeper.told("status").iter().map(awake).skip_while(|awake| *awake < KEPT as u64).min();
+    let least = keeper.events("status").iter().map(awake).skip_while(|awake| *awake < KEPT as u64).min();
     let least = least.unwrap_or_default();
-    let told = keeper.end()?;
+    let last_status = keeper.stop()?;
     platform.await_idle()?;
-    let standing = platform.standing();
-    let kept = &told["targets"][0];
+    let snapshot = platform.stats();
+    let kept = &last_status["targets"][0];
     eprintln!(
         "kept {KEPT} replicas for {} s, each woken for {seconds} s and reclaimed at {reclaim} s, \
          at least {least} awake: {} environments started, {} reclaimed, {} exited unexpectedly; \
          {} requests, {} throttled, {} errors, {:.1} GB-s billed. The keeper: {kept}",
-        lasts.as_secs(),
-        standing.bill.cold_starts,
-        standing.bill.reclaimed,
-        standing.bill.died,
-        standing.bill.requests,
-        standing.bill.throttled,
-        standing.bill.errors,
-        standing.gb_s,
+        duration.as_secs(),
+        snapshot.bill.cold_starts,
+        snapshot.bill.reclaimed,
+        snapshot.bill.died,
+        snapshot.bill.requests,
+        snapshot.bill.throttled,
+        snapshot.bill.errors,
+        snapshot.gb_s,
     );
-    ensure!(told["held"] == true && kept["wanted"] == KEPT, "{told}");
-    ensure!(kept["handed_on"].as_u64() > Some(0), "{told}");
-    ensure!(standing.bill.reclaimed >= first.len() as u64 && standing.bill.died == 0, "{standing:?}");
+    ensure!(last_status["held"] == true && kept["wanted"] == KEPT, "{last_status}");
+    ensure!(kept["handed_on"].as_u64() > Some(0), "{last_status}");
+    ensure!(snapshot.bill.reclaimed >= first.len() as u64 && snapshot.bill.died == 0, "{snapshot:?}");
     Ok(())
 }
 
@@ -181,51 +184,54 @@ fn a_value_outlives_every_environment_that_ever_held_it() -> Result<()> {
 fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     const FUNCTIONS: usize = 3;
     let cluster = fresh_cluster("mixed");
-    let nodes = ["one", "two"].map(|name| Node::start(&cluster, name, &[]));
-    let nodes: Vec<Node> = nodes.into_iter().collect::<Result<_>>()?;
+    let nodes = ["one", "two"].map(|name| NodeProcess::start(&cluster, name, &[]));
+    let nodes: Vec<NodeProcess> = nodes.into_iter().collect::<Result<_>>()?;
     for node in &nodes {
         node.await_ready()?;
     }
-    let platform = Platform::start(Settings::of(&cluster));
+    let platform = LambdaPlatform::start(LambdaPlatformSettings::for_cluster(&cluster));
     let wake_all = || platform.wake_at_once(FUNCTIONS, 4);
     let woken = wake_all()?;
-    let replicas: BTreeSet<&str> = woken.iter().filter_map(|answer| answer["replica"].as_str()).collect();
+    let replicas: BTreeSet<&str> = woken.iter().filter_map(|response| response["replica"].as_str()).collect();
     ensure!(replicas.len() == FUNCTIONS, "{woken:?}");
 
     // A lingering environment accepts no event, so wait, or the next request would start a new one.
     platform.await_idle()?;
     // Native replicas must see the functions' writes, and vice versa.
-    json_of(&platform.ask(&request("POST", "/v1/data/orset/tags", &json!({"add": ["lambda"]})))?)?;
+    json_of(&platform.request(&request("POST", "/v1/data/orset/tags", &json!({"add": ["lambda"]})))?)?;
     for node in &nodes {
         let operation = request("POST", "/v1/data/orset/tags", &json!({"add": [node.name()]}));
-        json_of(&node.client()?.ask(&operation)?)?;
+        json_of(&node.client()?.request(&operation)?)?;
     }
     let all = json!(["lambda", "one", "two"]);
-    let has_all = |answer: &Answer| Ok(answer.status == 200 && json_of(answer)?["value"] == all);
+    let has_all = |response: &TestResponse| Ok(response.status == 200 && json_of(response)?["value"] == all);
     for node in &nodes {
         await_that("a native replica has all writes", || has_all(&node.client()?.get("/v1/data/orset/tags")?))?;
     }
     // Each request goes to the environment that has been frozen longest, so this loop reaches all
     // of them.
     platform.await_idle()?;
-    let mut asked = BTreeSet::new();
+    let mut responders = BTreeSet::new();
     for _ in 0..FUNCTIONS {
         await_that("a function has all writes", || {
-            let answer = platform.ask(&request("GET", "/v1/data/orset/tags", &Value::Null))?;
-            asked.extend(answer.header("dayfly-replica").map(str::to_owned));
-            has_all(&answer)
+            let response = platform.request(&request("GET", "/v1/data/orset/tags", &Value::Null))?;
+            responders.extend(response.header("dayfly-replica").map(str::to_owned));
+            has_all(&response)
         })?;
         platform.await_idle()?;
     }
-    ensure!(asked.iter().map(String::as_str).collect::<BTreeSet<_>>() == replicas, "{asked:?} of {replicas:?}");
+    ensure!(
+        responders.iter().map(String::as_str).collect::<BTreeSet<_>>() == replicas,
+        "{responders:?} of {replicas:?}"
+    );
 
     await_that("all replicas converge", || {
         let root = json!(settle(&nodes.iter().collect::<Vec<_>>(), TIMEOUT)?);
         let woken = wake_all()?;
         platform.await_idle()?;
-        Ok(woken.iter().all(|answer| answer["complete"] == true && answer["root"] == root))
+        Ok(woken.iter().all(|response| response["complete"] == true && response["root"] == root))
     })?;
-    let standing = platform.standing();
-    ensure!(standing.bill.cold_starts == FUNCTIONS as u64 && standing.bill.errors == 0, "{standing:?}");
+    let snapshot = platform.stats();
+    ensure!(snapshot.bill.cold_starts == FUNCTIONS as u64 && snapshot.bill.errors == 0, "{snapshot:?}");
     Ok(())
 }

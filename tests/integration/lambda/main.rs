@@ -8,44 +8,44 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use dayfly_conformance::http::Request;
+use dayfly_conformance::http::TestRequest;
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{AmqpBroker, AmqpConfig, Attachment, Broker, LinkEvent};
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_test_support::throttle::hand_on_from;
+use dayfly_test_support::throttle::throttle_on;
 use dayfly_tests::control::control;
-use dayfly_tests::function::{Function, Outcome, read_answer, tokio};
-use dayfly_tests::node::{Node, broker_url, fresh_cluster};
+use dayfly_tests::function::{InvocationResult, SimulatedFunction, read_response, tokio};
+use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::{Value, json};
 
 /// Returns the client ports of the cluster's open broker connections.
 fn connections(cluster: &str) -> Result<Vec<String>> {
-    let told = control(&["-q", "list_connections", "peer_port", "client_properties", "--no-table-headers"])?;
-    let ours = told.lines().filter(|line| line.contains(&format!("\"dayfly {cluster}\"")));
+    let output = control(&["-q", "list_connections", "peer_port", "client_properties", "--no-table-headers"])?;
+    let ours = output.lines().filter(|line| line.contains(&format!("\"dayfly {cluster}\"")));
     Ok(ours.filter_map(|line| line.split('\t').next()).map(str::to_owned).collect())
 }
 
 /// Returns the cluster's queues that have a consumer.
-fn consumed(cluster: &str) -> Result<Vec<String>> {
-    let told = control(&["-q", "list_queues", "name", "consumers", "--no-table-headers"])?;
-    let ours = told.lines().filter(|line| line.starts_with(&format!("dayfly.{cluster}.")) && !line.ends_with("\t0"));
+fn consumed_queues(cluster: &str) -> Result<Vec<String>> {
+    let output = control(&["-q", "list_queues", "name", "consumers", "--no-table-headers"])?;
+    let ours = output.lines().filter(|line| line.starts_with(&format!("dayfly.{cluster}.")) && !line.ends_with("\t0"));
     Ok(ours.map(str::to_owned).collect())
 }
 
 /// Waits until `witness` lists `replica` as awake until at least `until`.
-fn await_told_awake(witness: &Node, replica: &str, until: u64) -> Result<()> {
+fn await_announced_awake(witness: &NodeProcess, replica: &str, until: u64) -> Result<()> {
     await_that("the awake period is announced", || {
         let members: Value = serde_json::from_slice(&witness.client()?.get("/v1/members")?.body)?;
         let members = members["members"].as_array().context("no members")?;
         let member = members.iter().find(|member| member["name"] == replica);
-        Ok(member.and_then(|member| member["awake_until"].as_u64()).is_some_and(|told| told >= until))
+        Ok(member.and_then(|member| member["awake_until"].as_u64()).is_some_and(|announced| announced >= until))
     })
 }
 
 /// Wakes the function repeatedly until it has finished bootstrapping, and returns the last wake
 /// response.
-fn fill(function: &Function) -> Result<Value> {
+fn bootstrap(function: &SimulatedFunction) -> Result<Value> {
     let until = Instant::now() + TIMEOUT;
     loop {
         let woken = function.wake(3.0)?;
@@ -58,52 +58,57 @@ fn fill(function: &Function) -> Result<Value> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_function_reads_and_writes_and_says_where_it_is() -> Result<()> {
-    let function = Function::start(&fresh_cluster("lambda"), &[("DAYFLY_ZONE", "z1")])?;
+fn function_reads_writes_and_reports_its_location() -> Result<()> {
+    let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[("DAYFLY_ZONE", "z1")])?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);
     ensure!(function.post("/v1/data/gset/a%2Fb", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
     ensure!(function.get("/v1/data/gset/a%2Fb")?.value()? == json!(["x"]));
-    let answer = function.get("/v1/members")?;
-    let body: Value = serde_json::from_slice(&answer.body)?;
+    let response = function.get("/v1/members")?;
+    let body: Value = serde_json::from_slice(&response.body)?;
     let member = &body["members"][0];
     ensure!(
         (&member["host"], &member["region"], &member["zone"]) == (&json!("lambda"), &json!("eu-north-1"), &json!("z1"))
     );
-    ensure!(Some(member["name"].as_str().context("no name")?) == answer.header("dayfly-replica"), "{body}");
+    ensure!(Some(member["name"].as_str().context("no name")?) == response.header("dayfly-replica"), "{body}");
 
     // Use the event format of an API Gateway REST API.
     let event = json!({"httpMethod": "GET", "path": "/v1/keys", "multiValueQueryStringParameters": {"prefix": ["a/"]}});
-    let Outcome::Answer(answer) = function.invoke(event)? else { anyhow::bail!("expected a response") };
-    let keys: Value = serde_json::from_slice(&read_answer(&answer)?.body)?;
+    let InvocationResult::Success(response) = function.invoke(event)? else { anyhow::bail!("expected a response") };
+    let keys: Value = serde_json::from_slice(&read_response(&response)?.body)?;
     ensure!(keys["keys"] == json!([{"key": "a/b", "type": "gset"}]), "{keys}");
     function.kill()
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_function_waits_for_a_change_and_tells_it_as_an_event() -> Result<()> {
+fn function_serves_long_polls_and_event_streams() -> Result<()> {
     let cluster = fresh_cluster("lambda");
-    let node = Node::start(&cluster, "writer", &[])?;
-    let function = Function::start(&cluster, &[])?;
-    fill(&function)?;
+    let node = NodeProcess::start(&cluster, "writer", &[])?;
+    let function = SimulatedFunction::start(&cluster, &[])?;
+    bootstrap(&function)?;
     let path = "/v1/data/gcounter/n";
-    let ask = |headers: &[(&str, &str)]| {
+    let send_get = |headers: &[(&str, &str)]| {
         let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        function.ask(&Request { method: "GET".to_owned(), path: path.to_owned(), headers, ..Request::default() })
+        function.request(&TestRequest {
+            method: "GET".to_owned(),
+            path: path.to_owned(),
+            headers,
+            ..TestRequest::default()
+        })
     };
     let write = || {
         thread::sleep(Duration::from_secs(1));
         node.client()?.send("POST", path, &[], br#"{"increment":1}"#)
     };
-    let (answer, written) = thread::scope(|threads| {
+    let (response, written) = thread::scope(|threads| {
         let writing = threads.spawn(write);
-        let answer = ask(&[("prefer", "wait=20"), ("if-none-match", "\"absent\"")]);
-        (answer, writing.join().expect("writing does not panic"))
+        let response = send_get(&[("prefer", "wait=20"), ("if-none-match", "\"absent\"")]);
+        (response, writing.join().expect("writing does not panic"))
     });
     ensure!(written?.status == 200);
-    let answer = answer?;
-    ensure!(answer.value()? == json!(1), "{answer:?}");
-    let event = ask(&[("accept", "text/event-stream")])?;
+    let response = response?;
+    ensure!(response.value()? == json!(1), "{response:?}");
+    let event = send_get(&[("accept", "text/event-stream")])?;
     let text = String::from_utf8_lossy(&event.body).into_owned();
     let (_, id) = text.split_once("id: ").with_context(|| format!("no event: {text}"))?;
     ensure!(text.contains("data: {\"key\":\"n\",\"type\":\"gcounter\",\"value\":1}\n\n"), "{text}");
@@ -111,7 +116,7 @@ fn a_function_waits_for_a_change_and_tells_it_as_an_event() -> Result<()> {
     let last = id.lines().next().context("an id")?;
     let (next, written) = thread::scope(|threads| {
         let writing = threads.spawn(write);
-        let next = ask(&[("accept", "text/event-stream"), ("last-event-id", last)]);
+        let next = send_get(&[("accept", "text/event-stream"), ("last-event-id", last)]);
         (next, writing.join().expect("writing does not panic"))
     });
     ensure!(written?.status == 200);
@@ -122,30 +127,30 @@ fn a_function_waits_for_a_change_and_tells_it_as_an_event() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_answer_does_not_wait_for_the_lingering() -> Result<()> {
+fn response_is_sent_before_lingering() -> Result<()> {
     // Linger for longer than any timeout in this test. If the response waited for the linger to
     // finish, the platform would have frozen the process by then.
     let cluster = fresh_cluster("lambda");
-    let witness = Node::start(&cluster, "witness", &[])?;
-    let function = Function::start(&cluster, &[("DAYFLY_LINGER", "100")])?;
-    let answer = function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?;
-    ensure!(answer.value()? == json!(["x"]) && !function.is_frozen());
-    await_told_awake(&witness, answer.header("dayfly-replica").context("no name")?, system_now_ms())?;
+    let witness = NodeProcess::start(&cluster, "witness", &[])?;
+    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", "100")])?;
+    let response = function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?;
+    ensure!(response.value()? == json!(["x"]) && !function.is_frozen());
+    await_announced_awake(&witness, response.header("dayfly-replica").context("no name")?, system_now_ms())?;
     ensure!(!function.is_frozen());
     function.kill()
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_quiet_function_is_frozen_long_before_its_deadline_and_holds_nothing_then() -> Result<()> {
+fn idle_function_freezes_early_without_consumers() -> Result<()> {
     let cluster = fresh_cluster("lambda");
-    let function = Function::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.2")])?;
-    fill(&function)?;
+    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.2")])?;
+    bootstrap(&function)?;
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
     // This wait times out before the invocation's deadline, so it passes only if the function stops
     // lingering early.
     function.await_frozen()?;
-    ensure!(consumed(&cluster)? == Vec::<String>::new());
+    ensure!(consumed_queues(&cluster)? == Vec::<String>::new());
 
     // Both connections, for publishing and for consuming, survive a short freeze and are reused.
     let before = connections(&cluster)?;
@@ -158,8 +163,8 @@ fn a_quiet_function_is_frozen_long_before_its_deadline_and_holds_nothing_then() 
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn lingering_for_no_time_freezes_after_the_answer() -> Result<()> {
-    let function = Function::start(&fresh_cluster("lambda"), &[("LINGER", "0")])?;
+fn zero_linger_freezes_after_the_response() -> Result<()> {
+    let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[("LINGER", "0")])?;
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
     function.await_frozen()?;
     ensure!(function.get("/v1/data/gset/k")?.value()? == json!(["x"]));
@@ -170,14 +175,14 @@ fn lingering_for_no_time_freezes_after_the_answer() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
     let cluster = fresh_cluster("lambda");
-    let first = Function::start(&cluster, &[])?;
-    fill(&first)?;
+    let first = SimulatedFunction::start(&cluster, &[])?;
+    bootstrap(&first)?;
     first.post("/v1/data/pncounter/k", &json!({"increment": 3}))?.value()?;
     first.await_frozen()?;
-    let second = Function::start(&cluster, &[])?;
+    let second = SimulatedFunction::start(&cluster, &[])?;
     // Keep the first function awake while the second bootstraps, as a keeper would.
     let id = first.begin(json!({"wake": {"seconds": 10}}))?;
-    let woken = fill(&second)?;
+    let woken = bootstrap(&second)?;
     ensure!(woken["filled_ms"].is_u64(), "{woken}");
     first.outcome(&id)?;
     ensure!(second.get("/v1/data/pncounter/k")?.value()? == json!(3));
@@ -195,13 +200,13 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_function_that_was_frozen_until_the_broker_gave_it_up_connects_anew() -> Result<()> {
+fn function_reconnects_after_a_long_freeze() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // With a shorter AMQP heartbeat, a busy machine would lose connections even without a freeze.
     let broker = format!("{}?heartbeat=4", broker_url()?);
     // Linger while the test lists the connections, which takes seconds on a busy machine.
-    let function = Function::start(&cluster, &[("DAYFLY_BROKER", &broker), ("DAYFLY_LINGER", "6")])?;
-    fill(&function)?;
+    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_BROKER", &broker), ("DAYFLY_LINGER", "6")])?;
+    bootstrap(&function)?;
     function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()?;
     function.await_frozen()?;
     await_that("the broker closes the connections", || Ok(connections(&cluster)?.is_empty()))?;
@@ -213,14 +218,14 @@ fn a_function_that_was_frozen_until_the_broker_gave_it_up_connects_anew() -> Res
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_wake_is_cut_to_the_deadline_and_said_as_it_is() -> Result<()> {
+fn awake_period_is_capped_at_the_invocation_deadline() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let broker = broker_url()?;
     let variables = [("DAYFLY_BROKER", broker.as_str()), ("DAYFLY_CLUSTER", &cluster)];
     let limit = Duration::from_secs(8);
-    let witness = Node::start(&cluster, "witness", &[])?;
+    let witness = NodeProcess::start(&cluster, "witness", &[])?;
     witness.await_ready()?;
-    let mut function = Function::spawn(&variables, limit)?;
+    let mut function = SimulatedFunction::spawn(&variables, limit)?;
     function.await_initialised()?;
     let before_ms = system_now_ms();
     let woken = function.wake(60.0)?;
@@ -229,7 +234,7 @@ fn a_wake_is_cut_to_the_deadline_and_said_as_it_is() -> Result<()> {
     let deadline_ms = system_now_ms() + limit.as_millis() as u64;
     ensure!((before_ms + 1..deadline_ms).contains(&until), "{woken} of {before_ms} to {deadline_ms}");
     // The function announces the same awake period to its peers.
-    await_told_awake(&witness, woken["replica"].as_str().context("no name")?, until)?;
+    await_announced_awake(&witness, woken["replica"].as_str().context("no name")?, until)?;
     // The function must finish on its own, since the platform would wait until the invocation's
     // deadline.
     function.await_frozen()?;
@@ -237,25 +242,25 @@ fn a_wake_is_cut_to_the_deadline_and_said_as_it_is() -> Result<()> {
     // Allow one second: the function stops slightly early to prepare for the freeze.
     ensure!(frozen_ms + 1_000 > until, "expected to be awake until {until}, but frozen at {frozen_ms}");
 
-    let request = |method: &str, body: &str| Request {
+    let request = |method: &str, body: &str| TestRequest {
         method: method.into(),
         path: "/v1/wake".into(),
         body: body.into(),
-        ..Request::default()
+        ..TestRequest::default()
     };
-    let answer = function.ask(&request("POST", r#"{"seconds":1}"#))?;
-    let body: Value = serde_json::from_slice(&answer.body)?;
-    ensure!(answer.status == 200 && body["replica"] == woken["replica"] && body["complete"] == true, "{body}");
-    ensure!(function.ask(&request("GET", ""))?.status == 405);
-    ensure!(function.ask(&request("POST", r#"{"seconds":0}"#))?.status == 400);
+    let response = function.request(&request("POST", r#"{"seconds":1}"#))?;
+    let body: Value = serde_json::from_slice(&response.body)?;
+    ensure!(response.status == 200 && body["replica"] == woken["replica"] && body["complete"] == true, "{body}");
+    ensure!(function.request(&request("GET", ""))?.status == 405);
+    ensure!(function.request(&request("POST", r#"{"seconds":0}"#))?.status == 400);
     function.kill()
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_unknown_event_is_told_what_is_accepted() -> Result<()> {
-    let function = Function::start(&fresh_cluster("lambda"), &[])?;
-    let Outcome::Error(kind, message) = function.invoke(json!({"hello": 1}))? else {
+fn unknown_event_error_lists_accepted_events() -> Result<()> {
+    let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[])?;
+    let InvocationResult::Error(kind, message) = function.invoke(json!({"hello": 1}))? else {
         anyhow::bail!("expected an error")
     };
     ensure!(kind == "Dayfly.UnknownEvent" && message.contains("[hello]"), "{kind}: {message}");
@@ -274,9 +279,9 @@ fn a_bad_environment_is_reported_before_the_first_event() -> Result<()> {
         (vec![("DAYFLY_BROKER", "amqp://h"), ("DAYFLY_STORE_MIB", "0")], "DAYFLY_STORE_MIB", "from 1 to 1024"),
         (vec![("DAYFLY_BROKER", "amqp://h"), ("DAYFLY_COMPONENT_DIR", "no-such")], "no-such", "replica.sha256"),
     ] {
-        let mut function = Function::spawn(&variables, limit)?;
-        let told = function.init_error()?;
-        ensure!(told.contains(name) && told.contains(bound), "{told}");
+        let mut function = SimulatedFunction::spawn(&variables, limit)?;
+        let output = function.init_error()?;
+        ensure!(output.contains(name) && output.contains(bound), "{output}");
         ensure!(function.exit_code()? == Some(1));
     }
     Ok(())
@@ -284,36 +289,36 @@ fn a_bad_environment_is_reported_before_the_first_event() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn without_a_broker_requests_are_refused_until_there_is_one() -> Result<()> {
+fn requests_fail_until_the_broker_is_reachable() -> Result<()> {
     let held = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-    let away: SocketAddr = held.local_addr()?;
+    let proxy_address: SocketAddr = held.local_addr()?;
     drop(held);
     let url = broker_url()?;
     let (user, host) = url.split_once('@').context("a user in the URL")?;
     let (host, vhost) = host.split_once('/').unwrap_or((host, ""));
     let real = host.to_socket_addrs()?.next().context("an address")?;
-    let broker = format!("{user}@{away}/{vhost}");
-    let function = Function::start(&fresh_cluster("lambda"), &[("DAYFLY_BROKER", &broker)])?;
+    let broker = format!("{user}@{proxy_address}/{vhost}");
+    let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[("DAYFLY_BROKER", &broker)])?;
     for _ in 0..2 {
-        for answer in [function.get("/v1/status")?, function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?] {
-            ensure!(answer.status == 503 && answer.code()? == "no_replica", "{answer:?}");
-            ensure!(answer.header("retry-after") == Some("1"));
-            ensure!(String::from_utf8_lossy(&answer.body).contains("broker cannot be reached"), "{answer:?}");
+        for response in [function.get("/v1/status")?, function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?] {
+            ensure!(response.status == 503 && response.code()? == "no_replica", "{response:?}");
+            ensure!(response.header("retry-after") == Some("1"));
+            ensure!(String::from_utf8_lossy(&response.body).contains("broker cannot be reached"), "{response:?}");
         }
         function.await_frozen()?;
     }
-    let Outcome::Error(kind, _) = function.invoke(json!({"wake": {"seconds": 1}}))? else {
+    let InvocationResult::Error(kind, _) = function.invoke(json!({"wake": {"seconds": 1}}))? else {
         anyhow::bail!("expected an error")
     };
     ensure!(kind == "Dayfly.NoReplica");
-    hand_on_from(TcpListener::bind(away)?, real, u64::MAX);
+    throttle_on(TcpListener::bind(proxy_address)?, real, u64::MAX);
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
     function.kill()
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
+fn frames_from_an_event_source_are_merged() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // Capture all broadcasts, as an event source's queue bound to the exchange would.
     let bodies = tokio().block_on(async {
@@ -323,7 +328,7 @@ fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
         let writer = tokio().spawn_blocking({
             let cluster = cluster.clone();
             move || {
-                let function = Function::start(&cluster, &[])?;
+                let function = SimulatedFunction::start(&cluster, &[])?;
                 function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()?;
                 function.await_frozen()?;
                 function.kill()
@@ -342,8 +347,8 @@ fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
     })?;
     ensure!(!bodies.is_empty());
     // The writer has been killed, so no replica has its write.
-    let function = Function::start(&cluster, &[])?;
-    fill(&function)?;
+    let function = SimulatedFunction::start(&cluster, &[])?;
+    bootstrap(&function)?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);
     let mut messages: Vec<Value> = bodies
         .iter()
@@ -352,8 +357,8 @@ fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
     messages.push(json!({"basicProperties": {}, "redelivered": false, "data": "!"}));
     messages.push(json!({"basicProperties": {}, "redelivered": false, "data": STANDARD.encode("no frame")}));
     let event = json!({"eventSource": "aws:rmq", "rmqMessagesByQueue": {"tap::/": messages}});
-    let Outcome::Answer(answer) = function.invoke(event)? else { anyhow::bail!("expected a response") };
-    ensure!(answer == json!({"received": bodies.len() + 1, "broken": 1}), "{answer}");
+    let InvocationResult::Success(response) = function.invoke(event)? else { anyhow::bail!("expected a response") };
+    ensure!(response == json!({"received": bodies.len() + 1, "broken": 1}), "{response}");
     ensure!(function.get("/v1/data/gset/k")?.value()? == json!(["x"]));
     function.kill()
 }
@@ -363,8 +368,9 @@ fn what_an_event_source_took_from_a_queue_is_taken_in() -> Result<()> {
 fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
     const FUNCTIONS: usize = 10;
     let cluster = fresh_cluster("lambda");
-    let functions: Vec<Function> =
-        (0..FUNCTIONS).map(|_| Function::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.1")])).collect::<Result<_>>()?;
+    let functions: Vec<SimulatedFunction> = (0..FUNCTIONS)
+        .map(|_| SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.1")]))
+        .collect::<Result<_>>()?;
     let (count, rounds) = (FUNCTIONS as u64, 3);
     for round in 0..rounds {
         for (number, function) in functions.iter().enumerate() {
@@ -375,7 +381,7 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
     }
     // Each function is woken separately by a request, and is frozen again afterwards.
     await_that("the functions converge", || {
-        let read = |function: &Function| {
+        let read = |function: &SimulatedFunction| {
             let set = function.get("/v1/data/gset/k")?.value()?;
             let elements = set.as_array().map_or(0, Vec::len) as u64;
             Ok(elements == rounds * count && function.get("/v1/data/pncounter/n")?.value()? == json!(rounds * count))
@@ -383,22 +389,22 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
         let agree = functions.iter().map(read).collect::<Result<Vec<bool>>>()?;
         Ok(agree.into_iter().all(|agrees| agrees))
     })?;
-    functions.into_iter().try_for_each(Function::kill)
+    functions.into_iter().try_for_each(SimulatedFunction::kill)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_environment_that_is_told_to_end_says_farewell_and_leaves_no_inbox() -> Result<()> {
+fn graceful_shutdown_leaves_cluster_and_deletes_inbox() -> Result<()> {
     let cluster = fresh_cluster("shutdown");
-    let other = Function::start(&cluster, &[])?;
-    fill(&other)?;
+    let other = SimulatedFunction::start(&cluster, &[])?;
+    bootstrap(&other)?;
     // Retry, because the half second allowed for shutdown may be too short on a busy machine.
     let mut attempts = 0;
     let name = loop {
-        let function = Function::start(&cluster, &[])?;
-        let name = fill(&function)?["replica"].as_str().context("no name")?.to_owned();
+        let function = SimulatedFunction::start(&cluster, &[])?;
+        let name = bootstrap(&function)?["replica"].as_str().context("no name")?.to_owned();
         function.await_frozen()?;
-        let code = function.end()?;
+        let code = function.shut_down()?;
         let queues = control(&["-q", "list_queues", "name", "--no-table-headers"])?;
         attempts += 1;
         if code == Some(0) && !queues.contains(&name) {

@@ -7,26 +7,26 @@ use std::sync::atomic::AtomicBool;
 
 use anyhow::{Result, ensure};
 use dayfly_tests::soak::run::run;
-use dayfly_tests::soak::settings::Settings;
+use dayfly_tests::soak::settings::SoakSettings;
 
 /// Seed of the fault schedule, chosen to produce a broad mix of faults.
 const SEED: u64 = 6;
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn twelve_replicas_of_three_hosts_come_to_agree_on_what_the_oracle_knows() -> Result<()> {
-    let settings = Settings::short(SEED);
+fn replicas_on_three_hosts_converge_to_the_oracle() -> Result<()> {
+    let settings = SoakSettings::short(SEED);
     let report = run(&settings, &AtomicBool::new(false), &mut |_| {})?;
     eprintln!("{report}");
     ensure!(report.findings.is_empty(), "{:#?}", report.findings);
     ensure!(report.checkpoints == 1, "{} checkpoints", report.checkpoints);
     ensure!(report.replicas >= 12, "{} replicas agreed", report.replicas);
     ensure!(report.is_one_component() && report.components.len() == 3, "{:?}", report.components);
-    let tellers: usize = report.components.values().flat_map(|hashes| hashes.values()).sum();
-    ensure!(tellers == 12, "{:?}", report.components);
+    let reporting_replicas: usize = report.components.values().flat_map(|hashes| hashes.values()).sum();
+    ensure!(reporting_replicas == 12, "{:?}", report.components);
 
     // Check that the run did enough work for the assertions above to be meaningful.
-    ensure!(report.ended("confirmed") >= 200, "{:?}", report.writes_by_host);
+    ensure!(report.writes_with_outcome("confirmed") >= 200, "{:?}", report.writes_by_host);
     let bought: u64 = report.purchases.values().filter_map(|ended| ended.get("confirmed")).sum();
     ensure!(bought > 0, "{:?}", report.purchases);
     for what in ["triggers that wrote", "triggers that called", "calls that the server failed", "views compared"] {
@@ -35,9 +35,13 @@ fn twelve_replicas_of_three_hosts_come_to_agree_on_what_the_oracle_knows() -> Re
     for situation in ["TTL extensions", "retries racing the first attempt", "cases compared at a checkpoint"] {
         ensure!(report.situations.of(situation) > 0, "no {situation}: {:?}", report.situations);
     }
-    for (whom, kinds) in [("replicas", 4), ("broker", 1)] {
-        let told = report.faults.get(whom).map_or(0, BTreeMap::len);
-        ensure!(told >= kinds, "only {told} kinds of faults were injected into the {whom}: {:?}", report.faults);
+    for (target, kinds) in [("replicas", 4), ("broker", 1)] {
+        let injected = report.faults.get(target).map_or(0, BTreeMap::len);
+        ensure!(
+            injected >= kinds,
+            "only {injected} kinds of faults were injected into the {target}: {:?}",
+            report.faults
+        );
     }
     for host in ["native", "lambda", "spin"] {
         ensure!(report.writes_by_host[host]["confirmed"] > 20, "{:?}", report.writes_by_host);

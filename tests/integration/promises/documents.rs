@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use wit_parser::{Resolve, SourceMap, TypeDefKind};
 
-use crate::markdown::{Block, blocks, code, only_table, pieces, section, sentences, titles};
+use crate::markdown::{MarkdownBlock, blocks, code, only_table, pieces, section, sentences, titles};
 
 /// Header row of the table in `docs/reference/guarantees.md` that lists which events a write
 /// survives.
@@ -37,28 +37,28 @@ pub struct Chapter {
     /// The heading of this group in the generated report.
     pub title: &'static str,
     /// The ids of the guarantees, in document order.
-    pub promises: Vec<String>,
+    pub guarantees: Vec<String>,
 }
 
 /// Extracts the guarantees from `docs/reference/guarantees.md`.
 pub fn guarantees(document: &str) -> Result<Vec<Chapter>> {
     let survives = blocks(section(document, Some(SURVIVES_TITLE))?)?;
-    let mut promises = Vec::new();
+    let mut guarantees = Vec::new();
     for row in only_table(&survives, &SURVIVES_HEAD)? {
-        promises.push(format!("survives: {}", identified(&row[0])?.0));
+        guarantees.push(format!("survives: {}", split_id(&row[0])?.0));
     }
     for sentence in statements(&survives) {
-        promises.push(format!("says: {}", identified(&sentence)?.0));
+        guarantees.push(format!("says: {}", split_id(&sentence)?.0));
     }
-    promises.dedup();
+    guarantees.dedup();
     let types = blocks(section(document, Some("Types"))?)?;
     let mut concurrent = Vec::new();
     for row in only_table(&types, &["type", "operations", "concurrent writes"])? {
         concurrent.extend(code(&row[0])?.iter().map(|name| format!("concurrent: {name}")));
     }
     let chapters = vec![
-        Chapter { title: "docs/reference/guarantees.md, what a write survives", promises },
-        Chapter { title: "docs/reference/guarantees.md, concurrent writes by type", promises: concurrent },
+        Chapter { title: "docs/reference/guarantees.md, what a write survives", guarantees },
+        Chapter { title: "docs/reference/guarantees.md, concurrent writes by type", guarantees: concurrent },
     ];
     checked(chapters)
 }
@@ -88,25 +88,25 @@ pub fn http_api(document: &str) -> Result<Vec<Chapter>> {
         .into_iter()
         .flat_map(|part| statements(part))
     {
-        let (place, sentence) = identified(&sentence)?;
+        let (place, sentence) = split_id(&sentence)?;
         if !cells.iter().any(|(name, _)| name == place) {
             says.push(format!("says: {place}"));
         }
-        bounds.extend(numbers(&sentence, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
+        bounds.extend(limits(&sentence, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
     }
     says.dedup();
     for (place, text) in &cells {
-        bounds.extend(numbers(text, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
+        bounds.extend(limits(text, is_status)?.iter().map(|number| format!("bound: {place}: {number}")));
     }
     let headers = header_rows.iter().map(|row| Ok(format!("header: {}", header_name(&first_code(&row[0])?))));
     let errors = codes.iter().map(|(status, code)| format!("error: {status} {code}")).collect();
     let chapters = vec![
-        Chapter { title: "docs/reference/http-api.md, operations of each type", promises: operations(&types)? },
-        Chapter { title: "docs/reference/http-api.md, requests", promises: request_promises(&request_rows)? },
-        Chapter { title: "docs/reference/http-api.md, headers", promises: headers.collect::<Result<_>>()? },
-        Chapter { title: "docs/reference/http-api.md, errors", promises: errors },
-        Chapter { title: "docs/reference/http-api.md, bounds", promises: bounds },
-        Chapter { title: "docs/reference/http-api.md, sentence by sentence", promises: says },
+        Chapter { title: "docs/reference/http-api.md, operations of each type", guarantees: operations(&types)? },
+        Chapter { title: "docs/reference/http-api.md, requests", guarantees: request_guarantees(&request_rows)? },
+        Chapter { title: "docs/reference/http-api.md, headers", guarantees: headers.collect::<Result<_>>()? },
+        Chapter { title: "docs/reference/http-api.md, errors", guarantees: errors },
+        Chapter { title: "docs/reference/http-api.md, bounds", guarantees: bounds },
+        Chapter { title: "docs/reference/http-api.md, sentence by sentence", guarantees: says },
     ];
     checked(chapters)
 }
@@ -126,10 +126,10 @@ pub fn wit(files: &[(String, String)]) -> Result<Vec<Chapter>> {
     }
     let parsed = sources.parse().map_err(|(_, error)| anyhow!("{error:#}"))?;
     resolve.push_group(parsed)?;
-    let mut promises = Vec::new();
+    let mut guarantees = Vec::new();
     for (_, interface) in &resolve.interfaces {
         let name = interface.name.as_deref().context("an interface without name")?;
-        promises.extend(interface.functions.keys().map(|function| format!("wit: {name}.{function}")));
+        guarantees.extend(interface.functions.keys().map(|function| format!("wit: {name}.{function}")));
         for (name, id) in &interface.types {
             let parts: Vec<&str> = match &resolve.types[*id].kind {
                 TypeDefKind::Record(record) => record.fields.iter().map(|field| field.name.as_str()).collect(),
@@ -138,32 +138,32 @@ pub fn wit(files: &[(String, String)]) -> Result<Vec<Chapter>> {
                 TypeDefKind::Type(_) => Vec::new(),
                 other => bail!("wit/ has a {} now, {name}: define which guarantees it makes", other.as_str()),
             };
-            promises.extend(parts.iter().map(|part| format!("wit: {name}.{part}")));
+            guarantees.extend(parts.iter().map(|part| format!("wit: {name}.{part}")));
         }
     }
-    ensure!(!promises.is_empty(), "wit/ has nothing in it");
-    checked(vec![Chapter { title: "wit/*.wit, functions, fields and cases", promises }])
+    ensure!(!guarantees.is_empty(), "wit/ has nothing in it");
+    checked(vec![Chapter { title: "wit/*.wit, functions, fields and cases", guarantees }])
 }
 
 /// Returns `chapters` after checking that none is empty and that all ids are unique.
 fn checked(chapters: Vec<Chapter>) -> Result<Vec<Chapter>> {
     let mut seen = BTreeSet::new();
     for chapter in &chapters {
-        ensure!(!chapter.promises.is_empty(), "no guarantee in {}", chapter.title);
-        for id in &chapter.promises {
+        ensure!(!chapter.guarantees.is_empty(), "no guarantee in {}", chapter.title);
+        for id in &chapter.guarantees {
             ensure!(seen.insert(id), "two guarantees have the id {id:?}");
         }
     }
     Ok(chapters)
 }
 
-fn statements(blocks: &[Block]) -> Vec<String> {
-    let texts = blocks.iter().filter_map(|block| if let Block::Text(text) = block { Some(text) } else { None });
+fn statements(blocks: &[MarkdownBlock]) -> Vec<String> {
+    let texts = blocks.iter().filter_map(|block| if let MarkdownBlock::Text(text) = block { Some(text) } else { None });
     texts.flat_map(|text| sentences(text)).collect()
 }
 
 /// Splits a sentence or cell into its id and the remaining text.
-fn identified(text: &str) -> Result<(&str, String)> {
+fn split_id(text: &str) -> Result<(&str, String)> {
     let parts = text.split_once("<!--").and_then(|(before, rest)| Some((before, rest.split_once("-->")?)));
     let (before, (id, after)) = parts.with_context(|| format!("add an <!--id--> before the end of {text:?}"))?;
     ensure!(!after.contains("<!--"), "more than one id in {text:?}");
@@ -184,53 +184,53 @@ fn operation_name(text: &str) -> Option<&str> {
     rest.starts_with(':').then_some(name)
 }
 
-fn operations(blocks: &[Block]) -> Result<Vec<String>> {
-    let mut promises = Vec::new();
+fn operations(blocks: &[MarkdownBlock]) -> Result<Vec<String>> {
+    let mut guarantees = Vec::new();
     for row in only_table(blocks, &["type", "operations", "value", "meaning"])? {
         for name in code(&row[0])? {
             for operation in code(&row[1])? {
                 let operation = operation_name(&operation).with_context(|| format!("no operation: {operation}"))?;
-                promises.push(format!("operation: {name} {operation}"));
+                guarantees.push(format!("operation: {name} {operation}"));
             }
         }
     }
-    Ok(promises)
+    Ok(guarantees)
 }
 
 /// Returns guarantee ids for each route, its query parameters, its extra operations, and the
 /// headers that its response column mentions.
-fn request_promises(rows: &[Vec<String>]) -> Result<Vec<String>> {
-    let mut promises = Vec::new();
+fn request_guarantees(rows: &[Vec<String>]) -> Result<Vec<String>> {
+    let mut guarantees = Vec::new();
     for row in rows {
         let request = first_code(&row[0])?;
         let (method, target) = request.split_once(' ').with_context(|| format!("no request: {request}"))?;
         ensure!(method.bytes().all(|byte| byte.is_ascii_uppercase()) && target.starts_with("/v1/"), "{request}?");
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let request = format!("request: {method} {path}");
-        promises.push(request.clone());
+        guarantees.push(request.clone());
         for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
             let name = parameter.strip_suffix('=').with_context(|| format!("no parameter: {parameter}"))?;
-            promises.push(format!("{request}?{name}"));
+            guarantees.push(format!("{request}?{name}"));
         }
         for operation in code(&row[0])?.iter().skip(1).filter_map(|code| operation_name(code)) {
-            promises.push(format!("{request} with {operation}"));
+            guarantees.push(format!("{request} with {operation}"));
         }
         let is_header = |text: &String| {
             text.split_once(": ").is_some_and(|(name, _)| name.bytes().all(|byte| byte.is_ascii_lowercase()))
         };
-        promises.extend(
+        guarantees.extend(
             code(&row[1])?
                 .iter()
                 .filter(|code| is_header(code))
                 .map(|code| format!("{request} with {}", header_name(code))),
         );
     }
-    Ok(promises)
+    Ok(guarantees)
 }
 
 /// Parses the error table into (status, code) pairs. Inline code in parentheses is explanatory and
 /// is skipped.
-fn error_codes(blocks: &[Block]) -> Result<Vec<(String, String)>> {
+fn error_codes(blocks: &[MarkdownBlock]) -> Result<Vec<(String, String)>> {
     let mut codes = Vec::new();
     for row in only_table(blocks, &ERRORS_HEAD)? {
         ensure!(row[0].len() == 3 && row[0].bytes().all(|byte| byte.is_ascii_digit()), "{:?} is not a status", row[0]);
@@ -245,7 +245,7 @@ fn error_codes(blocks: &[Block]) -> Result<Vec<(String, String)>> {
 
 /// Extracts the numeric limits and ranges in `text`, with their units. Skips status codes, years
 /// and RFC numbers.
-fn numbers(text: &str, is_status: impl Fn(&str) -> bool) -> Result<Vec<String>> {
+fn limits(text: &str, is_status: impl Fn(&str) -> bool) -> Result<Vec<String>> {
     // Replace inline code with a placeholder that is neither a word nor a number.
     let plain = pieces(text)?.into_iter().map(|(is_code, _, part)| if is_code { "`".to_owned() } else { part });
     let plain: String = plain.collect();
@@ -302,18 +302,18 @@ mod tests {
     use super::*;
 
     fn found(text: &str) -> Vec<String> {
-        numbers(text, |text| text == "404").expect("the input is valid")
+        limits(text, |text| text == "404").expect("the input is valid")
     }
 
     #[test]
-    fn bounds_are_found_with_what_they_count() {
+    fn limits_are_extracted_with_their_units() {
         assert_eq!(found("a name of 1 to 1,024 bytes once decoded"), ["1 to 1,024 bytes"]);
         assert_eq!(found("leaves −2^63 … 2^63 − 1 (a `gcounter`: 0 … 2^64 − 1)"), ["−2^63 … 2^63 − 1", "0 … 2^64 − 1"]);
         assert_eq!(found("from 0 to 2^64 − 1; 0 is accepted"), ["0 to 2^64 − 1", "0"]);
         assert_eq!(found("`limit` 1 to 1,000, 100 if absent"), ["1 to 1,000", "100 if absent"]);
         assert_eq!(found("else 404 `no_such_key` (RFC 7240), since 1970, UTF-8, `12 bytes`"), [""; 0]);
         assert_eq!(found("(10,000 writes or 4 MiB unsettled)"), ["10,000 writes", "4 MiB"]);
-        assert!(numbers("1 to many", |_| false).is_err());
+        assert!(limits("1 to many", |_| false).is_err());
     }
 
     const HTTP: &str = "# The API\n\nJSON only<!--json-->.\n\n## Keys and types\n\n\
@@ -328,9 +328,9 @@ mod tests {
         ## Host routes\n\nThis needs no id.\n";
 
     #[test]
-    fn an_api_is_read() {
+    fn api_page_is_parsed() {
         let chapters = http_api(HTTP).expect("the input is valid");
-        let all: Vec<_> = chapters.iter().flat_map(|chapter| &chapter.promises).map(String::as_str).collect();
+        let all: Vec<_> = chapters.iter().flat_map(|chapter| &chapter.guarantees).map(String::as_str).collect();
         let expected = [
             "operation: gset add",
             "operation: orset add",
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn an_api_that_is_not_understood_is_an_error() {
+    fn malformed_api_page_is_an_error() {
         let changed = |from: &str, to: &str| {
             assert!(HTTP.contains(from), "{from}");
             http_api(&HTTP.replace(from, to))
@@ -372,13 +372,13 @@ mod tests {
     }
 
     #[test]
-    fn a_guarantee_is_called_what_the_page_calls_it() {
+    fn guarantee_ids_come_from_the_page() {
         let document = "# D\n\n## What a write survives\n\nIt lasts for long<!--lasts-->.\n\n\
             | event | outcome for an acknowledged write |\n|---|---|\n| `kill` comes<!--kill--> | survives |\n\n\
             ## Types\n\n| type | operations | concurrent writes |\n|---|---|---|\n| `a`, `b` | x | y |\n";
         let chapters = guarantees(document).expect("the input is valid");
-        assert_eq!(chapters[0].promises, ["survives: kill", "says: lasts"]);
-        assert_eq!(chapters[1].promises, ["concurrent: a", "concurrent: b"]);
+        assert_eq!(chapters[0].guarantees, ["survives: kill", "says: lasts"]);
+        assert_eq!(chapters[1].guarantees, ["concurrent: a", "concurrent: b"]);
         assert!(guarantees(&document.replace("| event |", "| cause |")).is_err());
     }
 
@@ -387,7 +387,7 @@ mod tests {
         let text = "package a:b;\ninterface c { record r { x: u8 }\nenum e { f }\nvariant v { g(u8) }\ntype t = u8;\n\
             h: func(); }";
         let chapters = wit(&[("a.wit".to_owned(), text.to_owned())]).expect("the input is valid");
-        assert_eq!(chapters[0].promises, ["wit: c.h", "wit: r.x", "wit: e.f", "wit: v.g"]);
+        assert_eq!(chapters[0].guarantees, ["wit: c.h", "wit: r.x", "wit: e.f", "wit: v.g"]);
         let resource = text.replace("type t = u8;", "resource t;");
         assert!(wit(&[("a.wit".to_owned(), resource)]).is_err(), "something that is not understood");
         assert!(wit(&[("a.wit".to_owned(), "interface {".to_owned())]).is_err());

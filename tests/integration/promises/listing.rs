@@ -10,13 +10,13 @@ use crate::proofs::{Proof, Proofs};
 
 /// Returns the ids of the guarantees that have no proof.
 pub fn unproven<'a>(chapters: &'a [Chapter], proofs: &Proofs) -> Vec<&'a str> {
-    let all = chapters.iter().flat_map(|chapter| &chapter.promises);
+    let all = chapters.iter().flat_map(|chapter| &chapter.guarantees);
     all.filter(|id| !proofs.contains_key(*id)).map(String::as_str).collect()
 }
 
 /// Returns the ids that have a proof but appear in no document.
-pub fn unpromised<'a>(chapters: &[Chapter], proofs: &'a Proofs) -> Vec<&'a str> {
-    let all: BTreeSet<&String> = chapters.iter().flat_map(|chapter| &chapter.promises).collect();
+pub fn undocumented<'a>(chapters: &[Chapter], proofs: &'a Proofs) -> Vec<&'a str> {
+    let all: BTreeSet<&String> = chapters.iter().flat_map(|chapter| &chapter.guarantees).collect();
     proofs.keys().filter(|id| !all.contains(id)).map(String::as_str).collect()
 }
 
@@ -29,7 +29,7 @@ pub fn render(chapters: &[Chapter], proofs: &Proofs) -> Result<String> {
     let mut out = "# Guarantees and their tests\n".to_owned();
     for chapter in chapters {
         write!(out, "\n## {}\n\n| guarantee | proven by |\n|---|---|\n", chapter.title)?;
-        for id in &chapter.promises {
+        for id in &chapter.guarantees {
             let names: Vec<String> = proofs.get(id).into_iter().flatten().map(name).collect();
             writeln!(out, "| `{id}` | {} |", names.join(", "))?;
         }
@@ -48,14 +48,14 @@ mod tests {
     }
 
     fn chapters(ids: &[&str]) -> Vec<Chapter> {
-        vec![Chapter { title: "the chapter", promises: ids.iter().map(|id| (*id).to_owned()).collect() }]
+        vec![Chapter { title: "the chapter", guarantees: ids.iter().map(|id| (*id).to_owned()).collect() }]
     }
 
     #[test]
-    fn what_has_no_proof_and_what_is_no_promise_are_found() {
+    fn unproven_and_undocumented_guarantees_are_found() {
         assert_eq!(unproven(&chapters(&["survives: kill", "survives: a flood"]), &proofs()), ["survives: a flood"]);
-        assert!(unpromised(&chapters(&["survives: kill"]), &proofs()).is_empty());
-        assert_eq!(unpromised(&chapters(&["survives: a flood"]), &proofs()), ["survives: kill"]);
+        assert!(undocumented(&chapters(&["survives: kill"]), &proofs()).is_empty());
+        assert_eq!(undocumented(&chapters(&["survives: a flood"]), &proofs()), ["survives: kill"]);
     }
 
     #[test]

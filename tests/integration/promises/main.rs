@@ -47,7 +47,7 @@ fn chapters() -> Result<Vec<Chapter>> {
 }
 
 #[test]
-fn every_promise_is_proven() -> Result<()> {
+fn every_guarantee_is_proven() -> Result<()> {
     let (chapters, proofs) = (chapters()?, proofs::read(&root())?);
     let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("guarantees.md");
     fs::write(&path, listing::render(&chapters, &proofs)?).with_context(|| path.display().to_string())?;
@@ -61,23 +61,23 @@ fn every_promise_is_proven() -> Result<()> {
 }
 
 #[test]
-fn what_is_proven_is_promised() -> Result<()> {
+fn every_proven_guarantee_is_documented() -> Result<()> {
     let (chapters, proofs) = (chapters()?, proofs::read(&root())?);
-    let unpromised = listing::unpromised(&chapters, &proofs);
+    let undocumented = listing::undocumented(&chapters, &proofs);
     ensure!(
-        unpromised.is_empty(),
+        undocumented.is_empty(),
         "a scenario or tests/promises.toml names guarantees that no document states:\n  {}",
-        unpromised.join("\n  ")
+        undocumented.join("\n  ")
     );
     Ok(())
 }
 
 /// The error codes that the conformance scenarios accept must match the documented ones.
 #[test]
-fn codes_of_errors_are_those_of_the_document() -> Result<()> {
+fn error_codes_match_the_documentation() -> Result<()> {
     let known = CODES.iter().flat_map(|(status, codes)| codes.iter().map(move |code| (status.to_string(), *code)));
     let known: Vec<(String, String)> = known.map(|(status, code)| (status, code.to_owned())).collect();
-    let promised = documents::codes(&document(HTTP_API)?)?;
-    ensure!(known == promised, "the scenarios accept the error codes {known:?}, but {HTTP_API} lists {promised:?}");
+    let documented = documents::codes(&document(HTTP_API)?)?;
+    ensure!(known == documented, "the scenarios accept the error codes {known:?}, but {HTTP_API} lists {documented:?}");
     Ok(())
 }

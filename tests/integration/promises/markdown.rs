@@ -5,7 +5,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 /// A top-level element of a section.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Block {
+pub enum MarkdownBlock {
     /// A paragraph or list item, joined into one line.
     Text(String),
     /// The rows of a table, starting with the header row.
@@ -36,7 +36,7 @@ pub fn titles(document: &str) -> Vec<&str> {
 
 /// Parses a section into blocks. Subheadings and fenced examples state no guarantee and are
 /// skipped.
-pub fn blocks(section: &str) -> Result<Vec<Block>> {
+pub fn blocks(section: &str) -> Result<Vec<MarkdownBlock>> {
     let mut blocks = Vec::new();
     let mut is_open = false;
     let mut in_example = false;
@@ -54,35 +54,38 @@ pub fn blocks(section: &str) -> Result<Vec<Block>> {
         } else if line.starts_with('|') {
             let row = cells(line)?;
             match blocks.last_mut() {
-                Some(Block::Table(rows)) if is_open => rows.push(row),
-                _ => blocks.push(Block::Table(vec![row])),
+                Some(MarkdownBlock::Table(rows)) if is_open => rows.push(row),
+                _ => blocks.push(MarkdownBlock::Table(vec![row])),
             }
             is_open = true;
         } else if let Some(item) = line.strip_prefix("- ") {
-            blocks.push(Block::Text(item.trim().to_owned()));
+            blocks.push(MarkdownBlock::Text(item.trim().to_owned()));
             is_open = true;
         } else {
             match blocks.last_mut() {
-                Some(Block::Text(text)) if is_open => *text = format!("{text} {}", line.trim()),
-                Some(Block::Table(_)) if is_open => bail!("a table does not end before {line:?}"),
-                _ => blocks.push(Block::Text(line.trim().to_owned())),
+                Some(MarkdownBlock::Text(text)) if is_open => *text = format!("{text} {}", line.trim()),
+                Some(MarkdownBlock::Table(_)) if is_open => bail!("a table does not end before {line:?}"),
+                _ => blocks.push(MarkdownBlock::Text(line.trim().to_owned())),
             }
             is_open = true;
         }
     }
     ensure!(!in_example, "a code block is not closed");
-    blocks.into_iter().map(|block| if let Block::Table(rows) = block { table(rows) } else { Ok(block) }).collect()
+    blocks
+        .into_iter()
+        .map(|block| if let MarkdownBlock::Table(rows) = block { table(rows) } else { Ok(block) })
+        .collect()
 }
 
 /// Validates a table and removes the separator row below its header.
-fn table(mut rows: Vec<Vec<String>>) -> Result<Block> {
+fn table(mut rows: Vec<Vec<String>>) -> Result<MarkdownBlock> {
     let head = rows.first().context("an empty table")?.clone();
     ensure!(rows.len() > 2 && rows[1].iter().all(|cell| cell == "---"), "no table with a head: {head:?}");
     rows.remove(1);
     for row in &rows {
         ensure!(row.len() == head.len(), "{} cells in a row of a table of {}: {row:?}", row.len(), head.len());
     }
-    Ok(Block::Table(rows))
+    Ok(MarkdownBlock::Table(rows))
 }
 
 /// Splits a table row into cells, ignoring `|` in inline code.
@@ -106,8 +109,9 @@ pub fn cells(line: &str) -> Result<Vec<String>> {
 
 /// Returns the body rows of the only table in `blocks`, after checking that its header equals
 /// `head`.
-pub fn only_table(blocks: &[Block], head: &[&str]) -> Result<Vec<Vec<String>>> {
-    let mut tables = blocks.iter().filter_map(|block| if let Block::Table(rows) = block { Some(rows) } else { None });
+pub fn only_table(blocks: &[MarkdownBlock], head: &[&str]) -> Result<Vec<Vec<String>>> {
+    let mut tables =
+        blocks.iter().filter_map(|block| if let MarkdownBlock::Table(rows) = block { Some(rows) } else { None });
     let rows = tables.next().context("no table")?;
     ensure!(tables.next().is_none(), "a second table");
     ensure!(rows[0] == head, "a table of {:?} in place of {head:?}", rows[0]);
@@ -174,14 +178,14 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_a_section() {
+    fn section_is_split_into_blocks() {
         let text = "one\ntwo\n\n- item\n  goes on\n- next\n\n| a | `|` |\n|---|---|\n| 1 | 2 |\n";
         let row = |first: &str, second: &str| vec![first.to_owned(), second.to_owned()];
         let expected = [
-            Block::Text("one two".to_owned()),
-            Block::Text("item goes on".to_owned()),
-            Block::Text("next".to_owned()),
-            Block::Table(vec![row("a", "`|`"), row("1", "2")]),
+            MarkdownBlock::Text("one two".to_owned()),
+            MarkdownBlock::Text("item goes on".to_owned()),
+            MarkdownBlock::Text("next".to_owned()),
+            MarkdownBlock::Table(vec![row("a", "`|`"), row("1", "2")]),
         ];
         assert_eq!(blocks(text).expect("the input is valid"), expected);
     }
@@ -189,11 +193,14 @@ mod tests {
     #[test]
     fn subheadings_and_examples_are_skipped() {
         let text = "one\n### Heading\ntwo\n```\n| code\n```\nthree\n";
-        assert_eq!(blocks(text).expect("valid"), ["one", "two", "three"].map(|text| Block::Text(text.to_owned())));
+        assert_eq!(
+            blocks(text).expect("valid"),
+            ["one", "two", "three"].map(|text| MarkdownBlock::Text(text.to_owned()))
+        );
     }
 
     #[test]
-    fn what_is_not_understood_is_an_error() {
+    fn unsupported_syntax_is_an_error() {
         for text in [
             "# heading",
             "```\ncode",

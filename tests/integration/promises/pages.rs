@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 /// Directories to skip, because they hold no source files of the project.
-const FOREIGN: [&str; 3] = ["target", ".git", "node_modules"];
+const SKIPPED_DIRECTORIES: [&str; 3] = ["target", ".git", "node_modules"];
 /// Suffixes that identify an inline code span as a path.
-const ENDINGS: [&str; 6] = [".rs", ".toml", ".md", ".wit", ".py", "/"];
+const PATH_SUFFIXES: [&str; 6] = [".rs", ".toml", ".md", ".wit", ".py", "/"];
 /// Prefixes of paths that are generated or lie outside the repository, and are not checked.
-const MADE: [&str; 5] = ["target/", "~/", "/", "$", ".spin/"];
+const UNCHECKED_PREFIXES: [&str; 5] = ["target/", "~/", "/", "$", ".spin/"];
 
 /// Returns a description of each broken link or missing path in the pages under `root`.
 pub fn missing(root: &Path) -> Result<Vec<String>> {
@@ -19,15 +19,15 @@ pub fn missing(root: &Path) -> Result<Vec<String>> {
     collect(root, Path::new(""), &mut files)?;
     for page in files.iter().filter(|file| file.ends_with(".md")) {
         let text = fs::read_to_string(root.join(page)).with_context(|| page.clone())?;
-        let folder = Path::new(page).parent().unwrap_or(Path::new(""));
+        let directory = Path::new(page).parent().unwrap_or(Path::new(""));
         for target in links(&text).filter(|target| !target.contains("://")) {
             let (path, anchor) = target.split_once('#').unwrap_or((target, ""));
-            let path = if path.is_empty() { root.join(page) } else { root.join(folder).join(path) };
+            let path = if path.is_empty() { root.join(page) } else { root.join(directory).join(path) };
             if !path.exists() || !has_heading(&path, anchor)? {
                 missing.push(format!("{page}: the link {target}"));
             }
         }
-        missing.extend(paths(&text).filter(|path| !is_there(&files, path)).map(|path| format!("{page}: {path}")));
+        missing.extend(paths(&text).filter(|path| !path_exists(&files, path)).map(|path| format!("{page}: {path}")));
     }
     ensure!(!files.is_empty(), "there is no page in {}", root.display());
     Ok(missing)
@@ -42,7 +42,7 @@ fn collect(root: &Path, below: &Path, files: &mut BTreeSet<String>) -> Result<()
         let name = path.to_str().context("a path is not UTF-8")?.to_owned();
         if !entry.file_type()?.is_dir() {
             files.insert(name);
-        } else if !FOREIGN.iter().any(|foreign| entry.file_name() == *foreign) {
+        } else if !SKIPPED_DIRECTORIES.iter().any(|skipped| entry.file_name() == *skipped) {
             files.insert(format!("{name}/"));
             collect(root, &path, files)?;
         }
@@ -60,14 +60,14 @@ fn paths(text: &str) -> impl Iterator<Item = &str> {
     let prose = text.split("```").step_by(2);
     let spans = prose.flat_map(|prose| prose.split('`').skip(1).step_by(2));
     spans.filter(|span| {
-        let is_path = span.contains('/') && ENDINGS.iter().any(|ending| span.ends_with(ending));
-        let is_made = MADE.iter().any(|made| span.starts_with(made));
-        is_path && !is_made && !span.contains([' ', '*', '{', '<', ':', '…']) && !span.contains("://")
+        let is_path = span.contains('/') && PATH_SUFFIXES.iter().any(|ending| span.ends_with(ending));
+        let is_unchecked = UNCHECKED_PREFIXES.iter().any(|prefix| span.starts_with(prefix));
+        is_path && !is_unchecked && !span.contains([' ', '*', '{', '<', ':', '…']) && !span.contains("://")
     })
 }
 
 /// Returns whether `path` exists. A suffix of a path also matches, since pages abbreviate paths.
-fn is_there(files: &BTreeSet<String>, path: &str) -> bool {
+fn path_exists(files: &BTreeSet<String>, path: &str) -> bool {
     let path = path.trim_start_matches("../");
     files.contains(path) || files.iter().any(|file| file.strip_suffix(path).is_some_and(|before| before.ends_with('/')))
 }
@@ -86,21 +86,21 @@ fn has_heading(page: &Path, anchor: &str) -> Result<bool> {
 }
 
 #[test]
-fn all_that_pages_name_is_there() -> Result<()> {
+fn links_and_paths_in_pages_exist() -> Result<()> {
     let missing = missing(&crate::root())?;
     ensure!(missing.is_empty(), "broken references:\n  {}", missing.join("\n  "));
     Ok(())
 }
 
 #[test]
-fn what_is_not_there_is_found() -> Result<()> {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pages");
-    fs::create_dir_all(folder.join("docs"))?;
+fn broken_links_and_paths_are_reported() -> Result<()> {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("pages");
+    fs::create_dir_all(directory.join("docs"))?;
     let page =
         "# A page\n[here](docs/b.md#two-words) [gone](docs/c.md) [gone](docs/b.md#three)\n`docs/b.md` `src/gone.rs`\n";
-    fs::write(folder.join("a.md"), page)?;
-    fs::write(folder.join("docs/b.md"), "## Two words\n[up](../a.md)\n")?;
+    fs::write(directory.join("a.md"), page)?;
+    fs::write(directory.join("docs/b.md"), "## Two words\n[up](../a.md)\n")?;
     let expected = ["a.md: the link docs/c.md", "a.md: the link docs/b.md#three", "a.md: src/gone.rs"];
-    ensure!(missing(&folder)? == expected, "{:?}", missing(&folder)?);
+    ensure!(missing(&directory)? == expected, "{:?}", missing(&directory)?);
     Ok(())
 }

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::scenario::read_folder;
+use dayfly_conformance::scenario::read_directory;
 use serde::Deserialize;
 
 /// A scenario or test that covers a guarantee.
@@ -26,7 +26,7 @@ pub type Proofs = BTreeMap<String, Vec<Proof>>;
 /// The contents of `tests/promises.toml`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct PromisesFile {
+struct GuaranteesFile {
     proven: Vec<Proven>,
 }
 
@@ -40,7 +40,7 @@ struct Proven {
 /// Reads all proofs in the workspace at `root`. Scenarios come before tests, each in file order.
 pub fn read(root: &Path) -> Result<Proofs> {
     let mut proofs = Proofs::new();
-    for scenario in read_folder(&root.join("crates/conformance/scenarios"))? {
+    for scenario in read_directory(&root.join("crates/conformance/scenarios"))? {
         ensure!(!scenario.proves.is_empty(), "the scenario {} proves no documented guarantee", scenario.name);
         for id in scenario.proves {
             let path = format!("crates/conformance/scenarios/{}", scenario.file);
@@ -48,7 +48,7 @@ pub fn read(root: &Path) -> Result<Proofs> {
         }
     }
     let file = fs::read_to_string(root.join("tests/promises.toml")).context("tests/promises.toml")?;
-    let file: PromisesFile = toml::from_str(&file).context("in tests/promises.toml")?;
+    let file: GuaranteesFile = toml::from_str(&file).context("in tests/promises.toml")?;
     for proven in file.proven {
         for test in &proven.tests {
             let (path, name) = test.split_once("::").with_context(|| format!("{test:?} is not like FILE::FUNCTION"))?;
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_proven_twice_by_the_same() {
+    fn duplicate_proof_is_an_error() {
         let proof = |name: &str| Proof { name: name.to_owned(), path: "p".to_owned(), is_scenario: true };
         let mut proofs = Proofs::new();
         add(&mut proofs, "x".to_owned(), proof("a")).expect("the first");

@@ -6,12 +6,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::throttle;
 use dayfly_tests::control::{control, queues};
-use dayfly_tests::node::{Node, broker_url, fresh_cluster, settle};
+use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster, settle};
 use dayfly_tests::process::program_file;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
@@ -20,7 +20,7 @@ use lapin::{Connection, ConnectionProperties};
 use serde_json::Value;
 
 /// Maximum time for the cluster to converge, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 fn run(test: impl FnOnce() -> Result<()>) {
     if let Err(error) = test() {
@@ -28,52 +28,52 @@ fn run(test: impl FnOnce() -> Result<()>) {
     }
 }
 
-fn start(cluster: &str, count: usize, arguments: &[&str]) -> Result<Vec<Node>> {
+fn start(cluster: &str, count: usize, arguments: &[&str]) -> Result<Vec<NodeProcess>> {
     let mut nodes = Vec::new();
     for number in 0..count {
-        nodes.push(Node::start(cluster, &format!("n{number}"), arguments)?);
+        nodes.push(NodeProcess::start(cluster, &format!("n{number}"), arguments)?);
         if number == 0 {
             nodes[0].await_ready()?;
         }
     }
-    nodes.iter().try_for_each(Node::await_ready)?;
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
     Ok(nodes)
 }
 
-fn post(node: &Node, path: &str, body: &str) -> Result<Answer> {
+fn post(node: &NodeProcess, path: &str, body: &str) -> Result<TestResponse> {
     let json = [("content-type".to_owned(), b"application/json".to_vec())];
     node.client()?.send("POST", path, &json, body.as_bytes())
 }
 
 /// Sends a write, retrying while the node rejects it as `busy` because the broker or its log is
 /// behind.
-fn write(node: &Node, path: &str, body: &str) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+fn write(node: &NodeProcess, path: &str, body: &str) -> Result<()> {
+    let until = Instant::now() + TIMEOUT;
     loop {
-        let answer = post(node, path, body)?;
-        let told = String::from_utf8_lossy(&answer.body).into_owned();
-        if answer.status == 200 {
+        let response = post(node, path, body)?;
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        if response.status == 200 {
             return Ok(());
         }
-        let is_busy = answer.status == 503 && told.contains("\"busy\"");
-        ensure!(is_busy && Instant::now() < until, "POST {path} at {}: {} {told}", node.name(), answer.status);
+        let is_busy = response.status == 503 && text.contains("\"busy\"");
+        ensure!(is_busy && Instant::now() < until, "POST {path} at {}: {} {text}", node.name(), response.status);
         thread::sleep(Duration::from_millis(50));
     }
 }
 
-fn read(node: &Node, path: &str) -> Result<Value> {
-    let answer = node.client()?.get(path)?;
-    ensure!(answer.status == 200, "GET {path} at {}: {}", node.name(), answer.status);
-    let body: Value = serde_json::from_slice(&answer.body)?;
+fn read(node: &NodeProcess, path: &str) -> Result<Value> {
+    let response = node.client()?.get(path)?;
+    ensure!(response.status == 200, "GET {path} at {}: {}", node.name(), response.status);
+    let body: Value = serde_json::from_slice(&response.body)?;
     Ok(body["value"].clone())
 }
 
-fn all(nodes: &[Node]) -> Vec<&Node> {
+fn all(nodes: &[NodeProcess]) -> Vec<&NodeProcess> {
     nodes.iter().collect()
 }
 
 /// Sets `count` registers, each to a value of `bytes` bytes.
-fn fill(node: &Node, prefix: &str, count: usize, bytes: usize) -> Result<()> {
+fn write_registers(node: &NodeProcess, prefix: &str, count: usize, bytes: usize) -> Result<()> {
     for number in 0..count {
         let value = format!("{number:08}").repeat(bytes / 8);
         write(node, &format!("/v1/data/lwwregister/{prefix}{number}"), &format!("{{\"set\":\"{value}\"}}"))?;
@@ -83,7 +83,7 @@ fn fill(node: &Node, prefix: &str, count: usize, bytes: usize) -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
+fn replica_resumes_after_freeze_longer_than_heartbeat() {
     run(|| {
         let cluster = fresh_cluster("heartbeat");
         // The broker closes a connection after two or three missed heartbeats. With a shorter
@@ -91,37 +91,37 @@ fn a_replica_frozen_for_longer_than_the_heartbeat_goes_on_where_it_was() {
         let broker = format!("{}?heartbeat=4", broker_url()?);
         let mut nodes = Vec::new();
         for name in ["a", "b", "c"] {
-            nodes.push(Node::start_at(&broker, &cluster, name, &[])?);
+            nodes.push(NodeProcess::start_at(&broker, &cluster, name, &[])?);
             nodes[0].await_ready()?;
         }
-        nodes.iter().try_for_each(Node::await_ready)?;
+        nodes.iter().try_for_each(NodeProcess::await_ready)?;
         write(&nodes[2], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
         nodes[2].freeze()?;
         (0..50).try_for_each(|_| write(&nodes[0], "/v1/data/gcounter/k", r#"{"increment":1}"#))?;
         thread::sleep(Duration::from_secs(20));
         nodes[2].thaw()?;
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         ensure!(read(&nodes[2], "/v1/data/gcounter/k")? == 51);
         write(&nodes[2], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         ensure!(read(&nodes[0], "/v1/data/gcounter/k")? == 52);
         let metrics = String::from_utf8(nodes[2].client()?.get("/metrics")?.body)?;
         let has_reconnected = |line: &str| line.starts_with("dayfly_reconnections_total") && !line.ends_with(" 0");
         ensure!(metrics.lines().any(has_reconnected), "the broker has kept the connection: {metrics}");
-        nodes.into_iter().try_for_each(Node::leave)
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_newcomer_is_filled_though_its_server_and_then_itself_is_killed_in_the_midst() {
+fn bootstrap_survives_kills_of_peer_and_joiner() {
     run(|| {
         let cluster = fresh_cluster("midrepair");
         let mut nodes = start(&cluster, 2, &[])?;
-        fill(&nodes[0], "k", 300, 60_000)?;
-        settle(&all(&nodes), PATIENCE)?;
-        let is_under_way = |node: &Node| -> Result<bool> {
-            let until = Instant::now() + PATIENCE;
+        write_registers(&nodes[0], "k", 300, 60_000)?;
+        settle(&all(&nodes), TIMEOUT)?;
+        let is_under_way = |node: &NodeProcess| -> Result<bool> {
+            let until = Instant::now() + TIMEOUT;
             loop {
                 let status = node.status()?;
                 if status.complete {
@@ -133,84 +133,88 @@ fn a_newcomer_is_filled_though_its_server_and_then_itself_is_killed_in_the_midst
                 ensure!(Instant::now() < until, "the bootstrap never started");
             }
         };
-        let newcomer = Node::start(&cluster, "new", &["--repair-kib", "64"])?;
-        let killed_server = is_under_way(&newcomer)?;
+        let joiner = NodeProcess::start(&cluster, "new", &["--repair-kib", "64"])?;
+        let killed_server = is_under_way(&joiner)?;
         nodes.remove(0).kill()?;
-        let killed_itself = is_under_way(&newcomer)?;
-        newcomer.kill()?;
+        let killed_itself = is_under_way(&joiner)?;
+        joiner.kill()?;
         ensure!(killed_server || killed_itself, "the repair was over before any node was killed");
-        let newcomer = Node::start(&cluster, "new", &["--repair-kib", "64"])?;
-        newcomer.await_ready()?;
-        settle(&[&nodes[0], &newcomer], PATIENCE)?;
-        ensure!(newcomer.status()?.entries == 300);
-        newcomer.leave()?;
-        nodes.into_iter().try_for_each(Node::leave)
+        let joiner = NodeProcess::start(&cluster, "new", &["--repair-kib", "64"])?;
+        joiner.await_ready()?;
+        settle(&[&nodes[0], &joiner], TIMEOUT)?;
+        ensure!(joiner.status()?.entries == 300);
+        joiner.leave()?;
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn more_than_an_awake_period_can_bring_comes_over_several_and_from_several_peers() {
+fn bootstrap_resumes_across_freezes_and_peers() {
     run(|| {
         const ENTRIES: usize = 200;
         const ENTRY_BYTES: usize = 60_000;
         const FRAME_BYTES: u64 = 64 << 10;
         let cluster = fresh_cluster("budget");
         let mut nodes = start(&cluster, 3, &[])?;
-        fill(&nodes[0], "k", ENTRIES, ENTRY_BYTES)?;
-        settle(&all(&nodes), PATIENCE)?;
+        write_registers(&nodes[0], "k", ENTRIES, ENTRY_BYTES)?;
+        settle(&all(&nodes), TIMEOUT)?;
         let broker = broker_url()?;
         let address = broker.rsplit('@').next().and_then(|rest| rest.split('/').next()).context("no address")?;
-        let thin = throttle(address.parse()?, 1 << 20)?;
-        let newcomer =
-            Node::start_at(&broker.replace(address, &thin.to_string()), &cluster, "new", &["--repair-kib", "256"])?;
-        let (mut cuts, mut seen) = (0, vec![0]);
-        while !newcomer.status()?.complete {
+        let throttled = throttle(address.parse()?, 1 << 20)?;
+        let joiner = NodeProcess::start_at(
+            &broker.replace(address, &throttled.to_string()),
+            &cluster,
+            "new",
+            &["--repair-kib", "256"],
+        )?;
+        let (mut interruptions, mut seen) = (0, vec![0]);
+        while !joiner.status()?.complete {
             thread::sleep(Duration::from_secs(2));
-            let status = newcomer.status()?;
+            let status = joiner.status()?;
             ensure!(status.repair.expected_entries as usize <= ENTRIES, "{status:?}");
             seen.push(status.entries);
             // Freeze the replica for two seconds, to interrupt its bootstrap as the end of an awake
             // period would.
-            newcomer.freeze()?;
-            if cuts == 1 {
+            joiner.freeze()?;
+            if interruptions == 1 {
                 nodes.remove(0).kill()?;
             }
             thread::sleep(Duration::from_secs(2));
-            newcomer.thaw()?;
-            cuts += 1;
-            ensure!(cuts < 60, "the bootstrap does not finish: {seen:?}");
+            joiner.thaw()?;
+            interruptions += 1;
+            ensure!(interruptions < 60, "the bootstrap does not finish: {seen:?}");
         }
-        settle(&[&nodes[0], &nodes[1], &newcomer], PATIENCE)?;
-        ensure!(cuts >= 3 && seen.is_sorted(), "{cuts} cuts: {seen:?}");
-        let (received, needed) = (newcomer.status()?.repair.received_bytes, (ENTRIES * ENTRY_BYTES) as u64);
+        settle(&[&nodes[0], &nodes[1], &joiner], TIMEOUT)?;
+        ensure!(interruptions >= 3 && seen.is_sorted(), "{interruptions} cuts: {seen:?}");
+        let (received, needed) = (joiner.status()?.repair.received_bytes, (ENTRIES * ENTRY_BYTES) as u64);
         // Allow one repeated frame per interruption, plus 2 % of framing overhead.
-        let allowed = needed + needed / 50 + (cuts + 1) * FRAME_BYTES;
-        ensure!(received <= allowed, "{received} bytes came for {needed}, with {cuts} cuts");
-        newcomer.leave()?;
-        nodes.into_iter().try_for_each(Node::leave)
+        let allowed = needed + needed / 50 + (interruptions + 1) * FRAME_BYTES;
+        ensure!(received <= allowed, "{received} bytes came for {needed}, with {interruptions} cuts");
+        joiner.leave()?;
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn what_a_full_inbox_drops_is_repaired() {
+fn inbox_overflow_is_repaired() {
     run(|| {
         let cluster = fresh_cluster("overflow");
         let nodes = start(&cluster, 3, &["--inbox-mib", "1"])?;
         nodes[2].freeze()?;
-        fill(&nodes[0], "k", 80, 60_000)?;
+        write_registers(&nodes[0], "k", 80, 60_000)?;
         write(&nodes[1], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
         nodes[2].thaw()?;
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         ensure!(nodes[2].status()?.entries == 81);
-        nodes.into_iter().try_for_each(Node::leave)
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn two_thousand_confirmed_writes_survive_the_kill_of_two_thirds_at_once() {
+fn confirmed_writes_survive_killing_two_thirds_of_nodes() {
     run(|| {
         let cluster = fresh_cluster("twothirds");
         let mut nodes = start(&cluster, 6, &[])?;
@@ -231,28 +235,29 @@ fn two_thousand_confirmed_writes_survive_the_kill_of_two_thirds_at_once() {
             writers.into_iter().try_for_each(|writer| writer.join().expect("no writer panics"))
         })?;
         // Kill four of the six nodes at once, right after they acknowledged their last writes.
-        let dead: Vec<Node> = nodes.drain(2..).collect();
+        let dead: Vec<NodeProcess> = nodes.drain(2..).collect();
         thread::scope(|scope| {
             let killers: Vec<_> = dead.into_iter().map(|node| scope.spawn(move || node.kill())).collect();
             killers.into_iter().try_for_each(|killer| killer.join().expect("no killer panics"))
         })?;
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         for node in &nodes {
             ensure!(read(node, "/v1/data/gcounter/k")? == 2_000, "{}", read(node, "/v1/data/gcounter/k")?);
             let set = read(node, "/v1/data/gset/k")?;
             ensure!(set.as_array().context("no set")?.len() == 2_000);
         }
-        nodes.into_iter().try_for_each(Node::leave)
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
+fn killing_the_combiner_loses_no_writes() {
     run(|| {
         let cluster = fresh_cluster("combining");
         let mut nodes = start(&cluster, 5, &["--combine-above", "2", "--combine-ms", "200"])?;
-        let shares = |nodes: &[Node]| nodes.iter().map(|node| Ok(node.status()?.combining.shares)).sum::<Result<u64>>();
+        let shares =
+            |nodes: &[NodeProcess]| nodes.iter().map(|node| Ok(node.status()?.combining.shares)).sum::<Result<u64>>();
         dayfly_test_support::poll::await_that("a combiner receives writes", || {
             write(&nodes[4], "/v1/data/gcounter/probe", r#"{"increment":1}"#)?;
             Ok(shares(&nodes)? > 0)
@@ -267,7 +272,7 @@ fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
                 nodes.remove(0).kill()?;
             }
         }
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         for node in &nodes {
             ensure!(
                 read(node, "/v1/data/gcounter/k")? == 300,
@@ -277,13 +282,13 @@ fn with_many_awake_the_combiner_carries_the_writes_and_its_death_loses_none() {
             );
         }
         ensure!(shares(&nodes)? > probe_shares, "nothing was combined");
-        nodes.into_iter().try_for_each(Node::leave)
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn when_all_are_dead_the_log_brings_everything_back() {
+fn broker_log_restores_state_after_all_nodes_die() {
     run(|| {
         let cluster = fresh_cluster("log");
         let nodes = start(&cluster, 3, &["--log-mib", "16"])?;
@@ -294,14 +299,14 @@ fn when_all_are_dead_the_log_brings_everything_back() {
         // Write three times the log's capacity, so that the earliest writes survive only in a
         // snapshot.
         for round in 0..32 {
-            fill(&nodes[round % 3], "k", 25, 60_000)?;
+            write_registers(&nodes[round % 3], "k", 25, 60_000)?;
             write(&nodes[round % 3], "/v1/data/orset/set", &format!("{{\"remove\":[\"{round}\"]}}"))?;
         }
-        let root = settle(&all(&nodes), PATIENCE)?;
+        let root = settle(&all(&nodes), TIMEOUT)?;
         let written: u64 = nodes.iter().map(|node| Ok(node.status()?.log.written)).sum::<Result<u64>>()?;
         ensure!(written > 0, "no snapshot was written");
-        nodes.into_iter().try_for_each(Node::kill)?;
-        let back = Node::start(&cluster, "back", &["--log-mib", "16"])?;
+        nodes.into_iter().try_for_each(NodeProcess::kill)?;
+        let back = NodeProcess::start(&cluster, "back", &["--log-mib", "16"])?;
         back.await_ready()?;
         ensure!(read(&back, "/v1/data/gcounter/early")? == 7);
         ensure!(read(&back, "/v1/data/orset/set")?.as_array().context("no set")?.len() == 468);
@@ -312,18 +317,18 @@ fn when_all_are_dead_the_log_brings_everything_back() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_folder_of_checkpoints_brings_everything_back() {
+fn checkpoint_directory_restores_state() {
     run(|| {
         let cluster = fresh_cluster("data");
-        let folder = ScratchPath::new("data");
-        let data = folder.to_str().context("the path is not UTF-8")?.to_owned();
-        let node = Node::start(&cluster, "a", &["--data", &data])?;
+        let directory = ScratchPath::new("data");
+        let data = directory.to_str().context("the path is not UTF-8")?.to_owned();
+        let node = NodeProcess::start(&cluster, "a", &["--data", &data])?;
         node.await_ready()?;
-        fill(&node, "k", 100, 1_000)?;
+        write_registers(&node, "k", 100, 1_000)?;
         // A graceful shutdown saves the complete state.
         let root = node.status()?.root;
         node.leave()?;
-        let node = Node::start(&cluster, "b", &["--data", &data])?;
+        let node = NodeProcess::start(&cluster, "b", &["--data", &data])?;
         node.await_ready()?;
         ensure!(node.status()?.root == root);
         node.leave()?;
@@ -333,25 +338,25 @@ fn a_folder_of_checkpoints_brings_everything_back() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_replica_thawed_after_the_retention_starts_anew_and_its_queue_was_gone() {
+fn replica_thawed_after_retention_restarts() {
     run(|| {
         let cluster = fresh_cluster("stale");
         let nodes = start(&cluster, 3, &["--retention", "5"])?;
         (0..3).try_for_each(|nth| write(&nodes[nth], "/v1/data/gcounter/k", r#"{"increment":1}"#))?;
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         let before = nodes[2].status()?.incarnation;
         nodes[2].freeze()?;
         thread::sleep(Duration::from_secs(7));
         write(&nodes[0], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
         nodes[2].thaw()?;
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         ensure!(nodes[2].status()?.incarnation > before, "the replica did not restart");
         write(&nodes[2], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
-        settle(&all(&nodes), PATIENCE)?;
+        settle(&all(&nodes), TIMEOUT)?;
         for node in &nodes {
             ensure!(read(node, "/v1/data/gcounter/k")? == 5);
         }
-        nodes.into_iter().try_for_each(Node::leave)
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
@@ -366,25 +371,25 @@ fn no_queue_of_a_dead_replica_outlives_its_expiry() {
         ensure!(inboxes(&own(queues()?)) == 4, "{:?}", own(queues()?));
         nodes.pop().context("one of four")?.leave()?;
         ensure!(inboxes(&own(queues()?)) == 3, "a replica that leaves takes its inbox with it");
-        nodes.drain(1..).try_for_each(Node::kill)?;
-        let until = Instant::now() + PATIENCE;
+        nodes.drain(1..).try_for_each(NodeProcess::kill)?;
+        let until = Instant::now() + TIMEOUT;
         while inboxes(&own(queues()?)) > 1 {
             ensure!(Instant::now() < until, "{:?}", own(queues()?));
             thread::sleep(Duration::from_millis(500));
         }
-        nodes.into_iter().try_for_each(Node::leave)
+        nodes.into_iter().try_for_each(NodeProcess::leave)
     });
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn quorum_queues_keep_confirmed_writes_when_the_writer_and_the_combiner_are_killed() -> Result<()> {
+fn quorum_queues_keep_writes_when_writer_and_combiner_die() -> Result<()> {
     let cluster = fresh_cluster("quorum");
     // The first consumer of the combiner queue is the active one.
     let mut nodes = start(&cluster, 3, &["--queue-type", "quorum", "--combine-above", "0"])?;
     let (combiner, writer, survivor) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
     write(&writer, "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
-    settle(&[&combiner, &writer, &survivor], PATIENCE)?;
+    settle(&[&combiner, &writer, &survivor], TIMEOUT)?;
     combiner.freeze()?;
     (0..5).try_for_each(|_| write(&writer, "/v1/data/gcounter/k", r#"{"increment":1}"#))?;
     writer.kill()?;
@@ -395,7 +400,7 @@ fn quorum_queues_keep_confirmed_writes_when_the_writer_and_the_combiner_are_kill
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn the_doctors_advice_fixes_a_quorum_queue_with_a_finite_delivery_limit() -> Result<()> {
+fn doctor_advice_fixes_finite_delivery_limit() -> Result<()> {
     let cluster = fresh_cluster("quorum");
     let queue = format!("dayfly.{cluster}.anyone");
     let check = |text: &str| -> Result<Value> {
@@ -417,7 +422,7 @@ fn the_doctors_advice_fixes_a_quorum_queue_with_a_finite_delivery_limit() -> Res
     await_that("the replica declares the queue again", || Ok(queues()?.contains(&queue)))?;
     let fixed = check(&queue)?;
     ensure!(fixed["verdict"] == "ok", "{fixed}");
-    nodes.into_iter().try_for_each(Node::leave)
+    nodes.into_iter().try_for_each(NodeProcess::leave)
 }
 
 /// Declares a cluster's `anyone` queue as a quorum queue with the given delivery limit.

@@ -7,15 +7,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::control::control;
-use dayfly_tests::node::{Node, fresh_cluster, settle};
+use dayfly_tests::node::{NodeProcess, fresh_cluster, settle};
 use serde_json::Value;
 
 /// Maximum time for the cluster to converge, generous enough for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Serializes the tests, since each one disrupts the shared broker.
 static BROKER: Mutex<()> = Mutex::new(());
@@ -28,37 +28,37 @@ fn a_broker_restarted_under_load_loses_no_confirmed_write() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test --all"]
-fn a_broker_that_lost_its_disk_is_made_anew_by_those_that_live() {
+fn live_replicas_rebuild_a_broker_that_lost_its_disk() {
     run(lost_disk);
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test --all"]
-fn a_replica_that_thaws_after_a_newcomer_made_a_new_log_fills_it() {
-    run(lost_disk_and_newcomer);
+fn thawed_replica_backfills_a_recreated_log() {
+    run(lost_disk_and_joiner);
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test --all"]
-fn a_replica_that_starts_from_its_folder_after_a_newcomer_made_a_new_log_fills_it() {
-    run(new_log_and_folder);
+fn replica_with_checkpoint_backfills_a_new_log() {
+    run(new_log_and_directory);
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test --all"]
-fn while_the_broker_is_short_of_memory_reads_are_answered_and_writes_wait() {
+fn memory_alarm_delays_writes_but_not_reads() {
     run(alarm);
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test --all"]
-fn a_node_that_ends_right_after_an_outage_sends_what_it_accepted() {
-    run(outage_before_the_end);
+fn shutdown_after_outage_publishes_accepted_writes() {
+    run(outage_before_shutdown);
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test --all"]
-fn a_write_that_waits_in_the_broker_outlasts_an_outage_beyond_the_retention() {
+fn queued_write_survives_outage_longer_than_retention() {
     run(long_outage);
 }
 
@@ -80,12 +80,12 @@ const UNTOUCHED: &str = "/v1/data/gcounter/untouched";
 
 /// Waits until the log has a snapshot, kills `nodes`, and starts a node that can bootstrap only
 /// from the log.
-fn outlive<const N: usize>(cluster: &str, nodes: [Node; N]) -> Result<Node> {
+fn restore_from_log<const N: usize>(cluster: &str, nodes: [NodeProcess; N]) -> Result<NodeProcess> {
     for node in &nodes {
         await_that("the log has a snapshot", || node.status().map(|it| it.log.snapshot > 0 && !it.log.checking))?;
     }
-    nodes.into_iter().try_for_each(Node::kill)?;
-    let late = Node::start(cluster, "late", &["--log"])?;
+    nodes.into_iter().try_for_each(NodeProcess::kill)?;
+    let late = NodeProcess::start(cluster, "late", &["--log"])?;
     late.await_ready()?;
     Ok(late)
 }
@@ -93,73 +93,73 @@ fn outlive<const N: usize>(cluster: &str, nodes: [Node; N]) -> Result<Node> {
 fn lost_disk() -> Result<()> {
     let cluster = fresh_cluster("disk");
     let log = ["--log"];
-    let nodes = [Node::start(&cluster, "a", &log)?, Node::start(&cluster, "b", &log)?];
-    nodes.iter().try_for_each(Node::await_ready)?;
+    let nodes = [NodeProcess::start(&cluster, "a", &log)?, NodeProcess::start(&cluster, "b", &log)?];
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
     ensure!(increment(&nodes[0])? == 200);
     nodes[0].client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
-    settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
+    settle(&[&nodes[0], &nodes[1]], TIMEOUT)?;
     // Freeze the node, so that its inbox holds an unread write when the disk is lost.
     nodes[1].freeze()?;
     ensure!(increment(&nodes[0])? == 200);
     lose_disk()?;
     nodes[1].thaw()?;
-    nodes.iter().try_for_each(Node::await_ready)?;
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
     for node in &nodes {
         // The node may only now notice that its broker connection is dead. The write is then
         // applied, reported as unconfirmed, and resent.
-        let answer = post(node)?;
-        let told = String::from_utf8_lossy(&answer.body);
-        ensure!(answer.status == 200 || told.contains("unconfirmed"), "{}: {} {told}", node.name(), answer.status);
+        let response = post(node)?;
+        let text = String::from_utf8_lossy(&response.body);
+        ensure!(response.status == 200 || text.contains("unconfirmed"), "{}: {} {text}", node.name(), response.status);
     }
-    settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
-    let value = |node: &Node| node.client()?.get("/v1/data/gcounter/k")?.value();
+    settle(&[&nodes[0], &nodes[1]], TIMEOUT)?;
+    let value = |node: &NodeProcess| node.client()?.get("/v1/data/gcounter/k")?.value();
     ensure!(value(&nodes[1])? == 4, "{}", value(&nodes[1])?);
-    let late = outlive(&cluster, nodes)?;
+    let late = restore_from_log(&cluster, nodes)?;
     ensure!(value(&late)? == 4, "the log brought {} back", value(&late)?);
     ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
     late.leave()
 }
 
-fn lost_disk_and_newcomer() -> Result<()> {
+fn lost_disk_and_joiner() -> Result<()> {
     let cluster = fresh_cluster("newlog");
-    let old = Node::start(&cluster, "old", &["--log"])?;
+    let old = NodeProcess::start(&cluster, "old", &["--log"])?;
     old.await_ready()?;
     old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     old.freeze()?;
     lose_disk()?;
-    let newcomer = Node::start(&cluster, "joiner", &["--log"])?;
-    newcomer.await_ready()?;
-    ensure!(increment(&newcomer)? == 200);
+    let joiner = NodeProcess::start(&cluster, "joiner", &["--log"])?;
+    joiner.await_ready()?;
+    ensure!(increment(&joiner)? == 200);
     old.thaw()?;
-    let late = outlive(&cluster, [old, newcomer])?;
+    let late = restore_from_log(&cluster, [old, joiner])?;
     ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
     ensure!(late.client()?.get("/v1/data/gcounter/k")?.value()? == 1);
     late.leave()
 }
 
-fn new_log_and_folder() -> Result<()> {
+fn new_log_and_directory() -> Result<()> {
     let cluster = fresh_cluster("datadir");
-    let folder = ScratchPath::new("data");
-    let data = folder.to_str().context("the path is not UTF-8")?;
-    let old = Node::start(&cluster, "old", &["--data", data])?;
+    let directory = ScratchPath::new("data");
+    let data = directory.to_str().context("the path is not UTF-8")?;
+    let old = NodeProcess::start(&cluster, "old", &["--data", data])?;
     old.await_ready()?;
     old.client()?.send("POST", UNTOUCHED, &[], br#"{"increment":7}"#)?.value()?;
     old.leave()?;
-    let newcomer = Node::start(&cluster, "joiner", &["--log"])?;
-    newcomer.await_ready()?;
-    ensure!(increment(&newcomer)? == 200);
-    let old = Node::start(&cluster, "old", &["--log", "--data", data])?;
-    settle(&[&old, &newcomer], PATIENCE)?;
-    let late = outlive(&cluster, [old, newcomer])?;
+    let joiner = NodeProcess::start(&cluster, "joiner", &["--log"])?;
+    joiner.await_ready()?;
+    ensure!(increment(&joiner)? == 200);
+    let old = NodeProcess::start(&cluster, "old", &["--log", "--data", data])?;
+    settle(&[&old, &joiner], TIMEOUT)?;
+    let late = restore_from_log(&cluster, [old, joiner])?;
     ensure!(late.client()?.get(UNTOUCHED)?.value()? == 7);
     ensure!(late.client()?.get("/v1/data/gcounter/k")?.value()? == 1);
     late.leave()
 }
 
 /// A broker memory alarm, which blocks publishing until this guard is dropped.
-struct Alarm;
+struct MemoryAlarmGuard;
 
-impl Alarm {
+impl MemoryAlarmGuard {
     fn raise() -> Result<Self> {
         let alarm = Self;
         control(&["set_vm_memory_high_watermark", "0.0001"])?;
@@ -167,7 +167,7 @@ impl Alarm {
     }
 }
 
-impl Drop for Alarm {
+impl Drop for MemoryAlarmGuard {
     fn drop(&mut self) {
         control(&["set_vm_memory_high_watermark", "0.4"]).expect("cannot clear the memory alarm");
     }
@@ -175,56 +175,57 @@ impl Drop for Alarm {
 
 fn alarm() -> Result<()> {
     let cluster = fresh_cluster("alarm");
-    let nodes = [Node::start(&cluster, "a", &[])?, Node::start(&cluster, "b", &[])?];
-    nodes.iter().try_for_each(Node::await_ready)?;
+    let nodes = [NodeProcess::start(&cluster, "a", &[])?, NodeProcess::start(&cluster, "b", &[])?];
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
     ensure!(increment(&nodes[0])? == 200);
-    settle(&[&nodes[0], &nodes[1]], PATIENCE)?;
+    settle(&[&nodes[0], &nodes[1]], TIMEOUT)?;
 
-    let alarm = Alarm::raise()?;
+    let alarm = MemoryAlarmGuard::raise()?;
     for _ in 0..2 {
         let began = Instant::now();
-        let answer = post(&nodes[0])?;
-        let told = String::from_utf8_lossy(&answer.body).into_owned();
-        ensure!(answer.status == 503 && told.contains("unconfirmed"), "{} {told}", answer.status);
+        let response = post(&nodes[0])?;
+        let text = String::from_utf8_lossy(&response.body).into_owned();
+        ensure!(response.status == 503 && text.contains("unconfirmed"), "{} {text}", response.status);
         ensure!(began.elapsed() < Duration::from_secs(20), "the response to a write took {:?}", began.elapsed());
     }
     ensure!(nodes[0].client()?.get("/v1/data/gcounter/k")?.value()? == 3);
     let ready = nodes[0].client()?.get("/readyz")?;
-    let told = String::from_utf8_lossy(&ready.body).into_owned();
-    ensure!(ready.status == 503 && told.contains("blocked") && told.contains("memory"), "{} {told}", ready.status);
+    let text = String::from_utf8_lossy(&ready.body).into_owned();
+    ensure!(ready.status == 503 && text.contains("blocked") && text.contains("memory"), "{} {text}", ready.status);
     // A node that starts during the alarm cannot send a bootstrap request, and must not assume that
     // it is the first replica.
-    let late = Node::start(&cluster, "late", &[])?;
+    let late = NodeProcess::start(&cluster, "late", &[])?;
     drop(alarm);
 
-    nodes.iter().try_for_each(Node::await_ready)?;
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
     ensure!(increment(&nodes[0])? == 200);
     late.await_ready()?;
-    settle(&[&nodes[0], &nodes[1], &late], PATIENCE)?;
+    settle(&[&nodes[0], &nodes[1], &late], TIMEOUT)?;
     for node in [&nodes[0], &nodes[1], &late] {
         let value = node.client()?.get("/v1/data/gcounter/k")?.value()?;
         ensure!(value == 4, "{} reads {value}", node.name());
     }
-    nodes.into_iter().try_for_each(Node::leave)?;
+    nodes.into_iter().try_for_each(NodeProcess::leave)?;
     late.leave()
 }
 
-fn outage_before_the_end() -> Result<()> {
+fn outage_before_shutdown() -> Result<()> {
     for confirm in ["broker", "local"] {
         let cluster = fresh_cluster("outage");
         let arguments = ["--confirm", confirm];
-        let (first, other) = (Node::start(&cluster, "a", &arguments)?, Node::start(&cluster, "b", &arguments)?);
+        let (first, other) =
+            (NodeProcess::start(&cluster, "a", &arguments)?, NodeProcess::start(&cluster, "b", &arguments)?);
         first.await_ready()?;
         other.await_ready()?;
         control(&["stop_app"])?;
-        let answer = post(&first)?;
-        ensure!(answer.status == if confirm == "local" { 200 } else { 503 }, "{}", answer.status);
+        let response = post(&first)?;
+        ensure!(response.status == if confirm == "local" { 200 } else { 503 }, "{}", response.status);
         // Wait until the reconnection backoff has grown long.
         thread::sleep(Duration::from_secs(8));
         control(&["start_app"])?;
         first.leave()?;
         other.await_ready()?;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while other.client()?.get("/v1/data/gcounter/k")?.status != 200 {
             ensure!(Instant::now() < until, "the write with --confirm {confirm} was never published");
             thread::sleep(Duration::from_millis(50));
@@ -238,17 +239,17 @@ fn outage_before_the_end() -> Result<()> {
 fn long_outage() -> Result<()> {
     let cluster = fresh_cluster("long-outage");
     let start = |name| {
-        let node = Node::start(&cluster, name, &["--combine-above", "2", "--retention", "5"])?;
+        let node = NodeProcess::start(&cluster, name, &["--combine-above", "2", "--retention", "5"])?;
         node.await_ready().map(|()| node)
     };
     // The first node is the combiner, because the broker's single active consumer is the first to
     // subscribe.
     let (combiner, writer, reader) = (start("a")?, start("b")?, start("c")?);
     ensure!(increment(&writer)? == 200);
-    settle(&[&combiner, &writer, &reader], PATIENCE)?;
+    settle(&[&combiner, &writer, &reader], TIMEOUT)?;
     let shares = combiner.status()?.combining.shares;
     ensure!(increment(&writer)? == 200);
-    settle(&[&combiner, &writer, &reader], PATIENCE)?;
+    settle(&[&combiner, &writer, &reader], TIMEOUT)?;
     ensure!(combiner.status()?.combining.shares > shares, "writes do not go through the first node");
 
     combiner.freeze()?;
@@ -258,7 +259,7 @@ fn long_outage() -> Result<()> {
     combiner.kill()?;
     thread::sleep(Duration::from_secs(6));
     control(&["start_app"])?;
-    let until = Instant::now() + PATIENCE;
+    let until = Instant::now() + TIMEOUT;
     while reader.client()?.get("/v1/data/gcounter/k")?.value()? != 3 {
         ensure!(Instant::now() < until, "a confirmed write is lost");
         thread::sleep(Duration::from_millis(50));
@@ -270,10 +271,10 @@ fn restart() -> Result<()> {
     let cluster = fresh_cluster("restart");
     let mut nodes = Vec::new();
     for name in ["a", "b", "c"] {
-        nodes.push(Node::start(&cluster, name, &[])?);
+        nodes.push(NodeProcess::start(&cluster, name, &[])?);
         nodes[0].await_ready()?;
     }
-    nodes.iter().try_for_each(Node::await_ready)?;
+    nodes.iter().try_for_each(NodeProcess::await_ready)?;
     let total = || -> Result<u64> {
         let body: Value = serde_json::from_slice(&nodes[0].client()?.get("/v1/data/gcounter/k")?.body)?;
         Ok(body["value"].as_u64().unwrap_or(0))
@@ -287,55 +288,55 @@ fn restart() -> Result<()> {
         control(&["stop_app"])?;
         thread::sleep(Duration::from_secs(3));
         // Reads must succeed while the broker is down.
-        let answer = nodes[0].client()?.get("/v1/data/gcounter/k")?;
-        ensure!(answer.status == 200, "a read without a broker: {}", answer.status);
+        let response = nodes[0].client()?.get("/v1/data/gcounter/k")?;
+        ensure!(response.status == 200, "a read without a broker: {}", response.status);
         control(&["start_app"])?;
-        nodes.iter().try_for_each(Node::await_ready)?;
+        nodes.iter().try_for_each(NodeProcess::await_ready)?;
         await_more_writes()
     };
-    let ends = AtomicBool::new(false);
-    let answers = thread::scope(|scope| -> Result<Vec<(u64, u64)>> {
-        let ends = &ends;
-        let writers: Vec<_> = nodes.iter().map(|node| scope.spawn(move || increments(node, ends))).collect();
+    let stop = AtomicBool::new(false);
+    let counts = thread::scope(|scope| -> Result<Vec<(u64, u64)>> {
+        let stop = &stop;
+        let writers: Vec<_> = nodes.iter().map(|node| scope.spawn(move || increments(node, stop))).collect();
         let outcome = outage();
-        ends.store(true, Ordering::Relaxed);
+        stop.store(true, Ordering::Relaxed);
         outcome?;
         writers.into_iter().map(|writer| writer.join().expect("no writer panics")).collect()
     });
-    let answers = answers?;
-    let confirmed: u64 = answers.iter().map(|(confirmed, _)| confirmed).sum();
-    let unconfirmed: u64 = answers.iter().map(|(_, unconfirmed)| unconfirmed).sum();
-    settle(&nodes.iter().collect::<Vec<_>>(), PATIENCE)?;
+    let counts = counts?;
+    let confirmed: u64 = counts.iter().map(|(confirmed, _)| confirmed).sum();
+    let unconfirmed: u64 = counts.iter().map(|(_, unconfirmed)| unconfirmed).sum();
+    settle(&nodes.iter().collect::<Vec<_>>(), TIMEOUT)?;
     for node in &nodes {
         let body: Value = serde_json::from_slice(&node.client()?.get("/v1/data/gcounter/k")?.body)?;
         // No replica was killed, so every unconfirmed write has been resent.
         ensure!(body["value"] == confirmed + unconfirmed, "{body} of {confirmed} confirmed and {unconfirmed} others");
     }
     ensure!(confirmed > 100, "only {confirmed} writes were confirmed");
-    nodes.into_iter().try_for_each(Node::leave)
+    nodes.into_iter().try_for_each(NodeProcess::leave)
 }
 
 /// Sends increments until `stop` is set. Returns the numbers of confirmed and of unconfirmed
 /// writes.
-fn increments(node: &Node, ends: &AtomicBool) -> Result<(u64, u64)> {
+fn increments(node: &NodeProcess, stop: &AtomicBool) -> Result<(u64, u64)> {
     let (mut confirmed, mut unconfirmed) = (0, 0);
-    while !ends.load(Ordering::Relaxed) {
-        let answer = post(node)?;
-        match answer.status {
+    while !stop.load(Ordering::Relaxed) {
+        let response = post(node)?;
+        match response.status {
             200 => confirmed += 1,
-            503 if String::from_utf8_lossy(&answer.body).contains("unconfirmed") => unconfirmed += 1,
-            other => ensure!(other == 503, "{other}: {}", String::from_utf8_lossy(&answer.body)),
+            503 if String::from_utf8_lossy(&response.body).contains("unconfirmed") => unconfirmed += 1,
+            other => ensure!(other == 503, "{other}: {}", String::from_utf8_lossy(&response.body)),
         }
         thread::sleep(Duration::from_millis(5));
     }
     Ok((confirmed, unconfirmed))
 }
 
-fn increment(node: &Node) -> Result<u16> {
+fn increment(node: &NodeProcess) -> Result<u16> {
     Ok(post(node)?.status)
 }
 
-fn post(node: &Node) -> Result<Answer> {
+fn post(node: &NodeProcess) -> Result<TestResponse> {
     let json = [("content-type".to_owned(), b"application/json".to_vec())];
     node.client()?.send("POST", "/v1/data/gcounter/k", &json, br#"{"increment":1}"#)
 }

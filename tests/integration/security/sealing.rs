@@ -7,12 +7,12 @@ use std::{env, fs};
 use anyhow::{Result, ensure};
 use dayfly_engine::{AmqpBroker, AmqpConfig, Broker};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{Application, Platform, StateFolder, broker_address};
-use dayfly_tests::function::{Function, tokio};
-use dayfly_tests::node::{Node, broker_url, fresh_cluster};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder, broker_address};
+use dayfly_tests::function::{SimulatedFunction, tokio};
+use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::json;
 
-use crate::{ask, expect, refusal};
+use crate::{expect, send_request, stderr_of_failure};
 
 const OLD: &str = "old-0123456789abcdef0123456789abcdef";
 const NEW: &str = "new-0123456789abcdef0123456789abcdef";
@@ -20,7 +20,7 @@ const NAME: &str = "confidential";
 const READ: &str = "GET /v1/data/gcounter/confidential";
 const WRITE: &str = r#"POST /v1/data/gcounter/confidential {"increment":1}"#;
 
-fn shows_name(bytes: &[u8]) -> bool {
+fn contains_key_name(bytes: &[u8]) -> bool {
     String::from_utf8_lossy(bytes).contains(NAME)
 }
 
@@ -42,13 +42,13 @@ fn log_of(cluster: &str) -> Result<Vec<u8>> {
     })
 }
 
-fn node(cluster: &str, name: &str, keys: &str, arguments: &[&str]) -> Result<Node> {
-    let node = Node::start(cluster, name, &[&["--cluster-keys", keys], arguments].concat())?;
+fn node(cluster: &str, name: &str, keys: &str, arguments: &[&str]) -> Result<NodeProcess> {
+    let node = NodeProcess::start(cluster, name, &[&["--cluster-keys", keys], arguments].concat())?;
     node.await_ready().map(|()| node)
 }
 
 fn await_value(url: &str, value: u64) -> Result<()> {
-    await_that("the writes arrive", || Ok(ask(url, READ, &[])?.json()?["value"] == value))
+    await_that("the writes arrive", || Ok(send_request(url, READ, &[])?.json()?["value"] == value))
 }
 
 #[test]
@@ -56,9 +56,9 @@ fn await_value(url: &str, value: u64) -> Result<()> {
 fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
     let (cluster, state) = (fresh_cluster("sealed"), StateFolder::new()?);
     let node = node(&cluster, "a", OLD, &["--log-mib", "16"])?;
-    let function = Function::start(&cluster, &[("DAYFLY_CLUSTER_KEYS", OLD), ("DAYFLY_LOG_MIB", "16")])?;
+    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_CLUSTER_KEYS", OLD), ("DAYFLY_LOG_MIB", "16")])?;
     let application =
-        Application::start(Platform::Ours, &cluster, &state, &[("cluster_keys", OLD), ("log_mib", "16")])?;
+        SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &[("cluster_keys", OLD), ("log_mib", "16")])?;
     let path = format!("/v1/data/gcounter/{NAME}");
     ensure!(function.post(&path, &json!({"increment": 1}))?.status == 200);
     for url in [node.url(), application.url()] {
@@ -67,13 +67,13 @@ fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
     [node.url(), application.url()].into_iter().try_for_each(|url| await_value(url, 3))?;
     await_that("the function has all writes", || Ok(function.get(&path)?.value()? == 3))?;
     let log = log_of(&cluster)?;
-    ensure!(!log.is_empty() && !shows_name(&log));
+    ensure!(!log.is_empty() && !contains_key_name(&log));
     Ok(())
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn keys_are_introduced_and_rotated_without_a_stop() -> Result<()> {
+fn keys_are_introduced_and_rotated_without_downtime() -> Result<()> {
     let (cluster, logged) = (fresh_cluster("rotation"), ["--log-mib", "16"]);
     let (mut running, mut writes) = (node(&cluster, "first", "none", &logged)?, 0);
     for [from, to] in [["none", OLD], [OLD, NEW]] {
@@ -93,33 +93,38 @@ fn keys_are_introduced_and_rotated_without_a_stop() -> Result<()> {
         }
     }
     running.kill()?;
-    ensure!(shows_name(&log_of(&cluster)?), "data written without a key should remain until the broker drops it");
-    let stranger = format!("node --listen 127.0.0.1:0 --broker {} --cluster {cluster} --log-mib 16", broker_url()?);
-    let said = refusal(&format!("{stranger} --cluster-keys {NEW}x"))?;
-    ensure!(said.contains("the broker log is encrypted with a key"), "{said}");
+    ensure!(
+        contains_key_name(&log_of(&cluster)?),
+        "data written without a key should remain until the broker drops it"
+    );
+    let node_command = format!("node --listen 127.0.0.1:0 --broker {} --cluster {cluster} --log-mib 16", broker_url()?);
+    let stderr = stderr_of_failure(&format!("{node_command} --cluster-keys {NEW}x"))?;
+    ensure!(stderr.contains("the broker log is encrypted with a key"), "{stderr}");
     let last = node(&cluster, "last", NEW, &logged)?;
     expect(last.url(), READ, &[], 200, &format!(r#""value":{writes}}}"#)).map(drop)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_newcomer_with_another_key_says_so_and_takes_no_write() -> Result<()> {
+fn joiner_with_wrong_key_rejects_writes() -> Result<()> {
     for [theirs, own] in [[OLD, NEW], [OLD, "none"], ["none", OLD]] {
         let cluster = fresh_cluster("other_key");
         let _member = node(&cluster, "member", theirs, &[])?;
-        let newcomer = Node::start(&cluster, "joiner", &["--cluster-keys", own])?;
-        await_that("the new replica detects the key mismatch", || Ok(ask(newcomer.url(), READ, &[])?.status == 503))?;
-        expect(newcomer.url(), WRITE, &[], 503, "wrong_key")?;
-        expect(newcomer.url(), "GET /readyz", &[], 503, "not_complete")?;
+        let joiner = NodeProcess::start(&cluster, "joiner", &["--cluster-keys", own])?;
+        await_that("the new replica detects the key mismatch", || {
+            Ok(send_request(joiner.url(), READ, &[])?.status == 503)
+        })?;
+        expect(joiner.url(), WRITE, &[], 503, "wrong_key")?;
+        expect(joiner.url(), "GET /readyz", &[], 503, "not_complete")?;
     }
     Ok(())
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_folder_is_sealed_again_at_a_start_and_refused_without_its_key() -> Result<()> {
-    let folder = StateFolder::new()?;
-    let up = format!("up --json --listen 127.0.0.1:0 --data {} --cluster-keys", folder.state().display());
+fn data_directory_is_resealed_and_requires_its_key() -> Result<()> {
+    let directory = StateFolder::new()?;
+    let up = format!("up --json --listen 127.0.0.1:0 --data {} --cluster-keys", directory.state().display());
     let steps = [
         ("none".to_owned(), OLD),
         (format!("{OLD},none"), "none"),
@@ -127,27 +132,28 @@ fn a_folder_is_sealed_again_at_a_start_and_refused_without_its_key() -> Result<(
         (NEW.to_owned(), OLD),
     ];
     for (value, (keys, lacking)) in (1..).zip(steps) {
-        let cluster = dayfly_tests::process::Process::listening(&up.split(' ').chain([&*keys]).collect::<Vec<_>>())?;
+        let cluster =
+            dayfly_tests::process::DayflyProcess::listening(&up.split(' ').chain([&*keys]).collect::<Vec<_>>())?;
         expect(&format!("{}/replicas/local-1", cluster.url()), WRITE, &[], 200, &format!(r#""value":{value}}}"#))?;
-        cluster.end()?;
-        ensure!(shows_name(&contents(&folder.state())?) == (keys == "none"));
-        let said = refusal(&format!("{up} {lacking}"))?;
-        ensure!(said.contains("the stored state is") && said.contains("cluster-keys"), "{said}");
+        cluster.shut_down()?;
+        ensure!(contains_key_name(&contents(&directory.state())?) == (keys == "none"));
+        let stderr = stderr_of_failure(&format!("{up} {lacking}"))?;
+        ensure!(stderr.contains("the stored state is") && stderr.contains("cluster-keys"), "{stderr}");
     }
     Ok(())
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_store_of_spin_is_sealed_again_and_refused_without_its_key() -> Result<()> {
+fn spin_store_is_resealed_and_requires_its_key() -> Result<()> {
     let (cluster, state) = (fresh_cluster("sealed_store"), StateFolder::new()?);
-    let start = |keys: &str| Application::start(Platform::Ours, &cluster, &state, &[("cluster_keys", keys)]);
+    let start = |keys: &str| SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &[("cluster_keys", keys)]);
     expect(start("")?.url(), WRITE, &[], 200, NAME)?;
-    ensure!(shows_name(&contents(&state.state())?));
+    ensure!(contains_key_name(&contents(&state.state())?));
     let sealing = start(&format!("{NEW},none"))?;
     await_value(sealing.url(), 1)?;
     // Ignore read errors, since the application creates and deletes files concurrently.
-    await_that("the store is sealed", || Ok(contents(&state.state()).is_ok_and(|all| !shows_name(&all))))?;
+    await_that("the store is sealed", || Ok(contents(&state.state()).is_ok_and(|all| !contains_key_name(&all))))?;
     expect(sealing.url(), WRITE, &[], 200, NAME)?;
     sealing.kill()?;
     let lacking = start(OLD)?;
@@ -160,7 +166,7 @@ fn a_store_of_spin_is_sealed_again_and_refused_without_its_key() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn spin_reaches_the_broker_by_tls_if_it_trusts_the_certificate() -> Result<()> {
+fn spin_connects_over_tls_with_a_trusted_certificate() -> Result<()> {
     let (cluster, state) = (fresh_cluster("tls"), StateFolder::new()?);
     let (url, authority) =
         (env::var("DAYFLY_TEST_BROKER_TLS")?, fs::read_to_string(env::var("DAYFLY_TEST_BROKER_CA")?)?);
@@ -168,7 +174,7 @@ fn spin_reaches_the_broker_by_tls_if_it_trusts_the_certificate() -> Result<()> {
     let start = |authority: &str| {
         let variables =
             [("broker", &*url), ("broker_address", &address), ("cluster", &cluster), ("broker_ca", authority)];
-        Application::start_with(Platform::Ours, &state, &variables, &[])
+        SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])
     };
     expect(start("")?.url(), READ, &[], 503, "UnknownIssuer")?;
     let (node, application) = (node(&cluster, "a", "none", &[])?, start(&authority)?);
@@ -176,7 +182,9 @@ fn spin_reaches_the_broker_by_tls_if_it_trusts_the_certificate() -> Result<()> {
     for (letter, writer, reader) in [("a", node.url(), application.url()), ("b", application.url(), node.url())] {
         let (path, value) = (format!("/v1/data/lwwregister/{letter}"), letter.repeat(60_000));
         expect(writer, &format!("POST {path} {}", json!({"set": value})), &[], 200, "")?;
-        await_that("the value arrives", || Ok(ask(reader, &format!("GET {path}"), &[])?.json()?["value"] == value))?;
+        await_that("the value arrives", || {
+            Ok(send_request(reader, &format!("GET {path}"), &[])?.json()?["value"] == value)
+        })?;
     }
     Ok(())
 }

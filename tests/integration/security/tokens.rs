@@ -2,12 +2,12 @@
 
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{self, Application, StateFolder};
-use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::platform::{Front, Platform, Settings};
-use dayfly_tests::process::Process;
+use dayfly_tests::application::{self, SpinApplication, StateFolder};
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
+use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
+use dayfly_tests::process::DayflyProcess;
 
-use crate::{ask, expect, printed, refusal};
+use crate::{expect, send_request, stderr_of_failure, stdout_of};
 
 const READ: &str = "GET /v1/data/gcounter/anna-cart";
 const WRITE: &str = r#"POST /v1/data/gcounter/anna-cart {"increment":1}"#;
@@ -16,43 +16,43 @@ const EVENTS: (&str, &str) = ("accept", "text/event-stream");
 const SHOP: &str = "https://shop.example";
 
 /// An HMAC key and an Ed25519 key that are both accepted, as during a rotation.
-struct Keys {
+struct TestTokenKeys {
     secret: String,
     private: String,
     /// The value of `token-keys`: the HMAC secret and the Ed25519 public key.
     setting: String,
 }
 
-impl Keys {
+impl TestTokenKeys {
     fn new() -> Result<Self> {
-        let (secret, pair) = (printed("token key")?, printed("token key ed25519")?);
+        let (secret, pair) = (stdout_of("token key")?, stdout_of("token key ed25519")?);
         let (private, public) = pair.split_once('\n').context("two lines")?;
         Ok(Self { setting: format!("{secret},{public}"), secret, private: private.to_owned() })
     }
 
-    fn up(&self) -> Result<Process> {
+    fn up(&self) -> Result<DayflyProcess> {
         let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--allow-origin", SHOP, "--token-keys"];
-        Process::listening(&[&arguments[..], &[&self.setting]].concat())
+        DayflyProcess::listening(&[&arguments[..], &[&self.setting]].concat())
     }
 }
 
 fn token(key: &str, flags: &str) -> Result<String> {
-    printed(&format!("token make --token-keys {key} {flags}"))
+    stdout_of(&format!("token make --token-keys {key} {flags}"))
 }
 
 fn bearer(key: &str, flags: &str) -> Result<String> {
     Ok(format!("Bearer {}", token(key, flags)?))
 }
 
-fn rules_hold(url: &str, keys: &Keys) -> Result<()> {
+fn check_token_rules(url: &str, keys: &TestTokenKeys) -> Result<()> {
     only_valid_tokens_pass(url, keys)?;
     rights_are_limited(url, keys)?;
     only_admins_define_views_and_triggers(url, keys)?;
     idempotency_keys_are_scoped_by_subject(url, keys)?;
-    waits_end_with_their_token(url, keys)
+    waits_stop_when_token_expires(url, keys)
 }
 
-fn idempotency_keys_are_scoped_by_subject(url: &str, keys: &Keys) -> Result<()> {
+fn idempotency_keys_are_scoped_by_subject(url: &str, keys: &TestTokenKeys) -> Result<()> {
     for subject in ["anna", "bert"] {
         let token = bearer(&keys.secret, &format!("--may read,write --subject {subject}"))?;
         let headers = [("authorization", &*token), ("idempotency-key", "order-17")];
@@ -62,10 +62,10 @@ fn idempotency_keys_are_scoped_by_subject(url: &str, keys: &Keys) -> Result<()> 
     Ok(())
 }
 
-fn only_valid_tokens_pass(url: &str, keys: &Keys) -> Result<()> {
+fn only_valid_tokens_pass(url: &str, keys: &TestTokenKeys) -> Result<()> {
     let data = bearer(&keys.secret, "--may read,write,delete,watch")?;
-    let of_hosts = ["GET /metrics", r#"POST /v1/wake {"seconds":1}"#, "GET /v1/linger?seconds=1"];
-    for request in of_hosts.into_iter().chain(["GET /v1/status", "GET /v1/members", "POST /v1/snapshot"]) {
+    let host_routes = ["GET /metrics", r#"POST /v1/wake {"seconds":1}"#, "GET /v1/linger?seconds=1"];
+    for request in host_routes.into_iter().chain(["GET /v1/status", "GET /v1/members", "POST /v1/snapshot"]) {
         expect(url, request, &[], 401, "no_token")?;
         expect(url, request, &[("authorization", &data)], 403, "lacks the right admin")?;
     }
@@ -74,7 +74,7 @@ fn only_valid_tokens_pass(url: &str, keys: &Keys) -> Result<()> {
     }
     for (token, fault) in [
         ("Bearer abc".to_owned(), "not a JSON Web Token"),
-        (bearer(&printed("token key")?, "--may all")?, "kid"),
+        (bearer(&stdout_of("token key")?, "--may all")?, "kid"),
         (bearer(&format!("{}x", keys.secret), "--may all")?, "signature"),
         (bearer(&keys.secret, "--may all --audience elsewhere")?, "aud"),
     ] {
@@ -86,7 +86,7 @@ fn only_valid_tokens_pass(url: &str, keys: &Keys) -> Result<()> {
     expect(url, READ, &beside_iam, 403, "lacks the right read").map(drop)
 }
 
-fn rights_are_limited(url: &str, keys: &Keys) -> Result<()> {
+fn rights_are_limited(url: &str, keys: &TestTokenKeys) -> Result<()> {
     let anna = bearer(&keys.private, "--may read,write --prefix anna- --type gcounter --origin http://localhost:1")?;
     let anna = ("authorization", &*anna);
     for request in [
@@ -113,7 +113,7 @@ fn rights_are_limited(url: &str, keys: &Keys) -> Result<()> {
     expect(url, DELETE, &minimal[..1], 204, "").map(drop)
 }
 
-fn only_admins_define_views_and_triggers(url: &str, keys: &Keys) -> Result<()> {
+fn only_admins_define_views_and_triggers(url: &str, keys: &TestTokenKeys) -> Result<()> {
     const VIEW: &str = "GET /v1/views/anna-carts";
     let (admin, data) = (bearer(&keys.secret, "--may admin")?, bearer(&keys.secret, "--may read,write,delete,watch")?);
     let (admin, data) = ([("authorization", &*admin)], [("authorization", &*data)]);
@@ -134,68 +134,80 @@ fn only_admins_define_views_and_triggers(url: &str, keys: &Keys) -> Result<()> {
     }
     let reader = bearer(&keys.secret, "--may read --prefix anna- --type view")?;
     let reader = ("authorization", &*reader);
-    await_that("the view is read", || Ok(ask(url, VIEW, &[reader])?.status == 200))?;
+    await_that("the view is read", || Ok(send_request(url, VIEW, &[reader])?.status == 200))?;
     expect(url, VIEW, &[reader, EVENTS], 403, "lacks the right watch")?;
     expect(url, READ, &[reader], 403, "lacks the right read").map(drop)
 }
 
 /// Checks that streams and long polls stop when their token expires. Otherwise the client would
 /// time out long before they finish.
-fn waits_end_with_their_token(url: &str, keys: &Keys) -> Result<()> {
+fn waits_stop_when_token_expires(url: &str, keys: &TestTokenKeys) -> Result<()> {
     for flags in ["--may watch --for 1h", "--may watch,write --for 1m"] {
         expect(url, &format!("{READ}?ticket={}", token(&keys.secret, flags)?), &[EVENTS], 401, "a ticket must")?;
     }
     let watch = format!("{READ}?ticket={}", token(&keys.secret, "--may watch --for 5s")?);
     expect(url, &watch, &[EVENTS], 200, "retry: ")?;
-    let brief = bearer(&keys.secret, "--may read --for 3s")?;
-    expect(url, &format!("{READ}?until=99"), &[("authorization", &brief), ("prefer", "wait=600")], 503, "not_yet")?;
-    await_that("the ticket expires", || Ok(ask(url, &watch, &[])?.status == 401))?;
+    let short_lived = bearer(&keys.secret, "--may read --for 3s")?;
+    expect(
+        url,
+        &format!("{READ}?until=99"),
+        &[("authorization", &short_lived), ("prefer", "wait=600")],
+        503,
+        "not_yet",
+    )?;
+    await_that("the ticket expires", || Ok(send_request(url, &watch, &[])?.status == 401))?;
     expect(url, &watch, &[EVENTS], 401, "expired").map(drop)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_node_asks_for_tokens() -> Result<()> {
-    let keys = Keys::new()?;
-    let node = Node::start(&fresh_cluster("tokens"), "a", &["--token-keys", &keys.setting])?;
+fn node_requires_tokens() -> Result<()> {
+    let keys = TestTokenKeys::new()?;
+    let node = NodeProcess::start(&fresh_cluster("tokens"), "a", &["--token-keys", &keys.setting])?;
     node.await_ready()?;
     expect(node.url(), "GET /healthz", &[], 200, "ok")?;
     expect(node.url(), "GET /replicas/a/v1/keys", &[], 401, "no_token")?;
     expect(node.url(), "GET /metrics", &[("authorization", &bearer(&keys.secret, "--may admin")?)], 200, "dayfly_")?;
-    rules_hold(node.url(), &keys)
+    check_token_rules(node.url(), &keys)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_function_asks_for_tokens() -> Result<()> {
-    let keys = Keys::new()?;
+fn function_requires_tokens() -> Result<()> {
+    let keys = TestTokenKeys::new()?;
     let variables = [("DAYFLY_TOKEN_KEYS", &*keys.setting), ("DAYFLY_LINGER", "0")];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
-    let platform = Platform::start(Settings { concurrency: 16, variables, ..Settings::of(&fresh_cluster("tokens")) });
-    let front = Front::listen(&platform, "127.0.0.1:0".parse()?)?;
-    rules_hold(&front.url(), &keys)
+    let platform = LambdaPlatform::start(LambdaPlatformSettings {
+        concurrency: 16,
+        variables,
+        ..LambdaPlatformSettings::for_cluster(&fresh_cluster("tokens"))
+    });
+    let front = LambdaPlatformServer::listen(&platform, "127.0.0.1:0".parse()?)?;
+    check_token_rules(&front.url(), &keys)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_application_for_spin_asks_for_tokens() -> Result<()> {
-    let (keys, state) = (Keys::new()?, StateFolder::new()?);
+fn spin_application_requires_tokens() -> Result<()> {
+    let (keys, state) = (TestTokenKeys::new()?, StateFolder::new()?);
     let variables = [("token_keys", &*keys.setting), ("allow_origin", SHOP)];
-    let application = Application::start(application::Platform::Ours, &fresh_cluster("tokens"), &state, &variables)?;
-    an_origin_opens_nothing(application.url())?;
-    rules_hold(application.url(), &keys)?;
-    printed(&format!("keep {}=1 --for 3s --token {}", application.url(), token(&keys.secret, "--may admin")?)).map(drop)
+    let application =
+        SpinApplication::start(application::SpinRuntime::Emulator, &fresh_cluster("tokens"), &state, &variables)?;
+    allowed_origin_still_needs_token(application.url())?;
+    check_token_rules(application.url(), &keys)?;
+    stdout_of(&format!("keep {}=1 --for 3s --token {}", application.url(), token(&keys.secret, "--may admin")?))
+        .map(drop)
 }
 
 #[test]
-fn a_local_cluster_asks_for_tokens() -> Result<()> {
-    let keys = Keys::new()?;
+fn local_cluster_requires_tokens() -> Result<()> {
+    let keys = TestTokenKeys::new()?;
     let cluster = keys.up()?;
-    an_origin_opens_nothing(cluster.url())?;
-    rules_hold(cluster.url(), &keys)
+    allowed_origin_still_needs_token(cluster.url())?;
+    check_token_rules(cluster.url(), &keys)
 }
 
-fn an_origin_opens_nothing(url: &str) -> Result<()> {
+fn allowed_origin_still_needs_token(url: &str) -> Result<()> {
     let preflight = [
         ("origin", SHOP),
         ("access-control-request-method", "POST"),
@@ -204,30 +216,34 @@ fn an_origin_opens_nothing(url: &str) -> Result<()> {
     let permission = expect(url, "OPTIONS /v1/batch", &preflight, 204, "")?;
     ensure!(permission.header("access-control-allow-headers") == Some("authorization"));
     expect(url, "OPTIONS /v1/keys", &[], 405, "bad_method")?;
-    let refused = expect(url, WRITE, &preflight[..1], 401, "no_token")?;
-    ensure!(refused.header("access-control-allow-origin") == Some(SHOP), "a browser must be able to read the error");
+    let rejected = expect(url, WRITE, &preflight[..1], 401, "no_token")?;
+    ensure!(rejected.header("access-control-allow-origin") == Some(SHOP), "a browser must be able to read the error");
     Ok(())
 }
 
 #[test]
 fn every_command_takes_a_token() -> Result<()> {
-    let keys = Keys::new()?;
-    let (cluster, all, folder) = (keys.up()?, token(&keys.secret, "--may all")?, StateFolder::new()?);
-    let (url, file) = (cluster.url(), folder.state().join("operations.jsonl"));
+    let keys = TestTokenKeys::new()?;
+    let (cluster, all, directory) = (keys.up()?, token(&keys.secret, "--may all")?, StateFolder::new()?);
+    let (url, file) = (cluster.url(), directory.state().join("operations.jsonl"));
     std::fs::write(&file, r#"{"type":"gcounter","key":"k","increment":1}"#)?;
     let load = format!("load {}", file.display());
-    let of_key = ["update gcounter k increment", "get gcounter k", "watch gcounter k --count 1", "delete gcounter k"];
-    let commands = of_key.into_iter().chain(["keys", "members", "status", &load]);
+    let key_commands =
+        ["update gcounter k increment", "get gcounter k", "watch gcounter k --count 1", "delete gcounter k"];
+    let commands = key_commands.into_iter().chain(["keys", "members", "status", &load]);
     let commands = commands.map(|command| format!("{command} --url {url} --replica local-1"));
     for command in
         commands.chain([format!("conformance --filter counter --url {url}"), format!("keep {url}=1 --for 3s")])
     {
-        let said = refusal(&command)?;
-        ensure!(said.contains("an access token is required"), "{command}: {said}");
-        printed(&format!("{command} --token {all}"))?;
+        let stderr = stderr_of_failure(&command)?;
+        ensure!(stderr.contains("an access token is required"), "{command}: {stderr}");
+        stdout_of(&format!("{command} --token {all}"))?;
     }
-    let explained = printed(&format!("token explain {all} --token-keys {}", keys.setting))?;
+    let explained = stdout_of(&format!("token explain {all} --token-keys {}", keys.setting))?;
     ensure!(explained.contains("read, write, delete, watch, admin") && explained.contains("right"), "{explained}");
-    ensure!(refusal(&format!("token explain {all} --token-keys {}x", keys.secret))?.contains("signature is invalid"));
+    ensure!(
+        stderr_of_failure(&format!("token explain {all} --token-keys {}x", keys.secret))?
+            .contains("signature is invalid")
+    );
     Ok(())
 }

@@ -9,21 +9,21 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{Application, Platform, StateFolder};
-use dayfly_tests::node::{Node, fresh_cluster};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::{Value, json};
 
-use super::{by_line, line_to_broker};
+use super::{broker_proxy, proxy_variables};
 
 const ADS: &str = "/v1/data/orset/ads";
 const SHOWN: &str = "/v1/data/gcounter/shown";
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_confirmed_write_is_stored_with_the_trigger_write_before_it() -> Result<()> {
+fn confirmed_write_is_stored_with_earlier_trigger_write() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("5")?;
         fire_trigger(&application)?;
@@ -62,7 +62,7 @@ fn a_confirmed_decrement_is_stored_with_its_lease() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_confirmed_write_is_stored_with_the_earlier_writes_of_an_inherited_writer() -> Result<()> {
+fn confirmed_write_is_stored_with_inherited_writes() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("10000")?;
         let node = deployment.node()?;
@@ -115,9 +115,9 @@ fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         write!(stream, "GET {SHOWN} HTTP/1.1\r\nhost: {address}\r\naccept: text/event-stream\r\n\r\n")?;
         let mut lines = BufReader::new(stream).lines().map_while(Result::ok);
-        ensure!(lines.any(|line| line.starts_with("data:")), "the stream did not begin");
+        ensure!(lines.any(|text| text.starts_with("data:")), "the stream did not begin");
         post(&node, SHOWN, &json!({"increment": 7}))?;
-        ensure!(lines.any(|line| line.contains("\"value\":7")), "the stream did not report the write");
+        ensure!(lines.any(|text| text.contains("\"value\":7")), "the stream did not report the write");
         ensure!(deployment.recover(application)?.get(SHOWN)?.value()? == json!(7));
         node.kill()
     })
@@ -127,9 +127,9 @@ fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
-    let deployment = Deployment::new(Platform::Ours)?;
-    let application = Application::start_in_cluster(
-        Platform::Ours,
+    let deployment = SpinDeployment::new(SpinRuntime::Emulator)?;
+    let application = SpinApplication::start_in_cluster(
+        SpinRuntime::Emulator,
         &deployment.cluster,
         &deployment.state,
         &[("idle_ms", "60000")],
@@ -151,50 +151,52 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
 }
 
 /// The platform, cluster name and key-value store of one application.
-struct Deployment {
-    platform: Platform,
+struct SpinDeployment {
+    platform: SpinRuntime,
     cluster: String,
     state: StateFolder,
 }
 
-impl Deployment {
-    fn new(platform: Platform) -> Result<Self> {
+impl SpinDeployment {
+    fn new(platform: SpinRuntime) -> Result<Self> {
         Ok(Self { platform, cluster: fresh_cluster("spin"), state: StateFolder::new()? })
     }
 
     /// Starts the application, with instances that are recycled after `requests` requests.
-    fn start(&self, requests: &str) -> Result<Application> {
+    fn start(&self, requests: &str) -> Result<SpinApplication> {
         let arguments = self.platform.recycling_after(requests);
-        Application::start_in_cluster(self.platform, &self.cluster, &self.state, &[], &arguments)
+        SpinApplication::start_in_cluster(self.platform, &self.cluster, &self.state, &[], &arguments)
     }
 
-    fn node(&self) -> Result<Node> {
-        let node = Node::start(&self.cluster, "node", &[])?;
+    fn node(&self) -> Result<NodeProcess> {
+        let node = NodeProcess::start(&self.cluster, "node", &[])?;
         node.await_ready()?;
         Ok(node)
     }
 
     /// Kills the application and restarts it without a broker. It then depends on the key-value
     /// store alone, since no peer can repair it and no trigger fires again.
-    fn recover(&self, application: Application) -> Result<Application> {
+    fn recover(&self, application: SpinApplication) -> Result<SpinApplication> {
         application.kill()?;
-        let line = line_to_broker()?;
-        line.cut();
-        let broker = by_line(&line)?;
+        let proxy = broker_proxy()?;
+        proxy.cut();
+        let broker = proxy_variables(&proxy)?;
         let mut variables: Vec<(&str, &str)> = broker.iter().map(|(name, value)| (*name, &**value)).collect();
         variables.push(("cluster", &self.cluster));
-        Application::start_with(self.platform, &self.state, &variables, &[])
+        SpinApplication::start_with(self.platform, &self.state, &variables, &[])
     }
 }
 
-fn on_each_platform(test: impl Fn(&Deployment) -> Result<()>) -> Result<()> {
-    let mut platforms = [Platform::Ours, Platform::Real].into_iter().filter(|platform| platform.absence().is_none());
-    platforms.try_for_each(|platform| test(&Deployment::new(platform)?).with_context(|| format!("on {platform:?}")))
+fn on_each_platform(test: impl Fn(&SpinDeployment) -> Result<()>) -> Result<()> {
+    let mut platforms = [SpinRuntime::Emulator, SpinRuntime::Real]
+        .into_iter()
+        .filter(|platform| platform.unavailable_reason().is_none());
+    platforms.try_for_each(|platform| test(&SpinDeployment::new(platform)?).with_context(|| format!("on {platform:?}")))
 }
 
 /// Uses four requests to make a trigger remove `kiwi` from the set of ads. Returns the read that
 /// revealed the trigger's write.
-fn fire_trigger(application: &Application) -> Result<Answer> {
+fn fire_trigger(application: &SpinApplication) -> Result<TestResponse> {
     application.post(ADS, &json!({"add": ["kiwi", "lime"]}))?.value()?;
     let trigger = json!({
         "when": {"type": "gcounter", "key": "shown", "until": 1},
@@ -213,19 +215,19 @@ fn fire_trigger(application: &Application) -> Result<Answer> {
 }
 
 /// Reads with the session token of an earlier response.
-fn read_after(application: &Application, path: &str, earlier: &Answer) -> Result<Answer> {
+fn read_after(application: &SpinApplication, path: &str, earlier: &TestResponse) -> Result<TestResponse> {
     let token = earlier.header("dayfly-context").with_context(|| format!("no session token: {earlier:?}"))?;
     application.client()?.send("GET", path, &[("dayfly-after".to_owned(), token.into())], b"")
 }
 
-fn has_member(members: &Answer, host: &str, state: &str) -> Result<bool> {
+fn has_member(members: &TestResponse, host: &str, state: &str) -> Result<bool> {
     let members = members.json()?;
     let members = members["members"].as_array().context("no members")?;
     Ok(members.iter().any(|member| member["host"] == host && member["state"] == state))
 }
 
-fn post(node: &Node, path: &str, body: &Value) -> Result<Answer> {
-    let answer = node.client()?.send("POST", path, &[], body.to_string().as_bytes())?;
-    ensure!(answer.status == 200, "{answer:?}");
-    Ok(answer)
+fn post(node: &NodeProcess, path: &str, body: &Value) -> Result<TestResponse> {
+    let response = node.client()?.send("POST", path, &[], body.to_string().as_bytes())?;
+    ensure!(response.status == 200, "{response:?}");
+    Ok(response)
 }

@@ -13,41 +13,41 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_test_support::throttle::Line;
-use dayfly_tests::application::{Application, Platform, StateFolder, broker_address};
+use dayfly_test_support::throttle::OutageProxy;
+use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder, broker_address};
 use dayfly_tests::control::queues;
-use dayfly_tests::node::{Node, broker_url, fresh_cluster};
+use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::{Value, json};
 
-fn start(cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Result<Application> {
-    Application::start(Platform::Ours, cluster, state, variables)
+fn start(cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Result<SpinApplication> {
+    SpinApplication::start(SpinRuntime::Emulator, cluster, state, variables)
 }
 
 /// Starts an application with extra emulator flags that control instance recycling.
-fn start_kept(cluster: &str, state: &StateFolder, arguments: &[&str]) -> Result<Application> {
-    Application::start_in_cluster(Platform::Ours, cluster, state, &[], arguments)
+fn start_with_flags(cluster: &str, state: &StateFolder, arguments: &[&str]) -> Result<SpinApplication> {
+    SpinApplication::start_in_cluster(SpinRuntime::Emulator, cluster, state, &[], arguments)
 }
 
 /// Returns the Spin variables that route an application's broker connection through the proxy.
-fn by_line(line: &Line) -> Result<[(&'static str, String); 2]> {
+fn proxy_variables(proxy: &OutageProxy) -> Result<[(&'static str, String); 2]> {
     let url = broker_url()?;
-    let broker = url.replace(&broker_address(&url)?, &line.address().to_string());
+    let broker = url.replace(&broker_address(&url)?, &proxy.address().to_string());
     ensure!(broker != url, "the test broker's URL does not contain its address: {url}");
-    Ok([("broker", broker), ("broker_address", line.address().to_string())])
+    Ok([("broker", broker), ("broker_address", proxy.address().to_string())])
 }
 
-fn line_to_broker() -> Result<Line> {
-    Line::to(broker_address(&broker_url()?)?.to_socket_addrs()?.next().context("an address")?)
+fn broker_proxy() -> Result<OutageProxy> {
+    OutageProxy::to(broker_address(&broker_url()?)?.to_socket_addrs()?.next().context("an address")?)
 }
 
-fn replica(answer: &Answer) -> Result<String> {
-    Ok(answer.header("dayfly-replica").context("the response has no dayfly-replica header")?.to_owned())
+fn replica(response: &TestResponse) -> Result<String> {
+    Ok(response.header("dayfly-replica").context("the response has no dayfly-replica header")?.to_owned())
 }
 
-fn add(application: &Application, element: &str) -> Result<Answer> {
+fn add(application: &SpinApplication, element: &str) -> Result<TestResponse> {
     application.post("/v1/data/orset/k", &json!({"add": [element]}))
 }
 
@@ -58,7 +58,7 @@ fn inboxes(cluster: &str) -> Result<Vec<String>> {
 }
 
 /// Keeps the applications awake until they and `nodes` converge, and returns the state digest.
-fn settle(applications: &[&Application], nodes: &[&Node]) -> Result<String> {
+fn settle(applications: &[&SpinApplication], nodes: &[&NodeProcess]) -> Result<String> {
     let until = Instant::now() + TIMEOUT;
     loop {
         let lines: Vec<Value> = thread::scope(|scope| {
@@ -80,58 +80,64 @@ fn settle(applications: &[&Application], nodes: &[&Node]) -> Result<String> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_application_tells_changes_as_they_come() -> Result<()> {
+fn application_serves_long_polls_and_event_streams() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
     let application = start(&cluster, &state, &[])?;
-    let node = Node::start(&cluster, "writer", &[])?;
+    let node = NodeProcess::start(&cluster, "writer", &[])?;
     let path = "/v1/data/gcounter/n";
     let increment = || node.client()?.send("POST", path, &[], br#"{"increment":1}"#);
     let header = |name: &str, value: &str| (name.to_owned(), value.as_bytes().to_vec());
-    let (answer, written) = thread::scope(|threads| {
+    let (response, written) = thread::scope(|threads| {
         let writing = threads.spawn(|| {
             thread::sleep(Duration::from_secs(1));
             increment()
         });
         let headers = [header("prefer", "wait=20"), header("if-none-match", "\"absent\"")];
-        let answer = application.client().and_then(|mut client| client.send("GET", path, &headers, b""));
-        (answer, writing.join().expect("writing does not panic"))
+        let response = application.client().and_then(|mut client| client.send("GET", path, &headers, b""));
+        (response, writing.join().expect("writing does not panic"))
     });
     ensure!(written?.status == 200);
-    let answer = answer?;
-    ensure!(answer.value()? == json!(1), "{answer:?}");
+    let response = response?;
+    ensure!(response.value()? == json!(1), "{response:?}");
 
     let address = application.url().trim_start_matches("http://").trim_end_matches('/').to_owned();
     let mut stream = TcpStream::connect(&address)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nhost: {address}\r\naccept: text/event-stream\r\n\r\n")?;
     let mut lines = BufReader::new(stream).lines();
-    let mut told = |value: &str| lines.by_ref().find(|line| line.as_ref().is_ok_and(|line| line.contains(value)));
-    ensure!(told("data: {\"key\":\"n\",\"type\":\"gcounter\",\"value\":1}").is_some());
+    let mut await_line = |value: &str| lines.by_ref().find(|line| line.as_ref().is_ok_and(|line| line.contains(value)));
+    ensure!(await_line("data: {\"key\":\"n\",\"type\":\"gcounter\",\"value\":1}").is_some());
     ensure!(increment()?.status == 200);
-    ensure!(told("\"value\":2}").is_some());
+    ensure!(await_line("\"value\":2}").is_some());
     application.kill()
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn pages_on_the_web_are_kept_out_of_an_application_on_this_machine() -> Result<()> {
+fn disallowed_origins_are_rejected() -> Result<()> {
     let state = StateFolder::new()?;
     let application = start(&fresh_cluster("spin"), &state, &[("allow_origin", "https://shop.example")])?;
-    let ask = |method: &str, headers: &[(&str, &str)]| {
+    let send = |method: &str, headers: &[(&str, &str)]| {
         let headers: Vec<_> =
             headers.iter().map(|(name, value)| ((*name).to_owned(), value.as_bytes().to_vec())).collect();
         application.client()?.send(method, "/v1/data/gcounter/n", &headers, br#"{"increment":1}"#)
     };
     // A simple cross-origin request, which any web page can send without a preflight.
-    let refused = ask("POST", &[("origin", "https://evil.example"), ("content-type", "text/plain")])?;
-    ensure!(refused.status == 403 && refused.header("access-control-allow-origin").is_none(), "{refused:?}");
-    ensure!(String::from_utf8_lossy(&refused.body).contains("allow_origin"), "{refused:?}");
+    let rejected = send("POST", &[("origin", "https://evil.example"), ("content-type", "text/plain")])?;
+    ensure!(rejected.status == 403 && rejected.header("access-control-allow-origin").is_none(), "{rejected:?}");
+    ensure!(String::from_utf8_lossy(&rejected.body).contains("allow_origin"), "{rejected:?}");
     for origin in ["http://localhost:5173", "https://shop.example"] {
-        let may = ask("OPTIONS", &[("origin", origin), ("access-control-request-method", "DELETE")])?;
-        ensure!(may.status == 204 && may.header("access-control-allow-origin") == Some(origin), "{may:?}");
-        let answer = ask("POST", &[("origin", origin)])?;
-        ensure!(answer.status == 200 && answer.header("access-control-allow-origin") == Some(origin), "{answer:?}");
+        let preflight = send("OPTIONS", &[("origin", origin), ("access-control-request-method", "DELETE")])?;
+        ensure!(
+            preflight.status == 204 && preflight.header("access-control-allow-origin") == Some(origin),
+            "{preflight:?}"
+        );
+        let response = send("POST", &[("origin", origin)])?;
+        ensure!(
+            response.status == 200 && response.header("access-control-allow-origin") == Some(origin),
+            "{response:?}"
+        );
     }
     ensure!(application.get("/v1/data/gcounter/n")?.value()? == json!(2));
     application.kill()
@@ -139,14 +145,14 @@ fn pages_on_the_web_are_kept_out_of_an_application_on_this_machine() -> Result<(
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn applications_and_native_replicas_of_one_broker_are_one_cluster_of_the_same_component() -> Result<()> {
+fn spin_and_native_replicas_form_one_cluster() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let first_node = Node::start(&cluster, "first", &[])?;
+    let first_node = NodeProcess::start(&cluster, "first", &[])?;
     first_node.await_ready()?;
     let states = [StateFolder::new()?, StateFolder::new()?];
-    let applications: Vec<Application> =
+    let applications: Vec<SpinApplication> =
         states.iter().map(|state| start(&cluster, state, &[("region", "eu")])).collect::<Result<_>>()?;
-    let second_node = Node::start(&cluster, "second", &[])?;
+    let second_node = NodeProcess::start(&cluster, "second", &[])?;
     second_node.await_ready()?;
     let (both, nodes) = ([&applications[0], &applications[1]], [&first_node, &second_node]);
     settle(&both, &nodes)?;
@@ -163,29 +169,29 @@ fn applications_and_native_replicas_of_one_broker_are_one_cluster_of_the_same_co
         }
     }
     settle(&both, &nodes)?;
-    let answers = |path: &str| -> Result<Vec<Answer>> {
+    let responses = |path: &str| -> Result<Vec<TestResponse>> {
         let of_spin = applications.iter().map(|application| application.get(path));
         of_spin.chain(nodes.iter().map(|node| node.client()?.get(path))).collect()
     };
-    for answer in answers("/v1/data/orset/k")? {
-        ensure!(answer.value()?.as_array().context("a set")?.len() == 40, "{answer:?}");
+    for response in responses("/v1/data/orset/k")? {
+        ensure!(response.value()?.as_array().context("a set")?.len() == 40, "{response:?}");
     }
-    for answer in answers("/v1/data/gcounter/n")? {
-        ensure!(answer.value()? == json!(20), "{answer:?}");
+    for response in responses("/v1/data/gcounter/n")? {
+        ensure!(response.value()? == json!(20), "{response:?}");
     }
-    let statuses: Vec<Value> = answers("/v1/status")?.iter().map(Answer::json).collect::<Result<_>>()?;
+    let statuses: Vec<Value> = responses("/v1/status")?.iter().map(TestResponse::json).collect::<Result<_>>()?;
     let hashes: BTreeSet<&str> = statuses.iter().filter_map(|status| status["component"].as_str()).collect();
     ensure!(hashes.len() == 1 && hashes.iter().all(|hash| hash.len() == 64), "{hashes:?}");
     let hosts: Vec<&str> = statuses.iter().filter_map(|status| status["host"].as_str()).collect();
     ensure!(hosts == ["spin", "spin", "native", "native"], "{hosts:?}");
     ensure!(statuses[0]["region"] == "eu", "{}", statuses[0]);
-    applications.into_iter().try_for_each(Application::kill)?;
-    [first_node, second_node].into_iter().try_for_each(Node::leave)
+    applications.into_iter().try_for_each(SpinApplication::kill)?;
+    [first_node, second_node].into_iter().try_for_each(NodeProcess::leave)
 }
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn what_was_written_survives_all_instances_and_the_platform() -> Result<()> {
+fn writes_survive_eviction_and_platform_restart() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
     let application = start(&cluster, &state, &[])?;
@@ -222,26 +228,26 @@ fn what_was_written_survives_all_instances_and_the_platform() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn many_requests_at_once_are_answered_by_several_replicas_and_none_is_lost() -> Result<()> {
+fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
     const CLIENTS: usize = 32;
     const REQUESTS: usize = 20;
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
     // Use low per-instance limits, so that instances are recycled during the test.
-    let application = start_kept(&cluster, &state, &["--max-concurrent", "4", "--max-requests", "50"])?;
+    let application = start_with_flags(&cluster, &state, &["--max-concurrent", "4", "--max-requests", "50"])?;
     let replicas: BTreeSet<String> = thread::scope(|scope| -> Result<_> {
         let increment = || -> Result<Vec<String>> {
-            let answers = (0..REQUESTS).map(|_| {
-                let answer = application.post("/v1/data/gcounter/n", &json!({"increment": 1}))?;
-                answer.value()?;
-                replica(&answer)
+            let responses = (0..REQUESTS).map(|_| {
+                let response = application.post("/v1/data/gcounter/n", &json!({"increment": 1}))?;
+                response.value()?;
+                replica(&response)
             });
-            answers.collect()
+            responses.collect()
         };
         let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(increment)).collect();
-        let answered: Vec<Vec<String>> =
+        let responders: Vec<Vec<String>> =
             clients.into_iter().map(|client| client.join().expect("no client panics")).collect::<Result<_>>()?;
-        Ok(answered.into_iter().flatten().collect())
+        Ok(responders.into_iter().flatten().collect())
     })?;
     ensure!(replicas.len() >= 2, "one replica handled all requests: {replicas:?}");
     let all = json!(CLIENTS * REQUESTS);
@@ -254,7 +260,7 @@ fn many_requests_at_once_are_answered_by_several_replicas_and_none_is_lost() -> 
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_linger_request_keeps_one_instance_and_without_it_each_ends() -> Result<()> {
+fn linger_request_keeps_an_instance_alive() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
     let application = start(&cluster, &state, &[])?;
@@ -265,12 +271,12 @@ fn a_linger_request_keeps_one_instance_and_without_it_each_ends() -> Result<()> 
     ensure!(last["complete"] == true && last["connected"] == true && last["root"].is_string(), "{last}");
     // Only one instance started, although the linger lasted five times the idle timeout.
     ensure!(application.stats()?["started"] == 1, "{}", application.stats()?);
-    let answer = application.get("/v1/status")?;
-    ensure!(replicas.contains(replica(&answer)?.as_str()), "expected a response from {replicas:?}: {answer:?}");
+    let response = application.get("/v1/status")?;
+    ensure!(replicas.contains(replica(&response)?.as_str()), "expected a response from {replicas:?}: {response:?}");
 
     await_that("the instance is dropped", || Ok(application.stats()?["instances"] == 0))?;
-    let answer = application.get("/v1/status")?;
-    ensure!(!replicas.contains(replica(&answer)?.as_str()), "it was not dropped: {answer:?}");
+    let response = application.get("/v1/status")?;
+    ensure!(!replicas.contains(replica(&response)?.as_str()), "it was not dropped: {response:?}");
     for (path, status) in [("/v1/linger", 400), ("/v1/linger?seconds=0", 400), ("/v1/linger?seconds=x", 400)] {
         ensure!(application.get(path)?.status == status, "{path}");
     }
@@ -286,30 +292,35 @@ fn a_linger_request_keeps_one_instance_and_without_it_each_ends() -> Result<()> 
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn without_the_broker_reads_are_answered_and_writes_as_far_as_was_asked_for() -> Result<()> {
+fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let line = line_to_broker()?;
-    let line_variables = by_line(&line)?;
-    let mut variables: Vec<(&str, &str)> = line_variables.iter().map(|(name, value)| (*name, &**value)).collect();
+    let proxy = broker_proxy()?;
+    let broker_variables = proxy_variables(&proxy)?;
+    let mut variables: Vec<(&str, &str)> = broker_variables.iter().map(|(name, value)| (*name, &**value)).collect();
     variables.push(("cluster", cluster.as_str()));
-    let node = Node::start(&cluster, "node", &[])?;
+    let node = NodeProcess::start(&cluster, "node", &[])?;
     node.await_ready()?;
     let states = [StateFolder::new()?, StateFolder::new()?];
     let with_confirm = |state: &StateFolder, confirm| {
-        Application::start_with(Platform::Ours, state, &[&variables[..], &[("confirm", confirm)]].concat(), &[])
+        SpinApplication::start_with(
+            SpinRuntime::Emulator,
+            state,
+            &[&variables[..], &[("confirm", confirm)]].concat(),
+            &[],
+        )
     };
     let (by_both, by_store) = (with_confirm(&states[0], "both")?, with_confirm(&states[1], "store")?);
     add(&by_both, "before")?.value()?;
     settle(&[&by_both, &by_store], &[&node])?;
 
-    line.cut();
+    proxy.cut();
     for application in [&by_both, &by_store] {
         ensure!(application.get("/v1/data/orset/k")?.value()? == json!(["before"]));
     }
     add(&by_store, "stored")?.value()?;
-    let answer = add(&by_both, "unconfirmed")?;
-    ensure!(answer.status == 503 && answer.code()? == "unconfirmed", "{answer:?}");
-    replica(&answer)?;
+    let response = add(&by_both, "unconfirmed")?;
+    ensure!(response.status == 503 && response.code()? == "unconfirmed", "{response:?}");
+    replica(&response)?;
     // An unconfirmed write is applied and stored locally, so it survives the eviction of all
     // instances.
     for application in [&by_both, &by_store] {
@@ -318,7 +329,7 @@ fn without_the_broker_reads_are_answered_and_writes_as_far_as_was_asked_for() ->
     ensure!(by_both.get("/v1/data/orset/k")?.value()? == json!(["before", "unconfirmed"]));
     ensure!(by_store.get("/v1/data/orset/k")?.value()? == json!(["before", "stored"]));
 
-    line.mend();
+    proxy.restore();
     settle(&[&by_both, &by_store], &[&node])?;
     let everything = json!(["before", "stored", "unconfirmed"]);
     ensure!(node.client()?.get("/v1/data/orset/k")?.value()? == everything);
@@ -332,24 +343,24 @@ fn without_the_broker_reads_are_answered_and_writes_as_far_as_was_asked_for() ->
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn an_instance_passes_on_what_another_could_only_store_during_an_outage() -> Result<()> {
+fn write_stored_in_outage_is_published_by_another_instance() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let line = line_to_broker()?;
-    let line_variables = by_line(&line)?;
-    let mut variables: Vec<(&str, &str)> = line_variables.iter().map(|(name, value)| (*name, &**value)).collect();
+    let proxy = broker_proxy()?;
+    let broker_variables = proxy_variables(&proxy)?;
+    let mut variables: Vec<(&str, &str)> = broker_variables.iter().map(|(name, value)| (*name, &**value)).collect();
     variables.extend([("cluster", cluster.as_str()), ("confirm", "store")]);
-    let node = Node::start(&cluster, "node", &[])?;
+    let node = NodeProcess::start(&cluster, "node", &[])?;
     node.await_ready()?;
     let state = StateFolder::new()?;
-    let on_the_store = || Application::start_with(Platform::Ours, &state, &variables, &[]);
+    let on_the_store = || SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[]);
     let (survivor, writer) = (on_the_store()?, on_the_store()?);
     survivor.begin_linger(120)?;
     settle(&[&survivor], &[&node])?;
 
-    line.cut();
+    proxy.cut();
     add(&writer, "stored")?.value()?;
     writer.kill()?;
-    line.mend();
+    proxy.restore();
 
     await_that("the node has the write", || Ok(node.client()?.get("/v1/data/orset/k")?.status == 200))?;
     survivor.kill()?;
@@ -358,20 +369,20 @@ fn an_instance_passes_on_what_another_could_only_store_during_an_outage() -> Res
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
+fn invalid_setting_error_names_the_variable() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let (url, address) = (broker_url()?, broker_address(&broker_url()?)?);
     let tls = url.replace("amqp://", "amqps://");
     let (scheme, host) = (url.split("//").next().context("a scheme")?, address.as_str());
-    let (stranger, nowhere) =
+    let (wrong_password, wrong_vhost) =
         (format!("{scheme}//guest:wrong@{host}/"), format!("{scheme}//guest:guest@{host}/no-such"));
     let cases = [
         (vec![("broker", "")], vec!["broker is missing"]),
         (vec![("broker", tls.as_str()), ("broker_ca", "none")], vec!["broker_ca", "PEM"]),
         (vec![("token_keys", "a:hs256:short")], vec!["token-keys", "32 bytes"]),
         (vec![("broker", "rabbit")], vec!["broker must be amqp://"]),
-        (vec![("broker", stranger.as_str())], vec!["broker", "password"]),
-        (vec![("broker", nowhere.as_str())], vec!["broker", "vhost"]),
+        (vec![("broker", wrong_password.as_str())], vec!["broker", "password"]),
+        (vec![("broker", wrong_vhost.as_str())], vec!["broker", "vhost"]),
         (vec![("broker_address", "127.0.0.1:1")], vec!["broker_address", "allowed_outbound_hosts"]),
         (vec![("confirm", "never")], vec!["confirm", "broker, local, stored, both, store"]),
         (vec![("frame_kib", "3")], vec!["frame_kib", "from 4 to 1024"]),
@@ -379,15 +390,19 @@ fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
     ];
     for (wrong, parts) in cases {
         let state = StateFolder::new()?;
-        let usual = [("broker", url.as_str()), ("broker_address", address.as_str()), ("cluster", cluster.as_str())];
-        let mut variables = usual.to_vec();
+        let defaults = [("broker", url.as_str()), ("broker_address", address.as_str()), ("cluster", cluster.as_str())];
+        let mut variables = defaults.to_vec();
         variables.retain(|(name, _)| wrong.iter().all(|(other, _)| other != name));
-        let application = Application::start_with(Platform::Ours, &state, &[&variables[..], &wrong].concat(), &[])?;
-        let answer = application.get("/v1/status")?;
-        let told = String::from_utf8_lossy(&answer.body).into_owned();
-        ensure!(answer.status == 503 && answer.code()? == "no_replica", "{wrong:?}: {} {told}", answer.status);
-        ensure!(parts.iter().all(|part| told.contains(part)), "the error for {wrong:?} lacks one of {parts:?}: {told}");
-        ensure!(!told.contains(":guest@") && !told.contains(":wrong@"), "the error leaks a password: {told}");
+        let application =
+            SpinApplication::start_with(SpinRuntime::Emulator, &state, &[&variables[..], &wrong].concat(), &[])?;
+        let response = application.get("/v1/status")?;
+        let error = String::from_utf8_lossy(&response.body).into_owned();
+        ensure!(response.status == 503 && response.code()? == "no_replica", "{wrong:?}: {} {error}", response.status);
+        ensure!(
+            parts.iter().all(|part| error.contains(part)),
+            "the error for {wrong:?} lacks one of {parts:?}: {error}"
+        );
+        ensure!(!error.contains(":guest@") && !error.contains(":wrong@"), "the error leaks a password: {error}");
         application.kill()?;
     }
     Ok(())
@@ -395,7 +410,7 @@ fn a_wrong_setting_is_told_by_the_name_of_its_variable() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
+fn log_enabled_later_receives_the_stored_state() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = StateFolder::new()?;
     let application = start(&cluster, &state, &[])?;
@@ -405,7 +420,7 @@ fn a_log_that_is_turned_on_later_gets_what_the_store_has() -> Result<()> {
     application.begin_linger(60)?;
     await_that("the log has a snapshot", || application.status().map(|it| it.log.written > 0 && !it.log.checking))?;
     application.kill()?;
-    let node = Node::start(&cluster, "late", &["--log-mib", "16", "--store-mib", "2"])?;
+    let node = NodeProcess::start(&cluster, "late", &["--log-mib", "16", "--store-mib", "2"])?;
     node.await_ready()?;
     ensure!(node.client()?.get("/v1/data/orset/k")?.value()? == json!(["x"]));
     node.leave()
@@ -418,7 +433,7 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     let states = [StateFolder::new()?, StateFolder::new()?];
     // An idle instance shuts down gracefully, whether or not the platform drops background work.
     for (state, arguments) in states.iter().zip([&[][..], &["--drop-background-work"]]) {
-        let application = start_kept(&cluster, state, arguments)?;
+        let application = start_with_flags(&cluster, state, arguments)?;
         add(&application, "x")?.value()?;
         // Accept any number of inboxes, since a busy machine may start a second instance.
         await_that("there is an inbox", || {
@@ -442,10 +457,10 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
-fn the_manifest_passes_on_what_it_declares_and_is_of_this_component() -> Result<()> {
-    let folder = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --all`")?;
-    for folder in [Path::new(&folder).to_owned(), Path::new(&folder).with_file_name("dayfly-spin-4.0")] {
-        let manifest: toml::Table = fs::read_to_string(folder.join("spin.toml"))?.parse()?;
+fn manifest_uses_its_variables_and_current_component() -> Result<()> {
+    let directory = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --all`")?;
+    for directory in [Path::new(&directory).to_owned(), Path::new(&directory).with_file_name("dayfly-spin-4.0")] {
+        let manifest: toml::Table = fs::read_to_string(directory.join("spin.toml"))?.parse()?;
         let component = &manifest["component"]["dayfly"];
         let passed_on = component["variables"].as_table().context("variables of the component")?;
         let declared = manifest["variables"].as_table().context("variables")?;
@@ -463,9 +478,9 @@ fn the_manifest_passes_on_what_it_declares_and_is_of_this_component() -> Result<
         ensure!(passed_on.keys().all(|name| name == "component_hash" || declared.contains_key(name)), "{passed_on:?}");
         let replica = component["dependencies"]["dayfly:replica@0.1.0"]["path"].as_str().context("a file")?;
         let own = dayfly_embed::COMPONENT;
-        ensure!(fs::read(folder.join(replica))? == own, "{replica} differs from the embedded component");
+        ensure!(fs::read(directory.join(replica))? == own, "{replica} differs from the embedded component");
 
-        let kubernetes = fs::read_to_string(folder.join("spinapp.yaml"))?;
+        let kubernetes = fs::read_to_string(directory.join("spinapp.yaml"))?;
         let variables = kubernetes.split("\n  variables:\n").nth(1).context("variables of the SpinApp")?;
         let names = variables
             .lines()

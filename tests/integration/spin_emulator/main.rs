@@ -10,10 +10,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use dayfly_spin_emulator::{Addresses, Keeping, Settings, start};
+use dayfly_spin_emulator::{Addresses, EmulatorSettings, ReusePolicy, start};
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::client::Client;
+use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::function::tokio;
 use serde_json::Value;
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
@@ -161,72 +161,72 @@ fn guest() -> Vec<u8> {
 }
 
 /// A running emulator with the guest in a temporary directory, which is removed on drop.
-struct Application {
-    _folder: ScratchPath,
+struct EmulatedApplication {
+    _directory: ScratchPath,
     at: Addresses,
 }
 
-impl Application {
-    fn start(keeping: Keeping) -> Result<Self> {
-        let folder = ScratchPath::new("application");
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join("guest.wasm"), guest())?;
+impl EmulatedApplication {
+    fn start(policy: ReusePolicy) -> Result<Self> {
+        let directory = ScratchPath::new("application");
+        fs::create_dir_all(&directory)?;
+        fs::write(directory.join("guest.wasm"), guest())?;
         let manifest = "spin_manifest_version = 2\n[application]\nname = \"t\"\n\
                         [component.t]\nsource = \"guest.wasm\"\n\
                         [[trigger.http]]\nroute = \"/here/...\"\ncomponent = \"t\"\n";
-        fs::write(folder.join("spin.toml"), manifest)?;
-        let settings = Settings {
-            folder: folder.to_path_buf(),
+        fs::write(directory.join("spin.toml"), manifest)?;
+        let settings = EmulatorSettings {
+            directory: directory.to_path_buf(),
             listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             variables: Default::default(),
             state: None,
             compiled: None,
-            keeping,
+            policy,
         };
-        Ok(Self { at: tokio().block_on(start(&settings))?, _folder: folder })
+        Ok(Self { at: tokio().block_on(start(&settings))?, _directory: directory })
     }
 
     /// Sends a request with `method`, and returns the response status.
-    fn ask(&self, method: &str) -> Result<u16> {
-        ask(self.at, method)
+    fn send(&self, method: &str) -> Result<u16> {
+        send(self.at, method)
     }
 
     /// Returns the counter `name` from the emulator's `/stats`.
     fn count(&self, name: &str) -> Result<u64> {
-        let answer = Client::new(&format!("http://{}", self.at.control))?.get("/stats")?;
-        let stats: Value = serde_json::from_slice(&answer.body)?;
+        let response = RawHttpClient::new(&format!("http://{}", self.at.control))?.get("/stats")?;
+        let stats: Value = serde_json::from_slice(&response.body)?;
         stats[name].as_u64().with_context(|| format!("{name} in {stats}"))
     }
 
     fn evict(&self) -> Result<Value> {
-        let answer = Client::new(&format!("http://{}", self.at.control))?.send("POST", "/evict", &[], b"")?;
-        Ok(serde_json::from_slice(&answer.body)?)
+        let response = RawHttpClient::new(&format!("http://{}", self.at.control))?.send("POST", "/evict", &[], b"")?;
+        Ok(serde_json::from_slice(&response.body)?)
     }
 
-    fn await_none(&self) -> Result<()> {
+    fn await_no_instances(&self) -> Result<()> {
         await_that("all instances are dropped", || Ok(self.count("instances")? == 0))
     }
 }
 
-fn ask(at: Addresses, method: &str) -> Result<u16> {
-    Ok(Client::new(&format!("http://{}", at.listening))?.send(method, "/here/x", &[], b"")?.status)
+fn send(at: Addresses, method: &str) -> Result<u16> {
+    Ok(RawHttpClient::new(&format!("http://{}", at.listening))?.send(method, "/here/x", &[], b"")?.status)
 }
 
 /// Returns the defaults of `spin up`, with an idle timeout that no test reaches even on a slow
 /// machine.
-fn kept() -> Keeping {
-    Keeping { idle: Duration::from_secs(600), ..Keeping::default() }
+fn long_idle() -> ReusePolicy {
+    ReusePolicy { idle: Duration::from_secs(600), ..ReusePolicy::default() }
 }
 
-fn idle(milliseconds: u64) -> Keeping {
-    Keeping { idle: Duration::from_millis(milliseconds), ..Keeping::default() }
+fn idle(milliseconds: u64) -> ReusePolicy {
+    ReusePolicy { idle: Duration::from_millis(milliseconds), ..ReusePolicy::default() }
 }
 
 #[test]
-fn an_instance_answers_as_many_requests_as_it_may() -> Result<()> {
-    let application = Application::start(Keeping { max_requests: 3, ..kept() })?;
+fn instance_is_replaced_after_max_requests() -> Result<()> {
+    let application = EmulatedApplication::start(ReusePolicy { max_requests: 3, ..long_idle() })?;
     for status in [201, 202, 203, 201, 202] {
-        assert_eq!(application.ask("GET")?, status);
+        assert_eq!(application.send("GET")?, status);
     }
     assert_eq!(application.count("started")?, 2);
     assert_eq!(application.count("requests")?, 5);
@@ -235,50 +235,51 @@ fn an_instance_answers_as_many_requests_as_it_may() -> Result<()> {
 
 #[test]
 fn an_idle_instance_is_dropped() -> Result<()> {
-    let application = Application::start(idle(50))?;
-    assert_eq!(application.ask("GET")?, 201);
-    application.await_none()?;
-    assert_eq!(application.ask("GET")?, 201);
+    let application = EmulatedApplication::start(idle(50))?;
+    assert_eq!(application.send("GET")?, 201);
+    application.await_no_instances()?;
+    assert_eq!(application.send("GET")?, 201);
     assert_eq!(application.count("started")?, 2);
     Ok(())
 }
 
 #[test]
 fn work_in_the_background_keeps_an_instance() -> Result<()> {
-    let application = Application::start(idle(50))?;
+    let application = EmulatedApplication::start(idle(50))?;
     let begun = Instant::now();
-    assert_eq!(application.ask("POST")?, 201);
-    application.await_none()?;
+    assert_eq!(application.send("POST")?, 201);
+    application.await_no_instances()?;
     assert!(begun.elapsed() >= BACKGROUND, "dropped after {:?}", begun.elapsed());
     Ok(())
 }
 
 #[test]
-fn work_in_the_background_does_not_keep_an_instance_where_that_is_asked_for() -> Result<()> {
-    let application = Application::start(Keeping { drops_background_work: true, ..idle(50) })?;
+fn background_work_is_dropped_when_configured() -> Result<()> {
+    let application = EmulatedApplication::start(ReusePolicy { drops_background_work: true, ..idle(50) })?;
     // After a PATCH, the guest would keep working for an hour.
-    assert_eq!(application.ask("PATCH")?, 201);
-    application.await_none()
+    assert_eq!(application.send("PATCH")?, 201);
+    application.await_no_instances()
 }
 
 #[test]
-fn background_work_is_dropped_after_the_last_request_as_in_spin_4_0() -> Result<()> {
-    let application = Application::start(Keeping { drops_background_work: true, max_requests: 2, ..kept() })?;
+fn background_work_is_dropped_after_the_last_request() -> Result<()> {
+    let application =
+        EmulatedApplication::start(ReusePolicy { drops_background_work: true, max_requests: 2, ..long_idle() })?;
     // After a PATCH, the guest would keep working for an hour.
-    assert_eq!(application.ask("PATCH")?, 201);
+    assert_eq!(application.send("PATCH")?, 201);
     assert_eq!(application.count("instances")?, 1);
-    assert_eq!(application.ask("GET")?, 202);
-    application.await_none()
+    assert_eq!(application.send("GET")?, 202);
+    application.await_no_instances()
 }
 
 #[test]
-fn an_instance_answers_as_many_requests_at_a_time_as_it_may() -> Result<()> {
+fn instance_respects_max_concurrent() -> Result<()> {
     for (max_concurrent, status, started) in [(1, 201, 2), (2, 202, 1)] {
-        let application = Application::start(Keeping { max_concurrent, ..kept() })?;
+        let application = EmulatedApplication::start(ReusePolicy { max_concurrent, ..long_idle() })?;
         let at = application.at;
-        let waiting = thread::spawn(move || ask(at, "PUT"));
+        let waiting = thread::spawn(move || send(at, "PUT"));
         await_that("the request is taken", || Ok(application.count("requests")? == 1))?;
-        assert_eq!(application.ask("GET")?, status);
+        assert_eq!(application.send("GET")?, status);
         assert_eq!(application.count("started")?, started);
         // Eviction drops all instances at once, and their pending requests fail.
         assert_eq!(application.evict()?["evicted"], started);
@@ -289,20 +290,20 @@ fn an_instance_answers_as_many_requests_at_a_time_as_it_may() -> Result<()> {
 }
 
 #[test]
-fn a_trap_ends_its_instance_alone() -> Result<()> {
-    let application = Application::start(kept())?;
-    assert_eq!(application.ask("GET")?, 201);
-    assert_eq!(application.ask("DELETE")?, 500);
-    assert_eq!(application.ask("GET")?, 201);
+fn trap_drops_only_its_instance() -> Result<()> {
+    let application = EmulatedApplication::start(long_idle())?;
+    assert_eq!(application.send("GET")?, 201);
+    assert_eq!(application.send("DELETE")?, 500);
+    assert_eq!(application.send("GET")?, 201);
     assert_eq!((application.count("started")?, application.count("ended")?), (2, 1));
     Ok(())
 }
 
 #[test]
 fn paths_that_are_not_routed_are_not_found() -> Result<()> {
-    let application = Application::start(kept())?;
-    let answer = Client::new(&format!("http://{}", application.at.listening))?.get("/there")?;
-    assert_eq!(answer.status, 404);
+    let application = EmulatedApplication::start(long_idle())?;
+    let response = RawHttpClient::new(&format!("http://{}", application.at.listening))?.get("/there")?;
+    assert_eq!(response.status, 404);
     assert_eq!(application.count("started")?, 0);
     Ok(())
 }

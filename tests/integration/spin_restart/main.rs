@@ -6,38 +6,38 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{Application, Platform, StateFolder};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
 use dayfly_tests::control::control;
-use dayfly_tests::node::{Node, fresh_cluster};
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::json;
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     let cluster = fresh_cluster("spinrestart");
-    let node = Node::start(&cluster, "node", &[])?;
+    let node = NodeProcess::start(&cluster, "node", &[])?;
     node.await_ready()?;
     let state = StateFolder::new()?;
-    let application = Application::start(Platform::Ours, &cluster, &state, &[])?;
+    let application = SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &[])?;
     let increment = || application.post("/v1/data/gcounter/n", &json!({"increment": 1}));
     // Keep one instance alive throughout, so that it has to reconnect.
     application.begin_linger(60)?;
     increment()?.value()?;
     control(&["stop_app"])?;
     let read = application.get("/v1/data/gcounter/n")?;
-    let answer = increment()?;
+    let response = increment()?;
     control(&["start_app"])?;
     ensure!(read.value()? == json!(1), "{read:?}");
-    ensure!(answer.status == 503 && answer.code()? == "unconfirmed", "{answer:?}");
+    ensure!(response.status == 503 && response.code()? == "unconfirmed", "{response:?}");
     // Unconfirmed writes are still applied, so count every attempt. Reading the count from Spin
     // could reach an instance that lags behind.
     let mut attempts = 2;
     await_that("writes are confirmed again", || {
-        let answer = increment()?;
+        let response = increment()?;
         attempts += 1;
-        ensure!(answer.status == 200 || answer.code()? == "unconfirmed", "{answer:?}");
+        ensure!(response.status == 200 || response.code()? == "unconfirmed", "{response:?}");
         thread::sleep(Duration::from_millis(100));
-        Ok(answer.status == 200)
+        Ok(response.status == 200)
     })?;
     let count = || node.client()?.get("/v1/data/gcounter/n")?.value();
     await_that("the native replica has every write, those that were not confirmed included", || {

@@ -10,20 +10,20 @@ use std::sync::Once;
 
 use anyhow::{Context, Result, ensure};
 use dayfly_engine::world::system_now_ms;
-use dayfly_tests::program::Program;
+use dayfly_tests::program::UpProcess;
 
-use crate::fixture::Manifest;
+use crate::fixture::FixtureManifest;
 
 /// Path of libfaketime, set by xtask.
 const FAKETIME_VARIABLE: &str = "DAYFLY_TEST_FAKETIME";
-/// Environment variable that passes the [`Moment`] to the child process.
+/// Environment variable that passes the [`OpenTime`] to the child process.
 const MOMENT_VARIABLE: &str = "DAYFLY_TEST_MOMENT";
 
 const HOUR_MS: u64 = 3_600_000;
 
 /// The simulated time at which a fixture is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum OpenTime {
     /// Two hours after the fixture was written: short TTLs have expired, idempotency keys have not.
     SameDay,
     /// Five years after the fixture was written.
@@ -32,11 +32,11 @@ pub enum Moment {
     AfterDeadline,
 }
 
-impl Moment {
+impl OpenTime {
     /// All moments, in chronological order.
     pub const ALL: [Self; 3] = [Self::SameDay, Self::YearsLater, Self::AfterDeadline];
 
-    fn time_ms(self, manifest: &Manifest) -> u64 {
+    fn time_ms(self, manifest: &FixtureManifest) -> u64 {
         match self {
             Self::SameDay => manifest.written_at + 2 * HOUR_MS,
             Self::YearsLater => manifest.written_at + 5 * 365 * 24 * HOUR_MS,
@@ -47,7 +47,12 @@ impl Moment {
 
 /// Reruns the test named `test` in a child process at each of `moments`. In the child, calls
 /// `body`.
-pub fn run_at(test: &str, manifest: &Manifest, moments: &[Moment], body: impl Fn(Moment) -> Result<()>) -> Result<()> {
+pub fn run_at(
+    test: &str,
+    manifest: &FixtureManifest,
+    moments: &[OpenTime],
+    body: impl Fn(OpenTime) -> Result<()>,
+) -> Result<()> {
     if let Ok(name) = env::var(MOMENT_VARIABLE) {
         let moment = *moments.iter().find(|moment| format!("{moment:?}") == name).context("unknown moment")?;
         let error_ms = system_now_ms().abs_diff(moment.time_ms(manifest));
@@ -80,5 +85,5 @@ pub fn run_at(test: &str, manifest: &Manifest, moments: &[Moment], body: impl Fn
 fn fill_compilation_cache() {
     static FILLED: Once = Once::new();
     // If the binary cannot start, the test itself reports that.
-    FILLED.call_once(|| drop(Program::up(&["--replicas", "1"])));
+    FILLED.call_once(|| drop(UpProcess::up(&["--replicas", "1"])));
 }

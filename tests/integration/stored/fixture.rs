@@ -9,19 +9,19 @@ use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::expectation::percent_encode;
-use dayfly_tests::client::Client;
-use dayfly_tests::plain::{Key, list_keys};
+use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::sequential_model::{Key, list_keys};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::clock::Moment;
-use crate::script::{Call, Session, Step};
+use crate::clock::OpenTime;
+use crate::script::{FixtureCall, FixtureSession, FixtureStep};
 
-/// The file that holds a fixture's [`Manifest`].
+/// The file that holds a fixture's [`FixtureManifest`].
 pub const MANIFEST: &str = "manifest.json";
 /// Maximum number of differences listed in an error message.
-const DIFFERENCES_MAX: usize = 5;
+const MAX_DIFFERENCES: usize = 5;
 
 /// The data that one release stored, either plain or sealed.
 #[derive(Clone, Debug)]
@@ -29,7 +29,7 @@ pub struct Fixture {
     /// The fixture's directory name, which is the version or commit that wrote it.
     pub name: String,
     /// The manifest, or `None` for releases that had no TTLs, encryption or buckets.
-    pub manifest: Option<Manifest>,
+    pub manifest: Option<FixtureManifest>,
     /// Whether this is the variant that is encrypted with the manifest's cluster key.
     pub is_sealed: bool,
     directory: PathBuf,
@@ -38,7 +38,7 @@ pub struct Fixture {
 /// The times and the key that are needed to open a fixture.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Manifest {
+pub struct FixtureManifest {
     /// When the fixture was written, in milliseconds since the Unix epoch.
     pub written_at: u64,
     /// The far-future deadline that the fixture's `expires_at` values use.
@@ -50,7 +50,7 @@ pub struct Manifest {
 /// The expected state of one key, from `expected.json`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Expected {
+struct ExpectedKey {
     key: String,
     #[serde(rename = "type")]
     data_type: String,
@@ -63,7 +63,7 @@ struct Expected {
 /// The first line of `log.jsonl`, which describes the broker log's stream.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Log {
+pub struct LogHeader {
     /// The name of the cluster that wrote the log.
     pub cluster: String,
     /// The value of the `log-mib` setting.
@@ -77,7 +77,7 @@ pub struct Log {
 /// One AMQP message in the broker log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Message {
+pub struct StoredLogMessage {
     /// The AMQP `type` property.
     #[serde(rename = "type", default, skip_serializing_if = "Option::is_none")]
     pub kind: Option<String>,
@@ -92,7 +92,7 @@ pub struct Message {
 /// An entry in a key-value store, or an object in a bucket.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Pair {
+pub struct StoredPair {
     /// The entry's key or the object's name.
     pub key: String,
     /// The contents, stored as base64.
@@ -119,22 +119,22 @@ mod bytes {
 impl Fixture {
     /// Returns every variant of every fixture. Fails if there are none.
     pub fn all() -> Result<Vec<Self>> {
-        let place = place();
+        let root = fixtures_directory();
         let mut found = Vec::new();
-        for entry in fs::read_dir(&place).with_context(|| place.display().to_string())? {
+        for entry in fs::read_dir(&root).with_context(|| root.display().to_string())? {
             let entry = entry?;
             if entry.file_type()?.is_dir() {
                 found.extend(Self::named(&entry.file_name().to_string_lossy())?.variants());
             }
         }
-        ensure!(!found.is_empty(), "{} has no fixtures", place.display());
+        ensure!(!found.is_empty(), "{} has no fixtures", root.display());
         found.sort_by_key(Self::label);
         Ok(found)
     }
 
     /// Returns the unencrypted variant of the fixture `name`, which need not exist yet.
     pub fn named(name: &str) -> Result<Self> {
-        let directory = place().join(name);
+        let directory = fixtures_directory().join(name);
         let path = directory.join(MANIFEST);
         let manifest = if path.exists() { read_lines(&path)?.pop() } else { None };
         Ok(Self { name: name.to_owned(), manifest, is_sealed: false, directory })
@@ -177,12 +177,12 @@ impl Fixture {
     }
 
     /// Reads the steps that wrote the data from `ops.jsonl`.
-    pub fn steps(&self) -> Result<Vec<Step>> {
+    pub fn steps(&self) -> Result<Vec<FixtureStep>> {
         read_lines(&self.path("ops.jsonl"))
     }
 
     /// Reads the broker log's header and messages from `log.jsonl`.
-    pub fn log(&self) -> Result<(Log, Vec<Message>)> {
+    pub fn log(&self) -> Result<(LogHeader, Vec<StoredLogMessage>)> {
         let mut lines = read_lines::<Value>(&self.stored("log.jsonl"))?.into_iter();
         let head = serde_json::from_value(lines.next().context("log.jsonl is empty")?)?;
         let messages = lines.map(|line| Ok(serde_json::from_value(line)?)).collect::<Result<_>>()?;
@@ -190,45 +190,45 @@ impl Fixture {
     }
 
     /// Reads the saved contents of Spin's key-value store or of the bucket.
-    pub fn pairs(&self, file: &str) -> Result<Vec<Pair>> {
+    pub fn pairs(&self, file: &str) -> Result<Vec<StoredPair>> {
         read_lines(&self.stored(file))
     }
 
     /// Compares the contents, then checks that the data still behaves correctly under writes:
     /// retries take no effect, and the requests in `checks.jsonl` get their expected responses.
-    pub fn verify(&self, store: &str, url: &str, moment: Moment) -> Result<()> {
+    pub fn verify(&self, store: &str, url: &str, moment: OpenTime) -> Result<()> {
         self.compare(url, moment)?;
         if self.manifest.is_none() {
             return Ok(());
         }
-        let mut session = Session::new(url);
-        if moment == Moment::SameDay {
+        let mut session = FixtureSession::new(url);
+        if moment == OpenTime::SameDay {
             self.retry_writes(&mut session)?;
             self.compare(url, moment).context("after retrying the writes that have an idempotency key")?;
         }
-        let mut checks: Vec<Call> = read_lines(&self.path("checks.jsonl"))?;
-        checks.retain(|check| check.after_deadline.is_none_or(|after| after == (moment == Moment::AfterDeadline)));
+        let mut checks: Vec<FixtureCall> = read_lines(&self.path("checks.jsonl"))?;
+        checks.retain(|check| check.after_deadline.is_none_or(|after| after == (moment == OpenTime::AfterDeadline)));
         checks.retain(|check| check.except.as_deref() != Some(store));
         checks.iter().try_for_each(|check| session.check(check))
     }
 
-    fn retry_writes(&self, session: &mut Session) -> Result<()> {
-        let other = Call::batch(&json!({ "type": "gcounter", "key": "reused", "increment": 1 }));
+    fn retry_writes(&self, session: &mut FixtureSession) -> Result<()> {
+        let other = FixtureCall::batch(&json!({ "type": "gcounter", "key": "reused", "increment": 1 }));
         let expect = [("error".to_owned(), json!({ "code": "key_reused" }))].into_iter().collect();
-        let other = Call { expect, ..other };
+        let other = FixtureCall { expect, ..other };
         for step in self.steps()? {
-            if let Step::Request(call @ Call { idempotency_key: Some(_), .. }) = step {
+            if let FixtureStep::Request(call @ FixtureCall { idempotency_key: Some(_), .. }) = step {
                 session.check(&call)?;
-                session.check(&Call { idempotency_key: call.idempotency_key, ..other.clone() })?;
+                session.check(&FixtureCall { idempotency_key: call.idempotency_key, ..other.clone() })?;
             }
         }
         Ok(())
     }
 
     /// Checks that a replica has exactly the expected keys, values and deadlines.
-    pub fn compare(&self, url: &str, moment: Moment) -> Result<()> {
+    pub fn compare(&self, url: &str, moment: OpenTime) -> Result<()> {
         let expected = self.expected(moment)?;
-        let mut client = Client::new(url)?;
+        let mut client = RawHttpClient::new(url)?;
         let mut found = BTreeMap::new();
         for key in list_keys(|target| client.get(target))? {
             let response = client.get(&format!("/v1/data/{}/{}", key.0, percent_encode(&key.1)))?;
@@ -238,20 +238,20 @@ impl Fixture {
         let keys = expected.keys().chain(found.keys().filter(|key| !expected.contains_key(*key)));
         let differs = |key: &&Key| expected.get(*key) != found.get(*key);
         let describe = |key: &Key| format!("{key:?} is {:?}, expected {:?}", found.get(key), expected.get(key));
-        let differences: Vec<String> = keys.filter(differs).take(DIFFERENCES_MAX).map(describe).collect();
+        let differences: Vec<String> = keys.filter(differs).take(MAX_DIFFERENCES).map(describe).collect();
         ensure!(differences.is_empty(), "{url}: {}", differences.join("; "));
         Ok(())
     }
 
     /// Returns the expected value and deadline of every key at `moment`.
-    fn expected(&self, moment: Moment) -> Result<BTreeMap<Key, (Value, Option<u64>)>> {
+    fn expected(&self, moment: OpenTime) -> Result<BTreeMap<Key, (Value, Option<u64>)>> {
         let path = self.path("expected.json");
         let text = fs::read(&path).with_context(|| path.display().to_string())?;
-        let entries: Vec<Expected> = serde_json::from_slice(&text)?;
+        let entries: Vec<ExpectedKey> = serde_json::from_slice(&text)?;
         ensure!(!entries.is_empty(), "{} has no keys", path.display());
-        let is_late = moment == Moment::AfterDeadline;
+        let is_late = moment == OpenTime::AfterDeadline;
         let live = entries.into_iter().filter(|entry| !is_late || entry.expires_at.is_none());
-        let row = |entry: Expected| {
+        let row = |entry: ExpectedKey| {
             let value = entry.after_deadline.filter(|_| is_late).unwrap_or(entry.value);
             ((entry.data_type, entry.key), (value, entry.expires_at))
         };
@@ -260,7 +260,7 @@ impl Fixture {
 }
 
 /// Returns the directory that holds all fixtures.
-fn place() -> PathBuf {
+fn fixtures_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/stored")
 }
 
@@ -286,11 +286,11 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::create_dir_all(to).with_context(|| to.display().to_string())?;
     for entry in fs::read_dir(from).with_context(|| from.display().to_string())? {
         let entry = entry?;
-        let place = to.join(entry.file_name());
+        let destination = to.join(entry.file_name());
         if entry.file_type()?.is_dir() {
-            copy(&entry.path(), &place)?;
+            copy(&entry.path(), &destination)?;
         } else {
-            fs::copy(entry.path(), &place).with_context(|| place.display().to_string())?;
+            fs::copy(entry.path(), &destination).with_context(|| destination.display().to_string())?;
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ use anyhow::Result;
 use dayfly_tests::services;
 use libtest_mimic::{Arguments, Failed, Trial};
 
-use crate::clock::Moment;
+use crate::clock::OpenTime;
 use crate::fixture::Fixture;
 
 /// Environment variable of the form `NAME:LIKE`: the fixture to write, and the one whose script to
@@ -37,49 +37,50 @@ fn main() -> ExitCode {
         .exit_code();
     }
     let trials = match env::var(MAKE_VARIABLE) {
-        Ok(names) => make::fixtures(&names).map(|fixtures| fixtures.iter().flat_map(making).collect()),
-        Err(_) => Fixture::all().map(|fixtures| fixtures.iter().flat_map(opening).collect()),
+        Ok(names) => make::fixtures(&names).map(|fixtures| fixtures.iter().flat_map(write_trials).collect()),
+        Err(_) => Fixture::all().map(|fixtures| fixtures.iter().flat_map(open_trials).collect()),
     };
     // Missing fixtures must fail the suite rather than shrink it.
-    let trials = trials.unwrap_or_else(|error| vec![Trial::test("fixtures_are_present", move || Err(failed(error)))]);
+    let trials =
+        trials.unwrap_or_else(|error| vec![Trial::test("fixtures_are_present", move || Err(to_failure(error)))]);
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-fn making(fixture: &Fixture) -> Vec<Trial> {
+fn write_trials(fixture: &Fixture) -> Vec<Trial> {
     let trial = |(file, make): (&str, make::Make)| {
         let fixture = fixture.clone();
-        Trial::test(format!("{}::{file}", fixture.label()), move || make(&fixture).map_err(failed))
+        Trial::test(format!("{}::{file}", fixture.label()), move || make(&fixture).map_err(to_failure))
     };
     make::STORES.into_iter().filter(|(file, _)| !fixture.stored(file).exists()).map(trial).collect()
 }
 
-fn opening(fixture: &Fixture) -> Vec<Trial> {
-    let trial = |name: &str, moments: &'static [Moment], open: fn(&Fixture, Moment) -> Result<()>| {
+fn open_trials(fixture: &Fixture) -> Vec<Trial> {
+    let trial = |name: &str, moments: &'static [OpenTime], open: fn(&Fixture, OpenTime) -> Result<()>| {
         let (fixture, name) = (fixture.clone(), format!("{}::{name}", fixture.label()));
         Trial::test(name.clone(), move || {
             match &fixture.manifest {
                 Some(manifest) => clock::run_at(&name, manifest, moments, |moment| open(&fixture, moment)),
-                None => open(&fixture, Moment::YearsLater),
+                None => open(&fixture, OpenTime::YearsLater),
             }
-            .map_err(failed)
+            .map_err(to_failure)
         })
     };
     let mut trials = vec![
-        trial("up_opens_the_directory", &Moment::ALL, open::directory_by_up),
-        trial("node_opens_each_replica_directory", &[Moment::SameDay], open::directory_by_node),
-        trial("node_recovers_from_the_log", &Moment::ALL, open::log),
-        trial("spin_starts_from_its_store", &Moment::ALL, open::spin),
+        trial("up_opens_the_directory", &OpenTime::ALL, open::directory_by_up),
+        trial("node_opens_each_replica_directory", &[OpenTime::SameDay], open::directory_by_node),
+        trial("node_recovers_from_the_log", &OpenTime::ALL, open::log),
+        trial("spin_starts_from_its_store", &OpenTime::ALL, open::spin),
     ];
     if fixture.manifest.is_some() {
-        trials.push(trial("up_opens_the_bucket", &Moment::ALL, open::bucket));
+        trials.push(trial("up_opens_the_bucket", &OpenTime::ALL, open::bucket));
     }
     if !fixture.is_sealed {
         // The folding test waits for about a minute, so schedule it first.
-        trials.insert(0, trial("the_directory_is_folded_and_reopened", &[Moment::SameDay], open::folded));
+        trials.insert(0, trial("the_directory_is_folded_and_reopened", &[OpenTime::SameDay], open::folded));
     }
     trials
 }
 
-fn failed(error: anyhow::Error) -> Failed {
+fn to_failure(error: anyhow::Error) -> Failed {
     Failed::from(format!("{error:#}"))
 }

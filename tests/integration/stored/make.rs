@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_engine::world::system_now_ms;
-use dayfly_spin_emulator::Shelf;
+use dayfly_spin_emulator::KeyValueStore;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{Application, Platform, StateFolder};
-use dayfly_tests::client::Client;
+use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::control::control;
-use dayfly_tests::node::Node;
-use dayfly_tests::process::Process;
-use dayfly_tests::program::Program;
+use dayfly_tests::node::NodeProcess;
+use dayfly_tests::process::DayflyProcess;
+use dayfly_tests::program::UpProcess;
 use serde_json::Value;
 
-use crate::fixture::{Fixture, Log, MANIFEST, Manifest, Message, Pair, copy, write_lines};
+use crate::fixture::{Fixture, FixtureManifest, LogHeader, MANIFEST, StoredLogMessage, StoredPair, copy, write_lines};
 use crate::proxy::BrokerProxy;
 use crate::s3::{self, S3};
-use crate::script::{Call, Event, Session, Step};
+use crate::script::{FixtureCall, FixtureEvent, FixtureSession, FixtureStep};
 use crate::stream;
 
 /// A function that writes one store of a fixture.
@@ -57,7 +57,10 @@ pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
     }
     if fixture.manifest.is_none() {
         let like = like.manifest.with_context(|| format!("{} has no {MANIFEST}", like.name))?;
-        write_lines(&fixture.path(MANIFEST), [serde_json::to_value(Manifest { written_at: system_now_ms(), ..like })])?;
+        write_lines(
+            &fixture.path(MANIFEST),
+            [serde_json::to_value(FixtureManifest { written_at: system_now_ms(), ..like })],
+        )?;
     }
     Ok(Fixture::named(name)?.variants())
 }
@@ -70,10 +73,10 @@ fn directory(fixture: &Fixture) -> Result<()> {
     let proxy = BrokerProxy::start()?;
     let arguments = up_arguments(fixture, &proxy, &cluster, data);
     let (early, late) = phases(fixture)?;
-    let program = Program::up(&arguments)?;
+    let program = UpProcess::up(&arguments)?;
     run(&early, program.url(), &proxy)?;
-    program.end()?;
-    let program = Program::up(&arguments)?;
+    program.shut_down()?;
+    let program = UpProcess::up(&arguments)?;
     run(&late, program.url(), &proxy)?;
     drop(program);
     copy(&directory, &fixture.stored("data"))
@@ -84,10 +87,10 @@ fn bucket(fixture: &Fixture) -> Result<()> {
     let arguments =
         [vec!["up", "--json", "--listen", "127.0.0.1:0"], up_arguments(fixture, &proxy, &cluster, s3::DATA)].concat();
     let (early, late) = phases(fixture)?;
-    let process = Process::listening_apart(s3.program()?, &arguments)?;
+    let process = DayflyProcess::listening_in_process_group(s3.program()?, &arguments)?;
     run(&early, process.url(), &proxy)?;
-    process.end()?;
-    let process = Process::listening_apart(s3.program()?, &arguments)?;
+    process.shut_down()?;
+    let process = DayflyProcess::listening_in_process_group(s3.program()?, &arguments)?;
     run(&late, process.url(), &proxy)?;
     drop(process);
     write_lines(&fixture.stored("bucket.jsonl"), s3.objects().iter().map(serde_json::to_value))
@@ -104,9 +107,9 @@ fn log(fixture: &Fixture) -> Result<()> {
     let (proxy, cluster, log_mib) = (BrokerProxy::start()?, fixture.cluster("log"), LOG_MIB.to_string());
     // A failed attempt may have left a log behind.
     stream::remove(&cluster)?;
-    let start = |name: &str| -> Result<Node> {
+    let start = |name: &str| -> Result<NodeProcess> {
         let arguments = fixture.with_key(&["--log-mib", &log_mib, "--retention", RETENTION]);
-        let node = Node::start_at(&proxy.url, &cluster, name, &arguments)?;
+        let node = NodeProcess::start_at(&proxy.url, &cluster, name, &arguments)?;
         node.await_ready().map(|()| node)
     };
     let (early, late) = phases(fixture)?;
@@ -116,15 +119,16 @@ fn log(fixture: &Fixture) -> Result<()> {
     let (last_early, _) = stream::read(&cluster)?.pop().context("the log is empty")?;
 
     let node = start("second")?;
-    Session::new(node.url()).check(&Call { request: "POST /v1/snapshot".to_owned(), ..Call::default() })?;
+    FixtureSession::new(node.url())
+        .check(&FixtureCall { request: "POST /v1/snapshot".to_owned(), ..FixtureCall::default() })?;
     await_that("a snapshot is written", || Ok(node.status()?.log.written > 0))?;
     run(&late, node.url(), &proxy)?;
     node.kill()?;
 
     let tail = stream::read(&cluster)?.into_iter().filter(|(offset, _)| *offset > last_early);
-    let messages: Vec<Message> = tail.map(|(_, message)| message).collect();
+    let messages: Vec<StoredLogMessage> = tail.map(|(_, message)| message).collect();
     let arguments = queue_arguments(&stream::name(&cluster))?;
-    let log = Log { arguments, cluster: cluster.clone(), log_mib: LOG_MIB, first_offset: last_early + 1 };
+    let log = LogHeader { arguments, cluster: cluster.clone(), log_mib: LOG_MIB, first_offset: last_early + 1 };
     let lines = std::iter::once(serde_json::to_value(log)).chain(messages.iter().map(serde_json::to_value));
     write_lines(&fixture.stored("log.jsonl"), lines)?;
     stream::remove(&cluster)
@@ -151,18 +155,18 @@ fn spin(fixture: &Fixture) -> Result<()> {
     variables.extend(fixture.key().map(|key| ("cluster_keys", key)));
     let (early, late) = phases(fixture)?;
     for (steps, idle) in [(early, IDLE), (late, Duration::ZERO)] {
-        let application = Application::start_with(Platform::Ours, &state, &variables, &[])?;
-        application.await_filled()?;
+        let application = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
+        application.await_bootstrap()?;
         run(&steps, application.url(), &proxy)?;
         thread::sleep(idle);
         application.kill()?;
     }
-    let shelf = Shelf::in_folder(&state.state())?;
+    let store = KeyValueStore::in_directory(&state.state())?;
     let pair = |key: String| {
-        let value = shelf.get(&key)?.with_context(|| format!("{key} has disappeared"))?;
-        Ok(Pair { key, value })
+        let value = store.get(&key)?.with_context(|| format!("{key} has disappeared"))?;
+        Ok(StoredPair { key, value })
     };
-    let pairs: Vec<Pair> = shelf.keys()?.into_iter().map(pair).collect::<Result<_>>()?;
+    let pairs: Vec<StoredPair> = store.keys()?.into_iter().map(pair).collect::<Result<_>>()?;
     for kind in ["state", "write"] {
         ensure!(pairs.iter().any(|pair| pair.key.contains(kind)), "the store has no {kind} value");
     }
@@ -170,29 +174,29 @@ fn spin(fixture: &Fixture) -> Result<()> {
 }
 
 /// Splits the fixture's steps into those before and those after the restart.
-fn phases(fixture: &Fixture) -> Result<(Vec<Step>, Vec<Step>)> {
+fn phases(fixture: &Fixture) -> Result<(Vec<FixtureStep>, Vec<FixtureStep>)> {
     let steps = fixture.steps()?;
-    let restart = steps.iter().position(|step| matches!(step, Step::Event { then: Event::Restart }));
+    let restart = steps.iter().position(|step| matches!(step, FixtureStep::Event { then: FixtureEvent::Restart }));
     let restart = restart.context("ops.jsonl has no restart")?;
     Ok((steps[..restart].to_vec(), steps[restart + 1..].to_vec()))
 }
 
 /// Runs one phase. The caller stops or kills the server afterwards.
-fn run(steps: &[Step], url: &str, proxy: &BrokerProxy) -> Result<()> {
-    let mut session = Session::new(url);
+fn run(steps: &[FixtureStep], url: &str, proxy: &BrokerProxy) -> Result<()> {
+    let mut session = FixtureSession::new(url);
     for step in steps {
         match step {
-            Step::Request(call) => session.check(call)?,
-            Step::Operation(operation) => session.check(&Call::batch(operation))?,
-            Step::Event { then: Event::NextWriter } => {
+            FixtureStep::Request(call) => session.check(call)?,
+            FixtureStep::Operation(operation) => session.check(&FixtureCall::batch(operation))?,
+            FixtureStep::Event { then: FixtureEvent::NextWriter } => {
                 let start = Instant::now();
                 poll_status(url, |_| start.elapsed() > WRITER_LIFETIME)?;
             }
-            Step::Event { then: Event::Fold } => {
+            FixtureStep::Event { then: FixtureEvent::Fold } => {
                 poll_status(url, |status| status["folding"]["folded"].as_u64() > Some(0))?;
             }
-            Step::Event { then: Event::Restart } => bail!("ops.jsonl has more than one restart"),
-            Step::Kill { killed_during } => {
+            FixtureStep::Event { then: FixtureEvent::Restart } => bail!("ops.jsonl has more than one restart"),
+            FixtureStep::Kill { killed_during } => {
                 // Let the earlier writes reach every replica first.
                 thread::sleep(POLL);
                 proxy.mute();
@@ -210,7 +214,7 @@ fn run(steps: &[Step], url: &str, proxy: &BrokerProxy) -> Result<()> {
 fn poll_status(url: &str, is_done: impl Fn(&Value) -> bool) -> Result<()> {
     let deadline = Instant::now() + FOLD_TIMEOUT;
     loop {
-        let status = Client::new(url)?.get("/v1/status")?.json()?;
+        let status = RawHttpClient::new(url)?.get("/v1/status")?.json()?;
         if is_done(&status) {
             return Ok(());
         }

@@ -5,18 +5,18 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_spin_emulator::Shelf;
+use dayfly_spin_emulator::KeyValueStore;
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{Application, Platform, StateFolder};
-use dayfly_tests::client::Client;
-use dayfly_tests::node::{Node, fresh_cluster};
-use dayfly_tests::process::Process;
-use dayfly_tests::program::Program;
-use dayfly_tests::status::Status;
+use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::node::{NodeProcess, fresh_cluster};
+use dayfly_tests::process::DayflyProcess;
+use dayfly_tests::program::UpProcess;
+use dayfly_tests::status::StatusResponse;
 
-use crate::clock::Moment;
+use crate::clock::OpenTime;
 use crate::fixture::{Fixture, copy};
 use crate::s3::{self, S3};
 use crate::stream;
@@ -24,13 +24,13 @@ use crate::stream;
 const POLL: Duration = Duration::from_millis(50);
 
 /// A temporary copy of a directory, which is removed on drop.
-struct Copied(ScratchPath);
+struct TemporaryCopy(ScratchPath);
 
-impl Copied {
+impl TemporaryCopy {
     fn of(from: &Path) -> Result<Self> {
-        let place = Self(ScratchPath::new("stored"));
-        copy(from, &place.0)?;
-        Ok(place)
+        let temporary = Self(ScratchPath::new("stored"));
+        copy(from, &temporary.0)?;
+        Ok(temporary)
     }
 
     fn path(&self) -> Result<&str> {
@@ -40,47 +40,48 @@ impl Copied {
 
 /// Opens the data directory with `dayfly up --data`, and checks that every replica has all the
 /// data.
-pub fn directory_by_up(fixture: &Fixture, moment: Moment) -> Result<()> {
-    let data = Copied::of(&fixture.stored("data"))?;
-    let program = Program::up(&fixture.with_key(&["--data", data.path()?]))?;
+pub fn directory_by_up(fixture: &Fixture, moment: OpenTime) -> Result<()> {
+    let data = TemporaryCopy::of(&fixture.stored("data"))?;
+    let program = UpProcess::up(&fixture.with_key(&["--data", data.path()?]))?;
     verify_cluster(fixture, "data", program.url(), moment)?;
-    program.end().map(|_| ())
+    program.shut_down().map(|_| ())
 }
 
 /// Opens the bucket with `dayfly up --data s3://…`, and verifies its contents.
-pub fn bucket(fixture: &Fixture, moment: Moment) -> Result<()> {
+pub fn bucket(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let (s3, cluster) = (S3::start(fixture.pairs("bucket.jsonl")?)?, fixture.cluster("bucket"));
     let arguments = ["up", "--json", "--listen", "127.0.0.1:0", "--data", s3::DATA, "--cluster", &cluster];
-    let process = Process::listening_apart(s3.program()?, &fixture.with_key(&arguments))?;
+    let process = DayflyProcess::listening_in_process_group(s3.program()?, &fixture.with_key(&arguments))?;
     verify_cluster(fixture, "bucket", process.url(), moment)?;
-    process.end().map(|_| ())
+    process.shut_down().map(|_| ())
 }
 
 /// Verifies a `dayfly up` cluster of three replicas, each of which must hold all the data.
-fn verify_cluster(fixture: &Fixture, store: &str, url: &str, moment: Moment) -> Result<()> {
+fn verify_cluster(fixture: &Fixture, store: &str, url: &str, moment: OpenTime) -> Result<()> {
     let urls: Vec<String> = (1..=3).map(|number| format!("{url}/replicas/local-{number}")).collect();
     for url in &urls {
-        await_that("the replica has started", || Ok(Client::new(url)?.get("/v1/status")?.status == 200))?;
+        await_that("the replica has started", || Ok(RawHttpClient::new(url)?.get("/v1/status")?.status == 200))?;
     }
-    await_agreement(&urls)?;
+    await_convergence(&urls)?;
     urls.iter().try_for_each(|url| fixture.compare(url, moment))?;
     fixture.verify(store, url, moment)
 }
 
 /// Checks that folding the fixture's old counter totals changes no value, and that the result is
 /// saved.
-pub fn folded(fixture: &Fixture, moment: Moment) -> Result<()> {
-    let data = Copied::of(&fixture.stored("data"))?;
-    let start = || -> Result<Program> {
-        let program = Program::up(&["--data", data.path()?, "--replicas", "1", "--retention", "4"])?;
-        await_agreement(&[program.url().to_owned()]).map(|()| program)
+pub fn folded(fixture: &Fixture, moment: OpenTime) -> Result<()> {
+    let data = TemporaryCopy::of(&fixture.stored("data"))?;
+    let start = || -> Result<UpProcess> {
+        let program = UpProcess::up(&["--data", data.path()?, "--replicas", "1", "--retention", "4"])?;
+        await_convergence(&[program.url().to_owned()]).map(|()| program)
     };
     let program = start()?;
     for body in [r#"{"increment":1}"#, r#"{"decrement":1}"#] {
-        let answer = Client::new(program.url())?.send("POST", "/v1/data/pncounter/stock", &[], body.as_bytes())?;
-        ensure!(answer.status == 200, "{answer:?}");
+        let response =
+            RawHttpClient::new(program.url())?.send("POST", "/v1/data/pncounter/stock", &[], body.as_bytes())?;
+        ensure!(response.status == 200, "{response:?}");
     }
-    let entries = |program: &Program| status(program.url()).map(|status| status.entries - status.folding.entries);
+    let entries = |program: &UpProcess| status(program.url()).map(|status| status.entries - status.folding.entries);
     // After loading old state, a replica delays folding by twelve retentions in case newer state
     // returns.
     let (before, until) = (entries(&program)?, Instant::now() + 4 * TIMEOUT);
@@ -89,21 +90,21 @@ pub fn folded(fixture: &Fixture, moment: Moment) -> Result<()> {
         std::thread::sleep(10 * POLL);
     }
     fixture.compare(program.url(), moment)?;
-    program.end()?;
+    program.shut_down()?;
     let program = start()?;
     ensure!(entries(&program)? < before, "the fold was not stored");
     fixture.verify("data", program.url(), moment)?;
-    program.end().map(|_| ())
+    program.shut_down().map(|_| ())
 }
 
-fn status(url: &str) -> Result<Status> {
-    Ok(serde_json::from_value(Client::new(url)?.get("/v1/status")?.json()?)?)
+fn status(url: &str) -> Result<StatusResponse> {
+    Ok(serde_json::from_value(RawHttpClient::new(url)?.get("/v1/status")?.json()?)?)
 }
 
-fn await_agreement(urls: &[String]) -> Result<()> {
+fn await_convergence(urls: &[String]) -> Result<()> {
     let until = Instant::now() + TIMEOUT;
     loop {
-        let statuses: Vec<Status> = urls.iter().map(|url| status(url)).collect::<Result<_>>()?;
+        let statuses: Vec<StatusResponse> = urls.iter().map(|url| status(url)).collect::<Result<_>>()?;
         if statuses.iter().all(|status| status.is_done() && status.root == statuses[0].root) {
             return Ok(());
         }
@@ -114,15 +115,15 @@ fn await_agreement(urls: &[String]) -> Result<()> {
 
 /// Opens each replica's data directory separately with `dayfly node --data`, and compares its
 /// contents.
-pub fn directory_by_node(fixture: &Fixture, moment: Moment) -> Result<()> {
+pub fn directory_by_node(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let mut opened = 0;
     for entry in fs::read_dir(fixture.stored("data"))? {
         let entry = entry?;
         if !entry.file_type()?.is_dir() {
             continue;
         }
-        let data = Copied::of(&entry.path())?;
-        let node = Node::start(&fresh_cluster("stored"), "alone", &fixture.with_key(&["--data", data.path()?]))?;
+        let data = TemporaryCopy::of(&entry.path())?;
+        let node = NodeProcess::start(&fresh_cluster("stored"), "alone", &fixture.with_key(&["--data", data.path()?]))?;
         node.await_ready()?;
         fixture.compare(node.url(), moment)?;
         node.leave()?;
@@ -134,10 +135,10 @@ pub fn directory_by_node(fixture: &Fixture, moment: Moment) -> Result<()> {
 
 /// Restores the broker log, and verifies a `dayfly node` that bootstraps from it with no peer
 /// alive.
-pub fn log(fixture: &Fixture, moment: Moment) -> Result<()> {
+pub fn log(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let (log, messages) = fixture.log()?;
     stream::restore(&log, &messages)?;
-    let node = Node::start(&log.cluster, "late", &fixture.with_key(&["--log-mib", &log.log_mib.to_string()]))?;
+    let node = NodeProcess::start(&log.cluster, "late", &fixture.with_key(&["--log-mib", &log.log_mib.to_string()]))?;
     node.await_ready()?;
     fixture.verify("log", node.url(), moment)?;
     node.leave()?;
@@ -145,17 +146,17 @@ pub fn log(fixture: &Fixture, moment: Moment) -> Result<()> {
 }
 
 /// Preloads Spin's key-value store, and verifies an application that starts from it.
-pub fn spin(fixture: &Fixture, moment: Moment) -> Result<()> {
+pub fn spin(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let (state, pairs) = (StateFolder::new()?, fixture.pairs("spin.jsonl")?);
     let first = pairs.first().context("an empty store")?;
     let cluster =
         first.key.split([':', '/']).nth(1).with_context(|| format!("no cluster in {}", first.key))?.to_owned();
-    let shelf = Shelf::in_folder(&state.state())?;
+    let store = KeyValueStore::in_directory(&state.state())?;
     for pair in pairs {
-        shelf.set(&pair.key, pair.value)?;
+        store.set(&pair.key, pair.value)?;
     }
     let variables: Vec<(&str, &str)> = fixture.key().map(|key| ("cluster_keys", key)).into_iter().collect();
-    let application = Application::start(Platform::Ours, &cluster, &state, &variables)?;
-    application.await_filled()?;
+    let application = SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &variables)?;
+    application.await_bootstrap()?;
     fixture.verify("spin", application.url(), moment)
 }

@@ -17,7 +17,7 @@ use axum::response::{IntoResponse, Response};
 use dayfly_tests::function::tokio;
 use dayfly_tests::process::program_file;
 
-use crate::fixture::Pair;
+use crate::fixture::StoredPair;
 
 /// The value of `--data` for this endpoint's only bucket.
 pub const DATA: &str = "s3://state/fixture";
@@ -34,7 +34,7 @@ pub struct S3 {
 
 impl S3 {
     /// Starts an endpoint that is preloaded with `objects`.
-    pub fn start(objects: Vec<Pair>) -> Result<Self> {
+    pub fn start(objects: Vec<StoredPair>) -> Result<Self> {
         let objects: Objects = Arc::new(Mutex::new(objects.into_iter().map(|pair| (pair.key, pair.value)).collect()));
         let listener = tokio().block_on(::tokio::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
         let address = listener.local_addr()?;
@@ -56,8 +56,8 @@ impl S3 {
     }
 
     /// Returns the objects currently in the bucket.
-    pub fn objects(&self) -> Vec<Pair> {
-        lock(&self.objects).iter().map(|(key, value)| Pair { key: key.clone(), value: value.clone() }).collect()
+    pub fn objects(&self) -> Vec<StoredPair> {
+        lock(&self.objects).iter().map(|(key, value)| StoredPair { key: key.clone(), value: value.clone() }).collect()
     }
 }
 

@@ -1,28 +1,28 @@
 //! The steps in a fixture's `ops.jsonl` and `checks.jsonl`, and a client that sends them.
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::client::Client;
+use dayfly_tests::client::RawHttpClient;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// One line of `ops.jsonl`.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(untagged)]
-pub enum Step {
+pub enum FixtureStep {
     /// Any HTTP request.
-    Request(Call),
+    Request(FixtureCall),
     /// A server event between requests, such as a restart.
     Event {
         /// The event to wait for or cause.
-        then: Event,
+        then: FixtureEvent,
     },
     /// The final request. The broker's replies are dropped, and the server is killed while it is
     /// pending.
     Kill {
         /// The request that is pending when the server is killed.
-        killed_during: Call,
+        killed_during: FixtureCall,
     },
     /// One operation, sent alone in a batch.
     Operation(Value),
@@ -31,7 +31,7 @@ pub enum Step {
 /// A server event between two requests of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Event {
+pub enum FixtureEvent {
     /// Enough time passes for the next write to use a new writer id.
     NextWriter,
     /// Enough time passes for old writers to be folded and retired.
@@ -43,7 +43,7 @@ pub enum Event {
 /// An HTTP request and its expected response.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Call {
+pub struct FixtureCall {
     /// Method and target, as in `GET /v1/status`.
     pub request: String,
     /// The JSON body, if any.
@@ -60,7 +60,7 @@ pub struct Call {
     pub except: Option<String>,
 }
 
-impl Call {
+impl FixtureCall {
     /// Returns a call that sends `operation` alone in a batch.
     pub fn batch(operation: &Value) -> Self {
         Self { request: "POST /v1/batch".to_owned(), body: Some(json!([operation])), ..Self::default() }
@@ -69,20 +69,20 @@ impl Call {
 
 /// A client that reads its own writes, whichever replica serves it.
 #[derive(Clone, Debug)]
-pub struct Session {
+pub struct FixtureSession {
     url: String,
     token: Option<String>,
 }
 
-impl Session {
+impl FixtureSession {
     /// Creates a session with the server at `url`.
     pub fn new(url: &str) -> Self {
         Self { url: url.to_owned(), token: None }
     }
 
     /// Sends a request, repeats it while the response is `not_yet`, and checks the response.
-    pub fn check(&mut self, call: &Call) -> Result<()> {
-        let mut last: Option<Answer> = None;
+    pub fn check(&mut self, call: &FixtureCall) -> Result<()> {
+        let mut last: Option<TestResponse> = None;
         await_that(&call.request, || {
             let response = last.insert(self.send(call)?);
             Ok(response.status != 503 || response.code()? != "not_yet")
@@ -99,14 +99,14 @@ impl Session {
     }
 
     /// Sends a request once, and keeps the session token of the response.
-    pub fn send(&mut self, call: &Call) -> Result<Answer> {
+    pub fn send(&mut self, call: &FixtureCall) -> Result<TestResponse> {
         let (method, target) = call.request.split_once(' ').context("a request is a method and a target")?;
         let token = &self.token;
         let headers = [("dayfly-context", token), ("dayfly-after", token), ("idempotency-key", &call.idempotency_key)];
         let headers: Vec<(String, Vec<u8>)> =
             headers.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?.into()))).collect();
         let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
-        let response = Client::new(&self.url)?.send(method, target, &headers, body.as_bytes())?;
+        let response = RawHttpClient::new(&self.url)?.send(method, target, &headers, body.as_bytes())?;
         if let Some(token) = response.header("dayfly-context") {
             self.token = Some(token.to_owned());
         }

@@ -20,10 +20,10 @@ use lapin::uri::AMQPUri;
 use lapin::{BasicProperties, Channel, Confirmation, Connection, ConnectionProperties};
 use serde_json::Value;
 
-use crate::fixture::{Log, Message};
+use crate::fixture::{LogHeader, StoredLogMessage};
 
 /// A stream does not signal its end, so reading stops after this long without a message.
-const END: Duration = Duration::from_secs(3);
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of unacknowledged deliveries.
 const PREFETCH: u16 = 100;
 /// The header that holds a message's offset, and the consumer argument that sets where to start.
@@ -38,7 +38,7 @@ pub fn name(cluster: &str) -> String {
 ///
 /// # Errors
 /// Fails if the broker rejects the stream or a message.
-pub fn restore(log: &Log, messages: &[Message]) -> Result<()> {
+pub fn restore(log: &LogHeader, messages: &[StoredLogMessage]) -> Result<()> {
     let name = name(&log.cluster);
     on_broker(async |channel| {
         // A run that was killed may have left the stream behind.
@@ -46,7 +46,7 @@ pub fn restore(log: &Log, messages: &[Message]) -> Result<()> {
         let durable = QueueDeclareOptions { durable: true, ..QueueDeclareOptions::default() };
         channel.queue_declare(name.as_str().into(), durable, table(&log.arguments)?).await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
-        for Message { kind, id, body } in messages {
+        for StoredLogMessage { kind, id, body } in messages {
             let mut properties = BasicProperties::default().with_delivery_mode(2);
             if let Some(kind) = kind {
                 properties = properties.with_type(kind.as_str().into());
@@ -78,7 +78,7 @@ pub fn remove(cluster: &str) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the stream cannot be consumed.
-pub fn read(cluster: &str) -> Result<Vec<(i64, Message)>> {
+pub fn read(cluster: &str) -> Result<Vec<(i64, StoredLogMessage)>> {
     let name = name(cluster);
     on_broker(async |channel| {
         channel.basic_qos(PREFETCH, BasicQosOptions::default()).await?;
@@ -87,7 +87,7 @@ pub fn read(cluster: &str) -> Result<Vec<(i64, Message)>> {
         let options = BasicConsumeOptions::default();
         let mut consumer = channel.basic_consume(name.as_str().into(), "".into(), options, first).await?;
         let mut messages = Vec::new();
-        while let Ok(delivery) = timeout(END, consumer.next()).await {
+        while let Ok(delivery) = timeout(READ_TIMEOUT, consumer.next()).await {
             let delivery = delivery.context("the log was deleted")??;
             delivery.ack(BasicAckOptions::default()).await?;
             let headers = delivery.properties.headers().as_ref().context("a message without headers")?;
@@ -96,7 +96,7 @@ pub fn read(cluster: &str) -> Result<Vec<(i64, Message)>> {
             };
             let kind = delivery.properties.kind().as_ref().map(|kind| kind.as_str().to_owned());
             let id = delivery.properties.message_id().as_ref().map(|id| id.as_str().to_owned());
-            messages.push((*offset, Message { kind, id, body: delivery.data.clone() }));
+            messages.push((*offset, StoredLogMessage { kind, id, body: delivery.data.clone() }));
         }
         Ok(messages)
     })

@@ -5,26 +5,26 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::act::Partition;
+use dayfly_conformance::control::Partition;
 use dayfly_conformance::expectation::percent_encode;
-use dayfly_core::frame::{Body, Frame, Want};
+use dayfly_core::frame::{Frame, FrameBody, RepairQuery};
 use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::world::system_now_ms;
-use dayfly_engine::{Lease, MemoryVault, Phase, Replica, ReplicaOptions, SystemWorld, usual_config};
+use dayfly_engine::{Lease, MemoryStore, Phase, Replica, ReplicaOptions, SystemWorld, default_config};
 use dayfly_test_support::poll::TIMEOUT;
-use dayfly_tests::gate::Gate;
-use dayfly_tests::status::{Combining, Log};
+use dayfly_tests::gate::FaultInjectingBus;
+use dayfly_tests::status::{CombiningStatusFields, LogStatusFields};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::earlier::Earlier;
+use crate::earlier::EarlierComponent;
 
 const POLL: Duration = Duration::from_millis(20);
 const CLUSTER: &str = "upgrade";
 const INBOX_BYTES: usize = 64 << 20;
 /// Length of the awake period. It is short because a lost frame may only be noticed at the next
 /// heartbeat, after half a period, and a killed replica appears awake until its period runs out.
-const LEASE_MS: u64 = 6_000;
+const AWAKE_PERIOD_MS: u64 = 6_000;
 
 /// The version of the component that a replica runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,50 +32,50 @@ pub enum Side {
     /// The component built from an earlier commit.
     Earlier,
     /// The component built from this checkout.
-    Present,
+    Current,
 }
 
 impl Side {
     /// Both versions, the earlier one first.
-    pub const BOTH: [Self; 2] = [Self::Earlier, Self::Present];
+    pub const BOTH: [Self; 2] = [Self::Earlier, Self::Current];
 
     /// Returns the other version.
     pub fn other(self) -> Self {
         match self {
-            Self::Earlier => Self::Present,
-            Self::Present => Self::Earlier,
+            Self::Earlier => Self::Current,
+            Self::Current => Self::Earlier,
         }
     }
 
     fn name(self) -> &'static str {
         match self {
             Self::Earlier => "earlier",
-            Self::Present => "present",
+            Self::Current => "present",
         }
     }
 }
 
 /// The fields of `/v1/status` that both versions report.
 #[derive(Clone, Debug, Deserialize)]
-pub struct Status {
+pub struct CommonStatus {
     /// Whether the replica has finished bootstrapping.
     pub complete: bool,
     /// The replica's counters as combiner.
-    pub combining: Combining,
+    pub combining: CombiningStatusFields,
     /// The replica's view of the broker log.
-    pub log: Log,
+    pub log: LogStatusFields,
     root: String,
     unsettled: u64,
-    repair: Repair,
+    repair: CommonRepairStatus,
 }
 
 #[derive(Clone, Debug, Deserialize)]
-struct Repair {
+struct CommonRepairStatus {
     sessions: u64,
     pending_ranges: u64,
 }
 
-impl Status {
+impl CommonStatus {
     /// Returns whether the replica is complete, with no unconfirmed writes and no repair in
     /// progress.
     fn is_done(&self) -> bool {
@@ -88,31 +88,31 @@ pub type Contents = BTreeMap<(String, String), Value>;
 
 /// Returns the default configuration of these tests. Frames are small, so that a repair needs many.
 pub fn config() -> Config {
-    Config { frame_bytes: 8 << 10, repair_bytes: 32 << 10, burst_ms: 2, combine_ms: 20, ..usual_config(CLUSTER) }
+    Config { frame_bytes: 8 << 10, repair_bytes: 32 << 10, burst_ms: 2, combine_ms: 20, ..default_config(CLUSTER) }
 }
 
 /// Replicas of both versions on one in-process broker.
-pub struct Cluster<'e> {
-    earlier: &'e Earlier,
+pub struct MixedCluster<'e> {
+    earlier: &'e EarlierComponent,
     config: Config,
-    gate: Gate,
-    living: BTreeMap<String, Living>,
+    gate: FaultInjectingBus,
+    running: BTreeMap<String, VersionedReplica>,
     started: usize,
     /// The kinds of frames that stopped replicas had sent, by version.
-    said: BTreeMap<Side, BTreeSet<&'static str>>,
+    sent_kinds: BTreeMap<Side, BTreeSet<&'static str>>,
 }
 
-struct Living {
+struct VersionedReplica {
     side: Side,
     replica: Replica,
     awake: bool,
 }
 
-impl<'e> Cluster<'e> {
+impl<'e> MixedCluster<'e> {
     /// Creates a cluster with no replicas.
-    pub fn new(earlier: &'e Earlier, config: Config) -> Self {
-        let gate = Gate::new(CLUSTER, INBOX_BYTES, config.log_bytes as usize);
-        Self { earlier, config, gate, living: BTreeMap::new(), started: 0, said: BTreeMap::new() }
+    pub fn new(earlier: &'e EarlierComponent, config: Config) -> Self {
+        let gate = FaultInjectingBus::new(CLUSTER, INBOX_BYTES, config.log_bytes as usize);
+        Self { earlier, config, gate, running: BTreeMap::new(), started: 0, sent_kinds: BTreeMap::new() }
     }
 
     /// Starts a replica and waits until it has bootstrapped. The first replica does not wait for
@@ -123,23 +123,28 @@ impl<'e> Cluster<'e> {
     }
 
     /// Starts a replica that uses the given checkpoint store, and waits until it has bootstrapped.
-    pub async fn start_stored(&mut self, side: Side, vault: &Arc<MemoryVault>) -> Result<Replica> {
+    pub async fn start_stored(&mut self, side: Side, checkpoints: &Arc<MemoryStore>) -> Result<Replica> {
         let is_founder = self.started == 0;
-        self.start_with(side, is_founder, Some(Arc::clone(vault))).await
+        self.start_with(side, is_founder, Some(Arc::clone(checkpoints))).await
     }
 
-    async fn start_with(&mut self, side: Side, is_founder: bool, vault: Option<Arc<MemoryVault>>) -> Result<Replica> {
+    async fn start_with(
+        &mut self,
+        side: Side,
+        is_founder: bool,
+        checkpoints: Option<Arc<MemoryStore>>,
+    ) -> Result<Replica> {
         self.started += 1;
         let name = format!("{}-{}", side.name(), self.started);
         let bootstrap_ms = if is_founder { 0 } else { self.config.bootstrap_ms };
         let config = Config { name: Some(name.clone()), bootstrap_ms, ..self.config.clone() };
         let mut options = ReplicaOptions::standing(config);
-        options.lease = Lease::Standing { lease_ms: LEASE_MS };
-        options.vault = vault.map(|vault| vault as Arc<_>);
+        options.lease = Lease::Standing { lease_ms: AWAKE_PERIOD_MS };
+        options.vault = checkpoints.map(|checkpoints| checkpoints as Arc<_>);
         options.confirm_ms = TIMEOUT.as_millis() as u64;
         let runtime = self.earlier.runtime(side)?;
         let replica = Replica::start(&runtime, Arc::new(self.gate.clone()), SystemWorld, options).await?;
-        self.living.insert(name.clone(), Living { side, replica: replica.clone(), awake: true });
+        self.running.insert(name.clone(), VersionedReplica { side, replica: replica.clone(), awake: true });
         let until = Instant::now() + TIMEOUT;
         loop {
             let status = self.status(&name).await?;
@@ -155,20 +160,20 @@ impl<'e> Cluster<'e> {
     pub async fn freeze(&mut self, replica: &Replica) -> Result<()> {
         ensure!(replica.suspend().await, "{} has stopped", replica.name());
         ensure!(replica.report().phase == Phase::Frozen, "{} is not frozen", replica.name());
-        self.living_mut(replica)?.awake = false;
+        self.running_mut(replica)?.awake = false;
         Ok(())
     }
 
     /// Thaws a frozen replica.
     pub async fn thaw(&mut self, replica: &Replica) -> Result<()> {
-        ensure!(replica.wake(system_now_ms() + LEASE_MS).await, "{} has stopped", replica.name());
-        self.living_mut(replica)?.awake = true;
+        ensure!(replica.wake(system_now_ms() + AWAKE_PERIOD_MS).await, "{} has stopped", replica.name());
+        self.running_mut(replica)?.awake = true;
         Ok(())
     }
 
     /// Kills a replica without a graceful shutdown.
     pub async fn kill(&mut self, replica: &Replica) -> Result<()> {
-        self.end(replica).await?;
+        self.unregister(replica).await?;
         replica.kill();
         replica.ended().await;
         Ok(())
@@ -176,35 +181,35 @@ impl<'e> Cluster<'e> {
 
     /// Shuts a replica down gracefully.
     pub async fn leave(&mut self, replica: &Replica) -> Result<()> {
-        self.end(replica).await?;
+        self.unregister(replica).await?;
         ensure!(replica.leave().await, "{} had already stopped", replica.name());
         Ok(())
     }
 
     /// Removes a replica from the cluster's records, after checking its dropped frames and noting
     /// the kinds that it sent.
-    async fn end(&mut self, replica: &Replica) -> Result<()> {
+    async fn unregister(&mut self, replica: &Replica) -> Result<()> {
         self.status(replica.name()).await?;
         let kinds = self.kinds_of(replica);
-        let living = self.living.remove(replica.name()).context("the replica is not running")?;
-        self.said.entry(living.side).or_default().extend(kinds);
+        let running = self.running.remove(replica.name()).context("the replica is not running")?;
+        self.sent_kinds.entry(running.side).or_default().extend(kinds);
         Ok(())
     }
 
-    fn living_mut(&mut self, replica: &Replica) -> Result<&mut Living> {
-        self.living.get_mut(replica.name()).with_context(|| format!("{} is not running", replica.name()))
+    fn running_mut(&mut self, replica: &Replica) -> Result<&mut VersionedReplica> {
+        self.running.get_mut(replica.name()).with_context(|| format!("{} is not running", replica.name()))
     }
 
     /// Returns the status of the replica `name`. Fails if it has dropped a frame that it should
     /// have decoded.
-    pub async fn status(&self, name: &str) -> Result<Status> {
-        let living = self.living.get(name).with_context(|| format!("{name} is not running"))?;
-        let body = get(&living.replica, "/v1/status").await?;
-        let of_runtime = self.earlier.runtime(living.side)?;
-        ensure!(body["component"] == of_runtime.component_hash(), "{name} runs the wrong component: {body}");
-        let brief = if living.side == Side::Earlier { self.brief_questions() } else { 0 };
+    pub async fn status(&self, name: &str) -> Result<CommonStatus> {
+        let running = self.running.get(name).with_context(|| format!("{name} is not running"))?;
+        let body = get(&running.replica, "/v1/status").await?;
+        let runtime = self.earlier.runtime(running.side)?;
+        ensure!(body["component"] == runtime.component_hash(), "{name} runs the wrong component: {body}");
+        let fast_path_requests = if running.side == Side::Earlier { self.count_fast_path_requests() } else { 0 };
         let dropped = |kind: &str| body["dropped"][kind].as_u64();
-        let is_all_understood = dropped("broken").is_some_and(|broken| broken <= brief)
+        let is_all_understood = dropped("broken").is_some_and(|broken| broken <= fast_path_requests)
             && (dropped("other_cluster"), dropped("other_version")) == (Some(0), Some(0));
         ensure!(is_all_understood, "{name} did not understand some frames: {body}");
         serde_json::from_value(body).context("the status does not match docs/reference/http-api.md")
@@ -212,11 +217,12 @@ impl<'e> Cluster<'e> {
 
     /// Returns the number of fast-path repair requests sent. Earlier replicas drop them as broken,
     /// and the sender then falls back to a full request.
-    fn brief_questions(&self) -> u64 {
-        let present = self.living.values().filter(|living| living.side == Side::Present);
-        let of_living: usize = present.map(|living| self.count(&living.replica, "fast-path request")).sum();
-        let of_ended = self.said.get(&Side::Present).is_some_and(|said| said.contains("fast-path request"));
-        of_living as u64 + u64::from(of_ended)
+    fn count_fast_path_requests(&self) -> u64 {
+        let present = self.running.values().filter(|running| running.side == Side::Current);
+        let from_running: usize = present.map(|running| self.count(&running.replica, "fast-path request")).sum();
+        let from_stopped =
+            self.sent_kinds.get(&Side::Current).is_some_and(|sent_kinds| sent_kinds.contains("fast-path request"));
+        from_running as u64 + u64::from(from_stopped)
     }
 
     /// Waits until `replica` has written `wanted` snapshots to the broker log.
@@ -234,7 +240,7 @@ impl<'e> Cluster<'e> {
 
     /// Returns the replicas that are running and not frozen.
     pub fn awake(&self) -> Vec<Replica> {
-        self.living.values().filter(|living| living.awake).map(|living| living.replica.clone()).collect()
+        self.running.values().filter(|running| running.awake).map(|running| running.replica.clone()).collect()
     }
 
     /// Waits until all awake replicas are idle and have converged, checks that they return the same
@@ -243,33 +249,33 @@ impl<'e> Cluster<'e> {
         let until = Instant::now() + TIMEOUT;
         let awake = self.awake();
         loop {
-            let mut told = Vec::new();
+            let mut statuses = Vec::new();
             for replica in &awake {
-                told.push(self.status(replica.name()).await?);
+                statuses.push(self.status(replica.name()).await?);
             }
             let drained = awake.iter().all(|replica| self.gate.is_drained(replica.name()));
-            if drained && told.iter().all(|status| status.is_done() && status.root == told[0].root) {
+            if drained && statuses.iter().all(|status| status.is_done() && status.root == statuses[0].root) {
                 break;
             }
-            ensure!(Instant::now() < until, "not settled: {told:?}");
+            ensure!(Instant::now() < until, "not settled: {statuses:?}");
             tokio::time::sleep(POLL).await;
         }
-        let mut shown: Vec<(String, Contents)> = Vec::new();
+        let mut per_replica: Vec<(String, Contents)> = Vec::new();
         for replica in &awake {
-            shown.push((replica.name().to_owned(), contents(replica).await?));
+            per_replica.push((replica.name().to_owned(), contents(replica).await?));
         }
-        let (first, all) = shown.first().context("no replica is awake")?;
-        for (name, other) in &shown {
+        let (first, all) = per_replica.first().context("no replica is awake")?;
+        for (name, other) in &per_replica {
             let differs = all.iter().find(|(key, value)| other.get(*key) != Some(*value));
             ensure!(differs.is_none() && other.len() == all.len(), "{name} differs from {first}: {differs:?}");
         }
-        Ok(shown.swap_remove(0).1)
+        Ok(per_replica.swap_remove(0).1)
     }
 
     /// Waits until every awake replica's member list shows exactly the awake replicas as awake.
     pub async fn check_members(&self) -> Result<()> {
-        let living = self.living.iter().filter(|(_, living)| living.awake);
-        let expected: BTreeSet<&str> = living.map(|(name, _)| name.as_str()).collect();
+        let running = self.running.iter().filter(|(_, running)| running.awake);
+        let expected: BTreeSet<&str> = running.map(|(name, _)| name.as_str()).collect();
         for replica in self.awake() {
             let until = Instant::now() + TIMEOUT;
             loop {
@@ -292,9 +298,9 @@ impl<'e> Cluster<'e> {
 
     /// Partitions the given replicas from each other. Frames between them are dropped until
     /// [`Self::heal`].
-    pub fn part(&self, groups: &[&Replica]) {
+    pub fn partition(&self, groups: &[&Replica]) {
         let groups = groups.iter().map(|replica| vec![replica.name().to_owned()]).collect();
-        self.gate.part(&Partition { groups, lose: true });
+        self.gate.set_partition(&Partition { groups, lose: true });
     }
 
     /// Removes the partition.
@@ -324,40 +330,40 @@ impl<'e> Cluster<'e> {
 
     /// Checks that replicas of both versions sent frames of all these `kinds`, which shows that the
     /// test exercised both.
-    pub fn check_said(&self, kinds: &[&str]) -> Result<()> {
+    pub fn check_sent_by_both(&self, kinds: &[&str]) -> Result<()> {
         for side in Side::BOTH {
-            let mut said = self.said.get(&side).cloned().unwrap_or_default();
-            let living = self.living.values().filter(|living| living.side == side);
-            living.for_each(|living| said.extend(self.kinds_of(&living.replica)));
-            let missing: Vec<_> = kinds.iter().filter(|kind| !said.contains(*kind)).collect();
-            ensure!(missing.is_empty(), "{} replicas sent none of {missing:?}, only {said:?}", side.name());
+            let mut sent_kinds = self.sent_kinds.get(&side).cloned().unwrap_or_default();
+            let running = self.running.values().filter(|running| running.side == side);
+            running.for_each(|running| sent_kinds.extend(self.kinds_of(&running.replica)));
+            let missing: Vec<_> = kinds.iter().filter(|kind| !sent_kinds.contains(*kind)).collect();
+            ensure!(missing.is_empty(), "{} replicas sent none of {missing:?}, only {sent_kinds:?}", side.name());
         }
         Ok(())
     }
 }
 
-fn kind(body: &Body) -> &'static str {
+fn kind(body: &FrameBody) -> &'static str {
     match body {
-        Body::Beat => "heartbeat",
-        Body::Wake => "wake",
-        Body::Delta(_) => "delta",
-        Body::Ask(ask) => match ask.want {
-            Want::All { .. } => "full request",
-            Want::Sketched { .. } => "sketch request",
-            Want::Described { .. } => "description request",
-            Want::Missed(_) | Want::Near { .. } => "fast-path request",
+        FrameBody::Heartbeat => "heartbeat",
+        FrameBody::Wake => "wake",
+        FrameBody::Delta(_) => "delta",
+        FrameBody::RepairRequest(ask) => match ask.query {
+            RepairQuery::All { .. } => "full request",
+            RepairQuery::Sketched { .. } => "sketch request",
+            RepairQuery::Described { .. } => "description request",
+            RepairQuery::Missed(_) | RepairQuery::FastRepair { .. } => "fast-path request",
         },
-        Body::Answer(_) => "repair response",
-        Body::Members(_) => "members",
-        Body::Share(_) => "share",
-        Body::Combined(..) => "combined",
-        Body::Lease(_) => "lease",
-        Body::Fire(..) => "fire",
-        Body::Probe(_) => "probe",
-        Body::Handover(_) => "handover",
-        Body::SnapshotDue => "snapshot due",
-        Body::Link(_) => "link",
-        Body::Near(_) => "fast-path response",
+        FrameBody::RepairResponse(_) => "repair response",
+        FrameBody::Members(_) => "members",
+        FrameBody::Share(_) => "share",
+        FrameBody::Combined(..) => "combined",
+        FrameBody::Lease(_) => "lease",
+        FrameBody::Fire(..) => "fire",
+        FrameBody::Probe(_) => "probe",
+        FrameBody::Handover(_) => "handover",
+        FrameBody::SnapshotDue => "snapshot due",
+        FrameBody::Link(_) => "link",
+        FrameBody::FastRepair(_) => "fast-path response",
     }
 }
 

@@ -10,15 +10,15 @@ use anyhow::{Context, Result, anyhow, ensure};
 use dayfly_engine::{Limits, Runtime};
 use serde::Deserialize;
 
-use crate::cluster::{Cluster, Side, config, get};
-use crate::stories::play;
+use crate::cluster::{MixedCluster, Side, config, get};
+use crate::scenarios::block_on;
 
 /// Environment variable that lists the component files, separated as in `PATH`. Each file is in a
 /// directory named after its commit.
 const VARIABLE: &str = "DAYFLY_TEST_EARLIER";
 
 /// A component built from an earlier commit, compiled on first use.
-pub struct Earlier {
+pub struct EarlierComponent {
     /// The full commit hash.
     pub commit: String,
     file: PathBuf,
@@ -29,7 +29,7 @@ pub struct Earlier {
 /// An entry in `tests/upgrade.toml`, which describes a commit that is always tested.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Pin {
+pub struct PinnedCommit {
     commit: String,
     /// The wire format version, which is the first byte of the component's frames.
     pub wire: u8,
@@ -40,22 +40,22 @@ pub struct Pin {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Pins {
-    earlier: Vec<Pin>,
+struct PinnedCommits {
+    earlier: Vec<PinnedCommit>,
 }
 
-impl Earlier {
+impl EarlierComponent {
     /// Returns the components listed in `DAYFLY_TEST_EARLIER`.
     ///
     /// # Errors
     /// Fails if the variable is unset or names a missing file.
-    pub fn told() -> Result<Vec<Self>> {
-        let told = env::var_os(VARIABLE).with_context(|| {
+    pub fn from_env() -> Result<Vec<Self>> {
+        let listed = env::var_os(VARIABLE).with_context(|| {
             format!("{VARIABLE} names no earlier component: run `cargo xtask upgrade`, which builds some, or `cargo xtask test --all`")
         })?;
-        let told: Vec<Self> = env::split_paths(&told).map(Self::at).collect::<Result<_>>()?;
-        ensure!(!told.is_empty(), "{VARIABLE} is empty: run `cargo xtask upgrade`");
-        Ok(told)
+        let listed: Vec<Self> = env::split_paths(&listed).map(Self::at).collect::<Result<_>>()?;
+        ensure!(!listed.is_empty(), "{VARIABLE} is empty: run `cargo xtask upgrade`");
+        Ok(listed)
     }
 
     fn at(file: PathBuf) -> Result<Self> {
@@ -72,9 +72,9 @@ impl Earlier {
     }
 
     /// Returns this commit's entry in `tests/upgrade.toml`, if it has one.
-    pub fn pin(&self) -> Result<Option<Pin>> {
+    pub fn pin(&self) -> Result<Option<PinnedCommit>> {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("upgrade.toml");
-        let pins: Pins = toml::from_str(&fs::read_to_string(path)?)?;
+        let pins: PinnedCommits = toml::from_str(&fs::read_to_string(path)?)?;
         for pin in &pins.earlier {
             ensure!(!pin.why.trim().is_empty(), "upgrade.toml does not say why {} is pinned", pin.commit);
         }
@@ -89,8 +89,8 @@ impl Earlier {
         if let Some(known) = self.has_all_features.get() {
             return Ok(*known);
         }
-        let has_triggers = play(async {
-            let mut cluster = Cluster::new(self, config());
+        let has_triggers = block_on(async {
+            let mut cluster = MixedCluster::new(self, config());
             let replica = cluster.start(Side::Earlier).await?;
             let has_triggers = get(&replica, "/v1/triggers").await.is_ok();
             cluster.leave(&replica).await.map(|()| has_triggers)
@@ -109,7 +109,7 @@ impl Earlier {
 
     /// Returns the compiled component for `side`.
     pub fn runtime(&self, side: Side) -> Result<Runtime> {
-        if side == Side::Present {
+        if side == Side::Current {
             return dayfly_tests::component::runtime();
         }
         let compile = || {

@@ -12,9 +12,9 @@ use dayfly_engine::world::system_now_ms;
 use dayfly_test_support::poll::TIMEOUT;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Contents, Side, config, get, header, post};
-use crate::earlier::Earlier;
-use crate::stories::play;
+use crate::cluster::{Contents, MixedCluster, Side, config, get, header, post};
+use crate::earlier::EarlierComponent;
+use crate::scenarios::block_on;
 
 /// The TTLs to try. If a busy machine misses the deadline, the test restarts with the next one.
 const TTLS_MS: [u64; 4] = [8_000, 20_000, 60_000, 180_000];
@@ -25,7 +25,7 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// The order of upgrade steps relative to the TTL deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Plan {
+pub enum UpgradeOrder {
     /// The old replicas leave, then TTLs are extended, then the original deadline passes.
     UpgradeBeforeDeadline,
     /// The deadline passes while both versions run, then the old replicas leave.
@@ -36,10 +36,10 @@ pub enum Plan {
 
 /// Checks that extended TTLs hold, other TTLs expire, and retries have no effect, whichever version
 /// made the original write.
-pub fn ttls_and_retries(earlier: &Earlier, plan: Plan) -> Result<()> {
-    play(async {
+pub fn ttls_and_retries(earlier: &EarlierComponent, plan: UpgradeOrder) -> Result<()> {
+    block_on(async {
         for ttl_ms in TTLS_MS {
-            let mut cluster = Cluster::new(earlier, config());
+            let mut cluster = MixedCluster::new(earlier, config());
             let old = [cluster.start(Side::Earlier).await?, cluster.start(Side::Earlier).await?];
             let deadline = system_now_ms() + ttl_ms;
             let tenants = before_deadline(&mut cluster, &old, plan, deadline).await;
@@ -53,9 +53,9 @@ pub fn ttls_and_retries(earlier: &Earlier, plan: Plan) -> Result<()> {
 }
 
 async fn before_deadline(
-    cluster: &mut Cluster<'_>,
+    cluster: &mut MixedCluster<'_>,
     old: &[Replica; 2],
-    plan: Plan,
+    plan: UpgradeOrder,
     deadline: u64,
 ) -> Result<Vec<Tenant>> {
     // Each tenant is named after the versions in the cluster when it is created and when it is
@@ -65,7 +65,7 @@ async fn before_deadline(
     old_mixed.create(&old[0]).await?;
     old_final.create(&old[1]).await?;
 
-    let new = [cluster.start(Side::Present).await?, cluster.start(Side::Present).await?];
+    let new = [cluster.start(Side::Current).await?, cluster.start(Side::Current).await?];
     cluster.check_members().await?;
     mixed_mixed.create(&new[0]).await?;
     mixed_final.create(&new[1]).await?;
@@ -75,9 +75,9 @@ async fn before_deadline(
     cluster.settle().await?;
 
     let (leaving, remaining): (&[Replica], [&Replica; 2]) = match plan {
-        Plan::UpgradeBeforeDeadline => (old, [&new[0], &new[1]]),
-        Plan::UpgradeAfterDeadline => (&[], [&new[0], &old[1]]),
-        Plan::RollBack => (&new, [&old[0], &old[1]]),
+        UpgradeOrder::UpgradeBeforeDeadline => (old, [&new[0], &new[1]]),
+        UpgradeOrder::UpgradeAfterDeadline => (&[], [&new[0], &old[1]]),
+        UpgradeOrder::RollBack => (&new, [&old[0], &old[1]]),
     };
     remove(cluster, leaving).await?;
     final_final.create(remaining[1]).await?;
@@ -91,19 +91,19 @@ async fn before_deadline(
 }
 
 async fn after_deadline(
-    cluster: &mut Cluster<'_>,
+    cluster: &mut MixedCluster<'_>,
     old: &[Replica; 2],
-    plan: Plan,
+    plan: UpgradeOrder,
     tenants: &[Tenant],
     deadline: u64,
 ) -> Result<()> {
     tokio::time::sleep(Duration::from_millis((deadline + GRACE_MS).saturating_sub(system_now_ms()))).await;
     let expected: Contents = tenants.iter().flat_map(Tenant::expected).collect();
     compare(&cluster.settle().await?, &expected).context("after the deadline")?;
-    if plan == Plan::UpgradeAfterDeadline {
+    if plan == UpgradeOrder::UpgradeAfterDeadline {
         remove(cluster, old).await?;
     }
-    cluster.start(if plan == Plan::RollBack { Side::Earlier } else { Side::Present }).await?;
+    cluster.start(if plan == UpgradeOrder::RollBack { Side::Earlier } else { Side::Current }).await?;
     retry_everywhere(cluster, tenants).await?;
     compare(&cluster.settle().await?, &expected).context("after a replica joined and writes were retried")?;
     let replicas = cluster.awake();
@@ -115,10 +115,10 @@ async fn after_deadline(
 
 /// Checks that a write sent to both versions during a partition counts once, before and after the
 /// upgrade.
-pub fn concurrent_retries(earlier: &Earlier) -> Result<()> {
-    play(async {
-        let mut cluster = Cluster::new(earlier, config());
-        let (old, new) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Present).await?);
+pub fn concurrent_retries(earlier: &EarlierComponent) -> Result<()> {
+    block_on(async {
+        let mut cluster = MixedCluster::new(earlier, config());
+        let (old, new) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Current).await?);
         cluster.check_members().await?;
         let operations = json!([
             { "type": "gcounter", "key": "orders", "increment": 10 },
@@ -126,17 +126,17 @@ pub fn concurrent_retries(earlier: &Earlier) -> Result<()> {
             { "type": "mvregister", "key": "title", "set": "draft" },
         ]);
         let write = keyed("order-17", &operations);
-        cluster.part(&[&old, &new]);
+        cluster.partition(&[&old, &new]);
         send(&old, &write).await?;
         send(&new, &write).await?;
         cluster.heal();
         cluster.settle().await?;
         for replica in [&old, &new] {
-            await_member(replica, "/v1/data/gcounter/orders", "value", &json!(10)).await?;
+            await_field(replica, "/v1/data/gcounter/orders", "value", &json!(10)).await?;
         }
         cluster.settle().await?;
 
-        let newer = cluster.start(Side::Present).await?;
+        let newer = cluster.start(Side::Current).await?;
         remove(&mut cluster, &[old]).await?;
         let changes = json!([
             { "type": "gcounter", "key": "orders", "increment": 1 },
@@ -155,12 +155,12 @@ pub fn concurrent_retries(earlier: &Earlier) -> Result<()> {
 
 /// Checks that a stale replica does not undo a TTL extension. The TTL is set before the upgrade and
 /// extended after it, while that replica is partitioned until past the original deadline.
-pub fn stale_replica(earlier: &Earlier) -> Result<()> {
-    play(async {
+pub fn stale_replica(earlier: &EarlierComponent) -> Result<()> {
+    block_on(async {
         for ttl_ms in TTLS_MS {
-            let mut cluster = Cluster::new(earlier, config());
+            let mut cluster = MixedCluster::new(earlier, config());
             let old = cluster.start(Side::Earlier).await?;
-            let (new, stale) = (cluster.start(Side::Present).await?, cluster.start(Side::Present).await?);
+            let (new, stale) = (cluster.start(Side::Current).await?, cluster.start(Side::Current).await?);
             cluster.check_members().await?;
             let tenant = Tenant { name: "stale", deadline: system_now_ms() + ttl_ms };
             let extended = async {
@@ -168,7 +168,7 @@ pub fn stale_replica(earlier: &Earlier) -> Result<()> {
                 cluster.settle().await?;
                 remove(&mut cluster, &[old]).await?;
                 cluster.settle().await?;
-                cluster.part(&[&new, &stale]);
+                cluster.partition(&[&new, &stale]);
                 tenant.update(&new).await
             }
             .await;
@@ -187,10 +187,10 @@ pub fn stale_replica(earlier: &Earlier) -> Result<()> {
 
 /// Checks that folding in a mixed cluster loses no increment of a counter with a sliding TTL, and
 /// that a retry of a folded write is not counted again.
-pub fn folding(earlier: &Earlier) -> Result<()> {
-    play(async {
-        let mut cluster = Cluster::new(earlier, Config { retention_ms: 6_000, ..config() });
-        let (old, new) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Present).await?);
+pub fn folding(earlier: &EarlierComponent) -> Result<()> {
+    block_on(async {
+        let mut cluster = MixedCluster::new(earlier, Config { retention_ms: 6_000, ..config() });
+        let (old, new) = (cluster.start(Side::Earlier).await?, cluster.start(Side::Current).await?);
         cluster.check_members().await?;
         let increment = json!([{ "type": "gcounter", "key": "hits", "increment": 1, "expires_in": 3_600 }]);
         let first = keyed("first", &increment);
@@ -206,7 +206,7 @@ pub fn folding(earlier: &Earlier) -> Result<()> {
         remove(&mut cluster, &[old]).await?;
         send(&new, &first).await?;
         send(&new, &batch(&increment)).await?;
-        cluster.start(Side::Present).await?;
+        cluster.start(Side::Current).await?;
         compare(&cluster.settle().await?, &[(("gcounter".to_owned(), "hits".to_owned()), json!(total + 1))].into())
     })
 }
@@ -269,7 +269,7 @@ impl Tenant {
             });
             send(replica, &put(format!("/v1/triggers/{}", self.key(name)), trigger)).await?;
         }
-        await_member(replica, &format!("/v1/triggers/{}", self.key("early")), "state", &json!("done")).await
+        await_field(replica, &format!("/v1/triggers/{}", self.key("early")), "state", &json!("done")).await
     }
 
     /// Extends some TTLs, and deletes some of the data from the idempotent writes.
@@ -334,14 +334,14 @@ impl Tenant {
             let response: Value = serde_json::from_slice(&send(replica, &post(&path, body)).await?.body)?;
             ensure!(response["value"] == value, "expected {value}: {response}");
         }
-        await_member(replica, &self.path("gcounter", "fired"), "value", &json!(11)).await?;
+        await_field(replica, &self.path("gcounter", "fired"), "value", &json!(11)).await?;
         let sum = json!(1_000 + 2 + 11 + 101 + 1);
-        await_member(replica, &format!("/v1/views/{}", self.name), "value", &sum).await
+        await_field(replica, &format!("/v1/views/{}", self.name), "value", &sum).await
     }
 }
 
 /// Retries the tenants' idempotent writes at every replica, once all replicas have seen them.
-async fn retry_everywhere(cluster: &Cluster<'_>, tenants: &[Tenant]) -> Result<()> {
+async fn retry_everywhere(cluster: &MixedCluster<'_>, tenants: &[Tenant]) -> Result<()> {
     let before = cluster.settle().await?;
     for replica in cluster.awake() {
         for tenant in tenants {
@@ -356,7 +356,7 @@ async fn retry_everywhere(cluster: &Cluster<'_>, tenants: &[Tenant]) -> Result<(
 }
 
 /// Shuts replicas down gracefully, and waits until the others have noticed.
-async fn remove(cluster: &mut Cluster<'_>, replicas: &[Replica]) -> Result<()> {
+async fn remove(cluster: &mut MixedCluster<'_>, replicas: &[Replica]) -> Result<()> {
     for replica in replicas {
         cluster.leave(replica).await?;
     }
@@ -392,7 +392,7 @@ async fn send(replica: &Replica, request: &Request) -> Result<Response> {
 }
 
 /// Polls `path` until the JSON field `member` of the response equals `expected`.
-async fn await_member(replica: &Replica, path: &str, member: &str, expected: &Value) -> Result<()> {
+async fn await_field(replica: &Replica, path: &str, member: &str, expected: &Value) -> Result<()> {
     let timeout = Instant::now() + TIMEOUT;
     loop {
         let body = get(replica, path).await?;

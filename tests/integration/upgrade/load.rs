@@ -48,28 +48,28 @@ impl Targets {
 
 /// The progress of each client, from which the expected contents are computed.
 #[derive(Clone, Debug, Default)]
-pub struct Written {
-    clients: Vec<Client>,
+pub struct WorkloadProgress {
+    clients: Vec<WorkloadClient>,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Client {
+struct WorkloadClient {
     number: u64,
     rounds: u64,
     token: Option<String>,
     has_ttls_and_retries: bool,
 }
 
-impl Written {
+impl WorkloadProgress {
     /// Creates clients that have not written yet.
     pub fn new() -> Self {
-        Self { clients: Vec::new() }.of_others()
+        Self { clients: Vec::new() }.with_new_clients()
     }
 
     /// Creates new clients whose numbers, and therefore private keys, differ from those in `self`.
-    pub fn of_others(&self) -> Self {
+    pub fn with_new_clients(&self) -> Self {
         let first = self.clients.iter().map(|client| client.number + 1).max().unwrap_or(0);
-        let others = (first..first + CLIENTS).map(|number| Client { number, ..Client::default() });
+        let others = (first..first + CLIENTS).map(|number| WorkloadClient { number, ..WorkloadClient::default() });
         Self { clients: others.collect() }.with_ttls_and_retries(self.has_ttls_and_retries())
     }
 
@@ -85,7 +85,7 @@ impl Written {
     }
 
     /// Returns the combined progress of these clients and `others`.
-    pub fn and(&self, others: &Self) -> Self {
+    pub fn combined_with(&self, others: &Self) -> Self {
         Self { clients: self.clients.iter().chain(&others.clients).cloned().collect() }
     }
 
@@ -101,14 +101,14 @@ impl Written {
     }
 
     /// Starts writing in the background until the returned load is stopped.
-    pub fn begin(self, targets: &Targets) -> Load {
+    pub fn begin(self, targets: &Targets) -> BackgroundWorkload {
         let stop = Arc::new(AtomicBool::new(false));
         let writing = self.clients.into_iter().map(|client| {
             let stop = Arc::clone(&stop);
             tokio::spawn(client.write(targets.clone(), move |_| !stop.load(Ordering::SeqCst)))
         });
         let writing = writing.collect();
-        Load { stop, writing }
+        BackgroundWorkload { stop, writing }
     }
 
     /// Returns the total number of batches written.
@@ -133,7 +133,7 @@ impl Written {
 
     /// Returns the expected value of every key except the contended ones.
     fn expected(&self) -> Contents {
-        let mut expected: Contents = self.clients.iter().flat_map(Client::expected).collect();
+        let mut expected: Contents = self.clients.iter().flat_map(WorkloadClient::expected).collect();
         let most = self.clients.iter().map(|client| client.rounds).max().unwrap_or(0);
         if most == 0 {
             return expected;
@@ -159,20 +159,20 @@ impl Written {
 }
 
 /// A handle to clients that are writing in the background.
-pub struct Load {
+pub struct BackgroundWorkload {
     stop: Arc<AtomicBool>,
-    writing: Vec<JoinHandle<Result<Client>>>,
+    writing: Vec<JoinHandle<Result<WorkloadClient>>>,
 }
 
-impl Load {
+impl BackgroundWorkload {
     /// Stops the clients and returns their progress, or the error of a client that failed.
-    pub async fn end(self) -> Result<Written> {
+    pub async fn stop(self) -> Result<WorkloadProgress> {
         self.stop.store(true, Ordering::SeqCst);
-        Ok(Written { clients: joined(self.writing).await? })
+        Ok(WorkloadProgress { clients: joined(self.writing).await? })
     }
 }
 
-async fn joined(writing: Vec<JoinHandle<Result<Client>>>) -> Result<Vec<Client>> {
+async fn joined(writing: Vec<JoinHandle<Result<WorkloadClient>>>) -> Result<Vec<WorkloadClient>> {
     let mut clients = Vec::new();
     for client in writing {
         clients.push(client.await.context("a client panicked")??);
@@ -184,9 +184,9 @@ fn sum_to(number: u64) -> u64 {
     number * (number + 1) / 2
 }
 
-impl Client {
-    async fn write(mut self, targets: Targets, goes_on: impl Fn(u64) -> bool) -> Result<Self> {
-        while goes_on(self.rounds) {
+impl WorkloadClient {
+    async fn write(mut self, targets: Targets, should_continue: impl Fn(u64) -> bool) -> Result<Self> {
+        while should_continue(self.rounds) {
             let round = self.rounds + 1;
             let turn = self.send(&targets, round, self.number + round).await?;
             if self.has_ttls_and_retries {
@@ -255,7 +255,7 @@ impl Client {
         format!("{} {round}", self.number)
     }
 
-    fn passing(&self, round: i64) -> String {
+    fn transient_key(&self, round: i64) -> String {
         format!("passing/{} {round}", self.number)
     }
 
@@ -286,8 +286,8 @@ impl Client {
             { "type": "dwflag", "key": own, (flag): true },
             { "type": "map", "key": own, "update": fields },
             { "type": "map", "key": own, "remove": [format!("of {old}")] },
-            { "type": "lwwregister", "key": self.passing(now), "set": now },
-            { "type": "lwwregister", "key": self.passing(old), "delete": true },
+            { "type": "lwwregister", "key": self.transient_key(now), "set": now },
+            { "type": "lwwregister", "key": self.transient_key(old), "delete": true },
             { "type": "gcounter", "key": "all", "increment": 1 },
             { "type": "pncounter", "key": "all", "increment": now },
             { "type": "gset", "key": "all", "add": [self.element(round)] },
@@ -323,21 +323,21 @@ impl Client {
             elements.sort_by_key(i64::to_string);
             elements
         };
-        let mut still: Vec<Value> = vec!["always".into()];
-        still.extend(in_order(rounds - 1).into_iter().map(Value::from));
+        let mut remaining: Vec<Value> = vec!["always".into()];
+        remaining.extend(in_order(rounds - 1).into_iter().map(Value::from));
         let mut fields = json!({
             "last": { "lwwregister": rounds },
             "deep": { "map": { "count": { "pncounter": 2 * rounds } } },
         });
         for round in in_order(rounds - 1) {
             fields[format!("of {round}")] = json!({ "gset": [round] });
-            put("lwwregister", &self.passing(round), json!(round));
+            put("lwwregister", &self.transient_key(round), json!(round));
         }
         put("gcounter", &own, json!(sum));
         put("pncounter", &own, json!(rounds - sum as i64));
         put("gset", &own, json!(in_order(1)));
-        put("orset", &own, json!(still));
-        put("rwset", &own, json!(still));
+        put("orset", &own, json!(remaining));
+        put("rwset", &own, json!(remaining));
         put("lwwregister", &own, json!({ "round": rounds }));
         put("mvregister", &own, json!([rounds]));
         put("maxregister", &own, json!(rounds));

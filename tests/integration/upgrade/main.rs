@@ -8,9 +8,9 @@ mod cluster;
 mod earlier;
 mod features;
 mod load;
+mod scenarios;
 mod simulated;
 mod storage;
-mod stories;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -21,8 +21,8 @@ use dayfly_tests::services;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::cluster::Side;
-use crate::earlier::Earlier;
-use crate::features::Plan;
+use crate::earlier::EarlierComponent;
+use crate::features::UpgradeOrder;
 
 fn main() -> ExitCode {
     let mut arguments = Arguments::from_args();
@@ -50,7 +50,7 @@ fn main() -> ExitCode {
 /// Returns the tests for all earlier components. The selection depends on each component's
 /// features, so all are compiled first, in parallel.
 fn all_trials() -> Result<Vec<Trial>> {
-    let components: Vec<Arc<Earlier>> = Earlier::told()?.into_iter().map(Arc::new).collect();
+    let components: Vec<Arc<EarlierComponent>> = EarlierComponent::from_env()?.into_iter().map(Arc::new).collect();
     thread::scope(|scope| {
         scope.spawn(dayfly_tests::component::runtime);
         let threads: Vec<_> = components.iter().map(|earlier| scope.spawn(move || trials(earlier))).collect();
@@ -60,12 +60,12 @@ fn all_trials() -> Result<Vec<Trial>> {
 }
 
 /// Returns the tests that apply to one earlier component.
-fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
-    use Side::{Earlier as Before, Present as Now};
-    let trial = |name: &str, story: fn(&Earlier) -> Result<()>| {
+fn trials(earlier: &Arc<EarlierComponent>) -> Result<Vec<Trial>> {
+    use Side::{Current as Now, Earlier as Before};
+    let trial = |name: &str, scenario: fn(&EarlierComponent) -> Result<()>| {
         let name = format!("{}::{name}", earlier.short_name());
         let earlier = Arc::clone(earlier);
-        Trial::test(name, move || story(&earlier).map_err(|error| Failed::from(format!("{error:#}"))))
+        Trial::test(name, move || scenario(&earlier).map_err(|error| Failed::from(format!("{error:#}"))))
     };
     let mut trials = if earlier.has_all_features()? {
         vec![
@@ -74,36 +74,38 @@ fn trials(earlier: &Arc<Earlier>) -> Result<Vec<Trial>> {
             trial("both_share_a_bucket_with_deltas", storage::shared_bucket),
             trial("both_fold_a_counter_with_a_ttl", features::folding),
             trial("ttls_are_extended_after_the_upgrade", |earlier| {
-                features::ttls_and_retries(earlier, Plan::UpgradeBeforeDeadline)
+                features::ttls_and_retries(earlier, UpgradeOrder::UpgradeBeforeDeadline)
             }),
             trial("ttls_expire_during_the_upgrade", |earlier| {
-                features::ttls_and_retries(earlier, Plan::UpgradeAfterDeadline)
+                features::ttls_and_retries(earlier, UpgradeOrder::UpgradeAfterDeadline)
             }),
-            trial("ttls_are_extended_after_a_rollback", |earlier| features::ttls_and_retries(earlier, Plan::RollBack)),
+            trial("ttls_are_extended_after_a_rollback", |earlier| {
+                features::ttls_and_retries(earlier, UpgradeOrder::RollBack)
+            }),
             trial("a_stale_replica_does_not_undo_an_extension", features::stale_replica),
             trial("a_write_sent_to_both_versions_counts_once", features::concurrent_retries),
         ]
     } else {
         vec![
-            trial("writes_that_earlier_cannot_decode_are_rejected", stories::formats),
-            trial("folding_waits_until_earlier_is_gone", stories::folding),
+            trial("writes_that_earlier_cannot_decode_are_rejected", scenarios::formats),
+            trial("folding_waits_until_earlier_is_gone", scenarios::folding),
         ]
     };
     trials.extend([
-        trial("component_matches_its_pin", stories::is_pinned),
-        trial("current_bootstraps_from_earlier", |earlier| stories::newcomers(earlier, Before)),
-        trial("earlier_bootstraps_from_current", |earlier| stories::newcomers(earlier, Now)),
-        trial("losses_are_repaired_both_ways", stories::losses),
-        trial("frozen_replicas_catch_up", stories::freezes),
-        trial("combiners_of_both_take_turns", stories::combiners),
-        trial("checkpoints_go_to_current_and_back", |earlier| stories::checkpoints(earlier, Before)),
-        trial("checkpoints_go_to_earlier_and_back", |earlier| stories::checkpoints(earlier, Now)),
-        trial("current_reads_the_log_of_earlier", |earlier| stories::log(earlier, Before)),
-        trial("earlier_reads_the_log_of_current", |earlier| stories::log(earlier, Now)),
-        trial("upgrade_one_by_one", |earlier| stories::rolling(earlier, Before, stories::DIRECT)),
-        trial("upgrade_one_by_one_combined", |earlier| stories::rolling(earlier, Before, stories::COMBINED)),
-        trial("roll_back_one_by_one", |earlier| stories::rolling(earlier, Now, stories::DIRECT)),
-        trial("roll_back_one_by_one_combined", |earlier| stories::rolling(earlier, Now, stories::COMBINED)),
+        trial("component_matches_its_pin", scenarios::is_pinned),
+        trial("current_bootstraps_from_earlier", |earlier| scenarios::bootstrap(earlier, Before)),
+        trial("earlier_bootstraps_from_current", |earlier| scenarios::bootstrap(earlier, Now)),
+        trial("losses_are_repaired_both_ways", scenarios::losses),
+        trial("frozen_replicas_catch_up", scenarios::freezes),
+        trial("combiners_of_both_take_turns", scenarios::combiners),
+        trial("checkpoints_go_to_current_and_back", |earlier| scenarios::checkpoints(earlier, Before)),
+        trial("checkpoints_go_to_earlier_and_back", |earlier| scenarios::checkpoints(earlier, Now)),
+        trial("current_reads_the_log_of_earlier", |earlier| scenarios::log(earlier, Before)),
+        trial("earlier_reads_the_log_of_current", |earlier| scenarios::log(earlier, Now)),
+        trial("upgrade_one_by_one", |earlier| scenarios::rolling(earlier, Before, scenarios::DIRECT)),
+        trial("upgrade_one_by_one_combined", |earlier| scenarios::rolling(earlier, Before, scenarios::COMBINED)),
+        trial("roll_back_one_by_one", |earlier| scenarios::rolling(earlier, Now, scenarios::DIRECT)),
+        trial("roll_back_one_by_one_combined", |earlier| scenarios::rolling(earlier, Now, scenarios::COMBINED)),
     ]);
     Ok(trials)
 }

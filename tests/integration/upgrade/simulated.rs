@@ -12,22 +12,22 @@ use dayfly_core::http::{Request, Response};
 use dayfly_core::replica::{Part, Saved};
 use dayfly_core::time::Timestamp;
 use dayfly_engine::{Instance, Runtime, VirtualClock, contract};
-use dayfly_tests::chance::Chance;
 use dayfly_tests::component::{SteppedWorld, from_config, from_receipt, from_request, to_effects};
-use dayfly_tests::life::{CoreMaker, Life, Maker, Started};
+use dayfly_tests::instance::{CoreFactory, InstanceFactory, SimInstance, StartResult};
+use dayfly_tests::rng::SimRng;
 use dayfly_tests::simulation::client::get_request;
-use dayfly_tests::simulation::cluster::Cluster;
+use dayfly_tests::simulation::cluster::SimCluster;
 use dayfly_tests::simulation::features::{Situation, run_seeds};
-use dayfly_tests::simulation::plan::Plan;
+use dayfly_tests::simulation::plan::SimPlan;
 
 use crate::cluster::Side;
-use crate::earlier::Earlier;
+use crate::earlier::EarlierComponent;
 
 /// Runs random clusters that are upgraded from `earlier`, and checks them against the model.
-pub fn all_features(earlier: &Earlier) -> Result<()> {
+pub fn all_features(earlier: &EarlierComponent) -> Result<()> {
     let number = |variable: &str, default: u64| env::var(variable).map_or(Ok(default), |text| text.parse());
     let (first, count) = (number("DAYFLY_FIRST_SEED", 0)?, number("DAYFLY_SEEDS", 200)?.div_ceil(10));
-    let report = run_seeds(first..first + count, Some(&EarlierMaker(earlier.runtime(Side::Earlier)?)));
+    let report = run_seeds(first..first + count, Some(&EarlierReplicaFactory(earlier.runtime(Side::Earlier)?)));
     let histories = Path::new(env!("CARGO_TARGET_TMPDIR")).join("features-upgraded");
     report.save_histories(&histories)?;
     ensure!(report.violations.is_empty(), "{report}");
@@ -38,15 +38,15 @@ pub fn all_features(earlier: &Earlier) -> Result<()> {
 
 /// A replica that is cut off for longer than the retention forgets the other members. It must still
 /// write TTLs that the older ones can read.
-pub fn long_outage(earlier: &Earlier) -> Result<()> {
-    let maker = EarlierMaker(earlier.runtime(Side::Earlier)?);
-    let mut plan = Plan { folds: true, is_faithful: true, lease_ms: 10_000, ..Plan::calm() };
+pub fn long_outage(earlier: &EarlierComponent) -> Result<()> {
+    let factory = EarlierReplicaFactory(earlier.runtime(Side::Earlier)?);
+    let mut plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: 10_000, ..SimPlan::fault_free() };
     plan.config.retention_ms = 30_000;
     let config = plan.config.clone();
-    let mut cluster = Cluster::new(0, plan, &maker);
+    let mut cluster = SimCluster::new(0, plan, &factory);
     let older = cluster.start(Config { bootstrap_ms: 0, ..config.clone() }, 0)?;
     cluster.wake(older, 10_000)?;
-    cluster.maker = &CoreMaker;
+    cluster.factory = &CoreFactory;
     let newer = cluster.start(config, 0)?;
     cluster.wake(newer, 10_000)?;
     cluster.run_for(3_000)?;
@@ -55,28 +55,28 @@ pub fn long_outage(earlier: &Earlier) -> Result<()> {
     cluster.run_for(60_000)?;
     let path = "/v1/data/gcounter/k";
     let body = br#"{"increment":1,"expires_in":600}"#.to_vec();
-    cluster.ask(newer, &Request { method: "POST".into(), body, ..get_request(path) })?;
+    cluster.query(newer, &Request { method: "POST".into(), body, ..get_request(path) })?;
     cluster.reconnect(newer);
     cluster.run_for(20_000)?;
-    let response = cluster.ask(older, &get_request(path))?;
+    let response = cluster.query(older, &get_request(path))?;
     ensure!(response.status == 200, "the older replica responds with {}", String::from_utf8_lossy(&response.body));
     Ok(())
 }
 
-struct EarlierMaker(Runtime);
+struct EarlierReplicaFactory(Runtime);
 
-impl Maker for EarlierMaker {
-    fn start(&self, config: &Config, now: Timestamp, chance: Chance) -> Result<Started> {
+impl InstanceFactory for EarlierReplicaFactory {
+    fn start(&self, config: &Config, now: Timestamp, rng: SimRng) -> Result<StartResult> {
         let clock = VirtualClock::at_ms(now.0);
-        let mut instance = self.0.instantiate(SteppedWorld { clock: clock.clone(), chance })?;
+        let mut instance = self.0.instantiate(SteppedWorld { clock: clock.clone(), rng })?;
         let started = instance.start(&from_config(config))?;
-        let life = EarlierLife { instance, clock, name: started.name, incarnation: started.incarnation };
-        Ok(Ok((Box::new(life), to_effects(started.effects))))
+        let replica = EarlierReplica { instance, clock, name: started.name, incarnation: started.incarnation };
+        Ok(Ok((Box::new(replica), to_effects(started.effects))))
     }
 }
 
 /// An instance of the earlier component in virtual time.
-struct EarlierLife {
+struct EarlierReplica {
     instance: Instance,
     clock: VirtualClock,
     name: String,
@@ -85,7 +85,7 @@ struct EarlierLife {
     incarnation: u64,
 }
 
-impl EarlierLife {
+impl EarlierReplica {
     fn call<E>(
         &mut self,
         now: Timestamp,
@@ -109,7 +109,7 @@ fn slices(bodies: &[Vec<u8>]) -> Vec<&[u8]> {
     bodies.iter().map(Vec::as_slice).collect()
 }
 
-impl Life for EarlierLife {
+impl SimInstance for EarlierReplica {
     fn name(&self) -> String {
         self.name.clone()
     }

@@ -5,21 +5,21 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use dayfly_engine::contract::Config;
-use dayfly_engine::{Bus, BusConfig, Confirm, Replica, ReplicaOptions, SystemWorld, usual_config};
+use dayfly_engine::{Bus, BusConfig, Confirm, Replica, ReplicaOptions, SystemWorld, default_config};
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_tests::objects::MemoryObjects;
 use serde_json::{Value, json};
 
 use crate::cluster::{Side, get, post};
-use crate::earlier::Earlier;
-use crate::stories::play;
+use crate::earlier::EarlierComponent;
+use crate::scenarios::block_on;
 
 /// Alternates the two versions on one bucket. Each overwrites and removes data that the other
 /// stored.
-pub fn shared_bucket(earlier: &Earlier) -> Result<()> {
-    play(async {
+pub fn shared_bucket(earlier: &EarlierComponent) -> Result<()> {
+    block_on(async {
         let (bucket, mut expected) = (Arc::new(MemoryObjects::default()), None);
-        for (round, side) in [Side::Present, Side::Earlier].repeat(3).into_iter().enumerate() {
+        for (round, side) in [Side::Current, Side::Earlier].repeat(3).into_iter().enumerate() {
             let replica = start(earlier, side, &bucket).await?;
             let found = contents(&replica).await?;
             ensure!(expected.is_none_or(|expected| found == expected), "{side:?} reads other data in round {round}");
@@ -44,8 +44,8 @@ pub fn shared_bucket(earlier: &Earlier) -> Result<()> {
     })
 }
 
-async fn start(earlier: &Earlier, side: Side, bucket: &Arc<MemoryObjects>) -> Result<Replica> {
-    let mut options = ReplicaOptions::standing(Config { bootstrap_ms: 0, ..usual_config("upgrade") });
+async fn start(earlier: &EarlierComponent, side: Side, bucket: &Arc<MemoryObjects>) -> Result<Replica> {
+    let mut options = ReplicaOptions::standing(Config { bootstrap_ms: 0, ..default_config("upgrade") });
     options.objects = Some(bucket.clone());
     (options.confirm, options.confirm_ms, options.save_every_ms) = (Confirm::Stored, TIMEOUT.as_millis() as u64, 0);
     Ok(Replica::start(&earlier.runtime(side)?, Arc::new(Bus::new(BusConfig::default())), SystemWorld, options).await?)

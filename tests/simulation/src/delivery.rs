@@ -6,14 +6,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use dayfly_core::effect::{Effects, Frame, Receipt, Route, Verdict};
+use dayfly_core::effect::{Effects, Frame, PublishOutcome, Receipt, Route};
 use dayfly_core::frame::Frame as Decoded;
 use dayfly_host::memory_broker::Source;
 
-use super::cluster::{Cluster, Event, Message, Passing, Published};
-use super::node::{NodeId, Phase};
+use super::cluster::{FrameInTransit, PublishedFrame, SimCluster, SimEvent, SimMessage};
+use super::node::{SimNodeId, SimNodePhase};
+use super::oracle::{ObservedCall, SimOracle};
 use super::summary::summary;
-use super::witness::{Scene, Witness};
 
 /// Size of the filler that is appended to the broker log to make a snapshot due. Real frames are
 /// always shorter, so the length identifies filler.
@@ -23,49 +23,53 @@ fn decoded(body: &[u8], cluster: &str) -> Decoded {
     Decoded::decode(body, cluster).expect("replicas publish frames of their cluster")
 }
 
-impl Cluster<'_> {
-    pub(super) fn watch(&mut self, id: NodeId, what: impl FnOnce(&mut Witness, Scene<'_>) -> Result<()>) -> Result<()> {
-        let Some(witness) = &mut self.witness else { return Ok(()) };
+impl SimCluster<'_> {
+    pub(super) fn with_oracle(
+        &mut self,
+        id: SimNodeId,
+        check: impl FnOnce(&mut SimOracle, ObservedCall<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let Some(oracle) = &mut self.oracle else { return Ok(()) };
         let node = &self.nodes[id.0];
-        let scene = Scene {
+        let context = ObservedCall {
             node: id.0,
             name: &node.name,
-            incarnation: node.life.incarnation(),
+            incarnation: node.instance.incarnation(),
             config: &node.config,
-            store: node.life.store().context("the oracle needs access to the replica's store")?,
+            store: node.instance.store().context("the oracle needs access to the replica's store")?,
             now: node.clock(self.now),
         };
-        what(witness, scene).with_context(|| format!("node {} ({}) at {}", id.0, node.name, self.now))
+        check(oracle, context).with_context(|| format!("node {} ({}) at {}", id.0, node.name, self.now))
     }
 
-    pub(super) fn watch_anew(&mut self, id: NodeId, effects: &Effects) {
-        if let Some(witness) = self.witness.as_mut().filter(|_| effects.started_anew) {
-            witness.started_anew(id.0);
+    pub(super) fn observe_reset(&mut self, id: SimNodeId, effects: &Effects) {
+        if let Some(oracle) = self.oracle.as_mut().filter(|_| effects.started_anew) {
+            oracle.record_reset(id.0);
         }
     }
 
-    pub(super) fn absorb(&mut self, id: NodeId, effects: &Effects) -> Result<()> {
-        self.watch_anew(id, effects);
-        self.absorb_watched(id, effects)
+    pub(super) fn apply_effects(&mut self, id: SimNodeId, effects: &Effects) -> Result<()> {
+        self.observe_reset(id, effects);
+        self.apply_observed_effects(id, effects)
     }
 
     /// Checks a call's effects with the oracle, and applies them as a host would. The caller must
     /// already have reported any state reset to the oracle.
-    pub(super) fn absorb_watched(&mut self, id: NodeId, effects: &Effects) -> Result<()> {
+    pub(super) fn apply_observed_effects(&mut self, id: SimNodeId, effects: &Effects) -> Result<()> {
         self.trace.effects(effects);
-        self.watch(id, |witness, scene| witness.ended(scene, effects))?;
+        self.with_oracle(id, |oracle, context| oracle.finish_call(context, effects))?;
         let node = &mut self.nodes[id.0];
         if effects.started_anew {
             // The old connection closed during the long freeze, so its unsent frames are lost.
             node.outgoing.clear();
-            let key = (node.name.clone(), node.life.incarnation());
+            let key = (node.name.clone(), node.instance.incarnation());
             let last = self.announced.iter().filter(|((name, _), _)| *name == key.0).filter_map(|(_, at)| at.last());
             let last = last.max().copied();
             self.announced.entry(key).or_default().extend(last);
             self.detach(id);
             self.attach(id);
-            self.combine(id, self.node(id).phase == Phase::Awake);
-            self.tell(|| format!("{} has discarded its state", self.node(id).name));
+            self.set_combining(id, self.node(id).phase == SimNodePhase::Awake);
+            self.log(|| format!("{} has discarded its state", self.node(id).name));
         }
         self.acknowledge(id, effects.done_with)?;
         let span = self.broker.log.span();
@@ -73,75 +77,75 @@ impl Cluster<'_> {
         node.wants_replay = effects.replay;
         if effects.replay && node.replaying.is_none() {
             node.replaying = Some(span);
-            let after_ms = 1 + self.chance.below(20);
-            self.schedule(after_ms, Event::Replay(id));
+            let after_ms = 1 + self.rng.below(20);
+            self.schedule(after_ms, SimEvent::Replay(id));
         }
         let node = &mut self.nodes[id.0];
         node.outgoing.extend(effects.frames.iter().cloned());
         node.serve_anyone = effects.serve_anyone;
         node.quiet = effects.quiet;
         node.tick_at = effects.next_tick;
-        self.expect_tick(id);
-        self.expect_pump(id);
+        self.schedule_tick(id);
+        self.schedule_publish(id);
         self.broker.serve(&self.nodes[id.0].name, Source::Anyone, effects.serve_anyone, self.time());
-        self.expect_polls();
+        self.schedule_polls();
         Ok(())
     }
 
     /// Schedules the tick that a node requested, converting its local time to simulation time.
-    pub fn expect_tick(&mut self, id: NodeId) {
+    pub fn schedule_tick(&mut self, id: SimNodeId) {
         let now = self.now;
         let node = &mut self.nodes[id.0];
-        node.tick_order += 1;
-        let order = node.tick_order;
+        node.timer_generation += 1;
+        let order = node.timer_generation;
         if let Some(at) = node.tick_at {
-            let after_ms = node.moment(at).saturating_sub(now).max(1);
-            self.schedule(after_ms, Event::Tick(id, order));
+            let after_ms = node.to_simulation_time(at).saturating_sub(now).max(1);
+            self.schedule(after_ms, SimEvent::Tick(id, order));
         }
     }
 
-    pub(super) fn expect_pump(&mut self, id: NodeId) {
+    pub(super) fn schedule_publish(&mut self, id: SimNodeId) {
         let node = &mut self.nodes[id.0];
         if !self.is_blocked
-            && !node.is_pumping
+            && !node.is_publishing
             && !node.outgoing.is_empty()
-            && matches!(node.phase, Phase::Awake | Phase::Ending)
+            && matches!(node.phase, SimNodePhase::Awake | SimNodePhase::Ending)
         {
-            node.is_pumping = true;
-            let after_ms = self.chance.below(self.plan.publish_ms + 1);
-            self.schedule(after_ms, Event::Pump(id));
+            node.is_publishing = true;
+            let after_ms = self.rng.below(self.plan.publish_ms + 1);
+            self.schedule(after_ms, SimEvent::Publish(id));
         }
     }
 
     /// Schedules a poll for every node that has messages ready at the broker.
-    pub(super) fn expect_polls(&mut self) {
+    pub(super) fn schedule_polls(&mut self) {
         for name in self.broker.ready() {
             if let Some(owner) = self.owners.get(&name).copied() {
-                self.expect_poll(owner);
+                self.schedule_poll(owner);
             }
         }
     }
 
-    pub(super) fn expect_poll(&mut self, id: NodeId) {
+    pub(super) fn schedule_poll(&mut self, id: SimNodeId) {
         let node = &mut self.nodes[id.0];
-        if !node.is_polling && node.phase == Phase::Awake {
+        if !node.is_polling && node.phase == SimNodePhase::Awake {
             node.is_polling = true;
-            let after_ms = self.chance.below(self.plan.poll_ms);
-            self.schedule(after_ms, Event::Poll(id));
+            let after_ms = self.rng.below(self.plan.poll_ms);
+            self.schedule(after_ms, SimEvent::Poll(id));
         }
     }
 
-    pub(super) fn poll(&mut self, id: NodeId) -> Result<()> {
+    pub(super) fn poll(&mut self, id: SimNodeId) -> Result<()> {
         self.nodes[id.0].is_polling = false;
-        if self.node(id).phase != Phase::Awake {
+        if self.node(id).phase != SimNodePhase::Awake {
             return Ok(());
         }
-        let most = 1 + self.chance.below(self.plan.batch) as usize;
+        let batch_size = 1 + self.rng.below(self.plan.batch) as usize;
         let are_shares_first = self.happens(500);
         let now = self.time();
         let node = &mut self.nodes[id.0];
         let mut taken: Vec<_> =
-            std::iter::from_fn(|| self.broker.take(&node.name, usize::MAX, now)).take(most).collect();
+            std::iter::from_fn(|| self.broker.take(&node.name, usize::MAX, now)).take(batch_size).collect();
         if taken.is_empty() {
             return Ok(());
         }
@@ -150,23 +154,23 @@ impl Cluster<'_> {
         for (number, delivery) in (node.received + 1..).zip(taken) {
             bodies.push(delivery.message.body.to_vec());
             match delivery.source {
-                Source::Combiner => node.taken.push_back((number, delivery)),
+                Source::Combiner => node.unacked_shares.push_back((number, delivery)),
                 Source::Inbox | Source::Anyone => tags.push(delivery.tag),
             }
         }
         self.broker.acknowledge(&node.name, &tags, now);
         self.receive(id, &bodies)?;
-        self.expect_poll(id);
+        self.schedule_poll(id);
         Ok(())
     }
 
     /// Acknowledges the node's messages from the `combiner` queue up to number `done_with`.
-    fn acknowledge(&mut self, id: NodeId, done_with: u64) -> Result<()> {
+    fn acknowledge(&mut self, id: SimNodeId, done_with: u64) -> Result<()> {
         let now = self.time();
         let node = &mut self.nodes[id.0];
-        while let Some((_, delivery)) = node.taken.pop_front_if(|(number, _)| *number <= done_with) {
-            if let Some(witness) = &self.witness {
-                let acknowledged = witness.acknowledged(&delivery.message.body, &self.plan.config.cluster);
+        while let Some((_, delivery)) = node.unacked_shares.pop_front_if(|(number, _)| *number <= done_with) {
+            if let Some(oracle) = &self.oracle {
+                let acknowledged = oracle.acknowledged(&delivery.message.body, &self.plan.config.cluster);
                 acknowledged.with_context(|| format!("node {}", id.0))?;
             }
             self.broker.acknowledge(&node.name, &[delivery.tag], now);
@@ -175,34 +179,34 @@ impl Cluster<'_> {
     }
 
     /// Connects a node to the broker, unless the test has disconnected it.
-    pub(super) fn attach(&mut self, id: NodeId) {
-        if self.cut_off.contains(&id) {
+    pub(super) fn attach(&mut self, id: SimNodeId) {
+        if self.disconnected.contains(&id) {
             return;
         }
         let (now, retention) = (self.time(), Duration::from_millis(self.plan.config.retention_ms));
         let node = &mut self.nodes[id.0];
-        if std::mem::take(&mut node.is_detached) && self.plan.is_faithful {
-            node.life.reconnected();
+        if std::mem::take(&mut node.is_detached) && self.plan.is_broker_ordered {
+            node.instance.reconnected();
         }
         self.owners.insert(node.name.clone(), id);
         self.broker.attach(&node.name, retention, now);
         self.broker.serve(&node.name, Source::Anyone, node.serve_anyone, now);
-        self.expect_polls();
+        self.schedule_polls();
     }
 
     /// Closes a node's broker connection. The broker requeues its unacknowledged messages.
-    pub(super) fn detach(&mut self, id: NodeId) {
+    pub(super) fn detach(&mut self, id: SimNodeId) {
         self.nodes[id.0].is_detached = true;
-        self.nodes[id.0].taken.clear();
+        self.nodes[id.0].unacked_shares.clear();
         self.nodes[id.0].replaying = None;
         self.broker.detach(&self.nodes[id.0].name, self.time());
-        self.expect_polls();
+        self.schedule_polls();
     }
 
     /// Starts or stops the node's consumer on the `combiner` queue.
-    pub(super) fn combine(&mut self, id: NodeId, combines: bool) {
+    pub(super) fn set_combining(&mut self, id: SimNodeId, combines: bool) {
         self.broker.serve(&self.nodes[id.0].name, Source::Combiner, combines, self.time());
-        self.expect_polls();
+        self.schedule_polls();
     }
 
     /// Returns the frames at positions `span` of the broker log, skipping filler.
@@ -211,21 +215,21 @@ impl Cluster<'_> {
     }
 
     /// Delivers the next batch of the broker log to a node that is replaying it.
-    pub(super) fn read_log(&mut self, id: NodeId) -> Result<()> {
+    pub(super) fn read_log(&mut self, id: SimNodeId) -> Result<()> {
         let node = &mut self.nodes[id.0];
-        if node.phase != Phase::Awake || !node.wants_replay {
+        if node.phase != SimNodePhase::Awake || !node.wants_replay {
             node.replaying = None;
         }
         let Some(span) = node.replaying.take() else { return Ok(()) };
-        let most = 1 + self.chance.below(self.plan.batch) as usize;
-        let next = span.end.min(span.start + most);
+        let batch_size = 1 + self.rng.below(self.plan.batch) as usize;
+        let next = span.end.min(span.start + batch_size);
         let bodies: Vec<Vec<u8>> = self.logged(span.start..next).map(|body| body.to_vec()).collect();
         let rest = next..span.end;
         let is_end = rest.is_empty();
         if !is_end {
             self.nodes[id.0].replaying = Some(rest);
-            let after_ms = self.chance.below(3);
-            self.schedule(after_ms, Event::Replay(id));
+            let after_ms = self.rng.below(3);
+            self.schedule(after_ms, SimEvent::Replay(id));
         }
         self.replay(id, &bodies, is_end)
     }
@@ -233,53 +237,54 @@ impl Cluster<'_> {
     /// Blocks or unblocks all publishers, as RabbitMQ does during a resource alarm.
     pub fn block(&mut self, is_blocked: bool) {
         self.is_blocked = is_blocked;
-        (0..self.nodes.len()).for_each(|id| self.expect_pump(NodeId(id)));
+        (0..self.nodes.len()).for_each(|id| self.schedule_publish(SimNodeId(id)));
     }
 
     /// Disconnects a node from the broker. The node receives nothing, and its publishes fail.
-    pub fn disconnect(&mut self, id: NodeId) {
-        self.cut_off.insert(id);
+    pub fn disconnect(&mut self, id: SimNodeId) {
+        self.disconnected.insert(id);
         self.detach(id);
     }
 
     /// Reconnects a node that was disconnected from the broker.
-    pub fn reconnect(&mut self, id: NodeId) {
-        self.cut_off.remove(&id);
+    pub fn reconnect(&mut self, id: SimNodeId) {
+        self.disconnected.remove(&id);
         self.attach(id);
-        self.combine(id, true);
+        self.set_combining(id, true);
     }
 
-    pub(super) fn pump(&mut self, id: NodeId) {
+    pub(super) fn publish_next(&mut self, id: SimNodeId) {
         let node = &mut self.nodes[id.0];
-        node.is_pumping = false;
-        if self.is_blocked || !matches!(node.phase, Phase::Awake | Phase::Ending) {
+        node.is_publishing = false;
+        if self.is_blocked || !matches!(node.phase, SimNodePhase::Awake | SimNodePhase::Ending) {
             return;
         }
         if let Some(frame) = node.outgoing.pop_front() {
             self.publish(id, &frame);
         }
-        self.expect_pump(id);
+        self.schedule_publish(id);
     }
 
-    pub(super) fn publish(&mut self, id: NodeId, frame: &Frame) {
+    pub(super) fn publish(&mut self, id: SimNodeId, frame: &Frame) {
         let body: Rc<[u8]> = frame.body.as_slice().into();
         if let Some(published) = &mut self.published {
-            published.push(Published { at: self.now, from: id, route: frame.route.clone(), body: body.clone() });
+            published.push(PublishedFrame { at: self.now, from: id, route: frame.route.clone(), body: body.clone() });
         }
-        self.tell(|| {
+        self.log(|| {
             let summary = summary(&body, &self.plan.config.cluster);
             format!("{} publishes {summary} to {:?}", self.node(id).name, frame.route)
         });
-        let is_refused = self.cut_off.contains(&id) || self.gate.as_mut().is_some_and(|gate| !gate(id, frame));
-        let fails = is_refused || self.happens(self.plan.failure);
-        let mut verdict = if fails { Verdict::Failed } else { Verdict::Confirmed };
+        let is_rejected =
+            self.disconnected.contains(&id) || self.publish_filter.as_mut().is_some_and(|gate| !gate(id, frame));
+        let fails = is_rejected || self.happens(self.plan.failure);
+        let mut outcome = if fails { PublishOutcome::Failed } else { PublishOutcome::Confirmed };
         let mut arrived_ms = 0;
         // Half of the failed publishes still deliver the frame, as when a connection breaks before
         // the confirmation arrives.
-        if !is_refused && (!fails || self.happens(500)) {
+        if !is_rejected && (!fails || self.happens(500)) {
             let now = self.time();
             let expires = frame.ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms.into()));
-            let message = Message::new(self.marked(&frame.route, body), expires);
+            let message = SimMessage::new(self.track_log_mark(&frame.route, body), expires);
             let route = match &frame.route {
                 Route::Everyone => dayfly_host::memory_broker::Route::Everyone,
                 Route::One(name) => dayfly_host::memory_broker::Route::One(name.clone()),
@@ -291,30 +296,31 @@ impl Cluster<'_> {
             // other queues go through `transmit`, which may delay or lose them.
             let is_share = frame.route == Route::Combiner;
             let shares = usize::from(is_share) + usize::from(is_share && self.happens(self.plan.duplication));
-            let mut passing = Vec::new();
+            let mut in_transit = Vec::new();
             let arrived = self.broker.publish(&route, &message, now, |inbox| {
-                passing.extend((!is_share).then(|| inbox.cloned()));
+                in_transit.extend((!is_share).then(|| inbox.cloned()));
                 shares
             });
-            arrived_ms = passing.into_iter().map(|to| self.pass(id, to, &message)).max().unwrap_or(0);
-            self.expect_polls();
+            arrived_ms = in_transit.into_iter().map(|to| self.transmit(id, to, &message)).max().unwrap_or(0);
+            self.schedule_polls();
             if !fails {
-                verdict = match arrived {
-                    dayfly_host::memory_broker::Verdict::Confirmed => Verdict::Confirmed,
-                    dayfly_host::memory_broker::Verdict::Unroutable => Verdict::Unroutable,
-                    dayfly_host::memory_broker::Verdict::Failed => Verdict::Failed,
+                outcome = match arrived {
+                    dayfly_host::memory_broker::BrokerOutcome::Confirmed => PublishOutcome::Confirmed,
+                    dayfly_host::memory_broker::BrokerOutcome::Unroutable => PublishOutcome::Unroutable,
+                    dayfly_host::memory_broker::BrokerOutcome::Failed => PublishOutcome::Failed,
                 };
             }
         }
-        let receipt = Receipt { id: frame.id, verdict };
+        let receipt = Receipt { id: frame.id, verdict: outcome };
         self.nodes[id.0].outstanding.insert(frame.id, ());
-        let after_ms = 1 + self.chance.below(self.plan.confirm_ms) + if self.plan.is_faithful { arrived_ms } else { 0 };
-        self.schedule(after_ms, Event::Answer(id, receipt));
+        let after_ms =
+            1 + self.rng.below(self.plan.confirm_ms) + if self.plan.is_broker_ordered { arrived_ms } else { 0 };
+        self.schedule(after_ms, SimEvent::PublishOutcome(id, receipt));
     }
 
     /// Records the frame's log mark and returns the body to deliver. If padding was requested,
     /// appends filler to the broker log and adds its size to the frame's mark.
-    fn marked(&mut self, route: &Route, body: Rc<[u8]>) -> Rc<[u8]> {
+    fn track_log_mark(&mut self, route: &Route, body: Rc<[u8]>) -> Rc<[u8]> {
         let log_bytes = self.broker.bounds.log_bytes;
         if log_bytes == 0 {
             return body;
@@ -322,8 +328,8 @@ impl Cluster<'_> {
         let mut frame = decoded(&body, &self.plan.config.cluster);
         // Only pad a frame that refers to the latest snapshot. Replicas would ignore a mark with an
         // older snapshot, and not notice that the log has grown.
-        let knows_most = frame.log.snapshot >= self.log_mark.snapshot;
-        if *route == Route::Everyone && knows_most && std::mem::take(&mut self.is_log_to_fill) {
+        let has_latest_snapshot = frame.log.snapshot >= self.log_mark.snapshot;
+        if *route == Route::Everyone && has_latest_snapshot && std::mem::take(&mut self.should_pad_log) {
             self.broker.log.push(vec![0; FILLER_BYTES].into(), log_bytes);
             frame.log.bytes += FILLER_BYTES as u64;
         }
@@ -333,17 +339,17 @@ impl Cluster<'_> {
 
     /// Requests filler for the broker log, to simulate many writes. Does nothing until a snapshot
     /// has covered the previous filler.
-    pub fn fill_log(&mut self) {
-        self.is_log_to_fill |= self.log_mark.bytes < self.plan.config.log_bytes / 4;
+    pub fn pad_log(&mut self) {
+        self.should_pad_log |= self.log_mark.bytes < self.plan.config.log_bytes / 4;
     }
 
     /// Schedules a message's arrival in the inbox `to`, or in the `anyone` queue if `None`, with
     /// random loss, delay and duplication. Returns the first copy's delay in milliseconds, or 0 if
     /// the message is lost.
-    pub(super) fn pass(&mut self, from: NodeId, to: Option<String>, message: &Message) -> u64 {
-        let passing = Passing { from, to: to.as_deref(), body: &message.body };
+    pub(super) fn transmit(&mut self, from: SimNodeId, to: Option<String>, message: &SimMessage) -> u64 {
+        let in_transit = FrameInTransit { from, to: to.as_deref(), body: &message.body };
         if let Some(filter) = &mut self.filter
-            && !filter(&passing)
+            && !filter(&in_transit)
         {
             return 0;
         }
@@ -353,11 +359,11 @@ impl Cluster<'_> {
         let copies = if self.happens(self.plan.duplication) { 2 } else { 1 };
         let mut first_ms = None;
         for _ in 0..copies {
-            let mut after_ms = 1 + self.chance.below(3);
+            let mut after_ms = 1 + self.rng.below(3);
             if self.happens(self.plan.lateness) {
-                after_ms += self.chance.below(self.plan.late_ms);
+                after_ms += self.rng.below(self.plan.late_ms);
             }
-            if self.plan.lateness == 0 || (self.plan.is_faithful && first_ms.is_none()) {
+            if self.plan.lateness == 0 || (self.plan.is_broker_ordered && first_ms.is_none()) {
                 // A broker keeps the messages from one sender to one queue in order, except for
                 // redeliveries.
                 let last = self.arrivals.entry((from, to.clone())).or_default();
@@ -366,21 +372,21 @@ impl Cluster<'_> {
             }
             let to =
                 to.clone().map_or(dayfly_host::memory_broker::Route::Anyone, dayfly_host::memory_broker::Route::One);
-            self.schedule(after_ms, Event::Arrive(to, message.clone()));
+            self.schedule(after_ms, SimEvent::Arrive(to, message.clone()));
             first_ms.get_or_insert(after_ms);
         }
         first_ms.unwrap_or(0)
     }
 
-    pub(super) fn answer(&mut self, id: NodeId, receipt: Receipt) -> Result<()> {
+    pub(super) fn deliver_receipt(&mut self, id: SimNodeId, receipt: Receipt) -> Result<()> {
         let node = &mut self.nodes[id.0];
         match node.phase {
-            Phase::Dead => Ok(()),
-            Phase::Frozen => {
-                node.late.push(receipt);
+            SimNodePhase::Dead => Ok(()),
+            SimNodePhase::Frozen => {
+                node.late_receipts.push(receipt);
                 Ok(())
             }
-            Phase::Awake | Phase::Ending => match node.outstanding.remove(&receipt.id) {
+            SimNodePhase::Awake | SimNodePhase::Ending => match node.outstanding.remove(&receipt.id) {
                 Some(()) => self.settle(id, &[receipt]),
                 // The host already reported this publish as failed when its connection broke.
                 None => Ok(()),

@@ -22,5 +22,5 @@ mod report;
 mod scenario;
 mod writes;
 
-pub use report::{Report, Rule, Situation};
+pub use report::{FeatureReport, Rule, Situation};
 pub use scenario::run_seeds;

@@ -5,31 +5,31 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_core::cell::DataType;
-use dayfly_core::frame::{Body, Frame};
+use dayfly_core::frame::{Frame, FrameBody};
 
 use super::client::{get_request, read_request};
-use super::cluster::Cluster;
-use super::model::View;
-use super::node::{NodeId, Phase};
-use super::witness::understood;
+use super::cluster::SimCluster;
+use super::model::ExpectedState;
+use super::node::{SimNodeId, SimNodePhase};
+use super::oracle::resolve_overlay_delta;
 
 /// Time limit in milliseconds for all replicas to become complete, converged and quiet after the
 /// faults stop.
-pub const CALM_MS: u64 = 60_000;
+pub const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 /// How long the converged cluster is observed to check that it sends no more frames.
 const SILENCE_MS: u64 = 60_000;
 /// Upper bound on the delivery time of a frame that is not delayed by a fault.
 const ARRIVAL_MS: u64 = 100;
 /// The awake period for the final phase, long enough to outlast the run.
-const LAST_LEASE_MS: u64 = 3_000_000;
+const FINAL_AWAKE_MS: u64 = 3_000_000;
 
 /// Statistics of a successful run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct RunStats {
     /// Milliseconds from the end of the faults until all replicas were converged and quiet.
-    pub calm_ms: u64,
+    pub convergence_ms: u64,
     /// Number of frames sent while converging.
-    pub calm_frames: u64,
+    pub convergence_frames: u64,
     /// Number of replicas alive at the end.
     pub replicas: usize,
     /// Number of dots created.
@@ -44,20 +44,20 @@ pub struct Verdict {
     /// checkpoint parts.
     pub holes: u64,
     /// Number of writes reapplied after a freeze longer than the retention.
-    pub redone: u64,
+    pub reapplied: u64,
     /// Number of baselines in which a writer subtracted its own total after another replica deleted
     /// it.
-    pub taken_off: u64,
+    pub own_baselines: u64,
     /// Number of baselines in which the deleting replica subtracted another writer's total.
     pub baselines: u64,
     /// Number of times all replicas were killed at once.
-    pub falls: u64,
+    pub outages: u64,
     /// Number of combiner frames that carried writes.
     pub combined: u64,
     /// Number of combiner frames received by a replica that did not know all of their writers.
-    pub unread: u64,
+    pub unresolved: u64,
     /// Number of overlay frames that carried writes.
-    pub along: u64,
+    pub overlay_frames: u64,
     /// Number of snapshot frames written to the broker log.
     pub snapshots: u64,
     /// Counts for reads with `dayfly-after`: served, rejected, and served before all removals of
@@ -65,43 +65,43 @@ pub struct Verdict {
     pub after: [u64; 3],
 }
 
-impl Cluster<'_> {
+impl SimCluster<'_> {
     /// Disables all faults and resumes the frozen nodes. Starts a new node if none is alive.
     fn end_faults(&mut self) -> Result<()> {
-        self.plan.quieten();
-        self.is_stormy = false;
+        self.plan.disable_faults();
+        self.is_workload_running = false;
         self.filter = None;
-        self.gate = None;
+        self.publish_filter = None;
         // Lift the inbox limit, so that every frame now in an inbox is received.
         self.broker.bounds.inbox_bytes = usize::MAX;
-        self.plan.lease_ms = LAST_LEASE_MS;
-        for id in self.in_phase(Phase::Ending) {
+        self.plan.awake_ms = FINAL_AWAKE_MS;
+        for id in self.in_phase(SimNodePhase::Ending) {
             let period = self.node(id).period;
-            if self.node(id).leaves {
+            if self.node(id).is_leaving {
                 self.freeze_suspended(id, period);
             } else {
                 self.freeze(id);
             }
         }
-        for id in self.in_phase(Phase::Frozen) {
-            if self.node(id).leaves {
+        for id in self.in_phase(SimNodePhase::Frozen) {
+            if self.node(id).is_leaving {
                 self.kill(id);
             } else {
                 self.thaw(id)?;
             }
         }
         if self.living().is_empty() {
-            self.give_birth(false)?;
+            self.spawn_node(false)?;
         }
-        self.link_all()
+        self.update_overlay()
     }
 
     /// Waits for delayed frames, then wakes every node again so that all exchange their state
     /// digests.
     fn wake_all(&mut self) -> Result<()> {
         self.run_for(self.plan.late_ms + ARRIVAL_MS)?;
-        for id in self.in_phase(Phase::Awake) {
-            self.wake(id, LAST_LEASE_MS)?;
+        for id in self.in_phase(SimNodePhase::Awake) {
+            self.wake(id, FINAL_AWAKE_MS)?;
         }
         Ok(())
     }
@@ -109,55 +109,58 @@ impl Cluster<'_> {
     /// Returns the state that must survive: the join of all living replicas and of the frames
     /// queued for them. Packed counter deltas abbreviate writer ids, so they count only if the
     /// living replicas know those writers. Otherwise they cannot be decoded.
-    fn heritage(&self) -> Result<View> {
-        let mut heritage = View::default();
-        let Some(witness) = &self.witness else { return Ok(heritage) };
-        let mut tallied = Vec::new();
+    fn surviving_state(&self) -> Result<ExpectedState> {
+        let mut surviving_state = ExpectedState::default();
+        let Some(oracle) = &self.oracle else { return Ok(surviving_state) };
+        let mut packed = Vec::new();
         for id in self.living() {
-            heritage.join_view(witness.view(id.0));
-            for body in self.mail_of(id).into_iter().chain(witness.unread_by(id.0).iter().cloned()) {
+            surviving_state.join_view(oracle.view(id.0));
+            for body in self.pending_frames(id).into_iter().chain(oracle.unresolved_frames(id.0).iter().cloned()) {
                 let Ok(frame) = Frame::decode(&body, &self.plan.config.cluster) else { continue };
-                if let Body::Combined(combined) = frame.body {
-                    heritage.join(&witness.model, &combined.chunk);
-                    tallied.push((body, combined));
-                } else if let Some(chunk) = witness.said(&body, &frame.body) {
-                    heritage.join(&witness.model, chunk);
-                } else if let Body::Link(link) = &frame.body
-                    && let Some(chunk) = understood(link, witness.view(id.0))
+                if let FrameBody::Combined(combined) = frame.body {
+                    surviving_state.join(&oracle.model, &combined.chunk);
+                    packed.push((body, combined));
+                } else if let Some(chunk) = oracle.carried_chunk(&body, &frame.body) {
+                    surviving_state.join(&oracle.model, chunk);
+                } else if let FrameBody::Link(link) = &frame.body
+                    && let Some(chunk) = resolve_overlay_delta(link, oracle.view(id.0))
                 {
-                    heritage.join(&witness.model, &chunk);
+                    surviving_state.join(&oracle.model, &chunk);
                 }
             }
         }
-        for body in self.mail_of_combiner() {
+        for body in self.pending_shares() {
             let Ok(frame) = Frame::decode(body, &self.plan.config.cluster) else { continue };
-            witness.said(body, &frame.body).into_iter().for_each(|chunk| heritage.join(&witness.model, chunk));
+            oracle
+                .carried_chunk(body, &frame.body)
+                .into_iter()
+                .for_each(|chunk| surviving_state.join(&oracle.model, chunk));
         }
-        for (body, combined) in tallied {
-            if heritage.told_by(&combined).is_some() {
-                let said = witness.said(&body, &Body::Combined(combined)).cloned();
-                heritage.join(&witness.model, &said.context("the combined frame was never sent")?);
+        for (body, combined) in packed {
+            if surviving_state.expand_combined(&combined).is_some() {
+                let carried = oracle.carried_chunk(&body, &FrameBody::Combined(combined)).cloned();
+                surviving_state.join(&oracle.model, &carried.context("the combined frame was never sent")?);
             }
         }
-        Ok(heritage)
+        Ok(surviving_state)
     }
 
     /// Returns a replica's state digest, from `/v1/status`.
-    pub fn root(&mut self, id: NodeId) -> Result<String> {
-        let response = self.ask(id, &get_request("/v1/status"))?;
+    pub fn root(&mut self, id: SimNodeId) -> Result<String> {
+        let response = self.query(id, &get_request("/v1/status"))?;
         let status: serde_json::Value = serde_json::from_slice(&response.body).context("the status is not JSON")?;
         Ok(status["root"].as_str().context("the status has a root")?.to_owned())
     }
 
-    fn is_calm(&mut self, since_ms: u64) -> Result<bool> {
+    fn is_quiescent(&mut self, since_ms: u64) -> Result<bool> {
         // An overlay with a short interval always has a heartbeat in transit, so eventually stop
         // waiting for an idle network.
-        let is_past_all_else = self.plan.overlay_ms.is_some() && since_ms > CALM_MS / 2;
-        Ok((self.is_still() || is_past_all_else) && self.is_agreed()?)
+        let has_waited_enough = self.plan.overlay_ms.is_some() && since_ms > CONVERGENCE_TIMEOUT_MS / 2;
+        Ok((self.is_network_idle() || has_waited_enough) && self.has_converged()?)
     }
 
     /// Returns whether all living replicas are complete and quiet, and have the same state digest.
-    fn is_agreed(&mut self) -> Result<bool> {
+    fn has_converged(&mut self) -> Result<bool> {
         let living = self.living();
         if !living.iter().all(|id| self.node(*id).quiet && self.node(*id).serve_anyone) {
             return Ok(false);
@@ -170,81 +173,84 @@ impl Cluster<'_> {
     }
 
     /// Runs until the cluster has converged and is idle, and returns the elapsed milliseconds.
-    /// Fails after [`CALM_MS`].
-    pub fn calm_down(&mut self) -> Result<u64> {
+    /// Fails after [`CONVERGENCE_TIMEOUT_MS`].
+    pub fn converge(&mut self) -> Result<u64> {
         let begin = self.now;
         loop {
-            if self.is_calm(self.now - begin)? {
+            if self.is_quiescent(self.now - begin)? {
                 return Ok(self.now - begin);
             }
             // Advance in steps of 10 ms, so that simultaneous events all run before the next check.
             let until = self.now + 10;
             while self.step(until)? {}
-            if self.now > begin + CALM_MS {
+            if self.now > begin + CONVERGENCE_TIMEOUT_MS {
                 let mut states = Vec::new();
                 for id in self.living() {
                     let (root, node) = (self.root(id)?, self.node(id));
                     let (quiet, complete) = (node.quiet, node.serve_anyone);
                     states.push(format!("{} has root {root}, quiet {quiet}, complete {complete}", node.name));
                 }
-                bail!("not converged after {CALM_MS} ms without faults: {}", states.join("; "));
+                bail!("not converged after {CONVERGENCE_TIMEOUT_MS} ms without faults: {}", states.join("; "));
             }
         }
     }
 
     /// Stops the faults, waits for convergence, and checks the final state.
-    pub fn finish(&mut self) -> Result<Verdict> {
+    pub fn finish(&mut self) -> Result<RunStats> {
         self.end_faults()?;
-        let heritage = self.heritage()?;
+        let surviving_state = self.surviving_state()?;
         self.wake_all()?;
         let frames = self.trace.frames;
-        let calm_ms = self.calm_down()?;
-        let calm_frames = self.trace.frames - frames;
-        self.tap();
+        let convergence_ms = self.converge()?;
+        let convergence_frames = self.trace.frames - frames;
+        self.start_capture();
         self.run_for(SILENCE_MS)?;
-        let sent = self.tapped_but_snapshots();
+        let sent = self.count_foreground_frames();
         // An overlay may still have a heartbeat in transit.
-        let quiet = self.is_agreed()? && (self.plan.overlay_ms.is_some() || self.is_still());
+        let quiet = self.has_converged()? && (self.plan.overlay_ms.is_some() || self.is_network_idle());
         self.published = None;
         ensure!(sent == 0 && quiet, "after all were quiet, {sent} frames were sent; still converged: {quiet}");
-        let mut verdict = Verdict { calm_ms, calm_frames, replicas: self.living().len(), ..Verdict::default() };
-        if self.witness.is_some() {
-            self.judge(&heritage, &mut verdict)?;
+        let mut stats =
+            RunStats { convergence_ms, convergence_frames, replicas: self.living().len(), ..RunStats::default() };
+        if self.oracle.is_some() {
+            self.check_final_state(&surviving_state, &mut stats)?;
         }
-        Ok(verdict)
+        Ok(stats)
     }
 
-    fn judge(&mut self, heritage: &View, verdict: &mut Verdict) -> Result<()> {
+    fn check_final_state(&mut self, surviving_state: &ExpectedState, stats: &mut RunStats) -> Result<()> {
         let living = self.living();
-        let witness = self.witness.as_ref().expect("the caller checked that the oracle is enabled");
-        let last = witness.view(living[0].0).clone();
+        let oracle = self.oracle.as_ref().expect("the caller checked that the oracle is enabled");
+        let last = oracle.view(living[0].0).clone();
         for id in &living {
-            ensure!(*witness.view(id.0) == last, "equal state digests, but the model of node {} differs", id.0);
-            ensure!(witness.left_to_redo(id.0) == 0, "node {} still has writes to reapply", id.0);
+            ensure!(*oracle.view(id.0) == last, "equal state digests, but the model of node {} differs", id.0);
+            ensure!(oracle.pending_reapplies(id.0) == 0, "node {} still has writes to reapply", id.0);
         }
         let mut joined = last.clone();
-        joined.join_view(heritage);
+        joined.join_view(surviving_state);
         let lost: Vec<_> =
             joined.dots().filter(|dot| !last.has_seen(*dot) || last.is_live(*dot) != joined.is_live(*dot)).collect();
         ensure!(joined == last, "something that a living replica had is lost: {lost:?}");
 
-        let history = &witness.history;
-        let fallen = history.writes[..self.fallen].iter().find(|write| write.confirmed && !write.is_known_to(&last));
-        ensure!(fallen.is_none(), "all were killed, and the log did not bring back {fallen:?}");
-        verdict.falls = self.falls;
-        verdict.combined = witness.combined;
-        verdict.unread = witness.unread;
-        verdict.along = witness.along;
-        verdict.snapshots = witness.snapshots;
-        verdict.dots = witness.model.len();
-        verdict.writes = history.writes.len();
-        verdict.redone = witness.redone;
-        verdict.baselines = witness.baselines;
-        verdict.taken_off = witness.taken_off;
-        verdict.after = [self.client.after_served, self.client.after_refused, self.client.after_torn];
-        verdict.lost = history.writes.iter().filter(|write| write.confirmed && !write.is_known_to(&last)).count();
+        let history = &oracle.history;
+        let unrecovered = history.writes[..self.writes_before_outage]
+            .iter()
+            .find(|write| write.confirmed && !write.is_known_to(&last));
+        ensure!(unrecovered.is_none(), "all were killed, and the log did not bring back {unrecovered:?}");
+        stats.outages = self.outages;
+        stats.combined = oracle.combined;
+        stats.unresolved = oracle.unresolved;
+        stats.overlay_frames = oracle.overlay_frames;
+        stats.snapshots = oracle.snapshots;
+        stats.dots = oracle.model.len();
+        stats.writes = history.writes.len();
+        stats.reapplied = oracle.reapplied;
+        stats.baselines = oracle.baselines;
+        stats.own_baselines = oracle.own_baselines;
+        stats.after = [self.client.after_served, self.client.after_rejected, self.client.after_torn];
+        stats.lost = history.writes.iter().filter(|write| write.confirmed && !write.is_known_to(&last)).count();
         let torn = history.writes.iter().filter(|write| write.is_torn_in(&last));
-        verdict.torn = torn.clone().count();
+        stats.torn = torn.clone().count();
         let torn: Vec<String> =
             torn.flat_map(|write| &write.operations).map(|operation| operation.name.clone()).collect();
 
@@ -262,7 +268,7 @@ impl Cluster<'_> {
         }
         for ((name, data_type), expected) in expected {
             for id in living.clone() {
-                let response = self.ask(id, &read_request(&name, data_type))?;
+                let response = self.query(id, &read_request(&name, data_type))?;
                 let body: serde_json::Value =
                     serde_json::from_slice(&response.body).context("the response is not JSON")?;
                 let value = (response.status == 200).then(|| body["value"].clone());
@@ -270,7 +276,7 @@ impl Cluster<'_> {
                 if value != expected && self.plan.checkpoints {
                     // With checkpoint parts of different ages, a newer part may remove an entry
                     // whose replacement is missing from an older part.
-                    verdict.holes += 1;
+                    stats.holes += 1;
                     continue;
                 }
                 ensure!(value == expected, "{name} of {kind} ends as {value:?}; the history says {expected:?}");

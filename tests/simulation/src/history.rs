@@ -9,55 +9,55 @@ use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use serde_json::Value;
 
-use super::model::{Fact, View};
-use super::types::{Content, Deed, Operation};
+use super::model::{ExpectedState, ModelEntry};
+use super::types::{EntryContent, KeyAction, SimOperation};
 use super::value::{self, Cells};
 
 /// A request that changed the state, with the entries that it added and removed.
 #[derive(Clone, Debug)]
-pub struct Write {
+pub struct RecordedWrite {
     /// The operations in the request.
-    pub operations: Vec<Operation>,
+    pub operations: Vec<SimOperation>,
     /// The writer id that the replica used.
     pub writer: WriterId,
     /// The sequence numbers of the dots that the write created.
     pub seqs: Range<u64>,
     /// The entries that the write added, by dot.
-    pub puts: BTreeMap<Dot, Rc<Fact>>,
+    pub puts: BTreeMap<Dot, Rc<ModelEntry>>,
     /// The dots that the write removed, which may include dots that it created itself.
     pub drops: BTreeSet<Dot>,
     /// Whether the write was acknowledged to the client.
     pub confirmed: bool,
 }
 
-impl Write {
+impl RecordedWrite {
     /// Returns the dots that this write created.
-    pub fn own(&self) -> impl Iterator<Item = Dot> + '_ {
+    pub fn own_dots(&self) -> impl Iterator<Item = Dot> + '_ {
         self.seqs.clone().map(|seq| Dot { writer: self.writer, seq: Seq(seq) })
     }
 
     /// Returns the causal context of the write's delta: the dots that it created or removed.
     pub fn dots(&self) -> BTreeSet<Dot> {
-        self.own().chain(self.drops.iter().copied()).collect()
+        self.own_dots().chain(self.drops.iter().copied()).collect()
     }
 
     /// Returns whether `view` contains all of the write's dots and removals.
-    pub fn is_known_to(&self, view: &View) -> bool {
-        self.own().all(|dot| view.has_seen(dot))
+    pub fn is_known_to(&self, view: &ExpectedState) -> bool {
+        self.own_dots().all(|dot| view.has_seen(dot))
             && self.drops.iter().all(|dot| view.has_seen(*dot) && !view.is_live(*dot))
     }
 
     /// Returns whether `view` contains only part of the write.
-    pub fn is_torn_in(&self, view: &View) -> bool {
-        self.own().any(|dot| view.has_seen(dot)) && !self.is_known_to(view)
+    pub fn is_torn_in(&self, view: &ExpectedState) -> bool {
+        self.own_dots().any(|dot| view.has_seen(dot)) && !self.is_known_to(view)
     }
 }
 
 /// All writes of a run, with indexes for checking counters.
 #[derive(Clone, Debug, Default)]
-pub struct History {
+pub struct WriteHistory {
     /// The writes in the order in which replicas applied them.
-    pub writes: Vec<Write>,
+    pub writes: Vec<RecordedWrite>,
     /// The sum of all increments and the (negative) sum of all decrements, by counter key.
     counted: BTreeMap<(String, DataType), (i128, i128)>,
     /// The keys that were deleted or had a field removed.
@@ -65,7 +65,7 @@ pub struct History {
     /// Every per-writer counter total that was written, by dot.
     totals: BTreeMap<Dot, Total>,
     /// The dots in `totals` that were removed by a different writer.
-    taken: BTreeSet<Dot>,
+    deleted_totals: BTreeSet<Dot>,
     /// The pairs of writer and counter cell for which a write has stored a total.
     pub with_total: BTreeSet<(WriterId, Cell)>,
     /// The dots of restart markers. A restart marker is a total of 0 that a write stores before its
@@ -80,34 +80,34 @@ struct Total {
     amount: i128,
 }
 
-impl History {
+impl WriteHistory {
     /// Records a write and returns its index.
-    pub fn add(&mut self, write: Write) -> usize {
+    pub fn add(&mut self, write: RecordedWrite) -> usize {
         for operation in &write.operations {
             let key = (operation.name.clone(), operation.data_type);
-            if operation.deed.deletes() {
+            if operation.action.deletes() {
                 self.deleted.insert(key.clone());
             }
-            if let Deed::Count(by) = operation.deed {
+            if let KeyAction::Count(by) = operation.action {
                 let (up, down) = self.counted.entry(key).or_default();
                 *up += i128::from(by.max(0));
                 *down += i128::from(by.min(0));
             }
         }
-        self.note_totals(&write);
+        self.record_totals(&write);
         self.writes.push(write);
         self.writes.len() - 1
     }
 
-    fn note_totals(&mut self, write: &Write) {
+    fn record_totals(&mut self, write: &RecordedWrite) {
         let others = write.drops.iter().filter(|dot| dot.writer != write.writer && self.totals.contains_key(dot));
-        self.taken.extend(others);
+        self.deleted_totals.extend(others);
         for (dot, fact) in &write.puts {
-            let Content::Total(amount) = fact.content else { continue };
+            let EntryContent::Total(amount) = fact.content else { continue };
             if !write.drops.contains(dot) {
                 self.with_total.insert((write.writer, fact.cell.clone()));
             }
-            let is_above = |(later, other): (&Dot, &Rc<Fact>)| later > dot && other.cell == fact.cell;
+            let is_above = |(later, other): (&Dot, &Rc<ModelEntry>)| later > dot && other.cell == fact.cell;
             if amount == 0 && write.puts.iter().any(is_above) {
                 self.markers.insert(*dot);
             }
@@ -118,7 +118,7 @@ impl History {
     /// Returns whether `dot` stored the total `amount` in `cell`, and a different writer deleted
     /// it.
     pub fn was_deleted(&self, dot: Dot, cell: &Cell, amount: i128) -> bool {
-        self.taken.contains(&dot) && (&self.totals[&dot].cell, self.totals[&dot].amount) == (cell, amount)
+        self.deleted_totals.contains(&dot) && (&self.totals[&dot].cell, self.totals[&dot].amount) == (cell, amount)
     }
 
     /// Returns the lowest and highest value that a counter can have, given all writes to it.
@@ -136,7 +136,7 @@ impl History {
     /// Returns the expected value of a counter in `view`, or `None` if the key was ever deleted.
     /// Each entry holds its writer's running total, so all of a writer's increments count up to the
     /// last one that `view` has seen.
-    pub fn sum(&self, name: &str, data_type: DataType, view: &View) -> Option<i128> {
+    pub fn sum(&self, name: &str, data_type: DataType, view: &ExpectedState) -> Option<i128> {
         if self.deleted.contains(&(name.to_owned(), data_type)) {
             return None;
         }
@@ -146,10 +146,10 @@ impl History {
         for write in &self.writes {
             let mut puts = write.puts.iter().filter(|(_, fact)| fact.cell == cell).map(|(dot, _)| *dot);
             let counts = write.operations.iter().filter(|operation| {
-                operation.name == name && operation.data_type == data_type && operation.deed != Deed::Count(0)
+                operation.name == name && operation.data_type == data_type && operation.action != KeyAction::Count(0)
             });
             for operation in counts {
-                let Deed::Count(by) = operation.deed else { continue };
+                let KeyAction::Count(by) = operation.action else { continue };
                 let dot = puts.next().expect("each count of a batch puts an entry");
                 amounts.push((dot, by.into()));
                 if view.has_seen(dot) {
@@ -164,8 +164,9 @@ impl History {
 
     /// Returns the expected value of a non-counter key, from the entries that the writes seen by
     /// `view` added and did not remove.
-    pub fn value(&self, name: &str, data_type: DataType, view: &View) -> Option<Value> {
-        let known: Vec<&Write> = self.writes.iter().filter(|write| write.own().any(|dot| view.has_seen(dot))).collect();
+    pub fn value(&self, name: &str, data_type: DataType, view: &ExpectedState) -> Option<Value> {
+        let known: Vec<&RecordedWrite> =
+            self.writes.iter().filter(|write| write.own_dots().any(|dot| view.has_seen(dot))).collect();
         let dropped: BTreeSet<Dot> = known.iter().flat_map(|write| &write.drops).copied().collect();
         let mut cells = Cells::new();
         for (dot, fact) in known.iter().flat_map(|write| &write.puts) {

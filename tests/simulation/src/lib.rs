@@ -29,30 +29,30 @@
 //!
 //! At the end, after the faults have stopped and every surviving replica has been woken:
 //!
-//! - All replicas are complete, converged and quiet within [`finish::CALM_MS`], then send nothing.
+//! - All replicas are complete, converged and quiet within [`finish::CONVERGENCE_TIMEOUT_MS`], then send nothing.
 //! - The final state includes each survivor's state and the frames that were queued for it.
 //! - The final values follow from the history of requests alone.
 
+pub mod bulk;
 mod call;
-pub mod chance;
+pub mod capture;
 pub mod client;
 pub mod cluster;
 mod delivery;
-pub mod drawn;
 pub mod features;
 pub mod finish;
+pub mod generate;
 pub mod history;
-pub mod life;
+pub mod instance;
 pub mod model;
 pub mod node;
+pub mod oracle;
 pub mod plan;
 pub mod platform;
+pub mod rng;
 pub mod run;
 pub mod shares;
-pub mod stock;
 mod summary;
-pub mod tap;
 pub mod trace;
 pub mod types;
 pub mod value;
-pub mod witness;

@@ -6,44 +6,44 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use anyhow::{Context, Result, bail, ensure};
-use dayfly_core::brief::Head;
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::{Chunk, ChunkEntry, ChunkPart};
+use dayfly_core::compact::WriterPrefix;
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::frame::Combined;
 use dayfly_core::payload::total;
 use dayfly_core::store::Store;
 use serde_json::Value;
 
-use super::types::Content;
+use super::types::EntryContent;
 use super::value::{self, Cells};
 
 /// The entry that was written under one dot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fact {
+pub struct ModelEntry {
     /// The location of the entry.
     pub cell: Cell,
     /// The decoded payload of the entry.
-    pub content: Content,
+    pub content: EntryContent,
 }
 
 /// Every dot created in the run, with its entry and the writes that removed it.
 #[derive(Clone, Debug, Default)]
-pub struct Model {
+pub struct DotModel {
     /// The entry of each dot. `None` for the dot of a write that only removed entries.
-    facts: BTreeMap<Dot, Option<Rc<Fact>>>,
+    facts: BTreeMap<Dot, Option<Rc<ModelEntry>>>,
     /// For each removed dot, the writes that removed it, identified by writer and sequence numbers.
     dropped: BTreeMap<Dot, Vec<(WriterId, std::ops::Range<u64>)>>,
 }
 
-impl Model {
+impl DotModel {
     /// Records a write: the dots that it created, the entries that it added and the dots that it
     /// removed.
-    pub fn made(
+    pub fn record_write(
         &mut self,
         writer: WriterId,
         seqs: std::ops::Range<u64>,
-        puts: &BTreeMap<Dot, Rc<Fact>>,
+        puts: &BTreeMap<Dot, Rc<ModelEntry>>,
         drops: &BTreeSet<Dot>,
     ) {
         for dot in seqs.clone().map(|seq| Dot { writer, seq: Seq(seq) }) {
@@ -66,7 +66,7 @@ impl Model {
     }
 
     /// Returns the entry that was written under `dot`, if any.
-    pub fn fact(&self, dot: Dot) -> Option<&Rc<Fact>> {
+    pub fn fact(&self, dot: Dot) -> Option<&Rc<ModelEntry>> {
         self.facts.get(&dot)?.as_ref()
     }
 
@@ -94,9 +94,9 @@ impl Model {
                 match (entries.next_if(|entry| entry.seq == seq), fact) {
                     (Some(entry), Some(fact)) => {
                         let cell = &chunk.cells[entry.cell as usize];
-                        let content = Content::of_payload(cell.leaf, &entry.payload);
+                        let content = EntryContent::of_payload(cell.leaf, &entry.payload);
                         ensure!(
-                            *cell == fact.cell && content.as_ref().is_some_and(|content| fact.content.fits(content)),
+                            *cell == fact.cell && content.as_ref().is_some_and(|content| fact.content.matches(content)),
                             "a chunk says {dot:?} put {content:?} into {cell:?}; it was {fact:?}"
                         );
                     }
@@ -118,13 +118,13 @@ impl Model {
 
 /// The expected state of one replica: its causal context and its live entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct View {
+pub struct ExpectedState {
     seen: BTreeMap<WriterId, BTreeSet<u64>>,
-    live: BTreeMap<Dot, Rc<Fact>>,
+    live: BTreeMap<Dot, Rc<ModelEntry>>,
     cells: BTreeMap<Cell, BTreeSet<Dot>>,
 }
 
-impl View {
+impl ExpectedState {
     /// Returns whether `dot` is in the causal context.
     pub fn has_seen(&self, dot: Dot) -> bool {
         self.seen.get(&dot.writer).is_some_and(|seen| seen.contains(&dot.seq.0))
@@ -136,47 +136,47 @@ impl View {
     }
 
     /// Returns the highest sequence number seen from `writer`, or 0 if there is none.
-    pub fn tail(&self, writer: WriterId) -> u64 {
+    pub fn max_seq(&self, writer: WriterId) -> u64 {
         self.seen.get(&writer).and_then(BTreeSet::last).copied().unwrap_or(0)
     }
 
     /// Returns the known writer whose id starts with `head`, or `None` unless exactly one matches.
-    pub fn writer_with(&self, head: Head) -> Option<WriterId> {
-        let mut found = self.seen.keys().copied().filter(|writer| Head::of(*writer) == head);
+    pub fn writer_with(&self, head: WriterPrefix) -> Option<WriterId> {
+        let mut found = self.seen.keys().copied().filter(|writer| WriterPrefix::of(*writer) == head);
         found.next().filter(|_| found.next().is_none())
     }
 
     /// Expands a combined frame into a chunk, as a replica with this state would. Each id prefix
     /// resolves to the first known writer that matches. Returns `None` if a prefix is unknown or
     /// the checksum shows a wrong match.
-    pub fn told_by(&self, combined: &Combined) -> Option<Chunk> {
-        let Combined { members: _, tally, chunk } = combined;
-        let mut told = Chunk { cells: [&chunk.cells[..], &tally.cells].concat(), parts: chunk.parts.clone() };
+    pub fn expand_combined(&self, combined: &Combined) -> Option<Chunk> {
+        let Combined { members: _, packed: tally, chunk } = combined;
+        let mut expanded = Chunk { cells: [&chunk.cells[..], &tally.cells].concat(), parts: chunk.parts.clone() };
         for group in &tally.groups {
             let mut check = 0_u32;
-            for (told_head, count) in group.heads.iter().zip(&group.counts) {
-                let begins_so = |writer: &WriterId| {
+            for (prefix, count) in group.prefixes.iter().zip(&group.counts) {
+                let has_prefix = |writer: &WriterId| {
                     let random = format!("{:096b}", writer.0 & u128::MAX >> 32);
-                    let head = u32::from_str_radix(&random[..usize::from(group.head_bits)], 2);
-                    writer.era() == group.era && head == Ok(*told_head)
+                    let head = u32::from_str_radix(&random[..usize::from(group.prefix_bits)], 2);
+                    writer.era() == group.era && head == Ok(*prefix)
                 };
-                let writer = self.seen.keys().copied().find(begins_so)?;
+                let writer = self.seen.keys().copied().find(has_prefix)?;
                 check = check.wrapping_add(writer.0 as u32);
                 let cell = chunk.cells.len() as u32 + u32::from(count.cell);
-                let payload = total::payload(told.cells[cell as usize].leaf, count.total.into());
+                let payload = total::payload(expanded.cells[cell as usize].leaf, count.total.into());
                 let seq = u64::from(count.seq);
                 let first = seq - u64::from(count.reach);
-                let context = if group.is_whole { [(first, seq), (seq, seq)] } else { [(first, first), (seq, seq)] };
+                let context = if group.covers_span { [(first, seq), (seq, seq)] } else { [(first, first), (seq, seq)] };
                 let entries = [ChunkEntry { seq, cell, payload }].into();
-                told.parts.push(ChunkPart { writer, context: context.into_iter().collect(), entries });
+                expanded.parts.push(ChunkPart { writer, context: context.into_iter().collect(), entries });
             }
             if check != group.check {
                 return None;
             }
         }
-        told.parts.sort_by_key(|part| part.writer);
-        told.put_cells_in_order();
-        Some(told)
+        expanded.parts.sort_by_key(|part| part.writer);
+        expanded.put_cells_in_order();
+        Some(expanded)
     }
 
     /// Returns all dots in the causal context.
@@ -189,7 +189,7 @@ impl View {
     }
 
     /// Returns the live entries of a cell.
-    pub fn of_cell(&self, cell: &Cell) -> impl Iterator<Item = (Dot, &Rc<Fact>)> + use<'_> {
+    pub fn of_cell(&self, cell: &Cell) -> impl Iterator<Item = (Dot, &Rc<ModelEntry>)> + use<'_> {
         let dots = self.cells.get(cell).into_iter().flatten();
         dots.map(|dot| (*dot, &self.live[dot]))
     }
@@ -211,8 +211,8 @@ impl View {
     /// the writer has restarted its total and the restart marker is among its missing dots.
     pub fn may_lack_a_restart(&self, name: &str, data_type: DataType) -> bool {
         self.of_cell(&Cell::of_key(name, data_type).baselines()).any(|(_, fact)| match fact.content {
-            Content::Baseline(_, Dot { writer, seq }, _) => {
-                (seq.0 + 1..self.tail(writer)).any(|seq| !self.has_seen(Dot { writer, seq: Seq(seq) }))
+            EntryContent::Baseline(_, Dot { writer, seq }, _) => {
+                (seq.0 + 1..self.max_seq(writer)).any(|seq| !self.has_seen(Dot { writer, seq: Seq(seq) }))
             }
             _ => false,
         })
@@ -223,7 +223,7 @@ impl View {
         &mut self,
         writer: WriterId,
         seqs: std::ops::Range<u64>,
-        puts: &BTreeMap<Dot, Rc<Fact>>,
+        puts: &BTreeMap<Dot, Rc<ModelEntry>>,
         drops: &BTreeSet<Dot>,
     ) {
         if seqs.is_empty() {
@@ -237,14 +237,14 @@ impl View {
     }
 
     /// Joins a chunk that has already been checked against the model.
-    pub fn join(&mut self, model: &Model, chunk: &Chunk) {
-        let dead = self.join_piece(model, chunk);
-        dead.iter().for_each(|dot| self.bury(*dot));
+    pub fn join(&mut self, model: &DotModel, chunk: &Chunk) {
+        let dead = self.join_live_entries(model, chunk);
+        dead.iter().for_each(|dot| self.mark_removed(*dot));
     }
 
     /// Joins only the live entries of a chunk, and returns the dots that the chunk marks as
     /// removed.
-    pub fn join_piece(&mut self, model: &Model, chunk: &Chunk) -> BTreeSet<Dot> {
+    pub fn join_live_entries(&mut self, model: &DotModel, chunk: &Chunk) -> BTreeSet<Dot> {
         let mut dead = BTreeSet::new();
         for part in &chunk.parts {
             for seq in part.context.iter().flat_map(|(low, high)| low..=high) {
@@ -261,14 +261,14 @@ impl View {
 
     /// Applies the removals in `dead` that the real `store` has applied, and returns the remaining
     /// ones.
-    pub fn follow(&mut self, dead: BTreeSet<Dot>, store: &Store) -> BTreeSet<Dot> {
+    pub fn follow_removals(&mut self, dead: BTreeSet<Dot>, store: &Store) -> BTreeSet<Dot> {
         let mut live: BTreeMap<WriterId, BTreeSet<u64>> = BTreeMap::new();
         for dot in &dead {
             live.entry(dot.writer).or_insert_with(|| store.live(dot.writer).collect());
         }
         let is_dead = |dot: &Dot| store.has_seen(*dot) && !live[&dot.writer].contains(&dot.seq.0);
         let (known, held): (BTreeSet<Dot>, BTreeSet<Dot>) = dead.into_iter().partition(is_dead);
-        known.iter().for_each(|dot| self.bury(*dot));
+        known.iter().for_each(|dot| self.mark_removed(*dot));
         held
     }
 
@@ -282,14 +282,14 @@ impl View {
                         self.seen.entry(*writer).or_default().insert(dot.seq.0);
                         self.link(dot, fact.clone());
                     }
-                    None if store.has_seen(dot) && !live.contains(&dot.seq.0) => self.bury(dot),
+                    None if store.has_seen(dot) && !live.contains(&dot.seq.0) => self.mark_removed(dot),
                     Some(_) | None => {}
                 }
             }
         }
     }
 
-    fn bury(&mut self, dot: Dot) {
+    fn mark_removed(&mut self, dot: Dot) {
         self.seen.entry(dot.writer).or_default().insert(dot.seq.0);
         self.unlink(dot);
     }
@@ -309,7 +309,7 @@ impl View {
         }
     }
 
-    fn link(&mut self, dot: Dot, fact: Rc<Fact>) {
+    fn link(&mut self, dot: Dot, fact: Rc<ModelEntry>) {
         self.cells.entry(fact.cell.clone()).or_default().insert(dot);
         self.live.insert(dot, fact);
     }
@@ -326,10 +326,10 @@ impl View {
     /// Checks that for each removed entry, this state has seen the removing write or a write that
     /// superseded it. Otherwise the removal could spread to other replicas while the entry's
     /// replacement is lost.
-    pub fn check_reasons(&self, model: &Model) -> Result<()> {
+    pub fn check_removal_causes(&self, model: &DotModel) -> Result<()> {
         for dot in self.dots().filter(|dot| !self.is_live(*dot) && model.fact(*dot).is_some()) {
             ensure!(
-                self.has_reason(model, dot, &mut BTreeSet::new()),
+                self.has_removal_cause(model, dot, &mut BTreeSet::new()),
                 "{dot:?} is removed, but the removing write is unknown"
             );
         }
@@ -338,16 +338,16 @@ impl View {
 
     /// Returns whether this state has seen a write that removed `dot`, directly or transitively.
     /// `visited` holds the dots already examined.
-    fn has_reason(&self, model: &Model, dot: Dot, asked: &mut BTreeSet<Dot>) -> bool {
-        asked.insert(dot)
+    fn has_removal_cause(&self, model: &DotModel, dot: Dot, visited: &mut BTreeSet<Dot>) -> bool {
+        visited.insert(dot)
             && model.dropped.get(&dot).into_iter().flatten().any(|(writer, seqs)| {
                 let mut own = seqs.clone().map(|seq| Dot { writer: *writer, seq: Seq(seq) });
-                own.clone().any(|own| self.has_seen(own)) || own.any(|own| self.has_reason(model, own, asked))
+                own.clone().any(|own| self.has_seen(own)) || own.any(|own| self.has_removal_cause(model, own, visited))
             })
     }
 
     /// Checks that `store` has exactly this causal context and these live dots.
-    pub fn check(&self, model: &Model, store: &Store) -> Result<()> {
+    pub fn check(&self, model: &DotModel, store: &Store) -> Result<()> {
         let writers = store.context().map(|(writer, _)| writer);
         ensure!(writers.eq(self.seen.keys().copied()), "the store's writers differ from the model's");
         for (writer, seen) in store.context() {
@@ -377,10 +377,10 @@ impl View {
         for (cell, found) in store.cells_from(&Cell::of_key("", DataType::ALL[0])) {
             for entry in store.entries(found) {
                 let dot = store.dot(entry);
-                let content = Content::of_payload(cell.leaf, store.payload(entry));
+                let content = EntryContent::of_payload(cell.leaf, store.payload(entry));
                 let fact = self.live.get(&dot).with_context(|| format!("{dot:?} is live in the store"))?;
                 ensure!(
-                    *cell == fact.cell && content.as_ref().is_some_and(|content| fact.content.fits(content)),
+                    *cell == fact.cell && content.as_ref().is_some_and(|content| fact.content.matches(content)),
                     "{dot:?} holds {content:?} in {cell:?} of the store, not {fact:?}"
                 );
                 count += 1;

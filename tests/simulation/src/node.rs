@@ -7,17 +7,17 @@ use std::rc::Rc;
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Frame, FrameId, Receipt};
 use dayfly_core::time::Timestamp;
-use dayfly_host::memory_broker::Delivery;
+use dayfly_host::memory_broker::MemoryDelivery;
 
-use crate::life::Life;
+use crate::instance::SimInstance;
 
 /// Index of a node in the cluster. A restarted replica gets a new id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct NodeId(pub usize);
+pub struct SimNodeId(pub usize);
 
 /// The lifecycle phase of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum SimNodePhase {
     /// The node is running and receives calls from its host.
     Awake,
     /// The node is suspending or shutting down, and is publishing its last frames.
@@ -29,17 +29,17 @@ pub enum Phase {
 }
 
 /// A replica together with the state of its simulated host.
-pub struct Node {
+pub struct SimNode {
     /// The replica's name.
     pub name: String,
     /// The instance that runs the replica.
-    pub life: Box<dyn Life>,
+    pub instance: Box<dyn SimInstance>,
     /// The configuration that the replica was started with.
     pub config: Config,
     /// The node's current lifecycle phase.
-    pub phase: Phase,
+    pub phase: SimNodePhase,
     /// Whether the node has begun a graceful shutdown.
-    pub leaves: bool,
+    pub is_leaving: bool,
     /// Offset of the node's clock from simulation time, in milliseconds.
     pub offset_ms: i64,
     /// Incremented whenever an awake period starts or ends, so that stale events can be ignored.
@@ -47,7 +47,7 @@ pub struct Node {
     /// The local time at which the replica requested its next tick, if any.
     pub tick_at: Option<Timestamp>,
     /// Incremented whenever the tick is rescheduled, so that stale tick events can be ignored.
-    pub tick_order: u64,
+    pub timer_generation: u64,
     /// Whether the replica wants to consume the `anyone` queue, according to its latest effects.
     pub serve_anyone: bool,
     /// Whether the replica has no pending work, according to its latest effects.
@@ -55,18 +55,18 @@ pub struct Node {
     /// Frames that the host has not published yet.
     pub outgoing: VecDeque<Frame>,
     /// Whether an event is scheduled to publish the next outgoing frame.
-    pub is_pumping: bool,
+    pub is_publishing: bool,
     /// Whether an event is scheduled to poll the inbox.
     pub is_polling: bool,
     /// Published frames whose outcome has not been reported to the replica yet.
     pub outstanding: BTreeMap<FrameId, ()>,
     /// Publish outcomes that arrived while the node was frozen.
-    pub late: Vec<Receipt>,
+    pub late_receipts: Vec<Receipt>,
     /// Number of frames passed to `receive` since the node started.
     pub received: u64,
     /// Unacknowledged messages from the `combiner` queue, each with its position in the `received`
     /// count.
-    pub taken: VecDeque<(u64, Delivery<Rc<[u8]>>)>,
+    pub unacked_shares: VecDeque<(u64, MemoryDelivery<Rc<[u8]>>)>,
     /// Whether the node has lost its broker connection and not reconnected yet.
     pub is_detached: bool,
     /// Whether the replica has requested a replay of the broker log.
@@ -79,19 +79,19 @@ pub struct Node {
     pub neighbours: Vec<String>,
 }
 
-impl Node {
+impl SimNode {
     /// Converts the simulation time `now` to the node's local time.
     pub fn clock(&self, now: u64) -> Timestamp {
         Timestamp(now.saturating_add_signed(self.offset_ms))
     }
 
     /// Converts the node's local time `at` to simulation time.
-    pub fn moment(&self, at: Timestamp) -> u64 {
+    pub fn to_simulation_time(&self, at: Timestamp) -> u64 {
         at.0.saturating_add_signed(-self.offset_ms)
     }
 
     /// Returns whether the node is alive, even if frozen.
-    pub fn lives(&self) -> bool {
-        self.phase != Phase::Dead
+    pub fn is_alive(&self) -> bool {
+        self.phase != SimNodePhase::Dead
     }
 }

@@ -3,7 +3,7 @@
 
 use dayfly_core::config::Config;
 
-use crate::chance::Chance;
+use crate::rng::SimRng;
 
 /// The smallest allowed size of the broker log, in bytes.
 const LOG_BYTES: u64 = 16 << 20;
@@ -11,13 +11,13 @@ const LOG_BYTES: u64 = 16 << 20;
 /// The workload, fault rates and configuration of a run. Probabilities are in thousandths, and
 /// times in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Plan {
+pub struct SimPlan {
     /// Number of replicas at the start, including the one that creates the database.
-    pub founders: usize,
+    pub initial_nodes: usize,
     /// Maximum number of replicas alive at once.
     pub nodes_max: usize,
     /// Duration of the phase with random requests and faults.
-    pub storm_ms: u64,
+    pub fault_phase_ms: u64,
     /// Mean interval between client requests.
     pub request_ms: u64,
     /// Whether clients delete keys and remove map fields.
@@ -27,9 +27,9 @@ pub struct Plan {
     /// Mean interval between platform actions, such as starting or freezing a node.
     pub platform_ms: u64,
     /// Whether all replicas are occasionally killed at once. Requires the broker log.
-    pub falls: bool,
+    pub has_outages: bool,
     /// Whether filler is appended to the broker log to trigger snapshots.
-    pub fills_log: bool,
+    pub pads_log: bool,
     /// Whether replicas are killed or shut down.
     pub kills: bool,
     /// Whether replicas are frozen.
@@ -57,7 +57,7 @@ pub struct Plan {
     /// Capacity of each inbox, in bytes.
     pub inbox_bytes: usize,
     /// Length of an awake period.
-    pub lease_ms: u64,
+    pub awake_ms: u64,
     /// Maximum number of frames per call to `receive`.
     pub batch: u64,
     /// Maximum delay before a host polls its inbox.
@@ -68,7 +68,7 @@ pub struct Plan {
     /// Whether the broker provides the guarantees that bounded counters need: it keeps each
     /// sender's frames in order, and confirms a frame only once it is in every inbox. Hosts then
     /// also report each reconnection.
-    pub is_faithful: bool,
+    pub is_broker_ordered: bool,
     /// The configuration shared by all replicas.
     pub config: Config,
     /// Interval at which replicas send to their overlay neighbours. `None` if they broadcast
@@ -76,12 +76,12 @@ pub struct Plan {
     pub overlay_ms: Option<u32>,
 }
 
-impl Plan {
+impl SimPlan {
     /// Derives a random plan from `seed`.
     pub fn draw(seed: u64) -> Self {
-        let mut chance = Chance::new(seed, "plan");
-        let mut pick = |choices: &[u64]| choices[chance.below(choices.len() as u64) as usize];
-        let mut config = Config::usual("simulated");
+        let mut rng = SimRng::new(seed, "plan");
+        let mut pick = |choices: &[u64]| choices[rng.below(choices.len() as u64) as usize];
+        let mut config = Config::with_defaults("simulated");
         config.retention_ms = pick(&[5_000, 20_000, 60_000]);
         config.skew_ms = pick(&[0, 100, 2_000]);
         config.burst_ms = pick(&[0, 5, 50, 200]) as u32;
@@ -89,11 +89,11 @@ impl Plan {
         config.repair_bytes = config.frame_bytes * pick(&[1, 3, 16]) as u32;
         config.bootstrap_ms = pick(&[200, 600, 1_500]) as u32;
         let mut plan = Self {
-            falls: false,
-            fills_log: false,
-            founders: pick(&[1, 2, 3, 5]) as usize,
+            has_outages: false,
+            pads_log: false,
+            initial_nodes: pick(&[1, 2, 3, 5]) as usize,
             nodes_max: pick(&[3, 5, 8]) as usize,
-            storm_ms: pick(&[5_000, 15_000, 30_000]),
+            fault_phase_ms: pick(&[5_000, 15_000, 30_000]),
             request_ms: pick(&[20, 60, 200]),
             deletes: pick(&[0, 1]) == 1,
             counts: false,
@@ -111,13 +111,13 @@ impl Plan {
             publish_ms: pick(&[0, 1, 20]),
             confirm_ms: pick(&[5, 50, 1_000]),
             inbox_bytes: pick(&[8_192, 1 << 20, 1 << 20]) as usize,
-            lease_ms: pick(&[1_000, 5_000, 60_000]),
+            awake_ms: pick(&[1_000, 5_000, 60_000]),
             batch: pick(&[1, 4, 300]),
             poll_ms: 3,
             config,
             overlay_ms: None,
             folds: false,
-            is_faithful: false,
+            is_broker_ordered: false,
         };
         // Draw these last, so that they do not change a seed's other parameters.
         if pick(&[0, 0, 1]) == 1 {
@@ -126,8 +126,8 @@ impl Plan {
         }
         if pick(&[0, 0, 1]) == 1 {
             plan.config.log_bytes = LOG_BYTES;
-            plan.falls = plan.kills && pick(&[0, 1]) == 1;
-            plan.fills_log = pick(&[0, 1]) == 1;
+            plan.has_outages = plan.kills && pick(&[0, 1]) == 1;
+            plan.pads_log = pick(&[0, 1]) == 1;
         }
         let overlay_ms = pick(&[0, 0, 0, 20, 100, 300]) as u32;
         // Overlay frames bypass the broker log, so the two cannot be used together.
@@ -141,17 +141,17 @@ impl Plan {
     }
 
     /// Returns a plan without faults, in which replicas stay awake.
-    pub fn calm() -> Self {
+    pub fn fault_free() -> Self {
         Self {
-            founders: 1,
+            initial_nodes: 1,
             nodes_max: 64,
-            storm_ms: 0,
+            fault_phase_ms: 0,
             request_ms: 1_000,
             deletes: false,
             counts: false,
             platform_ms: 1_000,
-            falls: false,
-            fills_log: false,
+            has_outages: false,
+            pads_log: false,
             kills: false,
             freezes: false,
             long_sleeps: false,
@@ -165,13 +165,13 @@ impl Plan {
             publish_ms: 0,
             confirm_ms: 2,
             inbox_bytes: 64 << 20,
-            lease_ms: 3_600_000,
+            awake_ms: 3_600_000,
             batch: 300,
             poll_ms: 3,
-            config: Config::usual("simulated"),
+            config: Config::with_defaults("simulated"),
             overlay_ms: None,
             folds: false,
-            is_faithful: false,
+            is_broker_ordered: false,
         }
     }
 
@@ -181,10 +181,10 @@ impl Plan {
     }
 
     /// Disables all further faults. Clocks keep their current offsets.
-    pub fn quieten(&mut self) {
+    pub fn disable_faults(&mut self) {
         self.kills = false;
-        self.falls = false;
-        self.fills_log = false;
+        self.has_outages = false;
+        self.pads_log = false;
         self.freezes = false;
         self.jumps = false;
         self.loss = 0;

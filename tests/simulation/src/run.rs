@@ -6,39 +6,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Result, anyhow, ensure};
 
-use super::cluster::Cluster;
-use super::finish::Verdict;
-use super::plan::Plan;
-use super::trace::Trace;
-use crate::life::Maker;
+use super::cluster::SimCluster;
+use super::finish::RunStats;
+use super::plan::SimPlan;
+use super::trace::RunTrace;
+use crate::instance::InstanceFactory;
 
 /// The result of a successful run of one seed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct SeedResult {
     /// The hash of all calls in the run.
-    pub trace: Trace,
+    pub trace: RunTrace,
     /// The statistics of the run.
-    pub verdict: Verdict,
+    pub stats: RunStats,
 }
 
 /// Runs one seed. `use_oracle` checks every call, and requires replicas whose store is accessible.
-pub fn run(seed: u64, maker: &dyn Maker, is_watched: bool) -> Result<Outcome> {
-    let mut cluster = Cluster::new(seed, Plan::draw(seed), maker);
-    if !is_watched {
-        cluster.witness = None;
+pub fn run(seed: u64, factory: &dyn InstanceFactory, use_oracle: bool) -> Result<SeedResult> {
+    let mut cluster = SimCluster::new(seed, SimPlan::draw(seed), factory);
+    if !use_oracle {
+        cluster.oracle = None;
     }
-    cluster.tell(|| format!("{:?}", cluster.plan));
+    cluster.log(|| format!("{:?}", cluster.plan));
     cluster.begin()?;
-    cluster.run_for(cluster.plan.storm_ms)?;
-    let verdict = cluster.finish()?;
-    Ok(Outcome { trace: cluster.trace, verdict })
+    cluster.run_for(cluster.plan.fault_phase_ms)?;
+    let stats = cluster.finish()?;
+    Ok(SeedResult { trace: cluster.trace, stats })
 }
 
 /// Runs a seed twice and checks that both runs pass with identical results. Converts a panic to an
 /// error.
-pub fn run_twice(seed: u64, maker: &dyn Maker) -> Result<Outcome> {
+pub fn run_twice(seed: u64, factory: &dyn InstanceFactory) -> Result<SeedResult> {
     let once = || {
-        catch_unwind(AssertUnwindSafe(|| run(seed, maker, true))).unwrap_or_else(|panic| {
+        catch_unwind(AssertUnwindSafe(|| run(seed, factory, true))).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
             Err(anyhow!("panicked: {}", text.unwrap_or_default()))
@@ -54,7 +54,7 @@ pub fn run_twice(seed: u64, maker: &dyn Maker) -> Result<Outcome> {
 pub type BySeed<T> = Vec<(u64, T)>;
 
 /// Runs the seeds on all CPU cores. Returns the results and the failure messages, sorted by seed.
-pub fn run_all(seeds: std::ops::Range<u64>, maker: &dyn Maker) -> (BySeed<Outcome>, BySeed<String>) {
+pub fn run_all(seeds: std::ops::Range<u64>, factory: &dyn InstanceFactory) -> (BySeed<SeedResult>, BySeed<String>) {
     let next = AtomicU64::new(seeds.start);
     let (outcomes, failures) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
     let work = || {
@@ -63,7 +63,7 @@ pub fn run_all(seeds: std::ops::Range<u64>, maker: &dyn Maker) -> (BySeed<Outcom
             if seed >= seeds.end {
                 break;
             }
-            match run_twice(seed, maker) {
+            match run_twice(seed, factory) {
                 Ok(outcome) => outcomes.lock().expect("no thread panics here").push((seed, outcome)),
                 Err(error) => failures.lock().expect("no thread panics here").push((seed, format!("{error:#}"))),
             }

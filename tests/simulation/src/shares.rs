@@ -8,11 +8,11 @@ use dayfly_core::chunk::Chunk;
 use dayfly_core::dot::{Dot, Seq};
 use dayfly_core::effect::{Frame, FrameId};
 
-use super::witness::spoken;
+use super::oracle::context_dots;
 
 /// The shares that one combiner has received, and the frames that it has sent.
 #[derive(Clone, Debug, Default)]
-pub struct Shares {
+pub struct CombinerModel {
     /// The shares that may not have been forwarded yet, in arrival order. Each is its causal
     /// context and its live dots.
     gathered: VecDeque<(BTreeSet<Dot>, BTreeSet<Dot>)>,
@@ -23,13 +23,13 @@ pub struct Shares {
     unsettled: BTreeMap<FrameId, (Vec<u8>, BTreeSet<Dot>)>,
 }
 
-impl Shares {
+impl CombinerModel {
     /// Records a share that the combiner received.
     pub fn add(&mut self, share: &Chunk) {
         if self.sent.is_empty() {
             self.sent.insert(0);
         }
-        self.gathered.push_back((spoken(share), live(share)));
+        self.gathered.push_back((context_dots(share), live(share)));
     }
 
     /// Records a combined frame, whose causal context is `all`. `own` holds the dots of the
@@ -45,15 +45,15 @@ impl Shares {
             ends.extend(&self.sent);
         }
         for begin in &self.sent {
-            let (mut told, mut dead, mut alive) = (own.clone(), BTreeSet::new(), BTreeSet::new());
+            let (mut covered, mut dead, mut alive) = (own.clone(), BTreeSet::new(), BTreeSet::new());
             for (at, (share, live)) in self.gathered.iter().enumerate().skip(*begin) {
-                told.extend(share);
+                covered.extend(share);
                 dead.extend(share.difference(live));
                 alive.extend(live);
-                if !told.is_subset(all) {
+                if !covered.is_subset(all) {
                     break;
                 }
-                if told == *all {
+                if covered == *all {
                     let expected: BTreeSet<Dot> =
                         alive.difference(&dead).filter(|dot| !own.contains(dot)).copied().collect();
                     let found: BTreeSet<Dot> = self::live(chunk).difference(own).copied().collect();

@@ -1,7 +1,7 @@
 //! Formats frames for the simulation's verbose log and failure messages.
 
 use dayfly_core::chunk::{Chunk, ChunkPart};
-use dayfly_core::frame::{Body, Combined, Want};
+use dayfly_core::frame::{Combined, FrameBody, RepairQuery};
 
 /// Returns a one-line description of an encoded frame.
 pub fn summary(body: &[u8], cluster: &str) -> String {
@@ -15,43 +15,43 @@ pub fn summary(body: &[u8], cluster: &str) -> String {
         chunk.parts.iter().map(part).collect::<Vec<_>>().join(", ")
     };
     let what = match &frame.body {
-        Body::Beat => "heartbeat".to_owned(),
-        Body::Wake => "wake".to_owned(),
-        Body::Delta(delta) => format!("delta ({})", chunk(delta)),
-        Body::Ask(ask) => {
-            let want = match &ask.want {
-                Want::All { ranges, .. } => format!("all of {} ranges", ranges.len()),
-                Want::Sketched { gaps, .. } => format!("sketched, {} writers with gaps", gaps.writer_count()),
-                Want::Described { .. } => "described".to_owned(),
-                Want::Missed(_) => "missed".to_owned(),
-                Want::Near { .. } => "fast-path sketch".to_owned(),
+        FrameBody::Heartbeat => "heartbeat".to_owned(),
+        FrameBody::Wake => "wake".to_owned(),
+        FrameBody::Delta(delta) => format!("delta ({})", chunk(delta)),
+        FrameBody::RepairRequest(request) => {
+            let want = match &request.query {
+                RepairQuery::All { ranges, .. } => format!("all of {} ranges", ranges.len()),
+                RepairQuery::Sketched { gaps, .. } => format!("sketched, {} writers with gaps", gaps.writer_count()),
+                RepairQuery::Described { .. } => "described".to_owned(),
+                RepairQuery::Missed(_) => "missed".to_owned(),
+                RepairQuery::FastRepair { .. } => "fast-path sketch".to_owned(),
             };
-            format!("request {:x} {want}", ask.session & 0xffff)
+            format!("request {:x} {want}", request.session & 0xffff)
         }
-        Body::Answer(answer) => {
-            let (session, last, undecoded) = (answer.session & 0xffff, answer.last, answer.undecoded);
-            format!("response {session:x} last {last} undecoded {undecoded} ({})", chunk(&answer.chunk))
+        FrameBody::RepairResponse(response) => {
+            let (session, last, undecoded) = (response.session & 0xffff, response.last, response.undecoded);
+            format!("response {session:x} last {last} undecoded {undecoded} ({})", chunk(&response.chunk))
         }
-        Body::Members(members) => format!("{} members", members.iter().count()),
-        Body::Share(share) => format!("share ({})", chunk(share)),
-        Body::Combined(Combined { members, tally, chunk: joined }) => {
+        FrameBody::Members(members) => format!("{} members", members.iter().count()),
+        FrameBody::Share(share) => format!("share ({})", chunk(share)),
+        FrameBody::Combined(Combined { members, packed: tally, chunk: joined }) => {
             let members = members.iter().count();
             format!("combined ({}, {} counts, {members} members)", chunk(joined), tally.entry_count())
         }
-        Body::Lease(lease) => format!("lease ({})", chunk(lease)),
-        Body::Fire(name, id) => format!("fire {name} {id:x}"),
-        Body::Probe(_) => "probe".to_owned(),
-        Body::Handover(handover) => format!("handover after {:?}", handover.last),
-        Body::SnapshotDue => "snapshot due".to_owned(),
-        Body::Near(near) => format!("fast-path response to {}: {:?}", near.session, near.said),
-        Body::Link(link) => {
+        FrameBody::Lease(lease) => format!("lease ({})", chunk(lease)),
+        FrameBody::Fire(name, id) => format!("fire {name} {id:x}"),
+        FrameBody::Probe(_) => "probe".to_owned(),
+        FrameBody::Handover(handover) => format!("handover after {:?}", handover.last),
+        FrameBody::SnapshotDue => "snapshot due".to_owned(),
+        FrameBody::FastRepair(near) => format!("fast-path response to {}: {:?}", near.session, near.result),
+        FrameBody::Link(link) => {
             let parts = link.chunk.parts.iter().map(|(name, context, entries)| {
                 let live: Vec<u64> = entries.iter().map(|entry| entry.seq).collect();
                 let seen: Vec<(u64, u64)> = context.iter().collect();
                 format!("{name:?} {seen:?} live {live:?}")
             });
             let parts: Vec<String> = parts.collect();
-            format!("link {} {:?} ({})", link.number, link.claim, parts.join(", "))
+            format!("link {} {:?} ({})", link.number, link.position, parts.join(", "))
         }
     };
     format!("{}'s {what}, root {:.6}, complete {}", frame.sender.name, frame.root.to_string(), frame.complete)

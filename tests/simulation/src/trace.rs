@@ -5,7 +5,7 @@ use dayfly_core::http::Response;
 
 /// A running hash of all calls and their results, with traffic counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Trace {
+pub struct RunTrace {
     hash: u64,
     /// Number of calls into replicas.
     pub calls: u64,
@@ -15,7 +15,7 @@ pub struct Trace {
     pub bytes: u64,
 }
 
-impl Trace {
+impl RunTrace {
     /// Returns the hash of the run so far.
     pub fn hash(self) -> u64 {
         self.hash

@@ -5,17 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use dayfly_core::cell::{Cell, DataType};
-use dayfly_core::codec::Reader;
+use dayfly_core::codec::ByteReader;
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::payload::baseline::Baseline;
 use serde_json::{Map, Value, json};
 
-use super::model::{Fact, View};
+use super::model::{ExpectedState, ModelEntry};
 use super::value;
 
 /// The change that a client requests on one key or field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Deed {
+pub enum KeyAction {
     /// Adds this amount to a counter. A negative amount is a decrement.
     Count(i64),
     /// Adds elements, as JSON texts, to a set.
@@ -27,31 +27,31 @@ pub enum Deed {
     /// Enables or disables a flag.
     Flag(bool),
     /// Updates fields of a map. The fields are sorted by name.
-    Update(Vec<(String, DataType, Deed)>),
+    Update(Vec<(String, DataType, KeyAction)>),
     /// Removes fields from a map.
     RemoveFields(Vec<String>),
     /// Updates the `fst` or `snd` half of a pair.
-    Half(&'static str, DataType, Box<Deed>),
+    Half(&'static str, DataType, Box<KeyAction>),
     /// Deletes a key of any type.
     Delete,
 }
 
 /// An action and the key that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Operation {
+pub struct SimOperation {
     /// The key's name.
     pub name: String,
     /// The key's type.
     pub data_type: DataType,
     /// The change to apply to the key.
-    pub deed: Deed,
+    pub action: KeyAction,
 }
 
 fn parsed(texts: &[String]) -> Value {
     texts.iter().map(|text| serde_json::from_str::<Value>(text).expect("elements are JSON texts")).collect()
 }
 
-impl Deed {
+impl KeyAction {
     /// Returns the JSON request body for this action.
     pub fn to_json(&self) -> Map<String, Value> {
         let body = match self {
@@ -63,11 +63,13 @@ impl Deed {
             Self::Flag(true) => json!({ "enable": true }),
             Self::Flag(false) => json!({ "disable": true }),
             Self::Update(fields) => {
-                let field = |(name, data_type, deed): &(String, DataType, Deed)| (name.clone(), deed.typed(*data_type));
+                let field = |(name, data_type, action): &(String, DataType, KeyAction)| {
+                    (name.clone(), action.typed(*data_type))
+                };
                 json!({ "update": fields.iter().map(field).collect::<Map<_, _>>() })
             }
             Self::RemoveFields(fields) => json!({ "remove": fields }),
-            Self::Half(half, data_type, deed) => json!({ *half: deed.typed(*data_type) }),
+            Self::Half(half, data_type, action) => json!({ *half: action.typed(*data_type) }),
             Self::Delete => json!({ "delete": true }),
         };
         match body {
@@ -87,8 +89,8 @@ impl Deed {
     pub fn deletes(&self) -> bool {
         match self {
             Self::Delete | Self::RemoveFields(_) => true,
-            Self::Update(fields) => fields.iter().any(|(_, _, deed)| deed.deletes()),
-            Self::Half(_, _, deed) => deed.deletes(),
+            Self::Update(fields) => fields.iter().any(|(_, _, action)| action.deletes()),
+            Self::Half(_, _, action) => action.deletes(),
             Self::Count(_) | Self::Add(_) | Self::Remove(_) | Self::Set(_) | Self::Flag(_) => false,
         }
     }
@@ -100,7 +102,7 @@ pub const UNKNOWN_STAMP: u64 = 0;
 
 /// The decoded payload of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Content {
+pub enum EntryContent {
     /// One writer's running total in a counter.
     Total(i128),
     /// A deleted total, to be subtracted from its writer's later totals. Holds the counter's type,
@@ -109,7 +111,7 @@ pub enum Content {
     /// An element of a `gset` or `orset`.
     Element(String),
     /// An addition (`true`) or removal (`false`) of an element in an `rwset` or `twopset`.
-    Stated(bool, String),
+    Membership(bool, String),
     /// The timestamp and value of an `lwwregister` or `ivar`.
     Stamped(u64, String),
     /// The value of an `mvregister`.
@@ -120,32 +122,32 @@ pub enum Content {
     Number(String),
 }
 
-impl Content {
+impl EntryContent {
     /// Decodes an entry's payload. Returns `None` if it is malformed or its type is not modelled.
     pub fn of_payload(leaf: DataType, payload: &[u8]) -> Option<Self> {
         let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
         match leaf {
             DataType::GCounter => {
-                let mut reader = Reader::new(payload);
+                let mut reader = ByteReader::new(payload);
                 let up = reader.number().ok()?;
                 reader.end().ok().map(|()| Self::Total(up.into()))
             }
             DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
-                let mut reader = Reader::new(payload);
+                let mut reader = ByteReader::new(payload);
                 let (up, down) = (reader.number().ok()?, reader.number().ok()?);
                 reader.end().ok().map(|()| Self::Total(i128::from(up) - i128::from(down)))
             }
             DataType::GSet | DataType::OrSet => text(payload).map(Self::Element),
             DataType::RwSet | DataType::TwoPSet => {
-                let (said, element) = payload.split_first()?;
-                text(element).map(|element| Self::Stated(*said == 1, element))
+                let (tag, element) = payload.split_first()?;
+                text(element).map(|element| Self::Membership(*tag == 1, element))
             }
             DataType::LwwRegister | DataType::IVar => {
                 let (stamp, value) = payload.split_first_chunk::<8>()?;
                 text(value).map(|value| Self::Stamped(u64::from_be_bytes(*stamp), value))
             }
             DataType::MvRegister => text(payload).map(Self::Value),
-            DataType::EwFlag | DataType::DwFlag => payload.first().map(|said| Self::Flag(*said == 1)),
+            DataType::EwFlag | DataType::DwFlag => payload.first().map(|tag| Self::Flag(*tag == 1)),
             DataType::MaxRegister | DataType::MinRegister => text(payload).map(Self::Number),
             DataType::Baseline => Baseline::parse(payload).ok().map(|it| Self::Baseline(it.leaf, it.up_to, it.total)),
             DataType::Map
@@ -158,7 +160,7 @@ impl Content {
     }
 
     /// Returns whether `other` equals this content, treating `UNKNOWN_STAMP` as a wildcard.
-    pub fn fits(&self, other: &Self) -> bool {
+    pub fn matches(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Stamped(UNKNOWN_STAMP, value), Self::Stamped(_, other)) => value == other,
             _ => self == other,
@@ -168,7 +170,7 @@ impl Content {
     /// Returns the set element that this entry adds or removes, or `None` for other types.
     pub fn element(&self) -> Option<&str> {
         match self {
-            Self::Element(element) | Self::Stated(_, element) => Some(element),
+            Self::Element(element) | Self::Membership(_, element) => Some(element),
             Self::Total(_)
             | Self::Baseline(..)
             | Self::Stamped(..)
@@ -182,12 +184,12 @@ impl Content {
 /// The model rejects an operation because a counter would overflow or an `ivar` already has a
 /// different value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refused;
+pub struct ModelRejection;
 
 /// Computes the entries that one atomic request adds and removes, without changing the state.
 #[derive(Clone, Debug)]
-pub struct Draft<'v> {
-    view: &'v View,
+pub struct ModelTransaction<'v> {
+    view: &'v ExpectedState,
     writer: WriterId,
     next: u64,
     stamp: u64,
@@ -195,21 +197,21 @@ pub struct Draft<'v> {
     counted: Option<&'v BTreeSet<(WriterId, Cell)>>,
     markers: Option<&'v BTreeSet<Dot>>,
     /// The entries that the request added, including any that it removed again.
-    pub puts: BTreeMap<Dot, Rc<Fact>>,
+    pub puts: BTreeMap<Dot, Rc<ModelEntry>>,
     /// The dots that the request removed.
     pub drops: BTreeSet<Dot>,
 }
 
-impl<'v> Draft<'v> {
+impl<'v> ModelTransaction<'v> {
     /// Begins a request on the state `view`. `next` is the writer's next sequence number, and
     /// `stamp` the timestamp for register writes.
-    pub fn new(view: &'v View, writer: WriterId, next: u64, stamp: u64) -> Self {
+    pub fn new(view: &'v ExpectedState, writer: WriterId, next: u64, stamp: u64) -> Self {
         Self { view, writer, next, stamp, counted: None, markers: None, puts: BTreeMap::new(), drops: BTreeSet::new() }
     }
 
     /// Enables restart markers. A writer that had a total in a counter (`counted`), but now has
     /// none or only one of the `markers`, writes a marker before its new total.
-    pub fn having_counted(self, counted: &'v BTreeSet<(WriterId, Cell)>, markers: &'v BTreeSet<Dot>) -> Self {
+    pub fn with_restart_markers(self, counted: &'v BTreeSet<(WriterId, Cell)>, markers: &'v BTreeSet<Dot>) -> Self {
         Self { counted: Some(counted), markers: Some(markers), ..self }
     }
 
@@ -219,32 +221,32 @@ impl<'v> Draft<'v> {
     }
 
     /// Applies one operation of the request.
-    pub fn perform(&mut self, operation: &Operation) -> Result<(), Refused> {
-        let Operation { name, data_type, deed } = operation;
-        match deed {
-            Deed::Delete => {
+    pub fn perform(&mut self, operation: &SimOperation) -> Result<(), ModelRejection> {
+        let SimOperation { name, data_type, action } = operation;
+        match action {
+            KeyAction::Delete => {
                 let cells = self.cells(|cell| *cell.name == **name && cell.key_type == *data_type);
                 cells.iter().for_each(|cell| self.delete(cell));
                 Ok(())
             }
-            _ => self.perform_at(&Cell::of_key(name, *data_type), deed),
+            _ => self.perform_at(&Cell::of_key(name, *data_type), action),
         }
     }
 
-    fn perform_at(&mut self, cell: &Cell, deed: &Deed) -> Result<(), Refused> {
-        match (cell.leaf, deed) {
-            (DataType::Map, Deed::Update(fields)) => {
-                for (field, leaf, deed) in fields {
+    fn perform_at(&mut self, cell: &Cell, action: &KeyAction) -> Result<(), ModelRejection> {
+        match (cell.leaf, action) {
+            (DataType::Map, KeyAction::Update(fields)) => {
+                for (field, leaf, action) in fields {
                     let mut inner = cell.clone();
                     inner.path.push(field.as_str().into());
                     inner.leaf = *leaf;
-                    self.perform_at(&inner, deed)?;
+                    self.perform_at(&inner, action)?;
                 }
             }
-            (DataType::Pair, Deed::Half(half, leaf, deed)) => {
-                return self.perform_at(&Cell { path: vec![(*half).into()], leaf: *leaf, ..cell.clone() }, deed);
+            (DataType::Pair, KeyAction::Half(half, leaf, action)) => {
+                return self.perform_at(&Cell { path: vec![(*half).into()], leaf: *leaf, ..cell.clone() }, action);
             }
-            (DataType::Map, Deed::RemoveFields(fields)) => {
+            (DataType::Map, KeyAction::RemoveFields(fields)) => {
                 for field in fields {
                     let mut path = cell.path.clone();
                     path.push(field.as_str().into());
@@ -254,78 +256,78 @@ impl<'v> Draft<'v> {
                     cells.iter().for_each(|cell| self.delete(cell));
                 }
             }
-            (leaf, Deed::Count(by)) if leaf.is_counter() => return self.count(cell, *by),
-            (DataType::GSet, Deed::Add(elements)) => {
-                for element in each_once(elements) {
+            (leaf, KeyAction::Count(by)) if leaf.is_counter() => return self.count(cell, *by),
+            (DataType::GSet, KeyAction::Add(elements)) => {
+                for element in distinct(elements) {
                     if !self.live(cell).iter().any(|(_, content)| content.element() == Some(element)) {
-                        self.put(cell, Content::Element(element.to_owned()));
+                        self.put(cell, EntryContent::Element(element.to_owned()));
                     }
                 }
             }
-            (DataType::OrSet, Deed::Add(elements)) => {
-                for element in each_once(elements) {
+            (DataType::OrSet, KeyAction::Add(elements)) => {
+                for element in distinct(elements) {
                     self.drop_where(cell, |_, content| content.element() == Some(element));
-                    self.put(cell, Content::Element(element.to_owned()));
+                    self.put(cell, EntryContent::Element(element.to_owned()));
                 }
             }
-            (DataType::OrSet, Deed::Remove(elements)) => {
-                for element in each_once(elements) {
+            (DataType::OrSet, KeyAction::Remove(elements)) => {
+                for element in distinct(elements) {
                     self.drop_where(cell, |_, content| content.element() == Some(element));
                 }
             }
-            (DataType::RwSet | DataType::TwoPSet, Deed::Add(elements) | Deed::Remove(elements)) => {
-                for element in each_once(elements) {
-                    let removal = Content::Stated(false, element.to_owned());
-                    let is_final = cell.leaf == DataType::TwoPSet && matches!(deed, Deed::Add(_));
+            (DataType::RwSet | DataType::TwoPSet, KeyAction::Add(elements) | KeyAction::Remove(elements)) => {
+                for element in distinct(elements) {
+                    let removal = EntryContent::Membership(false, element.to_owned());
+                    let is_final = cell.leaf == DataType::TwoPSet && matches!(action, KeyAction::Add(_));
                     if is_final && self.live(cell).iter().any(|(_, content)| *content == removal) {
                         continue;
                     }
                     self.drop_where(cell, |_, content| content.element() == Some(element));
-                    self.put(cell, Content::Stated(matches!(deed, Deed::Add(_)), element.to_owned()));
+                    self.put(cell, EntryContent::Membership(matches!(action, KeyAction::Add(_)), element.to_owned()));
                 }
             }
-            (DataType::LwwRegister, Deed::Set(value)) => {
+            (DataType::LwwRegister, KeyAction::Set(value)) => {
                 self.drop_where(cell, |_, _| true);
-                self.put(cell, Content::Stamped(self.stamp, value.clone()));
+                self.put(cell, EntryContent::Stamped(self.stamp, value.clone()));
             }
-            (DataType::IVar, Deed::Set(value)) => {
+            (DataType::IVar, KeyAction::Set(value)) => {
                 let live = self.live(cell);
                 let first = live.iter().min_by_key(|(dot, content)| match content {
-                    Content::Stamped(stamp, _) => (*stamp, *dot),
+                    EntryContent::Stamped(stamp, _) => (*stamp, *dot),
                     other => unreachable!("{other:?} in an ivar"),
                 });
                 match first {
-                    None => self.put(cell, Content::Stamped(self.stamp, value.clone())),
-                    Some((_, Content::Stamped(_, first))) if first == value => {}
-                    Some(_) => return Err(Refused),
+                    None => self.put(cell, EntryContent::Stamped(self.stamp, value.clone())),
+                    Some((_, EntryContent::Stamped(_, first))) if first == value => {}
+                    Some(_) => return Err(ModelRejection),
                 }
             }
-            (DataType::MvRegister, Deed::Set(value)) => {
+            (DataType::MvRegister, KeyAction::Set(value)) => {
                 self.drop_where(cell, |_, _| true);
-                self.put(cell, Content::Value(value.clone()));
+                self.put(cell, EntryContent::Value(value.clone()));
             }
-            (DataType::EwFlag | DataType::DwFlag, Deed::Flag(on)) => {
+            (DataType::EwFlag | DataType::DwFlag, KeyAction::Flag(on)) => {
                 self.drop_where(cell, |_, _| true);
-                self.put(cell, Content::Flag(*on));
+                self.put(cell, EntryContent::Flag(*on));
             }
-            (DataType::MaxRegister | DataType::MinRegister, Deed::Set(value)) => {
+            (DataType::MaxRegister | DataType::MinRegister, KeyAction::Set(value)) => {
                 let sign = if cell.leaf == DataType::MaxRegister { 1.0 } else { -1.0 };
                 let rank = |text: &str| sign * text.parse::<f64>().expect("it is a number");
-                let best = |(_, content): &(Dot, Content)| match content {
-                    Content::Number(number) => rank(number) < rank(value),
+                let best = |(_, content): &(Dot, EntryContent)| match content {
+                    EntryContent::Number(number) => rank(number) < rank(value),
                     _ => unreachable!("a register of numbers holds numbers"),
                 };
                 if self.live(cell).iter().all(best) {
                     self.drop_where(cell, |_, _| true);
-                    self.put(cell, Content::Number(value.clone()));
+                    self.put(cell, EntryContent::Number(value.clone()));
                 }
             }
-            (leaf, deed) => panic!("a {} does not support {deed:?}", leaf.name()),
+            (leaf, action) => panic!("a {} does not support {action:?}", leaf.name()),
         }
         Ok(())
     }
 
-    fn count(&mut self, cell: &Cell, by: i64) -> Result<(), Refused> {
+    fn count(&mut self, cell: &Cell, by: i64) -> Result<(), ModelRejection> {
         if by == 0 {
             return Ok(());
         }
@@ -341,19 +343,19 @@ impl<'v> Draft<'v> {
             _ => i128::from(i64::MIN)..=i128::from(i64::MAX),
         };
         if !bounds.contains(&value) || !bounds.contains(&own) {
-            return Err(Refused);
+            return Err(ModelRejection);
         }
         let has_no_total = newest.is_none_or(|dot| self.markers.is_some_and(|markers| markers.contains(&dot)));
         if has_no_total && self.counted.is_some_and(|counted| counted.contains(&(writer, cell.clone()))) {
-            self.put(cell, Content::Total(0));
+            self.put(cell, EntryContent::Total(0));
         }
         self.drops.extend(newest);
-        self.put(cell, Content::Total(own));
+        self.put(cell, EntryContent::Total(own));
         Ok(())
     }
 
     /// Returns the live entries of a cell, including the request's changes so far.
-    fn live(&self, cell: &Cell) -> Vec<(Dot, Content)> {
+    fn live(&self, cell: &Cell) -> Vec<(Dot, EntryContent)> {
         let new = self.puts.iter().filter(|(_, fact)| fact.cell == *cell);
         let new = new.map(|(dot, fact)| (*dot, fact.content.clone()));
         let old = self.view.of_cell(cell).map(|(dot, fact)| (dot, fact.content.clone()));
@@ -371,23 +373,23 @@ impl<'v> Draft<'v> {
     fn delete(&mut self, cell: &Cell) {
         let view = self.view;
         self.drop_where(cell, |_, content| match *content {
-            Content::Baseline(_, Dot { writer, seq }, _) => {
-                (1..=view.tail(writer).max(seq.0)).all(|seq| view.has_seen(Dot { writer, seq: Seq(seq) }))
+            EntryContent::Baseline(_, Dot { writer, seq }, _) => {
+                (1..=view.max_seq(writer).max(seq.0)).all(|seq| view.has_seen(Dot { writer, seq: Seq(seq) }))
             }
             _ => true,
         });
     }
 
-    fn drop_where(&mut self, cell: &Cell, wanted: impl Fn(Dot, &Content) -> bool) {
+    fn drop_where(&mut self, cell: &Cell, wanted: impl Fn(Dot, &EntryContent) -> bool) {
         let live = self.live(cell).into_iter();
         let gone: Vec<Dot> = live.filter(|(dot, content)| wanted(*dot, content)).map(|(dot, _)| dot).collect();
         self.drops.extend(gone);
     }
 
-    fn put(&mut self, cell: &Cell, content: Content) {
+    fn put(&mut self, cell: &Cell, content: EntryContent) {
         let dot = Dot { writer: self.writer, seq: Seq(self.next) };
         self.next += 1;
-        self.puts.insert(dot, Rc::new(Fact { cell: cell.clone(), content }));
+        self.puts.insert(dot, Rc::new(ModelEntry { cell: cell.clone(), content }));
     }
 
     /// Finishes the request. A request that only removed entries still consumes one dot.
@@ -398,6 +400,6 @@ impl<'v> Draft<'v> {
     }
 }
 
-fn each_once(elements: &[String]) -> BTreeSet<&str> {
+fn distinct(elements: &[String]) -> BTreeSet<&str> {
     elements.iter().map(String::as_str).collect()
 }

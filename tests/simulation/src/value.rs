@@ -6,17 +6,17 @@ use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::dot::Dot;
 use serde_json::{Map, Value};
 
-use super::types::Content;
+use super::types::EntryContent;
 
 /// Live entries by cell.
-pub type Cells = BTreeMap<Cell, Vec<(Dot, Content)>>;
+pub type Cells = BTreeMap<Cell, Vec<(Dot, EntryContent)>>;
 
 /// Returns the value of the key that consists of `cells`, or `None` if it has no entries.
 pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
-    let less_deleted = |(cell, entries): (&Cell, &Vec<(Dot, Content)>)| {
+    let less_deleted = |(cell, entries): (&Cell, &Vec<(Dot, EntryContent)>)| {
         let mut entries = entries.clone();
         let deleted = cells.get(&cell.baselines()).map_or(0, |baselines| deleted(cell.leaf, &entries, baselines));
-        if let Some((_, Content::Total(counting))) = entries.iter_mut().max() {
+        if let Some((_, EntryContent::Total(counting))) = entries.iter_mut().max() {
             *counting -= deleted;
         }
         (cell.clone(), entries)
@@ -29,7 +29,7 @@ pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
 }
 
 /// Returns the value that a write response reports for a key without entries.
-pub fn of_nothing(data_type: DataType) -> Value {
+pub fn empty_value(data_type: DataType) -> Value {
     match data_type {
         DataType::GSet | DataType::OrSet | DataType::RwSet | DataType::TwoPSet | DataType::MvRegister => {
             Value::Array(Vec::new())
@@ -54,9 +54,9 @@ pub fn of_nothing(data_type: DataType) -> Value {
 }
 
 /// The cells under one map field, each with its live entries.
-type Leaves<'a> = Vec<(&'a Cell, &'a Vec<(Dot, Content)>)>;
+type Leaves<'a> = Vec<(&'a Cell, &'a Vec<(Dot, EntryContent)>)>;
 
-fn of_map<'c>(depth: usize, cells: impl Iterator<Item = (&'c Cell, &'c Vec<(Dot, Content)>)>) -> Option<Value> {
+fn of_map<'c>(depth: usize, cells: impl Iterator<Item = (&'c Cell, &'c Vec<(Dot, EntryContent)>)>) -> Option<Value> {
     let mut fields: BTreeMap<String, Leaves<'_>> = BTreeMap::new();
     for (cell, entries) in cells.filter(|(_, entries)| !entries.is_empty()) {
         fields.entry(cell.path[depth].to_string()).or_default().push((cell, entries));
@@ -73,21 +73,21 @@ fn of_map<'c>(depth: usize, cells: impl Iterator<Item = (&'c Cell, &'c Vec<(Dot,
     (!fields.is_empty()).then(|| Value::Object(fields.into_iter().map(field).collect()))
 }
 
-fn of_cell(leaf: DataType, entries: &[(Dot, Content)]) -> Value {
+fn of_cell(leaf: DataType, entries: &[(Dot, EntryContent)]) -> Value {
     let contents = || entries.iter().map(|(_, content)| content);
     match leaf {
         DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => number(sum(entries)),
-        DataType::GSet | DataType::OrSet => array(contents().filter_map(Content::element).collect()),
+        DataType::GSet | DataType::OrSet => array(contents().filter_map(EntryContent::element).collect()),
         DataType::RwSet | DataType::TwoPSet => {
             let removed: BTreeSet<&str> = contents()
-                .filter(|content| matches!(content, Content::Stated(false, _)))
-                .filter_map(Content::element)
+                .filter(|content| matches!(content, EntryContent::Membership(false, _)))
+                .filter_map(EntryContent::element)
                 .collect();
-            array(contents().filter_map(Content::element).filter(|element| !removed.contains(element)).collect())
+            array(contents().filter_map(EntryContent::element).filter(|element| !removed.contains(element)).collect())
         }
         DataType::LwwRegister | DataType::IVar => {
             let stamped = entries.iter().map(|(dot, content)| match content {
-                Content::Stamped(stamp, value) => (*stamp, dot.writer, dot.seq, value),
+                EntryContent::Stamped(stamp, value) => (*stamp, dot.writer, dot.seq, value),
                 other => unreachable!("{other:?} in a register with a clock"),
             });
             let read = if leaf == DataType::IVar { stamped.min() } else { stamped.max() };
@@ -96,16 +96,16 @@ fn of_cell(leaf: DataType, entries: &[(Dot, Content)]) -> Value {
         DataType::MvRegister => array(
             contents()
                 .map(|content| match content {
-                    Content::Value(value) => value.as_str(),
+                    EntryContent::Value(value) => value.as_str(),
                     other => unreachable!("{other:?} in an mvregister"),
                 })
                 .collect(),
         ),
-        DataType::EwFlag => contents().any(|content| *content == Content::Flag(true)).into(),
-        DataType::DwFlag => contents().all(|content| *content == Content::Flag(true)).into(),
+        DataType::EwFlag => contents().any(|content| *content == EntryContent::Flag(true)).into(),
+        DataType::DwFlag => contents().all(|content| *content == EntryContent::Flag(true)).into(),
         DataType::MaxRegister | DataType::MinRegister => {
             let numbers = contents().map(|content| match content {
-                Content::Number(text) => (text.parse::<f64>().expect("it is a number"), text),
+                EntryContent::Number(text) => (text.parse::<f64>().expect("it is a number"), text),
                 other => unreachable!("{other:?} in a register of numbers"),
             });
             let sign = if leaf == DataType::MaxRegister { 1.0 } else { -1.0 };
@@ -125,9 +125,9 @@ fn of_cell(leaf: DataType, entries: &[(Dot, Content)]) -> Value {
 }
 
 /// Sums a counter's entries. Only each writer's newest entry counts, since it is a running total.
-pub fn sum(entries: &[(Dot, Content)]) -> i128 {
-    let total = |(dot, content): &(Dot, Content)| match content {
-        Content::Total(total) => (dot.writer, (dot.seq, *total)),
+pub fn sum(entries: &[(Dot, EntryContent)]) -> i128 {
+    let total = |(dot, content): &(Dot, EntryContent)| match content {
+        EntryContent::Total(total) => (dot.writer, (dot.seq, *total)),
         other => unreachable!("{other:?} in a counter"),
     };
     let mut newest = BTreeMap::new();
@@ -140,16 +140,16 @@ pub fn sum(entries: &[(Dot, Content)]) -> i128 {
 
 /// Returns the amount that baselines (deleted totals) subtract from a counter. For each writer,
 /// this is the latest baseline whose total the writer has continued without a restart.
-pub fn deleted(leaf: DataType, totals: &[(Dot, Content)], baselines: &[(Dot, Content)]) -> i128 {
+pub fn deleted(leaf: DataType, totals: &[(Dot, EntryContent)], baselines: &[(Dot, EntryContent)]) -> i128 {
     let mut latest = BTreeMap::new();
     for baseline in baselines.iter().map(|(_, content)| content).collect::<BTreeSet<_>>() {
-        let &Content::Baseline(of, up_to, amount) = baseline else { unreachable!("{baseline:?} among baselines") };
+        let &EntryContent::Baseline(of, up_to, amount) = baseline else { unreachable!("{baseline:?} among baselines") };
         let mut later: BTreeSet<_> =
             totals.iter().filter(|(dot, _)| dot.writer == up_to.writer && *dot > up_to).collect();
-        if let Some((_, Content::Total(newest))) = later.pop_last()
+        if let Some((_, EntryContent::Total(newest))) = later.pop_last()
             && of == leaf
             && (leaf != DataType::GCounter || amount <= *newest)
-            && later.iter().all(|(_, older)| *older != Content::Total(0))
+            && later.iter().all(|(_, older)| *older != EntryContent::Total(0))
         {
             latest.insert(up_to.writer, amount);
         }

@@ -6,38 +6,38 @@ use std::rc::Rc;
 
 use dayfly_core::cell::DataType;
 use dayfly_core::dot::{Dot, Era, Seq};
-use dayfly_core::frame::{Answer, Body, Frame};
+use dayfly_core::frame::{Frame, FrameBody, RepairResponse};
 use dayfly_core::intervals::DotSet;
-use dayfly_core::member::Record;
-use dayfly_core::snapshot::LogMark;
-use dayfly_core::store::{Range, Ranges};
+use dayfly_core::member::MemberRecord;
+use dayfly_core::snapshot::LogGrowth;
+use dayfly_core::store::{DotRange, DotRanges};
+use dayfly_simulation::bulk::BulkSet;
 use dayfly_simulation::client::write_request;
-use dayfly_simulation::cluster::Cluster;
-use dayfly_simulation::life::CoreMaker;
-use dayfly_simulation::node::NodeId;
-use dayfly_simulation::plan::Plan;
-use dayfly_simulation::stock::Stock;
-use dayfly_simulation::types::{Deed, Operation};
+use dayfly_simulation::cluster::SimCluster;
+use dayfly_simulation::instance::CoreFactory;
+use dayfly_simulation::node::SimNodeId;
+use dayfly_simulation::plan::SimPlan;
+use dayfly_simulation::types::{KeyAction, SimOperation};
 
-use crate::{agree, cluster, join, operate, status, stocked, value};
+use crate::{cluster, converge, join, operate, start_preloaded, status, value};
 
-const STOCK: Stock = Stock { writers: 20, each: 1_000 };
+const BULK_SET: BulkSet = BulkSet { writers: 20, per_writer: 1_000 };
 
 fn none() -> BTreeSet<u64> {
     BTreeSet::new()
 }
 
 /// Starts `count` replicas preloaded with `BULK_SET`, and waits until they have converged.
-fn servers(cluster: &mut Cluster<'_>, count: usize) -> Vec<NodeId> {
-    let ids: Vec<NodeId> =
-        (0..count).map(|nth| stocked(cluster, &format!("server-{nth}"), STOCK, &none(), &none())).collect();
-    ids.iter().for_each(|id| drop(cluster.wake(*id, crate::LEASE_MS).expect("a wake")));
-    agree(cluster);
+fn servers(cluster: &mut SimCluster<'_>, count: usize) -> Vec<SimNodeId> {
+    let ids: Vec<SimNodeId> =
+        (0..count).map(|nth| start_preloaded(cluster, &format!("server-{nth}"), BULK_SET, &none(), &none())).collect();
+    ids.iter().for_each(|id| drop(cluster.wake(*id, crate::AWAKE_MS).expect("a wake")));
+    converge(cluster);
     ids
 }
 
-fn small_frames() -> Plan {
-    let mut plan = Plan::calm();
+fn small_frames() -> SimPlan {
+    let mut plan = SimPlan::fault_free();
     plan.config.frame_bytes = 4096;
     plan.config.repair_bytes = 32 * 1024;
     plan
@@ -46,34 +46,34 @@ fn small_frames() -> Plan {
 /// Returns the number of captured repair response frames, and how many of them overlap a range that
 /// an earlier frame had already delivered. `lost` holds the indexes of undelivered frames. Empty
 /// frames never count as overlapping.
-fn pieces(cluster: &Cluster<'_>, lost: &BTreeSet<usize>) -> (usize, usize) {
-    let (mut count, mut again) = (0, 0);
-    let mut arrived = Ranges::default();
-    for (_, frame) in cluster.tapped() {
-        let Body::Answer(answer) = frame.body else { continue };
-        if answer.chunk.is_empty() {
+fn count_response_frames(cluster: &SimCluster<'_>, lost: &BTreeSet<usize>) -> (usize, usize) {
+    let (mut count, mut duplicates) = (0, 0);
+    let mut arrived = DotRanges::default();
+    for (_, frame) in cluster.captured() {
+        let FrameBody::RepairResponse(response) = frame.body else { continue };
+        if response.chunk.is_empty() {
             count += 1;
             continue;
         }
-        let mut rest: Ranges = [answer.covers].into_iter().collect();
+        let mut rest: DotRanges = [response.covers].into_iter().collect();
         arrived.iter().for_each(|range| rest.remove(range));
-        again += usize::from(rest != [answer.covers].into_iter().collect());
+        duplicates += usize::from(rest != [response.covers].into_iter().collect());
         if !lost.contains(&count) {
-            arrived.insert(answer.covers);
+            arrived.insert(response.covers);
         }
         count += 1;
     }
-    (count, again)
+    (count, duplicates)
 }
 
 /// Drops every `nth` repair response frame. Returns a shared set that collects the indexes of the
 /// dropped frames.
-fn lose_every(cluster: &mut Cluster<'_>, nth: usize) -> Rc<RefCell<BTreeSet<usize>>> {
+fn lose_every(cluster: &mut SimCluster<'_>, nth: usize) -> Rc<RefCell<BTreeSet<usize>>> {
     let lost = Rc::new(RefCell::new(BTreeSet::new()));
     let (log, mut count) = (lost.clone(), 0);
     let name = cluster.plan.config.cluster.clone();
-    cluster.filter = Some(Box::new(move |passing| {
-        if !matches!(Frame::decode(passing.body, &name).expect("frames decode").body, Body::Answer(_)) {
+    cluster.filter = Some(Box::new(move |in_transit| {
+        if !matches!(Frame::decode(in_transit.body, &name).expect("frames decode").body, FrameBody::RepairResponse(_)) {
             return true;
         }
         count += 1;
@@ -87,23 +87,23 @@ fn lose_every(cluster: &mut Cluster<'_>, nth: usize) -> Rc<RefCell<BTreeSet<usiz
 }
 
 #[test]
-fn several_peers_serve_a_newcomer_at_once_and_no_piece_is_sent_in_vain() {
+fn peers_serve_bootstrap_in_parallel_without_overlap() {
     let mut cluster = cluster(small_frames());
     servers(&mut cluster, 3);
-    cluster.tap();
-    let newcomer = join(&mut cluster, "newcomer", false);
-    agree(&mut cluster);
-    assert_eq!(status(&mut cluster, newcomer, "entries"), STOCK.len());
-    let tapped = cluster.tapped();
-    let serving: BTreeSet<NodeId> = tapped
+    cluster.start_capture();
+    let joiner = join(&mut cluster, "newcomer", false);
+    converge(&mut cluster);
+    assert_eq!(status(&mut cluster, joiner, "entries"), BULK_SET.len());
+    let tapped = cluster.captured();
+    let serving: BTreeSet<SimNodeId> = tapped
         .iter()
-        .filter(|(_, frame)| matches!(frame.body, Body::Answer(_)))
+        .filter(|(_, frame)| matches!(frame.body, FrameBody::RepairResponse(_)))
         .map(|(published, _)| published.from)
         .collect();
     assert!(serving.len() >= 2, "one alone served");
-    let (count, again) = pieces(&cluster, &none_lost());
+    let (count, duplicates) = count_response_frames(&cluster, &none_lost());
     assert!(count > 80, "{count} pieces: too few to say anything");
-    assert_eq!(again, 0, "of {count} pieces {again} came again");
+    assert_eq!(duplicates, 0, "of {count} pieces {duplicates} came again");
 }
 
 fn none_lost() -> BTreeSet<usize> {
@@ -111,90 +111,90 @@ fn none_lost() -> BTreeSet<usize> {
 }
 
 #[test]
-fn with_every_kth_piece_lost_a_newcomer_is_filled_and_only_what_was_lost_is_sent_again() {
+fn bootstrap_resends_only_lost_frames() {
     for nth in [2, 3, 5, 10] {
         let mut cluster = cluster(small_frames());
         servers(&mut cluster, 3);
-        cluster.tap();
+        cluster.start_capture();
         let lost = lose_every(&mut cluster, nth);
-        let newcomer = join(&mut cluster, "newcomer", false);
-        agree(&mut cluster);
-        assert_eq!(status(&mut cluster, newcomer, "entries"), STOCK.len(), "every {nth}th lost");
-        assert_eq!(status(&mut cluster, newcomer, "complete"), true);
-        let (count, again) = pieces(&cluster, &lost.borrow());
+        let joiner = join(&mut cluster, "newcomer", false);
+        converge(&mut cluster);
+        assert_eq!(status(&mut cluster, joiner, "entries"), BULK_SET.len(), "every {nth}th lost");
+        assert_eq!(status(&mut cluster, joiner, "complete"), true);
+        let (count, duplicates) = count_response_frames(&cluster, &lost.borrow());
         assert!(lost.borrow().len() >= count / nth, "{} of {count} were lost", lost.borrow().len());
-        assert_eq!(again, 0, "every {nth}th lost: of {count} pieces {again} came again");
+        assert_eq!(duplicates, 0, "every {nth}th lost: of {count} pieces {duplicates} came again");
     }
 }
 
 #[test]
-fn a_server_killed_in_the_midst_costs_at_most_one_piece_again() {
+fn killed_server_causes_at_most_one_duplicate_frame() {
     for killed_after in [1, 3, 7, 20, 45] {
         let mut cluster = cluster(small_frames());
         let ids = servers(&mut cluster, 2);
         cluster.freeze(ids[1]);
-        cluster.tap();
-        let newcomer = join(&mut cluster, "newcomer", false);
+        cluster.start_capture();
+        let joiner = join(&mut cluster, "newcomer", false);
         let until = cluster.now + 10_000;
-        while pieces(&cluster, &none_lost()).0 < killed_after {
+        while count_response_frames(&cluster, &none_lost()).0 < killed_after {
             assert!(cluster.step(until).expect("a step"), "the first server sends {killed_after} pieces");
         }
         cluster.kill(ids[0]);
-        let before = pieces(&cluster, &none_lost()).0;
-        cluster.wake(ids[1], crate::LEASE_MS).expect("a wake");
-        agree(&mut cluster);
-        assert_eq!(status(&mut cluster, newcomer, "entries"), STOCK.len());
-        let (count, again) = pieces(&cluster, &none_lost());
+        let before = count_response_frames(&cluster, &none_lost()).0;
+        cluster.wake(ids[1], crate::AWAKE_MS).expect("a wake");
+        converge(&mut cluster);
+        assert_eq!(status(&mut cluster, joiner, "entries"), BULK_SET.len());
+        let (count, duplicates) = count_response_frames(&cluster, &none_lost());
         assert!(count > before, "the second server sent the rest");
-        assert!(again <= 1, "killed after {killed_after}: {again} of {count} pieces came again");
+        assert!(duplicates <= 1, "killed after {killed_after}: {duplicates} of {count} pieces came again");
     }
 }
 
 #[test]
-fn two_newcomers_at_once_are_both_filled() {
+fn two_replicas_bootstrap_concurrently() {
     let mut cluster = cluster(small_frames());
     servers(&mut cluster, 1);
     let first = join(&mut cluster, "newcomer-1", false);
     let second = join(&mut cluster, "newcomer-2", false);
-    agree(&mut cluster);
+    converge(&mut cluster);
     for id in [first, second] {
-        assert_eq!(status(&mut cluster, id, "entries"), STOCK.len());
+        assert_eq!(status(&mut cluster, id, "entries"), BULK_SET.len());
         assert_eq!(status(&mut cluster, id, "complete"), true);
     }
 }
 
 #[test]
-fn a_newcomer_keeps_and_serves_what_it_got_before_its_only_server_was_killed() {
+fn partial_bootstrap_survives_loss_of_only_server() {
     let mut cluster = cluster(small_frames());
     let ids = servers(&mut cluster, 1);
-    let newcomer = join(&mut cluster, "newcomer", false);
+    let joiner = join(&mut cluster, "newcomer", false);
     let until = cluster.now + 10_000;
-    while status(&mut cluster, newcomer, "entries").as_u64() < Some(5_000) {
+    while status(&mut cluster, joiner, "entries").as_u64() < Some(5_000) {
         assert!(cluster.step(until).expect("a step"), "the replica is bootstrapping");
     }
     cluster.kill(ids[0]);
     cluster.run_for(100).expect("a run");
-    let kept = status(&mut cluster, newcomer, "entries").as_u64().expect("a number");
-    assert!((5_000..STOCK.len()).contains(&kept), "it has {kept} entries");
-    assert_eq!(status(&mut cluster, newcomer, "complete"), false, "it knows that there is more");
+    let kept = status(&mut cluster, joiner, "entries").as_u64().expect("a number");
+    assert!((5_000..BULK_SET.len()).contains(&kept), "it has {kept} entries");
+    assert_eq!(status(&mut cluster, joiner, "complete"), false, "it knows that there is more");
     // The killed peer's awake period has not ended, so the new replica waits for it. It gives up
     // well before that period ends.
     cluster.run_for(30_000).expect("a run");
-    assert_eq!(status(&mut cluster, newcomer, "complete"), true, "no other replica has the database");
+    assert_eq!(status(&mut cluster, joiner, "complete"), true, "no other replica has the database");
     let third = join(&mut cluster, "third", false);
-    agree(&mut cluster);
+    converge(&mut cluster);
     assert_eq!(status(&mut cluster, third, "entries"), kept);
 }
 
 #[test]
-fn a_founder_killed_at_once_leaves_a_cluster_that_works() {
-    let mut cluster = cluster(Plan::calm());
+fn cluster_survives_immediate_loss_of_founder() {
+    let mut cluster = cluster(SimPlan::fault_free());
     let founder = join(&mut cluster, "founder", true);
     let second = join(&mut cluster, "second", false);
     let third = join(&mut cluster, "third", false);
     cluster.run_for(1).expect("a run");
     cluster.kill(founder);
-    let took_ms = agree(&mut cluster);
+    let took_ms = converge(&mut cluster);
     assert!(took_ms <= 30_000, "it took {took_ms} ms");
     for id in [second, third] {
         assert_eq!(status(&mut cluster, id, "complete"), true);
@@ -202,45 +202,46 @@ fn a_founder_killed_at_once_leaves_a_cluster_that_works() {
 }
 
 /// Writes `value` to each of the named registers, in batches of twenty.
-fn set_all(cluster: &mut Cluster<'_>, id: NodeId, names: &[String], value: &str) {
+fn set_all(cluster: &mut SimCluster<'_>, id: SimNodeId, names: &[String], value: &str) {
     for names in names.chunks(20) {
-        let set = |name: &String| Operation {
+        let set = |name: &String| SimOperation {
             name: name.clone(),
             data_type: DataType::LwwRegister,
-            deed: Deed::Set(format!("\"{value} of {name}\"")),
+            action: KeyAction::Set(format!("\"{value} of {name}\"")),
         };
-        let operations: Vec<Operation> = names.iter().map(set).collect();
+        let operations: Vec<SimOperation> = names.iter().map(set).collect();
         let (response, _) = cluster.operate(id, &write_request(&operations), &operations).expect("a batch");
         assert_eq!(response.status, 200);
     }
 }
 
 #[test]
-fn no_value_vanishes_when_the_server_is_killed_between_its_removal_and_what_took_its_place() {
-    let mut in_part = 0;
+fn interrupted_repair_never_leaves_a_register_empty() {
+    let mut partial_runs = 0;
     // The order of the two writer ids is random. These seeds cover both orders.
-    for (seed, killed_after) in (1..=4).flat_map(|seed| (1..8).map(move |pieces| (seed, pieces))) {
-        let mut cluster = Cluster::new(seed, small_frames(), &CoreMaker);
+    for (seed, killed_after) in (1..=4).flat_map(|seed| (1..8).map(move |frames| (seed, frames))) {
+        let mut cluster = SimCluster::new(seed, small_frames(), &CoreFactory);
         let server = join(&mut cluster, "server", true);
         let keeper = join(&mut cluster, "keeper", false);
-        agree(&mut cluster);
+        converge(&mut cluster);
         // Both replicas write, so that in dot order some removals precede their replacements and
         // some follow them.
         let names = |of: &str| (0..200).map(|nth| format!("{of}-{nth}")).collect::<Vec<String>>();
         let (by_server, by_keeper) = (names("server"), names("keeper"));
         set_all(&mut cluster, server, &by_server, "old");
         set_all(&mut cluster, keeper, &by_keeper, "old");
-        agree(&mut cluster);
+        converge(&mut cluster);
         let name = cluster.plan.config.cluster.clone();
-        cluster.filter = Some(Box::new(move |passing| {
-            let is_delta = matches!(Frame::decode(passing.body, &name).expect("frames decode").body, Body::Delta(_));
-            !(is_delta && passing.to == Some("keeper"))
+        cluster.filter = Some(Box::new(move |in_transit| {
+            let is_delta =
+                matches!(Frame::decode(in_transit.body, &name).expect("frames decode").body, FrameBody::Delta(_));
+            !(is_delta && in_transit.to == Some("keeper"))
         }));
         let all: Vec<String> = by_server.into_iter().chain(by_keeper).collect();
         set_all(&mut cluster, server, &all, "new");
-        cluster.tap();
+        cluster.start_capture();
         let until = cluster.now + 10_000;
-        while pieces(&cluster, &none_lost()).0 < killed_after {
+        while count_response_frames(&cluster, &none_lost()).0 < killed_after {
             assert!(cluster.step(until).expect("a step"), "the server sends {killed_after} pieces");
         }
         cluster.kill(server);
@@ -251,32 +252,32 @@ fn no_value_vanishes_when_the_server_is_killed_between_its_removal_and_what_took
             assert!(!value.is_null(), "seed {seed}, killed after {killed_after}: {name} has no value any more");
             new += usize::from(value == format!("new of {name}"));
         }
-        in_part += usize::from(0 < new && new < all.len());
+        partial_runs += usize::from(0 < new && new < all.len());
     }
-    assert!(in_part > 8, "hardly ever was the server killed between two values");
+    assert!(partial_runs > 8, "hardly ever was the server killed between two values");
 }
 
 #[test]
-fn what_a_lost_server_said_is_gone_is_not_told_to_others_that_have_it() {
-    let mut cluster = cluster(Plan::calm());
+fn removals_from_unfinished_repair_do_not_spread() {
+    let mut cluster = cluster(SimPlan::fault_free());
     let server = join(&mut cluster, "server", true);
     let holder = join(&mut cluster, "holder", false);
-    operate(&mut cluster, server, "k", DataType::GCounter, Deed::Count(2));
-    agree(&mut cluster);
+    operate(&mut cluster, server, "k", DataType::GCounter, KeyAction::Count(2));
+    converge(&mut cluster);
     // Drop all frames, so that no other replica receives the total that replaces the first one.
     cluster.filter = Some(Box::new(|_| false));
-    operate(&mut cluster, server, "k", DataType::GCounter, Deed::Count(9));
+    operate(&mut cluster, server, "k", DataType::GCounter, KeyAction::Count(9));
     cluster.run_for(100).expect("a run");
     let node = cluster.node(server);
-    let store = node.life.store().expect("a native replica exposes its store");
+    let store = node.instance.store().expect("a native replica exposes its store");
     let (writer, _) = store.context().next().expect("it has written");
     let mut first = DotSet::default();
     first.insert(Dot { writer, seq: Seq(1) });
     let piece = Frame {
         era: Era(0),
-        sender: Record {
+        sender: MemberRecord {
             name: node.name.clone(),
-            incarnation: node.life.incarnation(),
+            incarnation: node.instance.incarnation(),
             left: false,
             awake_until: node.clock(cluster.now),
             host: "".into(),
@@ -285,10 +286,10 @@ fn what_a_lost_server_said_is_gone_is_not_told_to_others_that_have_it() {
         },
         complete: true,
         root: store.root(),
-        log: LogMark::default(),
-        body: Body::Answer(Answer {
+        log: LogGrowth::default(),
+        body: FrameBody::RepairResponse(RepairResponse {
             session: 0,
-            covers: Range::ALL,
+            covers: DotRange::ALL,
             last: false,
             undecoded: true,
             entries: 0,
@@ -298,11 +299,11 @@ fn what_a_lost_server_said_is_gone_is_not_told_to_others_that_have_it() {
     };
     cluster.kill(server);
     cluster.filter = None;
-    let newcomer = join(&mut cluster, "newcomer", true);
+    let joiner = join(&mut cluster, "newcomer", true);
     let body = piece.encode(&cluster.plan.config.cluster);
-    cluster.receive(newcomer, &[body]).expect("a piece");
-    agree(&mut cluster);
-    for id in [holder, newcomer] {
+    cluster.receive(joiner, &[body]).expect("a piece");
+    converge(&mut cluster);
+    for id in [holder, joiner] {
         assert_eq!(value(&mut cluster, id, "k", DataType::GCounter), 2);
     }
 }

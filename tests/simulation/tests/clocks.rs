@@ -2,51 +2,51 @@
 //! skew.
 
 use dayfly_core::cell::DataType;
-use dayfly_simulation::cluster::Cluster;
-use dayfly_simulation::node::NodeId;
-use dayfly_simulation::plan::Plan;
-use dayfly_simulation::types::Deed;
+use dayfly_simulation::cluster::SimCluster;
+use dayfly_simulation::node::SimNodeId;
+use dayfly_simulation::plan::SimPlan;
+use dayfly_simulation::types::KeyAction;
 
-use crate::{LEASE_MS, agree, cluster, config, join, operate, status, value};
+use crate::{AWAKE_MS, cluster, config, converge, join, operate, status, value};
 
 /// The clock offsets to test, in milliseconds ahead of the true time.
-const WRONG: [i64; 8] = [-3_600_000, -30_000, -10_000, -1_000, 1_000, 10_000, 30_000, 3_600_000];
+const CLOCK_OFFSETS_MS: [i64; 8] = [-3_600_000, -30_000, -10_000, -1_000, 1_000, 10_000, 30_000, 3_600_000];
 
-fn join_with_clock(cluster: &mut Cluster<'_>, name: &str, ahead_ms: i64) -> NodeId {
+fn join_with_clock(cluster: &mut SimCluster<'_>, name: &str, ahead_ms: i64) -> SimNodeId {
     let id = cluster.start(config(&cluster.plan, name, false), ahead_ms).expect("a start");
-    cluster.wake(id, LEASE_MS).expect("a wake");
+    cluster.wake(id, AWAKE_MS).expect("a wake");
     id
 }
 
 #[test]
-fn a_newcomer_with_a_wrong_clock_is_complete_when_it_has_everything() {
-    for ahead_ms in WRONG {
-        let mut cluster = cluster(Plan::calm());
+fn replica_with_wrong_clock_completes_bootstrap() {
+    for ahead_ms in CLOCK_OFFSETS_MS {
+        let mut cluster = cluster(SimPlan::fault_free());
         let first = join(&mut cluster, "first", true);
-        operate(&mut cluster, first, "k", DataType::GCounter, Deed::Count(5));
+        operate(&mut cluster, first, "k", DataType::GCounter, KeyAction::Count(5));
         cluster.run_for(60_000).expect("a run");
-        let newcomer = join_with_clock(&mut cluster, "newcomer", ahead_ms);
+        let joiner = join_with_clock(&mut cluster, "newcomer", ahead_ms);
         let until = cluster.now + 60_000;
-        while status(&mut cluster, newcomer, "complete") == false {
+        while status(&mut cluster, joiner, "complete") == false {
             assert!(cluster.step(until).expect("a step"), "{ahead_ms} ms ahead, it never is complete");
         }
-        assert_eq!(value(&mut cluster, newcomer, "k", DataType::GCounter), 5, "{ahead_ms} ms ahead");
-        operate(&mut cluster, newcomer, "k", DataType::GCounter, Deed::Count(2));
-        agree(&mut cluster);
+        assert_eq!(value(&mut cluster, joiner, "k", DataType::GCounter), 5, "{ahead_ms} ms ahead");
+        operate(&mut cluster, joiner, "k", DataType::GCounter, KeyAction::Count(2));
+        converge(&mut cluster);
         assert_eq!(value(&mut cluster, first, "k", DataType::GCounter), 7, "{ahead_ms} ms ahead");
     }
 }
 
 #[test]
-fn a_lost_frame_is_repaired_between_replicas_whose_clocks_differ() {
-    for ahead_ms in WRONG {
-        let mut cluster = cluster(Plan::calm());
+fn lost_frame_is_repaired_despite_clock_skew() {
+    for ahead_ms in CLOCK_OFFSETS_MS {
+        let mut cluster = cluster(SimPlan::fault_free());
         let first = join(&mut cluster, "first", true);
         let second = join_with_clock(&mut cluster, "second", ahead_ms);
         cluster.run_for(60_000).expect("a run");
         for (writer, count) in [(first, 1), (second, 2)] {
             cluster.plan.loss = 1_000;
-            operate(&mut cluster, writer, "k", DataType::GCounter, Deed::Count(count));
+            operate(&mut cluster, writer, "k", DataType::GCounter, KeyAction::Count(count));
             cluster.run_for(100).expect("a run");
             cluster.plan.loss = 0;
             cluster.run_for(30_000).expect("a run");
@@ -58,8 +58,8 @@ fn a_lost_frame_is_repaired_between_replicas_whose_clocks_differ() {
 }
 
 #[test]
-fn a_clock_that_is_off_by_more_than_the_bound_is_told_by_name() {
-    let mut cluster = cluster(Plan::calm());
+fn status_names_members_with_excessive_skew() {
+    let mut cluster = cluster(SimPlan::fault_free());
     let first = join(&mut cluster, "first", true);
     let within = cluster.plan.config.skew_ms as i64 - 100;
     join_with_clock(&mut cluster, "close", within);
@@ -74,10 +74,10 @@ fn a_clock_that_is_off_by_more_than_the_bound_is_told_by_name() {
 }
 
 #[test]
-fn a_clock_that_is_off_by_a_day_is_told_by_those_who_were_there_before() {
+fn existing_members_report_a_clock_off_by_a_day() {
     const DAY_MS: i64 = 86_400_000;
     for wrong in [DAY_MS, -DAY_MS] {
-        let mut cluster = cluster(Plan::calm());
+        let mut cluster = cluster(SimPlan::fault_free());
         let first = join(&mut cluster, "first", true);
         join_with_clock(&mut cluster, "wrong", wrong);
         cluster.run_for(1_000).expect("a run");

@@ -7,11 +7,11 @@ use std::path::Path;
 use dayfly_core::cell::DataType;
 use dayfly_simulation::features::{Situation, run_seeds};
 
-use crate::random::number;
+use crate::random::env_number;
 
 #[test]
 fn combined_features_match_the_reference_model() {
-    let (first, count) = (number("DAYFLY_FIRST_SEED").unwrap_or(0), number("DAYFLY_SEEDS").unwrap_or(200));
+    let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200));
     let report = run_seeds(first..first + count, None);
     println!("{report}");
     let histories = Path::new(env!("CARGO_TARGET_TMPDIR")).join("features");
@@ -26,7 +26,7 @@ fn combined_features_match_the_reference_model() {
 }
 
 #[test]
-fn overwriting_an_expired_item_is_safe_despite_partitions_and_lost_frames() {
+fn overwriting_an_expired_item_is_safe_under_faults() {
     for seed in [171_069, 178_710, 180_057, 198_435] {
         let report = run_seeds(seed..seed + 1, None);
         assert!(report.violations.is_empty(), "{report}");
@@ -34,19 +34,19 @@ fn overwriting_an_expired_item_is_safe_despite_partitions_and_lost_frames() {
 }
 
 #[test]
-fn an_ivar_does_not_take_the_ttl_of_a_losing_claim_after_a_deletion() {
+fn ivar_ignores_ttl_of_losing_write_after_deletion() {
     let report = run_seeds(208_765..208_766, None);
     assert!(report.violations.is_empty(), "{report}");
 }
 
 #[test]
-fn an_overruled_ttl_does_not_return_when_its_successor_is_ignored() {
+fn replaced_ttl_stays_void_if_its_successor_is_ignored() {
     let report = run_seeds(305_045..305_046, None);
     assert!(report.violations.is_empty(), "{report}");
 }
 
 #[test]
-fn a_retry_keeps_its_ttl_if_peers_may_have_collected_the_others() {
+fn retry_keeps_its_ttl_if_peers_collected_the_others() {
     let report = run_seeds(309_423..309_424, None);
     assert!(report.violations.is_empty(), "{report}");
 }

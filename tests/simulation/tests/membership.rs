@@ -1,43 +1,43 @@
 //! Tests that replicas list members as awake, dormant or gone according to the announced awake
 //! periods.
 
-use dayfly_core::frame::{Body, Frame};
+use dayfly_core::frame::{Frame, FrameBody};
 use dayfly_core::http::Request;
-use dayfly_simulation::cluster::Cluster;
-use dayfly_simulation::node::NodeId;
-use dayfly_simulation::plan::Plan;
+use dayfly_simulation::cluster::SimCluster;
+use dayfly_simulation::node::SimNodeId;
+use dayfly_simulation::plan::SimPlan;
 use serde_json::Value;
 
-use crate::{agree, cluster, config, get_request, join, shown, status};
+use crate::{cluster, config, converge, get_request, join, member_state, status};
 
 const RETENTION_MS: u64 = 60_000;
 const SKEW_MS: u64 = 2_000;
-const LEASE_MS: u64 = 10_000;
+const AWAKE_MS: u64 = 10_000;
 
 /// Starts two replicas that stay awake, and a third, `sleeper`, with an awake period of ten
 /// seconds.
-fn sleeping() -> (Cluster<'static>, [NodeId; 2], NodeId) {
-    let mut plan = Plan::calm();
+fn cluster_with_sleeper() -> (SimCluster<'static>, [SimNodeId; 2], SimNodeId) {
+    let mut plan = SimPlan::fault_free();
     plan.config.retention_ms = RETENTION_MS;
     plan.config.skew_ms = SKEW_MS;
     let mut cluster = cluster(plan);
     let ids = [join(&mut cluster, "one", true), join(&mut cluster, "two", false)];
     let config = config(&cluster.plan, "sleeper", false);
     let sleeper = cluster.start(config, 0).expect("a start");
-    cluster.tap();
-    cluster.wake(sleeper, LEASE_MS).expect("a wake");
-    agree(&mut cluster);
+    cluster.start_capture();
+    cluster.wake(sleeper, AWAKE_MS).expect("a wake");
+    converge(&mut cluster);
     (cluster, ids, sleeper)
 }
 
 /// Returns the captured frames that one node has published.
-fn published(cluster: &Cluster<'_>, id: NodeId) -> Vec<Vec<u8>> {
+fn published(cluster: &SimCluster<'_>, id: SimNodeId) -> Vec<Vec<u8>> {
     let frames = cluster.published.iter().flatten();
     frames.filter(|frame| frame.from == id).map(|frame| frame.body.to_vec()).collect()
 }
 
-fn states(cluster: &mut Cluster<'_>, ids: [NodeId; 2], name: &str) -> Vec<Option<String>> {
-    ids.into_iter().map(|id| shown(cluster, id, name)).collect()
+fn states(cluster: &mut SimCluster<'_>, ids: [SimNodeId; 2], name: &str) -> Vec<Option<String>> {
+    ids.into_iter().map(|id| member_state(cluster, id, name)).collect()
 }
 
 fn all(state: Option<&str>) -> Vec<Option<String>> {
@@ -45,12 +45,12 @@ fn all(state: Option<&str>) -> Vec<Option<String>> {
 }
 
 #[test]
-fn a_frozen_replica_is_awake_then_dormant_then_dropped_to_the_millisecond() {
-    let (mut cluster, ids, sleeper) = sleeping();
-    let until = cluster.announced[&("sleeper".into(), cluster.node(sleeper).life.incarnation())].last().copied();
+fn frozen_member_changes_state_at_exact_times() {
+    let (mut cluster, ids, sleeper) = cluster_with_sleeper();
+    let until = cluster.announced[&("sleeper".into(), cluster.node(sleeper).instance.incarnation())].last().copied();
     let until = until.expect("it announced when it woke");
     cluster.freeze(sleeper);
-    let at = |cluster: &mut Cluster<'_>, time: u64| {
+    let at = |cluster: &mut SimCluster<'_>, time: u64| {
         cluster.run_for(time - cluster.now).expect("a run");
         states(cluster, ids, "sleeper")
     };
@@ -62,23 +62,23 @@ fn a_frozen_replica_is_awake_then_dormant_then_dropped_to_the_millisecond() {
 }
 
 #[test]
-fn old_gossip_does_not_bring_back_who_is_gone() {
-    let (mut cluster, ids, sleeper) = sleeping();
+fn old_gossip_does_not_resurrect_an_expired_member() {
+    let (mut cluster, ids, sleeper) = cluster_with_sleeper();
     let mut gossip = published(&cluster, sleeper);
     // A new replica requests the member list while it still includes the sleeper, so the list is
     // captured too.
     join(&mut cluster, "three", false);
-    agree(&mut cluster);
-    let lists = cluster.tapped().into_iter().filter(|(_, frame)| matches!(frame.body, Body::Members(_)));
+    converge(&mut cluster);
+    let lists = cluster.captured().into_iter().filter(|(_, frame)| matches!(frame.body, FrameBody::Members(_)));
     gossip.extend(lists.map(|(published, _)| published.body.to_vec()).collect::<Vec<_>>());
     let mentions = |frame: &Frame| match &frame.body {
-        Body::Members(members) => members.iter().any(|(name, _)| name == "sleeper"),
+        FrameBody::Members(members) => members.iter().any(|(name, _)| name == "sleeper"),
         _ => frame.sender.name == "sleeper",
     };
     let decoded = gossip.iter().map(|body| Frame::decode(body, "simulated").expect("frames decode"));
     assert!(decoded.filter(mentions).count() >= 2, "the gossip mentions the sleeper");
     cluster.kill(sleeper);
-    cluster.run_for(LEASE_MS + RETENTION_MS + SKEW_MS + 1).expect("a run");
+    cluster.run_for(AWAKE_MS + RETENTION_MS + SKEW_MS + 1).expect("a run");
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(None));
     for id in ids {
         cluster.receive(id, &gossip).expect("a receive");
@@ -94,8 +94,8 @@ fn old_gossip_does_not_bring_back_who_is_gone() {
 }
 
 #[test]
-fn a_replica_that_left_stays_gone_whatever_old_gossip_says() {
-    let (mut cluster, ids, sleeper) = sleeping();
+fn old_gossip_does_not_resurrect_a_member_that_left() {
+    let (mut cluster, ids, sleeper) = cluster_with_sleeper();
     let gossip = published(&cluster, sleeper);
     cluster.leave(sleeper).expect("a graceful shutdown");
     cluster.run_for(100).expect("a run");
@@ -105,37 +105,37 @@ fn a_replica_that_left_stays_gone_whatever_old_gossip_says() {
     }
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(Some("gone")));
     cluster.kill(sleeper);
-    cluster.run_for(LEASE_MS + RETENTION_MS + SKEW_MS + 1).expect("a run");
+    cluster.run_for(AWAKE_MS + RETENTION_MS + SKEW_MS + 1).expect("a run");
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(None));
 }
 
 #[test]
-fn a_replica_thawed_within_the_retention_was_never_dropped_and_is_awake_again() {
-    let (mut cluster, ids, sleeper) = sleeping();
-    let incarnation = cluster.node(sleeper).life.incarnation();
+fn member_thawed_within_the_retention_is_never_dropped() {
+    let (mut cluster, ids, sleeper) = cluster_with_sleeper();
+    let incarnation = cluster.node(sleeper).instance.incarnation();
     cluster.freeze(sleeper);
     for _ in 0..5 {
         cluster.run_for(RETENTION_MS / 6).expect("a run");
         assert!(states(&mut cluster, ids, "sleeper").iter().all(Option::is_some), "it was taken for dead");
     }
-    let effects = cluster.wake(sleeper, LEASE_MS).expect("a wake");
+    let effects = cluster.wake(sleeper, AWAKE_MS).expect("a wake");
     assert!(!effects.started_anew);
-    assert_eq!(cluster.node(sleeper).life.incarnation(), incarnation);
+    assert_eq!(cluster.node(sleeper).instance.incarnation(), incarnation);
     cluster.run_for(100).expect("a run");
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(Some("awake")));
 }
 
 #[test]
-fn the_next_life_of_a_name_takes_the_place_of_the_last() {
-    let (mut cluster, ids, sleeper) = sleeping();
+fn new_incarnation_replaces_the_previous_one() {
+    let (mut cluster, ids, sleeper) = cluster_with_sleeper();
     let gossip = published(&cluster, sleeper);
     cluster.leave(sleeper).expect("a graceful shutdown");
     cluster.run_for(100).expect("a run");
     cluster.kill(sleeper);
     let config = config(&cluster.plan, "sleeper", false);
     let next = cluster.start(config, 0).expect("a start");
-    cluster.wake(next, LEASE_MS).expect("a wake");
-    agree(&mut cluster);
+    cluster.wake(next, AWAKE_MS).expect("a wake");
+    converge(&mut cluster);
     assert_eq!(states(&mut cluster, ids, "sleeper"), all(Some("awake")));
     for id in ids {
         cluster.receive(id, &gossip).expect("a receive");
@@ -144,25 +144,25 @@ fn the_next_life_of_a_name_takes_the_place_of_the_last() {
 }
 
 #[test]
-fn a_wrong_clock_makes_nobody_immortal() {
-    let mut plan = Plan::calm();
+fn member_with_a_fast_clock_still_expires() {
+    let mut plan = SimPlan::fault_free();
     plan.config.retention_ms = RETENTION_MS;
     let mut cluster = cluster(plan);
     let one = join(&mut cluster, "one", true);
     let hours = 3_600_000;
     let config = config(&cluster.plan, "ahead", false);
     let ahead = cluster.start(config, 1_000 * hours).expect("a start");
-    cluster.wake(ahead, LEASE_MS).expect("a wake");
+    cluster.wake(ahead, AWAKE_MS).expect("a wake");
     cluster.run_for(100).expect("a run");
     cluster.kill(ahead);
-    assert_eq!(shown(&mut cluster, one, "ahead").as_deref(), Some("awake"));
+    assert_eq!(member_state(&mut cluster, one, "ahead").as_deref(), Some("awake"));
     cluster.run_for(hours as u64 + RETENTION_MS + 3 * SKEW_MS).expect("a run");
-    assert_eq!(shown(&mut cluster, one, "ahead"), None);
+    assert_eq!(member_state(&mut cluster, one, "ahead"), None);
 }
 
 #[test]
-fn without_a_limit_a_page_holds_a_thousand_members() {
-    let (mut cluster, [one, _], sleeper) = sleeping();
+fn default_page_holds_a_thousand_members() {
+    let (mut cluster, [one, _], sleeper) = cluster_with_sleeper();
     let announced = published(&cluster, sleeper);
     let frame = Frame::decode(announced.last().expect("it announced when it woke"), "simulated").expect("it decodes");
     let others = (0..998).map(|number| {
@@ -174,7 +174,7 @@ fn without_a_limit_a_page_holds_a_thousand_members() {
     cluster.receive(one, &others).expect("a receive");
     let mut page = |query: &str| -> Value {
         let request = Request { query: query.to_owned(), ..get_request("/v1/members") };
-        serde_json::from_slice(&cluster.ask(one, &request).expect("the members").body).expect("they are JSON")
+        serde_json::from_slice(&cluster.query(one, &request).expect("the members").body).expect("they are JSON")
     };
     let count = |page: &Value| page["members"].as_array().map(Vec::len);
     let first = page("");

@@ -9,13 +9,13 @@ mod triggers;
 use std::collections::BTreeMap;
 
 use dayfly_core::http::{Request, Response};
-use dayfly_core::triggers::call::{Call, Reply};
-use dayfly_core::triggers::url::Hosts;
+use dayfly_core::triggers::call::{TriggerCall, TriggerCallReply};
+use dayfly_core::triggers::url::TriggerHosts;
 use dayfly_simulation::client::{get_request, header};
-use dayfly_simulation::cluster::Cluster;
-use dayfly_simulation::life::CoreMaker;
-use dayfly_simulation::node::{NodeId, Phase};
-use dayfly_simulation::plan::Plan;
+use dayfly_simulation::cluster::SimCluster;
+use dayfly_simulation::instance::CoreFactory;
+use dayfly_simulation::node::{SimNodeId, SimNodePhase};
+use dayfly_simulation::plan::SimPlan;
 use serde_json::{Value, json};
 
 use crate::config;
@@ -23,64 +23,74 @@ use crate::config;
 /// The allowlist of hosts for trigger calls.
 const HOSTS: &str = "hooks.example,other.example";
 /// Time after which a counter lease has expired, as has the awake period of a stopped replica.
-const OVER_MS: u64 = 15_000;
+const LEASE_EXPIRY_MS: u64 = 15_000;
 
-fn plan() -> Plan {
-    let mut plan = Plan { folds: true, is_faithful: true, lease_ms: 10_000, inbox_bytes: 1 << 20, ..Plan::calm() };
+fn plan() -> SimPlan {
+    let mut plan = SimPlan {
+        folds: true,
+        is_broker_ordered: true,
+        awake_ms: 10_000,
+        inbox_bytes: 1 << 20,
+        ..SimPlan::fault_free()
+    };
     plan.config.bootstrap_ms = 30_000;
     plan
 }
 
 /// Identifies a request sent through the harness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Ticket(u64);
+struct RequestTicket(u64);
 
 /// A request that the host holds while it waits for a counter lease (see `wit/leases.wit`).
-struct Held {
-    node: NodeId,
+struct LeaseWaiter {
+    node: SimNodeId,
     request: Request,
     /// The node's `timer_generation` when the request was last sent. Every call into the node
     /// changes it, which signals that the request should be sent again.
-    asked: u64,
+    sent_generation: u64,
 }
 
 /// A simulated cluster whose hosts also hold requests for counter leases and collect trigger calls.
-struct World {
-    cluster: Cluster<'static>,
+struct ProgramHarness {
+    cluster: SimCluster<'static>,
     tickets: u64,
-    held: BTreeMap<Ticket, Held>,
-    answers: BTreeMap<Ticket, Response>,
+    held: BTreeMap<RequestTicket, LeaseWaiter>,
+    responses: BTreeMap<RequestTicket, Response>,
     /// Trigger calls that replicas have started and the test has not handled yet.
-    calls: Vec<(NodeId, Call)>,
+    calls: Vec<(SimNodeId, TriggerCall)>,
 }
 
-impl World {
+impl ProgramHarness {
     /// Creates a cluster of `N` replicas. The first one is the combiner.
-    fn new<const N: usize>(seed: u64, plan: Plan) -> (Self, [NodeId; N]) {
-        let cluster = Cluster::new(seed, plan, &CoreMaker);
-        let mut world =
-            Self { cluster, tickets: 0, held: BTreeMap::new(), answers: BTreeMap::new(), calls: Vec::new() };
-        let nodes = std::array::from_fn(|_| world.start(0));
-        world.pass(3_000);
-        (world, nodes)
+    fn new<const N: usize>(seed: u64, plan: SimPlan) -> (Self, [SimNodeId; N]) {
+        let cluster = SimCluster::new(seed, plan, &CoreFactory);
+        let mut harness =
+            Self { cluster, tickets: 0, held: BTreeMap::new(), responses: BTreeMap::new(), calls: Vec::new() };
+        let nodes = std::array::from_fn(|_| harness.start(0));
+        harness.advance(3_000);
+        (harness, nodes)
     }
 
-    fn start(&mut self, offset_ms: i64) -> NodeId {
+    fn start(&mut self, offset_ms: i64) -> SimNodeId {
         let count = self.cluster.nodes.len();
         let id = self
             .cluster
             .start(config(&self.cluster.plan, &format!("r{count}"), count == 0), offset_ms)
             .expect("a start");
         self.allow(id, HOSTS);
-        self.cluster.wake(id, self.cluster.plan.lease_ms).expect("a wake");
+        self.cluster.wake(id, self.cluster.plan.awake_ms).expect("a wake");
         id
     }
 
-    fn allow(&mut self, id: NodeId, hosts: &str) {
-        self.cluster.nodes[id.0].life.replica().expect("the core").allow_calls(Hosts::parse(hosts).expect("hosts"));
+    fn allow(&mut self, id: SimNodeId, hosts: &str) {
+        self.cluster.nodes[id.0]
+            .instance
+            .replica()
+            .expect("the core")
+            .allow_calls(TriggerHosts::parse(hosts).expect("hosts"));
     }
 
-    fn thaw(&mut self, id: NodeId) {
+    fn thaw(&mut self, id: SimNodeId) {
         self.cluster.thaw(id).expect("a thaw");
     }
 
@@ -88,25 +98,27 @@ impl World {
     /// Returns `false` if no event was due by `until`.
     fn step(&mut self, until: u64) -> bool {
         let has_happened = self.cluster.step(until).expect("an event");
-        let is_due = |_: &Ticket, held: &mut Held| {
+        let is_due = |_: &RequestTicket, held: &mut LeaseWaiter| {
             let node = self.cluster.node(held.node);
-            node.phase == Phase::Awake && node.tick_order != held.asked
+            node.phase == SimNodePhase::Awake && node.timer_generation != held.sent_generation
         };
         for (ticket, held) in self.held.extract_if(.., is_due).collect::<Vec<_>>() {
-            self.ask(ticket, held.node, held.request);
+            self.dispatch(ticket, held.node, held.request);
         }
         // Resending one held request must not cause another to be resent.
-        for held in self.held.values_mut().filter(|held| self.cluster.node(held.node).phase == Phase::Awake) {
-            held.asked = self.cluster.node(held.node).tick_order;
+        for held in self.held.values_mut().filter(|held| self.cluster.node(held.node).phase == SimNodePhase::Awake) {
+            held.sent_generation = self.cluster.node(held.node).timer_generation;
         }
-        for (at, node) in self.cluster.nodes.iter_mut().enumerate().filter(|(_, node)| node.phase == Phase::Awake) {
-            let calls = node.life.replica().expect("the core").take_calls();
-            self.calls.extend(calls.into_iter().map(|call| (NodeId(at), call)));
+        for (at, node) in
+            self.cluster.nodes.iter_mut().enumerate().filter(|(_, node)| node.phase == SimNodePhase::Awake)
+        {
+            let calls = node.instance.replica().expect("the core").take_calls();
+            self.calls.extend(calls.into_iter().map(|call| (SimNodeId(at), call)));
         }
         has_happened
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance(&mut self, ms: u64) {
         let until = self.cluster.now + ms;
         while self.step(until) {}
     }
@@ -121,66 +133,66 @@ impl World {
         }
     }
 
-    fn send(&mut self, node: NodeId, request: Request) -> Ticket {
+    fn send(&mut self, node: SimNodeId, request: Request) -> RequestTicket {
         self.tickets += 1;
-        self.ask(Ticket(self.tickets), node, request);
-        Ticket(self.tickets)
+        self.dispatch(RequestTicket(self.tickets), node, request);
+        RequestTicket(self.tickets)
     }
 
-    fn ask(&mut self, ticket: Ticket, node: NodeId, mut request: Request) {
-        let response = self.cluster.ask(node, &request).expect("a response");
+    fn dispatch(&mut self, ticket: RequestTicket, node: SimNodeId, mut request: Request) {
+        let response = self.cluster.query(node, &request).expect("a response");
         request.headers.retain(|(name, _)| name != "dayfly-lease");
         if let Some(lease) = header(&response, "dayfly-lease") {
             request.headers.push(("dayfly-lease".into(), lease.into()));
-            let asked = self.cluster.node(node).tick_order;
-            self.held.insert(ticket, Held { node, request, asked });
+            let sent_generation = self.cluster.node(node).timer_generation;
+            self.held.insert(ticket, LeaseWaiter { node, request, sent_generation });
         } else {
-            let (sent, answer) = (String::from_utf8_lossy(&request.body), String::from_utf8_lossy(&response.body));
-            self.cluster.tell(|| {
-                format!("r{} responds to {} {sent:.200} {:?} with {answer:.200}", node.0, request.path, request.headers)
+            let (sent, body) = (String::from_utf8_lossy(&request.body), String::from_utf8_lossy(&response.body));
+            self.cluster.log(|| {
+                format!("r{} responds to {} {sent:.200} {:?} with {body:.200}", node.0, request.path, request.headers)
             });
-            self.answers.insert(ticket, response);
+            self.responses.insert(ticket, response);
         }
     }
 
     /// Waits for the response to a request and returns its HTTP status.
     #[track_caller]
-    fn status_of(&mut self, ticket: Ticket) -> u16 {
-        self.until("a response arrives", |world| world.answers.contains_key(&ticket));
-        self.answers.remove(&ticket).expect("it is there").status
+    fn status_of(&mut self, ticket: RequestTicket) -> u16 {
+        self.until("a response arrives", |harness| harness.responses.contains_key(&ticket));
+        self.responses.remove(&ticket).expect("it is there").status
     }
 
     #[track_caller]
-    fn write(&mut self, node: NodeId, request: Request) {
+    fn write(&mut self, node: SimNodeId, request: Request) {
         let ticket = self.send(node, request);
         let status = self.status_of(ticket);
         assert!(status < 300, "r{} responds with {status}", node.0);
     }
 
-    fn read(&mut self, node: NodeId, path: &str) -> Value {
-        serde_json::from_slice(&self.cluster.ask(node, &get_request(path)).expect("a response").body).expect("JSON")
+    fn read(&mut self, node: SimNodeId, path: &str) -> Value {
+        serde_json::from_slice(&self.cluster.query(node, &get_request(path)).expect("a response").body).expect("JSON")
     }
 
     /// Returns the value of a bounded counter and the amount that is locked by counter leases.
-    fn stock(&mut self, node: NodeId, name: &str) -> [i64; 2] {
+    fn stock(&mut self, node: SimNodeId, name: &str) -> [i64; 2] {
         let body = self.read(node, &format!("/v1/data/bcounter/{name}"));
         ["value", "locked"].map(|member| body[member].as_i64().unwrap_or(0))
     }
 
     /// Returns the value of a `gcounter`, or 0 if it does not exist.
-    fn count(&mut self, node: NodeId, name: &str) -> u64 {
+    fn count(&mut self, node: SimNodeId, name: &str) -> u64 {
         self.read(node, &format!("/v1/data/gcounter/{name}"))["value"].as_u64().unwrap_or(0)
     }
 
-    fn reply(&mut self, node: NodeId, call: &Call, outcome: Result<Reply, String>) {
+    fn reply(&mut self, node: SimNodeId, call: &TriggerCall, outcome: Result<TriggerCallReply, String>) {
         self.cluster.call_core(node, |replica, turn| replica.settle_call(call.id, outcome, turn)).expect("an outcome");
     }
 
     /// Writes enough data to overflow the inbox of any replica that is not consuming it.
-    fn flood(&mut self, node: NodeId) {
+    fn flood(&mut self, node: SimNodeId) {
         for _ in 0..24 {
             self.write(node, request("POST", "/v1/data/lwwregister/large", &json!({ "set": "x".repeat(50_000) })));
-            self.pass(60);
+            self.advance(60);
         }
     }
 }
@@ -209,17 +221,17 @@ fn define(name: &str, until: u64, (kind, action): (&str, Value)) -> Request {
     request("PUT", &format!("/v1/triggers/{name}"), &definition)
 }
 
-fn reply(status: u16, location: &str) -> Reply {
-    Reply { status, location: (!location.is_empty()).then(|| location.into()) }
+fn reply(status: u16, location: &str) -> TriggerCallReply {
+    TriggerCallReply { status, location: (!location.is_empty()).then(|| location.into()) }
 }
 
-fn header_of<'c>(call: &'c Call, name: &str) -> Option<&'c str> {
+fn header_of<'c>(call: &'c TriggerCall, name: &str) -> Option<&'c str> {
     call.headers.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
 }
 
 /// A fault that can hit a replica at any step of a protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fault {
+enum ProtocolFault {
     /// The replica is paused, but its broker connection stays open.
     Stall,
     /// The replica is paused, and its broker connection closes.
@@ -229,39 +241,40 @@ enum Fault {
     /// The replica shuts down gracefully, and its inbox is deleted.
     Leave,
     /// The replica keeps running without a broker connection.
-    CutOff,
+    Disconnect,
     Kill,
 }
 
-impl Fault {
-    const ALL: [Self; 6] = [Self::Stall, Self::Freeze, Self::Suspend, Self::Leave, Self::CutOff, Self::Kill];
+impl ProtocolFault {
+    const ALL: [Self; 6] = [Self::Stall, Self::Freeze, Self::Suspend, Self::Leave, Self::Disconnect, Self::Kill];
 
-    fn begin(self, world: &mut World, id: NodeId) {
+    fn begin(self, harness: &mut ProgramHarness, id: SimNodeId) {
         match self {
-            Self::Stall => world.cluster.stall(id),
-            Self::Freeze => world.cluster.freeze(id),
-            Self::CutOff => world.cluster.disconnect(id),
-            Self::Kill => world.cluster.kill(id),
+            Self::Stall => harness.cluster.stall(id),
+            Self::Freeze => harness.cluster.freeze(id),
+            Self::Disconnect => harness.cluster.disconnect(id),
+            Self::Kill => harness.cluster.kill(id),
             Self::Suspend | Self::Leave => {
-                if self == Self::Leave { world.cluster.leave(id) } else { world.cluster.suspend(id) }.expect("an end");
-                world.until("its last frames are out", |world| world.cluster.node(id).outgoing.is_empty());
-                world.cluster.freeze(id);
+                if self == Self::Leave { harness.cluster.leave(id) } else { harness.cluster.suspend(id) }
+                    .expect("an end");
+                harness.until("its last frames are out", |harness| harness.cluster.node(id).outgoing.is_empty());
+                harness.cluster.freeze(id);
                 if self == Self::Leave {
-                    world.cluster.broker.delete(&world.cluster.node(id).name.clone(), world.cluster.time());
+                    harness.cluster.broker.delete(&harness.cluster.node(id).name.clone(), harness.cluster.time());
                 }
             }
         }
     }
 
-    fn end(self, world: &mut World, id: NodeId) {
+    fn end(self, harness: &mut ProgramHarness, id: SimNodeId) {
         match self {
-            Self::Stall | Self::Freeze => world.thaw(id),
+            Self::Stall | Self::Freeze => harness.thaw(id),
             Self::Suspend | Self::Leave => {
-                world.cluster.nodes[id.0].leaves = false;
-                world.thaw(id);
-                world.cluster.wake(id, world.cluster.plan.lease_ms).expect("a wake");
+                harness.cluster.nodes[id.0].is_leaving = false;
+                harness.thaw(id);
+                harness.cluster.wake(id, harness.cluster.plan.awake_ms).expect("a wake");
             }
-            Self::CutOff => world.cluster.reconnect(id),
+            Self::Disconnect => harness.cluster.reconnect(id),
             Self::Kill => {}
         }
     }

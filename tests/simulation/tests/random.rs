@@ -7,26 +7,26 @@
 
 use std::sync::atomic::Ordering;
 
-use dayfly_simulation::life::MovingMaker;
+use dayfly_simulation::instance::RecyclingFactory;
 use dayfly_simulation::run::{run_all, run_twice};
 
-pub fn number(variable: &str) -> Option<u64> {
+pub fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().map(|text| text.parse().expect("the variable holds a number"))
 }
 
 #[test]
-fn random_clusters_are_safe_and_come_to_agree() {
-    let count = number("DAYFLY_SEEDS").unwrap_or(200);
-    let first = number("DAYFLY_FIRST_SEED").unwrap_or(0);
-    let maker = MovingMaker::default();
-    let (outcomes, failures) = run_all(first..first + count, &maker);
+fn random_clusters_are_safe_and_converge() {
+    let count = env_number("DAYFLY_SEEDS").unwrap_or(200);
+    let first = env_number("DAYFLY_FIRST_SEED").unwrap_or(0);
+    let factory = RecyclingFactory::default();
+    let (outcomes, failures) = run_all(first..first + count, &factory);
     for (seed, error) in &failures {
         println!("seed {seed}: {error}");
     }
-    let sum = |of: fn(&dayfly_simulation::finish::Verdict) -> u64| -> u64 {
-        outcomes.iter().map(|(_, outcome)| of(&outcome.verdict)).sum()
+    let sum = |of: fn(&dayfly_simulation::finish::RunStats) -> u64| -> u64 {
+        outcomes.iter().map(|(_, outcome)| of(&outcome.stats)).sum()
     };
-    let moves = maker.moves.load(Ordering::Relaxed);
+    let moves = factory.recycle_count.load(Ordering::Relaxed);
     println!(
         "{} runs: {moves} recycles, {} writes, {} dots, {} lost, {} torn, {} holes, {} reapplied, {} own baselines; {} combined frames, {} unresolved, {} overlay frames, {} snapshot frames, {} times all killed; dayfly-after {} served, {} rejected, {} torn; \
          converged within {} ms",
@@ -36,30 +36,30 @@ fn random_clusters_are_safe_and_come_to_agree() {
         sum(|v| v.lost as u64),
         sum(|v| v.torn as u64),
         sum(|v| v.holes),
-        sum(|v| v.redone),
-        sum(|v| v.taken_off),
+        sum(|v| v.reapplied),
+        sum(|v| v.own_baselines),
         sum(|v| v.combined),
-        sum(|v| v.unread),
-        sum(|v| v.along),
+        sum(|v| v.unresolved),
+        sum(|v| v.overlay_frames),
         sum(|v| v.snapshots),
-        sum(|v| v.falls),
+        sum(|v| v.outages),
         sum(|v| v.after[0]),
         sum(|v| v.after[1]),
         sum(|v| v.after[2]),
-        outcomes.iter().map(|(_, outcome)| outcome.verdict.calm_ms).max().unwrap_or(0),
+        outcomes.iter().map(|(_, outcome)| outcome.stats.convergence_ms).max().unwrap_or(0),
     );
     assert!(failures.is_empty(), "{} of {count} seeds fail", failures.len());
     assert!(moves > 0, "no instance was recycled");
     assert!(count < 200 || sum(|v| v.baselines) > 0, "no deleted total came back without its writer noticing");
-    assert!(count < 200 || sum(|v| v.taken_off) > 0, "no counter was deleted concurrently with an increment");
+    assert!(count < 200 || sum(|v| v.own_baselines) > 0, "no counter was deleted concurrently with an increment");
     // This case is rare. Check that it still occurs, so that a change to the workload or the faults
     // cannot silently remove its coverage.
-    assert!(count < 200 || sum(|v| v.unread) > 0, "no replica received packed counts of unknown writers");
+    assert!(count < 200 || sum(|v| v.unresolved) > 0, "no replica received packed counts of unknown writers");
 }
 
 #[test]
 #[ignore = "repeats the one seed that DAYFLY_SEED names"]
 fn one_seed() {
-    let seed = number("DAYFLY_SEED").expect("DAYFLY_SEED names a seed");
-    println!("{:#?}", run_twice(seed, &MovingMaker::default()).expect("the seed holds"));
+    let seed = env_number("DAYFLY_SEED").expect("DAYFLY_SEED names a seed");
+    println!("{:#?}", run_twice(seed, &RecyclingFactory::default()).expect("the seed holds"));
 }

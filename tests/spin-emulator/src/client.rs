@@ -12,23 +12,23 @@ use wasmtime_wasi_http::{Error, RequestOptions, WasiBody, WasiHttpHooks};
 use super::outbound::AllowedHosts;
 
 /// An HTTP client that only sends requests to the hosts in `allowed_outbound_hosts`.
-pub struct Client(pub Arc<AllowedHosts>);
+pub struct OutboundClient(pub Arc<AllowedHosts>);
 
 /// An HTTP response, and the future that drives its connection.
-type Sent = (Response, Box<dyn Future<Output = Result<(), Error>> + Send>);
+type ResponseWithDriver = (Response, Box<dyn Future<Output = Result<(), Error>> + Send>);
 
-impl WasiHttpHooks for Client {
+impl WasiHttpHooks for OutboundClient {
     fn send_request(
         &mut self,
         request: Request<WasiBody>,
         _options: Option<RequestOptions>,
         _end: Box<dyn Future<Output = Result<(), Error>> + Send>,
-    ) -> Box<dyn Future<Output = Result<Sent, Error>> + Send> {
+    ) -> Box<dyn Future<Output = Result<ResponseWithDriver, Error>> + Send> {
         Box::new(send(Arc::clone(&self.0), request))
     }
 }
 
-async fn send(allowed: Arc<AllowedHosts>, mut request: Request<WasiBody>) -> Result<Sent, Error> {
+async fn send(allowed: Arc<AllowedHosts>, mut request: Request<WasiBody>) -> Result<ResponseWithDriver, Error> {
     let uri = request.uri().clone();
     if !allowed.allow_request(&uri) {
         return Err(Error::HttpRequestDenied);

@@ -24,7 +24,7 @@ pub fn compose(component: Vec<u8>, dependencies: &BTreeMap<String, Vec<u8>>) -> 
     }
     let mut graph = CompositionGraph::new();
     let package =
-        Package::from_bytes("component", None, component, graph.types_mut()).map_err(told("the component"))?;
+        Package::from_bytes("component", None, component, graph.types_mut()).map_err(with_prefix("the component"))?;
     let world = package.ty();
     let imports: Vec<String> = graph.types()[world].imports.keys().cloned().collect();
     let exports: Vec<String> = graph.types()[world].exports.keys().cloned().collect();
@@ -32,24 +32,24 @@ pub fn compose(component: Vec<u8>, dependencies: &BTreeMap<String, Vec<u8>>) -> 
     let instance = graph.instantiate(id);
 
     let mut packages: BTreeMap<&str, &str> = BTreeMap::new();
-    let mut given: BTreeMap<&str, &str> = BTreeMap::new();
+    let mut satisfied_by: BTreeMap<&str, &str> = BTreeMap::new();
     for (name, bytes) in dependencies {
-        let wanted = Name::parse(name);
+        let wanted = ImportName::parse(name);
         if let Some(other) = packages.insert(wanted.package, name) {
             bail!(
                 "dependencies {other:?} and {name:?}: Spin takes one dependency of a package, and would give each an \
                  instance of its own; name the package: {:?}",
-                wanted.of_package()
+                wanted.package_name()
             );
         }
         let found: Vec<&String> = imports.iter().filter(|import| wanted.matches(import)).collect();
         ensure!(!found.is_empty(), "dependency {name:?} matches no import; there are: {}", imports.join(", "));
         let package =
-            Package::from_bytes(wanted.package, None, bytes.clone(), graph.types_mut()).map_err(told(name))?;
+            Package::from_bytes(wanted.package, None, bytes.clone(), graph.types_mut()).map_err(with_prefix(name))?;
         let id = graph.register_package(package)?;
         let dependency = graph.instantiate(id);
         for import in found {
-            if let Some(other) = given.insert(import, name) {
+            if let Some(other) = satisfied_by.insert(import, name) {
                 bail!("dependencies {other:?} and {name:?} both match the import {import:?}");
             }
             let export =
@@ -66,7 +66,7 @@ pub fn compose(component: Vec<u8>, dependencies: &BTreeMap<String, Vec<u8>>) -> 
     graph.encode(EncodeOptions::default()).map_err(|error| anyhow!("the components do not fit: {}", chain(&error)))
 }
 
-fn told<E: Display>(what: &str) -> impl FnOnce(E) -> anyhow::Error {
+fn with_prefix<E: Display>(what: &str) -> impl FnOnce(E) -> anyhow::Error {
     let what = what.to_owned();
     move |error| anyhow!("{what}: {error:#}")
 }
@@ -79,13 +79,13 @@ fn chain(error: &dyn std::error::Error) -> String {
 
 /// A parsed import or dependency name: `package[/interface][@version]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Name<'a> {
+struct ImportName<'a> {
     package: &'a str,
     interface: Option<&'a str>,
     version: Option<&'a str>,
 }
 
-impl<'a> Name<'a> {
+impl<'a> ImportName<'a> {
     fn parse(text: &'a str) -> Self {
         let (path, version) = text.split_once('@').map_or((text, None), |(path, version)| (path, Some(version)));
         let (package, interface) = path.split_once('/').map_or((path, None), |(package, name)| (package, Some(name)));
@@ -94,13 +94,13 @@ impl<'a> Name<'a> {
 
     /// Returns whether `import` matches this name. An omitted interface or version matches any.
     fn matches(&self, import: &str) -> bool {
-        let import = Name::parse(import);
+        let import = ImportName::parse(import);
         self.package == import.package
             && (self.interface.is_none() || self.interface == import.interface)
             && (self.version.is_none() || self.version == import.version)
     }
 
-    fn of_package(&self) -> String {
+    fn package_name(&self) -> String {
         self.version.map_or(self.package.to_owned(), |version| format!("{}@{version}", self.package))
     }
 }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_package_is_one_instance_for_all_its_interfaces() {
+    fn interfaces_of_a_package_share_one_instance() {
         let engine = wasmtime::Engine::default();
         for name in ["t:counter", "t:counter@0.1.0"] {
             let component = wasmtime::component::Component::new(&engine, composed(&[name]).unwrap()).unwrap();
@@ -161,18 +161,18 @@ mod tests {
     }
 
     #[test]
-    fn what_spin_refuses_is_refused() {
+    fn invalid_dependencies_are_rejected() {
         for (names, reason) in [
             (vec!["t:counter/add@0.1.0", "t:counter/total@0.1.0"], "name the package: \"t:counter@0.1.0\""),
             (vec!["t:other"], "matches no import"),
             (vec!["t:counter@0.2.0"], "matches no import"),
         ] {
-            let told = format!("{:#}", composed(&names).unwrap_err());
-            assert!(told.contains(reason), "{told}");
+            let message = format!("{:#}", composed(&names).unwrap_err());
+            assert!(message.contains(reason), "{message}");
         }
         let dependencies = BTreeMap::from([("t:counter".to_owned(), wat::parse_str(USER).unwrap())]);
-        let told = format!("{:#}", compose(wat::parse_str(USER).unwrap(), &dependencies).unwrap_err());
-        assert!(told.contains("t:counter/add@0.1.0"), "{told}");
+        let message = format!("{:#}", compose(wat::parse_str(USER).unwrap(), &dependencies).unwrap_err());
+        assert!(message.contains("t:counter/add@0.1.0"), "{message}");
         assert!(compose(b"no component".to_vec(), &dependencies).is_err());
     }
 }

@@ -16,32 +16,32 @@ use wasmtime_wasi::sockets::SocketAddrUse;
 use wasmtime_wasi::{WasiCtx, WasiCtxView, WasiView};
 use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 
-use super::client::Client;
+use super::client::OutboundClient;
 use super::composition::compose;
-use super::interfaces::{self, Offered};
-use super::manifest::Application;
+use super::interfaces::{self, SpinState};
+use super::kv_store::KeyValueStore;
+use super::manifest::SpinManifest;
+use super::metrics::{EmulatorMetrics, count};
 use super::outbound::AllowedHosts;
-use super::shelf::Shelf;
-use super::tally::{Tally, count};
 
 /// The host state of one guest instance.
-pub struct Guest {
+pub struct GuestState {
     /// State for Spin's key-value and variables interfaces.
-    pub offered: Offered,
+    pub spin: SpinState,
     /// The resources to which the guest holds handles.
     pub table: ResourceTable,
     wasi: WasiCtx,
     http: WasiHttpCtx,
-    client: Client,
+    client: OutboundClient,
 }
 
-impl WasiView for Guest {
+impl WasiView for GuestState {
     fn ctx(&mut self) -> WasiCtxView<'_> {
         WasiCtxView { ctx: &mut self.wasi, table: &mut self.table }
     }
 }
 
-impl WasiHttpView for Guest {
+impl WasiHttpView for GuestState {
     fn http(&mut self) -> WasiHttpCtxView<'_> {
         WasiHttpCtxView { hooks: &mut self.client, table: &mut self.table, ctx: &mut self.http }
     }
@@ -49,33 +49,33 @@ impl WasiHttpView for Guest {
 
 /// A compiled and linked application, from which instances are created.
 pub struct Template {
-    pre: InstancePre<Guest>,
-    shelf: Shelf,
+    pre: InstancePre<GuestState>,
+    kv_store: KeyValueStore,
     labels: Arc<[String]>,
     variables: Arc<BTreeMap<String, String>>,
     environment: BTreeMap<String, String>,
     allowed_hosts: Arc<AllowedHosts>,
-    tally: Arc<Tally>,
+    metrics: Arc<EmulatorMetrics>,
 }
 
 /// Loads the compiled application from the cache directory, composing and compiling it on a miss.
 /// The cache key is a hash of the inputs, since composition alone takes seconds.
-fn component_of(
+fn load_or_compile(
     engine: &Engine,
     source: Vec<u8>,
     dependencies: &BTreeMap<String, Vec<u8>>,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<Component> {
-    let mut made_for = DefaultHasher::new();
-    engine.precompile_compatibility_hash().hash(&mut made_for);
+    let mut engine_hash = DefaultHasher::new();
+    engine.precompile_compatibility_hash().hash(&mut engine_hash);
     let mut parts = Sha256::new_with_prefix(&source);
     for (name, bytes) in dependencies {
         parts.update(name);
         parts.update(bytes);
     }
     let name: String = hex::encode(parts.finalize());
-    let path = folder.join(format!("{name}-{:016x}.cwasm", made_for.finish()));
-    fs::create_dir_all(folder)?;
+    let path = directory.join(format!("{name}-{:016x}.cwasm", engine_hash.finish()));
+    fs::create_dir_all(directory)?;
     // Tests start many emulators at once. The lock lets one compile while the others wait.
     let lock = fs::File::create(path.with_extension("lock"))?;
     if !path.exists() {
@@ -83,13 +83,13 @@ fn component_of(
     }
     if !path.exists() {
         // Rename into place, so that a killed process cannot leave a partial file in the cache.
-        let own = path.with_extension(std::process::id().to_string());
-        fs::write(&own, engine.precompile_component(&compose(source, dependencies)?).map_err(told)?)?;
-        fs::rename(&own, &path)?;
+        let temporary = path.with_extension(std::process::id().to_string());
+        fs::write(&temporary, engine.precompile_component(&compose(source, dependencies)?).map_err(to_anyhow)?)?;
+        fs::rename(&temporary, &path)?;
     }
     // SAFETY: only this emulator writes the cache. Each file is written atomically, and its name
     // includes the hashes of its inputs and of the engine configuration.
-    unsafe { Component::deserialize_file(engine, &path) }.map_err(told)
+    unsafe { Component::deserialize_file(engine, &path) }.map_err(to_anyhow)
 }
 
 impl Template {
@@ -100,46 +100,46 @@ impl Template {
     /// Fails if a file is missing or is not a component, if the components are incompatible, or if
     /// they import an interface that the emulator lacks.
     pub fn compile(
-        folder: &Path,
-        application: &Application,
+        directory: &Path,
+        application: &SpinManifest,
         compiled: Option<&Path>,
-        shelf: Shelf,
-        tally: Arc<Tally>,
+        kv_store: KeyValueStore,
+        metrics: Arc<EmulatorMetrics>,
     ) -> Result<(Engine, Self)> {
         let read = |file: &String| {
-            let path = folder.join(file);
+            let path = directory.join(file);
             std::fs::read(&path).map_err(|error| anyhow!("{}: {error}", path.display()))
         };
         let dependencies = application.dependencies.iter().map(|(name, file)| Ok((name.clone(), read(file)?)));
         let (source, dependencies) = (read(&application.source)?, dependencies.collect::<Result<_>>()?);
-        let engine = engine().map_err(told)?;
+        let engine = engine().map_err(to_anyhow)?;
         let component = match compiled {
-            Some(folder) => component_of(&engine, source, &dependencies, folder)?,
-            None => Component::new(&engine, compose(source, &dependencies)?).map_err(told)?,
+            Some(directory) => load_or_compile(&engine, source, &dependencies, directory)?,
+            None => Component::new(&engine, compose(source, &dependencies)?).map_err(to_anyhow)?,
         };
         let mut linker = Linker::new(&engine);
-        link(&mut linker).map_err(told)?;
+        link(&mut linker).map_err(to_anyhow)?;
         let template = Self {
-            pre: linker.instantiate_pre(&component).map_err(told)?,
-            shelf,
+            pre: linker.instantiate_pre(&component).map_err(to_anyhow)?,
+            kv_store,
             labels: application.key_value_stores.clone().into(),
             variables: Arc::new(application.variables.clone()),
             environment: application.environment.clone(),
             allowed_hosts: Arc::new(application.allowed_hosts.clone()),
-            tally,
+            metrics,
         };
         Ok((engine, template))
     }
 
     /// Returns the linked component, ready to be instantiated.
-    pub fn pre(&self) -> &InstancePre<Guest> {
+    pub fn pre(&self) -> &InstancePre<GuestState> {
         &self.pre
     }
 
     /// Creates the wasmtime store for a new instance.
-    pub fn store(&self) -> Store<Guest> {
+    pub fn store(&self) -> Store<GuestState> {
         let environment: Vec<_> = self.environment.iter().collect();
-        let (allowed, tally) = (Arc::clone(&self.allowed_hosts), Arc::clone(&self.tally));
+        let (allowed, metrics) = (Arc::clone(&self.allowed_hosts), Arc::clone(&self.metrics));
         let mut wasi = WasiCtx::builder();
         wasi.stdout(wasmtime_wasi::cli::stderr())
             .stderr(wasmtime_wasi::cli::stderr())
@@ -147,21 +147,21 @@ impl Template {
             .allow_tcp(true)
             .allow_ip_name_lookup(true)
             .socket_addr_check(move |address, purpose| {
-                let is_allowed = may(&allowed, address, purpose, &tally);
+                let is_allowed = is_socket_use_allowed(&allowed, address, purpose, &metrics);
                 Box::pin(std::future::ready(is_allowed))
             });
-        let guest = Guest {
-            offered: Offered {
-                shelf: self.shelf.clone(),
+        let guest = GuestState {
+            spin: SpinState {
+                kv_store: self.kv_store.clone(),
                 labels: Arc::clone(&self.labels),
                 variables: Arc::clone(&self.variables),
-                tally: Arc::clone(&self.tally),
+                metrics: Arc::clone(&self.metrics),
                 open: 0,
             },
             table: ResourceTable::new(),
             wasi: wasi.build(),
             http: WasiHttpCtx::new(),
-            client: Client(Arc::clone(&self.allowed_hosts)),
+            client: OutboundClient(Arc::clone(&self.allowed_hosts)),
         };
         let mut store = Store::new(self.pre.engine(), guest);
         // As in Spin, a CPU-bound guest yields to other tasks at every epoch tick.
@@ -173,10 +173,15 @@ impl Template {
 
 /// Returns whether a guest may use a socket address for `purpose`. Counts allowed connection
 /// attempts and logs denied ones.
-fn may(allowed: &AllowedHosts, address: SocketAddr, purpose: SocketAddrUse, tally: &Tally) -> bool {
+fn is_socket_use_allowed(
+    allowed: &AllowedHosts,
+    address: SocketAddr,
+    purpose: SocketAddrUse,
+    metrics: &EmulatorMetrics,
+) -> bool {
     match purpose {
         SocketAddrUse::TcpConnect if allowed.allow(address) => {
-            count(&tally.connections);
+            count(&metrics.connections);
             true
         }
         SocketAddrUse::TcpConnect => {
@@ -200,7 +205,7 @@ fn engine() -> wasmtime::Result<Engine> {
 }
 
 /// Adds WASI 0.2, WASI 0.3, WASI HTTP 0.3 and Spin's interfaces to the linker.
-fn link(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
+fn link(linker: &mut Linker<GuestState>) -> wasmtime::Result<()> {
     add_to_linker_async(linker)?;
     wasmtime_wasi::p3::add_to_linker(linker)?;
     wasmtime_wasi_http::p3::add_to_linker(linker)?;
@@ -208,6 +213,6 @@ fn link(linker: &mut Linker<Guest>) -> wasmtime::Result<()> {
 }
 
 /// Converts a wasmtime error to an `anyhow` error.
-fn told(error: wasmtime::Error) -> anyhow::Error {
+fn to_anyhow(error: wasmtime::Error) -> anyhow::Error {
     anyhow!("{error:#}")
 }

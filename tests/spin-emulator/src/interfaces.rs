@@ -10,9 +10,9 @@ use wasmtime::{AsContextMut, Result};
 
 use self::spin::key_value::key_value;
 use self::spin::variables::variables;
-use super::guest::Guest;
-use super::shelf::Shelf;
-use super::tally::Tally;
+use super::guest::GuestState;
+use super::kv_store::KeyValueStore;
+use super::metrics::EmulatorMetrics;
 use super::variables::check_name;
 
 wasmtime::component::bindgen!({
@@ -68,71 +68,71 @@ const OPEN_STORES_MAX: u32 = 256;
 pub struct OpenStore;
 
 /// Per-instance state for Spin's key-value and variables interfaces.
-pub struct Offered {
+pub struct SpinState {
     /// The application's key-value store.
-    pub shelf: Shelf,
+    pub kv_store: KeyValueStore,
     /// The labels of the key-value stores that the component may open.
     pub labels: Arc<[String]>,
     /// The component's variables, by name.
     pub variables: Arc<BTreeMap<String, String>>,
     /// The counters in which key-value operations are recorded.
-    pub tally: Arc<Tally>,
+    pub metrics: Arc<EmulatorMetrics>,
     /// The number of store handles that the instance has open.
     pub open: u32,
 }
 
-/// Borrows an instance's [`Offered`] together with its resource table.
-pub struct OfferedView<'a> {
-    offered: &'a mut Offered,
+/// Borrows an instance's [`SpinState`] together with its resource table.
+pub struct SpinStateView<'a> {
+    state: &'a mut SpinState,
     table: &'a mut ResourceTable,
 }
 
-/// The marker type through which the linker obtains an [`OfferedView`].
-pub struct HasOffered;
+/// The marker type through which the linker obtains an [`SpinStateView`].
+pub struct HasSpinState;
 
-impl HasData for HasOffered {
-    type Data<'a> = OfferedView<'a>;
+impl HasData for HasSpinState {
+    type Data<'a> = SpinStateView<'a>;
 }
 
 /// Adds the key-value and variables interfaces to the linker.
 ///
 /// # Errors
 /// Fails if the linker already defines them.
-pub fn add_to_linker(linker: &mut Linker<Guest>) -> Result<()> {
-    fn view(guest: &mut Guest) -> OfferedView<'_> {
-        OfferedView { offered: &mut guest.offered, table: &mut guest.table }
+pub fn add_to_linker(linker: &mut Linker<GuestState>) -> Result<()> {
+    fn view(guest: &mut GuestState) -> SpinStateView<'_> {
+        SpinStateView { state: &mut guest.spin, table: &mut guest.table }
     }
-    key_value::add_to_linker::<_, HasOffered>(linker, view)?;
-    variables::add_to_linker::<_, HasOffered>(linker, view)
+    key_value::add_to_linker::<_, HasSpinState>(linker, view)?;
+    variables::add_to_linker::<_, HasSpinState>(linker, view)
 }
 
 /// Clones the handles to the key-value store and the metrics, for use in an asynchronous call.
-fn shelf<T>(accessor: &Accessor<T, HasOffered>) -> (Shelf, Arc<Tally>) {
+fn kv_store<T>(accessor: &Accessor<T, HasSpinState>) -> (KeyValueStore, Arc<EmulatorMetrics>) {
     accessor.with(|mut access| {
         let view = access.get();
-        (view.offered.shelf.clone(), Arc::clone(&view.offered.tally))
+        (view.state.kv_store.clone(), Arc::clone(&view.state.metrics))
     })
 }
 
 /// Runs file I/O on the blocking thread pool, so that it does not stall other instances.
-async fn elsewhere<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<Result<T, key_value::Error>> {
     let done = tokio::task::spawn_blocking(work).await?;
     Ok(done.map_err(|error| key_value::Error::Other(error.to_string())))
 }
 
-impl key_value::Host for OfferedView<'_> {}
+impl key_value::Host for SpinStateView<'_> {}
 
-impl key_value::HostStore for OfferedView<'_> {
+impl key_value::HostStore for SpinStateView<'_> {
     fn drop(&mut self, store: Resource<OpenStore>) -> Result<()> {
         self.table.delete(store)?;
-        self.offered.open -= 1;
+        self.state.open -= 1;
         Ok(())
     }
 }
 
-impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
+impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
     async fn open(
         accessor: &Accessor<T, Self>,
         label: String,
@@ -141,14 +141,14 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
             let view = access.get();
             // Unknown labels in the manifest are rejected at startup, so `no-such-store` cannot
             // occur here.
-            if !view.offered.labels.contains(&label) {
+            if !view.state.labels.contains(&label) {
                 return Ok(Err(key_value::Error::AccessDenied));
             }
-            if view.offered.open == OPEN_STORES_MAX {
+            if view.state.open == OPEN_STORES_MAX {
                 return Ok(Err(key_value::Error::StoreTableFull));
             }
             let store = view.table.push(OpenStore)?;
-            view.offered.open += 1;
+            view.state.open += 1;
             Ok(Ok(store))
         })
     }
@@ -158,10 +158,10 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
         _store: Resource<OpenStore>,
         key: String,
     ) -> Result<Result<Option<Vec<u8>>, key_value::Error>> {
-        let (shelf, tally) = shelf(accessor);
-        let value = elsewhere(move || shelf.get(&key)).await?;
+        let (kv_store, metrics) = kv_store(accessor);
+        let value = run_blocking(move || kv_store.get(&key)).await?;
         if let Ok(value) = &value {
-            let mut kv = tally.kv.lock().unwrap();
+            let mut kv = metrics.kv.lock().unwrap();
             kv.gets += 1;
             kv.get_bytes += value.as_ref().map_or(0, |value| value.len() as u64);
         }
@@ -174,11 +174,11 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
         key: String,
         value: Vec<u8>,
     ) -> Result<Result<(), key_value::Error>> {
-        let (shelf, tally) = shelf(accessor);
+        let (kv_store, metrics) = kv_store(accessor);
         let bytes = value.len() as u64;
-        let done = elsewhere(move || shelf.set(&key, value)).await?;
+        let done = run_blocking(move || kv_store.set(&key, value)).await?;
         if done.is_ok() {
-            let mut kv = tally.kv.lock().unwrap();
+            let mut kv = metrics.kv.lock().unwrap();
             kv.sets += 1;
             kv.set_bytes += bytes;
         }
@@ -190,10 +190,10 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
         _store: Resource<OpenStore>,
         key: String,
     ) -> Result<Result<(), key_value::Error>> {
-        let (shelf, tally) = shelf(accessor);
-        let done = elsewhere(move || shelf.delete(&key)).await?;
+        let (kv_store, metrics) = kv_store(accessor);
+        let done = run_blocking(move || kv_store.delete(&key)).await?;
         if done.is_ok() {
-            tally.kv.lock().unwrap().deletes += 1;
+            metrics.kv.lock().unwrap().deletes += 1;
         }
         Ok(done)
     }
@@ -203,16 +203,16 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
         _store: Resource<OpenStore>,
         key: String,
     ) -> Result<Result<bool, key_value::Error>> {
-        let (shelf, _) = shelf(accessor);
-        elsewhere(move || Ok(shelf.get(&key)?.is_some())).await
+        let (kv_store, _) = kv_store(accessor);
+        run_blocking(move || Ok(kv_store.get(&key)?.is_some())).await
     }
 
     async fn get_keys(
         accessor: &Accessor<T, Self>,
         _store: Resource<OpenStore>,
     ) -> Result<(StreamReader<String>, FutureReader<Result<(), key_value::Error>>)> {
-        let (shelf, _) = shelf(accessor);
-        let (keys, end) = match elsewhere(move || shelf.keys()).await? {
+        let (kv_store, _) = kv_store(accessor);
+        let (keys, end) = match run_blocking(move || kv_store.keys()).await? {
             Ok(keys) => (keys, Ok(())),
             Err(error) => (Vec::new(), Err(error)),
         };
@@ -224,14 +224,14 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasOffered {
     }
 }
 
-impl variables::Host for OfferedView<'_> {}
+impl variables::Host for SpinStateView<'_> {}
 
-impl<T: Send> variables::HostWithStore<T> for HasOffered {
+impl<T: Send> variables::HostWithStore<T> for HasSpinState {
     async fn get(accessor: &Accessor<T, Self>, name: String) -> Result<Result<String, variables::Error>> {
         if let Err(reason) = check_name(&name) {
             return Ok(Err(variables::Error::InvalidName(reason.to_string())));
         }
-        let value = accessor.with(|mut access| access.get().offered.variables.get(&name).cloned());
+        let value = accessor.with(|mut access| access.get().state.variables.get(&name).cloned());
         Ok(value.ok_or_else(|| variables::Error::Undefined(format!("no variable for {name:?}"))))
     }
 }

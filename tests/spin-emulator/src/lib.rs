@@ -9,14 +9,14 @@
 
 mod client;
 mod composition;
-mod front;
 mod guest;
 mod interfaces;
-mod life;
+mod kv_store;
+mod lifecycle;
 mod manifest;
+mod metrics;
 mod outbound;
-mod shelf;
-mod tally;
+mod server;
 mod variables;
 
 use std::collections::BTreeMap;
@@ -29,22 +29,22 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use wasmtime_wasi_http::handler::ProxyHandler;
 
-use self::front::{Served, serve_application, serve_control};
 use self::guest::Template;
-use self::life::Instances;
-pub use self::life::Keeping;
-use self::manifest::Application;
-pub use self::shelf::Shelf;
-use self::tally::Tally;
+pub use self::kv_store::KeyValueStore;
+use self::lifecycle::Instances;
+pub use self::lifecycle::ReusePolicy;
+use self::manifest::SpinManifest;
+use self::metrics::EmulatorMetrics;
+use self::server::{ServerState, serve_application, serve_control};
 
 /// The time for which a guest may compute before it must yield to other tasks.
-const TURN: Duration = Duration::from_millis(10);
+const TIME_SLICE: Duration = Duration::from_millis(10);
 
 /// The configuration of the emulator.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct EmulatorSettings {
     /// The directory that contains `spin.toml`.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// The address on which to serve the application. Port 0 picks a free port.
     pub listen: SocketAddr,
     /// Values that override the defaults of the application's variables.
@@ -54,7 +54,7 @@ pub struct Settings {
     /// The cache directory for compiled applications, or `None` to disable the cache.
     pub compiled: Option<PathBuf>,
     /// The limits on instance reuse and idle time.
-    pub keeping: Keeping,
+    pub policy: ReusePolicy,
 }
 
 /// The addresses on which a running emulator listens.
@@ -72,37 +72,38 @@ pub struct Addresses {
 /// # Errors
 /// Fails if the application is invalid or needs an unsupported feature, or if the address cannot be
 /// bound.
-pub async fn start(settings: &Settings) -> Result<Addresses> {
-    let application = Application::read(&settings.folder, &settings.variables)?;
-    let tally = Arc::new(Tally::default());
-    let shelf = settings.state.as_deref().map_or_else(|| Ok(Shelf::in_memory()), Shelf::in_folder)?;
-    let (folder, route) = (settings.folder.clone(), application.route.clone());
-    let template = compiled(&folder, application, settings.compiled.clone(), &shelf, &tally).await?;
-    let instances = Instances::new(template, settings.keeping, Arc::clone(&tally));
+pub async fn start(settings: &EmulatorSettings) -> Result<Addresses> {
+    let application = SpinManifest::read(&settings.directory, &settings.variables)?;
+    let metrics = Arc::new(EmulatorMetrics::default());
+    let kv_store =
+        settings.state.as_deref().map_or_else(|| Ok(KeyValueStore::in_memory()), KeyValueStore::in_directory)?;
+    let (directory, route) = (settings.directory.clone(), application.route.clone());
+    let template = compiled(&directory, application, settings.compiled.clone(), &kv_store, &metrics).await?;
+    let instances = Instances::new(template, settings.policy, Arc::clone(&metrics));
     let handler = ProxyHandler::new(instances.map_err(|error| anyhow!("{error:#}"))?);
-    let served = Arc::new(Served { handler, route, shelf, tally });
+    let state = Arc::new(ServerState { handler, route, kv_store, metrics });
     Ok(Addresses {
-        listening: serve_application(&served, settings.listen).await?,
-        control: serve_control(&served, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await?,
+        listening: serve_application(&state, settings.listen).await?,
+        control: serve_control(&state, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await?,
     })
 }
 
 async fn compiled(
-    folder: &Path,
-    application: Application,
-    kept: Option<PathBuf>,
-    shelf: &Shelf,
-    tally: &Arc<Tally>,
+    directory: &Path,
+    application: SpinManifest,
+    cache: Option<PathBuf>,
+    kv_store: &KeyValueStore,
+    metrics: &Arc<EmulatorMetrics>,
 ) -> Result<Template> {
-    let (folder, shelf, tally) = (folder.to_owned(), shelf.clone(), Arc::clone(tally));
-    let compile = move || Template::compile(&folder, &application, kept.as_deref(), shelf, tally);
+    let (directory, kv_store, metrics) = (directory.to_owned(), kv_store.clone(), Arc::clone(metrics));
+    let compile = move || Template::compile(&directory, &application, cache.as_deref(), kv_store, metrics);
     let (engine, template) = tokio::task::spawn_blocking(compile).await??;
     let weak = engine.weak();
     thread::Builder::new().name("turns".to_owned()).spawn(move || {
         while let Some(engine) = weak.upgrade() {
             engine.increment_epoch();
             drop(engine);
-            thread::sleep(TURN);
+            thread::sleep(TIME_SLICE);
         }
     })?;
     Ok(template)

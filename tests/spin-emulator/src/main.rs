@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use dayfly_spin_emulator::{Keeping, Settings, start};
+use dayfly_spin_emulator::{EmulatorSettings, ReusePolicy, start};
 use serde_json::json;
 
 /// A Spin application on this machine, as by `spin up`: instances come with requests and go when
@@ -18,7 +18,7 @@ use serde_json::json;
 /// component writes is on stderr. Ctrl-C ends it.
 #[derive(Debug, Parser)]
 #[command(name = "spin-emulator", max_term_width = 100)]
-struct Arguments {
+struct EmulatorArguments {
     /// The folder with the application's spin.toml
     #[arg(long, value_name = "FOLDER")]
     from: PathBuf,
@@ -55,14 +55,14 @@ fn variable(text: &str) -> Result<(String, String), String> {
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
-    let settings = Settings {
-        folder: arguments.from,
+    let arguments = EmulatorArguments::parse();
+    let settings = EmulatorSettings {
+        directory: arguments.from,
         listen: arguments.listen,
         variables: arguments.variables.into_iter().collect(),
         state: arguments.state_dir,
         compiled: arguments.compiled,
-        keeping: Keeping {
+        policy: ReusePolicy {
             idle: Duration::from_millis(arguments.idle_ms),
             max_requests: arguments.max_requests as usize,
             max_concurrent: arguments.max_concurrent as usize,
@@ -71,10 +71,10 @@ fn main() -> Result<()> {
     };
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     runtime.block_on(async {
-        let at = start(&settings).await?;
-        let told = json!({"listening": at.listening.to_string(), "control": at.control.to_string()});
+        let addresses = start(&settings).await?;
+        let line = json!({"listening": addresses.listening.to_string(), "control": addresses.control.to_string()});
         let mut stdout = std::io::stdout();
-        writeln!(stdout, "{told}").and_then(|()| stdout.flush()).context("stdout")?;
+        writeln!(stdout, "{line}").and_then(|()| stdout.flush()).context("stdout")?;
         tokio::signal::ctrl_c().await.context("cannot wait for Ctrl-C")
     })
 }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::outbound::AllowedHosts;
-use super::variables::{Variables, check_name};
+use super::variables::{SpinVariables, check_name};
 
 /// The name of the manifest file in an application's directory.
 const FILE: &str = "spin.toml";
@@ -20,7 +20,7 @@ const DEFAULT_STORE: &str = "default";
 
 /// A parsed manifest, with all variables substituted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Application {
+pub struct SpinManifest {
     /// The component's name.
     pub component: String,
     /// The path of the component's Wasm file, relative to the application directory.
@@ -30,7 +30,7 @@ pub struct Application {
     /// directory.
     pub dependencies: BTreeMap<String, String>,
     /// The request paths that the component handles.
-    pub route: Route,
+    pub route: HttpRoute,
     /// The component's variables, by name.
     pub variables: BTreeMap<String, String>,
     /// The hosts to which the component may connect.
@@ -43,14 +43,14 @@ pub struct Application {
 
 /// The set of request paths that an HTTP trigger matches.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Route {
+pub enum HttpRoute {
     /// Matches exactly this path.
     Exact(String),
     /// Matches this path and all paths below it. The path has no trailing `/`.
     Below(String),
 }
 
-impl Route {
+impl HttpRoute {
     fn parse(text: &str) -> Result<Self> {
         ensure!(text.starts_with('/'), "route {text:?}: it must begin with '/'");
         let route = match text.strip_suffix("/...") {
@@ -66,7 +66,7 @@ impl Route {
     }
 
     /// Returns whether the route matches `path`.
-    pub fn takes(&self, path: &str) -> bool {
+    pub fn matches(&self, path: &str) -> bool {
         match self {
             Self::Exact(exact) => path == exact,
             Self::Below(prefix) => {
@@ -78,14 +78,14 @@ impl Route {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Manifest {
+struct RawManifest {
     spin_manifest_version: u32,
     #[serde(rename = "application")]
     _application: IgnoredAny,
     #[serde(default)]
     variables: BTreeMap<String, Variable>,
-    trigger: Triggers,
-    component: BTreeMap<String, Component>,
+    trigger: RawTriggers,
+    component: BTreeMap<String, RawComponent>,
 }
 
 #[derive(Deserialize)]
@@ -102,13 +102,13 @@ struct Variable {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Triggers {
-    http: Vec<Trigger>,
+struct RawTriggers {
+    http: Vec<RawHttpTrigger>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Trigger {
+struct RawHttpTrigger {
     #[serde(rename = "id")]
     _id: Option<String>,
     route: String,
@@ -117,7 +117,7 @@ struct Trigger {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Component {
+struct RawComponent {
     source: String,
     #[serde(default)]
     dependencies: BTreeMap<String, Dependency>,
@@ -143,26 +143,26 @@ struct Dependency {
     path: String,
 }
 
-impl Application {
+impl SpinManifest {
     /// Reads the manifest in an application directory. `overrides` replaces variable defaults.
     ///
     /// # Errors
     /// Fails if the manifest is missing or invalid, or needs an unsupported feature.
-    pub fn read(folder: &Path, given: &BTreeMap<String, String>) -> Result<Self> {
-        let file = folder.join(FILE);
+    pub fn read(directory: &Path, overrides: &BTreeMap<String, String>) -> Result<Self> {
+        let file = directory.join(FILE);
         let text = std::fs::read_to_string(&file).with_context(|| file.display().to_string())?;
-        Self::parse(&text, given).with_context(|| file.display().to_string())
+        Self::parse(&text, overrides).with_context(|| file.display().to_string())
     }
 
     /// Parses the text of a manifest. `overrides` replaces variable defaults.
     ///
     /// # Errors
-    /// See [`Application::read`].
-    pub fn parse(text: &str, given: &BTreeMap<String, String>) -> Result<Self> {
-        let mut manifest: Manifest = toml::from_str(text)?;
+    /// See [`SpinManifest::read`].
+    pub fn parse(text: &str, overrides: &BTreeMap<String, String>) -> Result<Self> {
+        let mut manifest: RawManifest = toml::from_str(text)?;
         let version = manifest.spin_manifest_version;
         ensure!(version == 2, "spin_manifest_version = {version}: only 2 is offered");
-        let variables = values(&manifest.variables, given)?;
+        let variables = values(&manifest.variables, overrides)?;
         let [trigger] = manifest.trigger.http.as_slice() else { bail!("exactly one [[trigger.http]] is offered") };
         let name = trigger.component.clone();
         let component = manifest.component.remove(&name).with_context(|| format!("[component.{name}] is missing"))?;
@@ -174,14 +174,14 @@ impl Application {
         }
         let filled = |(name, template): (&String, &String)| {
             check_name(name)?;
-            Ok((name.clone(), variables.fill(template)?))
+            Ok((name.clone(), variables.substitute(template)?))
         };
-        let hosts = component.allowed_outbound_hosts.iter().map(|entry| variables.fill(entry));
+        let hosts = component.allowed_outbound_hosts.iter().map(|entry| variables.substitute(entry));
         let hosts = hosts.collect::<Result<Vec<_>>>().context("allowed_outbound_hosts")?;
         Ok(Self {
             source: component.source,
             dependencies: component.dependencies.into_iter().map(|(name, found)| (name, found.path)).collect(),
-            route: Route::parse(&trigger.route)?,
+            route: HttpRoute::parse(&trigger.route)?,
             variables: component.variables.iter().map(filled).collect::<Result<_>>()?,
             allowed_hosts: AllowedHosts::parse(hosts.iter().map(String::as_str))?,
             key_value_stores: component.key_value_stores,
@@ -192,18 +192,18 @@ impl Application {
 }
 
 /// Resolves each declared variable to its override, or else to its default.
-fn values(declared: &BTreeMap<String, Variable>, given: &BTreeMap<String, String>) -> Result<Variables> {
-    if let Some(unknown) = given.keys().find(|name| !declared.contains_key(*name)) {
+fn values(declared: &BTreeMap<String, Variable>, overrides: &BTreeMap<String, String>) -> Result<SpinVariables> {
+    if let Some(unknown) = overrides.keys().find(|name| !declared.contains_key(*name)) {
         bail!("variable {unknown:?} is given and not in [variables]");
     }
     let values = declared.iter().map(|(name, variable)| {
         let has_one = variable.required != variable.default.is_some();
         ensure!(has_one, "variable {name:?}: it has either a default or 'required = true'");
-        let value = given.get(name).or(variable.default.as_ref());
+        let value = overrides.get(name).or(variable.default.as_ref());
         let value = value.with_context(|| format!("variable {name:?} is required and not given"))?;
         Ok((name.clone(), value.clone()))
     });
-    Variables::new(values.collect::<Result<Vec<_>>>()?)
+    SpinVariables::new(values.collect::<Result<Vec<_>>>()?)
 }
 
 #[cfg(test)]
@@ -231,33 +231,33 @@ mod tests {
         "dayfly:replica@0.1.0" = { path = "replica.wasm" }
     "#;
 
-    fn given(values: &[(&str, &str)]) -> BTreeMap<String, String> {
+    fn overrides(values: &[(&str, &str)]) -> BTreeMap<String, String> {
         values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
     }
 
     #[test]
-    fn a_manifest_is_read_and_filled() {
-        let application = Application::parse(MANIFEST, &given(&[("password", "secret")])).unwrap();
+    fn manifest_is_parsed_with_variables() {
+        let application = SpinManifest::parse(MANIFEST, &overrides(&[("password", "secret")])).unwrap();
         assert_eq!(application.source, "guest.wasm");
         assert_eq!(application.dependencies["dayfly:replica@0.1.0"], "replica.wasm");
         assert_eq!(application.variables["broker"], "amqp://guest:secret@127.0.0.1:5672/%2f");
         assert!(application.allowed_hosts.allow("127.0.0.1:5672".parse().unwrap()));
-        let other = given(&[("password", ""), ("address", "127.0.0.1:1")]);
-        let application = Application::parse(MANIFEST, &other).unwrap();
+        let other = overrides(&[("password", ""), ("address", "127.0.0.1:1")]);
+        let application = SpinManifest::parse(MANIFEST, &other).unwrap();
         assert_eq!(application.variables["broker"], "amqp://guest:@127.0.0.1:1/%2f");
         assert!(!application.allowed_hosts.allow("127.0.0.1:5672".parse().unwrap()));
     }
 
     #[test]
-    fn what_is_missing_or_not_offered_is_told() {
+    fn invalid_or_unsupported_manifests_are_rejected() {
         let changed = |from: &str, to: &str| {
             assert!(MANIFEST.contains(from));
             MANIFEST.replace(from, to)
         };
-        let password = given(&[("password", "x")]);
-        for (manifest, given, reason) in [
-            (MANIFEST.to_owned(), given(&[]), "\"password\" is required and not given"),
-            (MANIFEST.to_owned(), given(&[("password", "x"), ("pasword", "x")]), "\"pasword\" is given and not in"),
+        let password = overrides(&[("password", "x")]);
+        for (manifest, overrides, reason) in [
+            (MANIFEST.to_owned(), overrides(&[]), "\"password\" is required and not given"),
+            (MANIFEST.to_owned(), overrides(&[("password", "x"), ("pasword", "x")]), "\"pasword\" is given and not in"),
             (changed("_version = 2", "_version = 3"), password.clone(), "only 2 is offered"),
             (changed("required = true, ", ""), password.clone(), "either a default or"),
             (changed("key_value_stores", "sqlite_databases"), password.clone(), "unknown field `sqlite_databases`"),
@@ -272,18 +272,18 @@ mod tests {
                 "only one component",
             ),
         ] {
-            let told = format!("{:#}", Application::parse(&manifest, &given).unwrap_err());
-            assert!(told.contains(reason), "{told}\nexpected: {reason}");
+            let message = format!("{:#}", SpinManifest::parse(&manifest, &overrides).unwrap_err());
+            assert!(message.contains(reason), "{message}\nexpected: {reason}");
         }
     }
 
     #[test]
-    fn routes_take_what_is_below_them() {
-        let all = Route::parse("/...").unwrap();
-        assert!(all.takes("/") && all.takes("/v1/data"));
-        let below = Route::parse("/v1/...").unwrap();
-        assert!(below.takes("/v1") && below.takes("/v1/data") && !below.takes("/v12"));
-        let exact = Route::parse("/v1").unwrap();
-        assert!(exact.takes("/v1") && !exact.takes("/v1/data"));
+    fn wildcard_routes_match_subpaths() {
+        let all = HttpRoute::parse("/...").unwrap();
+        assert!(all.matches("/") && all.matches("/v1/data"));
+        let below = HttpRoute::parse("/v1/...").unwrap();
+        assert!(below.matches("/v1") && below.matches("/v1/data") && !below.matches("/v12"));
+        let exact = HttpRoute::parse("/v1").unwrap();
+        assert!(exact.matches("/v1") && !exact.matches("/v1/data"));
     }
 }

@@ -15,13 +15,13 @@ use axum::http::Uri;
 /// port defaults to that of the scheme. Spin's other clients are not supported.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AllowedHosts {
-    hosts: Vec<(Host, Option<u16>)>,
+    hosts: Vec<(HostPattern, Option<u16>)>,
     /// The scheme, host and port of each HTTP entry. A port of `None` matches any port.
     origins: Vec<(String, String, Option<u16>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Host {
+enum HostPattern {
     Any,
     /// An IP network: a base address and a prefix length in bits.
     Network(IpAddr, u32),
@@ -29,7 +29,7 @@ enum Host {
     Name,
 }
 
-impl Host {
+impl HostPattern {
     fn parse(text: &str) -> Option<Self> {
         if text == "*" {
             return Some(Self::Any);
@@ -72,17 +72,17 @@ fn number(address: IpAddr) -> u128 {
     }
 }
 
-fn usual_port(scheme: &str) -> Option<u16> {
+fn default_port(scheme: &str) -> Option<u16> {
     [("http", 80), ("https", 443)].into_iter().find(|(known, _)| *known == scheme).map(|(_, port)| port)
 }
 
 fn origin(entry: &str) -> Option<(String, String, Option<u16>)> {
     let (scheme, authority) = entry.split_once("://")?;
-    let usual = usual_port(scheme)?;
+    let scheme_port = default_port(scheme)?;
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, "*")) => (host, None),
         Some((host, port)) => (host, Some(port.parse().ok()?)),
-        None => (authority, Some(usual)),
+        None => (authority, Some(scheme_port)),
     };
     (!host.is_empty() && !host.contains('/')).then(|| (scheme.to_owned(), host.to_owned(), port))
 }
@@ -101,7 +101,7 @@ impl AllowedHosts {
             let expected = || format!("allowed_outbound_hosts: {entry:?}: expected tcp://HOST:PORT");
             let (host, port) =
                 entry.strip_prefix("tcp://").and_then(|rest| rest.rsplit_once(':')).with_context(expected)?;
-            let host = Host::parse(host).with_context(expected)?;
+            let host = HostPattern::parse(host).with_context(expected)?;
             let port = match port {
                 "*" => None,
                 number => Some(number.parse::<u16>().ok().with_context(expected)?),
@@ -114,7 +114,7 @@ impl AllowedHosts {
     /// Returns whether a guest may send an HTTP request to `uri`.
     pub fn allow_request(&self, uri: &Uri) -> bool {
         let (Some(scheme), Some(host)) = (uri.scheme_str(), uri.host()) else { return false };
-        let port = uri.port_u16().or(usual_port(scheme));
+        let port = uri.port_u16().or(default_port(scheme));
         self.origins.iter().any(|(known_scheme, known_host, known_port)| {
             let is_host = known_host.strip_prefix('*').map_or(known_host == host, |parent| host.ends_with(parent));
             known_scheme == scheme && is_host && (known_port.is_none() || *known_port == port)
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_address_is_compared() {
+    fn sockets_are_matched_by_address_and_port() {
         assert!(allows("tcp://127.0.0.1:5672", "127.0.0.1:5672"));
         assert!(allows("tcp://[::1]:5672", "[::1]:5672"));
         assert!(allows("tcp://*:5672", "10.0.0.1:5672"));
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn other_entries_are_refused() {
+    fn malformed_entries_are_rejected() {
         for entry in [
             "amqp://127.0.0.1:5672",
             "127.0.0.1:5672",
@@ -185,8 +185,8 @@ mod tests {
             "tcp://guest@127.0.0.1:5672",
             "tcp://127.0.0.1:5672/vhost",
         ] {
-            let told = AllowedHosts::parse([entry]).unwrap_err().to_string();
-            assert!(told.contains("expected tcp://HOST:PORT") && told.contains(entry), "{told}");
+            let message = AllowedHosts::parse([entry]).unwrap_err().to_string();
+            assert!(message.contains("expected tcp://HOST:PORT") && message.contains(entry), "{message}");
         }
     }
 }

@@ -6,11 +6,11 @@ use anyhow::{Context, Result, ensure};
 
 /// The values of an application's variables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Variables {
+pub struct SpinVariables {
     values: BTreeMap<String, String>,
 }
 
-impl Variables {
+impl SpinVariables {
     /// Creates a set of variables from name-value pairs.
     ///
     /// # Errors
@@ -27,7 +27,7 @@ impl Variables {
     ///
     /// # Errors
     /// Fails if a placeholder is not closed or names an unknown variable.
-    pub fn fill(&self, template: &str) -> Result<String> {
+    pub fn substitute(&self, template: &str) -> Result<String> {
         let mut filled = String::new();
         let mut rest = template;
         while let Some((before, from)) = rest.split_once("{{") {
@@ -64,33 +64,33 @@ pub fn check_name(name: &str) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn variables() -> Variables {
+    fn variables() -> SpinVariables {
         let values = [("host", "127.0.0.1"), ("port", "5672"), ("empty", "")];
-        Variables::new(values.map(|(name, value)| (name.to_owned(), value.to_owned()))).unwrap()
+        SpinVariables::new(values.map(|(name, value)| (name.to_owned(), value.to_owned()))).unwrap()
     }
 
     #[test]
-    fn values_stand_in_place_of_names() {
+    fn placeholders_are_substituted() {
         for (template, filled) in [
             ("", ""),
             ("plain {text}", "plain {text}"),
             ("tcp://{{ host }}:{{port}}", "tcp://127.0.0.1:5672"),
             ("{{empty}}{{ host }}!", "127.0.0.1!"),
         ] {
-            assert_eq!(variables().fill(template).unwrap(), filled);
+            assert_eq!(variables().substitute(template).unwrap(), filled);
         }
     }
 
     #[test]
-    fn what_names_no_variable_is_refused() {
+    fn bad_placeholders_are_rejected() {
         for (template, reason) in [("{{ hots }}", "unknown variable \"hots\""), ("a {{ host", "'{{' without '}}'")] {
-            let told = variables().fill(template).unwrap_err().to_string();
-            assert!(told.contains(reason), "{told}");
+            let message = variables().substitute(template).unwrap_err().to_string();
+            assert!(message.contains(reason), "{message}");
         }
     }
 
     #[test]
-    fn names_are_those_of_spin() {
+    fn names_follow_spin_rules() {
         for good in ["a", "a1_b", "component_hash"] {
             check_name(good).unwrap();
         }

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use clap::Parser;
 use dayfly_tests::function::{bootstrap_file, tokio};
 use dayfly_tests::node::BROKER_VARIABLE;
-use dayfly_tests::platform::{Front, Platform, Settings};
+use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 
 /// Functions on this machine, as on AWS Lambda: Invoke API, function URL, frozen environments
 ///
@@ -15,7 +15,7 @@ use dayfly_tests::platform::{Front, Platform, Settings};
 /// It needs the program `bootstrap` beside this one, or in DAYFLY_BOOTSTRAP. Ctrl-C ends it.
 #[derive(Debug, Parser)]
 #[command(name = "lambda-platform", max_term_width = 100)]
-struct Arguments {
+struct LambdaPlatformArguments {
     /// The RabbitMQ that replicas talk through
     #[arg(long, value_name = "URL", env = BROKER_VARIABLE)]
     broker: String,
@@ -49,12 +49,12 @@ fn variable(text: &str) -> Result<(String, String), String> {
 }
 
 fn main() -> Result<()> {
-    let arguments = Arguments::parse();
+    let arguments = LambdaPlatformArguments::parse();
     // SAFETY: there are no other threads yet.
     unsafe { std::env::set_var(BROKER_VARIABLE, &arguments.broker) };
     let bootstrap = bootstrap_file()?;
     let reclaim_after = arguments.reclaim_after.map(Duration::from_secs);
-    let platform = Platform::start(Settings {
+    let platform = LambdaPlatform::start(LambdaPlatformSettings {
         function: arguments.function.clone(),
         cluster: arguments.cluster.clone(),
         variables: arguments.variables,
@@ -62,7 +62,7 @@ fn main() -> Result<()> {
         concurrency: usize::from(arguments.concurrency),
         reclaim_after,
     });
-    let front = Front::listen(&platform, arguments.listen)?;
+    let front = LambdaPlatformServer::listen(&platform, arguments.listen)?;
     let url = front.url();
     println!(
         "The function {} of cluster {} is at {url}; its program: {}",
@@ -75,8 +75,8 @@ fn main() -> Result<()> {
     println!("  counted:   curl {url}/platform");
     tokio().block_on(tokio::signal::ctrl_c()).context("cannot wait for Ctrl-C")?;
     drop(front);
-    let standing = platform.standing();
-    let (bill, gb_s) = (standing.bill, standing.gb_s);
+    let stats = platform.stats();
+    let (bill, gb_s) = (stats.bill, stats.gb_s);
     println!(
         "{} requests, {} throttled, {} errors, {:.1} GB-s; {} environments started, {} reclaimed, {} ended by \
          themselves",

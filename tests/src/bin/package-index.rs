@@ -7,9 +7,9 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand};
-use dayfly_tests::client::Client;
+use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::package_index::{Package, changes, generate, operations, read};
-use dayfly_tests::plain::Plain;
+use dayfly_tests::sequential_model::SequentialModel;
 
 /// Real operations for `dayfly load`, from the package index that apt keeps
 ///
@@ -17,13 +17,13 @@ use dayfly_tests::plain::Plain;
 /// version a package.
 #[derive(Debug, Parser)]
 #[command(name = "package-index")]
-struct Arguments {
+struct PackageIndexArguments {
     #[command(subcommand)]
-    command: Order,
+    command: PackageIndexCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Order {
+enum PackageIndexCommand {
     /// Write the operations, one JSON object a line
     Make {
         /// The file to write
@@ -52,9 +52,9 @@ enum Order {
 }
 
 fn main() -> Result<ExitCode> {
-    match Arguments::parse().command {
-        Order::Make { file, made_up, seed } => make(&file, made_up, seed),
-        Order::Verify { file, url, mark, at_most } => verify(&file, &url, mark, at_most),
+    match PackageIndexArguments::parse().command {
+        PackageIndexCommand::Make { file, made_up, seed } => make(&file, made_up, seed),
+        PackageIndexCommand::Verify { file, url, mark, at_most } => verify(&file, &url, mark, at_most),
     }
 }
 
@@ -94,11 +94,11 @@ fn apt_index() -> Result<Vec<Package>> {
 fn verify(file: &Path, url: &str, mark: Option<String>, at_most: usize) -> Result<ExitCode> {
     let text = std::fs::read_to_string(file).with_context(|| file.display().to_string())?;
     let lines = text.lines().count();
-    let mut expected = Plain::of_lines(text.lines())?;
+    let mut expected = SequentialModel::from_lines(text.lines())?;
     if let Some(key) = mark {
         expected.put_mark(&key, lines);
     }
-    let differences = expected.differences(&mut Client::new(url)?, at_most)?;
+    let differences = expected.differences(&mut RawHttpClient::new(url)?, at_most)?;
     if differences.is_empty() {
         println!("{} keys, all as a sequential program computes them from {lines} lines", expected.len());
         return Ok(ExitCode::SUCCESS);

@@ -11,9 +11,9 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 use dayfly_engine::world::system_now_ms;
 use dayfly_tests::function::tokio;
-use dayfly_tests::soak::faults::Kind;
-use dayfly_tests::soak::run::{Progress, run};
-use dayfly_tests::soak::settings::Settings;
+use dayfly_tests::soak::faults::SoakFaultKind;
+use dayfly_tests::soak::run::{SoakProgress, run};
+use dayfly_tests::soak::settings::SoakSettings;
 
 /// A cluster of native replicas, functions and applications for Spin under load and faults
 ///
@@ -21,7 +21,7 @@ use dayfly_tests::soak::settings::Settings;
 /// it with the report. The exit code is 1 if anything was lost, wrong or growing.
 #[derive(Debug, Parser)]
 #[command(name = "soak", max_term_width = 100)]
-struct Arguments {
+struct SoakArguments {
     /// For how many minutes there is load
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
@@ -29,41 +29,41 @@ struct Arguments {
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
     /// Only these kinds of faults, as the report calls them
-    #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = Kind::named)]
-    only: Vec<&'static Kind>,
+    #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = SoakFaultKind::named)]
+    only: Vec<&'static SoakFaultKind>,
     /// Print the report as JSON, with all samples
     #[arg(long)]
     json: bool,
 }
 
 fn main() -> Result<ExitCode> {
-    let arguments = Arguments::parse();
+    let arguments = SoakArguments::parse();
     let seed = arguments.seed.unwrap_or_else(|| system_now_ms() % 1_000_000);
-    let mut settings = Settings::soak(seed, Duration::from_secs(60 * arguments.minutes));
+    let mut settings = SoakSettings::soak(seed, Duration::from_secs(60 * arguments.minutes));
     if !arguments.only.is_empty() {
         settings.kinds.clone_from(&arguments.only);
     }
     let stop = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&stop);
+    let stop_flag = Arc::clone(&stop);
     tokio().spawn(async move {
         if tokio_signal().await.is_ok() {
             eprintln!("soak: stopping early; the final checkpoint may take a while");
-            told.store(true, Ordering::Relaxed);
+            stop_flag.store(true, Ordering::Relaxed);
         }
     });
     eprintln!("soak: seed {seed}, {} minutes", arguments.minutes);
-    let report = run(&settings, &stop, &mut |progress| tell(progress))?;
+    let report = run(&settings, &stop, &mut |progress| print_progress(progress))?;
     let text = if arguments.json { serde_json::to_string_pretty(&report)? } else { report.to_string() };
     writeln!(std::io::stdout(), "{text}")?;
     // Fail if a fault selected with `--only` never occurred, since the run then did not test it.
-    let befell = |kind: &Kind| report.faults.values().any(|counts| counts.contains_key(kind.name));
-    let absent: Vec<&str> = arguments.only.iter().filter(|kind| !befell(kind)).map(|kind| kind.name).collect();
+    let occurred = |kind: &SoakFaultKind| report.faults.values().any(|counts| counts.contains_key(kind.name));
+    let absent: Vec<&str> = arguments.only.iter().filter(|kind| !occurred(kind)).map(|kind| kind.name).collect();
     ensure!(
         absent.is_empty() || report.was_ended_early,
         "these faults never occurred: {}. Run for longer or try another seed, which also decides whether a combiner is used",
         absent.join(", ")
     );
-    Ok(if report.is_well() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if report.has_passed() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 async fn tokio_signal() -> std::io::Result<()> {
@@ -71,8 +71,8 @@ async fn tokio_signal() -> std::io::Result<()> {
 }
 
 /// Prints a progress line: about every ten seconds on a terminal, otherwise once a minute.
-fn tell(progress: &Progress) {
-    let Progress { second, confirmed, in_doubt, faults, checkpoints, findings } = progress;
+fn print_progress(progress: &SoakProgress) {
+    let SoakProgress { second, confirmed, in_doubt, faults, checkpoints, findings } = progress;
     if std::io::stderr().is_terminal() || second % 60 < 10 {
         eprintln!(
             "{second:>6} s  {confirmed} writes confirmed, {in_doubt} in doubt; {faults} faults; {checkpoints} checkpoints; \

@@ -11,7 +11,7 @@ use serde::Serialize;
 /// initialization (for all kinds of functions since August 2025). The time is multiplied by the
 /// configured memory size, whether used or not. Throttled requests are free.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Bill {
+pub struct LambdaUsage {
     /// The number of invocations.
     pub requests: u64,
     /// The number of invocations rejected because of the concurrency limit.
@@ -30,7 +30,7 @@ pub struct Bill {
     pub billed_ms: u64,
 }
 
-impl Bill {
+impl LambdaUsage {
     /// Records an invocation. `billed` includes `init`, which is zero for a warm start.
     pub(super) fn add(&mut self, init: Duration, billed: Duration) {
         self.requests += 1;
@@ -68,7 +68,7 @@ mod tests {
 
     #[test]
     fn each_invocation_is_rounded_up_to_a_millisecond() {
-        let mut bill = Bill::default();
+        let mut bill = LambdaUsage::default();
         bill.add(Duration::ZERO, Duration::from_micros(1_001));
         bill.add(Duration::from_micros(500), Duration::from_millis(998));
         assert_eq!((bill.requests, bill.init_ms, bill.billed_ms), (2, 1, 1_000));

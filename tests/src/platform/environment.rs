@@ -9,8 +9,8 @@ use anyhow::{Context, Result};
 use serde_json::Value;
 
 use super::pid::Pid;
-use super::{Refused, Settings};
-use crate::function::{Function, Outcome};
+use super::{LambdaInvokeError, LambdaPlatformSettings};
+use crate::function::{InvocationResult, SimulatedFunction};
 
 /// The variable in which AWS passes an environment's unique log stream name. The emulator uses it
 /// to find the process.
@@ -18,27 +18,27 @@ const STREAM_VARIABLE: &str = "AWS_LAMBDA_LOG_STREAM_NAME";
 /// The polling interval while waiting for a freeze. On average, half of it is billed in excess.
 const FREEZE_POLL: Duration = Duration::from_millis(2);
 /// The interval at which an environment is checked for having died without responding.
-const ANSWER_POLL: Duration = Duration::from_millis(50);
+const LIVENESS_POLL: Duration = Duration::from_millis(50);
 /// The timeout for the freeze after a response. It exceeds the invocation time limit, so an
 /// environment that is still running by then will never freeze.
-const FREEZE_PATIENCE: Duration = Duration::from_secs(150);
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(150);
 
 /// A running Lambda execution environment.
-pub struct Environment {
+pub struct ExecutionEnvironment {
     number: u64,
     name: String,
-    function: Arc<Function>,
+    function: Arc<SimulatedFunction>,
     pid: Pid,
-    born: Instant,
+    started_at: Instant,
 }
 
-impl Environment {
+impl ExecutionEnvironment {
     /// Starts an environment and waits until it polls for an event. Also returns the initialization
     /// time. Unless the function is packaged, the first start includes compiling the component.
     ///
     /// # Errors
     /// Fails if the function does not initialize.
-    pub fn start(settings: &Settings, number: u64) -> Result<(Self, Duration)> {
+    pub fn start(settings: &LambdaPlatformSettings, number: u64) -> Result<(Self, Duration)> {
         let name = format!("[$LATEST]{:x}-{:x}-{number}", std::process::id(), dayfly_engine::world::system_now_ms());
         let memory = settings.memory_mib.to_string();
         let mut variables = vec![
@@ -47,11 +47,11 @@ impl Environment {
             ("AWS_LAMBDA_FUNCTION_MEMORY_SIZE", &memory),
         ];
         variables.extend(settings.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())));
-        let born = Instant::now();
-        let function = Arc::new(Function::start(&settings.cluster, &variables)?);
-        let init = born.elapsed();
-        let pid = Pid::of_variable(STREAM_VARIABLE, &name)?.context("its process is not found")?;
-        Ok((Self { number, name, function, pid, born }, init))
+        let started_at = Instant::now();
+        let function = Arc::new(SimulatedFunction::start(&settings.cluster, &variables)?);
+        let init = started_at.elapsed();
+        let pid = Pid::find_by_variable(STREAM_VARIABLE, &name)?.context("its process is not found")?;
+        Ok((Self { number, name, function, pid, started_at }, init))
     }
 
     /// Returns the environment's sequence number.
@@ -70,8 +70,8 @@ impl Environment {
     }
 
     /// Returns the time at which the environment was started.
-    pub fn born(&self) -> Instant {
-        self.born
+    pub fn started_at(&self) -> Instant {
+        self.started_at
     }
 
     /// Returns whether the environment's process has not exited.
@@ -83,22 +83,22 @@ impl Environment {
     ///
     /// # Errors
     /// Fails if the process dies, the wait times out, or the invocation is cancelled.
-    pub fn answer(&self, event: Value, is_given_up: impl Fn() -> bool) -> Result<Outcome, Refused> {
-        let died = |reason: &dyn std::fmt::Display| Refused::Died(reason.to_string());
+    pub fn invoke(&self, event: Value, is_cancelled: impl Fn() -> bool) -> Result<InvocationResult, LambdaInvokeError> {
+        let died = |reason: &dyn std::fmt::Display| LambdaInvokeError::Died(reason.to_string());
         let id = self.function.begin(event).map_err(|error| died(&error))?;
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let (function, awaited) = (Arc::clone(&self.function), id.clone());
         // `outcome` blocks for a minute even if the process has died, so call it on another thread.
-        thread::spawn(move || tell.send(function.outcome(&awaited)));
+        thread::spawn(move || sender.send(function.outcome(&awaited)));
         loop {
-            match told.recv_timeout(ANSWER_POLL) {
+            match receiver.recv_timeout(LIVENESS_POLL) {
                 Ok(outcome) => return outcome.map_err(|error| died(&error)),
                 Err(RecvTimeoutError::Disconnected) => return Err(died(&"the waiting thread exited")),
                 // The simulator's wait occasionally misses a response. A second query finds it.
                 Err(RecvTimeoutError::Timeout) if self.function.is_frozen() => {
                     return self.function.outcome(&id).map_err(|error| died(&error));
                 }
-                Err(RecvTimeoutError::Timeout) if is_given_up() => return Err(Refused::Closed),
+                Err(RecvTimeoutError::Timeout) if is_cancelled() => return Err(LambdaInvokeError::Closed),
                 Err(RecvTimeoutError::Timeout) if !self.is_alive() => return Err(died(&"its process has ended")),
                 Err(RecvTimeoutError::Timeout) => {}
             }
@@ -106,18 +106,18 @@ impl Environment {
     }
 
     /// Waits until the environment is frozen. Returns false if it exits, times out or is cancelled.
-    pub fn await_frozen(&self, is_given_up: impl Fn() -> bool) -> bool {
-        let until = Instant::now() + FREEZE_PATIENCE;
-        let mut looked = Instant::now();
+    pub fn await_frozen(&self, is_cancelled: impl Fn() -> bool) -> bool {
+        let until = Instant::now() + FREEZE_TIMEOUT;
+        let mut last_check = Instant::now();
         loop {
             // The simulator reports a freeze just before it stops the process, so check the process
             // too.
             if self.function.is_frozen() && self.pid.state() == Some('T') {
                 return true;
             }
-            if looked.elapsed() > ANSWER_POLL {
-                looked = Instant::now();
-                if is_given_up() || !self.is_alive() || looked > until {
+            if last_check.elapsed() > LIVENESS_POLL {
+                last_check = Instant::now();
+                if is_cancelled() || !self.is_alive() || last_check > until {
                     return false;
                 }
             }

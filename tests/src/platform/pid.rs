@@ -13,7 +13,7 @@ pub struct Pid(u32);
 
 /// The memory use of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub struct Memory {
+pub struct ProcessMemory {
     /// The current resident set size in KiB.
     pub resident_kib: u64,
     /// The peak resident set size in KiB.
@@ -27,7 +27,7 @@ impl Pid {
     }
 
     /// Finds the process that was started with the environment variable `name` set to `value`.
-    pub(super) fn of_variable(name: &str, value: &str) -> Result<Option<Self>> {
+    pub(super) fn find_by_variable(name: &str, value: &str) -> Result<Option<Self>> {
         let wanted = format!("{name}={value}").into_bytes();
         let holds = |environ: &[u8]| environ.split(|byte| *byte == 0).any(|variable| variable == wanted);
         for entry in fs::read_dir("/proc")? {
@@ -59,14 +59,14 @@ impl Pid {
     ///
     /// # Errors
     /// Fails if the process does not exist.
-    pub fn memory(self) -> Result<Memory> {
+    pub fn memory(self) -> Result<ProcessMemory> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.0)).context("the process is gone")?;
         let kib = |name: &str| -> Result<u64> {
             let line = status.lines().find_map(|line| line.strip_prefix(name));
             let number = line.and_then(|rest| rest.trim_start_matches(':').trim().split(' ').next()?.parse().ok());
             number.with_context(|| format!("the process status has no {name}"))
         };
-        Ok(Memory { resident_kib: kib("VmRSS")?, peak_kib: kib("VmHWM")? })
+        Ok(ProcessMemory { resident_kib: kib("VmRSS")?, peak_kib: kib("VmHWM")? })
     }
 }
 
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_process_is_told_of() {
+    fn reads_memory_and_state_of_this_process() {
         let own = Pid::new(std::process::id());
         let memory = own.memory().expect("this process exists");
         assert!(memory.resident_kib > 0 && memory.peak_kib >= memory.resident_kib);

@@ -22,14 +22,14 @@ use anyhow::Result;
 use dayfly_core::http::Request;
 use serde_json::json;
 
-use self::item::Item;
-use self::model::State;
-use super::client::{Tally, count};
+use self::item::CaseItem;
+use self::model::CaseItemState;
+use super::canary;
+use super::client::{OutcomeCounts, count};
 use super::fleet::Fleet;
-use super::report::Counts;
-use super::stock;
-use super::timeline::Span;
-use crate::chance::Chance;
+use super::report::NamedCounts;
+use super::timeline::WallClockSpan;
+use crate::rng::SimRng;
 
 /// The maximum number of idempotency keys per run. Replicas keep each key for a day, so an
 /// unlimited number would be reported as a leak.
@@ -81,32 +81,32 @@ fn view_path(generation: u64) -> String {
 /// # Errors
 /// The replica at `url` rejects the definition.
 pub fn define_view(url: &str, generation: u64) -> Result<()> {
-    stock::send(url, "PUT", &view_path(generation), &json!({"from": {"prefix": prefix(generation)}}))
+    canary::send(url, "PUT", &view_path(generation), &json!({"from": {"prefix": prefix(generation)}}))
 }
 
 /// The expected state of a case's key, which is verified at the next checkpoint.
 #[derive(Clone, Debug)]
-struct Record {
-    item: Item,
+struct CaseRecord {
+    item: CaseItem,
     /// The states that the item may be in. Empty if the guarantees do not determine it.
-    states: Vec<State>,
+    states: Vec<CaseItemState>,
     /// The interval in which a wrong clock could change the result. `None` unless the TTL is short.
-    clock_span: Option<Span>,
+    clock_span: Option<WallClockSpan>,
     /// The number of times that the case's trigger must write, or `None` if it has no trigger.
     trigger_writes: Option<u64>,
     /// For each TTL extension, the interval from sending it to the deadline that it replaced.
-    extensions: Vec<Span>,
+    extensions: Vec<WallClockSpan>,
     /// A confirmed write with an idempotency key, and its confirmation time in Unix milliseconds.
     keyed_write: Option<(Request, u64)>,
     /// One line per write and its outcome, printed if the case fails.
     history: Vec<String>,
 }
 
-impl Record {
-    fn new(item: Item) -> Self {
+impl CaseRecord {
+    fn new(item: CaseItem) -> Self {
         Self {
             item,
-            states: vec![State::default()],
+            states: vec![CaseItemState::default()],
             clock_span: None,
             trigger_writes: None,
             extensions: Vec::new(),
@@ -128,18 +128,18 @@ pub struct Cases {
 struct Results {
     started: u64,
     /// The records of the cases that have finished since the last checkpoint.
-    records: Vec<Record>,
+    records: Vec<CaseRecord>,
     /// The previous generation's writes with idempotency keys. Their data has since been deleted.
     earlier_writes: Vec<(Request, u64)>,
     /// The number of requests that may have stored an idempotency key.
     attempts: u64,
-    situations: Counts,
-    by_type: Tally,
+    situations: NamedCounts,
+    by_type: OutcomeCounts,
 }
 
 impl Cases {
     /// Runs one case after another until `stop` is set.
-    pub fn run(&self, fleet: &Fleet, family: Family, mut rng: Chance, pause: Duration, stop: &AtomicBool) {
+    pub fn run(&self, fleet: &Fleet, family: Family, mut rng: SimRng, pause: Duration, stop: &AtomicBool) {
         loop {
             let running = self.running.read().unwrap_or_else(PoisonError::into_inner);
             // Checked under the lock, so that no case starts after the last checkpoint.
@@ -184,7 +184,7 @@ impl Cases {
     }
 
     /// Returns how often each situation occurred, and the number of cases by type and family.
-    pub fn counts(&self) -> (Counts, Tally) {
+    pub fn counts(&self) -> (NamedCounts, OutcomeCounts) {
         let results = self.results();
         (results.situations.clone(), results.by_type.clone())
     }

@@ -6,44 +6,44 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
 use serde_json::{Value, json};
 
-use super::client::Session;
-use super::finding::{Finding, Key, Kind, Reading};
-use super::fleet::{Fleet, Target};
+use super::client::SoakClient;
+use super::finding::{Finding, FindingKind, Key, Reading};
+use super::fleet::{Fleet, RequestTarget};
 use super::lane::Lane;
-use super::report::Counts;
-use super::write::Host;
-use super::{crowd, shop, stock, triggers, views};
-use crate::chance::Chance;
-use crate::plain::list_keys;
+use super::report::NamedCounts;
+use super::write::SoakHost;
+use super::{canary, crowd, shop, triggers, views};
+use crate::rng::SimRng;
+use crate::sequential_model::list_keys;
 use crate::simulation::client::{get_request, read_request};
-use crate::status::Status;
+use crate::status::StatusResponse;
 
 /// The timeout for convergence, which allows for a busy machine.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a single request is retried.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
 /// How long expired items may stay in memory: 20 s, plus the retention after a restart from saved
 /// state, plus a margin for a busy machine.
 const FREE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of lanes (sequential workloads) verified on Lambda, where every request is slow.
 /// Equal state digests imply that the other lanes match too.
-const LANES_OF_FUNCTIONS: usize = 8;
+const LANES_CHECKED_ON_LAMBDA: usize = 8;
 /// How long functions are woken for when collecting their state digests, in seconds.
 const WAKE_SECONDS: u64 = 3;
 /// The number of keys deleted per batch.
-const DELETED_AT_ONCE: usize = 50;
+const DELETE_BATCH_SIZE: usize = 50;
 /// The kinds of definitions, in the order in which they are deleted.
-const DEFINED: [&str; 2] = ["trigger", "view"];
+const DEFINITION_KINDS: [&str; 2] = ["trigger", "view"];
 
 /// The state on which all replicas have converged.
 #[derive(Clone, Debug)]
-pub struct Agreed {
+pub struct ConvergedState {
     /// The common state digest.
     pub root: String,
     /// The number of replicas that reported the digest.
@@ -54,22 +54,22 @@ pub struct Agreed {
 ///
 /// # Errors
 /// Fails on timeout, with the digests that the replicas reported.
-pub fn settle(fleet: &Fleet) -> Result<Agreed> {
-    let until = Instant::now() + PATIENCE;
+pub fn settle(fleet: &Fleet) -> Result<ConvergedState> {
+    let until = Instant::now() + TIMEOUT;
     loop {
-        let told = roots(fleet);
-        let reason = match &told {
+        let result = roots(fleet);
+        let reason = match &result {
             Ok(roots) => {
                 let equal: BTreeSet<&str> = roots.values().map(|(root, _)| root.as_str()).collect();
                 if equal.len() == 1 && roots.len() >= fleet.wanted() && roots.values().all(|(_, done)| *done) {
                     let root = equal.into_iter().next().unwrap_or_default().to_owned();
-                    return Ok(Agreed { root, replicas: roots.len() });
+                    return Ok(ConvergedState { root, replicas: roots.len() });
                 }
                 format!("expected {} replicas: {roots:?}", fleet.wanted())
             }
             Err(error) => format!("{error:#}"),
         };
-        ensure!(Instant::now() < until, "no convergence within {PATIENCE:?}: {reason}");
+        ensure!(Instant::now() < until, "no convergence within {TIMEOUT:?}: {reason}");
         thread::sleep(POLL);
     }
 }
@@ -90,7 +90,7 @@ fn roots(fleet: &Fleet) -> Result<BTreeMap<String, (String, bool)>> {
         roots.insert(text("replica")?, (text("root")?, line["complete"] == true));
     }
     for slot in 0..natives {
-        let status: Status = fleet.native(slot).node.as_ref().context("a node is not running")?.status()?;
+        let status: StatusResponse = fleet.native(slot).node.as_ref().context("a node is not running")?.status()?;
         roots.insert(status.name.clone(), (status.root.clone(), status.is_done()));
     }
     Ok(roots)
@@ -104,22 +104,24 @@ fn last_line(fleet: &Fleet, slot: usize) -> Result<Value> {
 }
 
 /// Sends a request, retrying until a fully bootstrapped replica responds without a server error.
-pub(super) fn ask(fleet: &Fleet, target: &Target, request: &Request) -> Result<Answer> {
-    let until = Instant::now() + REQUEST_PATIENCE;
+pub(super) fn request_with_retries(fleet: &Fleet, target: &RequestTarget, request: &Request) -> Result<TestResponse> {
+    let until = Instant::now() + REQUEST_TIMEOUT;
     loop {
-        let answer = fleet.ask(target, request);
-        match &answer {
-            Ok(told) if told.status < 500 && told.header("dayfly-complete") != Some("false") => return answer,
-            _ => ensure!(Instant::now() < until, "{} {}: {answer:?}", request.method, request.path),
+        let response = fleet.request(target, request);
+        match &response {
+            Ok(accepted) if accepted.status < 500 && accepted.header("dayfly-complete") != Some("false") => {
+                return response;
+            }
+            _ => ensure!(Instant::now() < until, "{} {}: {response:?}", request.method, request.path),
         }
         thread::sleep(POLL);
     }
 }
 
-fn listed(fleet: &Fleet, target: &Target) -> Result<BTreeSet<Key>> {
+fn listed(fleet: &Fleet, target: &RequestTarget) -> Result<BTreeSet<Key>> {
     let keys = list_keys(|path| {
         let (path, query) = path.split_once('?').unwrap_or((path, ""));
-        ask(
+        request_with_retries(
             fleet,
             target,
             &Request { method: "GET".into(), path: path.into(), query: query.into(), ..Request::default() },
@@ -133,19 +135,19 @@ fn listed(fleet: &Fleet, target: &Target) -> Result<BTreeSet<Key>> {
 }
 
 /// Returns all view or trigger definitions by name. `kind` is `view` or `trigger`.
-pub(super) fn definitions(fleet: &Fleet, target: &Target, kind: &str) -> Result<BTreeMap<String, Value>> {
+pub(super) fn definitions(fleet: &Fleet, target: &RequestTarget, kind: &str) -> Result<BTreeMap<String, Value>> {
     let request = Request { query: "limit=1000".into(), ..get_request(&format!("/v1/{kind}s")) };
-    let told = ask(fleet, target, &request)?.json()?;
-    let listed = told[format!("{kind}s")].as_array().with_context(|| format!("no {kind}s: {told}"))?;
+    let body = request_with_retries(fleet, target, &request)?.json()?;
+    let listed = body[format!("{kind}s")].as_array().with_context(|| format!("no {kind}s: {body}"))?;
     Ok(listed.iter().map(|it| (it[kind].as_str().unwrap_or_default().to_owned(), it.clone())).collect())
 }
 
-fn read(fleet: &Fleet, target: &Target, keys: impl IntoIterator<Item = Key>) -> Result<Reading> {
+fn read(fleet: &Fleet, target: &RequestTarget, keys: impl IntoIterator<Item = Key>) -> Result<Reading> {
     let mut reading = Reading::new();
     for key in keys {
-        let answer = ask(fleet, target, &read_request(&key.0, key.1))?;
-        if answer.status != 404 {
-            let value = answer.value()?;
+        let response = request_with_retries(fleet, target, &read_request(&key.0, key.1))?;
+        if response.status != 404 {
+            let value = response.value()?;
             reading.insert(key, value);
         }
     }
@@ -157,10 +159,10 @@ fn read(fleet: &Fleet, target: &Target, keys: impl IntoIterator<Item = Key>) -> 
 ///
 /// # Errors
 /// Fails if a replica does not respond.
-pub fn conclude(fleet: &Fleet, chance: &mut Chance, counts: &mut Counts) -> Result<()> {
-    fleet.shop.sell_off(fleet, chance, counts)?;
-    fleet.cases.conclude(fleet, chance)?;
-    triggers::await_done(fleet, &fleet.pick(Host::Native, chance).context("no node is available")?)
+pub fn conclude(fleet: &Fleet, rng: &mut SimRng, counts: &mut NamedCounts) -> Result<()> {
+    fleet.shop.sell_off(fleet, rng, counts)?;
+    fleet.cases.conclude(fleet, rng)?;
+    triggers::await_done(fleet, &fleet.pick(SoakHost::Native, rng).context("no node is available")?)
 }
 
 /// The amount of data that a checkpoint verified.
@@ -179,38 +181,39 @@ pub struct Compared {
 /// Fails if a replica does not respond.
 pub fn compare(
     fleet: &Fleet,
-    sessions: &[&Session],
-    chance: &mut Chance,
-    counts: &mut Counts,
+    sessions: &[&SoakClient],
+    rng: &mut SimRng,
+    counts: &mut NamedCounts,
     second: u64,
 ) -> Result<(Compared, Vec<Finding>)> {
     let mut compared = Compared::default();
     let mut findings = Vec::new();
-    let ledgers: Vec<_> = sessions.iter().map(|session| &session.ledger).collect();
-    for host in Host::ALL {
-        let target = fleet.pick(host, chance).with_context(|| format!("no {} replica is available", host.name()))?;
+    let histories: Vec<_> = sessions.iter().map(|session| &session.crowd).collect();
+    for host in SoakHost::ALL {
+        let target = fleet.pick(host, rng).with_context(|| format!("no {} replica is available", host.name()))?;
         let mut lanes: Vec<&Lane> = sessions.iter().flat_map(|session| &session.lanes).collect();
-        if host == Host::Lambda {
-            chance.shuffle(&mut lanes);
-            lanes.truncate(LANES_OF_FUNCTIONS);
+        if host == SoakHost::Lambda {
+            rng.shuffle(&mut lanes);
+            lanes.truncate(LANES_CHECKED_ON_LAMBDA);
         }
         let mut names: BTreeSet<String> = lanes.iter().map(|lane| lane.name().to_owned()).collect();
-        names.extend(ledgers.iter().flat_map(|ledger| [ledger.marks_name(), ledger.common_name()]));
-        if host == Host::Native {
-            names.extend(of_programs(fleet.generation()));
+        names.extend(histories.iter().flat_map(|history| [history.marks_name(), history.common_name()]));
+        if host == SoakHost::Native {
+            names.extend(feature_key_names(fleet.generation()));
         }
         let listed = listed(fleet, &target)?;
-        let at = format!("{:?}", target.place());
-        let of_keys = strangers(&listed, sessions, fleet).into_iter();
-        findings
-            .extend(of_keys.chain(lost_stock(&listed, fleet.generation())).map(|finding| finding.found(&at, second)));
+        let at = format!("{:?}", target.identity());
+        let of_keys = unexpected_keys(&listed, sessions, fleet).into_iter();
+        findings.extend(
+            of_keys.chain(lost_canaries(&listed, fleet.generation())).map(|finding| finding.located(&at, second)),
+        );
         let reading = read(fleet, &target, listed.into_iter().filter(|(name, _)| names.contains(name)))?;
-        let lives = |place: &_| fleet.lives(place);
-        let found = lanes.iter().flat_map(|lane| lane.check(&reading, &lives));
-        let found = found.chain(crowd::check(&ledgers, &reading, &lives));
-        findings.extend(found.map(|finding| finding.found(&at, second)));
-        if host == Host::Native {
-            findings.extend(compare_programs(fleet, &target, &reading, counts, second)?);
+        let is_alive = |place: &_| fleet.is_alive(place);
+        let found = lanes.iter().flat_map(|lane| lane.check(&reading, &is_alive));
+        let found = found.chain(crowd::check(&histories, &reading, &is_alive));
+        findings.extend(found.map(|finding| finding.located(&at, second)));
+        if host == SoakHost::Native {
+            findings.extend(compare_features(fleet, &target, &reading, counts, second)?);
         }
         compared.keys += reading.len();
         compared.lanes += lanes.len();
@@ -220,24 +223,24 @@ pub fn compare(
 }
 
 /// Returns the names of the keys that purchases and triggers write.
-fn of_programs(generation: u64) -> impl Iterator<Item = String> {
+fn feature_key_names(generation: u64) -> impl Iterator<Item = String> {
     shop::keys(generation).chain(triggers::keys(generation)).map(|(name, _)| name)
 }
 
 /// Verifies bounded counters, triggers and views, given the values of all written keys.
-fn compare_programs(
+fn compare_features(
     fleet: &Fleet,
-    target: &Target,
+    target: &RequestTarget,
     reading: &Reading,
-    counts: &mut Counts,
+    counts: &mut NamedCounts,
     second: u64,
 ) -> Result<Vec<Finding>> {
     let (generation, listing) = (fleet.generation(), triggers::list(fleet, target)?);
-    let log = fleet.callee.log().clone();
+    let log = fleet.webhook.log().clone();
     triggers::count(generation, reading, &log, counts);
-    let mut findings = fleet.shop.check(generation, reading, &|place| fleet.lives(place));
+    let mut findings = fleet.shop.check(generation, reading, &|place| fleet.is_alive(place));
     findings.extend(triggers::check(generation, reading, &listing, &log));
-    let findings = findings.into_iter().map(|finding| finding.found("", second));
+    let findings = findings.into_iter().map(|finding| finding.located("", second));
     Ok(findings.chain(views::check(fleet, reading, counts, second)?).collect())
 }
 
@@ -257,27 +260,31 @@ fn merged(findings: Vec<Finding>) -> Vec<Finding> {
 }
 
 /// Reports keys that no workload of this generation wrote, such as deleted keys that reappeared.
-fn strangers(listed: &BTreeSet<Key>, sessions: &[&Session], fleet: &Fleet) -> Vec<Finding> {
+fn unexpected_keys(listed: &BTreeSet<Key>, sessions: &[&SoakClient], fleet: &Fleet) -> Vec<Finding> {
     let generation = fleet.generation();
     let known: BTreeSet<String> = sessions
         .iter()
         .flat_map(|session| {
             let lanes = session.lanes.iter().map(|lane| lane.name().to_owned());
-            lanes.chain([session.ledger.marks_name(), session.ledger.common_name()])
+            lanes.chain([session.crowd.marks_name(), session.crowd.common_name()])
         })
-        .chain(stock::keys(generation).map(|(name, _)| name))
-        .chain(of_programs(generation))
+        .chain(canary::keys(generation).map(|(name, _)| name))
+        .chain(feature_key_names(generation))
         .chain(fleet.cases.names())
         .collect();
-    let strangers = listed.iter().filter(|(name, _)| !known.contains(name));
-    let told = || "the key exists, but was not written since the last deletion".to_owned();
-    strangers.map(|key| Finding::of_key(Kind::Resurrected, key, told())).collect()
+    let unexpected_keys = listed.iter().filter(|(name, _)| !known.contains(name));
+    let message = || "the key exists, but was not written since the last deletion".to_owned();
+    unexpected_keys.map(|key| Finding::of_key(FindingKind::Resurrected, key, message())).collect()
 }
 
-fn lost_stock(listed: &BTreeSet<Key>, generation: u64) -> impl Iterator<Item = Finding> {
-    let lost = stock::keys(generation).filter(|key| !listed.contains(key));
+fn lost_canaries(listed: &BTreeSet<Key>, generation: u64) -> impl Iterator<Item = Finding> {
+    let lost = canary::keys(generation).filter(|key| !listed.contains(key));
     lost.map(|key| {
-        Finding::of_key(Kind::Lost, &key, "the key was written at the start of the round and is missing".to_owned())
+        Finding::of_key(
+            FindingKind::Lost,
+            &key,
+            "the key was written at the start of the round and is missing".to_owned(),
+        )
     })
 }
 
@@ -285,31 +292,33 @@ fn lost_stock(listed: &BTreeSet<Key>, generation: u64) -> impl Iterator<Item = F
 ///
 /// # Errors
 /// Fails if a replica does not respond or the replicas do not converge.
-pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -> Result<Vec<Finding>> {
-    let target = fleet.pick(Host::Native, chance).context("no node is available")?;
-    for kind in DEFINED {
+pub fn clear(fleet: &Fleet, rng: &mut SimRng, counts: &NamedCounts, second: u64) -> Result<Vec<Finding>> {
+    let target = fleet.pick(SoakHost::Native, rng).context("no node is available")?;
+    for kind in DEFINITION_KINDS {
         for name in definitions(fleet, &target, kind)?.keys() {
             let request = Request { method: "DELETE".into(), ..get_request(&format!("/v1/{kind}s/{name}")) };
-            stock::success(ask(fleet, &target, &request)?).with_context(|| format!("deleting the {kind} {name}"))?;
+            canary::success(request_with_retries(fleet, &target, &request)?)
+                .with_context(|| format!("deleting the {kind} {name}"))?;
         }
     }
     let keys: Vec<Key> = listed(fleet, &target)?.into_iter().collect();
-    for keys in keys.chunks(DELETED_AT_ONCE) {
+    for keys in keys.chunks(DELETE_BATCH_SIZE) {
         delete(fleet, &target, keys)?;
     }
     settle(fleet)?;
     let mut findings = Vec::new();
-    for host in Host::ALL {
-        let target = fleet.pick(host, chance).with_context(|| format!("no {} replica is available", host.name()))?;
+    for host in SoakHost::ALL {
+        let target = fleet.pick(host, rng).with_context(|| format!("no {} replica is available", host.name()))?;
         let left = listed(fleet, &target)?;
-        let at = format!("{:?}", target.place());
-        let told = || "still exists after its deletion".to_owned();
-        let mut left: Vec<_> = left.iter().map(|key| Finding::of_key(Kind::Resurrected, key, told())).collect();
-        for kind in DEFINED {
+        let at = format!("{:?}", target.identity());
+        let message = || "still exists after its deletion".to_owned();
+        let mut left: Vec<_> =
+            left.iter().map(|key| Finding::of_key(FindingKind::Resurrected, key, message())).collect();
+        for kind in DEFINITION_KINDS {
             let names = definitions(fleet, &target, kind)?.into_keys();
-            left.extend(names.map(|name| Finding::of(Kind::Resurrected, format!("{kind} {name}"), told())));
+            left.extend(names.map(|name| Finding::of(FindingKind::Resurrected, format!("{kind} {name}"), message())));
         }
-        findings.extend(left.into_iter().map(|finding| finding.found(&at, second)));
+        findings.extend(left.into_iter().map(|finding| finding.located(&at, second)));
     }
     // The idempotency key of a trigger's write is kept for a day. Allow a second entry per trigger,
     // in case another replica also wrote and the duplicate was cancelled.
@@ -318,23 +327,23 @@ pub fn clear(fleet: &Fleet, chance: &mut Chance, counts: &Counts, second: u64) -
     let (natives, _) = fleet.sizes();
     for slot in 0..natives {
         let read_status = || fleet.native(slot).node.as_ref().context("a node is not running")?.status();
-        let has_leftovers = |status: &Status| status.entries > status.folding.entries + kept;
+        let has_leftovers = |status: &StatusResponse| status.entries > status.folding.entries + kept;
         let mut status = read_status()?;
         while has_leftovers(&status) && Instant::now() < until {
             thread::sleep(POLL);
             status = read_status()?;
         }
         if has_leftovers(&status) {
-            let told =
+            let message =
                 format!("{} entries remain although all keys are deleted", status.entries - status.folding.entries);
             let at = String::new();
-            findings.push(Finding { kind: Kind::Resurrected, about: status.name, told, at, second });
+            findings.push(Finding { kind: FindingKind::Resurrected, about: status.name, told: message, at, second });
         }
     }
     Ok(merged(findings))
 }
 
-fn delete(fleet: &Fleet, target: &Target, keys: &[Key]) -> Result<()> {
+fn delete(fleet: &Fleet, target: &RequestTarget, keys: &[Key]) -> Result<()> {
     let item = |(name, data_type): &Key| json!({"type": data_type.name(), "key": name, "delete": true});
     let body: Value = keys.iter().map(item).collect();
     let request = Request {
@@ -343,8 +352,8 @@ fn delete(fleet: &Fleet, target: &Target, keys: &[Key]) -> Result<()> {
         body: body.to_string().into(),
         ..Request::default()
     };
-    let answer = ask(fleet, target, &request)?;
-    match answer.status {
+    let response = request_with_retries(fleet, target, &request)?;
+    match response.status {
         200 => Ok(()),
         // The deletions do not fit in one frame, so split the batch.
         413 if keys.len() > 1 => {
@@ -352,7 +361,7 @@ fn delete(fleet: &Fleet, target: &Target, keys: &[Key]) -> Result<()> {
             delete(fleet, target, left)?;
             delete(fleet, target, right)
         }
-        status => bail!("a deletion returned {status} {}", String::from_utf8_lossy(&answer.body)),
+        status => bail!("a deletion returned {status} {}", String::from_utf8_lossy(&response.body)),
     }
 }
 

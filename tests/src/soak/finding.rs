@@ -16,7 +16,7 @@ pub type Reading = BTreeMap<Key, Value>;
 /// The kind of violation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Kind {
+pub enum FindingKind {
     /// A write that must be visible is missing.
     Lost,
     /// A counter exceeds the sum of its increments.
@@ -49,7 +49,7 @@ pub enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Finding {
     /// The kind of violation.
-    pub kind: Kind,
+    pub kind: FindingKind,
     /// The affected key with its type, or the affected replica.
     pub about: String,
     /// A description: the expected and actual values, and the host and time of the relevant write.
@@ -62,17 +62,17 @@ pub struct Finding {
 
 impl Finding {
     /// Creates a finding without a location or time, which the caller can add later.
-    pub fn of(kind: Kind, about: String, told: String) -> Self {
-        Self { kind, about, told, at: String::new(), second: 0 }
+    pub fn of(kind: FindingKind, about: String, message: String) -> Self {
+        Self { kind, about, told: message, at: String::new(), second: 0 }
     }
 
     /// Creates a finding about a key.
-    pub fn of_key(kind: Kind, (name, data_type): &Key, told: String) -> Self {
-        Self::of(kind, format!("{} {name}", data_type.name()), told)
+    pub fn of_key(kind: FindingKind, (name, data_type): &Key, message: String) -> Self {
+        Self::of(kind, format!("{} {name}", data_type.name()), message)
     }
 
     /// Sets the location and time at which the violation was seen.
-    pub fn found(self, at: &str, second: u64) -> Self {
+    pub fn located(self, at: &str, second: u64) -> Self {
         Self { at: at.to_owned(), second, ..self }
     }
 }

@@ -12,33 +12,33 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_core::http::Request;
 use serde_json::Value;
 
-use super::archive::Archive;
-use super::callee::Callee;
+use super::canary::{self, Denial};
 use super::cases::{self, Cases};
 use super::client::FIRST_GENERATION;
-use super::diary::Diary;
-use super::finding::Kind;
+use super::event_log::SoakEventLog;
+use super::finding::FindingKind;
 use super::outages::Outages;
-use super::settings::Settings;
+use super::recovery::RecoveryCluster;
+use super::settings::SoakSettings;
 use super::shop::Shop;
-use super::stock::{self, Denial};
 use super::timeline::Timeline;
-use super::write::Host;
+use super::webhook::WebhookServer;
+use super::write::SoakHost;
 use super::{triggers, views};
-use crate::application::{self, Application, StateFolder, broker_address};
-use crate::chance::Chance;
-use crate::client::Client;
-use crate::node::{Node, broker_url, fresh_cluster};
-use crate::platform::{self, Platform};
+use crate::application::{self, SpinApplication, StateFolder, broker_address};
+use crate::client::RawHttpClient;
+use crate::node::{NodeProcess, broker_url, fresh_cluster};
+use crate::platform::{self, LambdaPlatform};
 use crate::process::program_file;
+use crate::rng::SimRng;
 use crate::stepped::from_core;
 
 /// The timeout for a request to a node or a Spin application.
-pub const PATIENCE: Duration = Duration::from_secs(4);
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// A replica's storage limit in MiB. The broker log's limit is eight times as large.
 const STORE_MIB: &str = "16";
 const LOG_MIB: &str = "128";
@@ -46,18 +46,18 @@ const LOG_MIB: &str = "128";
 /// load the function never becomes idle.
 const LINGER: &str = "0.2";
 /// The age at which a Lambda environment is reclaimed.
-const RECLAIM: Duration = Duration::from_secs(45);
+const RECLAIM_AFTER: Duration = Duration::from_secs(45);
 /// The maximum number of rounds for collecting the status of every Lambda environment. Retries are
 /// needed because an environment may be reclaimed between being woken and being queried.
 const STATUS_ROUNDS: usize = 4;
 /// How long to wait for the broker to accept connections.
-const BROKER_PATIENCE: Duration = Duration::from_secs(60);
+const BROKER_TIMEOUT: Duration = Duration::from_secs(60);
 const BROKER_POLL: Duration = Duration::from_millis(200);
 
 /// Identifies the replica that handled a write, precisely enough to decide whether an unconfirmed
 /// write can have died with it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum ReplicaIdentity {
     /// One incarnation of a native replica.
     Native {
         /// The index of the replica's slot.
@@ -76,25 +76,25 @@ pub enum Place {
 
 /// The destination of a request.
 #[derive(Clone, Debug)]
-pub enum Target {
+pub enum RequestTarget {
     /// A node or Spin application that is reached over HTTP.
     Http {
         /// The base URL of the node or application.
         url: String,
         /// The identity of the node or application.
-        place: Place,
+        identity: ReplicaIdentity,
     },
     /// The Lambda function. The platform picks the environment.
     Function,
 }
 
-impl Target {
+impl RequestTarget {
     /// Returns the kind of host that runs the target.
-    pub fn host(&self) -> Host {
-        match self.place() {
-            Place::Native { .. } => Host::Native,
-            Place::Spin { .. } => Host::Spin,
-            Place::Lambda => Host::Lambda,
+    pub fn host(&self) -> SoakHost {
+        match self.identity() {
+            ReplicaIdentity::Native { .. } => SoakHost::Native,
+            ReplicaIdentity::Spin { .. } => SoakHost::Spin,
+            ReplicaIdentity::Lambda => SoakHost::Lambda,
         }
     }
 
@@ -107,10 +107,10 @@ impl Target {
     }
 
     /// Returns the identity of the target.
-    pub fn place(&self) -> Place {
+    pub fn identity(&self) -> ReplicaIdentity {
         match self {
-            Self::Http { place, .. } => place.clone(),
-            Self::Function => Place::Lambda,
+            Self::Http { identity, .. } => identity.clone(),
+            Self::Function => ReplicaIdentity::Lambda,
         }
     }
 }
@@ -119,11 +119,11 @@ impl Target {
 #[derive(Debug, Default)]
 pub struct NativeSlot {
     /// The current node, or `None` while it is being replaced.
-    pub node: Option<Node>,
+    pub node: Option<NodeProcess>,
     /// The time at which the node was frozen, or `None` if it is running.
     pub frozen: Option<Instant>,
     /// Whether the node was ever frozen for longer than the retention, which forces it to restart.
-    pub overslept: bool,
+    pub exceeded_retention: bool,
     /// Whether the disk that holds the node's data directory is full.
     pub is_disk_full: bool,
     /// The node's data directory, which is removed when another node takes the slot.
@@ -134,7 +134,7 @@ pub struct NativeSlot {
 #[derive(Debug)]
 pub struct SpinSlot {
     /// The running application, or `None` while it is being restarted.
-    pub application: Option<Application>,
+    pub application: Option<SpinApplication>,
     /// Whether the Spin runtime process is frozen.
     pub is_frozen: bool,
     /// The number of instances that earlier runtime processes in this slot started.
@@ -151,21 +151,21 @@ pub struct Fleet {
     natives: Vec<Mutex<NativeSlot>>,
     spins: Vec<Mutex<SpinSlot>>,
     /// The emulated Lambda platform that runs the functions.
-    pub functions: Platform,
+    pub functions: LambdaPlatform,
     wanted_functions: usize,
-    native_lives: AtomicU64,
+    natives_started: AtomicU64,
     /// The value of `--combine-above`: the number of awake replicas above which a combiner is used.
     combine_above: String,
     /// The current generation of keys, which increases at each checkpoint.
     generation: AtomicU64,
     /// Whether clients currently disconnect before they receive a response.
-    pub are_clients_in_a_hurry: AtomicBool,
+    pub clients_disconnect_early: AtomicBool,
     /// The names of the native replicas that exited with code 0, and so published all their writes.
-    ended_well: Mutex<BTreeSet<String>>,
+    clean_exits: Mutex<BTreeSet<String>>,
     /// Tracks broker outages.
     pub outages: Outages,
     /// The second cluster, which is started by the first fault that needs it.
-    pub archive: Mutex<Archive>,
+    pub recovery: Mutex<RecoveryCluster>,
     /// The purchases from bounded counters.
     pub shop: Shop,
     /// The results of the scripts that combine TTLs, retries and deletion.
@@ -173,9 +173,9 @@ pub struct Fleet {
     /// The intervals in which replicas were down or had a wrong clock.
     pub timeline: Timeline,
     /// The only server that triggers may call.
-    pub callee: Callee,
+    pub webhook: WebhookServer,
     /// The chronological log of events and findings.
-    pub diary: Diary,
+    pub log: SoakEventLog,
 }
 
 impl Fleet {
@@ -183,13 +183,13 @@ impl Fleet {
     ///
     /// # Errors
     /// Fails if a replica does not start.
-    pub fn start(settings: &Settings, diary: Diary) -> Result<Self> {
+    pub fn start(settings: &SoakSettings, log: SoakEventLog) -> Result<Self> {
         ensure!(settings.natives >= 2, "at least two native replicas are needed, since the first is never killed");
         let cluster = fresh_cluster("soak");
-        let retention = Settings::RETENTION_S.to_string();
+        let retention = SoakSettings::RETENTION_S.to_string();
         let combine_above = settings.combine_above.to_string();
-        let callee = Callee::listen()?;
-        let trigger_hosts = callee.address();
+        let webhook = WebhookServer::listen()?;
+        let trigger_hosts = webhook.address();
         let variables = [
             ("DAYFLY_COMBINE_ABOVE", combine_above.as_str()),
             ("DAYFLY_RETENTION", &retention),
@@ -198,11 +198,11 @@ impl Fleet {
             ("DAYFLY_LINGER", LINGER),
             ("DAYFLY_TRIGGER_HOSTS", &trigger_hosts),
         ];
-        let functions = Platform::start(platform::Settings {
+        let functions = LambdaPlatform::start(platform::LambdaPlatformSettings {
             variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
             concurrency: settings.functions,
-            reclaim_after: Some(RECLAIM),
-            ..platform::Settings::of(&cluster)
+            reclaim_after: Some(RECLAIM_AFTER),
+            ..platform::LambdaPlatformSettings::for_cluster(&cluster)
         });
         let mut fleet = Self {
             cluster,
@@ -210,18 +210,18 @@ impl Fleet {
             spins: Vec::new(),
             functions,
             wanted_functions: settings.functions,
-            native_lives: AtomicU64::new(0),
+            natives_started: AtomicU64::new(0),
             combine_above,
             generation: AtomicU64::new(FIRST_GENERATION),
-            are_clients_in_a_hurry: AtomicBool::new(false),
-            ended_well: Mutex::default(),
+            clients_disconnect_early: AtomicBool::new(false),
+            clean_exits: Mutex::default(),
             outages: Outages::default(),
-            archive: Mutex::default(),
+            recovery: Mutex::default(),
             shop: Shop::default(),
             cases: Cases::default(),
             timeline: Timeline::default(),
-            callee,
-            diary,
+            webhook,
+            log,
         };
         for slot in 0..settings.natives {
             fleet.start_native(slot)?;
@@ -277,29 +277,29 @@ impl Fleet {
     /// Fails if the node does not start serving.
     pub fn start_native_by(&self, slot: usize, command: Command, arguments: &[&str]) -> Result<()> {
         await_broker()?;
-        let life = self.native_lives.fetch_add(1, Ordering::Relaxed);
-        let name = format!("n{slot}-{life}");
-        let retention = Settings::RETENTION_S.to_string();
-        let usual = ["--retention", &retention, "--store-mib", STORE_MIB, "--log-mib", LOG_MIB];
-        let of_run = ["--combine-above", &self.combine_above, "--trigger-hosts", &self.callee.address()];
-        let arguments = [&usual[..], &of_run, arguments].concat();
-        let node = Node::start_apart(command, &self.cluster, &name, &arguments)?;
+        let number = self.natives_started.fetch_add(1, Ordering::Relaxed);
+        let name = format!("n{slot}-{number}");
+        let retention = SoakSettings::RETENTION_S.to_string();
+        let limits = ["--retention", &retention, "--store-mib", STORE_MIB, "--log-mib", LOG_MIB];
+        let of_run = ["--combine-above", &self.combine_above, "--trigger-hosts", &self.webhook.address()];
+        let arguments = [&limits[..], &of_run, arguments].concat();
+        let node = NodeProcess::start_in_process_group(command, &self.cluster, &name, &arguments)?;
         let generation = self.generation();
-        if life == 0 {
+        if number == 0 {
             // The first node founds the cluster after finding no peers. Wait for that before
             // writing.
             node.await_ready()?;
-            self.lay(node.url(), generation)?;
+            self.populate(node.url(), generation)?;
         }
-        let denied = stock::ask_newcomer(node.url(), stock::keys(generation));
+        let denied = canary::probe_new_replica(node.url(), canary::keys(generation));
         *self.native(slot) = NativeSlot { node: Some(node), ..NativeSlot::default() };
-        self.diary.tell(format!("{name} has started"));
+        self.log.record(format!("{name} has started"));
         if let Some(Denial { names, status }) = denied? {
-            let told = format!(
+            let message = format!(
                 "right after starting, it reported existing keys as missing: {}; status: {status}",
                 names.join(", ")
             );
-            self.diary.found(Kind::Denied, &name, told);
+            self.log.record_finding(FindingKind::Denied, &name, message);
         }
         Ok(())
     }
@@ -317,20 +317,20 @@ impl Fleet {
     pub fn begin(&self, generation: u64) -> Result<()> {
         self.generation.store(generation, Ordering::Relaxed);
         let first = self.native(0);
-        self.lay(first.node.as_ref().context("the first native replica is never stopped")?.url(), generation)
+        self.populate(first.node.as_ref().context("the first native replica is never stopped")?.url(), generation)
     }
 
-    fn lay(&self, url: &str, generation: u64) -> Result<()> {
-        stock::lay(url, generation)?;
+    fn populate(&self, url: &str, generation: u64) -> Result<()> {
+        canary::populate(url, generation)?;
         self.shop.open(url, generation)?;
         views::define(url, generation)?;
         cases::define_view(url, generation)?;
-        triggers::define(url, generation, &self.callee)
+        triggers::define(url, generation, &self.webhook)
     }
 
     /// Records that a native replica exited with code 0, meaning that it published all its writes.
-    pub fn has_ended_well(&self, name: &str) {
-        self.ended_well.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
+    pub fn record_clean_exit(&self, name: &str) {
+        self.clean_exits.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
 
     /// Starts a Spin application in the empty `slot`, reusing that slot's key-value store.
@@ -340,7 +340,7 @@ impl Fleet {
     pub fn start_application(&self, slot: usize) -> Result<()> {
         let broker = broker_url()?;
         let address = broker_address(&broker)?;
-        let retention = Settings::RETENTION_S.to_string();
+        let retention = SoakSettings::RETENTION_S.to_string();
         let variables = [
             ("broker", broker.as_str()),
             ("broker_address", &address),
@@ -349,79 +349,80 @@ impl Fleet {
             ("retention", &retention),
             ("store_mib", STORE_MIB),
             ("log_mib", LOG_MIB),
-            ("trigger_hosts", &self.callee.address()),
-            ("trigger_address", &self.callee.address()),
+            ("trigger_hosts", &self.webhook.address()),
+            ("trigger_address", &self.webhook.address()),
         ];
-        let mut place = self.spin(slot);
+        let mut guard = self.spin(slot);
         // Low request limits make Spin run several instances and recycle them often.
-        let keeping = ["--max-concurrent", "2", "--max-requests", "64"];
-        let started = Application::start_with(application::Platform::Ours, &place.state, &variables, &keeping)?;
-        place.application = Some(started);
-        place.is_frozen = false;
+        let reuse_limits = ["--max-concurrent", "2", "--max-requests", "64"];
+        let started =
+            SpinApplication::start_with(application::SpinRuntime::Emulator, &guard.state, &variables, &reuse_limits)?;
+        guard.application = Some(started);
+        guard.is_frozen = false;
         Ok(())
     }
 
     /// Returns the number of replicas started so far, by host.
-    pub fn lives_begun(&self) -> BTreeMap<String, u64> {
+    pub fn replicas_started(&self) -> BTreeMap<String, u64> {
         BTreeMap::from([
-            ("native".to_owned(), self.native_lives.load(Ordering::Relaxed)),
-            ("lambda".to_owned(), self.functions.standing().bill.cold_starts),
+            ("native".to_owned(), self.natives_started.load(Ordering::Relaxed)),
+            ("lambda".to_owned(), self.functions.stats().bill.cold_starts),
             ("spin".to_owned(), self.instances_started()),
         ])
     }
 
     /// Picks a random available replica of `host`, or `None` if there is none.
-    pub fn pick(&self, host: Host, chance: &mut Chance) -> Option<Target> {
+    pub fn pick(&self, host: SoakHost, rng: &mut SimRng) -> Option<RequestTarget> {
         let targets = self.targets(host);
-        (!targets.is_empty()).then(|| targets[chance.below(targets.len() as u64) as usize].clone())
+        (!targets.is_empty()).then(|| targets[rng.below(targets.len() as u64) as usize].clone())
     }
 
     /// Returns all replicas of `host` that are running and not frozen.
-    pub fn targets(&self, host: Host) -> Vec<Target> {
+    pub fn targets(&self, host: SoakHost) -> Vec<RequestTarget> {
         match host {
-            Host::Native => (0..self.natives.len()).filter_map(|slot| self.native_target(slot)).collect(),
-            Host::Spin => (0..self.spins.len()).filter_map(|slot| self.spin_target(slot)).collect(),
-            Host::Lambda => vec![Target::Function],
+            SoakHost::Native => (0..self.natives.len()).filter_map(|slot| self.native_target(slot)).collect(),
+            SoakHost::Spin => (0..self.spins.len()).filter_map(|slot| self.spin_target(slot)).collect(),
+            SoakHost::Lambda => vec![RequestTarget::Function],
         }
     }
 
     /// Returns the frozen nodes and Spin applications. They accept connections, and handle the
     /// requests when they thaw.
-    pub fn frozen_targets(&self) -> Vec<Target> {
-        let nodes = self.natives.iter().enumerate().filter_map(|(slot, place)| {
-            let place = place.try_lock().ok()?;
-            let node = place.node.as_ref().filter(|_| place.frozen.is_some())?;
+    pub fn frozen_targets(&self) -> Vec<RequestTarget> {
+        let nodes = self.natives.iter().enumerate().filter_map(|(slot, guard)| {
+            let guard = guard.try_lock().ok()?;
+            let node = guard.node.as_ref().filter(|_| guard.frozen.is_some())?;
             let name = node.name().to_owned();
-            Some(Target::Http { url: node.url().to_owned(), place: Place::Native { slot, name } })
+            Some(RequestTarget::Http { url: node.url().to_owned(), identity: ReplicaIdentity::Native { slot, name } })
         });
-        let applications = self.spins.iter().enumerate().filter_map(|(slot, place)| {
-            let place = place.try_lock().ok()?;
-            let application = place.application.as_ref().filter(|_| place.is_frozen)?;
-            Some(Target::Http { url: application.url().to_owned(), place: Place::Spin { slot } })
+        let applications = self.spins.iter().enumerate().filter_map(|(slot, guard)| {
+            let guard = guard.try_lock().ok()?;
+            let application = guard.application.as_ref().filter(|_| guard.is_frozen)?;
+            Some(RequestTarget::Http { url: application.url().to_owned(), identity: ReplicaIdentity::Spin { slot } })
         });
         nodes.chain(applications).collect()
     }
 
-    fn native_target(&self, slot: usize) -> Option<Target> {
+    fn native_target(&self, slot: usize) -> Option<RequestTarget> {
         // Skip a locked slot, since a fault may be acting on it.
-        let place = self.natives[slot].try_lock().ok()?;
-        let node = place.node.as_ref().filter(|_| place.frozen.is_none())?;
+        let guard = self.natives[slot].try_lock().ok()?;
+        let node = guard.node.as_ref().filter(|_| guard.frozen.is_none())?;
         let name = node.name().to_owned();
-        Some(Target::Http { url: node.url().to_owned(), place: Place::Native { slot, name } })
+        Some(RequestTarget::Http { url: node.url().to_owned(), identity: ReplicaIdentity::Native { slot, name } })
     }
 
-    fn spin_target(&self, slot: usize) -> Option<Target> {
-        let place = self.spins[slot].try_lock().ok()?;
-        let application = place.application.as_ref().filter(|_| !place.is_frozen)?;
-        Some(Target::Http { url: application.url().to_owned(), place: Place::Spin { slot } })
+    fn spin_target(&self, slot: usize) -> Option<RequestTarget> {
+        let guard = self.spins[slot].try_lock().ok()?;
+        let application = guard.application.as_ref().filter(|_| !guard.is_frozen)?;
+        Some(RequestTarget::Http { url: application.url().to_owned(), identity: ReplicaIdentity::Spin { slot } })
     }
 
     /// Sends a request to `target` with the default timeout.
     ///
     /// # Errors
     /// Fails if no response arrives in time.
-    pub fn ask(&self, target: &Target, request: &Request) -> Result<Answer> {
-        self.ask_within(PATIENCE, target, request)
+    pub fn request(&self, target: &RequestTarget, request: &Request) -> Result<TestResponse> {
+        self.request_with_timeout(REQUEST_TIMEOUT, target, request)
     }
 
     /// Sends a request, and closes the connection after `timeout`. Lambda requests ignore the
@@ -429,24 +430,30 @@ impl Fleet {
     ///
     /// # Errors
     /// Fails if no response arrives in time.
-    pub fn ask_within(&self, patience: Duration, target: &Target, request: &Request) -> Result<Answer> {
+    pub fn request_with_timeout(
+        &self,
+        timeout: Duration,
+        target: &RequestTarget,
+        request: &Request,
+    ) -> Result<TestResponse> {
         let request = from_core(request);
         match target {
-            Target::Http { url, .. } => Client::new(url)?.within(patience).ask(&request),
-            Target::Function => self.functions.ask(&request),
+            RequestTarget::Http { url, .. } => RawHttpClient::new(url)?.with_timeout(timeout).request(&request),
+            RequestTarget::Function => self.functions.request(&request),
         }
     }
 
     /// Returns whether an unconfirmed write that this replica applied must have survived.
-    pub fn lives(&self, place: &Place) -> bool {
-        match place {
-            Place::Native { slot, name } => {
-                let place = self.native(*slot);
-                let lives = !place.overslept && place.node.as_ref().is_some_and(|node| node.name() == name);
-                lives || self.ended_well.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
+    pub fn is_alive(&self, identity: &ReplicaIdentity) -> bool {
+        match identity {
+            ReplicaIdentity::Native { slot, name } => {
+                let identity = self.native(*slot);
+                let is_alive =
+                    !identity.exceeded_retention && identity.node.as_ref().is_some_and(|node| node.name() == name);
+                is_alive || self.clean_exits.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
             }
-            Place::Spin { .. } => true,
-            Place::Lambda => false,
+            ReplicaIdentity::Spin { .. } => true,
+            ReplicaIdentity::Lambda => false,
         }
     }
 
@@ -457,12 +464,17 @@ impl Fleet {
     /// Fails if a replica does not return its status.
     pub fn statuses(&self) -> Result<Vec<Value>> {
         let request = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
-        let status = |target: &Target| -> Result<Value> {
-            let answer = self.ask(target, &request)?;
-            ensure!(answer.status == 200, "{target:?}: {} {}", answer.status, String::from_utf8_lossy(&answer.body));
-            answer.json()
+        let status = |target: &RequestTarget| -> Result<Value> {
+            let response = self.request(target, &request)?;
+            ensure!(
+                response.status == 200,
+                "{target:?}: {} {}",
+                response.status,
+                String::from_utf8_lossy(&response.body)
+            );
+            response.json()
         };
-        let of_http = [Host::Native, Host::Spin].map(|host| self.targets(host)).concat();
+        let of_http = [SoakHost::Native, SoakHost::Spin].map(|host| self.targets(host)).concat();
         let mut statuses = of_http.iter().map(status).collect::<Result<Vec<_>>>()?;
         let mut seen = BTreeSet::new();
         for _ in 0..STATUS_ROUNDS {
@@ -474,11 +486,11 @@ impl Fleet {
             // all.
             for _ in 0..self.wanted_functions {
                 self.functions.await_idle()?;
-                let told = status(&Target::Function)?;
+                let reported = status(&RequestTarget::Function)?;
                 if seen.len() < self.wanted_functions
-                    && seen.insert(told["name"].as_str().context("no name")?.to_owned())
+                    && seen.insert(reported["name"].as_str().context("no name")?.to_owned())
                 {
-                    statuses.push(told);
+                    statuses.push(reported);
                 }
             }
             if seen.len() == self.wanted_functions {
@@ -491,9 +503,9 @@ impl Fleet {
     /// Returns the total number of Spin instances started.
     pub fn instances_started(&self) -> u64 {
         let of = |slot| {
-            let place = self.spin(slot);
-            let stats = place.application.as_ref().and_then(|application| application.stats().ok());
-            place.former_instances + stats.map_or(0, |stats| stats["started"].as_u64().unwrap_or(0))
+            let guard = self.spin(slot);
+            let stats = guard.application.as_ref().and_then(|application| application.stats().ok());
+            guard.former_instances + stats.map_or(0, |stats| stats["started"].as_u64().unwrap_or(0))
         };
         (0..self.spins.len()).map(of).sum()
     }
@@ -502,7 +514,7 @@ impl Fleet {
 /// Waits until the broker accepts connections. A replica exits at once without a broker, and each
 /// attempt to start one costs seconds of CPU time.
 fn await_broker() -> Result<()> {
-    let (address, until) = (broker_address(&broker_url()?)?, Instant::now() + BROKER_PATIENCE);
+    let (address, until) = (broker_address(&broker_url()?)?, Instant::now() + BROKER_TIMEOUT);
     while TcpStream::connect(&address).is_err() && Instant::now() < until {
         thread::sleep(BROKER_POLL);
     }

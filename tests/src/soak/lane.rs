@@ -16,33 +16,33 @@ use dayfly_core::dot::WriterId;
 use dayfly_core::http::Request;
 use serde_json::{Map, Value};
 
-use super::finding::{Finding, Key, Kind, Reading};
-use super::fleet::Place;
-use super::write::{Due, Made, Outcome};
+use super::finding::{Finding, FindingKind, Key, Reading};
+use super::fleet::ReplicaIdentity;
+use super::write::{ExpectedVisibility, SoakWriteAttempt, SoakWriteOutcome};
 use crate::simulation::client::write_request;
-use crate::simulation::model::View;
-use crate::simulation::types::{Deed, Draft, Operation};
+use crate::simulation::model::ExpectedState;
+use crate::simulation::types::{KeyAction, ModelTransaction, SimOperation};
 
 /// The maximum number of writes in a lane, which keeps its state small.
 const STEPS_MAX: usize = 120;
 /// The single writer id that the sequential model uses.
 const WRITER: WriterId = WriterId(1);
 /// The number of recent writes that a finding lists.
-const NAMED: usize = 3;
+const WRITES_PER_FINDING: usize = 3;
 
 /// One atomic write of a lane, with its outcome.
 #[derive(Clone, Debug)]
-struct Step {
-    operations: Vec<Operation>,
-    made: Made,
+struct LaneWrite {
+    operations: Vec<SimOperation>,
+    attempt: SoakWriteAttempt,
 }
 
 /// A series of causally ordered writes by one client, to keys that share a name.
 #[derive(Clone, Debug)]
 pub struct Lane {
     name: String,
-    applied: Vec<Step>,
-    doubtful: Option<Step>,
+    applied: Vec<LaneWrite>,
+    doubtful: Option<LaneWrite>,
     token: Option<String>,
     is_full: bool,
 }
@@ -72,7 +72,7 @@ impl Lane {
     }
 
     /// Builds the request for `operations`, ordered after the lane's earlier writes.
-    pub fn request(&self, operations: &[Operation]) -> Request {
+    pub fn request(&self, operations: &[SimOperation]) -> Request {
         let mut request = write_request(operations);
         if let Some(token) = &self.token {
             request.headers.extend(["dayfly-after", "dayfly-context"].map(|name| (name.to_owned(), token.clone())));
@@ -81,29 +81,31 @@ impl Lane {
     }
 
     /// Records the outcome of a write.
-    pub fn ended(&mut self, operations: Vec<Operation>, made: Made) {
-        match &made.outcome {
-            Outcome::Confirmed { token } => {
+    pub fn record(&mut self, operations: Vec<SimOperation>, attempt: SoakWriteAttempt) {
+        match &attempt.outcome {
+            SoakWriteOutcome::Confirmed { token } => {
                 self.token = token.clone().or_else(|| self.token.take());
-                self.applied.push(Step { operations, made });
+                self.applied.push(LaneWrite { operations, attempt });
             }
-            Outcome::Unconfirmed(_) | Outcome::Unanswered => self.doubtful = Some(Step { operations, made }),
-            Outcome::Refused => {}
-            Outcome::Crowded => self.is_full = true,
+            SoakWriteOutcome::Unconfirmed(_) | SoakWriteOutcome::NoResponse => {
+                self.doubtful = Some(LaneWrite { operations, attempt })
+            }
+            SoakWriteOutcome::Rejected => {}
+            SoakWriteOutcome::TokenFull => self.is_full = true,
         }
     }
 
     /// Returns the expected value of the lane's key of this type after all confirmed writes, or
     /// `None` if the key should not exist.
     pub fn value(&self, data_type: DataType) -> Option<Value> {
-        self.play(&self.applied).read(&self.name, data_type)
+        self.run_model(&self.applied).read(&self.name, data_type)
     }
 
     /// Checks the values in `reading` against the lane's valid states. `is_alive` reports whether a
     /// replica's unconfirmed writes must have survived.
-    pub fn check(&self, reading: &Reading, lives: &dyn Fn(&Place) -> bool) -> Vec<Finding> {
+    pub fn check(&self, reading: &Reading, is_alive: &dyn Fn(&ReplicaIdentity) -> bool) -> Vec<Finding> {
         let read: Values = self.values(|key| reading.get(&key).cloned());
-        let allowed = self.allowed(lives);
+        let allowed = self.allowed(is_alive);
         if allowed.contains(&read) {
             return Vec::new();
         }
@@ -124,27 +126,27 @@ impl Lane {
 
     /// Returns the valid final states. There are two if the last write may or may not be applied:
     /// first the state without it, then the state with it.
-    fn allowed(&self, lives: &dyn Fn(&Place) -> bool) -> Vec<Values> {
-        let of = |steps: &[Step]| {
-            let view = self.play(steps);
+    fn allowed(&self, is_alive: &dyn Fn(&ReplicaIdentity) -> bool) -> Vec<Values> {
+        let of = |steps: &[LaneWrite]| {
+            let view = self.run_model(steps);
             self.values(|(name, data_type)| view.read(&name, data_type))
         };
         let Some(doubtful) = &self.doubtful else { return vec![of(&self.applied)] };
         let with = of(&[&self.applied[..], std::slice::from_ref(doubtful)].concat());
-        match doubtful.made.outcome.due(lives) {
-            Due::Applied => vec![with],
-            Due::Either => vec![of(&self.applied), with],
-            Due::NotApplied => vec![of(&self.applied)],
+        match doubtful.attempt.outcome.visibility(is_alive) {
+            ExpectedVisibility::Applied => vec![with],
+            ExpectedVisibility::Either => vec![of(&self.applied), with],
+            ExpectedVisibility::NotApplied => vec![of(&self.applied)],
         }
     }
 
-    fn play(&self, steps: &[Step]) -> View {
-        let mut view = View::default();
+    fn run_model(&self, steps: &[LaneWrite]) -> ExpectedState {
+        let mut view = ExpectedState::default();
         let mut next = 1;
         for step in steps {
             let first = next;
             // Use the sequence number as the timestamp too, so that later writes win.
-            let mut draft = Draft::new(&view, WRITER, next, next);
+            let mut draft = ModelTransaction::new(&view, WRITER, next, next);
             for operation in &step.operations {
                 draft.perform(operation).expect("amounts are small");
             }
@@ -161,9 +163,9 @@ impl Lane {
         let doubtful = self.doubtful.as_ref().expect("there are two states");
         let with = |of: &&DataType| allowed[1].get(of) == read.get(of) && allowed[0].get(of) != read.get(of);
         let present: Vec<&str> = DataType::ALL.iter().filter(with).map(|of| of.name()).collect();
-        let told = format!("a batch is visible only in {}: {}", present.join(", "), shown(doubtful));
+        let message = format!("a batch is visible only in {}: {}", present.join(", "), describe(doubtful));
         let (name, data_type) = (self.name.clone(), doubtful.operations[0].data_type);
-        Finding::of_key(Kind::Torn, &(name, data_type), told)
+        Finding::of_key(FindingKind::Torn, &(name, data_type), message)
     }
 
     fn finding(&self, of: DataType, expected: Option<&Value>, read: Option<&Value>) -> Finding {
@@ -171,38 +173,38 @@ impl Lane {
         let text = |value: Option<&Value>| value.map_or_else(|| "nothing".to_owned(), Value::to_string);
         let steps = self.applied.iter().chain(&self.doubtful).rev();
         let concerned = steps.filter(|step| step.operations.iter().any(|operation| operation.data_type == of));
-        let named: Vec<String> = concerned.take(NAMED).map(shown).collect();
-        let told = format!("{} instead of {}; last writes: {}", text(read), text(expected), named.join("; "));
-        Finding::of_key(kind, &(self.name.clone(), of), told)
+        let named: Vec<String> = concerned.take(WRITES_PER_FINDING).map(describe).collect();
+        let message = format!("{} instead of {}; last writes: {}", text(read), text(expected), named.join("; "));
+        Finding::of_key(kind, &(self.name.clone(), of), message)
     }
 
-    fn kind(&self, of: DataType, expected: Option<&Value>, read: Option<&Value>) -> Kind {
+    fn kind(&self, of: DataType, expected: Option<&Value>, read: Option<&Value>) -> FindingKind {
         match (expected, read) {
-            (Some(_), None) => Kind::Lost,
-            (None, Some(_)) => Kind::Resurrected,
+            (Some(_), None) => FindingKind::Lost,
+            (None, Some(_)) => FindingKind::Resurrected,
             (Some(Value::Array(expected)), Some(Value::Array(read))) if of != DataType::MvRegister => {
                 match expected.iter().any(|element| !read.contains(element)) {
-                    true => Kind::Lost,
-                    false if read.iter().all(|element| self.has_written(of, element)) => Kind::Resurrected,
-                    false => Kind::Surplus,
+                    true => FindingKind::Lost,
+                    false if read.iter().all(|element| self.has_written(of, element)) => FindingKind::Resurrected,
+                    false => FindingKind::Surplus,
                 }
             }
             (Some(expected), Some(read)) if of == DataType::GCounter => {
                 if read.as_u64() > expected.as_u64() {
-                    Kind::CountedTwice
+                    FindingKind::CountedTwice
                 } else {
-                    Kind::Lost
+                    FindingKind::Lost
                 }
             }
-            _ => Kind::Wrong,
+            _ => FindingKind::Wrong,
         }
     }
 
     /// Returns whether `element` was ever added to the lane's set of this type.
     fn has_written(&self, of: DataType, element: &Value) -> bool {
         let text = element.to_string();
-        let adds = |operation: &Operation| match &operation.deed {
-            Deed::Add(elements) => operation.data_type == of && elements.contains(&text),
+        let adds = |operation: &SimOperation| match &operation.action {
+            KeyAction::Add(elements) => operation.data_type == of && elements.contains(&text),
             _ => false,
         };
         self.applied.iter().chain(&self.doubtful).any(|step| step.operations.iter().any(adds))
@@ -210,12 +212,12 @@ impl Lane {
 }
 
 /// Describes a write and its outcome, for use in a finding.
-fn shown(step: &Step) -> String {
-    let operation = |operation: &Operation| {
-        format!("{} {}", operation.data_type.name(), Value::Object(Map::from_iter(operation.deed.to_json())))
+fn describe(step: &LaneWrite) -> String {
+    let operation = |operation: &SimOperation| {
+        format!("{} {}", operation.data_type.name(), Value::Object(Map::from_iter(operation.action.to_json())))
     };
     let operations: Vec<String> = step.operations.iter().map(operation).collect();
-    format!("{} {}", operations.join(" + "), step.made)
+    format!("{} {}", operations.join(" + "), step.attempt)
 }
 
 #[cfg(test)]
@@ -223,33 +225,33 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::soak::write::Host;
+    use crate::soak::write::SoakHost;
 
-    fn operation(data_type: DataType, deed: Deed) -> Operation {
-        Operation { name: "lane".to_owned(), data_type, deed }
+    fn operation(data_type: DataType, action: KeyAction) -> SimOperation {
+        SimOperation { name: "lane".to_owned(), data_type, action }
     }
 
-    fn made(outcome: Outcome) -> Made {
-        Made { host: Host::Spin, replica: Some("s1".to_owned()), at_ms: 1_500, outcome }
+    fn attempt(outcome: SoakWriteOutcome) -> SoakWriteAttempt {
+        SoakWriteAttempt { host: SoakHost::Spin, replica: Some("s1".to_owned()), at_ms: 1_500, outcome }
     }
 
-    fn confirmed() -> Made {
-        made(Outcome::Confirmed { token: Some("token".to_owned()) })
+    fn confirmed() -> SoakWriteAttempt {
+        attempt(SoakWriteOutcome::Confirmed { token: Some("token".to_owned()) })
     }
 
-    fn add(element: &str) -> Operation {
-        operation(DataType::OrSet, Deed::Add(vec![format!("\"{element}\"")]))
+    fn add(element: &str) -> SimOperation {
+        operation(DataType::OrSet, KeyAction::Add(vec![format!("\"{element}\"")]))
     }
 
     /// Returns a lane that leaves its set at `a` (after removing `b`), and its counter and register
     /// at 2.
     fn lane() -> Lane {
         let mut lane = Lane::new("lane".to_owned());
-        lane.ended(vec![add("a"), add("b")], confirmed());
-        lane.ended(vec![operation(DataType::OrSet, Deed::Remove(vec!["\"b\"".to_owned()]))], confirmed());
-        lane.ended(vec![operation(DataType::GCounter, Deed::Count(2))], confirmed());
-        lane.ended(vec![operation(DataType::LwwRegister, Deed::Set("1".to_owned()))], confirmed());
-        lane.ended(vec![operation(DataType::LwwRegister, Deed::Set("2".to_owned()))], confirmed());
+        lane.record(vec![add("a"), add("b")], confirmed());
+        lane.record(vec![operation(DataType::OrSet, KeyAction::Remove(vec!["\"b\"".to_owned()]))], confirmed());
+        lane.record(vec![operation(DataType::GCounter, KeyAction::Count(2))], confirmed());
+        lane.record(vec![operation(DataType::LwwRegister, KeyAction::Set("1".to_owned()))], confirmed());
+        lane.record(vec![operation(DataType::LwwRegister, KeyAction::Set("2".to_owned()))], confirmed());
         lane
     }
 
@@ -257,61 +259,61 @@ mod tests {
         values.iter().map(|(of, value)| (("lane".to_owned(), *of), value.clone())).collect()
     }
 
-    fn found(lane: &Lane, set: Value, count: Value, register: Value) -> Vec<Kind> {
+    fn found(lane: &Lane, set: Value, count: Value, register: Value) -> Vec<FindingKind> {
         let values = [(DataType::OrSet, set), (DataType::GCounter, count), (DataType::LwwRegister, register)];
         let values: Vec<_> = values.into_iter().filter(|(_, value)| !value.is_null()).collect();
         lane.check(&reading(&values), &|_| false).into_iter().map(|finding| finding.kind).collect()
     }
 
     #[test]
-    fn what_a_sequential_program_computes_is_right() {
+    fn sequential_result_passes() {
         assert_eq!(found(&lane(), json!(["a"]), json!(2), json!(2)), []);
     }
 
     #[test]
-    fn each_fault_is_found_and_named() {
+    fn violations_are_found_and_classified() {
         let lane = lane();
-        assert_eq!(found(&lane, Value::Null, json!(2), json!(2)), [Kind::Lost]);
-        assert_eq!(found(&lane, json!(["a", "b"]), json!(2), json!(2)), [Kind::Resurrected]);
-        assert_eq!(found(&lane, json!(["a", "x"]), json!(2), json!(2)), [Kind::Surplus]);
-        assert_eq!(found(&lane, json!(["a"]), json!(4), json!(2)), [Kind::CountedTwice]);
-        assert_eq!(found(&lane, json!(["a"]), json!(1), json!(2)), [Kind::Lost]);
-        assert_eq!(found(&lane, json!(["a"]), json!(2), json!(1)), [Kind::Wrong]);
+        assert_eq!(found(&lane, Value::Null, json!(2), json!(2)), [FindingKind::Lost]);
+        assert_eq!(found(&lane, json!(["a", "b"]), json!(2), json!(2)), [FindingKind::Resurrected]);
+        assert_eq!(found(&lane, json!(["a", "x"]), json!(2), json!(2)), [FindingKind::Surplus]);
+        assert_eq!(found(&lane, json!(["a"]), json!(4), json!(2)), [FindingKind::CountedTwice]);
+        assert_eq!(found(&lane, json!(["a"]), json!(1), json!(2)), [FindingKind::Lost]);
+        assert_eq!(found(&lane, json!(["a"]), json!(2), json!(1)), [FindingKind::Wrong]);
         let findings = lane.check(&reading(&[]), &|_| false);
         assert_eq!(findings.len(), 3, "{findings:?}");
         assert!(findings[0].told.contains("confirmed at 1.500 s by spin (s1)"), "{}", findings[0]);
     }
 
     #[test]
-    fn what_is_in_doubt_is_there_whole_or_not_at_all() {
+    fn write_in_doubt_must_be_atomic() {
         let mut lane = lane();
-        let count = operation(DataType::GCounter, Deed::Count(5));
-        lane.ended(vec![add("c"), count], made(Outcome::Unanswered));
+        let count = operation(DataType::GCounter, KeyAction::Count(5));
+        lane.record(vec![add("c"), count], attempt(SoakWriteOutcome::NoResponse));
         assert!(!lane.is_open());
         assert_eq!(found(&lane, json!(["a"]), json!(2), json!(2)), []);
         assert_eq!(found(&lane, json!(["a", "c"]), json!(7), json!(2)), []);
-        assert_eq!(found(&lane, json!(["a", "c"]), json!(2), json!(2)), [Kind::Torn]);
-        assert_eq!(found(&lane, json!(["a"]), json!(7), json!(2)), [Kind::Torn]);
-        assert_eq!(found(&lane, json!(["a", "c"]), json!(12), json!(2)), [Kind::CountedTwice]);
+        assert_eq!(found(&lane, json!(["a", "c"]), json!(2), json!(2)), [FindingKind::Torn]);
+        assert_eq!(found(&lane, json!(["a"]), json!(7), json!(2)), [FindingKind::Torn]);
+        assert_eq!(found(&lane, json!(["a", "c"]), json!(12), json!(2)), [FindingKind::CountedTwice]);
     }
 
     #[test]
-    fn what_is_unconfirmed_must_be_there_if_its_replica_lives() {
+    fn unconfirmed_write_must_survive_with_its_replica() {
         let mut lane = lane();
-        lane.ended(vec![add("c")], made(Outcome::Unconfirmed(Place::Spin { slot: 0 })));
+        lane.record(vec![add("c")], attempt(SoakWriteOutcome::Unconfirmed(ReplicaIdentity::Spin { slot: 0 })));
         let without = reading(&[
             (DataType::OrSet, json!(["a"])),
             (DataType::GCounter, json!(2)),
             (DataType::LwwRegister, json!(2)),
         ]);
         assert_eq!(lane.check(&without, &|_| false), []);
-        assert_eq!(lane.check(&without, &|_| true)[0].kind, Kind::Lost);
+        assert_eq!(lane.check(&without, &|_| true)[0].kind, FindingKind::Lost);
     }
 
     #[test]
-    fn a_token_that_is_full_ends_a_lane_and_leaves_it_as_it_is() {
+    fn full_token_closes_the_lane_unchanged() {
         let mut lane = lane();
-        lane.ended(vec![add("c")], made(Outcome::Crowded));
+        lane.record(vec![add("c")], attempt(SoakWriteOutcome::TokenFull));
         assert!(!lane.is_open());
         assert_eq!(found(&lane, json!(["a"]), json!(2), json!(2)), []);
         let headers = lane.request(&[add("d")]).headers;
@@ -320,10 +322,10 @@ mod tests {
     }
 
     #[test]
-    fn what_was_refused_must_not_be_there() {
+    fn rejected_write_must_be_absent() {
         let mut lane = lane();
-        lane.ended(vec![add("c")], made(Outcome::Refused));
+        lane.record(vec![add("c")], attempt(SoakWriteOutcome::Rejected));
         assert!(lane.is_open());
-        assert_eq!(found(&lane, json!(["a", "c"]), json!(2), json!(2)), [Kind::Surplus]);
+        assert_eq!(found(&lane, json!(["a", "c"]), json!(2), json!(2)), [FindingKind::Surplus]);
     }
 }

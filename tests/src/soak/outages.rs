@@ -8,27 +8,27 @@ pub struct Outages(AtomicU64);
 
 impl Outages {
     /// Starts an outage, which lasts until the returned guard is dropped.
-    pub fn begin(&self) -> Outage<'_> {
+    pub fn begin(&self) -> BrokerOutageGuard<'_> {
         self.0.fetch_add(1, Ordering::SeqCst);
-        Outage(self)
+        BrokerOutageGuard(self)
     }
 
-    /// Returns the current count, to be passed to [`Self::are_since`] later.
+    /// Returns the current count, to be passed to [`Self::occurred_since`] later.
     pub fn count(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
 
     /// Returns whether an outage was active when `count` was read, or has started since.
-    pub fn are_since(&self, count: u64) -> bool {
+    pub fn occurred_since(&self, count: u64) -> bool {
         count % 2 == 1 || self.count() != count
     }
 }
 
 /// A guard that marks a broker outage as active until it is dropped.
 #[derive(Debug)]
-pub struct Outage<'a>(&'a Outages);
+pub struct BrokerOutageGuard<'a>(&'a Outages);
 
-impl Drop for Outage<'_> {
+impl Drop for BrokerOutageGuard<'_> {
     fn drop(&mut self) {
         self.0.0.fetch_add(1, Ordering::SeqCst);
     }
@@ -39,15 +39,15 @@ mod tests {
     use super::Outages;
 
     #[test]
-    fn an_outage_is_seen_while_it_lasts_and_by_those_who_began_before_it_ended() {
+    fn overlapping_outages_are_detected() {
         let outages = Outages::default();
         let before = outages.count();
-        assert!(!outages.are_since(before));
+        assert!(!outages.occurred_since(before));
         let outage = outages.begin();
         let meanwhile = outages.count();
-        assert!(outages.are_since(before) && outages.are_since(meanwhile));
+        assert!(outages.occurred_since(before) && outages.occurred_since(meanwhile));
         drop(outage);
-        assert!(outages.are_since(before) && outages.are_since(meanwhile));
-        assert!(!outages.are_since(outages.count()));
+        assert!(outages.occurred_since(before) && outages.occurred_since(meanwhile));
+        assert!(!outages.occurred_since(outages.count()));
     }
 }

@@ -5,18 +5,18 @@ use std::fmt;
 
 use serde::Serialize;
 
-use super::diary::Event;
+use super::event_log::SoakEvent;
 use super::finding::Finding;
-use super::sample::{Growth, Sample};
+use super::sample::{Growth, ResourceSample};
 
 /// A table of counts, by row name and column name.
-pub type Table = BTreeMap<String, BTreeMap<String, u64>>;
+pub type CountTable = BTreeMap<String, BTreeMap<String, u64>>;
 
 /// A set of named counters.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Counts(BTreeMap<&'static str, u64>);
+pub struct NamedCounts(BTreeMap<&'static str, u64>);
 
-impl Counts {
+impl NamedCounts {
     /// Adds `more` to the counter `what`.
     pub fn add(&mut self, what: &'static str, more: u64) {
         *self.0.entry(what).or_default() += more;
@@ -37,7 +37,7 @@ const GUARANTEE: &str =
 
 /// The statistics and findings of a soak run.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Report {
+pub struct SoakReport {
     /// The seed from which the operations and faults were generated.
     pub seed: u64,
     /// The planned duration of the load in seconds.
@@ -49,21 +49,21 @@ pub struct Report {
     /// A description of the durability setup.
     pub guarantee: &'static str,
     /// Write counts by data type and outcome.
-    pub writes: Table,
+    pub writes: CountTable,
     /// Write counts by host and outcome.
-    pub writes_by_host: Table,
+    pub writes_by_host: CountTable,
     /// Counts of purchases from bounded counters, by host and outcome.
-    pub purchases: Table,
+    pub purchases: CountTable,
     /// Statistics on bounded counters, triggers and views, collected at the checkpoints.
-    pub programs: Counts,
+    pub programs: NamedCounts,
     /// Counts of scripted cases, by data type and by whether they test TTLs or retries.
-    pub cases: Table,
+    pub cases: CountTable,
     /// How often each situation occurred in the scripted cases.
-    pub situations: Counts,
+    pub situations: NamedCounts,
     /// Read counts by checked property and outcome.
-    pub reads: Table,
+    pub reads: CountTable,
     /// Fault counts by affected group and kind.
-    pub faults: Table,
+    pub faults: CountTable,
     /// The number of replicas started, by host.
     pub lives: BTreeMap<String, u64>,
     /// The number of checkpoints at which the replicas converged and the data was verified.
@@ -75,7 +75,7 @@ pub struct Report {
     /// The number of lanes verified. A lane counts once for each host at which it was read.
     pub lanes: u64,
     /// The events of the run in chronological order.
-    pub events: Vec<Event>,
+    pub events: Vec<SoakEvent>,
     /// The violations detected. Empty if the run passed.
     pub findings: Vec<Finding>,
     /// The number of replicas by host and by the component hash that they reported.
@@ -83,18 +83,18 @@ pub struct Report {
     /// The result of the leak check for each metric. Empty if there were too few samples.
     pub growth: Vec<Growth>,
     /// The periodic samples of resource use.
-    pub samples: Vec<Sample>,
+    pub samples: Vec<ResourceSample>,
 }
 
-impl Report {
+impl SoakReport {
     /// Creates an empty report for a run with this seed and planned duration.
     pub fn new(seed: u64, wanted_seconds: u64) -> Self {
         Self { seed, wanted_seconds, guarantee: GUARANTEE, ..Self::default() }
     }
 
     /// Returns the number of writes with this outcome.
-    pub fn ended(&self, outcome: &str) -> u64 {
-        self.writes_by_host.values().filter_map(|ended| ended.get(outcome)).sum()
+    pub fn writes_with_outcome(&self, outcome: &str) -> u64 {
+        self.writes_by_host.values().filter_map(|outcomes| outcomes.get(outcome)).sum()
     }
 
     /// Returns the total number of faults.
@@ -111,12 +111,12 @@ impl Report {
     }
 
     /// Returns whether the run passed: no findings, no leaks, and the same component on all hosts.
-    pub fn is_well(&self) -> bool {
+    pub fn has_passed(&self) -> bool {
         self.findings.is_empty() && !self.growth.iter().any(Growth::is_growth) && self.is_one_component()
     }
 }
 
-impl fmt::Display for Report {
+impl fmt::Display for SoakReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let early = if self.was_ended_early { ", stopped early" } else { "" };
         writeln!(f, "{} s of {} s{early}, seed {}; {}", self.seconds, self.wanted_seconds, self.seed, self.guarantee)?;
@@ -144,11 +144,11 @@ impl fmt::Display for Report {
                 writeln!(f, "  {host:<10} {hash} ({replicas} replicas)")?;
             }
         }
-        self.verdict(f)
+        self.summary(f)
     }
 }
 
-impl Report {
+impl SoakReport {
     fn growth(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.growth.is_empty() {
             return writeln!(f, "\ngrowth: {} samples are too few for a leak check", self.samples.len());
@@ -169,7 +169,7 @@ impl Report {
         Ok(())
     }
 
-    fn verdict(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn summary(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.findings.is_empty() {
             writeln!(f, "\nno findings")?;
         } else {
@@ -188,12 +188,12 @@ impl Report {
             false => "no growth",
         };
         let component = if self.is_one_component() { "one component" } else { "DIFFERENT COMPONENTS" };
-        let well = if self.is_well() { "well" } else { "NOT WELL" };
+        let well = if self.has_passed() { "well" } else { "NOT WELL" };
         write!(f, "verdict: {well}; {growth}; {component}; seed {}", self.seed)
     }
 }
 
-fn table(f: &mut fmt::Formatter<'_>, title: &str, table: &Table) -> fmt::Result {
+fn table(f: &mut fmt::Formatter<'_>, title: &str, table: &CountTable) -> fmt::Result {
     let mut columns: Vec<&str> = table.values().flat_map(|row| row.keys().map(String::as_str)).collect();
     columns.sort_unstable();
     columns.dedup();
@@ -224,20 +224,20 @@ fn table(f: &mut fmt::Formatter<'_>, title: &str, table: &Table) -> fmt::Result 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::soak::finding::Kind;
+    use crate::soak::finding::FindingKind;
 
     #[test]
-    fn a_finding_growth_or_another_component_is_not_well() {
+    fn findings_or_mixed_components_fail_the_run() {
         let hash = |hash: &str| BTreeMap::from([(hash.to_owned(), 1)]);
-        let mut report = Report::new(7, 60);
-        assert!(!report.is_well());
+        let mut report = SoakReport::new(7, 60);
+        assert!(!report.has_passed());
         report.components = BTreeMap::from([("native".to_owned(), hash("a")), ("spin".to_owned(), hash("a"))]);
-        assert!(report.is_well() && report.to_string().contains("verdict: well"), "{report}");
+        assert!(report.has_passed() && report.to_string().contains("verdict: well"), "{report}");
         let mut other = report.clone();
         other.components.insert("lambda".to_owned(), hash("b"));
-        assert!(!other.is_well());
+        assert!(!other.has_passed());
         let key = ("k".to_owned(), dayfly_core::cell::DataType::GSet);
-        report.findings.push(Finding::of_key(Kind::Lost, &key, "x is not there".to_owned()));
-        assert!(!report.is_well() && report.to_string().contains("--seed 7"), "{report}");
+        report.findings.push(Finding::of_key(FindingKind::Lost, &key, "x is not there".to_owned()));
+        assert!(!report.has_passed() && report.to_string().contains("--seed 7"), "{report}");
     }
 }

@@ -10,27 +10,27 @@ use anyhow::Result;
 
 use super::cases::Family;
 use super::checkpoint::{clear, compare, components, conclude, settle};
-use super::client::{FIRST_GENERATION, Session, Tally};
-use super::diary::Diary;
-use super::faults::{Faults, Whom};
-use super::finding::Kind;
+use super::client::{FIRST_GENERATION, OutcomeCounts, SoakClient};
+use super::event_log::SoakEventLog;
+use super::faults::{FaultGroup, FaultScheduler};
+use super::finding::FindingKind;
 use super::fleet::Fleet;
-use super::report::{Report, Table};
-use super::sample::{Sample, judge};
-use super::settings::Settings;
+use super::report::{CountTable, SoakReport};
+use super::sample::{ResourceSample, check_growth};
+use super::settings::SoakSettings;
 use super::watcher::Watcher;
-use crate::chance::Chance;
+use crate::rng::SimRng;
 
 /// The polling interval of the main loop and the fault threads.
-const TURN: Duration = Duration::from_millis(50);
+const POLL: Duration = Duration::from_millis(50);
 /// The interval between progress reports.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 /// The extra delay before a client's next request if its last one was not served.
-const REFUSED_PAUSE: Duration = Duration::from_millis(200);
+const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(200);
 
 /// The progress of a running soak test.
 #[derive(Clone, Debug)]
-pub struct Progress {
+pub struct SoakProgress {
     /// The seconds since the run began.
     pub second: u64,
     /// The number of confirmed writes.
@@ -51,97 +51,101 @@ pub struct Progress {
 /// # Errors
 /// Fails if the cluster cannot be started or reached. Violations are returned in the report
 /// instead.
-pub fn run(settings: &Settings, stop: &AtomicBool, tell: &mut dyn FnMut(&Progress)) -> Result<Report> {
+pub fn run(
+    settings: &SoakSettings,
+    stop: &AtomicBool,
+    on_progress: &mut dyn FnMut(&SoakProgress),
+) -> Result<SoakReport> {
     let begun = Instant::now();
-    let fleet = Fleet::start(settings, Diary::new(begun))?;
-    let sessions = (0..settings.clients).map(|number| Mutex::new(Session::new(number, settings.seed, begun)));
-    let run = Run {
+    let fleet = Fleet::start(settings, SoakEventLog::new(begun))?;
+    let sessions = (0..settings.clients).map(|number| Mutex::new(SoakClient::new(number, settings.seed, begun)));
+    let run = SoakRun {
         settings,
         begun,
         fleet: &fleet,
         sessions: sessions.collect(),
         watchers: (0..settings.watchers).map(|_| Watcher::default()).collect(),
-        faults: Whom::ALL.map(|whom| Mutex::new(Faults::new(whom, settings))),
-        ends: AtomicBool::new(false),
+        faults: FaultGroup::ALL.map(|group| Mutex::new(FaultScheduler::new(group, settings))),
+        is_stopping: AtomicBool::new(false),
     };
     thread::scope(|scope| {
         for session in &run.sessions {
             scope.spawn(|| run.load(session));
         }
         for faults in &run.faults {
-            scope.spawn(|| run.trouble(faults));
+            scope.spawn(|| run.inject_faults(faults));
         }
         for (number, watcher) in run.watchers.iter().enumerate() {
-            let chance = Chance::new(settings.seed, &format!("watcher {number}"));
-            scope.spawn(|| watcher.follow(run.fleet, chance, &run.ends));
+            let rng = SimRng::new(settings.seed, &format!("watcher {number}"));
+            scope.spawn(|| watcher.follow(run.fleet, rng, &run.is_stopping));
         }
         for (family, clients) in [(Family::Ttl, settings.ttl_clients), (Family::Retry, settings.retry_clients)] {
-            let (fleet, ends, pause) = (run.fleet, &run.ends, family.pause(clients, settings.lasts));
+            let (fleet, is_stopping, pause) = (run.fleet, &run.is_stopping, family.pause(clients, settings.duration));
             for number in 0..clients {
-                let rng = Chance::new(settings.seed, &format!("{family:?} cases {number}"));
-                scope.spawn(move || fleet.cases.run(fleet, family, rng, pause, ends));
+                let rng = SimRng::new(settings.seed, &format!("{family:?} cases {number}"));
+                scope.spawn(move || fleet.cases.run(fleet, family, rng, pause, is_stopping));
             }
         }
-        let outcome = run.conduct(stop, tell);
-        run.ends.store(true, Ordering::Relaxed);
+        let outcome = run.supervise(stop, on_progress);
+        run.is_stopping.store(true, Ordering::Relaxed);
         run.watchers.iter().for_each(Watcher::interrupt);
         outcome
     })
 }
 
-struct Run<'a> {
-    settings: &'a Settings,
+struct SoakRun<'a> {
+    settings: &'a SoakSettings,
     begun: Instant,
     fleet: &'a Fleet,
     /// Each client holds its lock during a request. A checkpoint takes all locks to pause the load.
-    sessions: Vec<Mutex<Session>>,
+    sessions: Vec<Mutex<SoakClient>>,
     /// The event stream clients, which keep running during checkpoints.
     watchers: Vec<Watcher>,
     /// Each scheduler is locked while it injects a fault. A checkpoint takes all locks to pause
     /// faults.
-    faults: [Mutex<Faults>; Whom::ALL.len()],
-    ends: AtomicBool,
+    faults: [Mutex<FaultScheduler>; FaultGroup::ALL.len()],
+    is_stopping: AtomicBool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl Run<'_> {
-    fn load(&self, session: &Mutex<Session>) {
+impl SoakRun<'_> {
+    fn load(&self, session: &Mutex<SoakClient>) {
         loop {
             let mut held = lock(session);
             // Check under the lock. Otherwise a client that waited out the last checkpoint would
             // read keys that it deleted.
-            if self.ends.load(Ordering::Relaxed) {
+            if self.is_stopping.load(Ordering::Relaxed) {
                 return;
             }
             let was_served = held.act(self.fleet);
             let pause = held.pause(self.settings.pause);
             drop(held);
-            thread::sleep(if was_served { pause } else { pause + REFUSED_PAUSE });
+            thread::sleep(if was_served { pause } else { pause + UNAVAILABLE_PAUSE });
         }
     }
 
-    fn trouble(&self, faults: &Mutex<Faults>) {
+    fn inject_faults(&self, faults: &Mutex<FaultScheduler>) {
         loop {
             let mut held = lock(faults);
             // Check under the lock, so that no fault is injected after the last checkpoint.
-            if self.ends.load(Ordering::Relaxed) {
+            if self.is_stopping.load(Ordering::Relaxed) {
                 return;
             }
             held.step(self.fleet);
             drop(held);
-            thread::sleep(TURN);
+            thread::sleep(POLL);
         }
     }
 
-    fn conduct(&self, stop: &AtomicBool, tell: &mut dyn FnMut(&Progress)) -> Result<Report> {
+    fn supervise(&self, stop: &AtomicBool, on_progress: &mut dyn FnMut(&SoakProgress)) -> Result<SoakReport> {
         let settings = self.settings;
-        let mut report = Report::new(settings.seed, settings.lasts.as_secs());
-        let mut chance = Chance::new(settings.seed, "checkpoints");
+        let mut report = SoakReport::new(settings.seed, settings.duration.as_secs());
+        let mut rng = SimRng::new(settings.seed, "checkpoints");
         let mut generation = FIRST_GENERATION;
-        let until = Instant::now() + settings.lasts;
+        let until = Instant::now() + settings.duration;
         let mut checkpoint = Instant::now() + settings.checkpoint_every;
         let (mut sample, mut progress) = (Instant::now(), Instant::now() + PROGRESS_EVERY);
         loop {
@@ -149,22 +153,22 @@ impl Run<'_> {
             report.was_ended_early = now < until && stop.load(Ordering::Relaxed);
             if now >= sample {
                 // Skip a sample that fails, since the broker may be down.
-                report.samples.extend(Sample::take(self.fleet, self.begun));
+                report.samples.extend(ResourceSample::take(self.fleet, self.begun));
                 sample = now + settings.sample_every;
             }
             if now >= progress {
-                tell(&self.progress(&report));
+                on_progress(&self.progress(&report));
                 progress = now + PROGRESS_EVERY;
             }
             let is_last = now >= until || report.was_ended_early;
             if is_last || now >= checkpoint {
-                self.checkpoint(&mut report, &mut chance, &mut generation, is_last);
+                self.checkpoint(&mut report, &mut rng, &mut generation, is_last);
                 checkpoint = Instant::now() + settings.checkpoint_every;
             }
             if is_last {
                 break;
             }
-            thread::sleep(TURN);
+            thread::sleep(POLL);
         }
         self.finish(&mut report);
         Ok(report)
@@ -172,43 +176,43 @@ impl Run<'_> {
 
     /// Pauses load and faults, verifies all data, and starts the next generation. Errors become
     /// findings.
-    fn checkpoint(&self, report: &mut Report, chance: &mut Chance, generation: &mut u64, is_last: bool) {
+    fn checkpoint(&self, report: &mut SoakReport, rng: &mut SimRng, generation: &mut u64, is_last: bool) {
         // Pause the cases first, so that load and faults continue while the running cases finish.
         let _cases = self.fleet.cases.suspend();
-        let mut sessions: Vec<MutexGuard<'_, Session>> = self.sessions.iter().map(lock).collect();
+        let mut sessions: Vec<MutexGuard<'_, SoakClient>> = self.sessions.iter().map(lock).collect();
         let mut faults = self.faults.each_ref().map(lock);
-        faults.iter_mut().for_each(|faults| faults.end(self.fleet));
-        self.fleet.diary.tell("checkpoint: all faults are healed");
+        faults.iter_mut().for_each(|faults| faults.heal_all(self.fleet));
+        self.fleet.log.record("checkpoint: all faults are healed");
         // Use new key names, so that leftovers of this generation are not mistaken for data of the
         // next.
         *generation += 1;
-        let judged = self.judge(report, &sessions, chance, is_last);
+        let verified = self.verify(report, &sessions, rng, is_last);
         let begun =
             if is_last { Ok(()) } else { self.fleet.begin(*generation).and_then(|()| settle(self.fleet).map(drop)) };
-        for error in [judged, begun].into_iter().filter_map(Result::err) {
-            self.fleet.diary.found(Kind::Disagreement, "a checkpoint", format!("{error:#}"));
+        for error in [verified, begun].into_iter().filter_map(Result::err) {
+            self.fleet.log.record_finding(FindingKind::Disagreement, "a checkpoint", format!("{error:#}"));
         }
         sessions.iter_mut().for_each(|session| session.begin(*generation));
         self.fleet.cases.next_generation();
         self.watchers.iter().for_each(Watcher::interrupt);
         if is_last {
-            self.ends.store(true, Ordering::Relaxed);
+            self.is_stopping.store(true, Ordering::Relaxed);
         }
     }
 
-    fn judge(
+    fn verify(
         &self,
-        report: &mut Report,
-        sessions: &[MutexGuard<'_, Session>],
-        chance: &mut Chance,
+        report: &mut SoakReport,
+        sessions: &[MutexGuard<'_, SoakClient>],
+        rng: &mut SimRng,
         is_last: bool,
     ) -> Result<()> {
         settle(self.fleet)?;
-        conclude(self.fleet, chance, &mut report.programs)?;
+        conclude(self.fleet, rng, &mut report.programs)?;
         let agreed = settle(self.fleet)?;
         let second = self.begun.elapsed().as_secs();
-        let sessions: Vec<&Session> = sessions.iter().map(|session| &**session).collect();
-        let (compared, findings) = compare(self.fleet, &sessions, chance, &mut report.programs, second)?;
+        let sessions: Vec<&SoakClient> = sessions.iter().map(|session| &**session).collect();
+        let (compared, findings) = compare(self.fleet, &sessions, rng, &mut report.programs, second)?;
         report.findings.extend(findings);
         report.keys += compared.keys as u64;
         report.lanes += compared.lanes as u64;
@@ -218,14 +222,14 @@ impl Run<'_> {
             report.components = components(self.fleet)?;
         }
         for behind in self.watchers.iter().filter_map(|watcher| watcher.await_last(self.fleet).err()) {
-            self.fleet.diary.found(Kind::Wrong, "an event stream client", format!("{behind:#}"));
+            self.fleet.log.record_finding(FindingKind::Wrong, "an event stream client", format!("{behind:#}"));
         }
-        report.findings.extend(clear(self.fleet, chance, &report.programs, second)?);
+        report.findings.extend(clear(self.fleet, rng, &report.programs, second)?);
         Ok(())
     }
 
-    fn progress(&self, report: &Report) -> Progress {
-        let mut progress = Progress {
+    fn progress(&self, report: &SoakReport) -> SoakProgress {
+        let mut progress = SoakProgress {
             second: self.begun.elapsed().as_secs(),
             confirmed: 0,
             in_doubt: 0,
@@ -241,12 +245,12 @@ impl Run<'_> {
             progress.in_doubt += ended("unconfirmed") + ended("no response");
             progress.findings += session.findings.len();
         }
-        progress.faults = self.faults.iter().map(|faults| lock(faults).tally.values().sum::<u64>()).sum();
-        progress.findings += self.fleet.diary.findings().len();
+        progress.faults = self.faults.iter().map(|faults| lock(faults).counts.values().sum::<u64>()).sum();
+        progress.findings += self.fleet.log.findings().len();
         progress
     }
 
-    fn finish(&self, report: &mut Report) {
+    fn finish(&self, report: &mut SoakReport) {
         for session in &self.sessions {
             let session = lock(session);
             add(&mut report.writes, &session.writes);
@@ -256,30 +260,30 @@ impl Run<'_> {
             report.findings.extend(session.findings.iter().cloned());
         }
         for watcher in &self.watchers {
-            add(&mut report.reads, &watcher.tally());
+            add(&mut report.reads, &watcher.counts());
         }
-        for (whom, faults) in Whom::ALL.iter().zip(&self.faults) {
-            add(&mut report.faults, &Tally::from([(whom.name(), lock(faults).tally.clone())]));
+        for (group, faults) in FaultGroup::ALL.iter().zip(&self.faults) {
+            add(&mut report.faults, &OutcomeCounts::from([(group.name(), lock(faults).counts.clone())]));
         }
         let (situations, cases) = self.fleet.cases.counts();
         report.situations = situations;
         add(&mut report.cases, &cases);
-        report.findings.extend(self.fleet.diary.findings());
-        report.events = self.fleet.diary.events();
-        let bill = self.fleet.functions.standing().bill;
+        report.findings.extend(self.fleet.log.findings());
+        report.events = self.fleet.log.events();
+        let bill = self.fleet.functions.stats().bill;
         // Every invocation ends with a freeze, unless its environment died.
         let freezes = bill.requests.saturating_sub(bill.died);
         let of_functions = report.faults.entry("lambda".to_owned()).or_default();
         of_functions.insert("freeze by the platform".to_owned(), freezes);
         of_functions.insert("reclaim by the platform".to_owned(), bill.reclaimed);
-        report.lives = self.fleet.lives_begun();
-        report.growth = judge(&report.samples);
+        report.lives = self.fleet.replicas_started();
+        report.growth = check_growth(&report.samples);
         report.seconds = self.begun.elapsed().as_secs();
     }
 }
 
-fn add(table: &mut Table, tally: &Tally) {
-    for (row, cells) in tally {
+fn add(table: &mut CountTable, counts: &OutcomeCounts) {
+    for (row, cells) in counts {
         let row = table.entry((*row).to_owned()).or_default();
         for (column, number) in cells {
             *row.entry((*column).to_owned()).or_default() += number;

@@ -6,17 +6,17 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 use serde::Serialize;
 
-use super::fleet::{Fleet, Target};
-use super::settings::Settings;
-use super::write::Host;
-use crate::chance::Chance;
+use super::fleet::{Fleet, RequestTarget};
+use super::settings::SoakSettings;
+use super::write::SoakHost;
 use crate::control::control;
 use crate::platform::Pid;
+use crate::rng::SimRng;
 use crate::simulation::client::get_request;
 
 /// The resource use of the cluster at one point in time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Sample {
+pub struct ResourceSample {
     /// The time of the sample in seconds since the run began.
     pub second: u64,
     /// Resident memory of the native replica that is never killed, in KiB.
@@ -45,7 +45,7 @@ pub struct Sample {
     pub folded: u64,
 }
 
-impl Sample {
+impl ResourceSample {
     /// Measures the cluster's current resource use.
     ///
     /// # Errors
@@ -56,7 +56,7 @@ impl Sample {
             |id: Option<u32>| id.and_then(|id| Pid::new(id).memory().ok()).map_or(0, |memory| memory.resident_kib);
         let native = |slot| resident(fleet.native(slot).node.as_ref().map(|node| node.id()));
         let spin = |slot| resident(fleet.spin(slot).application.as_ref().map(|application| application.id()));
-        let environments = fleet.functions.standing().environments;
+        let environments = fleet.functions.stats().environments;
         let lambda = environments.iter().filter_map(|environment| environment.pid.memory().ok());
         let mut sample = Self {
             second: begun.elapsed().as_secs(),
@@ -64,18 +64,18 @@ impl Sample {
             native_kib: (0..natives).map(native).max().unwrap_or(0),
             lambda_kib: lambda.map(|memory| memory.resident_kib).max().unwrap_or(0),
             spin_kib: (0..spins).map(spin).max().unwrap_or(0),
-            lives: fleet.lives_begun().into_values().sum(),
+            lives: fleet.replicas_started().into_values().sum(),
             ..Self::default()
         };
-        sample.ask_broker(&fleet.cluster)?;
-        sample.ask_replica(fleet)?;
+        sample.query_broker(&fleet.cluster)?;
+        sample.query_replica(fleet)?;
         Ok(sample)
     }
 
-    fn ask_broker(&mut self, cluster: &str) -> Result<()> {
-        let told = control(&["-q", "list_queues", "name", "messages", "--no-table-headers"])?;
+    fn query_broker(&mut self, cluster: &str) -> Result<()> {
+        let output = control(&["-q", "list_queues", "name", "messages", "--no-table-headers"])?;
         let (prefix, inboxes) = (format!("dayfly.{cluster}."), format!("dayfly.{cluster}.node."));
-        for line in told.lines().filter(|line| line.starts_with(&prefix)) {
+        for line in output.lines().filter(|line| line.starts_with(&prefix)) {
             self.queues += 1;
             let messages = line.split('\t').nth(1).and_then(|number| number.trim().parse::<u64>().ok());
             if line.starts_with(&inboxes) {
@@ -87,10 +87,10 @@ impl Sample {
         Ok(())
     }
 
-    fn ask_replica(&mut self, fleet: &Fleet) -> Result<()> {
-        let target: Target =
-            fleet.pick(Host::Native, &mut Chance::new(self.second, "sample")).context("no node is awake")?;
-        let status = fleet.ask(&target, &get_request("/v1/status"))?.json()?;
+    fn query_replica(&mut self, fleet: &Fleet) -> Result<()> {
+        let target: RequestTarget =
+            fleet.pick(SoakHost::Native, &mut SimRng::new(self.second, "sample")).context("no node is awake")?;
+        let status = fleet.request(&target, &get_request("/v1/status"))?.json()?;
         let number = |name: &str| status[name].as_u64().with_context(|| format!("no {name}: {status}"));
         (self.members, self.entries, self.writers) = (number("members")?, number("entries")?, number("writers")?);
         self.folded = status["folding"]["folded"].as_u64().context("the status has no folding count")?;
@@ -133,128 +133,133 @@ impl Growth {
 }
 
 /// A sampled metric and the rule that limits its growth.
-struct Measure {
+struct SampledMetric {
     what: &'static str,
-    of: fn(&Sample) -> u64,
-    bound: Bound,
+    of: fn(&ResourceSample) -> u64,
+    bound: GrowthLimit,
     reason: &'static str,
 }
 
 /// Derives the limit for the last third's median from the first third's median or peak.
-enum Bound {
+enum GrowthLimit {
     None,
     ByMedian(fn(u64) -> u64),
     ByPeak(fn(u64) -> u64),
 }
 
 /// Returns the memory limit for a process with one replica: its early use plus an eighth and 6 MiB.
-fn memory_of_one(early_kib: u64) -> u64 {
+fn replica_memory_limit(early_kib: u64) -> u64 {
     early_kib + early_kib / 8 + (6 << 10)
 }
 
-const MEMORY_OF_ONE: &str = "an eighth and 6 MiB above the first third: the state size is constant, but pages are touched gradually and each writer id takes about 100 bytes";
+const REPLICA_MEMORY_REASON: &str = "an eighth and 6 MiB above the first third: the state size is constant, but pages are touched gradually and each writer id takes about 100 bytes";
 
-const MEASURES: [Measure; 11] = [
-    Measure {
+const METRICS: [SampledMetric; 11] = [
+    SampledMetric {
         what: "memory of the native replica that is never killed, KiB",
         of: |sample| sample.first_native_kib,
-        bound: Bound::ByMedian(memory_of_one),
-        reason: MEMORY_OF_ONE,
+        bound: GrowthLimit::ByMedian(replica_memory_limit),
+        reason: REPLICA_MEMORY_REASON,
     },
-    Measure {
+    SampledMetric {
         what: "memory of the largest native replica, KiB",
         of: |sample| sample.native_kib,
-        bound: Bound::ByMedian(memory_of_one),
-        reason: MEMORY_OF_ONE,
+        bound: GrowthLimit::ByMedian(replica_memory_limit),
+        reason: REPLICA_MEMORY_REASON,
     },
-    Measure {
+    SampledMetric {
         what: "memory of the largest function, KiB",
         of: |sample| sample.lambda_kib,
-        bound: Bound::ByMedian(memory_of_one),
-        reason: MEMORY_OF_ONE,
+        bound: GrowthLimit::ByMedian(replica_memory_limit),
+        reason: REPLICA_MEMORY_REASON,
     },
-    Measure {
+    SampledMetric {
         what: "memory of the largest Spin runtime, KiB",
         of: |sample| sample.spin_kib,
-        bound: Bound::ByMedian(|early| early + early / 4 + (16 << 10)),
+        bound: GrowthLimit::ByMedian(|early| early + early / 4 + (16 << 10)),
         reason: "a quarter and 16 MiB above the first third: the number of concurrent instances varies",
     },
-    Measure {
+    SampledMetric {
         what: "memory of the broker, KiB",
         of: |sample| sample.broker_kib,
-        bound: Bound::ByPeak(|early| early + early / 4 + (48 << 10)),
+        bound: GrowthLimit::ByPeak(|early| early + early / 4 + (48 << 10)),
         reason: "a quarter and 48 MiB above the peak of the first third: it fluctuates between 60 and 400 MB",
     },
-    Measure {
+    SampledMetric {
         what: "queues, excluding those of recent replicas",
         of: |sample| sample.queues,
-        bound: Bound::ByMedian(|early| early + early / 4 + 16),
+        bound: GrowthLimit::ByMedian(|early| early + early / 4 + 16),
         reason: "a quarter and 16 above the first third: queues of dead replicas expire after the retention",
     },
-    Measure {
+    SampledMetric {
         what: "messages in inboxes",
         of: |sample| sample.inbox_messages,
-        bound: Bound::ByMedian(|early| early + early / 4 + 20_000),
+        bound: GrowthLimit::ByMedian(|early| early + early / 4 + 20_000),
         reason: "a quarter and 20,000 above the first third: inboxes of frozen and dead replicas fill until they expire",
     },
-    Measure {
+    SampledMetric {
         what: "members",
         of: |sample| sample.members,
-        bound: Bound::ByMedian(|early| early + early / 4 + 32),
+        bound: GrowthLimit::ByMedian(|early| early + early / 4 + 32),
         reason: "a quarter and 32 above the first third: dead members are dropped after the retention",
     },
-    Measure {
+    SampledMetric {
         what: "live entries",
         of: |sample| sample.entries,
-        bound: Bound::ByMedian(|early| early + early / 4 + 10_000),
+        bound: GrowthLimit::ByMedian(|early| early + early / 4 + 10_000),
         reason: "a quarter and 10,000 above the first third: all keys are deleted at each checkpoint",
     },
-    Measure {
+    SampledMetric {
         what: "writers",
         of: |sample| sample.writers,
-        bound: Bound::None,
+        bound: GrowthLimit::None,
         reason: "not checked: writers that wrote during an outage are kept for a week",
     },
-    Measure { what: "folded writers", of: |sample| sample.folded, bound: Bound::None, reason: "they take no memory" },
+    SampledMetric {
+        what: "folded writers",
+        of: |sample| sample.folded,
+        bound: GrowthLimit::None,
+        reason: "they take no memory",
+    },
 ];
 
 /// How long a stopped replica's queue may still be counted, in seconds: the retention plus one
 /// sampling interval.
-const RECENT_S: u64 = 2 * Settings::RETENTION_S;
+const RECENT_S: u64 = 2 * SoakSettings::RETENTION_S;
 
 /// Subtracts the queues of recently started replicas from the samples, since their number depends
 /// on the speed of the machine.
-fn without_recent(samples: &[Sample]) -> Vec<Sample> {
+fn without_recent(samples: &[ResourceSample]) -> Vec<ResourceSample> {
     let lives_at = |second: u64| {
         let before = samples.iter().rev().find(|sample| sample.second <= second);
         before.map_or(0, |sample| sample.lives)
     };
-    let rest = |sample: &Sample| {
+    let rest = |sample: &ResourceSample| {
         let recent = sample.second.checked_sub(RECENT_S).map_or(sample.lives, |then| sample.lives - lives_at(then));
-        Sample { queues: sample.queues.saturating_sub(recent), ..*sample }
+        ResourceSample { queues: sample.queues.saturating_sub(recent), ..*sample }
     };
     samples.iter().map(rest).collect()
 }
 
 /// Runs the leak check on every metric. Returns an empty list if there are too few samples.
-pub fn judge(samples: &[Sample]) -> Vec<Growth> {
+pub fn check_growth(samples: &[ResourceSample]) -> Vec<Growth> {
     let samples = &without_recent(samples)[..];
     let warm = samples.get(WARM_UP..).unwrap_or_default();
     if warm.len() < SAMPLES_MIN {
         return Vec::new();
     }
     let third = warm.len() / 3;
-    let growth = |measure: &Measure| {
-        let median = |samples: &[Sample]| {
+    let growth = |measure: &SampledMetric| {
+        let median = |samples: &[ResourceSample]| {
             let mut values: Vec<u64> = samples.iter().map(measure.of).collect();
             values.sort_unstable();
             values[values.len() / 2]
         };
         let early = median(&warm[..third]);
         let bound = match measure.bound {
-            Bound::None => None,
-            Bound::ByMedian(bound) => Some(bound(early)),
-            Bound::ByPeak(bound) => warm[..third].iter().map(measure.of).max().map(bound),
+            GrowthLimit::None => None,
+            GrowthLimit::ByMedian(bound) => Some(bound(early)),
+            GrowthLimit::ByPeak(bound) => warm[..third].iter().map(measure.of).max().map(bound),
         };
         Growth {
             what: measure.what,
@@ -267,20 +272,22 @@ pub fn judge(samples: &[Sample]) -> Vec<Growth> {
             reason: measure.reason,
         }
     };
-    MEASURES.iter().map(growth).collect()
+    METRICS.iter().map(growth).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn samples(count: u64, kib: impl Fn(u64) -> u64) -> Vec<Sample> {
-        (0..count).map(|at| Sample { second: 60 * at, first_native_kib: kib(at), ..Sample::default() }).collect()
+    fn samples(count: u64, kib: impl Fn(u64) -> u64) -> Vec<ResourceSample> {
+        (0..count)
+            .map(|at| ResourceSample { second: 60 * at, first_native_kib: kib(at), ..ResourceSample::default() })
+            .collect()
     }
 
     #[test]
-    fn what_grows_is_told_from_what_varies() {
-        let grows = |samples: &[Sample]| judge(samples).iter().any(Growth::is_growth);
+    fn growth_is_distinguished_from_noise() {
+        let grows = |samples: &[ResourceSample]| check_growth(samples).iter().any(Growth::is_growth);
         assert!(grows(&samples(60, |at| 40_000 + at * 1_000)));
         assert!(!grows(&samples(60, |at| 40_000 + (at % 7) * 1_000)));
         // Growth during the warm-up is not a leak.
@@ -288,22 +295,28 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_grows_is_told_from_one_that_was_often_small_at_first() {
+    fn fluctuating_broker_memory_is_not_growth() {
         let grows = |kib: fn(u64) -> u64| {
-            let samples: Vec<_> = (0..20).map(|at| Sample { broker_kib: kib(at), ..Sample::default() }).collect();
-            judge(&samples).iter().any(Growth::is_growth)
+            let samples: Vec<_> =
+                (0..20).map(|at| ResourceSample { broker_kib: kib(at), ..ResourceSample::default() }).collect();
+            check_growth(&samples).iter().any(Growth::is_growth)
         };
         assert!(!grows(|at| if at < 10 && at % 3 > 0 { 63_000 } else { 250_000 }));
         assert!(grows(|at| 100_000 + at * 20_000));
     }
 
     #[test]
-    fn queues_that_stay_are_told_from_those_of_more_lives() {
-        let queues = |queues: fn(u64) -> u64, lives: fn(u64) -> u64| -> Vec<Sample> {
-            let sample = |at| Sample { second: 60 * at, queues: queues(at), lives: lives(at), ..Sample::default() };
+    fn queues_of_recent_replicas_are_not_growth() {
+        let queues = |queues: fn(u64) -> u64, lives: fn(u64) -> u64| -> Vec<ResourceSample> {
+            let sample = |at| ResourceSample {
+                second: 60 * at,
+                queues: queues(at),
+                lives: lives(at),
+                ..ResourceSample::default()
+            };
             (0..60).map(sample).collect()
         };
-        let grows = |samples: &[Sample]| judge(samples).iter().any(Growth::is_growth);
+        let grows = |samples: &[ResourceSample]| check_growth(samples).iter().any(Growth::is_growth);
         // In the second half, replicas start five times as often.
         let faster = |at: u64| if at < 30 { 10 * at } else { 300 + 50 * (at - 30) };
         assert!(!grows(&queues(|at| if at < 30 { 20 } else { 100 }, faster)));
@@ -311,8 +324,8 @@ mod tests {
     }
 
     #[test]
-    fn too_few_samples_are_not_judged() {
-        assert!(judge(&samples(7, |at| at << 30)).is_empty());
-        assert!(!judge(&samples(8, |at| at)).is_empty());
+    fn too_few_samples_skip_the_check() {
+        assert!(check_growth(&samples(7, |at| at << 30)).is_empty());
+        assert!(!check_growth(&samples(8, |at| at)).is_empty());
     }
 }

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use super::faults::Kind;
-use crate::chance::Chance;
+use super::faults::SoakFaultKind;
+use crate::rng::SimRng;
 
 /// The configuration of a soak run.
 #[derive(Clone, Debug)]
-pub struct Settings {
+pub struct SoakSettings {
     /// The seed for all random choices.
     pub seed: u64,
     /// The total duration of the load.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// The duration of the load between two checkpoints.
     pub checkpoint_every: Duration,
     /// The interval between samples of resource use.
@@ -33,28 +33,28 @@ pub struct Settings {
     /// The mean delay between two requests of a client.
     pub pause: Duration,
     /// The kinds of faults to inject.
-    pub kinds: Vec<&'static Kind>,
+    pub kinds: Vec<&'static SoakFaultKind>,
     /// The mean interval between replica faults.
     pub fault_every: Duration,
     /// The mean interval from the end of one broker fault to the next.
     pub broker_every: Duration,
     /// The mean interval between restarts of the recovery cluster.
-    pub folders_every: Duration,
+    pub recovery_every: Duration,
     /// The number of awake replicas above which a combiner is used.
     pub combine_above: u64,
 }
 
-impl Settings {
+impl SoakSettings {
     /// The replicas' retention in seconds. It is short, so that queues of dead replicas expire
     /// during a run.
     pub const RETENTION_S: u64 = 60;
 
     /// Returns the settings for a full soak run.
-    pub fn soak(seed: u64, lasts: Duration) -> Self {
+    pub fn soak(seed: u64, duration: Duration) -> Self {
         Self {
             seed,
-            lasts,
-            checkpoint_every: Duration::from_secs(180).min(lasts),
+            duration,
+            checkpoint_every: Duration::from_secs(180).min(duration),
             sample_every: Duration::from_secs(60),
             natives: 4,
             functions: 4,
@@ -64,18 +64,18 @@ impl Settings {
             retry_clients: 6,
             watchers: 6,
             pause: Duration::from_millis(60),
-            kinds: Kind::all(),
+            kinds: SoakFaultKind::all(),
             fault_every: Duration::from_secs(4),
             broker_every: Duration::from_secs(45),
-            folders_every: Duration::from_secs(60),
-            combine_above: [0, 32][Chance::new(seed, "combining").below(2) as usize],
+            recovery_every: Duration::from_secs(60),
+            combine_above: [0, 32][SimRng::new(seed, "combining").below(2) as usize],
         }
     }
 
     /// Returns the settings for the short integration test: 40 s of load, without the long faults.
     pub fn short(seed: u64) -> Self {
-        let lasts = Duration::from_secs(40);
-        let kinds = Kind::all().into_iter().filter(|kind| !kind.is_long).collect();
+        let duration = Duration::from_secs(40);
+        let kinds = SoakFaultKind::all().into_iter().filter(|kind| !kind.is_long).collect();
         Self {
             // The interval exceeds the run, so that only the final checkpoint takes place.
             checkpoint_every: Duration::from_secs(3_600),
@@ -84,9 +84,9 @@ impl Settings {
             kinds,
             fault_every: Duration::from_millis(600),
             broker_every: Duration::from_secs(2),
-            folders_every: Duration::from_secs(20),
+            recovery_every: Duration::from_secs(20),
             combine_above: 0,
-            ..Self::soak(seed, lasts)
+            ..Self::soak(seed, duration)
         }
     }
 }

@@ -11,19 +11,19 @@ use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
 use serde_json::{Value, json};
 
-use super::checkpoint::ask;
-use super::finding::{Finding, Key, Kind, Reading};
-use super::fleet::{Fleet, Place, Target};
-use super::report::Counts;
-use super::stock;
-use super::write::{Due, Host, Made, Outcome};
-use crate::chance::Chance;
+use super::canary;
+use super::checkpoint::request_with_retries;
+use super::finding::{Finding, FindingKind, Key, Reading};
+use super::fleet::{Fleet, ReplicaIdentity, RequestTarget};
+use super::report::NamedCounts;
+use super::write::{ExpectedVisibility, SoakHost, SoakWriteAttempt, SoakWriteOutcome};
+use crate::rng::SimRng;
 use crate::simulation::client::read_request;
 
 /// The number of bounded counters, which is more than one round sells out.
 const COUNTERS: u64 = 24;
 /// The time allowed for a dead replica's counter lease to expire, even if its clock was ahead.
-const PATIENCE: Duration = Duration::from_secs(120);
+const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 
 /// Returns a counter's initial value. The first counters are small, so that a short run sells some
@@ -52,13 +52,13 @@ pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
 
 /// A purchase that has not been sent yet.
 #[derive(Clone, Copy, Debug)]
-pub struct Order {
+pub struct PurchaseOrder {
     receipt: u64,
     counter: u64,
     amount: u64,
 }
 
-impl Order {
+impl PurchaseOrder {
     /// Builds the batch request for the purchase.
     pub fn request(self, generation: u64) -> Request {
         let batch = json!([
@@ -77,14 +77,14 @@ impl Order {
 
 /// The purchases of all clients since the last checkpoint.
 #[derive(Debug, Default)]
-pub struct Shop(Mutex<Books>);
+pub struct Shop(Mutex<PurchaseHistory>);
 
 #[derive(Debug, Default)]
-struct Books {
+struct PurchaseHistory {
     /// The index of the first counter that is not known to be sold out.
     on_sale: u64,
     receipts: u64,
-    purchases: Vec<(Order, Made)>,
+    purchases: Vec<(PurchaseOrder, SoakWriteAttempt)>,
 }
 
 impl Shop {
@@ -93,33 +93,33 @@ impl Shop {
     /// # Errors
     /// Fails if the replica rejects the write.
     pub fn open(&self, url: &str, generation: u64) -> Result<()> {
-        *self.books() = Books::default();
+        *self.history() = PurchaseHistory::default();
         let fill =
             |counter| json!({"type": "bcounter", "key": key(generation, counter).0, "increment": supply(counter)});
-        stock::write(url, &(0..COUNTERS).map(fill).collect())
+        canary::write(url, &(0..COUNTERS).map(fill).collect())
     }
 
     /// Picks a counter to buy from. Sometimes picks one that is sold out, which a lagging replica
     /// may not know yet.
-    pub fn draw(&self, chance: &mut Chance) -> u64 {
-        let back = if chance.below(4) == 0 { 1 + chance.below(3) } else { 0 };
-        self.books().on_sale.saturating_sub(back)
+    pub fn pick_counter(&self, rng: &mut SimRng) -> u64 {
+        let back = if rng.below(4) == 0 { 1 + rng.below(3) } else { 0 };
+        self.history().on_sale.saturating_sub(back)
     }
 
     /// Creates an order with a unique receipt number.
-    pub fn order(&self, counter: u64, amount: u64) -> Order {
-        let mut books = self.books();
-        books.receipts += 1;
-        Order { receipt: books.receipts, counter, amount }
+    pub fn order(&self, counter: u64, amount: u64) -> PurchaseOrder {
+        let mut history = self.history();
+        history.receipts += 1;
+        PurchaseOrder { receipt: history.receipts, counter, amount }
     }
 
     /// Records a purchase's outcome, and whether it was rejected as `insufficient`.
-    pub fn ended(&self, order: Order, made: Made, was_insufficient: bool) {
-        let mut books = self.books();
-        if was_insufficient && order.amount == 1 && order.counter == books.on_sale {
-            books.on_sale = (books.on_sale + 1).min(COUNTERS - 1);
+    pub fn record(&self, order: PurchaseOrder, attempt: SoakWriteAttempt, was_insufficient: bool) {
+        let mut history = self.history();
+        if was_insufficient && order.amount == 1 && order.counter == history.on_sale {
+            history.on_sale = (history.on_sale + 1).min(COUNTERS - 1);
         }
-        books.purchases.push((order, made));
+        history.purchases.push((order, attempt));
     }
 
     /// Buys the remaining unlocked stock of every counter that was on sale, rotating through the
@@ -127,31 +127,30 @@ impl Shop {
     ///
     /// # Errors
     /// Fails if a replica does not respond.
-    pub fn sell_off(&self, fleet: &Fleet, chance: &mut Chance, counts: &mut Counts) -> Result<()> {
-        let (on_sale, until) = (self.books().on_sale, Instant::now() + PATIENCE);
-        let mut hosts = Host::ALL;
-        chance.shuffle(&mut hosts);
+    pub fn sell_off(&self, fleet: &Fleet, rng: &mut SimRng, counts: &mut NamedCounts) -> Result<()> {
+        let (on_sale, until) = (self.history().on_sale, Instant::now() + LEASE_EXPIRY_TIMEOUT);
+        let mut hosts = SoakHost::ALL;
+        rng.shuffle(&mut hosts);
         for (counter, host) in (0..=on_sale).zip(hosts.into_iter().cycle()) {
-            let target =
-                fleet.pick(host, chance).with_context(|| format!("no {} replica is available", host.name()))?;
+            let target = fleet.pick(host, rng).with_context(|| format!("no {} replica is available", host.name()))?;
             let (name, data_type) = key(fleet.generation(), counter);
-            let mut ended = "counters sold out under load";
+            let mut label = "counters sold out under load";
             loop {
-                let told = ask(fleet, &target, &read_request(&name, data_type))?.json()?;
-                let locked = told["locked"].as_u64().unwrap_or(0);
-                let free = told["value"].as_u64().with_context(|| format!("{name}: {told}"))?.saturating_sub(locked);
+                let body = request_with_retries(fleet, &target, &read_request(&name, data_type))?.json()?;
+                let locked = body["locked"].as_u64().unwrap_or(0);
+                let free = body["value"].as_u64().with_context(|| format!("{name}: {body}"))?.saturating_sub(locked);
                 if free == 0 {
-                    counts.add(ended, 1);
+                    counts.add(label, 1);
                     counts.add("rights left locked", locked);
                     break;
                 }
-                ended = "counters sold out at a checkpoint";
-                let Err(refusal) = self.buy(fleet, &target, self.order(counter, free)) else { continue };
+                label = "counters sold out at a checkpoint";
+                let Err(error) = self.buy(fleet, &target, self.order(counter, free)) else { continue };
                 if Instant::now() >= until {
-                    fleet.diary.found(
-                        Kind::Unsold,
+                    fleet.log.record_finding(
+                        FindingKind::Unsold,
                         &name,
-                        format!("{target:?} reads {told}, but a purchase fails with {refusal:#}"),
+                        format!("{target:?} reads {body}, but a purchase fails with {error:#}"),
                     );
                     break;
                 }
@@ -161,52 +160,62 @@ impl Shop {
         Ok(())
     }
 
-    fn buy(&self, fleet: &Fleet, target: &Target, order: Order) -> Result<()> {
-        let at_ms = fleet.diary.now_ms();
-        let bought = fleet.ask(target, &order.request(fleet.generation())).and_then(stock::success);
-        let outcome = if bought.is_ok() { Outcome::Confirmed { token: None } } else { Outcome::Unanswered };
-        self.ended(order, Made { host: target.host(), replica: None, at_ms, outcome }, false);
+    fn buy(&self, fleet: &Fleet, target: &RequestTarget, order: PurchaseOrder) -> Result<()> {
+        let at_ms = fleet.log.now_ms();
+        let bought = fleet.request(target, &order.request(fleet.generation())).and_then(canary::success);
+        let outcome =
+            if bought.is_ok() { SoakWriteOutcome::Confirmed { token: None } } else { SoakWriteOutcome::NoResponse };
+        self.record(order, SoakWriteAttempt { host: target.host(), replica: None, at_ms, outcome }, false);
         bought
     }
 
     /// Checks the counters and receipts in `reading` against the recorded purchases.
-    pub fn check(&self, generation: u64, reading: &Reading, lives: &dyn Fn(&Place) -> bool) -> Vec<Finding> {
+    pub fn check(
+        &self,
+        generation: u64,
+        reading: &Reading,
+        is_alive: &dyn Fn(&ReplicaIdentity) -> bool,
+    ) -> Vec<Finding> {
         let receipts = reading.get(&receipts_key(generation)).and_then(Value::as_array);
         let receipts: BTreeSet<u64> = receipts.into_iter().flatten().filter_map(Value::as_u64).collect();
-        let (books, mut findings) = (self.books(), Vec::new());
+        let (history, mut findings) = (self.history(), Vec::new());
         for counter in 0..COUNTERS {
             let (key, supply) = (key(generation, counter), supply(counter));
-            let mut found = |kind, told| findings.push(Finding::of_key(kind, &key, told));
+            let mut found = |kind, message| findings.push(Finding::of_key(kind, &key, message));
             let (mut applied, mut sales) = (0, Vec::new());
-            for (Order { receipt, amount, .. }, made) in books.purchases.iter().filter(|it| it.0.counter == counter) {
+            for (PurchaseOrder { receipt, amount, .. }, attempt) in
+                history.purchases.iter().filter(|it| it.0.counter == counter)
+            {
                 let is_there = receipts.contains(receipt);
-                match made.outcome.due(lives) {
-                    Due::Applied if !is_there => found(Kind::Lost, format!("receipt {receipt} is missing: {made}")),
-                    Due::NotApplied if is_there => {
-                        found(Kind::Surplus, format!("receipt {receipt} is unexpectedly present: {made}"))
+                match attempt.outcome.visibility(is_alive) {
+                    ExpectedVisibility::Applied if !is_there => {
+                        found(FindingKind::Lost, format!("receipt {receipt} is missing: {attempt}"))
                     }
-                    Due::Applied | Due::NotApplied | Due::Either => {}
+                    ExpectedVisibility::NotApplied if is_there => {
+                        found(FindingKind::Surplus, format!("receipt {receipt} is unexpectedly present: {attempt}"))
+                    }
+                    ExpectedVisibility::Applied | ExpectedVisibility::NotApplied | ExpectedVisibility::Either => {}
                 }
                 applied += if is_there { *amount } else { 0 };
                 // A confirmed purchase counts as sold, even if its decrement was lost.
-                if is_there || matches!(made.outcome, Outcome::Confirmed { .. }) {
-                    sales.push((*amount, made));
+                if is_there || matches!(attempt.outcome, SoakWriteOutcome::Confirmed { .. }) {
+                    sales.push((*amount, attempt));
                 }
             }
             let sold: u64 = sales.iter().map(|(amount, _)| amount).sum();
             if sold > supply {
-                let sales: Vec<String> = sales.iter().map(|(amount, made)| format!("{amount} {made}")).collect();
-                found(Kind::Oversold, format!("{sold} of {supply} are sold: {}", sales.join("; ")));
+                let sales: Vec<String> = sales.iter().map(|(amount, attempt)| format!("{amount} {attempt}")).collect();
+                found(FindingKind::Oversold, format!("{sold} of {supply} are sold: {}", sales.join("; ")));
             }
             let (value, left) = (reading.get(&key).unwrap_or(&Value::Null), supply.saturating_sub(applied));
             if *value != left {
-                found(Kind::Wrong, format!("the value is {value}, but the receipts leave {left} of {supply}"));
+                found(FindingKind::Wrong, format!("the value is {value}, but the receipts leave {left} of {supply}"));
             }
         }
         findings
     }
 
-    fn books(&self) -> MutexGuard<'_, Books> {
+    fn history(&self) -> MutexGuard<'_, PurchaseHistory> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -215,15 +224,16 @@ impl Shop {
 mod tests {
     use super::*;
 
-    const CONFIRMED: Outcome = Outcome::Confirmed { token: None };
+    const CONFIRMED: SoakWriteOutcome = SoakWriteOutcome::Confirmed { token: None };
 
     /// Returns the findings after these purchases from the first counter, which holds 3. Receipts
     /// are numbered from 1.
-    fn found(purchases: &[(u64, Outcome)], receipts: &[u64], value: u64) -> Vec<Kind> {
+    fn found(purchases: &[(u64, SoakWriteOutcome)], receipts: &[u64], value: u64) -> Vec<FindingKind> {
         let shop = Shop::default();
         for (amount, outcome) in purchases {
-            let made = Made { host: Host::Native, replica: None, at_ms: 0, outcome: outcome.clone() };
-            shop.ended(shop.order(0, *amount), made, false);
+            let attempt =
+                SoakWriteAttempt { host: SoakHost::Native, replica: None, at_ms: 0, outcome: outcome.clone() };
+            shop.record(shop.order(0, *amount), attempt, false);
         }
         let mut reading: Reading = (0..COUNTERS).map(|counter| (key(1, counter), json!(supply(counter)))).collect();
         reading.extend([(key(1, 0), json!(value)), (receipts_key(1), json!(receipts))]);
@@ -232,22 +242,22 @@ mod tests {
 
     #[test]
     fn a_purchase_in_doubt_may_be_applied_or_not() {
-        let purchases = [(2, CONFIRMED), (1, Outcome::Unanswered), (1, Outcome::Refused)];
+        let purchases = [(2, CONFIRMED), (1, SoakWriteOutcome::NoResponse), (1, SoakWriteOutcome::Rejected)];
         assert_eq!(found(&purchases, &[1], 1), []);
         assert_eq!(found(&purchases, &[1, 2], 0), []);
     }
 
     #[test]
-    fn overselling_is_found_though_the_counter_reads_zero() {
-        assert_eq!(found(&[(2, CONFIRMED), (2, CONFIRMED)], &[1, 2], 0), [Kind::Oversold]);
-        assert_eq!(found(&[(3, CONFIRMED), (1, Outcome::Unanswered)], &[1, 2], 0), [Kind::Oversold]);
-        assert_eq!(found(&[(3, CONFIRMED), (3, CONFIRMED)], &[2], 0), [Kind::Lost, Kind::Oversold]);
+    fn overselling_is_found_even_at_zero() {
+        assert_eq!(found(&[(2, CONFIRMED), (2, CONFIRMED)], &[1, 2], 0), [FindingKind::Oversold]);
+        assert_eq!(found(&[(3, CONFIRMED), (1, SoakWriteOutcome::NoResponse)], &[1, 2], 0), [FindingKind::Oversold]);
+        assert_eq!(found(&[(3, CONFIRMED), (3, CONFIRMED)], &[2], 0), [FindingKind::Lost, FindingKind::Oversold]);
     }
 
     #[test]
-    fn a_refused_purchase_that_is_applied_and_a_value_against_the_receipts_are_found() {
-        assert_eq!(found(&[(1, Outcome::Refused)], &[1], 2), [Kind::Surplus]);
-        assert_eq!(found(&[(1, CONFIRMED)], &[1], 3), [Kind::Wrong]);
-        assert_eq!(found(&[(1, Outcome::Unanswered)], &[], 2), [Kind::Wrong]);
+    fn surplus_receipt_and_wrong_value_are_found() {
+        assert_eq!(found(&[(1, SoakWriteOutcome::Rejected)], &[1], 2), [FindingKind::Surplus]);
+        assert_eq!(found(&[(1, CONFIRMED)], &[1], 3), [FindingKind::Wrong]);
+        assert_eq!(found(&[(1, SoakWriteOutcome::NoResponse)], &[], 2), [FindingKind::Wrong]);
     }
 }

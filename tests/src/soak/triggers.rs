@@ -10,23 +10,23 @@ use anyhow::Result;
 use dayfly_core::cell::DataType;
 use serde_json::{Value, json};
 
-use super::callee::{Call, Callee, Log};
-use super::checkpoint::{ask, definitions};
-use super::finding::{Finding, Key, Kind, Reading};
-use super::fleet::{Fleet, Target};
-use super::report::Counts;
-use super::{cases, crowd, stock, views};
+use super::checkpoint::{definitions, request_with_retries};
+use super::finding::{Finding, FindingKind, Key, Reading};
+use super::fleet::{Fleet, RequestTarget};
+use super::report::NamedCounts;
+use super::webhook::{WebhookCall, WebhookLog, WebhookServer};
+use super::{canary, cases, crowd, views};
 use crate::simulation::client::read_request;
 
 /// The number of thresholds. On a busy machine, a round does not reach the last one.
 const STEPS: u64 = 18;
 /// The time allowed for triggers to finish after all faults are healed. It is long because each
 /// attempt that dies with its replica doubles the retry delay.
-const PATIENCE: Duration = Duration::from_secs(150);
+const TIMEOUT: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(200);
 
 /// The entries of `GET /v1/triggers`, by trigger name.
-pub type Listing = BTreeMap<String, Value>;
+pub type TriggerListing = BTreeMap<String, Value>;
 
 /// Returns threshold number `step`. The first thresholds are low, so that a short run reaches some.
 fn bound(step: u64) -> u64 {
@@ -52,8 +52,8 @@ pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
 ///
 /// # Errors
 /// Fails if the replica rejects a definition.
-pub fn define(url: &str, generation: u64, callee: &Callee) -> Result<()> {
-    *callee.log() = Log::default();
+pub fn define(url: &str, generation: u64, webhook: &WebhookServer) -> Result<()> {
+    *webhook.log() = WebhookLog::default();
     for step in 0..STEPS {
         let when = match step % 2 {
             0 => json!({"type": "gcounter", "key": crowd::common_name(generation), "until": bound(step)}),
@@ -61,9 +61,9 @@ pub fn define(url: &str, generation: u64, callee: &Callee) -> Result<()> {
         };
         let name = writer(generation, step);
         let write = json!({"when": when, "write": [{"type": "gcounter", "key": name, "increment": 1}]});
-        stock::send(url, "PUT", &format!("/v1/triggers/{name}"), &write)?;
-        let call = json!({"when": when, "call": {"url": callee.url((step + 1) % 3)}});
-        stock::send(url, "PUT", &format!("/v1/triggers/{}", caller(generation, step)), &call)?;
+        canary::send(url, "PUT", &format!("/v1/triggers/{name}"), &write)?;
+        let call = json!({"when": when, "call": {"url": webhook.url((step + 1) % 3)}});
+        canary::send(url, "PUT", &format!("/v1/triggers/{}", caller(generation, step)), &call)?;
     }
     Ok(())
 }
@@ -72,7 +72,7 @@ pub fn define(url: &str, generation: u64, callee: &Callee) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the replica does not respond.
-pub fn list(fleet: &Fleet, target: &Target) -> Result<Listing> {
+pub fn list(fleet: &Fleet, target: &RequestTarget) -> Result<TriggerListing> {
     let (mut listing, of_cases) = (definitions(fleet, target, "trigger")?, cases::prefix(fleet.generation()));
     listing.retain(|name, _| !name.starts_with(&of_cases));
     Ok(listing)
@@ -83,13 +83,13 @@ pub fn list(fleet: &Fleet, target: &Target) -> Result<Listing> {
 ///
 /// # Errors
 /// Fails if the replica does not respond.
-pub fn await_done(fleet: &Fleet, target: &Target) -> Result<()> {
-    let until = Instant::now() + PATIENCE;
+pub fn await_done(fleet: &Fleet, target: &RequestTarget) -> Result<()> {
+    let until = Instant::now() + TIMEOUT;
     let counter = read_request(&crowd::common_name(fleet.generation()), DataType::GCounter);
-    let count = ask(fleet, target, &counter)?.json()?["value"].as_u64().unwrap_or(0);
-    let is_at_rest = |told: &Value| {
-        told["state"] == "done"
-            || told["state"] == "waiting" && told["definition"]["when"]["until"].as_u64() > Some(count)
+    let count = request_with_retries(fleet, target, &counter)?.json()?["value"].as_u64().unwrap_or(0);
+    let is_at_rest = |trigger: &Value| {
+        trigger["state"] == "done"
+            || trigger["state"] == "waiting" && trigger["definition"]["when"]["until"].as_u64() > Some(count)
     };
     while !list(fleet, target)?.values().all(is_at_rest) && Instant::now() < until {
         thread::sleep(POLL);
@@ -101,49 +101,57 @@ pub fn await_done(fleet: &Fleet, target: &Target) -> Result<()> {
 ///
 /// A trigger whose threshold lies between the counter's value and the sum of all increments sent
 /// may or may not have fired, because an increment may have died with the only replica that saw it.
-pub fn check(generation: u64, reading: &Reading, listing: &Listing, log: &Log) -> Vec<Finding> {
+pub fn check(generation: u64, reading: &Reading, listing: &TriggerListing, log: &WebhookLog) -> Vec<Finding> {
     let number = |name: String| reading.get(&(name, DataType::GCounter)).and_then(Value::as_u64).unwrap_or(0);
     let count = number(crowd::common_name(generation));
-    let mut strangers = listing.clone();
+    let mut unexpected = listing.clone();
     let mut findings = Vec::new();
-    let mut found = |name: &str, kind, told| findings.push(Finding::of(kind, format!("trigger {name}"), told));
+    let mut found = |name: &str, kind, detail| findings.push(Finding::of(kind, format!("trigger {name}"), detail));
     for step in 0..STEPS {
         let (bound, writer, caller) = (bound(step), writer(generation, step), caller(generation, step));
         let calls = log.calls.get(&caller).map_or(&[][..], Vec::as_slice);
-        let [of_writer, of_caller] = [&writer, &caller].map(|name| strangers.remove(name).unwrap_or_default());
+        let [of_writer, of_caller] = [&writer, &caller].map(|name| unexpected.remove(name).unwrap_or_default());
         let (writes, is_accepted) = (number(writer.clone()), calls.iter().any(|call| call.was_accepted));
-        for (name, told, has_acted) in [(&writer, &of_writer, writes > 0), (&caller, &of_caller, is_accepted)] {
-            let is_done = told["state"] == "done";
-            if told.is_null() {
-                found(name, Kind::Lost, "the definition is missing".to_owned());
+        for (name, detail, has_acted) in [(&writer, &of_writer, writes > 0), (&caller, &of_caller, is_accepted)] {
+            let is_done = detail["state"] == "done";
+            if detail.is_null() {
+                found(name, FindingKind::Lost, "the definition is missing".to_owned());
             } else if !has_acted && (is_done || count >= bound) {
-                found(name, Kind::Lost, format!("did not fire, although the counter is {count}: {told}"));
+                found(name, FindingKind::Lost, format!("did not fire, although the counter is {count}: {detail}"));
             } else if !is_done && count >= bound {
-                found(name, Kind::Wrong, format!("fired, but is not marked as done: {told}"));
+                found(name, FindingKind::Wrong, format!("fired, but is not marked as done: {detail}"));
             }
         }
         if writes > 1 {
-            found(&writer, Kind::CountedTwice, format!("wrote {writes} times"));
+            found(&writer, FindingKind::CountedTwice, format!("wrote {writes} times"));
         }
         if writes > 0 && log.ceiling < bound {
-            found(&writer, Kind::Surplus, format!("wrote when the counter was at most {}, below {bound}", log.ceiling));
+            found(
+                &writer,
+                FindingKind::Surplus,
+                format!("wrote when the counter was at most {}, below {bound}", log.ceiling),
+            );
         }
-        if let Some(Call { ceiling, .. }) = calls.iter().find(|call| call.ceiling < bound) {
-            found(&caller, Kind::Surplus, format!("called when the counter was at most {ceiling}, below {bound}"));
+        if let Some(WebhookCall { ceiling, .. }) = calls.iter().find(|call| call.ceiling < bound) {
+            found(
+                &caller,
+                FindingKind::Surplus,
+                format!("called when the counter was at most {ceiling}, below {bound}"),
+            );
         }
         let id = &of_caller["id"];
         if let Some(call) = calls.iter().find(|call| call.id != *id || call.key.as_deref() != id.as_str()) {
-            found(&caller, Kind::Wrong, format!("has id {id}, but the server received {call:?}"));
+            found(&caller, FindingKind::Wrong, format!("has id {id}, but the server received {call:?}"));
         }
     }
-    for name in strangers.keys() {
-        found(name, Kind::Resurrected, "exists, but was not defined since the last deletion".to_owned());
+    for name in unexpected.keys() {
+        found(name, FindingKind::Resurrected, "exists, but was not defined since the last deletion".to_owned());
     }
     findings
 }
 
 /// Adds a generation's trigger statistics to `counts`.
-pub fn count(generation: u64, reading: &Reading, log: &Log, counts: &mut Counts) {
+pub fn count(generation: u64, reading: &Reading, log: &WebhookLog, counts: &mut NamedCounts) {
     counts.add("triggers defined", 2 * STEPS);
     counts.add(WRITTEN, keys(generation).filter(|key| reading.contains_key(key)).count() as u64);
     for calls in log.calls.values() {
@@ -162,63 +170,67 @@ mod tests {
     use super::*;
 
     /// The inputs of `check` for a round in which the counter has reached only the first threshold.
-    struct Round {
+    struct TriggerRound {
         reading: Reading,
-        listing: Listing,
-        log: Log,
+        listing: TriggerListing,
+        log: WebhookLog,
     }
 
-    fn call(ceiling: u64, was_accepted: bool) -> Call {
-        Call { id: json!("id"), key: Some("id".to_owned()), ceiling, was_accepted }
+    fn call(ceiling: u64, was_accepted: bool) -> WebhookCall {
+        WebhookCall { id: json!("id"), key: Some("id".to_owned()), ceiling, was_accepted }
     }
 
-    fn found(change: impl FnOnce(&mut Round)) -> Vec<Kind> {
-        let told = |step| json!({"id": "id", "state": if step == 0 { "done" } else { "waiting" }});
-        let listing = (0..STEPS).flat_map(|step| [writer(1, step), caller(1, step)].map(|name| (name, told(step))));
+    fn found(change: impl FnOnce(&mut TriggerRound)) -> Vec<FindingKind> {
+        let listed = |step| json!({"id": "id", "state": if step == 0 { "done" } else { "waiting" }});
+        let listing = (0..STEPS).flat_map(|step| [writer(1, step), caller(1, step)].map(|name| (name, listed(step))));
         let calls = BTreeMap::from([(caller(1, 0), vec![call(40, false), call(45, true), call(50, true)])]);
-        let mut round = Round { reading: Reading::new(), listing: listing.collect(), log: Log { ceiling: 50, calls } };
+        let mut round = TriggerRound {
+            reading: Reading::new(),
+            listing: listing.collect(),
+            log: WebhookLog { ceiling: 50, calls },
+        };
         round.set(crowd::common_name(1), 40);
         round.set(writer(1, 0), 1);
         change(&mut round);
         check(1, &round.reading, &round.listing, &round.log).into_iter().map(|finding| finding.kind).collect()
     }
 
-    impl Round {
+    impl TriggerRound {
         fn set(&mut self, name: String, value: u64) {
             self.reading.insert((name, DataType::GCounter), json!(value));
         }
 
-        fn calls(&mut self) -> &mut Vec<Call> {
+        fn calls(&mut self) -> &mut Vec<WebhookCall> {
             self.log.calls.entry(caller(1, 0)).or_default()
         }
     }
 
     #[test]
-    fn repeated_calls_and_a_bound_that_only_a_lost_increment_reached_are_well() {
+    fn repeated_calls_and_lost_increments_are_allowed() {
         assert_eq!(found(|_| {}), []);
         assert_eq!(found(|round| round.set(crowd::common_name(1), 39)), []);
     }
 
     #[test]
-    fn a_write_that_is_double_missing_or_early_is_found() {
-        assert_eq!(found(|round| round.set(writer(1, 0), 2)), [Kind::CountedTwice]);
-        assert_eq!(found(|round| round.set(writer(1, 0), 0)), [Kind::Lost]);
-        assert_eq!(found(|round| round.set(writer(1, 1), 1)), [Kind::Surplus]);
-        assert_eq!(found(|round| round.set(crowd::common_name(1), bound(1))), [Kind::Lost; 2]);
+    fn duplicate_missing_or_early_write_is_found() {
+        assert_eq!(found(|round| round.set(writer(1, 0), 2)), [FindingKind::CountedTwice]);
+        assert_eq!(found(|round| round.set(writer(1, 0), 0)), [FindingKind::Lost]);
+        assert_eq!(found(|round| round.set(writer(1, 1), 1)), [FindingKind::Surplus]);
+        assert_eq!(found(|round| round.set(crowd::common_name(1), bound(1))), [FindingKind::Lost; 2]);
     }
 
     #[test]
-    fn a_call_that_is_missing_only_failed_early_or_of_another_id_is_found() {
-        assert_eq!(found(|round| round.calls().clear()), [Kind::Lost]);
-        assert_eq!(found(|round| round.calls().truncate(1)), [Kind::Lost]);
-        assert_eq!(found(|round| round.calls()[0].ceiling = 39), [Kind::Surplus]);
-        assert_eq!(found(|round| round.calls()[2].id = json!("other")), [Kind::Wrong]);
-        assert_eq!(found(|round| round.calls()[2].key = None), [Kind::Wrong]);
+    fn missing_early_or_misidentified_call_is_found() {
+        assert_eq!(found(|round| round.calls().clear()), [FindingKind::Lost]);
+        assert_eq!(found(|round| round.calls().truncate(1)), [FindingKind::Lost]);
+        assert_eq!(found(|round| round.calls()[0].ceiling = 39), [FindingKind::Surplus]);
+        assert_eq!(found(|round| round.calls()[2].id = json!("other")), [FindingKind::Wrong]);
+        assert_eq!(found(|round| round.calls()[2].key = None), [FindingKind::Wrong]);
     }
 
     #[test]
-    fn a_definition_that_is_lost_or_has_come_back_is_found() {
-        assert_eq!(found(|round| drop(round.listing.remove(&writer(1, 5)))), [Kind::Lost]);
-        assert_eq!(found(|round| drop(round.listing.insert(writer(0, 5), json!({})))), [Kind::Resurrected]);
+    fn lost_or_resurrected_definition_is_found() {
+        assert_eq!(found(|round| drop(round.listing.remove(&writer(1, 5)))), [FindingKind::Lost]);
+        assert_eq!(found(|round| drop(round.listing.insert(writer(0, 5), json!({})))), [FindingKind::Resurrected]);
     }
 }

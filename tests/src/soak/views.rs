@@ -6,12 +6,12 @@ use anyhow::Result;
 use dayfly_core::cell::DataType;
 use serde_json::{Value, json};
 
-use super::checkpoint::ask;
-use super::finding::{Finding, Kind, Reading};
+use super::checkpoint::request_with_retries;
+use super::finding::{Finding, FindingKind, Reading};
 use super::fleet::Fleet;
-use super::report::Counts;
-use super::write::Host;
-use super::{crowd, shop, stock};
+use super::report::NamedCounts;
+use super::write::SoakHost;
+use super::{canary, crowd, shop};
 use crate::simulation::client::get_request;
 
 /// Returns the name of the view whose value is the counter that all clients increment.
@@ -53,7 +53,7 @@ fn views(generation: u64, reading: &Reading) -> [(String, Value, Value); 3] {
 /// # Errors
 /// Fails if the replica rejects a definition.
 pub fn define(url: &str, generation: u64) -> Result<()> {
-    let define = |(name, definition, _)| stock::send(url, "PUT", &format!("/v1/views/{name}"), &definition);
+    let define = |(name, definition, _)| canary::send(url, "PUT", &format!("/v1/views/{name}"), &definition);
     views(generation, &Reading::new()).into_iter().try_for_each(define)
 }
 
@@ -61,16 +61,16 @@ pub fn define(url: &str, generation: u64) -> Result<()> {
 ///
 /// # Errors
 /// Fails if a replica does not respond.
-pub fn check(fleet: &Fleet, reading: &Reading, counts: &mut Counts, second: u64) -> Result<Vec<Finding>> {
+pub fn check(fleet: &Fleet, reading: &Reading, counts: &mut NamedCounts, second: u64) -> Result<Vec<Finding>> {
     let (views, mut findings) = (views(fleet.generation(), reading), Vec::new());
-    for target in Host::ALL.into_iter().flat_map(|host| fleet.targets(host)) {
+    for target in SoakHost::ALL.into_iter().flat_map(|host| fleet.targets(host)) {
         for (name, _, expected) in &views {
-            let told = ask(fleet, &target, &get_request(&format!("/v1/views/{name}")))?.json()?;
+            let actual = request_with_retries(fleet, &target, &get_request(&format!("/v1/views/{name}")))?.json()?;
             counts.add("views compared", 1);
-            if told["value"] != *expected {
-                let told = format!("expected {expected} from the keys, got {told}");
-                let finding = Finding::of(Kind::Wrong, format!("view {name}"), told);
-                findings.push(finding.found(&format!("{:?}", target.place()), second));
+            if actual["value"] != *expected {
+                let actual = format!("expected {expected} from the keys, got {actual}");
+                let finding = Finding::of(FindingKind::Wrong, format!("view {name}"), actual);
+                findings.push(finding.located(&format!("{:?}", target.identity()), second));
             }
         }
     }

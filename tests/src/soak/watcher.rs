@@ -13,12 +13,12 @@ use dayfly_core::cell::DataType;
 use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
-use super::client::{Tally, count};
+use super::client::{OutcomeCounts, count};
 use super::crowd;
-use super::fleet::{Fleet, Target};
-use super::write::Host;
-use crate::chance::Chance;
-use crate::client::Client;
+use super::fleet::{Fleet, RequestTarget};
+use super::write::SoakHost;
+use crate::client::RawHttpClient;
+use crate::rng::SimRng;
 
 /// The read timeout of a stream. An idle stream carries a keep-alive comment every 15 s.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -29,27 +29,27 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// A client that follows the counter that all clients increment.
 #[derive(Debug, Default)]
-pub struct Watcher(Mutex<State>);
+pub struct Watcher(Mutex<SoakWatcherState>);
 
 #[derive(Debug, Default)]
-struct State {
+struct SoakWatcherState {
     /// The generation whose counter is being followed.
     generation: u64,
     /// The id and value of the last event received.
     last: Option<(String, Value)>,
     /// A handle to the open connection, so that another thread can close it.
     stream: Option<TcpStream>,
-    tally: Tally,
+    counts: OutcomeCounts,
 }
 
 impl Watcher {
     /// Follows the counter, reconnecting to random replicas, until the run ends.
-    pub fn follow(&self, fleet: &Fleet, mut chance: Chance, ends: &AtomicBool) {
-        while !ends.load(Ordering::Relaxed) {
-            let host = [Host::Native, Host::Spin][chance.below(2) as usize];
-            if let Some(Target::Http { url, .. }) = fleet.pick(host, &mut chance) {
+    pub fn follow(&self, fleet: &Fleet, mut rng: SimRng, is_stopping: &AtomicBool) {
+        while !is_stopping.load(Ordering::Relaxed) {
+            let host = [SoakHost::Native, SoakHost::Spin][rng.below(2) as usize];
+            if let Some(RequestTarget::Http { url, .. }) = fleet.pick(host, &mut rng) {
                 let ended = self.read(fleet, &url).map_or("interrupted", |()| "ended");
-                count(&mut self.state().tally, "event streams", ended);
+                count(&mut self.state().counts, "event streams", ended);
             }
             thread::sleep(RETRY);
         }
@@ -70,8 +70,8 @@ impl Watcher {
     /// Fails if the watcher still has a different value after the timeout.
     pub fn await_last(&self, fleet: &Fleet) -> Result<()> {
         let url = fleet.native(0).node.as_ref().context("the first native replica is never stopped")?.url().to_owned();
-        let answer = Client::new(&url)?.get(&path(fleet.generation()))?;
-        let expected = if answer.status == 404 { Value::Null } else { answer.value()? };
+        let response = RawHttpClient::new(&url)?.get(&path(fleet.generation()))?;
+        let expected = if response.status == 404 { Value::Null } else { response.value()? };
         let until = Instant::now() + TIMEOUT;
         loop {
             let state = self.state();
@@ -86,11 +86,11 @@ impl Watcher {
     }
 
     /// Returns the number of events received, and the number of streams by how they ended.
-    pub fn tally(&self) -> Tally {
-        self.state().tally.clone()
+    pub fn counts(&self) -> OutcomeCounts {
+        self.state().counts.clone()
     }
 
-    fn state(&self) -> MutexGuard<'_, State> {
+    fn state(&self) -> MutexGuard<'_, SoakWatcherState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -115,13 +115,13 @@ impl Watcher {
         let mut id = String::new();
         for line in BufReader::new(stream).lines() {
             let line = line?;
-            if let Some(told) = line.strip_prefix("id: ") {
-                told.clone_into(&mut id);
+            if let Some(event) = line.strip_prefix("id: ") {
+                event.clone_into(&mut id);
             } else if let Some(data) = line.strip_prefix("data: ") {
-                let told: Value = serde_json::from_str(data)?;
+                let event: Value = serde_json::from_str(data)?;
                 let mut state = self.state();
-                state.last = Some((id.clone(), told["value"].clone()));
-                count(&mut state.tally, "event streams", "event");
+                state.last = Some((id.clone(), event["value"].clone()));
+                count(&mut state.counts, "event streams", "event");
             }
         }
         Ok(())

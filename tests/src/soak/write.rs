@@ -3,16 +3,16 @@
 use std::fmt;
 
 use anyhow::{Error, Result};
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use serde::Serialize;
 
-use super::fleet::{Place, Target};
-use crate::platform::Refused;
+use super::fleet::{ReplicaIdentity, RequestTarget};
+use crate::platform::LambdaInvokeError;
 
 /// The kind of host that runs a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Host {
+pub enum SoakHost {
     /// A `dayfly node` process.
     Native,
     /// A function on the emulated Lambda platform in `tests/src/platform.rs`.
@@ -21,7 +21,7 @@ pub enum Host {
     Spin,
 }
 
-impl Host {
+impl SoakHost {
     /// All kinds of hosts.
     pub const ALL: [Self; 3] = [Self::Native, Self::Lambda, Self::Spin];
 
@@ -37,7 +37,7 @@ impl Host {
 
 /// The outcome of a write, as seen by its client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum SoakWriteOutcome {
     /// The write was applied and the broker confirmed it.
     Confirmed {
         /// The session token from `dayfly-context`, or `None` if the write changed nothing.
@@ -45,32 +45,32 @@ pub enum Outcome {
     },
     /// This replica applied the write, but the broker did not confirm it. It is lost only if the
     /// replica dies before resending it.
-    Unconfirmed(Place),
+    Unconfirmed(ReplicaIdentity),
     /// There was no definite response, so the write may or may not be applied.
-    Unanswered,
+    NoResponse,
     /// The write was rejected and not applied.
-    Refused,
+    Rejected,
     /// The write was rejected because its session token would exceed the limit on writers.
-    Crowded,
+    TokenFull,
 }
 
-impl Outcome {
+impl SoakWriteOutcome {
     /// Classifies the response to a write. Returns `None` for a rejection that no valid write
     /// should get.
-    pub fn of(target: &Target, response: &Result<Answer>) -> Option<Self> {
+    pub fn of(target: &RequestTarget, response: &Result<TestResponse>) -> Option<Self> {
         let response = match response {
             Ok(response) => response,
-            Err(error) if was_never_sent(error) => return Some(Self::Refused),
-            Err(_) => return Some(Self::Unanswered),
+            Err(error) if was_never_sent(error) => return Some(Self::Rejected),
+            Err(_) => return Some(Self::NoResponse),
         };
         let code = response.code().unwrap_or_default();
         Some(match (response.status, code.as_str()) {
             (200 | 204, _) => Self::Confirmed { token: response.header("dayfly-context").map(str::to_owned) },
-            (400, "bad_context") => Self::Crowded,
-            (503, "unconfirmed") => Self::Unconfirmed(target.place()),
-            (409, "insufficient") | (503, "not_yet" | "busy" | "no_rights") => Self::Refused,
-            (503, "no_replica") if response.header("retry-after").is_some() => Self::Refused,
-            (500..=506, _) => Self::Unanswered,
+            (400, "bad_context") => Self::TokenFull,
+            (503, "unconfirmed") => Self::Unconfirmed(target.identity()),
+            (409, "insufficient") | (503, "not_yet" | "busy" | "no_rights") => Self::Rejected,
+            (503, "no_replica") if response.header("retry-after").is_some() => Self::Rejected,
+            (500..=506, _) => Self::NoResponse,
             _ => return None,
         })
     }
@@ -80,30 +80,33 @@ impl Outcome {
         match self {
             Self::Confirmed { .. } => "confirmed",
             Self::Unconfirmed(_) => "unconfirmed",
-            Self::Unanswered => "no response",
-            Self::Refused | Self::Crowded => "rejected",
+            Self::NoResponse => "no response",
+            Self::Rejected | Self::TokenFull => "rejected",
         }
     }
 
     /// Returns whether the write must be visible after convergence. `is_alive` reports whether a
     /// replica's unconfirmed writes must have survived.
-    pub fn due(&self, lives: &dyn Fn(&Place) -> bool) -> Due {
+    pub fn visibility(&self, is_alive: &dyn Fn(&ReplicaIdentity) -> bool) -> ExpectedVisibility {
         match self {
-            Self::Confirmed { .. } => Due::Applied,
-            Self::Unconfirmed(place) if lives(place) => Due::Applied,
-            Self::Unconfirmed(_) | Self::Unanswered => Due::Either,
-            Self::Refused | Self::Crowded => Due::NotApplied,
+            Self::Confirmed { .. } => ExpectedVisibility::Applied,
+            Self::Unconfirmed(place) if is_alive(place) => ExpectedVisibility::Applied,
+            Self::Unconfirmed(_) | Self::NoResponse => ExpectedVisibility::Either,
+            Self::Rejected | Self::TokenFull => ExpectedVisibility::NotApplied,
         }
     }
 }
 
 fn was_never_sent(error: &Error) -> bool {
-    matches!(error.downcast_ref::<Refused>(), Some(Refused::Throttled | Refused::NotStarted(_) | Refused::Closed))
+    matches!(
+        error.downcast_ref::<LambdaInvokeError>(),
+        Some(LambdaInvokeError::Throttled | LambdaInvokeError::NotStarted(_) | LambdaInvokeError::Closed)
+    )
 }
 
 /// Whether a write must be visible after convergence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Due {
+pub enum ExpectedVisibility {
     /// The write must be visible.
     Applied,
     /// The write must not be visible.
@@ -114,18 +117,18 @@ pub enum Due {
 
 /// The destination, time and outcome of a write request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Made {
+pub struct SoakWriteAttempt {
     /// The host that received the request.
-    pub host: Host,
+    pub host: SoakHost,
     /// The name of the replica that responded, or `None` if there was no response.
     pub replica: Option<String>,
     /// The time at which the request was sent, in milliseconds since the run began.
     pub at_ms: u64,
     /// The outcome of the write.
-    pub outcome: Outcome,
+    pub outcome: SoakWriteOutcome,
 }
 
-impl fmt::Display for Made {
+impl fmt::Display for SoakWriteAttempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let replica = self.replica.as_deref().unwrap_or("no replica");
         let seconds = self.at_ms as f64 / 1e3;

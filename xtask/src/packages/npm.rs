@@ -31,9 +31,9 @@ pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
     staging.copy_program(&cli.join("bin"))?;
     staging.copy("packaging/npm/README.md", &cli.join("README.md"))?;
     staging.copy("LICENSE", &cli.join("LICENSE"))?;
-    for folder in [staging.workspace.root.join("clients/js"), cli] {
+    for directory in [staging.workspace.root.join("clients/js"), cli] {
         let mut pack = Command::new("npm");
-        pack.current_dir(folder).args(["pack", "--loglevel", "warn", "--pack-destination"]).arg(&staging.output);
+        pack.current_dir(directory).args(["pack", "--loglevel", "warn", "--pack-destination"]).arg(&staging.output);
         // Use a temporary cache, or the user's npm cache would keep a copy of every build.
         command::capture(pack.arg("--cache").arg(staging.scratch.join("npm-cache")).arg("--no-update-notifier"))?;
     }

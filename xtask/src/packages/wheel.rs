@@ -9,12 +9,12 @@ use anyhow::{Context, Result, ensure};
 use super::{Staging, VERSION, write};
 use crate::command;
 use crate::lambda::newest_glibc;
-use crate::pypi::Programs;
+use crate::pypi::Virtualenv;
 
 const TOOLS: [&str; 2] = ["hatchling==1.33.0", "wheel==0.48.0"];
 
 pub(super) fn make(staging: &Staging<'_>) -> Result<()> {
-    let tools = Programs::find_or_install(staging.workspace, "wheels", &TOOLS)?;
+    let tools = Virtualenv::find_or_install(staging.workspace, "wheels", &TOOLS)?;
     let mut build = tools.command("hatchling")?;
     build.current_dir(staging.workspace.root.join("clients/python"));
     command::capture(build.args(["build", "--target", "wheel", "--directory"]).arg(&staging.output))?;

@@ -20,8 +20,8 @@ fuzz_target!(|text: &str| {
         assert!(Url::parse(&url.to_string()).map_or(text.len() > 2_000, |again| again == url));
         assert!(Hosts::parse(&url.authority()).is_ok_and(|hosts| hosts.check(&url).is_ok()));
     }
-    let mut turn = Turn { now: Timestamp(1 << 40), chance: &mut || 7 };
-    let (mut replica, _) = Replica::start(Config { bootstrap_ms: 0, ..Config::usual("fuzz") }, &mut turn)
+    let mut turn = Turn { now: Timestamp(1 << 40), rng: &mut || 7 };
+    let (mut replica, _) = Replica::start(Config { bootstrap_ms: 0, ..Config::default_value("fuzz") }, &mut turn)
         .expect("the default configuration is valid");
     replica.wake(Timestamp(1 << 41), &mut turn);
     for (method, path, body) in [
@@ -34,10 +34,10 @@ fuzz_target!(|text: &str| {
         ("GET", "/v1/triggers", ""),
     ] {
         let request = Request { method: method.into(), path: path.into(), body: body.into(), ..Request::default() };
-        let answer = replica.invoke(&request, &mut turn).body;
+        let response = replica.invoke(&request, &mut turn).body;
         assert!(
-            answer.is_empty()
-                || dayfly_core::json::check(str::from_utf8(&answer).expect("responses are UTF-8")).is_ok()
+            response.is_empty()
+                || dayfly_core::json::check(str::from_utf8(&response).expect("responses are UTF-8")).is_ok()
         );
     }
 });

@@ -24,8 +24,8 @@ const CLUSTER: &str = "c";
 fuzz_target!(|input: &[u8]| {
     // Two thirds of the inputs get a valid frame header (half of those also the delta tag), so that
     // the fuzzer spends most of its time in the body decoders.
-    let Some((way, rest)) = input.split_first() else { return };
-    let bytes = &*match way % 3 {
+    let Some((mode, rest)) = input.split_first() else { return };
+    let bytes = &*match mode % 3 {
         0 => rest.to_vec(),
         1 => [&header(), rest].concat(),
         _ => [&header(), &[1][..], rest].concat(),
@@ -36,19 +36,19 @@ fuzz_target!(|input: &[u8]| {
     let Ok(frame) = Frame::decode(bytes, CLUSTER) else { return };
     assert_eq!(frame.encode(CLUSTER), bytes, "a frame has two encodings");
 
-    let mut replica = Driven::start(0);
-    for (data_type, operation) in OWN {
+    let mut replica = SeededReplica::start(0);
+    for (data_type, operation) in LOCAL_WRITES {
         replica.request("POST", &format!("/v1/data/{data_type}/k"), operation);
     }
     replica.call(|replica, turn| replica.receive(&[bytes.to_vec()], turn));
     replica.check();
     // The merged state must still accept writes and survive a save and load into another replica.
-    for (data_type, operation) in OWN {
+    for (data_type, operation) in LOCAL_WRITES {
         replica.request("POST", &format!("/v1/data/{data_type}/k"), operation);
     }
     replica.check();
     let saved = replica.call(|replica, _| replica.save(0));
-    let mut other = Driven::start(1_000);
+    let mut other = SeededReplica::start(1_000);
     for part in saved.parts {
         let loaded = other.call(|replica, turn| replica.load(&part.chunk, turn));
         loaded.expect("what a replica saves can be loaded");
@@ -74,7 +74,7 @@ fn header() -> Vec<u8> {
         complete: true,
         root: Digest::default(),
         log: LogMark::default(),
-        body: Body::Beat,
+        body: Body::Heartbeat,
     };
     let mut bytes = frame.encode(CLUSTER);
     bytes.pop();
@@ -82,7 +82,7 @@ fn header() -> Vec<u8> {
 }
 
 /// Local writes, as data type and JSON operation, for the fuzzed frame to merge with.
-const OWN: [(&str, &str); 11] = [
+const LOCAL_WRITES: [(&str, &str); 11] = [
     ("gcounter", r#"{"increment":1}"#),
     ("pncounter", r#"{"decrement":1}"#),
     ("gset", r#"{"add":["a"]}"#),
@@ -96,17 +96,17 @@ const OWN: [(&str, &str); 11] = [
     ("map", r#"{"update":{"f":{"type":"minregister","set":1}}}"#),
 ];
 
-struct Driven {
+struct SeededReplica {
     replica: Replica,
     seed: u64,
 }
 
-impl Driven {
+impl SeededReplica {
     fn start(seed: u64) -> Self {
         static CONFIG: OnceLock<Config> = OnceLock::new();
-        let config = CONFIG.get_or_init(|| Config { bootstrap_ms: 0, ..Config::usual(CLUSTER) });
+        let config = CONFIG.get_or_init(|| Config { bootstrap_ms: 0, ..Config::default_value(CLUSTER) });
         let mut seed = seed;
-        let mut turn = Turn { now: Timestamp(NOW_MS), chance: &mut || draw(&mut seed) };
+        let mut turn = Turn { now: Timestamp(NOW_MS), rng: &mut || next_random(&mut seed) };
         let (mut replica, _) = Replica::start(config.clone(), &mut turn).expect("the configuration is within bounds");
         replica.wake(Timestamp(NOW_MS + 1_000), &mut turn);
         Self { replica, seed }
@@ -114,7 +114,7 @@ impl Driven {
 
     fn call<T>(&mut self, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
         let seed = &mut self.seed;
-        call(&mut self.replica, &mut Turn { now: Timestamp(NOW_MS), chance: &mut || draw(seed) })
+        call(&mut self.replica, &mut Turn { now: Timestamp(NOW_MS), rng: &mut || next_random(seed) })
     }
 
     fn request(&mut self, method: &str, path: &str, body: &str) -> Response {
@@ -124,7 +124,7 @@ impl Driven {
 
     /// Asserts that the store's invariants hold and that every key is readable.
     fn check(&mut self) {
-        self.replica.store().assert_sound();
+        self.replica.store().assert_invariants();
         for path in ["/v1/keys", "/v1/members", "/v1/status"] {
             assert_eq!(self.request("GET", path, "").status, 200);
         }
@@ -142,7 +142,7 @@ impl Driven {
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-fn draw(seed: &mut u64) -> u64 {
+fn next_random(seed: &mut u64) -> u64 {
     *seed += 1;
     dayfly_core::digest::mix(*seed)
 }

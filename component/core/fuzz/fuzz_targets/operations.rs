@@ -40,7 +40,7 @@ const OPERATIONS: [(&str, &str); 18] = [
 ];
 
 #[derive(Arbitrary, Clone, Debug)]
-enum Act {
+enum FuzzAction {
     Write {
         replica: u8,
         operation: u8,
@@ -66,7 +66,7 @@ enum Act {
         replica: u8,
         count: u8,
     },
-    Repeat {
+    Duplicate {
         replica: u8,
         which: u8,
     },
@@ -80,13 +80,13 @@ enum Act {
     },
     Settle {
         replica: u8,
-        verdict: u8,
+        outcome: u8,
         which: u8,
     },
     Tick {
         replica: u8,
     },
-    Pass {
+    AdvanceClock {
         ms: u16,
     },
     Sleep {
@@ -106,7 +106,7 @@ enum Act {
     },
 }
 
-struct Host {
+struct FuzzHost {
     replica: Replica,
     seed: u64,
     inbox: VecDeque<Vec<u8>>,
@@ -115,45 +115,46 @@ struct Host {
     is_awake: bool,
 }
 
-struct Cluster {
-    hosts: Vec<Host>,
+struct FuzzCluster {
+    hosts: Vec<FuzzHost>,
     now: u64,
     incarnations: u64,
 }
 
-fuzz_target!(|acts: Vec<Act>| {
-    let mut cluster = Cluster { hosts: Vec::new(), now: 1_700_000_000_000, incarnations: 0 };
+fuzz_target!(|actions: Vec<FuzzAction>| {
+    let mut cluster = FuzzCluster { hosts: Vec::new(), now: 1_700_000_000_000, incarnations: 0 };
     for index in 0..REPLICAS {
         let host = cluster.start(index, index == 0);
         cluster.hosts.push(host);
     }
     (0..REPLICAS).for_each(|index| cluster.wake(index, 60));
-    for act in acts.iter().take(200) {
+    for act in actions.iter().take(200) {
         cluster.act(act);
     }
-    cluster.hosts.iter().for_each(|host| host.replica.store().assert_sound());
+    cluster.hosts.iter().for_each(|host| host.replica.store().assert_invariants());
     cluster.heal();
 });
 
-impl Cluster {
-    fn start(&mut self, index: usize, is_founder: bool) -> Host {
+impl FuzzCluster {
+    fn start(&mut self, index: usize, is_founder: bool) -> FuzzHost {
         self.incarnations += 1;
         let bootstrap_ms = if is_founder { 0 } else { 500 };
-        let config = Config { name: Some(NAMES[index].into()), bootstrap_ms, frame_bytes: 4096, ..Config::usual("c") };
+        let config =
+            Config { name: Some(NAMES[index].into()), bootstrap_ms, frame_bytes: 4096, ..Config::default_value("c") };
         let mut seed = self.incarnations << 32;
-        let mut turn = Turn { now: Timestamp(self.now), chance: &mut || draw(&mut seed) };
+        let mut turn = Turn { now: Timestamp(self.now), rng: &mut || next_random(&mut seed) };
         let (replica, _) = Replica::start(config, &mut turn).expect("the configuration is within bounds");
-        Host { replica, seed, inbox: VecDeque::new(), published: Vec::new(), is_awake: false }
+        FuzzHost { replica, seed, inbox: VecDeque::new(), published: Vec::new(), is_awake: false }
     }
 
     fn call(&mut self, index: usize, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> Effects) {
         let host = &mut self.hosts[index];
         let seed = &mut host.seed;
-        let effects = call(&mut host.replica, &mut Turn { now: Timestamp(self.now), chance: &mut || draw(seed) });
+        let effects = call(&mut host.replica, &mut Turn { now: Timestamp(self.now), rng: &mut || next_random(seed) });
         for frame in effects.frames {
             self.hosts[index].published.push(frame.id);
-            let bounded = frame.body.len() <= 4096 + 8192 + 320;
-            assert!(bounded, "a frame of {} bytes", frame.body.len());
+            let with_queue_settings = frame.body.len() <= 4096 + 8192 + 320;
+            assert!(with_queue_settings, "a frame of {} bytes", frame.body.len());
             for (to, own) in NAMES.into_iter().enumerate() {
                 let reaches = match &frame.route {
                     Route::Everyone => to != index,
@@ -188,27 +189,27 @@ impl Cluster {
         });
     }
 
-    fn act(&mut self, act: &Act) {
+    fn act(&mut self, act: &FuzzAction) {
         let at = |replica: u8| usize::from(replica) % REPLICAS;
         let operation = |which: u8| OPERATIONS[usize::from(which) % OPERATIONS.len()];
         let key = |which: u8| KEYS[usize::from(which) % KEYS.len()];
         match *act {
-            Act::Write { replica, operation: which, key: name, minimal } => {
+            FuzzAction::Write { replica, operation: which, key: name, minimal } => {
                 let (data_type, body) = operation(which);
                 let path = format!("/v1/data/{data_type}/{}", key(name));
                 let headers = if minimal { vec![("prefer".into(), "return=minimal".into())] } else { vec![] };
                 let request = Request { method: "POST".into(), path, headers, body: body.into(), ..Request::default() };
                 self.request(at(replica), &request);
             }
-            Act::Delete { replica, operation: which, key: name } => {
+            FuzzAction::Delete { replica, operation: which, key: name } => {
                 let path = format!("/v1/data/{}/{}", operation(which).0, key(name));
                 self.request(at(replica), &Request { method: "DELETE".into(), path, ..Request::default() });
             }
-            Act::Page { replica, operation: which, ref cursor } => {
+            FuzzAction::Page { replica, operation: which, ref cursor } => {
                 let (path, query) = (format!("/v1/data/{}/k", operation(which).0), format!("after={cursor}"));
                 self.request(at(replica), &Request { method: "GET".into(), path, query, ..Request::default() });
             }
-            Act::Batch { replica, operations } => {
+            FuzzAction::Batch { replica, operations } => {
                 let parts = operations.map(|(which, name)| {
                     let (data_type, body) = operation(which);
                     format!(r#"{{"type":"{data_type}","key":"{}",{}"#, key(name).replace('%', ""), &body[1..])
@@ -217,39 +218,39 @@ impl Cluster {
                 let request = Request { method: "POST".into(), path: "/v1/batch".into(), body, ..Request::default() };
                 self.request(at(replica), &request);
             }
-            Act::Deliver { replica, count } => self.deliver(at(replica), usize::from(count)),
-            Act::Repeat { replica, which } => {
+            FuzzAction::Deliver { replica, count } => self.deliver(at(replica), usize::from(count)),
+            FuzzAction::Duplicate { replica, which } => {
                 let inbox = &mut self.hosts[at(replica)].inbox;
                 if let Some(frame) = inbox.get(usize::from(which)).cloned() {
                     inbox.push_back(frame);
                 }
             }
-            Act::Lose { replica, which } => {
+            FuzzAction::Lose { replica, which } => {
                 self.hosts[at(replica)].inbox.remove(usize::from(which));
             }
-            Act::Swap { replica, which } => {
+            FuzzAction::Swap { replica, which } => {
                 let inbox = &mut self.hosts[at(replica)].inbox;
                 if usize::from(which) < inbox.len() {
                     inbox.swap(0, usize::from(which));
                 }
             }
-            Act::Settle { replica, verdict, which } => {
-                let verdict = [Verdict::Confirmed, Verdict::Unroutable, Verdict::Failed][usize::from(verdict) % 3];
-                self.settle(at(replica), verdict, 1 + usize::from(which) % 4);
+            FuzzAction::Settle { replica, outcome, which } => {
+                let outcome = [Verdict::Confirmed, Verdict::Unroutable, Verdict::Failed][usize::from(outcome) % 3];
+                self.settle(at(replica), outcome, 1 + usize::from(which) % 4);
             }
-            Act::Tick { replica } => {
+            FuzzAction::Tick { replica } => {
                 if self.hosts[at(replica)].is_awake {
                     self.call(at(replica), |replica, turn| replica.tick(turn));
                 }
             }
-            Act::Pass { ms } => self.now += u64::from(ms),
-            Act::Sleep { minutes } => self.now += 60_000 * u64::from(minutes),
-            Act::Suspend { replica } => {
+            FuzzAction::AdvanceClock { ms } => self.now += u64::from(ms),
+            FuzzAction::Sleep { minutes } => self.now += 60_000 * u64::from(minutes),
+            FuzzAction::Suspend { replica } => {
                 self.hosts[at(replica)].is_awake = false;
                 self.call(at(replica), |replica, turn| replica.suspend(turn));
             }
-            Act::Wake { replica, seconds } => self.wake(at(replica), seconds.into()),
-            Act::Restart { replica, saved } => self.restart(at(replica), saved),
+            FuzzAction::Wake { replica, seconds } => self.wake(at(replica), seconds.into()),
+            FuzzAction::Restart { replica, saved } => self.restart(at(replica), saved),
         }
     }
 
@@ -262,10 +263,10 @@ impl Cluster {
         }
     }
 
-    fn settle(&mut self, index: usize, verdict: Verdict, count: usize) {
+    fn settle(&mut self, index: usize, outcome: Verdict, count: usize) {
         let published = &mut self.hosts[index].published;
         let count = count.min(published.len());
-        let receipts: Vec<Receipt> = published.drain(..count).map(|id| Receipt { id, verdict }).collect();
+        let receipts: Vec<Receipt> = published.drain(..count).map(|id| Receipt { id, outcome }).collect();
         self.call(index, |replica, turn| replica.settle(&receipts, turn));
     }
 
@@ -280,7 +281,7 @@ impl Cluster {
         std::mem::swap(&mut host.inbox, &mut self.hosts[index].inbox);
         for part in &parts {
             let seed = &mut host.seed;
-            let mut turn = Turn { now: Timestamp(self.now), chance: &mut || draw(seed) };
+            let mut turn = Turn { now: Timestamp(self.now), rng: &mut || next_random(seed) };
             host.replica.load(part, &mut turn).expect("what a replica saves can be loaded");
         }
         self.hosts[index] = host;
@@ -302,7 +303,7 @@ impl Cluster {
             let roots: Vec<_> = self.hosts.iter().map(|host| host.replica.store().root()).collect();
             let idle = self.hosts.iter().all(|host| host.inbox.is_empty() && host.published.is_empty());
             if idle && roots.windows(2).all(|pair| pair[0] == pair[1]) {
-                self.hosts.iter().for_each(|host| host.replica.store().assert_sound());
+                self.hosts.iter().for_each(|host| host.replica.store().assert_invariants());
                 return;
             }
             self.now += 100;
@@ -311,7 +312,7 @@ impl Cluster {
     }
 }
 
-fn draw(seed: &mut u64) -> u64 {
+fn next_random(seed: &mut u64) -> u64 {
     *seed += 1;
     dayfly_core::digest::mix(*seed)
 }

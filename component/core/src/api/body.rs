@@ -4,9 +4,9 @@
 use serde_json::value::RawValue;
 
 use crate::api::header;
+use crate::error::RequestError;
 use crate::http::Request;
-use crate::refusal::Refusal;
-use crate::types::operation::{Operation, keyed, take_key};
+use crate::types::operation::{Operation, parse_batch_item, take_key};
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json, NESTING_MAX};
 use crate::values::number;
@@ -24,42 +24,44 @@ const KEYS_MAX: usize = 1_000;
 /// instance's memory. The largest valid payload is far below this limit.
 const PARSED_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-pub fn refuse_any(request: &Request) -> Result<(), Refusal> {
+pub fn require_empty(request: &Request) -> Result<(), RequestError> {
     if request.body.is_empty() {
         return Ok(());
     }
-    Err(Refusal::BadRequest(format!("a {} takes no body; send operations with POST", request.method)))
+    Err(RequestError::BadRequest(format!("a {} takes no body; send operations with POST", request.method)))
 }
 
 /// Parses the body of a single-key write into an operation.
-pub fn operation(request: &Request, data_type: DataType) -> Result<Operation, Refusal> {
-    let Json::Object(members) = Json::read(checked(request)?, NESTING_MAX, PARSED_MAX_BYTES)? else {
-        return Err(Refusal::BadRequest("the body must be an object with exactly one operation".into()));
+pub fn operation(request: &Request, data_type: DataType) -> Result<Operation, RequestError> {
+    let Json::Object(members) = Json::read(validated_json(request)?, NESTING_MAX, PARSED_MAX_BYTES)? else {
+        return Err(RequestError::BadRequest("the body must be an object with exactly one operation".into()));
     };
     Operation::parse(data_type, members, false)
 }
 
 /// Parses the body of a batch. Operations are parsed one at a time, so that only one JSON tree is
 /// in memory at once.
-pub fn batch(request: &Request) -> Result<Vec<(String, DataType, Operation)>, Refusal> {
-    let Some(items) = json::elements(checked(request)?) else {
-        return Err(Refusal::BadRequest("the body must be an array of operations".into()));
+pub fn batch(request: &Request) -> Result<Vec<(String, DataType, Operation)>, RequestError> {
+    let Some(items) = json::elements(validated_json(request)?) else {
+        return Err(RequestError::BadRequest("the body must be an array of operations".into()));
     };
     if items.is_empty() {
-        return Err(Refusal::BadRequest(format!("a batch must have 1 to {BATCH_MAX_OPERATIONS} operations, not 0")));
+        return Err(RequestError::BadRequest(format!(
+            "a batch must have 1 to {BATCH_MAX_OPERATIONS} operations, not 0"
+        )));
     }
     if items.len() > BATCH_MAX_OPERATIONS {
-        return Err(Refusal::BatchTooLarge);
+        return Err(RequestError::BatchTooLarge);
     }
-    let operation = |(index, item)| keyed_operation(item).map_err(|why| Refusal::InBatch(index, Box::new(why)));
+    let operation = |(index, item)| keyed_operation(item).map_err(|why| RequestError::InBatch(index, Box::new(why)));
     items.into_iter().enumerate().map(operation).collect()
 }
 
 /// Parses the list of keys in the body of `POST /v1/read`.
-pub fn keys(request: &Request) -> Result<Vec<(String, DataType)>, Refusal> {
+pub fn keys(request: &Request) -> Result<Vec<(String, DataType)>, RequestError> {
     let wrong =
-        || Refusal::BadRequest(format!("the body must be an array of 1 to {KEYS_MAX} objects with type and key"));
-    let items = json::elements(checked(request)?).filter(|items| (1..=KEYS_MAX).contains(&items.len()));
+        || RequestError::BadRequest(format!("the body must be an array of 1 to {KEYS_MAX} objects with type and key"));
+    let items = json::elements(validated_json(request)?).filter(|items| (1..=KEYS_MAX).contains(&items.len()));
     let key = |(index, item): (usize, &RawValue)| {
         let key = || match Json::read(item, NESTING_MAX - 1, PARSED_MAX_BYTES)? {
             Json::Object(mut members) => {
@@ -68,15 +70,15 @@ pub fn keys(request: &Request) -> Result<Vec<(String, DataType)>, Refusal> {
             }
             _ => Err(wrong()),
         };
-        key().map_err(|why| Refusal::InBatch(index, Box::new(why)))
+        key().map_err(|why| RequestError::InBatch(index, Box::new(why)))
     };
     items.ok_or_else(wrong)?.into_iter().enumerate().map(key).collect()
 }
 
 /// Checks the body's size, content type, encoding and JSON syntax, and returns it as raw JSON.
-fn checked(request: &Request) -> Result<&RawValue, Refusal> {
+fn validated_json(request: &Request) -> Result<&RawValue, RequestError> {
     if request.body.len() > BODY_MAX_BYTES {
-        return Err(Refusal::BodyTooLarge);
+        return Err(RequestError::BodyTooLarge);
     }
     header::check_content_type(&request.headers)?;
     // RFC 8259 allows parsers to ignore a byte order mark, and files from Windows often have one.
@@ -85,18 +87,18 @@ fn checked(request: &Request) -> Result<&RawValue, Refusal> {
         [0x1f, 0x8b, ..] => Err("it is compressed; send it uncompressed".to_owned()),
         body => str::from_utf8(body).map_err(|error| format!("invalid UTF-8 after {} bytes", error.valid_up_to())),
     };
-    json::check(text.map_err(|what| Refusal::BadJson(format!("the body is not JSON: {what}")))?)
+    json::check(text.map_err(|what| RequestError::BadJson(format!("the body is not JSON: {what}")))?)
 }
 
-fn keyed_operation(item: &RawValue) -> Result<(String, DataType, Operation), Refusal> {
-    keyed(Json::read(item, NESTING_MAX - 1, PARSED_MAX_BYTES)?)
+fn keyed_operation(item: &RawValue) -> Result<(String, DataType, Operation), RequestError> {
+    parse_batch_item(Json::read(item, NESTING_MAX - 1, PARSED_MAX_BYTES)?)
 }
 
 /// Returns the body of a view or trigger definition as canonical JSON.
-pub fn definition(request: &Request) -> Result<String, Refusal> {
-    let text = Json::read(checked(request)?, NESTING_MAX, PARSED_MAX_BYTES)?.canonical(number::written);
+pub fn definition(request: &Request) -> Result<String, RequestError> {
+    let text = Json::read(validated_json(request)?, NESTING_MAX, PARSED_MAX_BYTES)?.canonical(number::written);
     if text.len() > DEFINITION_MAX_BYTES {
-        return Err(Refusal::BadRequest(format!(
+        return Err(RequestError::BadRequest(format!(
             "a definition must be at most {DEFINITION_MAX_BYTES} bytes, not {}",
             text.len()
         )));
@@ -115,23 +117,23 @@ mod tests {
         Request { method: "POST".into(), body: body.into(), ..Request::default() }
     }
 
-    fn set(body: impl Into<Vec<u8>>) -> Result<Operation, Refusal> {
+    fn set(body: impl Into<Vec<u8>>) -> Result<Operation, RequestError> {
         operation(&request(body), DataType::MvRegister)
     }
 
-    fn many(body: &str) -> Result<Vec<(String, DataType, Operation)>, Refusal> {
+    fn many(body: &str) -> Result<Vec<(String, DataType, Operation)>, RequestError> {
         batch(&request(body))
     }
 
-    fn message_of_bad_json<T: std::fmt::Debug>(result: Result<T, Refusal>) -> String {
+    fn message_of_bad_json<T: std::fmt::Debug>(result: Result<T, RequestError>) -> String {
         match result {
-            Err(Refusal::BadJson(message)) => message,
+            Err(RequestError::BadJson(message)) => message,
             other => panic!("expected a BadJson error, got {other:?}"),
         }
     }
 
     #[test]
-    fn malformed_json_is_refused_with_its_place() {
+    fn syntax_error_reports_line_and_column() {
         for (body, place) in [
             ("", "line 1 column 0"),
             (" ", "line 1 column 1"),
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_json_and_cannot_be_kept_is_named_with_its_reason() {
+    fn unrepresentable_json_is_rejected_with_reason() {
         for (value, reason) in [
             (r#""Great tune \ud83c""#, r#"the text "Great tune \ud83c" holds half of a surrogate pair"#),
             (r#""Great tune \ud83c!""#, r"\ud83c"),
@@ -180,48 +182,50 @@ mod tests {
             assert!(message.contains(reason) && !message.contains("not JSON"), "{value}: {message}");
             assert!(message.len() < 300, "{value}: {message}");
             let good = r#"{"type":"gset","key":"k","add":[1]}"#;
-            let refused = many(&format!(r#"[{good},{{"type":"gset","key":"k","add":[{value}]}}]"#));
-            assert!(matches!(&refused, Err(Refusal::InBatch(1, _))), "{value}: {refused:?}");
+            let result = many(&format!(r#"[{good},{{"type":"gset","key":"k","add":[{value}]}}]"#));
+            assert!(matches!(&result, Err(RequestError::InBatch(1, _))), "{value}: {result:?}");
         }
     }
 
     #[test]
-    fn a_body_is_one_object_with_one_operation() {
+    fn body_must_hold_exactly_one_operation() {
         assert_eq!(set(r#" { "set" : [ 1 ] } "#), Ok(Operation::Set("[1]".into())));
         for body in ["null", "1", "[]", r#"[{"set":1}]"#, r#""set""#, "{}", r#"{"set":1,"x":1}"#, r#"{"type":"gset"}"#]
         {
-            assert!(matches!(set(body), Err(Refusal::BadRequest(_))), "{body}");
+            assert!(matches!(set(body), Err(RequestError::BadRequest(_))), "{body}");
         }
         assert!(
-            matches!(set(r#"{"delete":true}"#), Err(Refusal::BadRequest(_))),
+            matches!(set(r#"{"delete":true}"#), Err(RequestError::BadRequest(_))),
             "single keys are deleted with DELETE"
         );
     }
 
     #[test]
-    fn a_member_that_stands_twice_is_refused_wherever_it_is() {
+    fn duplicate_members_are_rejected_at_any_depth() {
         for (data_type, body) in [
             (DataType::GCounter, r#"{"increment":1,"increment":1}"#),
             (DataType::MvRegister, r#"{"set":[{"a":1,"\u0061":2}]}"#),
             (DataType::Map, r#"{"update":{"f":{"type":"gcounter","increment":1},"f":{"type":"orset","add":[]}}}"#),
         ] {
-            let refused = operation(&request(body), data_type);
-            assert!(matches!(&refused, Err(Refusal::BadRequest(text)) if text.contains("twice")), "{refused:?}");
+            let result = operation(&request(body), data_type);
+            assert!(matches!(&result, Err(RequestError::BadRequest(text)) if text.contains("twice")), "{result:?}");
         }
-        let refused = many(r#"[{"type":"gset","key":"k","add":[]},{"type":"gset","key":"k","key":"l","add":[]}]"#);
-        assert!(matches!(refused, Err(Refusal::InBatch(1, inner)) if matches!(*inner, Refusal::BadRequest(_))));
+        let result = many(r#"[{"type":"gset","key":"k","add":[]},{"type":"gset","key":"k","key":"l","add":[]}]"#);
+        assert!(
+            matches!(result, Err(RequestError::InBatch(1, inner)) if matches!(*inner, RequestError::BadRequest(_)))
+        );
     }
 
     #[test]
-    fn a_body_takes_at_most_two_mebibytes() {
+    fn body_is_limited_to_2_mib() {
         let padded = |length: usize| {
             let body = br#"{"set":1}"#.to_vec();
             let space = vec![b' '; length - body.len()];
             [body, space].concat()
         };
         assert!(set(padded(BODY_MAX_BYTES)).is_ok());
-        assert_eq!(set(padded(BODY_MAX_BYTES + 1)), Err(Refusal::BodyTooLarge));
-        assert_eq!(batch(&request(padded(BODY_MAX_BYTES + 1))), Err(Refusal::BodyTooLarge));
+        assert_eq!(set(padded(BODY_MAX_BYTES + 1)), Err(RequestError::BodyTooLarge));
+        assert_eq!(batch(&request(padded(BODY_MAX_BYTES + 1))), Err(RequestError::BodyTooLarge));
     }
 
     #[test]
@@ -230,8 +234,8 @@ mod tests {
             headers: vec![("content-type".into(), "text/csv".into())],
             ..request(body.as_bytes())
         };
-        assert_eq!(operation(&typed(r#"{"set":1}"#), DataType::MvRegister), Err(Refusal::BadContentType));
-        assert_eq!(batch(&typed("[]")), Err(Refusal::BadContentType));
+        assert_eq!(operation(&typed(r#"{"set":1}"#), DataType::MvRegister), Err(RequestError::BadContentType));
+        assert_eq!(batch(&typed("[]")), Err(RequestError::BadContentType));
     }
 
     #[test]
@@ -247,8 +251,7 @@ mod tests {
             message_of_bad_json(set(nested(open, close, 10_000)));
             assert!(set(nested(open, close, 300_000)).is_err());
             let item = |depth: usize| many(&format!("[{}]", nested(open, close, depth)));
-            let too_deep =
-                |refused| matches!(refused, Err(Refusal::InBatch(0, why)) if matches!(*why, Refusal::BadJson(_)));
+            let too_deep = |result| matches!(result, Err(RequestError::InBatch(0, why)) if matches!(*why, RequestError::BadJson(_)));
             assert!(!too_deep(item(NESTING_MAX - 1)) && too_deep(item(NESTING_MAX)));
         }
         let unclosed = format!("{{\n\"set\":{}", "[".repeat(1_000_000));
@@ -256,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn brackets_within_texts_do_not_nest() {
+    fn brackets_in_strings_do_not_count_as_nesting() {
         let brackets = "[{".repeat(1000);
         for text in [brackets.clone(), format!(r#"\"{brackets}"#), format!(r#"\\\"{brackets}\\"#)] {
             assert!(set(format!(r#"{{"set":"{text}"}}"#)).is_ok(), "{}", &text[..8]);
@@ -272,12 +275,12 @@ mod tests {
     fn many_small_objects_do_not_exhaust_the_memory() {
         let small = r#"{"":0},"#.repeat(250_000);
         let elements = format!(r#"{{"add":[{small}0]}}"#);
-        assert_eq!(operation(&request(elements), DataType::GSet), Err(Refusal::PayloadTooLarge));
+        assert_eq!(operation(&request(elements), DataType::GSet), Err(RequestError::PayloadTooLarge));
         let item = format!(r#"[{{"type":"gset","key":"k","add":[]}},{{"type":"gset","key":"k","add":[{small}0]}}]"#);
-        assert_eq!(many(&item), Err(Refusal::InBatch(1, Refusal::PayloadTooLarge.into())));
+        assert_eq!(many(&item), Err(RequestError::InBatch(1, RequestError::PayloadTooLarge.into())));
         let numbers = "0,".repeat(BODY_MAX_BYTES / 2 - 10);
         let numbers = format!(r#"{{"add":[{numbers}0]}}"#);
-        assert_eq!(operation(&request(numbers), DataType::GSet), Err(Refusal::PayloadTooLarge));
+        assert_eq!(operation(&request(numbers), DataType::GSet), Err(RequestError::PayloadTooLarge));
         // An operation of about the maximum payload size stays within the memory limit.
         let most: Vec<String> = (0..7000).map(|n| format!(r#"{{"":{n}}}"#)).collect();
         assert!(most.iter().map(String::len).sum::<usize>() > 60_000);
@@ -285,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bound_on_memory_is_each_operations_own() {
+    fn memory_limit_applies_per_operation() {
         let item = |key: usize| {
             let elements: Vec<String> = (0..2000).map(|n| format!(r#"{{"":{n}}}"#)).collect();
             format!(r#"{{"type":"gset","key":"{key}","add":[{}]}}"#, elements.join(","))
@@ -293,7 +296,7 @@ mod tests {
         let body = format!("[{}]", (0..80).map(item).collect::<Vec<_>>().join(","));
         assert_eq!(many(&body).map(|operations| operations.len()), Ok(80));
         let together = format!(r#"{{"set":{body}}}"#);
-        assert_eq!(set(together), Err(Refusal::PayloadTooLarge), "as one operation they exceed the limit");
+        assert_eq!(set(together), Err(RequestError::PayloadTooLarge), "as one operation they exceed the limit");
     }
 
     #[test]
@@ -316,7 +319,7 @@ mod tests {
     #[test]
     fn a_batch_is_an_array_of_1_to_10000_operations() {
         for body in ["null", "{}", "1", r#""x""#, r#"{"type":"gset","key":"k","add":[]}"#, "[]"] {
-            assert!(matches!(many(body), Err(Refusal::BadRequest(_))), "{body}");
+            assert!(matches!(many(body), Err(RequestError::BadRequest(_))), "{body}");
         }
         let long = format!("\"{}\"", "x".repeat(1 << 20));
         assert!(many(&long).unwrap_err().message().len() < 300);
@@ -326,11 +329,11 @@ mod tests {
         };
         assert_eq!(many(&of(1)).map(|operations| operations.len()), Ok(1));
         assert_eq!(many(&of(10_000)).map(|operations| operations.len()), Ok(10_000));
-        assert_eq!(many(&of(10_001)), Err(Refusal::BatchTooLarge));
+        assert_eq!(many(&of(10_001)), Err(RequestError::BatchTooLarge));
     }
 
     #[test]
-    fn a_bad_operation_is_named_by_its_index() {
+    fn batch_error_reports_operation_index() {
         let good = r#"{"type":"gcounter","key":"k","increment":1}"#;
         let long_key = format!(r#"{{"type":"gset","key":"{}","add":[]}}"#, "x".repeat(1025));
         for (bad, code) in [
@@ -353,20 +356,20 @@ mod tests {
             (r#"{"type":"gcounter","key":"k","increment":-1}"#, "bad_value"),
             (r#"{"type":"gcounter","key":"k","delete":false}"#, "bad_value"),
         ] {
-            let refusal = many(&format!("[{good},{good},{bad},{good}]")).unwrap_err();
-            assert!(matches!(refusal, Refusal::InBatch(2, _)), "{bad}: {refusal:?}");
-            assert_eq!(refusal.status_and_code().1, code, "{bad}");
-            assert!(refusal.message().starts_with("operation 2: "), "{}", refusal.message());
+            let error = many(&format!("[{good},{good},{bad},{good}]")).unwrap_err();
+            assert!(matches!(error, RequestError::InBatch(2, _)), "{bad}: {error:?}");
+            assert_eq!(error.status_and_code().1, code, "{bad}");
+            assert!(error.message().starts_with("operation 2: "), "{}", error.message());
         }
         // A syntax error is reported by line and column, not by operation index.
-        assert!(matches!(many(&format!("[{good},{{]")), Err(Refusal::BadJson(_))));
+        assert!(matches!(many(&format!("[{good},{{]")), Err(RequestError::BadJson(_))));
     }
 
     #[test]
-    fn no_body_is_the_only_one_that_belongs_nowhere() {
-        assert_eq!(refuse_any(&request("")), Ok(()));
+    fn require_empty_rejects_any_body() {
+        assert_eq!(require_empty(&request("")), Ok(()));
         for body in ["x", " ", "{}"] {
-            assert!(matches!(refuse_any(&request(body)), Err(Refusal::BadRequest(_))), "{body:?}");
+            assert!(matches!(require_empty(&request(body)), Err(RequestError::BadRequest(_))), "{body:?}");
         }
     }
 
@@ -399,7 +402,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_value_is_taken_in_as_it_is(value in value()) {
+        fn values_are_parsed_unchanged(value in value()) {
             let body = format!(r#"{{"set":{value}}}"#);
             prop_assert_eq!(set(body), Ok(Operation::Set(value.to_string())));
         }
@@ -410,11 +413,11 @@ mod tests {
             let wrapped = |times: usize| format!(r#"{{"set":{}{value}{}}}"#, "[".repeat(times), "]".repeat(times));
             let room = NESTING_MAX - 1 - depth(&value);
             prop_assert!(set(wrapped(room)).is_ok());
-            prop_assert!(matches!(set(wrapped(room + 1)), Err(Refusal::BadJson(_))));
+            prop_assert!(matches!(set(wrapped(room + 1)), Err(RequestError::BadJson(_))));
         }
 
         #[test]
-        fn any_bytes_are_taken_in_or_refused(bytes in any::<Vec<u8>>(), text in r#"[\[\]{}"\\:, 0-9a-z]{0,60}"#) {
+        fn arbitrary_bodies_never_panic(bytes in any::<Vec<u8>>(), text in r#"[\[\]{}"\\:, 0-9a-z]{0,60}"#) {
             for body in [bytes, text.into_bytes()] {
                 let _ = set(body.clone());
                 let _ = batch(&request(body));

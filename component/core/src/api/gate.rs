@@ -3,12 +3,12 @@
 
 use std::rc::Rc;
 
-use dayfly_crypto::{Claims, Right, TokenKeys, fingerprint};
+use dayfly_crypto::{AccessClaims, Right, TokenKeys, fingerprint};
 
-use super::{Answer, Kind, WriteAnswer, header, parse, scope};
+use super::{ApiResponse, CallKind, WriteResponseKind, header, parse, scope};
 use crate::effect::Effects;
+use crate::error::{RequestError, quoted};
 use crate::http::{Request, Response};
-use crate::refusal::{Refusal, quoted};
 use crate::structures::recent::Recent;
 use crate::time::Timestamp;
 use crate::types::operation::Operation;
@@ -21,52 +21,52 @@ const CACHED_BYTES: u64 = 256 << 10;
 const TICKET_MAX_S: u64 = 660;
 
 /// Verifies access tokens and authorizes requests for one cluster.
-pub struct Gate {
+pub struct AuthGate {
     cluster: String,
     keys: TokenKeys,
-    verified: Recent<[u8; 32], Rc<Claims>>,
+    verified: Recent<[u8; 32], Rc<AccessClaims>>,
 }
 
 /// The result of a successful authorization.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Pass {
+pub struct Authorized {
     /// The query string to forward, with the ticket removed and the idempotency scope appended.
     pub query: String,
     /// Expiry time of the access token, or `None` if the request needs no token.
     pub until: Option<Timestamp>,
 }
 
-impl Gate {
+impl AuthGate {
     /// Creates a gate that accepts tokens signed by one of `keys`.
     pub fn new(cluster: String, keys: TokenKeys) -> Self {
-        Self { cluster, keys, verified: Recent::keeping(CACHED_BYTES) }
+        Self { cluster, keys, verified: Recent::with_weight(CACHED_BYTES) }
     }
 
     /// Authorizes a request, or returns the error response to send to the client.
-    pub fn check(&mut self, mut request: Request, now: Timestamp) -> Result<Pass, Box<Response>> {
-        match self.admit(&mut request, now) {
-            Ok(until) => Ok(Pass { query: request.query, until }),
-            Err(refusal) => {
-                let Answer { status, headers, body, .. } = Answer::refusal(&refusal);
+    pub fn check(&mut self, mut request: Request, now: Timestamp) -> Result<Authorized, Box<Response>> {
+        match self.authorize(&mut request, now) {
+            Ok(until) => Ok(Authorized { query: request.query, until }),
+            Err(error) => {
+                let ApiResponse { status, headers, body, .. } = ApiResponse::error(&error);
                 let body = if request.is_head() { Vec::new() } else { body };
                 Err(Box::new(Response { status, headers, body, after: None, effects: Effects::default() }))
             }
         }
     }
 
-    fn admit(&mut self, request: &mut Request, now: Timestamp) -> Result<Option<Timestamp>, Refusal> {
+    fn authorize(&mut self, request: &mut Request, now: Timestamp) -> Result<Option<Timestamp>, RequestError> {
         let ticket = take_ticket(&mut request.query);
         // Browsers send CORS preflights without a token, and `OPTIONS` has no effect on any path.
         if request.method == "OPTIONS" {
             return Ok(None);
         }
-        let token = ticket.as_deref().or_else(|| header::bearer(&request.headers)).ok_or(Refusal::NoToken)?;
-        let claims = self.verify(token).map_err(Refusal::BadToken)?;
+        let token = ticket.as_deref().or_else(|| header::bearer(&request.headers)).ok_or(RequestError::NoToken)?;
+        let claims = self.verify(token).map_err(RequestError::BadToken)?;
         self.check_validity(&claims, ticket.is_some(), now.0 / 1_000)?;
         if let (Some(origins), Some(origin)) = (&claims.origins, header::origin(&request.headers))
             && !origins.iter().any(|named| named.eq_ignore_ascii_case(origin))
         {
-            return Err(Refusal::Forbidden(format!(
+            return Err(RequestError::Forbidden(format!(
                 "the token does not allow requests from the origin {}",
                 quoted(origin)
             )));
@@ -79,7 +79,7 @@ impl Gate {
         Ok(Some(Timestamp(claims.exp.saturating_mul(1_000))))
     }
 
-    fn verify(&mut self, token: &str) -> Result<Rc<Claims>, String> {
+    fn verify(&mut self, token: &str) -> Result<Rc<AccessClaims>, String> {
         let fingerprint = fingerprint(token);
         let claims = match self.verified.remove(&fingerprint) {
             Some((_, claims)) => claims,
@@ -89,8 +89,8 @@ impl Gate {
         Ok(claims)
     }
 
-    fn check_validity(&self, claims: &Claims, is_ticket: bool, now_s: u64) -> Result<(), Refusal> {
-        let fault = if claims.exp <= now_s {
+    fn check_validity(&self, claims: &AccessClaims, is_ticket: bool, now_s: u64) -> Result<(), RequestError> {
+        let reason = if claims.exp <= now_s {
             format!("it expired {} s ago", now_s - claims.exp)
         } else if let Some(from) = claims.nbf.filter(|from| *from > now_s) {
             format!("it is not valid for another {} s", from - now_s)
@@ -103,7 +103,7 @@ impl Gate {
         } else {
             return Ok(());
         };
-        Err(Refusal::BadToken(fault))
+        Err(RequestError::BadToken(reason))
     }
 }
 
@@ -113,17 +113,18 @@ fn take_ticket(query: &mut String) -> Option<String> {
     Some(ticket)
 }
 
-fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
-    let lacks = |right: Right, what: String| Refusal::Forbidden(format!("the token lacks the right {right}{what}"));
+fn check_rights(claims: &AccessClaims, request: &Request) -> Result<(), RequestError> {
+    let missing_right =
+        |right: Right, what: String| RequestError::Forbidden(format!("the token lacks the right {right}{what}"));
     let on_key = |right, name: &str, data_type: DataType, hint: &str| {
-        let refusal = || lacks(right, format!(" for the {} {}{hint}", data_type.name(), quoted(name)));
-        claims.permit(right, name, Some(data_type.name())).then_some(()).ok_or_else(refusal)
+        let error = || missing_right(right, format!(" for the {} {}{hint}", data_type.name(), quoted(name)));
+        claims.permit(right, name, Some(data_type.name())).then_some(()).ok_or_else(error)
     };
     let is_stream = request.method == "GET" && header::accepts_events(&request.headers);
     let reading = if is_stream { Right::Watch } else { Right::Read };
     let on_prefix = |prefix: &str, data_type: Option<DataType>| {
-        let refusal = || {
-            lacks(
+        let error = || {
+            missing_right(
                 reading,
                 format!(
                     " for all keys that begin with {}: request only a prefix and type that the token grants",
@@ -131,43 +132,58 @@ fn check_rights(claims: &Claims, request: &Request) -> Result<(), Refusal> {
                 ),
             )
         };
-        claims.permit(reading, prefix, data_type.map(DataType::name)).then_some(()).ok_or_else(refusal)
+        claims.permit(reading, prefix, data_type.map(DataType::name)).then_some(()).ok_or_else(error)
     };
     let as_admin = || {
         let is_admin = claims.grants.iter().any(|grant| grant.may.contains(&Right::Admin));
-        is_admin.then_some(()).ok_or_else(|| lacks(Right::Admin, format!(" for {}", quoted(&request.path))))
+        is_admin.then_some(()).ok_or_else(|| missing_right(Right::Admin, format!(" for {}", quoted(&request.path))))
     };
     match parse(request).map(|call| call.kind) {
-        Ok(Kind::View { name, .. }) => claims
+        Ok(CallKind::View { name, .. }) => claims
             .permit(reading, &name, Some("view"))
             .then_some(())
-            .ok_or_else(|| lacks(reading, format!(" for the view {}", quoted(&name)))),
-        Ok(Kind::Write { operations, .. }) if matches!(operations[..], [(.., Operation::Record(..))]) => as_admin(),
-        Ok(Kind::Read { name, data_type, .. }) => on_key(reading, &name, data_type, ""),
-        Ok(Kind::ReadEach(keys)) => keys.iter().try_for_each(|(name, data_type)| on_key(reading, name, *data_type, "")),
-        Ok(Kind::Values(page)) => on_prefix(&page.keys.prefix, page.data_type),
-        Ok(Kind::Keys(page)) => on_prefix(&page.prefix, None),
-        Ok(Kind::Usage(query)) => on_prefix(&query.prefix, None),
-        Ok(Kind::Write { operations, answer }) => operations.iter().try_for_each(|(name, data_type, operation)| {
-            on_key(if *operation == Operation::Delete { Right::Delete } else { Right::Write }, name, *data_type, "")?;
-            if sets_ivar(*data_type, operation) {
-                on_key(Right::Read, name, *data_type, ": an already_set error would reveal the value of the ivar")?;
-            }
-            if matches!(answer, WriteAnswer::Value | WriteAnswer::Batch { changes: true }) {
+            .ok_or_else(|| missing_right(reading, format!(" for the view {}", quoted(&name)))),
+        Ok(CallKind::Write { operations, .. }) if matches!(operations[..], [(.., Operation::Record(..))]) => as_admin(),
+        Ok(CallKind::Read { name, data_type, .. }) => on_key(reading, &name, data_type, ""),
+        Ok(CallKind::ReadMany(keys)) => {
+            keys.iter().try_for_each(|(name, data_type)| on_key(reading, name, *data_type, ""))
+        }
+        Ok(CallKind::Values(page)) => on_prefix(&page.keys.prefix, page.data_type),
+        Ok(CallKind::Keys(page)) => on_prefix(&page.prefix, None),
+        Ok(CallKind::Usage(query)) => on_prefix(&query.prefix, None),
+        Ok(CallKind::Write { operations, response }) => {
+            operations.iter().try_for_each(|(name, data_type, operation)| {
                 on_key(
-                    Right::Read,
+                    if *operation == Operation::Delete { Right::Delete } else { Right::Write },
                     name,
                     *data_type,
-                    ", whose value the response would reveal: send prefer: return=minimal",
+                    "",
                 )?;
-            }
-            Ok(())
-        }),
-        Ok(Kind::OpenApi) => Ok(()),
+                if sets_ivar(*data_type, operation) {
+                    on_key(Right::Read, name, *data_type, ": an already_set error would reveal the value of the ivar")?;
+                }
+                if matches!(response, WriteResponseKind::Value | WriteResponseKind::Batch { changes: true }) {
+                    on_key(
+                        Right::Read,
+                        name,
+                        *data_type,
+                        ", whose value the response would reveal: send prefer: return=minimal",
+                    )?;
+                }
+                Ok(())
+            })
+        }
+        Ok(CallKind::OpenApi) => Ok(()),
         // An unknown path may be one of the host's own routes, so it requires the admin right.
-        Ok(Kind::Members(_) | Kind::Status | Kind::Snapshot | Kind::Trigger(_) | Kind::Definitions(..))
-        | Err(Refusal::NoSuchPath) => as_admin(),
-        Err(refusal) => Err(refusal),
+        Ok(
+            CallKind::Members(_)
+            | CallKind::Status
+            | CallKind::Snapshot
+            | CallKind::Trigger(_)
+            | CallKind::Definitions(..),
+        )
+        | Err(RequestError::NoSuchPath) => as_admin(),
+        Err(error) => Err(error),
     }
 }
 

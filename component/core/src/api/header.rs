@@ -1,12 +1,12 @@
 //! Parses request headers. Header names are case-insensitive.
 
 use crate::api::observed;
-use crate::api::token::Token;
+use crate::api::token::SessionToken;
+use crate::error::RequestError;
 use crate::http::Request;
 use crate::ids::digest::hash;
-use crate::ids::observed::Observed;
-use crate::refusal::Refusal;
-use crate::types::once::Once;
+use crate::ids::observed::ObservedContext;
+use crate::types::idempotency::IdempotencyKey;
 
 type Headers = [(String, String)];
 
@@ -22,22 +22,23 @@ fn trimmed(text: &str) -> &str {
 
 /// Parses the session token in the header `name`, if present. Fails if the header is malformed or
 /// repeated.
-pub fn token(headers: &Headers, name: &str) -> Result<Option<(Token, Option<Observed>)>, Refusal> {
+pub fn token(headers: &Headers, name: &str) -> Result<Option<(SessionToken, Option<ObservedContext>)>, RequestError> {
     let mut values = all(headers, name);
     let Some(text) = values.next() else { return Ok(None) };
     if values.next().is_some() {
-        return Err(Refusal::BadContext(format!("the header {name} appears twice")));
+        return Err(RequestError::BadContext(format!("the header {name} appears twice")));
     }
-    let unusable =
-        || Refusal::BadContext(format!("{name} must be the unchanged dayfly-context header of an earlier response"));
+    let unusable = || {
+        RequestError::BadContext(format!("{name} must be the unchanged dayfly-context header of an earlier response"))
+    };
     observed::parse(text).map(Some).ok_or_else(unusable)
 }
 
 /// Parses `dayfly-observed`, if present. Fails if its token came from a write rather than a read.
-pub fn observed(headers: &Headers) -> Result<Option<Observed>, Refusal> {
-    let of_a_write =
-        || Refusal::BadContext("dayfly-observed must be the dayfly-context of a read, not of a write".into());
-    token(headers, "dayfly-observed")?.map(|(_, read)| read.ok_or_else(of_a_write)).transpose()
+pub fn observed(headers: &Headers) -> Result<Option<ObservedContext>, RequestError> {
+    let not_from_read =
+        || RequestError::BadContext("dayfly-observed must be the dayfly-context of a read, not of a write".into());
+    token(headers, "dayfly-observed")?.map(|(_, read)| read.ok_or_else(not_from_read)).transpose()
 }
 
 /// Returns the bearer token (RFC 6750). `dayfly-authorization` takes precedence, for platforms that
@@ -54,28 +55,28 @@ pub fn origin(headers: &Headers) -> Option<&str> {
 }
 
 /// Maximum length of an idempotency key, in bytes.
-const ONCE_BYTES_MAX: usize = 255;
+const IDEMPOTENCY_KEY_BYTES_MAX: usize = 255;
 
 /// Parses a write's `idempotency-key` header and hashes the request. The key may be quoted, as in
 /// the IETF draft.
-pub fn once(request: &Request) -> Result<Option<Once>, Refusal> {
+pub fn idempotency_key(request: &Request) -> Result<Option<IdempotencyKey>, RequestError> {
     let is_retry = is_retry(&request.headers)?;
     let mut values = all(&request.headers, "idempotency-key");
     let Some(text) = values.next() else { return Ok(None) };
     let key = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text);
-    if values.next().is_some() || !(1..=ONCE_BYTES_MAX).contains(&key.len()) {
-        let wanted = format!("idempotency-key must be a single value of 1 to {ONCE_BYTES_MAX} bytes");
-        return Err(Refusal::BadRequest(wanted));
+    if values.next().is_some() || !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) {
+        let wanted = format!("idempotency-key must be a single value of 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
+        return Err(RequestError::BadRequest(wanted));
     }
     let head = [&request.method, &request.path, &request.query].map(|part| part.as_bytes());
     let digest = hash(head.into_iter().chain([&request.body[..]]));
-    Ok(Some(Once { key: key.to_owned(), digest, is_retry }))
+    Ok(Some(IdempotencyKey { key: key.to_owned(), digest, is_retry }))
 }
 
-fn is_retry(headers: &Headers) -> Result<bool, Refusal> {
+fn is_retry(headers: &Headers) -> Result<bool, RequestError> {
     all(headers, "dayfly-retry").try_fold(false, |_, value| match value {
         "true" => Ok(true),
-        _ => Err(Refusal::BadRequest("dayfly-retry must be true; omit it for a first attempt".into())),
+        _ => Err(RequestError::BadRequest("dayfly-retry must be true; omit it for a first attempt".into())),
     })
 }
 
@@ -92,7 +93,7 @@ pub const ABSENT: &str = "\"absent\"";
 
 /// Returns whether `If-None-Match` matches `etag`, using weak comparison (RFC 9110, section
 /// 13.1.2).
-pub fn has_already(headers: &Headers, etag: &str) -> bool {
+pub fn if_none_match(headers: &Headers, etag: &str) -> bool {
     let opaque = |tag: &str| trimmed(tag).trim_start_matches("W/").to_owned();
     let mut known = all(headers, "if-none-match").flat_map(|value| value.split(','));
     known.any(|tag| trimmed(tag) == "*" && etag != ABSENT || opaque(tag) == opaque(etag))
@@ -110,32 +111,32 @@ const MEDIA_TYPES: [&str; 3] = ["application/json", "application/x-www-form-urle
 
 /// Rejects content types that are not treated as JSON. Parameters are ignored: `charset` has no
 /// meaning for JSON (RFC 8259, section 11), and invalid UTF-8 is rejected separately.
-pub fn check_content_type(headers: &Headers) -> Result<(), Refusal> {
+pub fn check_content_type(headers: &Headers) -> Result<(), RequestError> {
     let media_type = |value: &str| trimmed(value.split(';').next().unwrap_or_default()).to_ascii_lowercase();
     if all(headers, "content-type").all(|value| MEDIA_TYPES.contains(&&*media_type(value))) {
         return Ok(());
     }
-    Err(Refusal::BadContentType)
+    Err(RequestError::BadContentType)
 }
 
 /// The value of the `return` preference in a `Prefer` header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Return {
+pub enum ReturnPreference {
     Minimal,
     Representation,
 }
 
 /// Returns the first `return` preference (RFC 7240, sections 2 and 4.2). Other preferences are
 /// ignored.
-pub fn preferred_return(headers: &Headers) -> Option<Return> {
+pub fn preferred_return(headers: &Headers) -> Option<ReturnPreference> {
     let preferences = all(headers, "prefer").flat_map(|value| value.split(','));
     let pairs = preferences.filter_map(|preference| preference.split(';').next()?.split_once('='));
     let mut returns = pairs.filter(|(name, _)| trimmed(name).eq_ignore_ascii_case("return"));
     let value = trimmed(returns.next()?.1);
     let quoted = value.strip_prefix('"').and_then(|value| value.strip_suffix('"'));
     match &*quoted.unwrap_or(value).to_ascii_lowercase() {
-        "minimal" => Some(Return::Minimal),
-        "representation" => Some(Return::Representation),
+        "minimal" => Some(ReturnPreference::Minimal),
+        "representation" => Some(ReturnPreference::Representation),
         _ => None,
     }
 }
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_clients_call_json_is_taken() {
+    fn only_json_content_types_are_accepted() {
         for value in [
             "application/json",
             "APPLICATION/Json",
@@ -165,15 +166,15 @@ mod tests {
         assert_eq!(check_content_type(&[]), Ok(()));
         for value in ["", "text/csv", "text/json", "application/jsonl", "multipart/form-data; boundary=x", ";", "json"]
         {
-            let refused = check_content_type(&headers(&[("content-type", value)]));
-            assert_eq!(refused, Err(Refusal::BadContentType), "{value:?}");
+            let result = check_content_type(&headers(&[("content-type", value)]));
+            assert_eq!(result, Err(RequestError::BadContentType), "{value:?}");
         }
         let both = headers(&[("content-type", "application/json"), ("content-type", "text/csv")]);
-        assert_eq!(check_content_type(&both), Err(Refusal::BadContentType));
+        assert_eq!(check_content_type(&both), Err(RequestError::BadContentType));
     }
 
     #[test]
-    fn a_preference_for_what_to_return_is_found_among_others() {
+    fn return_preference_is_found_among_others() {
         for value in [
             "return=minimal",
             "Return=Minimal",
@@ -183,12 +184,16 @@ mod tests {
             "respond-async, return=minimal, wait=10",
             "return=minimal, return=representation",
         ] {
-            assert_eq!(preferred_return(&headers(&[("Prefer", value)])), Some(Return::Minimal), "{value:?}");
+            assert_eq!(preferred_return(&headers(&[("Prefer", value)])), Some(ReturnPreference::Minimal), "{value:?}");
         }
         let both = headers(&[("prefer", "wait=10"), ("prefer", "return=minimal")]);
-        assert_eq!(preferred_return(&both), Some(Return::Minimal));
+        assert_eq!(preferred_return(&both), Some(ReturnPreference::Minimal));
         for value in ["return=representation", "return=\"Representation\", return=minimal"] {
-            assert_eq!(preferred_return(&headers(&[("prefer", value)])), Some(Return::Representation), "{value:?}");
+            assert_eq!(
+                preferred_return(&headers(&[("prefer", value)])),
+                Some(ReturnPreference::Representation),
+                "{value:?}"
+            );
         }
         for value in
             ["", "return", "return=", "x=\"a, return=minimal\"", "x; return=minimal", "returns=minimal", "minimal"]
@@ -199,20 +204,20 @@ mod tests {
     }
 
     #[test]
-    fn a_tag_is_found_among_those_that_the_client_has() {
+    fn if_none_match_uses_weak_comparison() {
         for value in ["\"a\"", "W/\"a\"", "\"b\", \"a\"", " W/\"b\" ,W/\"a\"", "*"] {
-            assert!(has_already(&headers(&[("If-None-Match", value)]), "\"a\""), "{value}");
-            assert!(has_already(&headers(&[("if-none-match", value)]), "W/\"a\""), "{value}");
+            assert!(if_none_match(&headers(&[("If-None-Match", value)]), "\"a\""), "{value}");
+            assert!(if_none_match(&headers(&[("if-none-match", value)]), "W/\"a\""), "{value}");
         }
         for value in ["", "a", "\"b\"", "\"A\"", "\"aa\""] {
-            assert!(!has_already(&headers(&[("if-none-match", value)]), "\"a\""), "{value}");
+            assert!(!if_none_match(&headers(&[("if-none-match", value)]), "\"a\""), "{value}");
         }
-        assert!(!has_already(&[], "\"a\""));
+        assert!(!if_none_match(&[], "\"a\""));
     }
 
     #[test]
-    fn a_token_stands_once_or_not_at_all() {
-        let mut written = Token::default();
+    fn malformed_or_repeated_token_header_is_rejected() {
+        let mut written = SessionToken::default();
         written.insert(WriterId(7), Seq(3));
         let text = written.to_text();
         assert_eq!(token(&[], "dayfly-after"), Ok(None));
@@ -220,10 +225,10 @@ mod tests {
         let padded = format!(" {text} ");
         assert_eq!(token(&headers(&[("Dayfly-After", &padded)]), "dayfly-after"), Ok(Some((written, None))));
         for bad in ["", "x", &text[1..], &text.to_uppercase().replace("01", "0A"), &format!("{text},{text}")] {
-            let refused = token(&headers(&[("dayfly-after", bad)]), "dayfly-after");
-            assert!(matches!(refused, Err(Refusal::BadContext(_))), "{bad:?}");
+            let result = token(&headers(&[("dayfly-after", bad)]), "dayfly-after");
+            assert!(matches!(result, Err(RequestError::BadContext(_))), "{bad:?}");
         }
         let twice = headers(&[("dayfly-after", &text), ("Dayfly-After", &text)]);
-        assert!(matches!(token(&twice, "dayfly-after"), Err(Refusal::BadContext(_))));
+        assert!(matches!(token(&twice, "dayfly-after"), Err(RequestError::BadContext(_))));
     }
 }

@@ -4,7 +4,7 @@
 /// Encodes each byte as two digits. Avoids `format!`, since this runs for the response to every
 /// write.
 pub fn encode(bytes: &[u8]) -> String {
-    let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+    let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
     let pairs: Vec<_> = bytes.iter().map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
     String::from_utf8(pairs.into_flattened()).expect("digits are ASCII")
 }
@@ -39,7 +39,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn there_is_one_text_of_each_value(bytes in any::<Vec<u8>>(), text in "[0-9a-fA-F]{0,8}") {
+        fn encoding_round_trips_and_is_canonical(bytes in any::<Vec<u8>>(), text in "[0-9a-fA-F]{0,8}") {
             prop_assert_eq!(decode(&encode(&bytes)), Some(bytes));
             if let Some(bytes) = decode(&text) {
                 prop_assert_eq!(encode(&bytes), text);

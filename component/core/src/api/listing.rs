@@ -4,9 +4,9 @@ use std::fmt::Write as _;
 
 use serde::Serialize;
 
-use crate::api::answer::{ANSWER_MAX_BYTES, Answer, item};
 use crate::api::page::{KeyCursor, KeysPage, ValuesPage};
-use crate::refusal::Refusal;
+use crate::api::response::{ApiResponse, RESPONSE_MAX_BYTES, item};
+use crate::error::RequestError;
 use crate::store::Store;
 use crate::types::{self, map, paging};
 use crate::values::cell::{Cell, DataType};
@@ -37,36 +37,36 @@ fn cursor(cell: &Cell) -> KeyCursor {
     KeyCursor { name: cell.name.to_string(), data_type: cell.key_type }
 }
 
-impl Answer {
+impl ApiResponse {
     /// Builds one page of the key listing. The cost is proportional to the page size, not to the
     /// size of the database or of any map.
     pub fn keys(store: &Store, page: &KeysPage) -> Self {
         #[derive(Serialize)]
-        struct Key<'s> {
+        struct ListedKey<'s> {
             key: &'s str,
             #[serde(rename = "type")]
             data_type: &'static str,
         }
         #[derive(Serialize)]
-        struct Body<'s> {
-            keys: Vec<Key<'s>>,
+        struct KeysBody<'s> {
+            keys: Vec<ListedKey<'s>>,
             #[serde(skip_serializing_if = "Option::is_none")]
             next: Option<String>,
         }
         let mut rest = keys(store, &page.first_cell(), &page.prefix);
         let listed: Vec<&Cell> = rest.by_ref().take(page.limit).collect();
         let next = rest.next().and(listed.last()).map(|last| cursor(last).to_text());
-        let keys = listed.iter().map(|cell| Key { key: &cell.name, data_type: cell.key_type.name() }).collect();
-        Self::of(200, &Body { keys, next })
+        let keys = listed.iter().map(|cell| ListedKey { key: &cell.name, data_type: cell.key_type.name() }).collect();
+        Self::serialize(200, &KeysBody { keys, next })
     }
 
     /// Builds the response to `GET /v1/data`: a page of keys with their values, a count or a
     /// ranking.
     pub fn values(store: &Store, page: &ValuesPage) -> Self {
         let ValuesPage { keys: KeysPage { prefix, limit, .. }, data_type, .. } = page;
-        let is_asked_for = |cell: &&Cell| data_type.is_none_or(|data_type| cell.key_type == data_type);
-        let rest = keys(store, &page.keys.first_cell(), prefix).filter(is_asked_for);
-        if page.counts {
+        let matches_type = |cell: &&Cell| data_type.is_none_or(|data_type| cell.key_type == data_type);
+        let rest = keys(store, &page.keys.first_cell(), prefix).filter(matches_type);
+        if page.count_only {
             return Self::json(200, format!("{{\"count\":{}}}", rest.count()).into_bytes());
         }
         if let Some(top) = page.top {
@@ -80,7 +80,7 @@ impl Answer {
         let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
         for cell in rest {
             let item = (items.len() < *limit).then(|| listed(store, cell));
-            let Some(item) = item.filter(|item| last.is_none() || bytes + item.len() <= ANSWER_MAX_BYTES) else {
+            let Some(item) = item.filter(|item| last.is_none() || bytes + item.len() <= RESPONSE_MAX_BYTES) else {
                 return Self::list(items.into_iter(), last.map(|last| cursor(last).to_text()));
             };
             (bytes, last) = (bytes + item.len(), Some(cell));
@@ -90,12 +90,12 @@ impl Answer {
     }
 
     /// Builds the response to a multi-key read. A missing key is listed without a value.
-    pub fn each(store: &Store, keys: &[(String, DataType)]) -> Result<Self, Refusal> {
+    pub fn read_many(store: &Store, keys: &[(String, DataType)]) -> Result<Self, RequestError> {
         let mut bytes = 0;
         let items = keys.iter().map(|(name, data_type)| {
-            let item = read(store, name, *data_type).ok_or(Refusal::ValueTooLarge)?;
+            let item = read(store, name, *data_type).ok_or(RequestError::ValueTooLarge)?;
             bytes += item.len();
-            if bytes > ANSWER_MAX_BYTES { Err(Refusal::AnswerTooLarge) } else { Ok(item) }
+            if bytes > RESPONSE_MAX_BYTES { Err(RequestError::ResponseTooLarge) } else { Ok(item) }
         });
         let items: Vec<String> = items.collect::<Result<_, _>>()?;
         Ok(Self::list(items.into_iter(), None))
@@ -118,8 +118,8 @@ impl Answer {
 
 /// Renders a key and its value, if any, as JSON. Returns `None` if the value is too large.
 fn read(store: &Store, name: &str, data_type: DataType) -> Option<String> {
-    let page = paging::read_first(store, name, data_type, ANSWER_MAX_BYTES);
-    page.next.is_none().then(|| item(name, data_type, page.json.as_deref(), types::end(store, name, data_type)))
+    let page = paging::read_first(store, name, data_type, RESPONSE_MAX_BYTES);
+    page.next.is_none().then(|| item(name, data_type, page.json.as_deref(), types::expires_at(store, name, data_type)))
 }
 
 /// Renders a key for a listing. An oversized value is replaced by `"too_large":true`, so that it
@@ -171,15 +171,15 @@ mod tests {
         ])
     }
 
-    fn answer(store: &Store, query: &str) -> Value {
-        let page = ValuesPage::parse(query).unwrap_or_else(|refusal| panic!("{query}: {}", refusal.message()));
-        serde_json::from_slice(&Answer::values(store, &page).body).unwrap()
+    fn response(store: &Store, query: &str) -> Value {
+        let page = ValuesPage::parse(query).unwrap_or_else(|error| panic!("{query}: {}", error.message()));
+        serde_json::from_slice(&ApiResponse::values(store, &page).body).unwrap()
     }
 
     #[test]
-    fn pages_of_values_follow_each_other() {
+    fn values_are_paginated() {
         let store = players();
-        let all = answer(&store, "");
+        let all = response(&store, "");
         assert_eq!(all["values"].as_array().map(Vec::len), Some(7));
         assert_eq!(all["values"][0], json!({"key": "p/anna", "type": "gcounter", "value": 7}));
         assert_eq!(
@@ -188,7 +188,7 @@ mod tests {
         );
         let (mut seen, mut after) = (Vec::new(), String::new());
         loop {
-            let page = answer(&store, &format!("limit=2&after={after}"));
+            let page = response(&store, &format!("limit=2&after={after}"));
             seen.extend(page["values"].as_array().unwrap().clone());
             match page["next"].as_str() {
                 Some(next) => after = next.to_owned(),
@@ -199,13 +199,13 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_chosen_by_prefix_and_type_counted_and_ranked() {
+    fn keys_can_be_filtered_counted_and_ranked() {
         let store = players();
-        assert_eq!(answer(&store, "prefix=p/&count=true"), json!({"count": 6}));
-        assert_eq!(answer(&store, "type=gcounter&count=true"), json!({"count": 2}));
+        assert_eq!(response(&store, "prefix=p/&count=true"), json!({"count": 6}));
+        assert_eq!(response(&store, "type=gcounter&count=true"), json!({"count": 2}));
         let names = |query: &str| -> Vec<String> {
-            let answer = answer(&store, query);
-            answer["values"].as_array().unwrap().iter().map(|item| item["key"].as_str().unwrap().to_owned()).collect()
+            let response = response(&store, query);
+            response["values"].as_array().unwrap().iter().map(|item| item["key"].as_str().unwrap().to_owned()).collect()
         };
         assert_eq!(names("type=gcounter"), ["p/anna", "q"]);
         assert_eq!(names("top=2"), ["q", "p/cleo"]);
@@ -215,22 +215,22 @@ mod tests {
     #[test]
     fn several_keys_are_read_at_once() {
         let keys = [("q".to_owned(), DataType::GCounter), ("absent".to_owned(), DataType::OrSet)];
-        let answer = Answer::each(&players(), &keys).unwrap();
-        let body: Value = serde_json::from_slice(&answer.body).unwrap();
+        let response = ApiResponse::read_many(&players(), &keys).unwrap();
+        let body: Value = serde_json::from_slice(&response.body).unwrap();
         assert_eq!(body["values"][0]["value"], 9);
         assert_eq!(body["values"][1], json!({"key": "absent", "type": "orset"}));
     }
 
     #[test]
-    fn an_answer_has_a_bound() {
+    fn response_size_is_limited() {
         let long = format!(r#"{{"set":"{}"}}"#, "x".repeat(65_000));
         let names: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
         let writes: Vec<_> = names.iter().map(|name| (&**name, DataType::LwwRegister, &*long)).collect();
         let store = store(&writes);
         let keys: Vec<_> = names.iter().map(|name| (name.clone(), DataType::LwwRegister)).collect();
-        assert_eq!(Answer::each(&store, &keys), Err(Refusal::AnswerTooLarge));
-        assert!(Answer::each(&store, &keys[..60]).is_ok());
-        let page = answer(&store, "limit=1000");
+        assert_eq!(ApiResponse::read_many(&store, &keys), Err(RequestError::ResponseTooLarge));
+        assert!(ApiResponse::read_many(&store, &keys[..60]).is_ok());
+        let page = response(&store, "limit=1000");
         let listed = page["values"].as_array().map(Vec::len);
         assert!(
             listed > Some(60) && listed < Some(100) && page["next"].is_string(),

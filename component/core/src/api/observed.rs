@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 
 use crate::api::hex;
-use crate::api::token::{Token, decode, encode};
-use crate::ids::observed::Observed;
+use crate::api::token::{SessionToken, decode, encode};
+use crate::ids::observed::ObservedContext;
 use crate::store::{CellRef, Store};
-use crate::structures::codec::{Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter};
 use crate::values::cell::DataType;
 use crate::values::payload::total;
 
@@ -25,10 +25,10 @@ const SEPARATOR: char = '-';
 /// Returns the token for the current state of `keys`, or `None` if it would be too long.
 pub fn token<'k>(
     store: &Store,
-    brought: &Token,
+    session: &SessionToken,
     keys: impl IntoIterator<Item = (&'k str, DataType)>,
 ) -> Option<String> {
-    let mut observed = Observed::default();
+    let mut observed = ObservedContext::default();
     for (cell, found) in keys.into_iter().flat_map(|(name, data_type)| store.cells_of_key(name, data_type)) {
         if cell.leaf == DataType::Fold {
             continue;
@@ -36,7 +36,7 @@ pub fn token<'k>(
         if cell.leaf.is_counter() && has_too_many_writers(store, found) {
             return None;
         }
-        let sums = if cell.leaf.is_counter() { store.sums_in_force(cell) } else { Vec::new() };
+        let sums = if cell.leaf.is_counter() { store.effective_sums(cell) } else { Vec::new() };
         for entry in store.entries(found) {
             let dot = store.dot(entry);
             // A token covers all earlier dots of a writer, so dots after a gap must be left out.
@@ -55,7 +55,7 @@ pub fn token<'k>(
             }
         }
     }
-    Some(text(brought, &observed)).filter(|text| text.len() <= CHARS_MAX)
+    Some(text(session, &observed)).filter(|text| text.len() <= CHARS_MAX)
 }
 
 /// Returns whether a counter has more writers than fit in a token, which avoids building a token
@@ -67,29 +67,29 @@ fn has_too_many_writers(store: &Store, counter: CellRef) -> bool {
         && writers.filter(|writer| previous.replace(*writer) != Some(*writer)).nth(WRITERS_MAX).is_some()
 }
 
-fn text(brought: &Token, Observed { writers, totals }: &Observed) -> String {
-    let mut bytes = Writer::new();
+fn text(session: &SessionToken, ObservedContext { writers, totals }: &ObservedContext) -> String {
+    let mut bytes = ByteWriter::new();
     for ((writer, cell), total) in totals {
         bytes.number(writers.range(..writer).count() as u64);
         bytes.raw(&cell.to_be_bytes());
         bytes.raw(&total::payload(DataType::PnCounter, *total));
     }
-    format!("{}{SEPARATOR}{}{SEPARATOR}{}", brought.to_text(), encode(writers), hex::encode(&bytes.into_bytes()))
+    format!("{}{SEPARATOR}{}{SEPARATOR}{}", session.to_text(), encode(writers), hex::encode(&bytes.into_bytes()))
 }
 
 /// Parses a `dayfly-context` token into its session token and, if it came from a read, the observed
 /// writes.
-pub fn parse(text: &str) -> Option<(Token, Option<Observed>)> {
-    let Some((brought, read)) = text.split_once(SEPARATOR) else { return Some((Token::from_text(text)?, None)) };
+pub fn parse(text: &str) -> Option<(SessionToken, Option<ObservedContext>)> {
+    let Some((session, read)) = text.split_once(SEPARATOR) else { return Some((SessionToken::from_text(text)?, None)) };
     let (writers, bytes) = read.split_once(SEPARATOR).filter(|_| text.len() <= CHARS_MAX)?;
     let (writers, bytes) = (decode(writers, WRITERS_MAX)?, hex::decode(bytes)?);
-    let (mut reader, mut totals) = (Reader::new(&bytes), BTreeMap::new());
+    let (mut reader, mut totals) = (ByteReader::new(&bytes), BTreeMap::new());
     while !reader.is_empty() {
         let writer = writers.keys().nth(reader.small().ok()? as usize)?;
         let cell = u32::from_be_bytes(reader.take(4).ok()?.try_into().ok()?);
         totals.insert((*writer, cell), i128::from(reader.number().ok()?) - i128::from(reader.number().ok()?));
     }
-    Some((Token::from_text(brought)?, Some(Observed { writers, totals })))
+    Some((SessionToken::from_text(session)?, Some(ObservedContext { writers, totals })))
 }
 
 #[cfg(test)]
@@ -98,33 +98,34 @@ mod tests {
 
     use super::*;
     use crate::ids::dot::{Dot, Seq, WriterId};
-    use crate::types::site::Site;
+    use crate::types::test_replica::TestReplica;
 
     const SET: DataType = DataType::OrSet;
 
-    fn observed(site: &Site) -> Observed {
-        let text = token(&site.store, &Token::default(), DataType::ALL.map(|data_type| ("key", data_type))).unwrap();
+    fn observed(site: &TestReplica) -> ObservedContext {
+        let text =
+            token(&site.store, &SessionToken::default(), DataType::ALL.map(|data_type| ("key", data_type))).unwrap();
         parse(&text).unwrap().1.unwrap()
     }
 
     #[test]
-    fn a_removal_takes_away_what_was_read_and_no_more() {
+    fn removal_affects_only_observed_writes() {
         for (removal, left) in
             [(r#"{"delete":true}"#, r#"["pears"]"#), (r#"{"remove":["apples","pears"]}"#, r#"["pears"]"#)]
         {
-            let (mut phone, mut laptop) = Site::pair(SET, &[r#"{"add":["apples"],"expires_in":9}"#]);
+            let (mut phone, mut laptop) = TestReplica::pair(SET, &[r#"{"add":["apples"],"expires_in":9}"#]);
             let read = observed(&phone);
             laptop.run(SET, r#"{"add":["pears"],"expires_in":9}"#).unwrap();
-            phone.take(&laptop);
+            phone.merge_from(&laptop);
             phone.run_observing(SET, removal, Some(&read)).unwrap();
-            assert_eq!(Site::agree(&mut phone, &mut laptop, SET).as_deref(), Some(left), "{removal}");
+            assert_eq!(TestReplica::converge(&mut phone, &mut laptop, SET).as_deref(), Some(left), "{removal}");
             assert_eq!(phone.store.entry_count(), 2, "the remaining element keeps its TTL");
         }
     }
 
     #[test]
-    fn what_the_same_batch_wrote_is_there_to_be_removed() {
-        let mut site = Site::new(1);
+    fn write_after_the_read_survives_observed_delete() {
+        let mut site = TestReplica::new(1);
         site.run(SET, r#"{"add":["a"]}"#).unwrap();
         let read = observed(&site);
         site.run_observing(SET, r#"{"add":["b"]}"#, Some(&read)).unwrap();
@@ -134,9 +135,9 @@ mod tests {
     }
 
     #[test]
-    fn what_was_missing_when_it_was_read_is_not_covered() {
-        let mut writer = Site::new(7);
-        let mut reader = Site::new(1);
+    fn token_stops_at_first_gap() {
+        let mut writer = TestReplica::new(7);
+        let mut reader = TestReplica::new(1);
         for (element, is_lost) in [("a", false), ("b", true), ("c", false)] {
             let dots = writer.run(SET, &format!(r#"{{"add":["{element}"]}}"#)).unwrap();
             if !is_lost {
@@ -149,22 +150,22 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_would_be_too_long_is_not_given() {
-        let mut all = Site::new(0);
+    fn oversized_token_is_omitted() {
+        let mut all = TestReplica::new(0);
         for writer in 1..=100 {
-            let mut site = Site::new(writer);
+            let mut site = TestReplica::new(writer);
             site.run(SET, &format!(r#"{{"add":[{writer}]}}"#)).unwrap();
-            all.take(&site);
-            let token = token(&all.store, &Token::default(), [("key", SET)]);
+            all.merge_from(&site);
+            let token = token(&all.store, &SessionToken::default(), [("key", SET)]);
             assert_eq!(token.is_some(), writer <= 88, "{writer} writers");
             assert!(token.is_none_or(|token| token.len() <= CHARS_MAX && parse(&token).is_some()));
         }
     }
 
     #[test]
-    fn outdated_entries_of_a_counter_do_not_count_as_writers() {
+    fn stale_totals_do_not_count_as_writers() {
         let counter = DataType::GCounter;
-        let (mut writer, mut all) = (Site::new(1), Site::new(0));
+        let (mut writer, mut all) = (TestReplica::new(1), TestReplica::new(0));
         for number in 0..4 * WRITERS_MAX {
             let dots = writer.run(counter, r#"{"increment":1}"#).unwrap();
             // Drop every second delta. Each would have removed the previous total, so stale totals
@@ -174,29 +175,29 @@ mod tests {
             }
         }
         assert!(all.store.entry_count() > WRITERS_MAX);
-        assert!(token(&all.store, &Token::default(), [("key", counter)]).is_some());
+        assert!(token(&all.store, &SessionToken::default(), [("key", counter)]).is_some());
         for writer in 2..=100 {
-            let mut site = Site::new(writer);
+            let mut site = TestReplica::new(writer);
             site.run(counter, r#"{"increment":1}"#).unwrap();
-            all.take(&site);
+            all.merge_from(&site);
         }
-        assert!(token(&all.store, &Token::default(), [("key", counter)]).is_none());
+        assert!(token(&all.store, &SessionToken::default(), [("key", counter)]).is_none());
     }
 
     #[test]
-    fn concurrent_deletions_of_what_was_read_subtract_it_once() {
+    fn concurrent_observed_deletes_subtract_once() {
         let counter = DataType::GCounter;
-        let (mut laptop, mut phone) = Site::pair(counter, &[r#"{"increment":2}"#]);
-        let mut tablet = Site::new(3);
+        let (mut laptop, mut phone) = TestReplica::pair(counter, &[r#"{"increment":2}"#]);
+        let mut tablet = TestReplica::new(3);
         let two = observed(&phone);
         laptop.run(counter, r#"{"increment":10}"#).unwrap();
         let twelve = observed(&laptop);
         laptop.run(counter, r#"{"increment":100,"expires_in":1}"#).unwrap();
         for (site, read) in [(&mut phone, &twelve), (&mut tablet, &two)] {
-            site.take(&laptop);
+            site.merge_from(&laptop);
             site.run_observing(counter, r#"{"delete":true}"#, Some(read)).unwrap();
         }
-        assert_eq!(Site::agree(&mut phone, &mut tablet, counter).as_deref(), Some("100"));
+        assert_eq!(TestReplica::converge(&mut phone, &mut tablet, counter).as_deref(), Some("100"));
         phone.set_time(crate::time::Timestamp(5_000));
         assert_eq!(phone.store.entry_count(), 0, "baselines expire with their counter");
     }
@@ -205,20 +206,20 @@ mod tests {
         /// Compares the counter with a model that stores every increment separately. Writers never
         /// react to a deletion, as if they were dead.
         #[test]
-        fn a_counter_is_the_sum_of_the_increments_that_no_deletion_had_read(
-            can_fall: bool,
+        fn counter_sums_increments_unseen_by_deletes(
+            can_decrement: bool,
             steps in prop::collection::vec((0..3_usize, 0..8, 1..4_i64, any::<prop::sample::Index>()), 0..60),
         ) {
-            let counter = if can_fall { DataType::PnCounter } else { DataType::GCounter };
-            let (mut sites, mut all) = ([1, 2, 3].map(Site::new), Site::new(0));
+            let counter = if can_decrement { DataType::PnCounter } else { DataType::GCounter };
+            let (mut sites, mut all) = ([1, 2, 3].map(TestReplica::new), TestReplica::new(0));
             let (mut increments, mut deleted) = (Vec::new(), 0);
-            let mut reads = vec![(Observed::default(), 0)];
+            let mut reads = vec![(ObservedContext::default(), 0)];
             for (site, kind, by, pick) in steps {
                 let site = &mut sites[site];
-                site.take(&all);
+                site.merge_from(&all);
                 match kind {
                     0..=3 => {
-                        let (name, sign) = if can_fall && kind < 2 { ("decrement", -1) } else { ("increment", 1) };
+                        let (name, sign) = if can_decrement && kind < 2 { ("decrement", -1) } else { ("increment", 1) };
                         site.run(counter, &format!(r#"{{"{name}":{by}}}"#)).unwrap();
                         increments.push(sign * by);
                         reads.push((observed(site), increments.len()));
@@ -233,7 +234,7 @@ mod tests {
                         deleted = increments.len();
                     }
                 }
-                all.take(site);
+                all.merge_from(site);
                 let left = &increments[deleted..];
                 prop_assert_eq!(all.read(counter), (!left.is_empty()).then(|| left.iter().sum::<i64>().to_string()));
                 prop_assert_eq!(all.store.entry_count() == 0, left.is_empty());
@@ -241,9 +242,9 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_refused_or_read_as_what_can_be_written_again(any in "01-01([0-9a-f]{32}0[1-9])?-(00[0-9a-f]{12})?[0-9a-f-]{0,2}") {
-            if let Some((brought, Some(read))) = parse(&any) {
-                prop_assert_eq!(parse(&text(&brought, &read)), Some((brought, Some(read))));
+        fn parsed_tokens_round_trip(any in "01-01([0-9a-f]{32}0[1-9])?-(00[0-9a-f]{12})?[0-9a-f-]{0,2}") {
+            if let Some((session, Some(read))) = parse(&any) {
+                prop_assert_eq!(parse(&text(&session, &read)), Some((session, Some(read))));
             }
         }
     }

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 
 use super::body::BATCH_MAX_OPERATIONS;
-use super::routes::{KEY_PATH, ROUTES, Route};
+use super::routes::{ApiRoute, KEY_PATH, ROUTES};
 use crate::types::operation::operations_of;
 use crate::values::cell::DataType;
 
@@ -45,16 +45,16 @@ fn schema(name: &str) -> Value {
     reference("schemas", name)
 }
 
-fn describe(route: &Route, data_type: Option<DataType>, parameters: &Value) -> Value {
+fn describe(route: &ApiRoute, data_type: Option<DataType>, parameters: &Value) -> Value {
     let content = |name| json!({"application/json": {"schema": schema(&typed(name, data_type))}});
     let in_path = ["key", "name"].iter().filter(|name| route.path.ends_with(&format!("{{{name}}}")));
     let names = in_path.chain(route.query).chain(route.headers);
     let names = names.chain(route.can_be_watched.then_some(&"last-event-id"));
     let mut responses = json!({"default": reference("responses", "Error")});
-    if let Some(answer) = route.answer {
-        responses["200"] = json!({"description": "Success", "content": content(answer)});
+    if let Some(response) = route.response {
+        responses["200"] = json!({"description": "Success", "content": content(response)});
     }
-    if route.answer.is_none() || (route.path, route.method) == (KEY_PATH, "POST") {
+    if route.response.is_none() || (route.path, route.method) == (KEY_PATH, "POST") {
         responses["204"] = json!({"description": "Success with no body: the request returns nothing, or prefer: return=minimal was sent"});
     }
     if route.headers.contains(&"if-none-match") {
@@ -64,7 +64,8 @@ fn describe(route: &Route, data_type: Option<DataType>, parameters: &Value) -> V
         responses["200"]["content"]["text/event-stream"] = json!({"schema": schema("Events")});
     }
     for header in ["dayfly-replica", "dayfly-complete", "dayfly-context", "etag"] {
-        responses[if route.answer.is_some() { "200" } else { "204" }]["headers"][header] = reference("headers", header);
+        responses[if route.response.is_some() { "200" } else { "204" }]["headers"][header] =
+            reference("headers", header);
     }
     let mut described = json!({"operationId": typed(route.id, data_type), "summary": route.summary});
     described["parameters"] = names.filter_map(|name| parameter(name, route, data_type, parameters)).collect();
@@ -76,7 +77,7 @@ fn describe(route: &Route, data_type: Option<DataType>, parameters: &Value) -> V
 }
 
 /// Returns the OpenAPI description of a parameter, or `None` if it does not apply to `data_type`.
-fn parameter(name: &str, route: &Route, data_type: Option<DataType>, all: &Value) -> Option<Value> {
+fn parameter(name: &str, route: &ApiRoute, data_type: Option<DataType>, all: &Value) -> Option<Value> {
     match (name, data_type) {
         ("until", Some(data_type)) => {
             let mut until = all[name].clone();
@@ -138,14 +139,14 @@ fn add_types(schemas: &mut Value) {
 }
 
 /// Returns one schema per operation of `data_type`, each with the extra members in `extra`.
-fn operations(data_type: DataType, beside: &[(&str, Value)]) -> Vec<Value> {
+fn operations(data_type: DataType, extra: &[(&str, Value)]) -> Vec<Value> {
     let each = operations_of(data_type).iter().map(|(name, argument)| {
-        let mut operation = object(&[beside, &[(name, schema(&format!("{argument:?}")))]].concat());
+        let mut operation = object(&[extra, &[(name, schema(&format!("{argument:?}")))]].concat());
         if *name != "unlock" && (*name != "remove" || data_type.keeps_removals()) {
             operation["properties"]["expires_in"] = schema("ExpiresIn");
             operation["properties"]["expires_at"] = schema("ExpiresAt");
             // Allow `expires_in` or `expires_at`, but not both.
-            operation["maxProperties"] = (beside.len() + 2).into();
+            operation["maxProperties"] = (extra.len() + 2).into();
         }
         operation
     });
@@ -165,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_parameter_and_schema_that_a_route_names_is_described() {
+    fn all_references_resolve() {
         let text = String::from_utf8(document()).unwrap();
         let document: Value = serde_json::from_str(&text).unwrap();
         let references: Vec<_> = text.split(r##""$ref":"#"##).skip(1).filter_map(|it| it.split('"').next()).collect();

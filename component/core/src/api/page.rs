@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use crate::api::{hex, query};
 use crate::config::is_name;
-use crate::refusal::{Refusal, quoted};
+use crate::error::{RequestError, quoted};
 use crate::types::operation::{check_name, type_of_name};
 use crate::values::cell::{Cell, DataType};
 
@@ -36,17 +36,21 @@ impl KeysPage {
     pub const QUERY: [&str; 3] = ["prefix", "after", "limit"];
 
     /// Parses a query string. An empty `prefix` or `after` is treated as absent.
-    pub fn parse(query: &str) -> Result<Self, Refusal> {
+    pub fn parse(query: &str) -> Result<Self, RequestError> {
         let [prefix, after, limit] = query::parameters(query, Self::QUERY)?;
-        Self::of(prefix, after, limit)
+        Self::from_parameters(prefix, after, limit)
     }
 
-    fn of(prefix: Option<String>, after: Option<String>, limit: Option<String>) -> Result<Self, Refusal> {
+    fn from_parameters(
+        prefix: Option<String>,
+        after: Option<String>,
+        limit: Option<String>,
+    ) -> Result<Self, RequestError> {
         let after = after.filter(|text| !text.is_empty());
         Ok(Self {
             prefix: prefix.unwrap_or_default(),
             after: after.map(|text| KeyCursor::from_text(&text)).transpose()?,
-            limit: number_of("limit", limit, 1..=1000, 100)?,
+            limit: parse_integer("limit", limit, 1..=1000, 100)?,
         })
     }
 
@@ -69,30 +73,32 @@ pub struct ValuesPage {
     /// If set, returns this many keys with the highest numeric values instead of a page.
     pub top: Option<usize>,
     /// Whether to return only the number of matching keys.
-    pub counts: bool,
+    pub count_only: bool,
 }
 
 impl ValuesPage {
     pub const QUERY: [&str; 6] = ["prefix", "after", "limit", "type", "top", "count"];
 
     /// Parses a query string. `count`, `top` and pagination are mutually exclusive.
-    pub fn parse(query: &str) -> Result<Self, Refusal> {
+    pub fn parse(query: &str) -> Result<Self, RequestError> {
         let [prefix, after, limit, data_type, top, count] = query::parameters(query, Self::QUERY)?;
-        let counts = match count.as_deref() {
+        let count_only = match count.as_deref() {
             None | Some("false") => false,
             Some("true") => true,
             Some(other) => {
-                return Err(Refusal::BadRequest(format!("`count` must be true or false, not {}", quoted(other))));
+                return Err(RequestError::BadRequest(format!("`count` must be true or false, not {}", quoted(other))));
             }
         };
-        if (counts || top.is_some()) && (after.is_some() || limit.is_some()) || counts && top.is_some() {
-            return Err(Refusal::BadRequest("use only one of `count`, `top` and pagination (`after`, `limit`)".into()));
+        if (count_only || top.is_some()) && (after.is_some() || limit.is_some()) || count_only && top.is_some() {
+            return Err(RequestError::BadRequest(
+                "use only one of `count`, `top` and pagination (`after`, `limit`)".into(),
+            ));
         }
         Ok(Self {
-            keys: KeysPage::of(prefix, after, limit)?,
+            keys: KeysPage::from_parameters(prefix, after, limit)?,
             data_type: data_type.map(|name| type_of_name(&name)).transpose()?,
-            top: top.map(|text| number_of("top", Some(text), TOP, 10)).transpose()?,
-            counts,
+            top: top.map(|text| parse_integer("top", Some(text), TOP, 10)).transpose()?,
+            count_only,
         })
     }
 }
@@ -108,9 +114,9 @@ pub struct NamesPage {
 impl NamesPage {
     pub const QUERY: [&str; 2] = ["after", "limit"];
 
-    pub fn parse(query: &str) -> Result<Self, Refusal> {
+    pub fn parse(query: &str) -> Result<Self, RequestError> {
         let [after, limit] = query::parameters(query, Self::QUERY)?;
-        Ok(Self { after: after.unwrap_or_default(), limit: number_of("limit", limit, 1..=1000, 100)? })
+        Ok(Self { after: after.unwrap_or_default(), limit: parse_integer("limit", limit, 1..=1000, 100)? })
     }
 }
 
@@ -118,33 +124,33 @@ impl MembersPage {
     pub const QUERY: [&str; 2] = ["after", "limit"];
 
     /// Parses a query string. An empty `after` is treated as absent.
-    pub fn parse(query: &str) -> Result<Self, Refusal> {
+    pub fn parse(query: &str) -> Result<Self, RequestError> {
         let [after, limit] = query::parameters(query, Self::QUERY)?;
         let after = after.filter(|text| !text.is_empty());
         if let Some(name) = after.as_deref().filter(|name| !is_name(name)) {
-            return Err(Refusal::BadRequest(format!(
+            return Err(RequestError::BadRequest(format!(
                 "`after` must be the `next` cursor of an earlier response, not {}",
                 quoted(name)
             )));
         }
-        Ok(Self { after, limit: number_of("limit", limit, 1..=10_000, 1000)? })
+        Ok(Self { after, limit: parse_integer("limit", limit, 1..=10_000, 1000)? })
     }
 }
 
 /// Parses the integer parameter `name` and checks it against `bounds`. Returns `default` if the
 /// parameter is missing.
-pub fn number_of(
+pub fn parse_integer(
     name: &str,
     text: Option<String>,
     bounds: RangeInclusive<usize>,
-    absent: usize,
-) -> Result<usize, Refusal> {
-    let Some(text) = text else { return Ok(absent) };
+    default: usize,
+) -> Result<usize, RequestError> {
+    let Some(text) = text else { return Ok(default) };
     // Check the digits explicitly, because `str::parse` accepts a leading `+`.
     let number = text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
     number.filter(|number| bounds.contains(number)).ok_or_else(|| {
         let (low, high) = (bounds.start(), bounds.end());
-        Refusal::BadRequest(format!("{name} must be an integer from {low} to {high}, not {}", quoted(&text)))
+        RequestError::BadRequest(format!("{name} must be an integer from {low} to {high}, not {}", quoted(&text)))
     })
 }
 
@@ -164,14 +170,14 @@ impl KeyCursor {
         hex::encode(&[&[VERSION, self.data_type as u8], self.name.as_bytes()].concat())
     }
 
-    pub fn from_text(text: &str) -> Result<Self, Refusal> {
-        let refusal =
-            || Refusal::BadRequest("`after` must be the unchanged `next` cursor of an earlier response".into());
-        let bytes = hex::decode(text).ok_or_else(refusal)?;
-        let [VERSION, number, name @ ..] = &bytes[..] else { return Err(refusal()) };
-        let data_type = DataType::ALL.into_iter().find(|data_type| *data_type as u8 == *number).ok_or_else(refusal)?;
-        let name = str::from_utf8(name).map_err(|_| refusal())?;
-        check_name(name).map_err(|_| refusal())?;
+    pub fn from_text(text: &str) -> Result<Self, RequestError> {
+        let invalid =
+            || RequestError::BadRequest("`after` must be the unchanged `next` cursor of an earlier response".into());
+        let bytes = hex::decode(text).ok_or_else(invalid)?;
+        let [VERSION, number, name @ ..] = &bytes[..] else { return Err(invalid()) };
+        let data_type = DataType::ALL.into_iter().find(|data_type| *data_type as u8 == *number).ok_or_else(invalid)?;
+        let name = str::from_utf8(name).map_err(|_| invalid())?;
+        check_name(name).map_err(|_| invalid())?;
         Ok(Self { name: name.to_owned(), data_type })
     }
 
@@ -193,12 +199,12 @@ mod tests {
 
     use super::*;
 
-    fn is_bad_request<T: std::fmt::Debug>(result: Result<T, Refusal>) -> bool {
-        matches!(result, Err(Refusal::BadRequest(_)))
+    fn is_bad_request<T: std::fmt::Debug>(result: Result<T, RequestError>) -> bool {
+        matches!(result, Err(RequestError::BadRequest(_)))
     }
 
     #[test]
-    fn what_is_absent_or_empty_has_its_default() {
+    fn missing_or_empty_parameters_use_defaults() {
         let all = KeysPage { prefix: String::new(), after: None, limit: 100 };
         assert_eq!(KeysPage::parse(""), Ok(all.clone()));
         assert_eq!(KeysPage::parse("prefix=&after="), Ok(all));
@@ -221,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_a_previous_next() {
+    fn only_valid_key_cursors_are_accepted() {
         let cursor = KeyCursor { name: "a/b é".into(), data_type: DataType::OrSet };
         let page = KeysPage::parse(&format!("prefix=a%2F&after={}&limit=2", cursor.to_text()));
         assert_eq!(page, Ok(KeysPage { prefix: "a/".into(), after: Some(cursor), limit: 2 }));
@@ -248,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn members_come_after_a_name() {
+    fn member_cursor_must_be_a_valid_name() {
         assert_eq!(
             MembersPage::parse("after=eu-1.b_2&limit=3"),
             Ok(MembersPage { after: Some("eu-1.b_2".into()), limit: 3 })
@@ -260,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_begins_at_its_prefix_or_behind_its_cursor() {
+    fn page_starts_at_prefix_or_after_cursor() {
         let first = |prefix: &str, after: Option<(&str, DataType)>| {
             let after = after.map(|(name, data_type)| KeyCursor { name: name.into(), data_type });
             KeysPage { prefix: prefix.into(), after, limit: 1 }.first_cell()
@@ -273,13 +279,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_cursor_is_its_text(name in "\\PC{1,20}", number in 1..=13_u8) {
+        fn cursor_round_trips(name in "\\PC{1,20}", number in 1..=13_u8) {
             let cursor = KeyCursor { name, data_type: DataType::from_number(number).unwrap() };
             prop_assert_eq!(KeyCursor::from_text(&cursor.to_text()), Ok(cursor));
         }
 
         #[test]
-        fn any_text_is_a_cursor_in_one_form_or_none(bytes in any::<Vec<u8>>(), text in any::<String>()) {
+        fn only_canonical_cursors_are_accepted(bytes in any::<Vec<u8>>(), text in any::<String>()) {
             for text in [hex::encode(&bytes), hex::encode(&[&[VERSION], &bytes[..]].concat()), text] {
                 if let Ok(cursor) = KeyCursor::from_text(&text) {
                     prop_assert_eq!(cursor.to_text(), text);
@@ -290,7 +296,7 @@ mod tests {
         /// `next_cell` sorts after every cell of the cursor's key, and at or before every cell of
         /// later keys.
         #[test]
-        fn the_next_cell_parts_a_key_from_the_later_ones(
+        fn next_cell_separates_key_from_later_keys(
             here in ("[\0ab]{1,3}", 1..=13_u8),
             there in ("[\0ab]{1,3}", 1..=13_u8),
             field in "[\0ab\u{10ffff}]{1,3}",

@@ -6,14 +6,14 @@ use std::fmt;
 /// A percent-decoding error. Its `Display` text has no subject, so callers prefix one such as "the
 /// key".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum PercentDecodeError {
     /// A `%` is not followed by two hexadecimal digits.
     Escape,
     /// The decoded bytes are not valid UTF-8.
     NotUtf8,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for PercentDecodeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Escape => {
@@ -25,30 +25,30 @@ impl fmt::Display for Fault {
 }
 
 /// Decodes a path segment. `+` is a literal plus sign.
-pub fn decode(text: &str) -> Result<String, Fault> {
+pub fn decode(text: &str) -> Result<String, PercentDecodeError> {
     if !text.as_bytes().contains(&b'%') {
         return Ok(text.to_owned());
     }
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
-        rest = behind;
+    while let Some((first, tail)) = rest.split_first() {
+        rest = tail;
         if *first != b'%' {
             bytes.push(*first);
             continue;
         }
         let (Some(high), Some(low)) = (rest.first().and_then(digit), rest.get(1).and_then(digit)) else {
-            return Err(Fault::Escape);
+            return Err(PercentDecodeError::Escape);
         };
         bytes.push(high << 4 | low);
         rest = &rest[2..];
     }
-    String::from_utf8(bytes).map_err(|_| Fault::NotUtf8)
+    String::from_utf8(bytes).map_err(|_| PercentDecodeError::NotUtf8)
 }
 
 /// Decodes a query parameter's name or value. `+` is a space, as in form encoding: browsers,
 /// Python, Go and Java all encode a space as `+` and a plus sign as `%2B`.
-pub fn decode_query(text: &str) -> Result<String, Fault> {
+pub fn decode_query(text: &str) -> Result<String, PercentDecodeError> {
     decode(&text.replace('+', " "))
 }
 
@@ -71,7 +71,7 @@ pub mod tests {
     }
 
     #[test]
-    fn escapes_are_decoded_and_all_else_stands() {
+    fn only_escapes_are_decoded() {
         for (text, decoded) in [
             ("", ""),
             ("visits", "visits"),
@@ -90,36 +90,36 @@ pub mod tests {
     }
 
     #[test]
-    fn bad_escapes_are_refused() {
+    fn malformed_escapes_are_rejected() {
         for text in ["%", "a%", "%4", "%4g", "%g4", "%%41", "% 41", "%+4", "%-1", "%é", "%C3%"] {
-            assert_eq!(decode(text), Err(Fault::Escape), "{text}");
+            assert_eq!(decode(text), Err(PercentDecodeError::Escape), "{text}");
         }
     }
 
     #[test]
-    fn what_is_not_utf8_is_refused() {
+    fn invalid_utf8_is_rejected() {
         // An invalid byte, truncated sequences, a surrogate, an overlong slash, and a code point
         // above U+10FFFF.
         for text in ["%FF", "%C3", "%C3x", "%ED%A0%80", "%C0%AF", "%F4%90%80%80"] {
-            assert_eq!(decode(text), Err(Fault::NotUtf8), "{text}");
+            assert_eq!(decode(text), Err(PercentDecodeError::NotUtf8), "{text}");
         }
     }
 
     #[test]
     fn in_a_query_a_plus_is_a_space() {
         assert_eq!(decode_query("a+b%2Bc%20d").as_deref(), Ok("a b+c d"));
-        assert_eq!(decode_query("%+1"), Err(Fault::Escape));
+        assert_eq!(decode_query("%+1"), Err(PercentDecodeError::Escape));
     }
 
     proptest! {
         #[test]
-        fn what_was_encoded_decodes_to_itself(text in any::<String>()) {
+        fn encoding_round_trips(text in any::<String>()) {
             prop_assert_eq!(decode(&encode(&text)), Ok(text.clone()));
             prop_assert_eq!(decode_query(&encode(&text)), Ok(text));
         }
 
         #[test]
-        fn any_text_decodes_or_is_refused(text in "[%0-9a-fA-F+é]{0,40}") {
+        fn arbitrary_input_never_panics(text in "[%0-9a-fA-F+é]{0,40}") {
             if let Ok(decoded) = decode(&text) {
                 prop_assert!(decoded.len() <= text.len());
                 prop_assert_eq!(decode(&encode(&decoded)), Ok(decoded));

@@ -4,7 +4,7 @@
 //! Only the gate sees the access token. Hosts forward the query string that it returns, so the
 //! scope is appended as the last parameter. The gate first removes any scope that the client sent.
 
-use dayfly_crypto::{Claims, fingerprint};
+use dayfly_crypto::{AccessClaims, fingerprint};
 
 use super::{header, hex};
 use crate::http::Request;
@@ -16,11 +16,11 @@ const HASH_BYTES: usize = 16;
 
 /// Removes any client-supplied scope and, if the request has an idempotency key, appends the scope
 /// of the token's subject.
-pub fn attach(request: &mut Request, claims: &Claims) {
+pub fn attach(request: &mut Request, claims: &AccessClaims) {
     while let (query, Some(_)) = split(&request.query) {
         request.query.truncate(query.len());
     }
-    if let Some(subject) = claims.sub.as_ref().filter(|_| matches!(header::once(request), Ok(Some(_)))) {
+    if let Some(subject) = claims.sub.as_ref().filter(|_| matches!(header::idempotency_key(request), Ok(Some(_)))) {
         let separator = if request.query.is_empty() { "" } else { "&" };
         let scope = hex::encode(&fingerprint(&subject.to_string())[..HASH_BYTES]);
         request.query = format!("{}{separator}{PARAMETER}{scope}", request.query);

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use crate::api::hex;
+use crate::error::RequestError;
 use crate::ids::dot::{Seq, WriterId};
-use crate::refusal::Refusal;
-use crate::structures::codec::{Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter};
 
 /// Maximum number of writers in a session token, so that it fits in an HTTP header.
 pub const TOKEN_MAX_WRITERS: usize = 16;
@@ -20,12 +20,12 @@ const WRITER_BYTES: usize = 16 + 9;
 ///
 /// Invariant: there are at most [`TOKEN_MAX_WRITERS`] writers, and no sequence number is 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Token {
+pub struct SessionToken {
     writers: BTreeMap<WriterId, Seq>,
 }
 
-impl Token {
-    /// Parses the output of [`Token::to_text`]. Returns `None` for any other string.
+impl SessionToken {
+    /// Parses the output of [`SessionToken::to_text`]. Returns `None` for any other string.
     pub fn from_text(text: &str) -> Option<Self> {
         decode(text, TOKEN_MAX_WRITERS).map(|writers| Self { writers })
     }
@@ -48,30 +48,30 @@ impl Token {
 
     /// Merges `other` into this token. Fails without changing the token if the result would have
     /// too many writers.
-    pub fn join(&mut self, other: &Self) -> Result<(), Refusal> {
+    pub fn join(&mut self, other: &Self) -> Result<(), RequestError> {
         let new = other.writers.keys().filter(|writer| !self.writers.contains_key(writer)).count();
         self.check_room_for(new)?;
         other.iter().for_each(|(writer, seq)| self.raise(writer, seq));
         Ok(())
     }
 
-    /// Checks that [`Token::insert`] has room for `writer`. Call this before applying a write, so
+    /// Checks that [`SessionToken::insert`] has room for `writer`. Call this before applying a write, so
     /// that the response cannot fail afterwards.
-    pub fn check_room(&self, writer: WriterId) -> Result<(), Refusal> {
+    pub fn check_room(&self, writer: WriterId) -> Result<(), RequestError> {
         self.check_room_for(usize::from(!self.writers.contains_key(&writer)))
     }
 
-    fn check_room_for(&self, new_writers: usize) -> Result<(), Refusal> {
+    fn check_room_for(&self, new_writers: usize) -> Result<(), RequestError> {
         if self.writers.len() + new_writers <= TOKEN_MAX_WRITERS {
             return Ok(());
         }
-        Err(Refusal::BadContext(format!(
+        Err(RequestError::BadContext(format!(
             "the session token would cover more than {TOKEN_MAX_WRITERS} writers; omit \
                 dayfly-context to start a new session"
         )))
     }
 
-    /// Records a write. Panics if `seq` is 0 or the token is full; see [`Token::check_room`].
+    /// Records a write. Panics if `seq` is 0 or the token is full; see [`SessionToken::check_room`].
     pub fn insert(&mut self, writer: WriterId, seq: Seq) {
         assert!(seq.0 > 0, "sequences begin at 1");
         self.raise(writer, seq);
@@ -86,7 +86,7 @@ impl Token {
 
 /// Encodes writers and their sequence numbers as a hexadecimal string.
 pub(super) fn encode(writers: &BTreeMap<WriterId, Seq>) -> String {
-    let mut bytes = Writer::with_capacity(1 + writers.len() * WRITER_BYTES);
+    let mut bytes = ByteWriter::with_capacity(1 + writers.len() * WRITER_BYTES);
     bytes.byte(VERSION);
     for (writer, seq) in writers {
         bytes.wide(writer.0);
@@ -102,7 +102,7 @@ pub(super) fn decode(text: &str, writers_max: usize) -> Option<BTreeMap<WriterId
         return None;
     }
     let bytes = hex::decode(text)?;
-    let mut reader = Reader::new(&bytes);
+    let mut reader = ByteReader::new(&bytes);
     if reader.byte().ok()? != VERSION {
         return None;
     }
@@ -128,26 +128,26 @@ mod tests {
     use crate::store::Write;
     use crate::values::cell::{Cell, DataType};
 
-    fn token(dots: &[(u128, u64)]) -> Token {
-        let mut token = Token::default();
+    fn token(dots: &[(u128, u64)]) -> SessionToken {
+        let mut token = SessionToken::default();
         dots.iter().for_each(|(writer, seq)| token.insert(WriterId(*writer), Seq(*seq)));
         token
     }
 
-    fn of_writers(writers: std::ops::Range<u128>) -> Token {
+    fn of_writers(writers: std::ops::Range<u128>) -> SessionToken {
         token(&writers.map(|writer| (writer, 1)).collect::<Vec<_>>())
     }
 
     /// Returns the hexadecimal encoding of the bytes that `fill` writes, which may be an invalid
     /// token.
-    fn text(fill: impl FnOnce(&mut Writer)) -> String {
-        let mut bytes = Writer::new();
+    fn text(fill: impl FnOnce(&mut ByteWriter)) -> String {
+        let mut bytes = ByteWriter::new();
         fill(&mut bytes);
         hex::encode(&bytes.into_bytes())
     }
 
     #[test]
-    fn the_join_keeps_the_greatest_of_each_writer() {
+    fn join_keeps_highest_seq_per_writer() {
         let mut joined = token(&[(1, 5), (2, 9)]);
         joined.join(&token(&[(1, 7), (2, 8), (3, 1)])).unwrap();
         assert_eq!(joined, token(&[(1, 7), (2, 9), (3, 1)]));
@@ -157,36 +157,36 @@ mod tests {
     }
 
     #[test]
-    fn a_seventeenth_writer_is_refused_and_changes_nothing() {
+    fn join_beyond_writer_limit_fails_without_changes() {
         let full = of_writers(0..16);
         let mut joined = full.clone();
         joined.join(&token(&[(15, 9)])).unwrap();
         let before = joined.clone();
-        assert!(matches!(joined.join(&token(&[(15, 10), (16, 1)])), Err(Refusal::BadContext(_))));
+        assert!(matches!(joined.join(&token(&[(15, 10), (16, 1)])), Err(RequestError::BadContext(_))));
         assert_eq!(joined, before);
         let mut other = of_writers(8..24);
-        assert!(matches!(other.join(&full), Err(Refusal::BadContext(_))));
+        assert!(matches!(other.join(&full), Err(RequestError::BadContext(_))));
         assert_eq!(other, of_writers(8..24));
     }
 
     #[test]
-    fn the_longest_text_is_as_long_as_said() {
+    fn longest_token_has_documented_length() {
         let longest = token(&(0..16).map(|writer| (u128::MAX - writer, u64::MAX)).collect::<Vec<_>>());
         assert_eq!(longest.to_text().len(), 802);
-        assert_eq!(Token::from_text(&longest.to_text()), Some(longest));
+        assert_eq!(SessionToken::from_text(&longest.to_text()), Some(longest));
     }
 
     #[test]
-    fn no_writer_is_a_token_too() {
-        assert_eq!(Token::default().to_text(), "01");
-        assert_eq!(Token::from_text("01"), Some(Token::default()));
+    fn empty_token_round_trips() {
+        assert_eq!(SessionToken::default().to_text(), "01");
+        assert_eq!(SessionToken::from_text("01"), Some(SessionToken::default()));
     }
 
     #[test]
-    fn what_to_text_never_makes_is_refused() {
+    fn malformed_tokens_are_rejected() {
         let good = token(&[(1, 5), (2, 300)]).to_text();
-        assert!(Token::from_text(&good).is_some());
-        let pair = |bytes: &mut Writer, writer, seq| {
+        assert!(SessionToken::from_text(&good).is_some());
+        let pair = |bytes: &mut ByteWriter, writer, seq| {
             bytes.wide(writer);
             bytes.number(seq);
         };
@@ -237,12 +237,12 @@ mod tests {
             ),
             ("01".repeat(1 << 20), "a megabyte"),
         ] {
-            assert_eq!(Token::from_text(&bad), None, "{why}");
+            assert_eq!(SessionToken::from_text(&bad), None, "{why}");
         }
     }
 
     #[test]
-    fn a_token_is_covered_by_a_state_that_has_seen_all_up_to_it() {
+    fn store_covers_token_once_it_has_all_writes() {
         let mut store = Store::new();
         for payload in [b"1", b"2"] {
             let mut write = Write::begin(&mut store, WriterId(7), usize::MAX);
@@ -250,8 +250,8 @@ mod tests {
             write.commit();
         }
         let is_covered =
-            |token: &Token, store: &Store| token.iter().all(|(writer, seq)| store.has_seen_up_to(writer, seq));
-        assert!(is_covered(&Token::default(), &store));
+            |token: &SessionToken, store: &Store| token.iter().all(|(writer, seq)| store.has_seen_up_to(writer, seq));
+        assert!(is_covered(&SessionToken::default(), &store));
         assert!(is_covered(&token(&[(7, 1)]), &store));
         assert!(is_covered(&token(&[(7, 2)]), &store));
         assert!(!is_covered(&token(&[(7, 3)]), &store));
@@ -261,24 +261,24 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_is_its_text(dots in prop::collection::btree_map(any::<u128>(), 1..=u64::MAX, 0..=16)) {
+        fn token_round_trips(dots in prop::collection::btree_map(any::<u128>(), 1..=u64::MAX, 0..=16)) {
             let dots: Vec<(u128, u64)> = dots.into_iter().collect();
             let token = token(&dots);
-            prop_assert_eq!(Token::from_text(&token.to_text()), Some(token));
+            prop_assert_eq!(SessionToken::from_text(&token.to_text()), Some(token));
         }
 
         #[test]
-        fn any_bytes_are_a_token_in_one_form_or_none(bytes in any::<Vec<u8>>(), versioned in any::<bool>()) {
+        fn only_canonical_encodings_are_accepted(bytes in any::<Vec<u8>>(), versioned in any::<bool>()) {
             let bytes = if versioned { [&[VERSION], &bytes[..]].concat() } else { bytes };
             let text = hex::encode(&bytes);
-            if let Some(token) = Token::from_text(&text) {
+            if let Some(token) = SessionToken::from_text(&text) {
                 prop_assert_eq!(token.to_text(), text);
             }
         }
 
         #[test]
-        fn any_text_is_a_token_or_none(text in any::<String>()) {
-            if let Some(token) = Token::from_text(&text) {
+        fn arbitrary_text_never_panics(text in any::<String>()) {
+            if let Some(token) = SessionToken::from_text(&text) {
                 prop_assert_eq!(token.to_text(), text);
             }
         }

@@ -5,9 +5,9 @@ use std::collections::BinaryHeap;
 
 use serde::Serialize;
 
-use super::answer::Answer;
+use super::response::ApiResponse;
 use super::{page, query};
-use crate::refusal::Refusal;
+use crate::error::RequestError;
 use crate::store::Store;
 use crate::values::cell::{Cell, DataType};
 
@@ -26,14 +26,14 @@ pub struct UsageQuery {
 impl UsageQuery {
     pub const QUERY: [&str; 2] = ["prefix", "limit"];
 
-    pub fn parse(text: &str) -> Result<Self, Refusal> {
+    pub fn parse(text: &str) -> Result<Self, RequestError> {
         let [prefix, limit] = query::parameters(text, Self::QUERY)?;
-        Ok(Self { prefix: prefix.unwrap_or_default(), limit: page::number_of("limit", limit, 1..=1000, 100)? })
+        Ok(Self { prefix: prefix.unwrap_or_default(), limit: page::parse_integer("limit", limit, 1..=1000, 100)? })
     }
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct KeyUsage<'s> {
+struct KeyMemoryUsage<'s> {
     bytes: usize,
     key: &'s str,
     #[serde(rename = "type")]
@@ -41,7 +41,7 @@ struct KeyUsage<'s> {
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize)]
-struct PrefixUsage<'s> {
+struct PrefixMemoryUsage<'s> {
     bytes: usize,
     prefix: &'s str,
     keys: usize,
@@ -72,7 +72,7 @@ impl<T: Ord> Largest<T> {
 
 /// Returns the memory usage of each key that starts with `prefix`, in key order. Includes expired
 /// keys that have not been collected yet.
-fn keys<'s>(store: &'s Store, prefix: &'s str) -> impl Iterator<Item = KeyUsage<'s>> {
+fn keys<'s>(store: &'s Store, prefix: &'s str) -> impl Iterator<Item = KeyMemoryUsage<'s>> {
     let cells = store.cells_from(&Cell::of_key(prefix, DataType::ALL[0]));
     let mut cells = cells.take_while(move |(cell, _)| cell.name.starts_with(prefix)).peekable();
     let all = std::iter::from_fn(move || {
@@ -83,30 +83,30 @@ fn keys<'s>(store: &'s Store, prefix: &'s str) -> impl Iterator<Item = KeyUsage<
             bytes += store.bytes_of_cell(found);
             has_value |= cell.has_value();
         }
-        Some(has_value.then(|| KeyUsage { bytes, key: &first.name, data_type: first.key_type.name() }))
+        Some(has_value.then(|| KeyMemoryUsage { bytes, key: &first.name, data_type: first.key_type.name() }))
     });
     all.flatten()
 }
 
-impl Answer {
+impl ApiResponse {
     /// Builds the list of the largest keys and prefixes, in time proportional to the number of
     /// entries under `prefix`.
     pub fn usage(store: &Store, UsageQuery { prefix, limit }: &UsageQuery) -> Self {
         #[derive(Serialize)]
-        struct Body<'s> {
-            keys: Vec<KeyUsage<'s>>,
-            prefixes: Vec<PrefixUsage<'s>>,
+        struct UsageBody<'s> {
+            keys: Vec<KeyMemoryUsage<'s>>,
+            prefixes: Vec<PrefixMemoryUsage<'s>>,
         }
         let (mut largest_keys, mut prefixes) = (Largest::new(*limit), Largest::new(*limit));
         // Keys are sorted, so all keys with the same prefix are adjacent.
-        let mut group: Option<PrefixUsage<'_>> = None;
+        let mut group: Option<PrefixMemoryUsage<'_>> = None;
         for key in keys(store, prefix) {
             if let Some(end) = key.key[prefix.len()..].find(SEPARATORS) {
                 let longer = &key.key[..=prefix.len() + end];
                 if let Some(complete) = group.take_if(|group| group.prefix != longer) {
                     prefixes.add(complete);
                 }
-                let group = group.get_or_insert(PrefixUsage { bytes: 0, prefix: longer, keys: 0 });
+                let group = group.get_or_insert(PrefixMemoryUsage { bytes: 0, prefix: longer, keys: 0 });
                 group.bytes += key.bytes;
                 group.keys += 1;
             }
@@ -115,6 +115,6 @@ impl Answer {
         if let Some(last) = group {
             prefixes.add(last);
         }
-        Self::of(200, &Body { keys: largest_keys.descending(), prefixes: prefixes.descending() })
+        Self::serialize(200, &UsageBody { keys: largest_keys.descending(), prefixes: prefixes.descending() })
     }
 }

@@ -3,7 +3,7 @@
 
 use serde::Serialize;
 
-use crate::store::Usage;
+use crate::store::StoreUsage;
 use crate::views::ViewsStatus;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -70,7 +70,7 @@ pub struct StatusView<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct UsageView {
     #[serde(flatten)]
-    pub store: Usage,
+    pub store: StoreUsage,
     pub views: usize,
     pub limit: u64,
     pub caller_keys_limit: usize,

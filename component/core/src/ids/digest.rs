@@ -15,7 +15,7 @@ pub struct Digest(pub [u64; 2]);
 
 /// Hashes a sequence number. Multiplying the result by a writer's keys yields the digest of that
 /// writer's dot.
-pub fn spread(seq: u64) -> Digest {
+pub fn hash_seq(seq: u64) -> Digest {
     // The fractional parts of the golden ratio and of the square root of 2, made odd.
     Digest([0x9e37_79b9_7f4a_7c15, 0x6a09_e667_f3bc_c909].map(|odd| mix(seq.wrapping_add(1).wrapping_mul(odd))))
 }
@@ -28,12 +28,12 @@ impl Digest {
 
     /// Returns the digest of a single dot.
     pub fn of(writer: WriterId, seq: u64) -> Self {
-        spread(seq).by(Keys::of(writer))
+        hash_seq(seq).with_keys(DigestKeys::of(writer))
     }
 
-    /// Multiplies a hashed sequence number (see [`spread`]) by writer keys, which yields the digest
+    /// Multiplies a hashed sequence number (see [`hash_seq`]) by writer keys, which yields the digest
     /// of those writers' dots with that sequence number.
-    pub fn by(self, keys: Keys) -> Self {
+    pub fn with_keys(self, keys: DigestKeys) -> Self {
         Self([self.0[0].wrapping_mul(keys.0[0]), self.0[1].wrapping_mul(keys.0[1])])
     }
 
@@ -58,9 +58,9 @@ impl Digest {
 /// The hash multipliers derived from a writer id. The hash is linear, so the keys of several
 /// writers can be summed and multiplied once.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Keys([u64; 2]);
+pub struct DigestKeys([u64; 2]);
 
-impl Keys {
+impl DigestKeys {
     /// Derives the keys from a writer id.
     #[inline]
     pub fn of(writer: WriterId) -> Self {

@@ -35,7 +35,7 @@ const DATED: u16 = 0xda7f;
 
 /// Flag bit of a writer id that only writes the entries of folding (garbage collection of dead
 /// writers).
-const FOLDER: u128 = 1 << 44;
+const FOR_FOLDING: u128 = 1 << 44;
 
 /// Flag bit of a writer id that is used while the broker is unreachable.
 const OFFLINE: u128 = 1 << 45;
@@ -56,23 +56,23 @@ pub struct WriterId(pub u128);
 
 impl WriterId {
     /// Generates a random writer id whose creation time is `now`.
-    pub fn fresh(now: Timestamp, chance: &mut dyn FnMut() -> u64) -> Self {
+    pub fn generate(now: Timestamp, rng: &mut dyn FnMut() -> u64) -> Self {
         let era = Era::at(now);
         let second = now.since_ms(era.start()) % ERA_MS / 1000;
-        let high = u64::from(era.0) << 32 | chance() >> 32;
-        let low = u64::from(DATED) << 48 | second << 32 | chance() >> 32;
+        let high = u64::from(era.0) << 32 | rng() >> 32;
+        let low = u64::from(DATED) << 48 | second << 32 | rng() >> 32;
         Self(u128::from(high) << 64 | u128::from(low))
     }
 
     /// Returns this id flagged for the writes that folding itself makes. Such writes do not trigger
     /// another round of folding.
     pub fn for_folding(self) -> Self {
-        Self(self.0 | FOLDER)
+        Self(self.0 | FOR_FOLDING)
     }
 
     /// Returns whether this id was flagged by [`Self::for_folding`].
     pub fn is_for_folding(self) -> bool {
-        self.is_dated() && self.0 & FOLDER != 0
+        self.is_dated() && self.0 & FOR_FOLDING != 0
     }
 
     /// Returns this id flagged for writes made while disconnected, which may take a long time to
@@ -104,7 +104,7 @@ impl WriterId {
 
     /// Returns the creation time of this id, rounded down to the second. For an id from an older
     /// version, returns the start of its era.
-    pub fn made(self) -> Timestamp {
+    pub fn created_at(self) -> Timestamp {
         let second = if self.is_dated() { (self.0 >> 32) as u64 & 0xfff } else { 0 };
         self.era().start().plus_ms(second * 1000)
     }
@@ -113,7 +113,7 @@ impl WriterId {
     /// Two writers created in the same second have equal ranks with probability 2^-32.
     pub fn rank(self) -> Rank {
         let delay_ms = if self.is_offline() { OFFLINE_MS } else { 0 };
-        first_rank(self.made().plus_ms(delay_ms)) + u64::from((self.0 >> 64) as u32)
+        first_rank(self.created_at().plus_ms(delay_ms)) + u64::from((self.0 >> 64) as u32)
     }
 
     /// Returns the era (hour) in which this id was created.

@@ -5,14 +5,14 @@ use crate::ids::dot::{Dot, Seq, WriterId};
 
 /// The half-open range of dots `low..high`, ordered by writer and then by sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Range {
+pub struct DotRange {
     /// Inclusive lower bound.
     pub low: Dot,
     /// Exclusive upper bound.
     pub high: Dot,
 }
 
-impl Range {
+impl DotRange {
     /// The range that contains every dot.
     pub const ALL: Self = Self {
         low: Dot { writer: WriterId(0), seq: Seq(0) },
@@ -37,12 +37,12 @@ impl Range {
 ///
 /// Invariant: the ranges are sorted and non-empty, and neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ranges(Vec<Range>);
+pub struct DotRanges(Vec<DotRange>);
 
-impl Ranges {
+impl DotRanges {
     /// Creates the set that contains every dot.
     pub fn all() -> Self {
-        Self(vec![Range::ALL])
+        Self(vec![DotRange::ALL])
     }
 
     /// Returns whether the set contains no dot.
@@ -51,7 +51,7 @@ impl Ranges {
     }
 
     /// Iterates over the ranges in ascending order.
-    pub fn iter(&self) -> impl DoubleEndedIterator<Item = Range> + '_ {
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = DotRange> + '_ {
         self.0.iter().copied()
     }
 
@@ -61,36 +61,36 @@ impl Ranges {
     }
 
     /// Inserts a range, merging it with any ranges that it overlaps or touches.
-    pub fn insert(&mut self, range: Range) {
+    pub fn insert(&mut self, range: DotRange) {
         if range.is_empty() {
             return;
         }
         let from = self.0.partition_point(|other| other.high < range.low);
         let to = self.0.partition_point(|other| other.low <= range.high);
         let merged = match self.0.get(from..to) {
-            Some([first, .., last]) => Range { low: first.low.min(range.low), high: last.high.max(range.high) },
-            Some([one]) => Range { low: one.low.min(range.low), high: one.high.max(range.high) },
+            Some([first, .., last]) => DotRange { low: first.low.min(range.low), high: last.high.max(range.high) },
+            Some([one]) => DotRange { low: one.low.min(range.low), high: one.high.max(range.high) },
             Some([]) | None => range,
         };
         self.0.splice(from..to.max(from), [merged]);
     }
 
     /// Removes all dots in `range` from the set.
-    pub fn remove(&mut self, range: Range) {
+    pub fn remove(&mut self, range: DotRange) {
         if range.is_empty() {
             return;
         }
-        let cut = |other: &Range| {
-            let left = Range { low: other.low, high: other.high.min(range.low) };
-            let right = Range { low: other.low.max(range.high), high: other.high };
+        let cut = |other: &DotRange| {
+            let left = DotRange { low: other.low, high: other.high.min(range.low) };
+            let right = DotRange { low: other.low.max(range.high), high: other.high };
             [left, right].into_iter().filter(|rest| !rest.is_empty())
         };
         self.0 = self.0.iter().flat_map(cut).collect();
     }
 }
 
-impl FromIterator<Range> for Ranges {
-    fn from_iter<I: IntoIterator<Item = Range>>(ranges: I) -> Self {
+impl FromIterator<DotRange> for DotRanges {
+    fn from_iter<I: IntoIterator<Item = DotRange>>(ranges: I) -> Self {
         let mut set = Self::default();
         ranges.into_iter().for_each(|range| set.insert(range));
         set

@@ -22,7 +22,7 @@ const FAR_MS: u64 = 300_000;
 const AGREEMENT_MS: u64 = 250;
 
 #[derive(Clone, Copy, Debug)]
-struct Offset {
+struct ClockOffset {
     /// How far the peer's clock is ahead of ours. Negative if it is behind.
     ahead_ms: i64,
     measured_at: Timestamp,
@@ -32,7 +32,7 @@ struct Offset {
 
 #[derive(Clone, Debug, Default)]
 pub struct Clocks {
-    seen: BTreeMap<String, Offset>,
+    seen: BTreeMap<String, ClockOffset>,
     /// When this replica last resumed after a freeze or an outage.
     resumed_at: Option<Timestamp>,
 }
@@ -50,7 +50,7 @@ impl Clocks {
         if ahead_ms < 0 && self.resumed_at.is_some_and(|at| now.0.abs_diff(at.0) < BACKLOG_MS) {
             return;
         }
-        let sample = Offset { ahead_ms, measured_at: now, is_confirmed: false };
+        let sample = ClockOffset { ahead_ms, measured_at: now, is_confirmed: false };
         if let Some(known) = self.seen.get_mut(name) {
             let age_ms = now.since_ms(known.measured_at);
             let is_confirmed = age_ms >= BACKLOG_MS && ahead_ms.abs_diff(known.ahead_ms) <= AGREEMENT_MS;
@@ -65,8 +65,8 @@ impl Clocks {
     }
 
     /// Drops the offsets of peers that `is_member` rejects, and offsets that have gone stale.
-    pub fn retain(&mut self, now: Timestamp, is_there: impl Fn(&str) -> bool) {
-        self.seen.retain(|name, offset| is_there(name) && now.since_ms(offset.measured_at) < 2 * SAMPLE_MS);
+    pub fn retain(&mut self, now: Timestamp, is_member: impl Fn(&str) -> bool) {
+        self.seen.retain(|name, offset| is_member(name) && now.since_ms(offset.measured_at) < 2 * SAMPLE_MS);
     }
 
     /// Returns the number of peers with a measured offset.
@@ -81,7 +81,7 @@ impl Clocks {
     }
 
     /// Returns a peer whose offset exceeds `by_ms` and was measured within the last `by_ms`.
-    pub fn lately_off(&self, by_ms: u64, now: Timestamp) -> Option<&str> {
+    pub fn recently_skewed(&self, by_ms: u64, now: Timestamp) -> Option<&str> {
         self.off_by_more_than(by_ms)
             .map(|(name, _)| name)
             .find(|name| now.since_ms(self.seen[*name].measured_at) < by_ms)
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_least_delayed_message_tells_and_an_old_one_is_replaced() {
+    fn least_delayed_sample_wins_until_stale() {
         let mut clocks = Clocks::default();
         clocks.note("late", -9_000, Timestamp(0));
         clocks.note("late", -1_000, Timestamp(1_000));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_bounded() {
+    fn number_of_offsets_is_bounded() {
         let mut clocks = Clocks::default();
         (0..1_000).for_each(|nth| clocks.note(&nth.to_string(), 5_000, Timestamp(0)));
         assert_eq!(clocks.off_by_more_than(0).count(), CLOCKS_MAX);

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering;
 
-use crate::structures::blocks::{Blocks, Position};
+use crate::structures::blocks::{BlockPosition, Blocks};
 use crate::time::Timestamp;
 use crate::wire::record::Member;
 
@@ -17,17 +17,17 @@ pub const MEMBERS_MAX: usize = 65_536;
 pub(super) const HEAD_BYTES: usize = 11;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Directory {
-    rows: Blocks<Row, 128>,
+pub(super) struct MemberDirectory {
+    rows: Blocks<MemberRow, 128>,
     /// The last modified row, used as a search hint. Member lists arrive sorted, so the next lookup
     /// is usually close by.
-    near: Position,
-    commons: Commons,
+    hint: BlockPosition,
+    pool: SharedFieldPool,
 }
 
 #[derive(Clone, Copy, Debug)]
 #[repr(Rust, packed)]
-struct Row {
+struct MemberRow {
     /// The first bytes of the name, padded with zeros. A name never contains a zero byte.
     head: [u8; HEAD_BYTES],
     incarnation: u32,
@@ -39,7 +39,7 @@ struct Row {
 
 /// The fields that many members have in common, stored once with a reference count.
 #[derive(Clone, Debug, Default)]
-struct Common {
+struct SharedMemberFields {
     members: u32,
     /// The high 32 bits of the incarnation, a time in milliseconds. They change every 50 days.
     incarnation: u64,
@@ -57,7 +57,7 @@ struct Common {
 
 const LOWER_HALF: u64 = u32::MAX as u64;
 
-impl Common {
+impl SharedMemberFields {
     fn of(member: Member<'_>, long_name: &str) -> Self {
         Self {
             members: 0,
@@ -87,8 +87,8 @@ impl Common {
 
 /// A slab of reference-counted shared fields.
 #[derive(Clone, Debug, Default)]
-struct Commons {
-    all: Vec<Common>,
+struct SharedFieldPool {
+    all: Vec<SharedMemberFields>,
     free: Vec<u16>,
     /// The indices that new members may share, at most [`SHARED_MAX`].
     shared: Vec<u16>,
@@ -99,25 +99,25 @@ const _: () = assert!(MEMBERS_MAX <= 1 << 16, "each member may need a separate 1
 /// every combination of `complete` and `left`. Further records are not shared.
 const SHARED_MAX: usize = 256;
 
-impl Commons {
-    fn get(&self, index: u16) -> &Common {
+impl SharedFieldPool {
+    fn get(&self, index: u16) -> &SharedMemberFields {
         &self.all[usize::from(index)]
     }
 
     /// Returns the index of shared fields that match `member`, or `Err` with new fields to insert.
-    fn find(&self, member: Member<'_>, long_name: &str) -> Result<u16, Common> {
+    fn find(&self, member: Member<'_>, long_name: &str) -> Result<u16, SharedMemberFields> {
         let (incarnation, awake_until) = lower_halves(member);
-        let is_it = |index: &u16| self.get(*index).member(incarnation, awake_until) == member;
-        let found = self.shared.iter().copied().find(is_it).filter(|_| long_name.is_empty());
-        found.ok_or_else(|| Common::of(member, long_name))
+        let is_match = |index: &u16| self.get(*index).member(incarnation, awake_until) == member;
+        let found = self.shared.iter().copied().find(is_match).filter(|_| long_name.is_empty());
+        found.ok_or_else(|| SharedMemberFields::of(member, long_name))
     }
 
     /// Takes a reference to the result of `find`, inserting the fields if they are new. Returns
     /// their index.
-    fn join(&mut self, found: Result<u16, Common>) -> u16 {
+    fn acquire(&mut self, found: Result<u16, SharedMemberFields>) -> u16 {
         let index = found.unwrap_or_else(|common| {
             let index = self.free.pop().unwrap_or_else(|| {
-                self.all.push(Common::default());
+                self.all.push(SharedMemberFields::default());
                 u16::try_from(self.all.len() - 1).expect("there are at most MEMBERS_MAX")
             });
             if common.long_name.is_empty() && self.shared.len() < SHARED_MAX {
@@ -131,11 +131,11 @@ impl Commons {
     }
 
     /// Releases a reference to shared fields, and frees the slot if it was the last.
-    fn leave(&mut self, index: u16) {
+    fn release(&mut self, index: u16) {
         let common = &mut self.all[usize::from(index)];
         common.members -= 1;
         if common.members == 0 {
-            *common = Common::default();
+            *common = SharedMemberFields::default();
             self.free.push(index);
             self.shared.retain(|other| *other != index);
         }
@@ -174,89 +174,89 @@ fn compare(one: [u64; 2], other: [u64; 2]) -> Ordering {
     (one.wrapping_shr(bits) as u8).cmp(&(other.wrapping_shr(bits) as u8))
 }
 
-impl Directory {
+impl MemberDirectory {
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
     /// Returns the position of a member, or `Err` with the position at which to insert it. The
     /// position is valid until the next insertion or removal.
-    pub fn find(&self, name: &str) -> Result<Position, Position> {
+    pub fn find(&self, name: &str) -> Result<BlockPosition, BlockPosition> {
         let (head, long_name) = parts(name);
         let sought = words(head);
-        self.rows.search_near(self.near, |row| {
+        self.rows.search_near(self.hint, |row| {
             let order = compare(words(row.head), sought);
             // A short name sorts before the long names of which it is a prefix.
-            order.then_with(|| self.commons.get(row.common).long_name.as_str().cmp(long_name))
+            order.then_with(|| self.pool.get(row.common).long_name.as_str().cmp(long_name))
         })
     }
 
     /// Returns the host strings of members that have not left, possibly with duplicates.
     pub fn hosts(&self) -> impl Iterator<Item = &str> + '_ {
-        self.commons.all.iter().filter(|common| common.members > 0 && !common.left).map(|common| &*common.host)
+        self.pool.all.iter().filter(|common| common.members > 0 && !common.left).map(|common| &*common.host)
     }
 
     pub fn get(&self, name: &str) -> Option<Member<'_>> {
         self.find(name).ok().map(|at| self.at(at))
     }
 
-    pub fn at(&self, at: Position) -> Member<'_> {
+    pub fn at(&self, at: BlockPosition) -> Member<'_> {
         self.member(self.row(at))
     }
 
-    fn row(&self, at: Position) -> Row {
+    fn row(&self, at: BlockPosition) -> MemberRow {
         self.rows.get(at).expect("a member was found there")
     }
 
-    fn member(&self, row: Row) -> Member<'_> {
-        self.commons.get(row.common).member(row.incarnation, row.awake_until)
+    fn member(&self, row: MemberRow) -> Member<'_> {
+        self.pool.get(row.common).member(row.incarnation, row.awake_until)
     }
 
     /// Inserts a member at the position that [`Self::find`] returned.
-    pub fn insert(&mut self, at: Position, name: &str, member: Member<'_>) {
+    pub fn insert(&mut self, at: BlockPosition, name: &str, member: Member<'_>) {
         let (head, long_name) = parts(name);
         let (incarnation, awake_until) = lower_halves(member);
-        let common = self.commons.join(self.commons.find(member, long_name));
-        self.rows.insert_at(at, Row { head, incarnation, awake_until, common });
-        self.near = at;
+        let common = self.pool.acquire(self.pool.find(member, long_name));
+        self.rows.insert_at(at, MemberRow { head, incarnation, awake_until, common });
+        self.hint = at;
     }
 
-    pub fn set(&mut self, at: Position, member: Member<'_>) {
+    pub fn set(&mut self, at: BlockPosition, member: Member<'_>) {
         let mut row = self.row(at);
         (row.incarnation, row.awake_until) = lower_halves(member);
         if self.member(row) != member {
-            let found = self.commons.find(member, &self.commons.get(row.common).long_name);
-            self.commons.leave(row.common);
-            row.common = self.commons.join(found);
+            let found = self.pool.find(member, &self.pool.get(row.common).long_name);
+            self.pool.release(row.common);
+            row.common = self.pool.acquire(found);
         }
         self.rows.replace_at(at, row);
-        self.near = at;
+        self.hint = at;
     }
 
-    pub fn set_complete(&mut self, at: Position, complete: bool) {
+    pub fn set_complete(&mut self, at: BlockPosition, complete: bool) {
         let mut row = self.row(at);
         let member = self.member(row);
         if member.complete != complete {
-            let found = self.commons.find(Member { complete, ..member }, &self.commons.get(row.common).long_name);
-            self.commons.leave(row.common);
-            row.common = self.commons.join(found);
+            let found = self.pool.find(Member { complete, ..member }, &self.pool.get(row.common).long_name);
+            self.pool.release(row.common);
+            row.common = self.pool.acquire(found);
             self.rows.replace_at(at, row);
         }
-        self.near = at;
+        self.hint = at;
     }
 
     pub fn remove(&mut self, name: &str) {
         if let Ok(at) = self.find(name) {
-            self.commons.leave(self.rows.remove_at(at).common);
+            self.pool.release(self.rows.remove_at(at).common);
         }
     }
 
     pub fn retain(&mut self, keep: impl Fn(Member<'_>) -> bool) {
-        let Self { rows, commons, .. } = self;
+        let Self { rows, pool, .. } = self;
         rows.retain(rows.start(), rows.end(), |row| {
-            let stays = keep(commons.get(row.common).member(row.incarnation, row.awake_until));
+            let stays = keep(pool.get(row.common).member(row.incarnation, row.awake_until));
             if !stays {
-                commons.leave(row.common);
+                pool.release(row.common);
             }
             stays
         });
@@ -266,8 +266,8 @@ impl Directory {
         self.rows.slices().flatten().map(|row| (self.name(row), self.member(*row)))
     }
 
-    fn name<'a>(&'a self, row: &'a Row) -> &'a str {
-        let long_name = &self.commons.get(row.common).long_name;
+    fn name<'a>(&'a self, row: &'a MemberRow) -> &'a str {
+        let long_name = &self.pool.get(row.common).long_name;
         if !long_name.is_empty() {
             return long_name;
         }
@@ -301,10 +301,10 @@ mod tests {
         /// The table behaves like a `BTreeMap` under any sequence of insertions, updates and
         /// removals.
         #[test]
-        fn it_is_a_map(
+        fn behaves_like_a_map(
             steps in prop::collection::vec((0..400_u64, 0..5_u8, prop_oneof![0..9_u64, any::<u64>()]), 0..1_000),
         ) {
-            let (mut directory, mut map) = (Directory::default(), BTreeMap::new());
+            let (mut directory, mut map) = (MemberDirectory::default(), BTreeMap::new());
             for (number, act, content) in steps {
                 let name = format!("{:0width$}", number, width = 1 + number as usize % 20);
                 match act {
@@ -332,7 +332,7 @@ mod tests {
                     }
                 }
                 prop_assert_eq!(directory.len(), map.len());
-                let Commons { all, free, shared } = &directory.commons;
+                let SharedFieldPool { all, free, shared } = &directory.pool;
                 prop_assert!(shared.len() <= SHARED_MAX);
                 prop_assert_eq!(all.iter().map(|common| common.members as usize).sum::<usize>(), map.len());
                 prop_assert_eq!(all.iter().filter(|common| common.members == 0).count(), free.len());
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_small() {
-        assert_eq!(size_of::<Row>(), 21);
+    fn row_takes_21_bytes() {
+        assert_eq!(size_of::<MemberRow>(), 21);
     }
 }

@@ -11,7 +11,7 @@
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::structures::codec::{Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter};
 use crate::wire::chunk::{read_intervals, write_intervals};
 
 /// A set of dots to remove. Bootstrap receives removals for nearly every writer, so they stay in
@@ -20,35 +20,35 @@ use crate::wire::chunk::{read_intervals, write_intervals};
 pub struct Removals {
     /// Encoded blocks that hold each writer's id, interval count and intervals. Separate blocks
     /// avoid copying one growing buffer.
-    told: Vec<Box<[u8]>>,
+    encoded: Vec<Box<[u8]>>,
 }
 
 impl Removals {
     pub fn is_empty(&self) -> bool {
-        self.told.is_empty()
+        self.encoded.is_empty()
     }
 
     pub fn add(&mut self, dots: &DotSet) {
-        let mut out = Writer::new();
+        let mut out = ByteWriter::new();
         for (writer, intervals) in dots.iter() {
             out.wide(writer.0);
             out.number(intervals.interval_count() as u64);
             write_intervals(&mut out, intervals);
         }
         if !out.is_empty() {
-            self.told.push(out.into_bytes().into());
+            self.encoded.push(out.into_bytes().into());
         }
     }
 
     pub fn into_dots(self) -> impl Iterator<Item = (WriterId, Intervals)> {
-        self.told.into_iter().flat_map(|told| {
+        self.encoded.into_iter().flat_map(|encoded| {
             let mut at = 0;
             std::iter::from_fn(move || {
-                let mut reader = Reader::new(&told[at..]);
+                let mut reader = ByteReader::new(&encoded[at..]);
                 let writer = WriterId(reader.wide().ok()?);
                 let count = reader.number().expect("`add` encoded the count");
                 let intervals = read_intervals(&mut reader, count).expect("`add` encoded the intervals");
-                at = told.len() - reader.len();
+                at = encoded.len() - reader.len();
                 Some((writer, intervals))
             })
         })
@@ -57,7 +57,7 @@ impl Removals {
 
 /// Identifies the responder's state from which a piece was taken.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Origin {
+struct PieceOrigin {
     name: String,
     incarnation: u64,
     root: Digest,
@@ -65,7 +65,7 @@ struct Origin {
 
 /// The removals that can be applied once all pieces have arrived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Released {
+pub struct ReleasedRemovals {
     pub removals: Removals,
     /// Removals from later states of the same responder. If such an entry is still live here, its
     /// removal and replacement are already being broadcast. Older removals may never be sent again.
@@ -75,14 +75,14 @@ pub struct Released {
 #[derive(Clone, Debug, Default)]
 pub struct Holdback {
     /// The removals collected so far, from the first piece's state and from later states.
-    held: Released,
+    held: ReleasedRemovals,
     /// The state from which the first piece was taken.
-    origin: Option<Origin>,
+    origin: Option<PieceOrigin>,
     /// Whether a piece came from another replica with a different state, which may lack the
     /// replacements.
     is_mixed: bool,
     /// Whether removals were discarded because their piece came from another replica's state.
-    is_short: bool,
+    has_discarded: bool,
 }
 
 impl Holdback {
@@ -92,41 +92,41 @@ impl Holdback {
     /// earlier one. The reverse need not hold: the replacement for a removal in a later piece may
     /// belong to a range that was already sent.
     pub fn add(&mut self, from: &str, incarnation: u64, root: Digest, mut removals: Removals) {
-        let piece = Origin { name: from.to_owned(), incarnation, root };
+        let piece = PieceOrigin { name: from.to_owned(), incarnation, root };
         let origin = self.origin.get_or_insert_with(|| piece.clone());
         if origin.root == root {
-            self.held.removals.told.append(&mut removals.told);
+            self.held.removals.encoded.append(&mut removals.encoded);
         } else if (&origin.name, origin.incarnation) == (&piece.name, incarnation) {
-            self.held.later.told.append(&mut removals.told);
+            self.held.later.encoded.append(&mut removals.encoded);
         } else {
             self.is_mixed = true;
-            self.is_short |= !removals.is_empty();
+            self.has_discarded |= !removals.is_empty();
         }
     }
 
     /// Returns whether all removals come from a single state.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         self.held.later.is_empty() && !self.is_torn()
     }
 
     /// Returns whether some removals cannot be released because the pieces came from several
     /// replicas.
     pub fn is_torn(&self) -> bool {
-        self.is_short || (self.is_mixed && self.held != Released::default())
+        self.has_discarded || (self.is_mixed && self.held != ReleasedRemovals::default())
     }
 
     /// Returns the removals that are safe to apply after the last piece. The next repair fetches
     /// the others.
-    pub fn release(&mut self) -> Released {
+    pub fn release(&mut self) -> ReleasedRemovals {
         let held = std::mem::take(self);
-        if held.is_mixed { Released::default() } else { held.held }
+        if held.is_mixed { ReleasedRemovals::default() } else { held.held }
     }
 
     /// Like `release`, but returns no removals if the pieces came from several states. A
     /// replacement may itself have been replaced meanwhile, by an entry in a range that was already
     /// sent.
-    pub fn release_if_whole(&mut self) -> Released {
-        if !self.is_whole() {
+    pub fn release_if_consistent(&mut self) -> ReleasedRemovals {
+        if !self.is_consistent() {
             self.forget();
         }
         self.release()
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_to_be_removed_is_what_was_told() {
+    fn removals_round_trip() {
         let (mut removals, mut dots) = (Removals::default(), DotSet::default());
         removals.add(&dots);
         assert!(removals.is_empty());
@@ -165,8 +165,8 @@ mod tests {
         assert_eq!(removals.into_dots().collect::<DotSet>(), dots);
     }
 
-    fn released(removals: &[(u64, u64)], later: &[(u64, u64)]) -> Released {
-        Released { removals: dots(removals), later: dots(later) }
+    fn released(removals: &[(u64, u64)], later: &[(u64, u64)]) -> ReleasedRemovals {
+        ReleasedRemovals { removals: dots(removals), later: dots(later) }
     }
 
     #[test]
@@ -176,32 +176,32 @@ mod tests {
         held.add("a", 7, ROOT, dots(&[(3, 4)]));
         // Equal digests mean equal states, even if a different replica sent the piece.
         held.add("b", 8, ROOT, dots(&[(5, 6)]));
-        assert!(held.is_whole());
+        assert!(held.is_consistent());
         assert_eq!(held.release(), released(&[(1, 2), (3, 4), (5, 6)], &[]));
-        assert_eq!(held.release(), Released::default());
+        assert_eq!(held.release(), ReleasedRemovals::default());
     }
 
     #[test]
-    fn what_a_later_state_lost_is_told_apart() {
+    fn removals_of_a_later_state_are_kept_separate() {
         let mut held = Holdback::default();
         held.add("a", 7, ROOT, dots(&[(1, 2)]));
-        assert_eq!(held.clone().release_if_whole(), released(&[(1, 2)], &[]));
+        assert_eq!(held.clone().release_if_consistent(), released(&[(1, 2)], &[]));
         held.add("a", 7, OTHER_ROOT, dots(&[(3, 4)]));
-        assert!(!held.is_whole() && !held.is_torn());
-        assert_eq!(held.clone().release_if_whole(), Released::default());
+        assert!(!held.is_consistent() && !held.is_torn());
+        assert_eq!(held.clone().release_if_consistent(), ReleasedRemovals::default());
         assert_eq!(held.release(), released(&[(1, 2)], &[(3, 4)]));
-        assert!(held.is_whole());
+        assert!(held.is_consistent());
     }
 
     #[test]
-    fn pieces_of_several_states_are_not() {
+    fn pieces_from_different_replicas_are_not_released() {
         for (name, incarnation) in [("b", 7), ("a", 8)] {
             let mut held = Holdback::default();
             held.add("a", 7, ROOT, dots(&[(1, 2)]));
             held.add(name, incarnation, OTHER_ROOT, dots(&[(3, 4)]));
             held.add("a", 7, ROOT, dots(&[(5, 6)]));
-            assert!(held.is_torn() && !held.is_whole());
-            assert_eq!(held.release(), Released::default());
+            assert!(held.is_torn() && !held.is_consistent());
+            assert_eq!(held.release(), ReleasedRemovals::default());
         }
     }
 }

@@ -9,7 +9,7 @@ use crate::time::Timestamp;
 const GAP_MAX_MS: u64 = 4_000;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Pace {
+pub(super) struct TransferPace {
     /// When the last piece arrived, or `None` if the measurement was paused since.
     last_at: Option<Timestamp>,
     last_gap_ms: u64,
@@ -18,7 +18,7 @@ pub(super) struct Pace {
     piece_ms: u64,
 }
 
-impl Pace {
+impl TransferPace {
     /// Updates the estimate on the arrival of a piece.
     pub fn note(&mut self, now: Timestamp) {
         if let Some(last_at) = self.last_at.replace(now) {
@@ -37,7 +37,7 @@ impl Pace {
 
     /// Returns the deadline for a timeout that starts now: `default_ms`, or twice the transfer time
     /// of a piece if that is longer.
-    pub fn timeout(self, usual_ms: u64, now: Timestamp) -> Timestamp {
-        now.plus_ms(usual_ms.max(2 * self.piece_ms))
+    pub fn timeout(self, default_ms: u64, now: Timestamp) -> Timestamp {
+        now.plus_ms(default_ms.max(2 * self.piece_ms))
     }
 }

@@ -53,10 +53,10 @@ impl RecentRoots {
     ///
     /// A digest is a sum over writers, so interleaved remote writes do not matter unless a local
     /// write replaced their entries.
-    pub fn would_have(&self, root: Digest, since: Timestamp) -> bool {
+    pub fn matches_without_own_writes(&self, root: Digest, since: Timestamp) -> bool {
         let Some(mut rest) = self.roots.back().copied() else { return false };
-        let mut lately = self.own.iter().rev().take_while(|(at, _)| *at >= since);
-        lately.any(|(_, change)| {
+        let mut recent = self.own.iter().rev().take_while(|(at, _)| *at >= since);
+        recent.any(|(_, change)| {
             rest.subtract(*change);
             rest == root
         })
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_are_remembered() {
+    fn keeps_only_the_latest_digests() {
         let mut recent = RecentRoots::default();
         let root = |number: usize| Digest([number as u64, 0]);
         (0..=ROOTS_MAX).for_each(|number| recent.note(root(number)));
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn own_writes_are_told_from_those_of_others() {
+    fn matches_digest_without_recent_local_writes() {
         let root = |number: u64| Digest([number, 2 * number]);
         let mut recent = RecentRoots::default();
         recent.note(root(100));
@@ -85,10 +85,13 @@ mod tests {
         recent.note(root(111));
         recent.note_own(root(111), root(113), Timestamp(2_000));
         recent.note(root(143));
-        assert!(recent.would_have(root(141), Timestamp(0)), "without the last");
-        assert!(recent.would_have(root(140), Timestamp(0)), "without both");
-        assert!(!recent.would_have(root(142), Timestamp(0)), "the last write cannot arrive before the first");
-        assert!(!recent.would_have(root(143), Timestamp(0)), "the current digest lacks no write");
-        assert!(!recent.would_have(root(140), Timestamp(1_001)), "the first write is too old");
+        assert!(recent.matches_without_own_writes(root(141), Timestamp(0)), "without the last");
+        assert!(recent.matches_without_own_writes(root(140), Timestamp(0)), "without both");
+        assert!(
+            !recent.matches_without_own_writes(root(142), Timestamp(0)),
+            "the last write cannot arrive before the first"
+        );
+        assert!(!recent.matches_without_own_writes(root(143), Timestamp(0)), "the current digest lacks no write");
+        assert!(!recent.matches_without_own_writes(root(140), Timestamp(1_001)), "the first write is too old");
     }
 }

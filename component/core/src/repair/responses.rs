@@ -2,16 +2,16 @@
 
 use crate::ids::digest::Digest;
 use crate::ids::dot::Dot;
-use crate::repair::holdback::{Released, Removals};
-use crate::repair::session::{self, Kind, Wording};
-use crate::repair::{EARLIER_MAX, PATIENCE_MS, Repair};
-use crate::store::{Range, Ranges, Store};
+use crate::repair::holdback::{ReleasedRemovals, Removals};
+use crate::repair::session::{self, RepairKind, RepairRequestForm};
+use crate::repair::{INITIAL_TIMEOUT_MS, LEGACY_PEERS_MAX, Repair};
+use crate::store::{DotRange, DotRanges, Store};
 use crate::time::Turn;
-use crate::wire::frame::Answer;
+use crate::wire::frame::RepairResponse;
 
 /// The sender of a response piece and the result of joining the piece.
 #[derive(Clone, Copy, Debug)]
-pub struct Reply<'a> {
+pub struct RepairPieceInfo<'a> {
     pub from: &'a str,
     pub complete: bool,
     pub root: Digest,
@@ -26,133 +26,133 @@ impl Repair {
     /// [`Holdback`] releases with the last piece.
     pub fn hold_back(
         &mut self,
-        answer: &Answer,
+        response: &RepairResponse,
         from: &str,
         incarnation: u64,
         root: Digest,
         removals: Removals,
-    ) -> Released {
+    ) -> ReleasedRemovals {
         // A single-piece response also holds the replacements, so its removals are safe to apply.
-        self.has_removed_all = answer.covers == Range::ALL && !answer.undecoded;
+        self.has_removed_all = response.covers == DotRange::ALL && !response.undecoded;
         if self.has_removed_all {
-            return Released { removals, later: Removals::default() };
+            return ReleasedRemovals { removals, later: Removals::default() };
         }
-        let Some(session) = self.sessions.iter().find(|session| session.is_answered_by(answer)) else {
+        let Some(session) = self.sessions.iter().find(|session| session.matches_response(response)) else {
             // The piece's session has ended. The next repair fetches its removals again.
-            self.leave_out(!removals.is_empty());
-            return Released::default();
+            self.note_skipped_removals(!removals.is_empty());
+            return ReleasedRemovals::default();
         };
         self.held.add(from, incarnation, root, removals);
         let mut pending = session.pending.clone();
-        pending.remove(answer.covers);
-        let is_end = self.sessions.len() == 1 && self.backlog.is_empty() && pending.is_empty() && !answer.undecoded;
-        if !is_end || self.was_given_up {
-            return Released::default();
+        pending.remove(response.covers);
+        let is_end = self.sessions.len() == 1 && self.backlog.is_empty() && pending.is_empty() && !response.undecoded;
+        if !is_end || self.was_abandoned {
+            return ReleasedRemovals::default();
         }
         // A fetch is always followed by a comparison, so it can be strict. A description cannot:
         // under steady writes, the response for a large state may never come from a single state,
         // and its removals must be applied eventually.
-        let is_fetch = session.kind == Kind::Fetch;
-        self.has_removed_all = if is_fetch { self.held.is_whole() } else { !self.held.is_torn() };
-        self.leave_out(!self.has_removed_all);
-        if is_fetch { self.held.release_if_whole() } else { self.held.release() }
+        let is_fetch = session.kind == RepairKind::Fetch;
+        self.has_removed_all = if is_fetch { self.held.is_consistent() } else { !self.held.is_torn() };
+        self.note_skipped_removals(!self.has_removed_all);
+        if is_fetch { self.held.release_if_consistent() } else { self.held.release() }
     }
 
     /// Marks the state as partial until the next repair if removals were skipped, since they may
     /// apply to local entries.
-    fn leave_out(&mut self, is_short: bool) {
-        self.was_given_up |= is_short;
-        self.is_partial |= is_short;
+    fn note_skipped_removals(&mut self, were_skipped: bool) {
+        self.was_abandoned |= were_skipped;
+        self.is_partial |= were_skipped;
     }
 
     /// Updates the session of a response piece whose chunk has been joined.
     ///
     /// Returns the peer and its digest if the local state now includes that peer's state.
-    pub fn answered(
+    pub fn handle_response(
         &mut self,
-        answer: &Answer,
-        reply: Reply<'_>,
+        response: &RepairResponse,
+        info: RepairPieceInfo<'_>,
         turn: &mut Turn<'_>,
         store: &Store,
     ) -> Option<(String, Digest)> {
         let mut included = None;
-        self.received_bytes += reply.bytes as u64;
-        self.expected_entries = self.expected_entries.max(answer.entries);
-        self.search.answered(reply.complete, turn.now);
+        self.received_bytes += info.bytes as u64;
+        self.expected_entries = self.expected_entries.max(response.entries);
+        self.search.note_response(info.complete, turn.now);
         self.pace.note(turn.now);
         // Extend all timeouts. On a slow connection other responses may be queued behind this one,
         // and retries would lengthen the queue.
-        let patient_until = self.pace.timeout(PATIENCE_MS, turn.now);
-        for waiting in self.sessions.iter_mut().filter(|session| session.renew_at > turn.now) {
-            waiting.renew_at = waiting.renew_at.max(patient_until);
+        let deadline = self.pace.timeout(INITIAL_TIMEOUT_MS, turn.now);
+        for waiting in self.sessions.iter_mut().filter(|session| session.retry_at > turn.now) {
+            waiting.retry_at = waiting.retry_at.max(deadline);
         }
-        let Some(at) = self.sessions.iter().position(|session| session.is_answered_by(answer)) else {
+        let Some(at) = self.sessions.iter().position(|session| session.matches_response(response)) else {
             // The piece's session has ended. The caller has already joined its entries.
             return None;
         };
-        if !self.complete && reply.complete {
-            self.to_confirm = Some(reply.from.to_owned());
-            if self.sessions[at].id == answer.session && !answer.undecoded {
-                self.untold.remove(if reply.equal { Range::ALL } else { answer.covers });
+        if !self.complete && info.complete {
+            self.to_confirm = Some(info.from.to_owned());
+            if self.sessions[at].id == response.session && !response.undecoded {
+                self.unconfirmed.remove(if info.equal { DotRange::ALL } else { response.covers });
             }
         }
-        if reply.equal {
+        if info.equal {
             // The digests are equal, so no other session has anything left to fetch.
             self.sessions.clear();
             self.backlog.clear();
             self.is_partial = false;
-            self.agree(reply.from, reply.complete, turn.now);
+            self.agree(info.from, info.complete, turn.now);
             self.has_removed_all = true;
-            self.end_bootstrap(reply.from, turn);
-            return Some((reply.from.to_owned(), reply.root));
+            self.end_bootstrap(info.from, turn);
+            return Some((info.from.to_owned(), info.root));
         }
         let session = &mut self.sessions[at];
-        if session.wording == Wording::Unheard && self.earlier.len() < EARLIER_MAX {
-            self.earlier.insert(reply.from.to_owned());
+        if session.form == RepairRequestForm::Fallback && self.legacy_peers.len() < LEGACY_PEERS_MAX {
+            self.legacy_peers.insert(info.from.to_owned());
         }
-        session.useful |= reply.changed;
-        let source = (reply.from.to_owned(), reply.root);
+        session.useful |= info.changed;
+        let source = (info.from.to_owned(), info.root);
         session.source = Some(source).filter(|source| !session.is_begun || session.source.as_ref() == Some(source));
         session.is_begun = true;
         self.is_partial = true;
         session.tries = 0;
-        session.patience_ms = PATIENCE_MS;
-        session.renew_at = patient_until;
+        session.timeout_ms = INITIAL_TIMEOUT_MS;
+        session.retry_at = deadline;
         // Pin the session to this peer, which sends the remaining pieces.
-        session.peer = Some(reply.from.to_owned());
+        session.peer = Some(info.from.to_owned());
         // A duplicate response must not trigger the next request again, or all later responses
         // would be duplicated too.
         let is_new =
-            session.pending.iter().any(|range| range.low < answer.covers.high && answer.covers.low < range.high);
-        if !answer.undecoded {
-            session.pending.remove(answer.covers);
+            session.pending.iter().any(|range| range.low < response.covers.high && response.covers.low < range.high);
+        if !response.undecoded {
+            session.pending.remove(response.covers);
         }
-        if answer.last && is_new && !session.pending.is_empty() {
-            session.renew_at = turn.now;
+        if response.last && is_new && !session.pending.is_empty() {
+            session.retry_at = turn.now;
         }
         if session.pending.is_empty() {
             let session = self.sessions.swap_remove(at);
-            included = session
-                .source
-                .filter(|_| session.kind == Kind::Sketch && self.has_removed_all && !session::has_too_many_gaps(store));
-            self.suspicion.looked(session.useful);
-            if session.kind == Kind::Fetch && self.is_idle() && self.was_given_up {
+            included = session.source.filter(|_| {
+                session.kind == RepairKind::Sketch && self.has_removed_all && !session::has_too_many_gaps(store)
+            });
+            self.divergence.note_repair_finished(session.useful);
+            if session.kind == RepairKind::Fetch && self.is_idle() && self.was_abandoned {
                 // All entries have arrived, but from several states, so their removals were
                 // skipped. Fetch the removals from one peer before serving other replicas.
-                self.was_given_up = false;
-                self.describe(reply.from, store);
+                self.was_abandoned = false;
+                self.describe(info.from, store);
             }
-        } else if answer.undecoded && answer.last {
+        } else if response.undecoded && response.last {
             self.sessions.swap_remove(at);
             // The sketch was too small. The response to a description includes the removals again.
-            self.describe(reply.from, store);
-        } else if session.kind == Kind::Fetch && !answer.outline.is_empty() {
-            self.split(at, &answer.outline);
+            self.describe(info.from, store);
+        } else if session.kind == RepairKind::Fetch && !response.outline.is_empty() {
+            self.split(at, &response.outline);
         }
-        if self.is_idle() && !self.was_given_up {
+        if self.is_idle() && !self.was_abandoned {
             self.is_partial = false;
         }
-        self.end_bootstrap(reply.from, turn);
+        self.end_bootstrap(info.from, turn);
         included
     }
 
@@ -162,9 +162,9 @@ impl Repair {
             return;
         }
         if !self.has_removed_all {
-            self.untold = Ranges::all();
+            self.unconfirmed = DotRanges::all();
         }
-        if self.untold.is_empty() {
+        if self.unconfirmed.is_empty() {
             self.finish_bootstrap();
         } else if self.to_confirm.is_none() {
             // Only bootstrapping peers have responded, and their state may be incomplete.
@@ -180,15 +180,15 @@ impl Repair {
         for range in session.pending.iter() {
             let mut low = range.low;
             for cut in outline.iter().filter(|cut| range.low < **cut && **cut < range.high) {
-                parts.push(Range { low, high: *cut });
+                parts.push(DotRange { low, high: *cut });
                 low = *cut;
             }
-            parts.push(Range { low, high: range.high });
+            parts.push(DotRange { low, high: range.high });
         }
         // Fetch the newest dots first.
         parts.sort_unstable_by(|a, b| b.cmp(a));
         let own = parts.remove(0);
-        session.pending = Ranges::from_iter([own]);
-        self.backlog.extend(parts.into_iter().map(|part| (Kind::Fetch, part, None)));
+        session.pending = DotRanges::from_iter([own]);
+        self.backlog.extend(parts.into_iter().map(|part| (RepairKind::Fetch, part, None)));
     }
 }

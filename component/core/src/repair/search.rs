@@ -6,28 +6,28 @@
 
 use std::collections::BTreeMap;
 
-use crate::effect::{FrameId, Receipt, Verdict};
+use crate::effect::{FrameId, PublishOutcome, Receipt};
 use crate::time::Timestamp;
 
 /// The number of wait periods without a response after which bootstrap stops waiting for members
 /// that are listed as complete.
 const WAITS_MAX: u32 = 10;
 /// How long a peer counts as loading a checkpoint after it last announced so. It repeats the
-/// announcement every [`LOADING_TOLD_MS`].
+/// announcement every [`LOADING_ANNOUNCE_MS`].
 pub const LOADING_MS: u64 = 10_000;
 /// The interval at which a replica announces that it is loading a checkpoint. See [`LOADING_MS`].
-pub const LOADING_TOLD_MS: u64 = 2_000;
+pub const LOADING_ANNOUNCE_MS: u64 = 2_000;
 /// The maximum number of loading peers to track. One is enough to prolong the search.
 const LOADING_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Search {
+pub(super) struct BootstrapSearch {
     wait_ms: u64,
     /// The end of the current wait period, or `None` if no search is running.
     ends_at: Option<Timestamp>,
     /// The number of wait periods since a complete replica last responded.
     waits: u32,
-    answered_at: Option<Timestamp>,
+    responded_at: Option<Timestamp>,
     /// Whether any complete replica has responded. Its awake period may seem over only because the
     /// renewal is queued behind its responses.
     was_served: bool,
@@ -37,7 +37,7 @@ pub(super) struct Search {
     loading: BTreeMap<String, Timestamp>,
 }
 
-impl Search {
+impl BootstrapSearch {
     pub fn new(wait_ms: u64) -> Self {
         Self { wait_ms, ..Self::default() }
     }
@@ -57,34 +57,34 @@ impl Search {
 
     /// Restarts a wait period that ended while the process was paused and could not receive
     /// responses.
-    pub fn stood_still(&mut self, now: Timestamp) {
+    pub fn resume_after_pause(&mut self, now: Timestamp) {
         if self.ends_at.is_some_and(|at| at.plus_ms(self.wait_ms) < now) {
             self.begin(now);
             self.waits = 0;
         }
     }
 
-    pub fn asked(&mut self, frame: FrameId, now: Timestamp) {
+    pub fn note_request_sent(&mut self, frame: FrameId, now: Timestamp) {
         self.unconfirmed.get_or_insert((frame, now));
     }
 
     /// Handles a publish outcome, and restarts the wait if the broker was slow to confirm a
     /// request.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) {
-        let Some((first, asked_at)) = self.unconfirmed else { return };
-        if receipt.verdict != Verdict::Confirmed || receipt.id < first {
+        let Some((first, sent_at)) = self.unconfirmed else { return };
+        if receipt.verdict != PublishOutcome::Confirmed || receipt.id < first {
             return;
         }
         self.unconfirmed = None;
-        if self.ends_at.is_some() && self.is_long(asked_at, now) {
+        if self.ends_at.is_some() && self.is_long(sent_at, now) {
             // The request has only just reached the peers, so give them a full period to respond.
             self.begin(now);
         }
     }
 
     /// Records a response. `complete` is true if it came from a complete replica.
-    pub fn answered(&mut self, complete: bool, now: Timestamp) {
-        self.answered_at = Some(now);
+    pub fn note_response(&mut self, complete: bool, now: Timestamp) {
+        self.responded_at = Some(now);
         if complete {
             self.was_served = true;
             self.waits = 0;
@@ -92,7 +92,7 @@ impl Search {
     }
 
     /// Records whether a peer is loading a checkpoint.
-    pub fn hear_loading(&mut self, name: &str, is_loading: bool, now: Timestamp) {
+    pub fn note_loading(&mut self, name: &str, is_loading: bool, now: Timestamp) {
         if !is_loading {
             self.loading.remove(name);
         } else if self.loading.len() < LOADING_MAX || self.loading.contains_key(name) {
@@ -102,19 +102,19 @@ impl Search {
 
     /// Returns whether the search has failed, or starts another wait period if a response may still
     /// come. `is_known` is true if an awake member is listed as complete.
-    pub fn is_in_vain(&mut self, is_known: bool, now: Timestamp) -> bool {
+    pub fn has_failed(&mut self, is_known: bool, now: Timestamp) -> bool {
         if self.ends_at.is_none_or(|at| at > now) {
             return false;
         }
-        let is_unheard = self.unconfirmed.is_some_and(|(_, asked_at)| self.is_long(asked_at, now));
+        let is_unconfirmed = self.unconfirmed.is_some_and(|(_, sent_at)| self.is_long(sent_at, now));
         self.loading.retain(|_, until| *until > now);
-        if is_unheard || !self.loading.is_empty() {
+        if is_unconfirmed || !self.loading.is_empty() {
             self.begin(now);
             return false;
         }
-        let is_answered = self.answered_at.is_some_and(|at| now.since_ms(at) < self.wait_ms);
+        let has_recent_response = self.responded_at.is_some_and(|at| now.since_ms(at) < self.wait_ms);
         self.waits += 1;
-        if is_answered || (self.waits < WAITS_MAX && (is_known || self.was_served)) {
+        if has_recent_response || (self.waits < WAITS_MAX && (is_known || self.was_served)) {
             self.begin(now);
             return false;
         }
@@ -134,66 +134,66 @@ mod tests {
 
     const WAIT_MS: u64 = 1_000;
 
-    fn begun() -> Search {
-        let mut search = Search::new(WAIT_MS);
+    fn begun() -> BootstrapSearch {
+        let mut search = BootstrapSearch::new(WAIT_MS);
         search.begin(Timestamp(0));
         search
     }
 
     fn confirmed(id: u64) -> Receipt {
-        Receipt { id: FrameId(id), verdict: Verdict::Confirmed }
+        Receipt { id: FrameId(id), verdict: PublishOutcome::Confirmed }
     }
 
     #[test]
-    fn silence_counts_from_when_the_broker_has_the_question() {
+    fn wait_starts_when_broker_confirms_request() {
         let mut search = begun();
-        search.asked(FrameId(1), Timestamp(0));
-        search.asked(FrameId(2), Timestamp(333));
-        (1..100).for_each(|wait| assert!(!search.is_in_vain(false, Timestamp(wait * WAIT_MS))));
-        search.settle(Receipt { id: FrameId(1), verdict: Verdict::Failed }, Timestamp(100_000));
-        assert!(!search.is_in_vain(false, Timestamp(100_500)));
+        search.note_request_sent(FrameId(1), Timestamp(0));
+        search.note_request_sent(FrameId(2), Timestamp(333));
+        (1..100).for_each(|wait| assert!(!search.has_failed(false, Timestamp(wait * WAIT_MS))));
+        search.settle(Receipt { id: FrameId(1), verdict: PublishOutcome::Failed }, Timestamp(100_000));
+        assert!(!search.has_failed(false, Timestamp(100_500)));
         search.settle(confirmed(2), Timestamp(100_600));
-        assert!(!search.is_in_vain(false, Timestamp(101_599)));
-        assert!(search.is_in_vain(false, Timestamp(101_600)));
+        assert!(!search.has_failed(false, Timestamp(101_599)));
+        assert!(search.has_failed(false, Timestamp(101_600)));
     }
 
     #[test]
-    fn a_broker_that_confirms_at_once_prolongs_nothing() {
+    fn prompt_confirms_do_not_extend_the_wait() {
         let mut search = begun();
         for id in 0..3 {
-            search.asked(FrameId(id), Timestamp(id * 333));
+            search.note_request_sent(FrameId(id), Timestamp(id * 333));
             search.settle(confirmed(id), Timestamp(id * 333 + 1));
         }
-        search.asked(FrameId(3), Timestamp(999));
-        assert!(search.is_in_vain(false, Timestamp(WAIT_MS)), "a request that was just sent does not extend the wait");
+        search.note_request_sent(FrameId(3), Timestamp(999));
+        assert!(search.has_failed(false, Timestamp(WAIT_MS)), "a request that was just sent does not extend the wait");
     }
 
     #[test]
-    fn an_earlier_question_that_was_confirmed_does_not_cover_for_a_later_one() {
+    fn later_unconfirmed_request_extends_the_wait() {
         let mut search = begun();
-        search.asked(FrameId(1), Timestamp(0));
+        search.note_request_sent(FrameId(1), Timestamp(0));
         search.settle(confirmed(1), Timestamp(1));
         // The broker now blocks publishers, so a peer that received the request cannot respond.
-        search.asked(FrameId(2), Timestamp(333));
-        assert!(!search.is_in_vain(false, Timestamp(WAIT_MS)));
+        search.note_request_sent(FrameId(2), Timestamp(333));
+        assert!(!search.has_failed(false, Timestamp(WAIT_MS)));
     }
 
     #[test]
-    fn a_replica_that_has_served_a_part_is_waited_for_though_its_lease_seems_over() {
+    fn waits_for_peer_that_already_responded() {
         let mut search = begun();
-        search.answered(true, Timestamp(0));
-        let in_vain = (1..).find(|wait| search.is_in_vain(false, Timestamp(wait * WAIT_MS)));
-        assert_eq!(in_vain, Some(WAITS_MAX.into()));
+        search.note_response(true, Timestamp(0));
+        let failed_at = (1..).find(|wait| search.has_failed(false, Timestamp(wait * WAIT_MS)));
+        assert_eq!(failed_at, Some(WAITS_MAX.into()));
     }
 
     #[test]
-    fn who_loads_stored_state_is_waited_for() {
+    fn waits_for_peer_loading_a_checkpoint() {
         let mut search = begun();
-        search.hear_loading("a", true, Timestamp(500));
-        search.hear_loading("b", true, Timestamp(500));
-        assert!(!search.is_in_vain(false, Timestamp(WAIT_MS)));
-        search.hear_loading("a", false, Timestamp(WAIT_MS));
-        assert!(!search.is_in_vain(false, Timestamp(2 * WAIT_MS)));
-        assert!(search.is_in_vain(false, Timestamp(500 + LOADING_MS + WAIT_MS)), "the loading status of b has expired");
+        search.note_loading("a", true, Timestamp(500));
+        search.note_loading("b", true, Timestamp(500));
+        assert!(!search.has_failed(false, Timestamp(WAIT_MS)));
+        search.note_loading("a", false, Timestamp(WAIT_MS));
+        assert!(!search.has_failed(false, Timestamp(2 * WAIT_MS)));
+        assert!(search.has_failed(false, Timestamp(500 + LOADING_MS + WAIT_MS)), "the loading status of b has expired");
     }
 }

@@ -2,118 +2,144 @@
 //! request.
 
 use crate::ids::intervals::DotSet;
-use crate::store::{Range, Store};
+use crate::store::{DotRange, Store};
 use crate::wire::chunk::Chunk;
-use crate::wire::frame::{Answer, Ask, Want};
+use crate::wire::frame::{RepairQuery, RepairRequest, RepairResponse};
 
 /// The maximum size of a response regardless of the requested budget. A host can send this much at
 /// once.
-pub const ANSWER_MAX_BYTES: usize = 16 << 20;
+pub const RESPONSE_MAX_BYTES: usize = 16 << 20;
 /// The target number of parts into which an outline splits the state.
 const OUTLINE_PARTS: usize = 8;
 
-pub struct Served {
+pub struct ServedRepair {
     /// The response pieces, newest dots first. Their chunks are empty, and [`Store::write_chunk`]
     /// encodes them later.
-    pub answers: Vec<Answer>,
+    pub responses: Vec<RepairResponse>,
     /// The dots to send, or `None` to send all dots in the ranges of the pieces.
     pub only: Option<DotSet>,
     /// Whether the request shows that the requester has writes that this replica lacks.
-    pub knows_more: bool,
+    pub requester_has_more: bool,
 }
 
 /// Computes the response to a repair request, split into pieces of about `fill_bytes`.
-pub fn serve(store: &Store, ask: &Ask, fill_bytes: usize) -> Served {
-    let mut served = find(store, ask, fill_bytes);
-    served.answers.iter_mut().for_each(|answer| answer.entries = store.entry_count() as u64);
+pub fn serve(store: &Store, request: &RepairRequest, fill_bytes: usize) -> ServedRepair {
+    let mut served = find(store, request, fill_bytes);
+    served.responses.iter_mut().for_each(|response| response.entries = store.entry_count() as u64);
     served
 }
 
-fn find(store: &Store, ask: &Ask, fill_bytes: usize) -> Served {
-    let budget = (ask.budget_bytes as usize).min(ANSWER_MAX_BYTES);
-    match &ask.want {
-        Want::All { ranges, members: _ } => {
-            let mut answers = Vec::new();
+fn find(store: &Store, request: &RepairRequest, fill_bytes: usize) -> ServedRepair {
+    let budget = (request.budget_bytes as usize).min(RESPONSE_MAX_BYTES);
+    match &request.query {
+        RepairQuery::All { ranges, members: _ } => {
+            let mut responses = Vec::new();
             for range in ranges.iter().rev() {
-                gather(store, ask.session, range, None, fill_bytes, budget, &mut answers);
+                append_pieces(store, request.session, range, None, fill_bytes, budget, &mut responses);
             }
-            let end = answers.last().map(|last| last.covers.low);
+            let end = responses.last().map(|last| last.covers.low);
             let is_unfinished = end.zip(ranges.iter().next()).is_some_and(|(end, lowest)| lowest.low < end);
-            if is_unfinished && let (Some(first), Some(end)) = (answers.first_mut(), end) {
+            if is_unfinished && let (Some(first), Some(end)) = (responses.first_mut(), end) {
                 // Outline the ranges that this response does not cover, so that the requester can
                 // fetch them in parallel.
-                let rest = ranges.iter().map(|range| Range { high: range.high.min(end), ..range });
+                let rest = ranges.iter().map(|range| DotRange { high: range.high.min(end), ..range });
                 first.outline = outline(store, rest);
             }
-            Served { answers: mark_last(answers), only: None, knows_more: false }
+            ServedRepair { responses: mark_last(responses), only: None, requester_has_more: false }
         }
-        Want::Sketched { sketch, gaps } => match store.lack_by_sketch(sketch, gaps) {
+        RepairQuery::Sketched { sketch, gaps } => match store.missing_by_sketch(sketch, gaps) {
             Some(lack) => {
-                let mut answers = Vec::new();
-                gather(store, ask.session, Range::ALL, Some(&lack.dots), fill_bytes, budget, &mut answers);
-                Served { answers: mark_last(answers), only: Some(lack.dots), knows_more: lack.knows_more }
+                let mut responses = Vec::new();
+                append_pieces(
+                    store,
+                    request.session,
+                    DotRange::ALL,
+                    Some(&lack.dots),
+                    fill_bytes,
+                    budget,
+                    &mut responses,
+                );
+                ServedRepair {
+                    responses: mark_last(responses),
+                    only: Some(lack.dots),
+                    requester_has_more: lack.peer_has_more,
+                }
             }
             None => {
-                let mut answers = Vec::new();
+                let mut responses = Vec::new();
                 if !gaps.is_empty() {
-                    gather(store, ask.session, Range::ALL, Some(gaps), fill_bytes, budget, &mut answers);
+                    append_pieces(
+                        store,
+                        request.session,
+                        DotRange::ALL,
+                        Some(gaps),
+                        fill_bytes,
+                        budget,
+                        &mut responses,
+                    );
                 }
-                if answers.is_empty() {
-                    answers.push(answer(ask.session, Range::ALL));
+                if responses.is_empty() {
+                    responses.push(empty_piece(request.session, DotRange::ALL));
                 }
-                answers.iter_mut().for_each(|answer| answer.undecoded = true);
-                Served { answers: mark_last(answers), only: Some(gaps.clone()), knows_more: false }
+                responses.iter_mut().for_each(|response| response.undecoded = true);
+                ServedRepair { responses: mark_last(responses), only: Some(gaps.clone()), requester_has_more: false }
             }
         },
-        Want::Described { range, description } => {
-            let lack = store.lack_by_description(*range, description);
-            let mut answers = Vec::new();
-            gather(store, ask.session, *range, Some(&lack.dots), fill_bytes, budget, &mut answers);
-            Served { answers: mark_last(answers), only: Some(lack.dots), knows_more: lack.knows_more }
+        RepairQuery::Described { range, description } => {
+            let lack = store.missing_by_description(*range, description);
+            let mut responses = Vec::new();
+            append_pieces(store, request.session, *range, Some(&lack.dots), fill_bytes, budget, &mut responses);
+            ServedRepair {
+                responses: mark_last(responses),
+                only: Some(lack.dots),
+                requester_has_more: lack.peer_has_more,
+            }
         }
         // `replica/repair/fast_path.rs` handles these requests, since they may change the local
         // state.
-        Want::Missed(_) | Want::Near { .. } => Served { answers: Vec::new(), only: None, knows_more: false },
+        RepairQuery::Missed(_) | RepairQuery::FastRepair { .. } => {
+            ServedRepair { responses: Vec::new(), only: None, requester_has_more: false }
+        }
     }
 }
 
 /// Appends the response pieces for `range` until the budget is used up.
-fn gather(
+fn append_pieces(
     store: &Store,
     session: u64,
-    range: Range,
+    range: DotRange,
     only: Option<&DotSet>,
     fill_bytes: usize,
     budget_bytes: usize,
-    answers: &mut Vec<Answer>,
+    responses: &mut Vec<RepairResponse>,
 ) {
-    for covers in store.cut_down(range, only, fill_bytes) {
+    for covers in store.split_down(range, only, fill_bytes) {
         // All frames but the last are full, so the number of frames bounds the size.
-        if !answers.is_empty() && (answers.len() + 1) * fill_bytes > budget_bytes {
+        if !responses.is_empty() && (responses.len() + 1) * fill_bytes > budget_bytes {
             break;
         }
-        answers.push(answer(session, covers));
+        responses.push(empty_piece(session, covers));
     }
 }
 
-fn answer(session: u64, covers: Range) -> Answer {
+fn empty_piece(session: u64, covers: DotRange) -> RepairResponse {
     let (outline, chunk) = (Vec::new(), Chunk::default());
-    Answer { session, covers, last: false, undecoded: false, entries: 0, outline, chunk }
+    RepairResponse { session, covers, last: false, undecoded: false, entries: 0, outline, chunk }
 }
 
-fn mark_last(mut answers: Vec<Answer>) -> Vec<Answer> {
-    if let Some(last) = answers.last_mut() {
+fn mark_last(mut responses: Vec<RepairResponse>) -> Vec<RepairResponse> {
+    if let Some(last) = responses.last_mut() {
         last.last = true;
     }
-    answers
+    responses
 }
 
 /// Returns the dots that split `ranges` into parts of about equal size.
-fn outline(store: &Store, ranges: impl Iterator<Item = Range>) -> Vec<crate::ids::dot::Dot> {
+fn outline(store: &Store, ranges: impl Iterator<Item = DotRange>) -> Vec<crate::ids::dot::Dot> {
     let weight = store.entry_count() / OUTLINE_PARTS + 1;
     ranges
         .filter(|range| !range.is_empty())
-        .flat_map(|range| store.cut(range, weight))
+        .flat_map(|range| store.split_range(range, weight))
         .skip(1)
         .map(|part| part.low)
         .take(4 * OUTLINE_PARTS)

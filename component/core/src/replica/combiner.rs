@@ -2,58 +2,63 @@
 //! frame.
 
 use super::node::Node;
-use super::node::broadcast::CLOSING_BEAT_MS;
-use super::node::members::Sender;
-use crate::spread::combining::{Gathering, Share};
+use super::node::broadcast::CLOSING_HEARTBEAT_MS;
+use super::node::members::FrameSender;
+use crate::spread::combining::{ReceivedShare, ShareBatch};
 use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
-use crate::wire::frame::Body;
+use crate::wire::frame::FrameBody;
 
 #[derive(Default)]
 pub struct Combiner {
-    gathering: Gathering,
+    batch: ShareBatch,
 }
 
 impl Combiner {
     /// Returns when to publish the shares collected so far.
     pub fn due(&self) -> Option<Timestamp> {
-        self.gathering.due()
+        self.batch.due()
     }
 
     /// Returns the number of the oldest collected message, which must stay unacknowledged until its
     /// share is published.
     pub fn first_message(&self) -> Option<u64> {
-        self.gathering.first_message()
+        self.batch.first_message()
     }
 
     /// Adds a share to the next combined frame and joins it locally. The share may be this
     /// replica's own.
-    pub fn take_share(&mut self, node: &mut Node, message: u64, from: Sender<'_>, chunk: &Chunk, turn: &mut Turn<'_>) {
-        let Sender { record: sender, complete, root: _, bytes } = from;
+    pub fn take_share(
+        &mut self,
+        node: &mut Node,
+        message: u64,
+        from: FrameSender<'_>,
+        chunk: &Chunk,
+        turn: &mut Turn<'_>,
+    ) {
+        let FrameSender { record: sender, complete, root: _, bytes } = from;
         let known = (!node.log.is_kept()).then_some(&node.store);
-        if self.gathering.is_full_for(bytes, node.config.frame_bytes as usize, known)
-            || self.gathering.contradicts(chunk)
-        {
-            self.send_gathered(node, turn);
+        if self.batch.is_full_for(bytes, node.config.frame_bytes as usize, known) || self.batch.contradicts(chunk) {
+            self.send_combined(node, turn);
         }
         let was_complete = node.members.get(&sender.name).map(|member| member.complete);
-        let is_news = node.members.observe(sender, turn.now);
-        if is_news || was_complete != Some(complete) || sender.name == node.name {
-            self.gathering.tell(sender.clone(), complete);
+        let is_newer = node.members.observe(sender, turn.now);
+        if is_newer || was_complete != Some(complete) || sender.name == node.name {
+            self.batch.add_member(sender.clone(), complete);
         }
         if sender.name != node.name {
             // Ignore the digest in a share, which is stale. The sender compares its digest with the
             // next combined frame instead.
-            node.members.heard(&sender.name, complete, None, turn.now);
-            node.repair.hear(&sender.name, turn.now);
+            node.members.record_frame(&sender.name, complete, None, turn.now);
+            node.repair.note_peer_alive(&sender.name, turn.now);
         }
         // Publish even the writes that are already known here. Other replicas may lack them, and
         // their clients have been acknowledged.
-        let share = Share { chunk, bytes, message };
-        self.gathering.add(share, &node.store, node.config.combine_ms, turn.now);
+        let share = ReceivedShare { chunk, bytes, message };
+        self.batch.add(share, &node.store, node.config.combine_ms, turn.now);
         node.join(chunk, None, turn);
         if sender.name != node.name {
-            node.writer.former_totals.hear(chunk, &node.store);
+            node.writer.former_totals.note_remote_chunk(chunk, &node.store);
         }
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
@@ -67,16 +72,16 @@ impl Combiner {
     ///
     /// Local writes go through the combiner queue like any others, so they are confirmed just as
     /// quickly. The frame's digest may therefore cover local writes that are still in that queue.
-    pub fn send_gathered(&mut self, node: &mut Node, turn: &Turn<'_>) {
+    pub fn send_combined(&mut self, node: &mut Node, turn: &Turn<'_>) {
         let known = (!node.log.is_kept()).then_some(&node.store);
-        let Some((combined, first_message)) = self.gathering.take(known) else { return };
+        let Some((combined, first_message)) = self.batch.take(known) else { return };
         let has_writes = combined.has_writes();
-        let body = node.encode(Body::Combined(combined), turn);
-        let frame = node.outbox.send_gathered(body, first_message);
+        let body = node.encode(FrameBody::Combined(combined), turn);
+        let frame = node.outbox.send_combined(body, first_message);
         node.publish(frame);
         node.counts.combined += 1;
         if has_writes {
-            node.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
+            node.broadcast.heartbeat_at = Some(turn.now.plus_ms(CLOSING_HEARTBEAT_MS));
         }
     }
 }

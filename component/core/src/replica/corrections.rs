@@ -43,14 +43,14 @@ impl Corrections {
     }
 
     pub fn due(&self, node: &Node) -> Option<Timestamp> {
-        let due = self.due.filter(|_| node.is_whole())?;
+        let due = self.due.filter(|_| node.is_consistent())?;
         Some(due).max(node.caught_up_at())
     }
 
     /// Schedules corrections for the races that the store detected during joins.
     pub fn plan(&mut self, node: &mut Node, idempotency: &mut Idempotency, turn: &mut Turn<'_>) {
         // During a repair an entry that seems removed may just not have arrived.
-        if node.is_whole() && idempotency.merge_attempts(node) {
+        if node.is_consistent() && idempotency.merge_attempts(node) {
             self.due = Some(turn.now);
         }
         for key in node.store.take_changed_items() {
@@ -59,7 +59,7 @@ impl Corrections {
                 self.due = Some(turn.now);
             }
         }
-        for (cell, baseline) in node.store.take_returned_totals() {
+        for (cell, baseline) in node.store.take_reappeared_totals() {
             if node.store.lacks_baseline(&cell, baseline) {
                 self.totals.push((cell, baseline, TRIES));
             }
@@ -76,7 +76,7 @@ impl Corrections {
             return;
         }
         let Self { totals, uncovered, due: _ } = std::mem::take(self);
-        let may_subtract = node.members.without(Formats::WITH_OBSERVED, turn.now).is_none();
+        let may_subtract = node.members.member_lacking(Formats::WITH_OBSERVED, turn.now).is_none();
         idempotency.cancel_planned(node, turn);
         for (cell, baseline, tries) in totals {
             if !may_subtract || !node.store.lacks_baseline(&cell, baseline) {
@@ -95,7 +95,7 @@ impl Corrections {
                 node.correct(|write| uncovered.cover(write, key), turn);
             }
         }
-        if node.burst_due(turn.now).is_some_and(|at| at <= turn.now) {
+        if node.batch_due(turn.now).is_some_and(|at| at <= turn.now) {
             node.flush(turn);
         }
     }

@@ -5,18 +5,18 @@
 
 use super::triggers::ATTEMPTS_MAX;
 use super::{Replica, repair};
-use crate::spread::overlay::Overlay;
+use crate::spread::overlay::OverlayState;
 use crate::time::{Timestamp, Turn};
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 use crate::views::TURN_ROWS;
-use crate::wire::frame::Body;
+use crate::wire::frame::FrameBody;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Deadline {
     /// Publish the shares that this replica has collected as combiner.
     Combined,
     /// Send the batch of local writes.
-    Burst,
+    WriteBatch,
     /// Resend the frames whose publish failed.
     Resend,
     /// Broadcast directly, because the combiner has been silent for too long after a share.
@@ -24,7 +24,7 @@ pub enum Deadline {
     /// Send or retry repair requests, or end the bootstrap search.
     Repair,
     /// Send a heartbeat with the awake period and state digest.
-    Beat,
+    Heartbeat,
     /// Send to overlay neighbours, or detect silent ones.
     Overlay,
     /// Request or continue a snapshot for the broker log.
@@ -51,24 +51,24 @@ pub enum Deadline {
     Probe,
     /// Request a call with no work to do, so that an idle replica does not mistake the pause for a
     /// freeze.
-    Alive,
+    KeepAlive,
 }
 
 impl Deadline {
     const OF_REPLICATION: [Self; 13] = [
         Self::Combined,
-        Self::Burst,
+        Self::WriteBatch,
         Self::Resend,
         Self::CombinerSilent,
         Self::Repair,
-        Self::Beat,
+        Self::Heartbeat,
         Self::Overlay,
         Self::Snapshot,
         Self::LogCheck,
         Self::Records,
         Self::Correct,
         Self::Fold,
-        Self::Alive,
+        Self::KeepAlive,
     ];
     const OF_PROGRAMS: [Self; 6] = [Self::Views, Self::Trigger, Self::Claim, Self::Probe, Self::Expire, Self::Collect];
 }
@@ -77,29 +77,29 @@ impl Replica {
     /// Runs the replication work whose deadlines have passed.
     pub(super) fn work(&mut self, turn: &mut Turn<'_>) {
         self.node.members.expire(turn.now);
-        self.node.follow_ledger();
+        self.node.apply_folds();
         self.node.note_versions(turn.now);
         self.collector.advance_time(&mut self.node, turn.now);
         if self.is_due(Deadline::Combined, turn.now) {
-            self.combiner.send_gathered(&mut self.node, turn);
+            self.combiner.send_combined(&mut self.node, turn);
         }
-        if self.is_due(Deadline::Burst, turn.now) {
+        if self.is_due(Deadline::WriteBatch, turn.now) {
             self.node.flush(turn);
         }
         if self.is_due(Deadline::Resend, turn.now) {
-            self.node.send_again(turn.now, turn);
+            self.node.resend_failed(turn.now, turn);
         }
         if self.is_due(Deadline::CombinerSilent, turn.now) {
-            self.node.go_around_combiner(turn);
+            self.node.bypass_combiner(turn);
         }
         if self.node.is_awake {
             repair::tick(&mut self.node, turn);
             if self.node.repair.is_complete() {
-                self.recall_asleep();
+                self.restore_pre_freeze_state();
             }
-            if self.node.is_whole() {
+            if self.node.is_consistent() {
                 self.redo(turn);
-                self.claims.give_back_orphans(&mut self.node, turn);
+                self.claims.release_orphans(&mut self.node, turn);
             }
         }
         if self.anti_entropy.announce(&mut self.node, turn) {
@@ -110,15 +110,15 @@ impl Replica {
         if self.is_due(Deadline::Fold, turn.now) {
             self.folding.tick(&mut self.node, turn);
         }
-        if self.is_due(Deadline::Beat, turn.now) {
-            self.node.broadcast.beat_at = None;
-            self.node.announce(Body::Beat, turn);
+        if self.is_due(Deadline::Heartbeat, turn.now) {
+            self.node.broadcast.heartbeat_at = None;
+            self.node.announce(FrameBody::Heartbeat, turn);
         }
         if self.node.is_awake {
-            self.node.tend_overlay(turn);
+            self.node.tick_overlay(turn);
         }
         if self.node.is_awake && self.node.repair.is_complete() {
-            self.tend_log(turn);
+            self.tick_log(turn);
         }
     }
 
@@ -145,7 +145,7 @@ impl Replica {
             self.node.check_inbox(turn);
         }
         if self.triggers.conditions().has_work() {
-            self.triggers.ask_to_fire(&mut self.node, &self.views, &self.corrections, false, turn);
+            self.triggers.request_due_triggers(&mut self.node, &self.views, &self.corrections, false, turn);
         }
         if !self.claims.is_empty() {
             self.claims.end_claims(&mut self.node, false, turn);
@@ -156,7 +156,7 @@ impl Replica {
         }
         self.collector.collect_expired(&mut self.node, turn);
         if self.needs_barrier() {
-            self.node.tend_barrier(turn);
+            self.node.send_probe_if_due(turn);
         }
     }
 
@@ -177,12 +177,12 @@ impl Replica {
     fn due_at(&self, deadline: Deadline, now: Timestamp) -> Option<Timestamp> {
         match deadline {
             Deadline::Combined => self.combiner.due(),
-            Deadline::Burst => self.node.burst_due(now),
+            Deadline::WriteBatch => self.node.batch_due(now),
             Deadline::Resend => self.node.outbox.resend_due(),
             Deadline::CombinerSilent => self.node.broadcast.share_watch.due(self.node.config.combine_ms),
             Deadline::Repair => self.node.repair.due().filter(|_| self.node.is_awake),
-            Deadline::Beat => self.node.broadcast.beat_at,
-            Deadline::Overlay => self.node.overlay.as_ref().filter(|_| self.node.is_awake).and_then(Overlay::due),
+            Deadline::Heartbeat => self.node.broadcast.heartbeat_at,
+            Deadline::Overlay => self.node.overlay.as_ref().filter(|_| self.node.is_awake).and_then(OverlayState::due),
             Deadline::Snapshot => self.node.log.due().filter(|_| self.node.is_awake && self.node.repair.is_complete()),
             Deadline::LogCheck => {
                 let due = self.log_check.due(self.node.log.mark().snapshot)?;
@@ -200,7 +200,7 @@ impl Replica {
             }
             Deadline::Probe if self.node.is_awake && self.needs_barrier() => self.node.barrier.due(),
             Deadline::Claim | Deadline::Probe => None,
-            Deadline::Alive => self.node.is_awake.then(|| now.plus_ms(self.node.config.retention_ms / 4)),
+            Deadline::KeepAlive => self.node.is_awake.then(|| now.plus_ms(self.node.config.retention_ms / 4)),
         }
     }
 
@@ -231,7 +231,7 @@ impl Replica {
     /// rows.
     #[inline]
     pub(super) fn follow_changes(&mut self, rows: usize, turn: &mut Turn<'_>) {
-        if !self.node.store.feed.changes.is_empty() || self.views.has_news() {
+        if !self.node.store.feed.changes.is_empty() || self.views.has_pending_work() {
             self.follow(rows, turn);
         }
     }
@@ -239,14 +239,14 @@ impl Replica {
     fn follow(&mut self, rows: usize, turn: &mut Turn<'_>) {
         let mut are_views_redefined = false;
         for change in std::mem::take(&mut self.node.store.feed.changes) {
-            match Catalog::of(&change.cell) {
-                Some((Catalog::Views, _)) => are_views_redefined = true,
-                Some((Catalog::Triggers | Catalog::Runs, name)) => {
+            match SystemCatalog::of(&change.cell) {
+                Some((SystemCatalog::Views, _)) => are_views_redefined = true,
+                Some((SystemCatalog::Triggers | SystemCatalog::Runs, name)) => {
                     self.triggers.reload(&self.node, name, turn);
                 }
-                Some((Catalog::Rights, _)) => {}
+                Some((SystemCatalog::Rights, _)) => {}
                 None => {
-                    self.views.note(&change);
+                    self.views.mark_changed(&change);
                     self.triggers.note(&change.cell.name);
                 }
             }

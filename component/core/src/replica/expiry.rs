@@ -5,7 +5,7 @@
 //! its inbox before it collects.
 
 use super::node::Node;
-use super::node::barrier::{Mark, PROBE_MS};
+use super::node::barrier::{BarrierMark, PROBE_MS};
 use crate::store::GRACE_MS;
 use crate::time::{Timestamp, Turn};
 
@@ -24,9 +24,9 @@ pub struct Collector {
     /// longer.
     suspected_ahead_ms: u64,
     /// The probe that the current collection waits for, and the time at which the collection began.
-    waiting: Option<(Mark, Timestamp)>,
+    waiting: Option<(BarrierMark, Timestamp)>,
     /// Whether the current collection has run one step and has more entries to remove.
-    is_under_way: bool,
+    is_in_progress: bool,
     not_before: Timestamp,
     /// Whether the replica has loaded a checkpoint, which may be older than those of its peers.
     has_loaded: bool,
@@ -79,10 +79,10 @@ impl Collector {
     pub fn collection_due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
         if let Some((_, began)) = self.waiting {
             // A clock that jumps back must not postpone the timeout.
-            let is_due = self.is_under_way || began > now;
+            let is_due = self.is_in_progress || began > now;
             return node.is_awake.then(|| if is_due { now } else { began.plus_ms(TIMEOUT_MS) });
         }
-        let deadline = node.store.oldest_deadline().filter(|_| node.can_decide() && !node.outage.is_on())?;
+        let deadline = node.store.oldest_deadline().filter(|_| node.can_decide() && !node.outage.is_active())?;
         let at = Timestamp(deadline.plus_ms(self.grace_ms(node, now)).0.next_multiple_of(ROUND_MS));
         let not_before = Some(self.not_before).filter(|at| at.since_ms(now) <= GRACE_MS);
         Some(at.plus_ms(self.suspected_ahead_ms)).max(not_before)
@@ -109,12 +109,12 @@ impl Collector {
         let is_due = self.collection_due(node, turn.now).is_some_and(|at| at <= turn.now);
         if is_due && !self.is_waiting() {
             self.waiting = Some((node.barrier.mark(), turn.now));
-            self.is_under_way = false;
+            self.is_in_progress = false;
             return node.check_inbox(turn);
         }
         let Some((mark, began)) = self.waiting else { return };
         let has_drained = node.barrier.has_passed(mark) && node.can_decide();
-        let is_sure = has_drained && (node.inbox_check.is_whole() || is_short_of_memory(node));
+        let is_sure = has_drained && (node.inbox_check.is_verified() || is_short_of_memory(node));
         if !is_sure && !is_due {
             return;
         }
@@ -125,21 +125,21 @@ impl Collector {
         let horizon = Timestamp(round.saturating_sub(grace_ms));
         let has_changed = has_drained && node.store.collect_expired(horizon);
         let has_more = has_drained && node.store.oldest_deadline().is_some_and(|at| at <= horizon);
-        let was_under_way = std::mem::replace(&mut self.is_under_way, has_more);
+        let was_in_progress = std::mem::replace(&mut self.is_in_progress, has_more);
         if has_more {
             return;
         }
         self.waiting = None;
         self.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
         // Replicas collect in different orders, so only the final digest is worth recording.
-        if has_changed || was_under_way {
+        if has_changed || was_in_progress {
             node.recent_roots.note(node.store.root());
         }
     }
 
     /// Returns when the next idempotency record or token dependency expires.
     pub fn records_due(&self, node: &Node) -> Option<Timestamp> {
-        node.store.next_record_deadline().filter(|_| node.is_whole()).map(|at| self.local_time(at))
+        node.store.next_record_deadline().filter(|_| node.is_consistent()).map(|at| self.local_time(at))
     }
 
     /// Returns when the next item expires, by the local clock.

@@ -11,7 +11,7 @@ use super::node::barrier::PROBE_MS;
 use super::node::writes::REMOVALS_MAX;
 use super::node::{Node, barrier};
 use crate::api::FoldingView;
-use crate::config::{Pace, WRITER_MAX_MS};
+use crate::config::{FoldTiming, WRITER_MAX_MS};
 use crate::effect::Route;
 use crate::ids::digest::hash;
 use crate::ids::dot::{Dot, WriterId, time_of_rank};
@@ -20,17 +20,17 @@ use crate::types::counter;
 use crate::values::payload::fold;
 use crate::values::payload::fold::Fold;
 use rescue::Rescue;
-use round::Round;
+use round::FoldRound;
 
 /// The maximum number of folding transactions per call. The rest runs after the next probe, so that
 /// clients are served in between.
 const STEPS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
-pub struct Folding {
+pub struct FoldScheduler {
     pub rescue: Rescue,
     /// When to next check for a due folding step.
-    look_at: Timestamp,
+    check_at: Timestamp,
     /// The number and send time of the probe in flight.
     probe: Option<(u64, Timestamp)>,
     has_lost_probe: bool,
@@ -40,11 +40,11 @@ pub struct Folding {
     generation: u64,
 }
 
-impl Folding {
+impl FoldScheduler {
     /// Returns when to next check for a due folding step.
     pub fn due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
         // Check a new proposal immediately, since an objection after a freeze would come too late.
-        let at = if self.generation == node.ledger_generation { self.look_at } else { Timestamp(0) };
+        let at = if self.generation == node.fold_generation { self.check_at } else { Timestamp(0) };
         // A clock that jumps back must not postpone the check.
         let is_far = at.since_ms(now) > node.config.retention_ms + WRITER_MAX_MS;
         node.can_decide().then_some(if is_far { now } else { at })
@@ -55,21 +55,21 @@ impl Folding {
     }
 
     fn schedule(&mut self, node: &Node, at: Timestamp) {
-        (self.look_at, self.generation) = (at, node.ledger_generation);
+        (self.check_at, self.generation) = (at, node.fold_generation);
     }
 
     fn has_work(&self, node: &Node, now: Timestamp) -> bool {
         // Pause after a withdrawal, so that two replicas that keep disagreeing take turns.
-        let pauses = self.withdrew_at.is_some_and(|at| now.0.abs_diff(at.0) < node.pace().round_ms / 8);
+        let pauses = self.withdrew_at.is_some_and(|at| now.0.abs_diff(at.0) < node.fold_timing().round_ms / 8);
         let round = round(node, now);
         let has_room = !node.outbox.is_busy() && !node.log.is_full();
-        has_room && !pauses && if holder(node, now).is_some() { round.disagrees() } else { round.is_due() }
+        has_room && !pauses && if blocker(node, now).is_some() { round.disagrees() } else { round.is_due() }
     }
 
     /// Sends a probe if a folding step is due. The step waits for the probe because the inbox may
     /// hold a withdrawal, and because a disconnected replica must not fold.
     pub fn tick(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
-        let Pace { round_ms, age_ms, .. } = node.pace();
+        let FoldTiming { round_ms, age_ms, .. } = node.fold_timing();
         if let Some((_, sent)) = self.probe
             && turn.now.0.abs_diff(sent.0) < PROBE_MS.into()
         {
@@ -96,10 +96,10 @@ impl Folding {
             return;
         }
         self.has_lost_probe = false;
-        node.follow_ledger();
+        node.apply_folds();
         // After an outage the inbox may have expired, losing writes that other replicas have
         // folded.
-        let is_current = !node.outage.is_on() && !node.inbox_check.is_pending();
+        let is_current = !node.outage.is_active() && !node.inbox_check.is_pending();
         if is_current && node.can_decide() && self.has_work(node, turn.now) {
             self.fold(node, turn);
             node.flush_all(turn);
@@ -108,7 +108,7 @@ impl Folding {
     }
 
     pub fn fold(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
-        let (writer, now, wait_ms) = (node.fresh_writer(turn).for_folding(), turn.now, node.pace().wait_ms);
+        let (writer, now, wait_ms) = (node.fresh_writer(turn).for_folding(), turn.now, node.fold_timing().wait_ms);
         let disagrees = round(node, now).disagrees();
         let done = round(node, now).proposed_for(if disagrees { 0 } else { wait_ms });
         let mut done: Vec<Dot> = done.map(|(dot, _)| dot).collect();
@@ -118,30 +118,30 @@ impl Folding {
             if !sum_counters(node, writer, turn) {
                 return;
             }
-            done.extend(&node.store.ledger().results);
-            add_to_ledger(node, writer, round(node, now).results(), turn);
+            done.extend(&node.store.fold_state().results);
+            write_fold_entries(node, writer, round(node, now).results(), turn);
         }
         node.drop_entries(writer, &done, turn);
-        node.follow_ledger();
-        if holder(node, now).is_none() && round(node, now).is_proposal_due() {
-            add_to_ledger(node, writer, round(node, now).proposal(), turn);
-            node.follow_ledger();
+        node.apply_folds();
+        if blocker(node, now).is_none() && round(node, now).is_proposal_due() {
+            write_fold_entries(node, writer, round(node, now).proposal(), turn);
+            node.apply_folds();
         }
     }
 
     pub fn status<'n>(&self, node: &'n Node, now: Timestamp) -> FoldingView<'n> {
-        let (holder, progress) = (holder(node, now), node.store.ledger().progress);
+        let (blocker, progress) = (blocker(node, now), node.store.fold_state().progress);
         let reasons = [
             ("repair", !node.repair.is_complete() || node.repair.is_partial()),
             ("broker", self.has_lost_probe),
-            ("agreement", self.withdrew_at.is_some_and(|at| now.since_ms(at) < node.pace().wait_ms)),
+            ("agreement", self.withdrew_at.is_some_and(|at| now.since_ms(at) < node.fold_timing().wait_ms)),
         ];
-        let reason = holder.map(|(reason, _)| reason).or(reasons.iter().find(|it| it.1).map(|it| it.0));
+        let reason = blocker.map(|(reason, _)| reason).or(reasons.iter().find(|it| it.1).map(|it| it.0));
         FoldingView {
             folded: progress.retired,
             until: if progress.until == 0 { 0 } else { time_of_rank(progress.until).0 },
-            waits_for: reason.or_else(|| round(node, now).recent_break().map(|_| "stored_state")),
-            member: holder.map(|(_, name)| name),
+            waits_for: reason.or_else(|| round(node, now).recent_idle_period().map(|_| "stored_state")),
+            member: blocker.map(|(_, name)| name),
             entries: node.store.bookkeeping_count() as u64,
             offline: node.store.writer_ids().filter(|it| it.is_offline() && it.rank() >= progress.until).count() as u64,
             rescued: node.counts.rescued,
@@ -150,20 +150,20 @@ impl Folding {
     }
 }
 
-fn round(node: &Node, now: Timestamp) -> Round<'_> {
-    Round { store: &node.store, pace: node.pace(), since: Timestamp(node.incarnation), now }
+fn round(node: &Node, now: Timestamp) -> FoldRound<'_> {
+    FoldRound { store: &node.store, pace: node.fold_timing(), since: Timestamp(node.incarnation), now }
 }
 
 /// Returns the reason and the name of a member that blocks folding, if there is one.
-fn holder(node: &Node, now: Timestamp) -> Option<(&'static str, &str)> {
+fn blocker(node: &Node, now: Timestamp) -> Option<(&'static str, &str)> {
     let own = node.holds_folding.then_some(&*node.name);
-    let member = own.or_else(|| node.members.against_folding(now)).map(|name| ("member", name));
-    member.or_else(|| node.clocks.lately_off(node.pace().wait_ms / 2, now).map(|name| ("clock", name)))
+    let member = own.or_else(|| node.members.member_blocking_folding(now)).map(|name| ("member", name));
+    member.or_else(|| node.clocks.recently_skewed(node.fold_timing().wait_ms / 2, now).map(|name| ("clock", name)))
 }
 
 /// Replaces old counter totals by sums, up to the limit for one call. Returns whether it finished.
 fn sum_counters(node: &mut Node, writer: WriterId, turn: &mut Turn<'_>) -> bool {
-    let until = round(node, turn.now).until(node.pace().wait_ms);
+    let until = round(node, turn.now).until(node.fold_timing().wait_ms);
     let counters = node.store.counters_to_sum(until, STEPS_MAX);
     // The slices overlap by one writer, so that each step starts with the anchor of the previous
     // sum.
@@ -172,24 +172,24 @@ fn sum_counters(node: &mut Node, writer: WriterId, turn: &mut Turn<'_>) -> bool 
     });
     let steps: Vec<_> = steps.take(STEPS_MAX).collect();
     for (cell, writers) in &steps {
-        node.write_as(writer, |write| counter::sum_up(write, cell, writers), turn);
+        node.write_as(writer, |write| counter::fold_totals(write, cell, writers), turn);
     }
     if steps.len() == STEPS_MAX {
         return false;
     }
-    let leftovers: Vec<Dot> = node.store.leftovers(until).take(STEPS_MAX * REMOVALS_MAX).collect();
+    let leftovers: Vec<Dot> = node.store.orphaned_metadata(until).take(STEPS_MAX * REMOVALS_MAX).collect();
     node.drop_entries(writer, &leftovers, turn);
     leftovers.len() < STEPS_MAX * REMOVALS_MAX
 }
 
-fn add_to_ledger(node: &mut Node, writer: WriterId, entries: Vec<Fold>, turn: &mut Turn<'_>) {
+fn write_fold_entries(node: &mut Node, writer: WriterId, entries: Vec<Fold>, turn: &mut Turn<'_>) {
     for entry in entries {
-        node.write_as(writer, |write| Ok(write.put(&fold::ledger(), &entry.payload())?), turn);
+        node.write_as(writer, |write| Ok(write.put(&fold::state_cell(), &entry.payload())?), turn);
     }
 }
 
 /// Prepares the store for a deletion with `dayfly-observed`, which has half a retention to reach
 /// the replica that sums the totals.
 pub fn expect_sums(node: &mut Node, now: Timestamp) {
-    node.store.expect_sums(round(node, now).until(node.pace().wait_ms / 2));
+    node.store.expect_sums(round(node, now).until(node.fold_timing().wait_ms / 2));
 }

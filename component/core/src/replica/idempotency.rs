@@ -1,5 +1,5 @@
 //! Idempotency keys: recognizes retries, and merges attempts that two replicas have both applied.
-//! The records themselves are entries (`types/once.rs`, `types/retries.rs`).
+//! The records themselves are entries (`types/idempotency.rs`, `types/retries.rs`).
 //!
 //! The rejection of a write that may be a retry is delayed. If the first attempt was applied
 //! elsewhere, its frame may still be in this replica's inbox, and a rejection would wrongly report
@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::node::Node;
-use super::node::barrier::{Mark, PROBE_MS};
-use crate::refusal::Refusal;
+use super::node::barrier::{BarrierMark, PROBE_MS};
+use crate::error::RequestError;
 use crate::time::{Timestamp, Turn};
-use crate::types::once::Once;
+use crate::types::idempotency::IdempotencyKey;
 use crate::types::retries::Retried;
 use crate::wire::formats::Formats;
 
@@ -27,7 +27,7 @@ const WAITING_MAX: usize = 1_000;
 pub struct Idempotency {
     /// The writes whose rejection is waiting for a probe, by idempotency key, with the start of the
     /// wait.
-    held: BTreeMap<String, (Mark, Timestamp)>,
+    held: BTreeMap<String, (BarrierMark, Timestamp)>,
     /// The idempotency keys with a duplicate attempt that still has to be cancelled by a write.
     duplicated: BTreeSet<String>,
 }
@@ -60,24 +60,24 @@ impl Idempotency {
         &mut self,
         node: &mut Node,
         key: String,
-        error: Refusal,
+        error: RequestError,
         claim: Option<u64>,
         turn: &mut Turn<'_>,
-    ) -> Refusal {
+    ) -> RequestError {
         if !error.may_follow_from_earlier_attempt() {
             return error;
         }
         let waiting = self.held.remove(&key);
         let has_timed_out = waiting.is_none() && claim == Some(HELD);
-        if !node.can_decide() || node.outage.is_on() || has_timed_out || self.held.len() >= WAITING_MAX {
-            return Refusal::NotYet;
+        if !node.can_decide() || node.outage.is_active() || has_timed_out || self.held.len() >= WAITING_MAX {
+            return RequestError::NotYet;
         }
         let (mark, began) = waiting.unwrap_or_else(|| (node.barrier.mark(), turn.now));
-        if node.barrier.has_passed(mark) && node.inbox_check.is_whole() {
+        if node.barrier.has_passed(mark) && node.inbox_check.is_verified() {
             return error;
         }
         self.held.insert(key, (mark, began));
-        Refusal::Leasing(HELD)
+        RequestError::LeasePending(HELD)
     }
 
     /// Removes stale entries at once, so that no read shows them. Cancelling an increment is a
@@ -103,14 +103,14 @@ impl Idempotency {
     /// Writes the cancellations that [`Self::merge_attempts`] has scheduled.
     pub fn cancel_planned(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         let keys = std::mem::take(&mut self.duplicated);
-        if node.members.without(Formats::WITH_REPEATS, turn.now).is_none() {
+        if node.members.member_lacking(Formats::WITH_IDEMPOTENCY, turn.now).is_none() {
             keys.iter().for_each(|key| cancel_attempts(node, key, turn));
         }
     }
 }
 
 /// Extends the idempotency record of a retried request if it is about to expire.
-pub fn extend_window(node: &mut Node, once: &Once, turn: &mut Turn<'_>) {
+pub fn extend_window(node: &mut Node, once: &IdempotencyKey, turn: &mut Turn<'_>) {
     if once.needs_extension(&node.store, node.writer.key_retention) {
         let (stamp, retention) = (node.writer.clock.tick(turn.now), node.writer.key_retention);
         node.correct(|write| once.extend(write, stamp, retention), turn);

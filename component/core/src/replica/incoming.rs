@@ -2,30 +2,32 @@
 
 use super::Replica;
 use super::node::barrier::PROBE_MS;
-use super::node::members::{Root, Sender};
+use super::node::members::{DigestFreshness, FrameSender};
 use super::repair::compare;
 use crate::effect::Route;
 use crate::structures::codec::CodecError;
 use crate::time::Turn;
-use crate::wire::frame::{Body, Combined, Frame, HEADER_MAX_BYTES, OverlayDelta, Refused};
-use crate::wire::writes::Writes;
+use crate::wire::frame::{Combined, Frame, FrameBody, FrameDecodeError, HEADER_MAX_BYTES, OverlayDelta};
+use crate::wire::writes::EncodedWrites;
 
 impl Replica {
     /// Decodes a frame with [`Frame::open`]. If the frame is invalid, counts it as dropped and
     /// returns `None`.
-    pub(super) fn open<'a>(&mut self, body: &'a [u8]) -> Option<(Frame, Writes<'a>)> {
+    pub(super) fn open<'a>(&mut self, body: &'a [u8]) -> Option<(Frame, EncodedWrites<'a>)> {
         self.node.counts.received.frames += 1;
         self.node.counts.received.bytes += body.len() as u64;
         let frame = if body.len() > self.node.frame_max_bytes() + HEADER_MAX_BYTES {
-            Err(Refused::Codec(CodecError::Long))
+            Err(FrameDecodeError::Codec(CodecError::TrailingBytes))
         } else {
             Frame::open(body, &self.node.config.cluster)
         };
         match frame {
             Ok(opened) => return Some(opened),
-            Err(Refused::OtherCluster) => self.node.counts.dropped.other_cluster += 1,
-            Err(Refused::Codec(CodecError::Version(_))) => self.node.counts.dropped.other_version += 1,
-            Err(Refused::Codec(CodecError::Short | CodecError::Long | CodecError::Broken(_))) => {
+            Err(FrameDecodeError::OtherCluster) => self.node.counts.dropped.other_cluster += 1,
+            Err(FrameDecodeError::Codec(CodecError::Version(_))) => self.node.counts.dropped.other_version += 1,
+            Err(FrameDecodeError::Codec(
+                CodecError::Truncated | CodecError::TrailingBytes | CodecError::Malformed(_),
+            )) => {
                 self.node.counts.dropped.broken += 1;
             }
         }
@@ -33,70 +35,74 @@ impl Replica {
     }
 
     /// Dispatches a decoded frame to its handler. `bytes` is the size of the received message.
-    pub(super) fn take_in(&mut self, frame: Frame, writes: Writes<'_>, bytes: usize, turn: &mut Turn<'_>) {
+    pub(super) fn handle_frame(&mut self, frame: Frame, writes: EncodedWrites<'_>, bytes: usize, turn: &mut Turn<'_>) {
         let Frame { era: _, sender, complete, root, log, body } = frame;
         self.node.log.merge(log);
-        let from = Sender { record: &sender, complete, root, bytes };
+        let from = FrameSender { record: &sender, complete, root, bytes };
         match body {
-            Body::Beat => self.take_beat(from, turn),
-            Body::Wake => self.take_wake(from, turn),
-            Body::Delta(_) => self.take_delta(from, writes, turn),
-            Body::Lease(_) => self.take_lease(from, writes, turn),
-            Body::Fire(name, id) => self.triggers.take_fire(&mut self.node, from, &name, id, turn),
-            Body::Share(_) => {
+            FrameBody::Heartbeat => self.handle_heartbeat(from, turn),
+            FrameBody::Wake => self.handle_wake(from, turn),
+            FrameBody::Delta(_) => self.handle_delta(from, writes, turn),
+            FrameBody::Lease(_) => self.handle_lease(from, writes, turn),
+            FrameBody::Fire(name, id) => self.triggers.handle_fire(&mut self.node, from, &name, id, turn),
+            FrameBody::Share(_) => {
                 self.combiner.take_share(&mut self.node, self.calls.messages, from, &writes.into_chunk(), turn)
             }
-            Body::Combined(combined) => self.take_combined(from, combined, writes, turn),
-            Body::Link(link) => self.take_link(from, link, turn),
-            Body::Ask(ask) => self.anti_entropy.take_ask(&mut self.node, from, &ask, turn),
-            Body::Answer(answer) => self.anti_entropy.take_answer(&mut self.node, from, &answer, writes, turn),
-            Body::Near(near) => self.anti_entropy.take_near(&mut self.node, from, near, turn),
-            Body::Members(members) => {
-                if self.node.hear(from, Root::Passing, turn) {
+            FrameBody::Combined(combined) => self.handle_combined(from, combined, writes, turn),
+            FrameBody::Link(link) => self.handle_link(from, link, turn),
+            FrameBody::RepairRequest(request) => self.anti_entropy.handle_request(&mut self.node, from, &request, turn),
+            FrameBody::RepairResponse(reply) => {
+                self.anti_entropy.handle_response(&mut self.node, from, &reply, writes, turn)
+            }
+            FrameBody::FastRepair(response) => {
+                self.anti_entropy.handle_fast_path_response(&mut self.node, from, response, turn)
+            }
+            FrameBody::Members(members) => {
+                if self.node.observe_sender(from, DigestFreshness::Transient, turn) {
                     self.node.members.has_list = true;
-                    self.node.take_members(&members, Some(from.name()), turn);
+                    self.node.merge_members(&members, Some(from.name()), turn);
                 }
             }
-            Body::Probe(number) => self.take_probe(from, number, turn),
-            Body::Handover(handover) => self.node.take_handover(handover, turn.now),
-            Body::SnapshotDue => self.node.log.begin(self.calls.messages, turn.now),
+            FrameBody::Probe(number) => self.handle_probe(from, number, turn),
+            FrameBody::Handover(handover) => self.node.take_handover(handover, turn.now),
+            FrameBody::SnapshotDue => self.node.log.begin(self.calls.messages, turn.now),
         }
     }
 
-    fn take_beat(&mut self, from: Sender<'_>, turn: &mut Turn<'_>) {
+    fn handle_heartbeat(&mut self, from: FrameSender<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
-        if self.node.hear(from, Root::Current, turn) {
+        if self.node.observe_sender(from, DigestFreshness::Current, turn) {
             compare::with_peer(&mut self.node, from, turn);
         }
     }
 
-    fn take_wake(&mut self, from: Sender<'_>, turn: &mut Turn<'_>) {
+    fn handle_wake(&mut self, from: FrameSender<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
-        if self.node.hear(from, Root::Old, turn) {
+        if self.node.observe_sender(from, DigestFreshness::Stale, turn) {
             self.node.offer_writer(from, turn);
         }
     }
 
-    fn take_delta(&mut self, from: Sender<'_>, writes: Writes<'_>, turn: &mut Turn<'_>) {
+    fn handle_delta(&mut self, from: FrameSender<'_>, writes: EncodedWrites<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
-        if self.node.hear(from, Root::Current, turn) {
-            self.node.take_writes(writes, turn);
+        if self.node.observe_sender(from, DigestFreshness::Current, turn) {
+            self.node.join_broadcast(writes, turn);
             compare::with_peer(&mut self.node, from, turn);
         }
     }
 
     /// Handles a frame with counter leases. Its digest is not compared, because it differs from
     /// every receiver's when other writes go through the combiner.
-    fn take_lease(&mut self, from: Sender<'_>, writes: Writes<'_>, turn: &mut Turn<'_>) {
+    fn handle_lease(&mut self, from: FrameSender<'_>, writes: EncodedWrites<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
-        if self.node.hear(from, Root::Old, turn) {
-            self.node.take_writes(writes, turn);
+        if self.node.observe_sender(from, DigestFreshness::Stale, turn) {
+            self.node.join_broadcast(writes, turn);
         }
     }
 
-    fn take_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
+    fn handle_probe(&mut self, from: FrameSender<'_>, number: u64, turn: &mut Turn<'_>) {
         if !self.node.is_own(from) {
-            self.take_peers_probe(from, number, turn);
+            self.handle_peer_probe(from, number, turn);
         } else if self.node.barrier.receive(number, turn.now) {
             self.node.inbox_check.reset_count();
         } else {
@@ -105,40 +111,40 @@ impl Replica {
     }
 
     /// Handles a peer's inbox check, or its response to ours.
-    fn take_peers_probe(&mut self, from: Sender<'_>, number: u64, turn: &mut Turn<'_>) {
+    fn handle_peer_probe(&mut self, from: FrameSender<'_>, number: u64, turn: &mut Turn<'_>) {
         if from.complete && self.node.inbox_check.take_response(from.name(), number, turn.now) {
-            self.node.hear(from, Root::Current, turn);
+            self.node.observe_sender(from, DigestFreshness::Current, turn);
             compare::with_peer(&mut self.node, from, turn);
-        } else if self.node.hear(from, Root::Old, turn)
+        } else if self.node.observe_sender(from, DigestFreshness::Stale, turn)
             && from.name() != self.node.name
             && let Some(number) = self.node.inbox_check.response_to(number)
         {
-            self.node.send(Route::One(from.name().to_owned()), Body::Probe(number), Some(PROBE_MS), turn);
+            self.node.send(Route::One(from.name().to_owned()), FrameBody::Probe(number), Some(PROBE_MS), turn);
         }
     }
 
-    fn take_combined(
+    fn handle_combined(
         &mut self,
-        from: Sender<'_>,
-        Combined { members, tally, chunk: _ }: Combined,
-        writes: Writes<'_>,
+        from: FrameSender<'_>,
+        Combined { members, packed, chunk: _ }: Combined,
+        writes: EncodedWrites<'_>,
         turn: &mut Turn<'_>,
     ) {
         self.node.log.grow(from.bytes);
-        self.node.broadcast.share_watch.heard(from.root == self.node.store.root(), turn.now);
-        if self.node.hear(from, Root::Current, turn) {
-            self.node.take_members(&members, None, turn);
-            self.node.take_writes(writes, turn);
-            self.anti_entropy.join_tally(&mut self.node, tally);
+        self.node.broadcast.share_watch.note_combined_frame(from.root == self.node.store.root(), turn.now);
+        if self.node.observe_sender(from, DigestFreshness::Current, turn) {
+            self.node.merge_members(&members, None, turn);
+            self.node.join_broadcast(writes, turn);
+            self.anti_entropy.join_packed(&mut self.node, packed);
             compare::with_combiner(&mut self.node, from, turn);
         }
     }
 
-    fn take_link(&mut self, sender: Sender<'_>, link: OverlayDelta, turn: &mut Turn<'_>) {
+    fn handle_link(&mut self, sender: FrameSender<'_>, link: OverlayDelta, turn: &mut Turn<'_>) {
         if self.node.is_own(sender) {
             return;
         }
-        let (from, Sender { record, complete, root, .. }) = (sender.name(), sender);
+        let (from, FrameSender { record, complete, root, .. }) = (sender.name(), sender);
         if from == self.node.name {
             // An earlier incarnation without neighbours sent this frame to its own inbox.
             if let Some(chunk) = self.node.resolve(link.chunk) {
@@ -148,13 +154,13 @@ impl Replica {
             return;
         }
         if self.node.members.observe(record, turn.now) {
-            self.node.pass_on_member(from, Some(from), turn);
+            self.node.forward_member(from, Some(from), turn);
         }
-        self.node.repair.hear(from, turn.now);
+        self.node.repair.note_peer_alive(from, turn.now);
         let is_overlaid = self.node.overlay.is_some();
-        self.node.members.heard(from, complete, (!is_overlaid).then_some(root), turn.now);
+        self.node.members.record_frame(from, complete, (!is_overlaid).then_some(root), turn.now);
         let mut may_lack = match &mut self.node.overlay {
-            Some(overlay) => overlay.hear(record, complete, root, &link, turn.now),
+            Some(overlay) => overlay.handle_frame(record, complete, root, &link, turn.now),
             None => false,
         };
         if !link.chunk.is_empty() {

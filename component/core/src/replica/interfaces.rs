@@ -9,22 +9,22 @@ use crate::effect::{Effects, Part};
 use crate::http::Request;
 use crate::ids::dot::WriterId;
 use crate::spread::overlay;
-use crate::spread::overlay::{Overlay, OverlayError};
+use crate::spread::overlay::{OverlayError, OverlayState};
 use crate::time::Turn;
-use crate::triggers::call::{Call, Reply};
-use crate::triggers::url::Hosts;
-use crate::types::once::Retention;
+use crate::triggers::call::{TriggerCall, TriggerCallReply};
+use crate::triggers::url::TriggerHosts;
+use crate::types::idempotency::IdempotencyRetention;
 use crate::wire::frame::Frame;
 
 impl Replica {
     /// Sets the lifetime and the memory budget for idempotency keys recorded from now on.
     pub fn limit_keys(&mut self, limits: KeyLimits) {
-        self.node.writer.key_retention = Retention::new(limits, self.node.config.store_bytes);
+        self.node.writer.key_retention = IdempotencyRetention::new(limits, self.node.config.store_bytes);
     }
 
     /// Reports that the host has reconnected to the broker, so frames may have been missed.
     pub fn reconnected(&mut self) {
-        self.node.inbox_check.doubt();
+        self.node.inbox_check.invalidate();
     }
 
     /// Prevents the cluster from folding while this replica is a member.
@@ -35,7 +35,7 @@ impl Replica {
     /// Returns a counter that changes whenever the result of [`Self::is_part_retired`] may have
     /// changed.
     pub fn folding_generation(&self) -> u64 {
-        self.node.ledger_generation
+        self.node.fold_generation
     }
 
     /// Returns whether the checkpoint part with this key belongs to a retired writer and can be
@@ -46,17 +46,17 @@ impl Replica {
     }
 
     /// Sets the hosts that trigger webhooks may call.
-    pub fn allow_calls(&mut self, hosts: Hosts) {
+    pub fn allow_calls(&mut self, hosts: TriggerHosts) {
         self.triggers.allow_calls(hosts);
     }
 
     /// Returns the webhook calls that the host should start. Each call is returned only once.
-    pub fn take_calls(&mut self) -> Vec<Call> {
+    pub fn take_calls(&mut self) -> Vec<TriggerCall> {
         self.triggers.take_calls()
     }
 
     /// Handles the response to a webhook call, or the reason why the call failed.
-    pub fn settle_call(&mut self, id: u64, outcome: Result<Reply, String>, turn: &mut Turn<'_>) -> Effects {
+    pub fn settle_call(&mut self, id: u64, outcome: Result<TriggerCallReply, String>, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.triggers.end_call(&mut self.node, id, outcome, turn);
         self.work(turn);
@@ -73,7 +73,7 @@ impl Replica {
     ) -> Result<Effects, OverlayError> {
         overlay::check(&self.node.name, neighbours, interval_ms)?;
         if self.node.config.log_bytes > 0 && !neighbours.is_empty() {
-            return Err(OverlayError::of_log());
+            return Err(OverlayError::incompatible_with_log());
         }
         self.begin(turn);
         self.node.link_to(neighbours, interval_ms, turn);
@@ -84,7 +84,7 @@ impl Replica {
     }
 
     /// Returns the overlay state if neighbours are set, for inspection by tests.
-    pub fn overlay(&self) -> Option<&Overlay> {
+    pub fn overlay(&self) -> Option<&OverlayState> {
         self.node.overlay.as_ref()
     }
 

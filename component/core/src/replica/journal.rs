@@ -11,7 +11,7 @@ use crate::effect::Part;
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::store::{Range, Store};
+use crate::store::{DotRange, Store};
 
 /// The maximum size of a delta, in frames. It leaves room for the largest write and its bookkeeping
 /// entries.
@@ -19,7 +19,7 @@ const DELTA_MAX_FRAMES: usize = 4;
 
 /// The state as of the last delta, without its values.
 #[derive(Debug, Default)]
-pub struct Journal {
+pub struct DeltaJournal {
     digest: Option<Digest>,
     save_version: u64,
     writers: BTreeMap<WriterId, Reported>,
@@ -32,7 +32,7 @@ struct Reported {
     dead: Intervals,
 }
 
-impl Journal {
+impl DeltaJournal {
     pub fn reset(&mut self, node: &mut Node) {
         self.advance(&mut node.store);
     }
@@ -40,7 +40,7 @@ impl Journal {
     pub fn take(&mut self, node: &mut Node) -> Option<Vec<Part>> {
         let dots = self.advance(&mut node.store);
         let max_bytes = DELTA_MAX_FRAMES * node.frame_max_bytes();
-        if node.store.cut_down(Range::ALL, Some(&dots), max_bytes).nth(1).is_some() {
+        if node.store.split_down(DotRange::ALL, Some(&dots), max_bytes).nth(1).is_some() {
             return None;
         }
         let part = |(writer, seqs): (WriterId, Intervals)| Part {

@@ -10,58 +10,58 @@ use std::collections::BTreeMap;
 use super::corrections::Corrections;
 use super::idempotency::HELD;
 use super::node::Node;
-use super::node::barrier::Mark;
-use crate::effect::{FrameId, Receipt, Route, Verdict};
+use super::node::barrier::BarrierMark;
+use crate::effect::{FrameId, PublishOutcome, Receipt, Route};
+use crate::error::RequestError;
 use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
-use crate::refusal::Refusal;
-use crate::spread::outbox::Written;
+use crate::spread::outbox::PendingWrite;
 use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::operation::Operation;
 use crate::types::rights;
 use crate::types::rights::Need;
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
-use crate::wire::frame::Body;
+use crate::wire::frame::FrameBody;
 
 /// How long a decrement waits for its counter lease.
-const PATIENCE_MS: u64 = 5_000;
+const TIMEOUT_MS: u64 = 5_000;
 /// A host retries a pending request immediately. If it has not done so within this time, an
 /// identical client request may take over the claim.
 const ABANDONED_MS: u64 = 900;
 const CLAIMS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
-pub struct Claims {
+pub struct LeaseClaims {
     /// The requests that are waiting for a counter lease, by the number in their `dayfly-lease`
     /// header.
-    open: BTreeMap<u64, Claim>,
+    open: BTreeMap<u64, LeaseClaim>,
     /// Dots that include the leases of an earlier incarnation, which peers may still consider held.
     orphans: DotSet,
 }
 
 #[derive(Debug)]
-struct Claim {
+struct LeaseClaim {
     needs: Vec<Need>,
     /// The dots of the lease entries: one for each need, or none before they are written.
     leases: Vec<Dot>,
-    stage: Stage,
+    stage: LeaseClaimStage,
     began: Timestamp,
-    asked_at: Timestamp,
+    requested_at: Timestamp,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Stage {
+enum LeaseClaimStage {
     /// The claim holds no leases and is waiting for the rights to become free.
     Waiting,
     Publishing(FrameId),
     /// The broker has confirmed the leases. Once this probe returns, any replica with a lease that
     /// is unknown here has seen ours.
-    Confirmed(Mark),
+    Confirmed(BarrierMark),
 }
 
-impl Claims {
+impl LeaseClaims {
     pub fn len(&self) -> usize {
         self.open.len()
     }
@@ -72,7 +72,7 @@ impl Claims {
 
     /// Drops all claims after a freeze longer than the retention. Their leases and the unconfirmed
     /// writes in `unsettled` become orphans.
-    pub fn start_anew(&mut self, unsettled: &[Written]) {
+    pub fn reset(&mut self, unsettled: &[PendingWrite]) {
         let leases = std::mem::take(&mut self.open).into_values().flat_map(|claim| claim.leases);
         self.orphans.extend(&leases.collect());
         unsettled.iter().for_each(|written| self.orphans.extend(&written.dots));
@@ -80,28 +80,28 @@ impl Claims {
 
     /// Returns when the first claim times out.
     pub fn due(&self) -> Option<Timestamp> {
-        self.open.values().map(|claim| claim.began.plus_ms(PATIENCE_MS)).min()
+        self.open.values().map(|claim| claim.began.plus_ms(TIMEOUT_MS)).min()
     }
 
     /// Acquires and attaches the counter leases that the decrements in `operations` need.
     ///
-    /// Returns [`Refusal::Leasing`] while the leases are pending. After any other result, the
+    /// Returns [`RequestError::LeasePending`] while the leases are pending. After any other result, the
     /// caller must end the claim whose number is in `number`.
-    pub fn cover(
+    pub fn acquire(
         &mut self,
         node: &mut Node,
         corrections: &Corrections,
         operations: &mut [(String, DataType, Operation)],
         number: &mut Option<u64>,
         turn: &mut Turn<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let needs = rights::needed_by(operations);
         if needs.is_empty() {
             return Ok(());
         }
         // A retried increment counts twice until it is corrected, so wait for pending corrections.
-        let can_judge = node.can_decide() && corrections.is_idle();
-        if can_judge {
+        let can_decide = node.can_decide() && corrections.is_idle();
+        if can_decide {
             let is_own = |lease| self.open.values().any(|claim| claim.leases.contains(&lease));
             rights::check(&node.store, &needs, turn.now, is_own)?;
         }
@@ -109,40 +109,51 @@ impl Claims {
             Some(number) => number,
             None => *number.insert(self.begin_claim(node, &needs, turn)?),
         };
-        let claim = self.open.get_mut(&number).filter(|claim| claim.needs == needs).ok_or(Refusal::NoRights)?;
-        claim.asked_at = turn.now;
+        let claim = self.open.get_mut(&number).filter(|claim| claim.needs == needs).ok_or(RequestError::NoRights)?;
+        claim.requested_at = turn.now;
         let (stage, leases) = (claim.stage, claim.leases.clone());
         match stage {
-            Stage::Waiting if can_judge && !node.outage.is_on() && rights::are_free(&node.store, &needs) => {
+            LeaseClaimStage::Waiting
+                if can_decide && !node.outage.is_active() && rights::are_free(&node.store, &needs) =>
+            {
                 self.take_leases(node, number, &needs, turn)?;
             }
-            Stage::Confirmed(mark) if node.barrier.has_passed(mark) && can_judge && node.inbox_check.is_whole() => {
+            LeaseClaimStage::Confirmed(mark)
+                if node.barrier.has_passed(mark) && can_decide && node.inbox_check.is_verified() =>
+            {
                 if rights::are_covered(&node.store, &needs) {
                     rights::attach(operations, &leases);
                     node.counts.leases_granted += 1;
                     return Ok(());
                 }
-                if rights::must_give_way(&node.store, &needs, &leases, turn.now) {
-                    self.give_back(node, number, turn);
+                if rights::must_release(&node.store, &needs, &leases, turn.now) {
+                    self.release(node, number, turn);
                 }
             }
-            Stage::Waiting | Stage::Publishing(_) | Stage::Confirmed(_) => {}
+            LeaseClaimStage::Waiting | LeaseClaimStage::Publishing(_) | LeaseClaimStage::Confirmed(_) => {}
         }
-        Err(Refusal::Leasing(number))
+        Err(RequestError::LeasePending(number))
     }
 
-    fn begin_claim(&mut self, node: &Node, needs: &[Need], turn: &mut Turn<'_>) -> Result<u64, Refusal> {
-        let is_abandoned = |claim: &Claim| turn.now.since_ms(claim.asked_at) >= ABANDONED_MS && claim.needs == needs;
+    fn begin_claim(&mut self, node: &Node, needs: &[Need], turn: &mut Turn<'_>) -> Result<u64, RequestError> {
+        let is_abandoned =
+            |claim: &LeaseClaim| turn.now.since_ms(claim.requested_at) >= ABANDONED_MS && claim.needs == needs;
         if let Some((number, _)) = self.open.iter().find(|(_, claim)| is_abandoned(claim)) {
             return Ok(*number);
         }
         if !node.is_awake || self.len() >= CLAIMS_MAX {
-            return Err(Refusal::NoRights);
+            return Err(RequestError::NoRights);
         }
         let (number, now) = ((turn.chance)(), turn.now);
         self.open.insert(
             number,
-            Claim { needs: needs.to_vec(), leases: Vec::new(), stage: Stage::Waiting, began: now, asked_at: now },
+            LeaseClaim {
+                needs: needs.to_vec(),
+                leases: Vec::new(),
+                stage: LeaseClaimStage::Waiting,
+                began: now,
+                requested_at: now,
+            },
         );
         Ok(number)
     }
@@ -155,42 +166,44 @@ impl Claims {
         number: u64,
         needs: &[Need],
         turn: &mut Turn<'_>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         node.flush_all(turn);
-        let until = node.awake_until.min(turn.now.plus_ms(PATIENCE_MS)).plus_ms(node.config.skew_ms);
+        let until = node.awake_until.min(turn.now.plus_ms(TIMEOUT_MS)).plus_ms(node.config.skew_ms);
         let (writer, bound) = (node.own_writer(turn), node.frame_max_bytes());
         let lease_all = |write: &mut Write<'_>, _| {
             let leases: Vec<Dot> =
                 needs.iter().map(|need| rights::lease(write, need, until)).collect::<Result<_, _>>()?;
-            if write.wire_bytes() > bound { Err(Refusal::BatchTooLarge) } else { Ok(leases) }
+            if write.wire_bytes() > bound { Err(RequestError::BatchTooLarge) } else { Ok(leases) }
         };
         let (made, leases) = node.transact(writer, None, lease_all, turn)?;
         node.outbox.add(made.expect("there is a need"));
-        let dots = node.outbox.burst_dots().expect("they were just added");
-        let body = node.encode(Body::Lease(node.store.extract(&dots)), turn);
-        let frame = node.outbox.send_burst(Route::Everyone, body, turn.now);
-        let stage = Stage::Publishing(node.publish(frame));
+        let dots = node.outbox.batch_dots().expect("they were just added");
+        let body = node.encode(FrameBody::Lease(node.store.extract(&dots)), turn);
+        let frame = node.outbox.send_batch(Route::Everyone, body, turn.now);
+        let stage = LeaseClaimStage::Publishing(node.publish(frame));
         self.open.entry(number).and_modify(|claim| (claim.leases, claim.stage) = (leases, stage));
         Ok(())
     }
 
     /// Handles the publish outcome of a lease frame. Outcomes of other frames are ignored.
-    pub fn settle(&mut self, node: &mut Node, Receipt { id, verdict }: Receipt, turn: &mut Turn<'_>) {
-        let Some((number, claim)) = self.open.iter_mut().find(|(_, claim)| claim.stage == Stage::Publishing(id)) else {
+    pub fn settle(&mut self, node: &mut Node, Receipt { id, verdict: outcome }: Receipt, turn: &mut Turn<'_>) {
+        let Some((number, claim)) =
+            self.open.iter_mut().find(|(_, claim)| claim.stage == LeaseClaimStage::Publishing(id))
+        else {
             return;
         };
-        if verdict == Verdict::Confirmed {
-            claim.stage = Stage::Confirmed(node.barrier.mark());
+        if outcome == PublishOutcome::Confirmed {
+            claim.stage = LeaseClaimStage::Confirmed(node.barrier.mark());
         } else {
             let number = *number;
-            self.give_back(node, number, turn);
+            self.release(node, number, turn);
         }
     }
 
     /// Removes the remaining lease entries of a claim and returns it to the waiting stage.
-    fn give_back(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
+    fn release(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
         let Some(claim) = self.open.get_mut(&number) else { return };
-        claim.stage = Stage::Waiting;
+        claim.stage = LeaseClaimStage::Waiting;
         let mut leases = std::mem::take(&mut claim.leases);
         leases.retain(|lease| node.store.is_live(*lease));
         drop_leases(node, &leases, turn);
@@ -198,26 +211,26 @@ impl Claims {
 
     /// Removes the leases of an earlier incarnation. Called after its decrements have been
     /// reapplied.
-    pub fn give_back_orphans(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
+    pub fn release_orphans(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         if self.orphans.is_empty() {
             return;
         }
         let is_lease = |Dot { writer, seq }: &Dot| {
             let mut cells = node.store.entries_within(*writer, seq.0, seq.0).map(|entry| node.store.cell_of(entry));
-            cells.any(|cell| matches!(Catalog::of(cell), Some((Catalog::Rights, _))))
+            cells.any(|cell| matches!(SystemCatalog::of(cell), Some((SystemCatalog::Rights, _))))
         };
         let leases: Vec<Dot> = std::mem::take(&mut self.orphans).dots().filter(is_lease).collect();
         drop_leases(node, &leases, turn);
     }
 
     pub fn end(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
-        self.give_back(node, number, turn);
+        self.release(node, number, turn);
         self.open.remove(&number);
     }
 
     /// Ends the claims that have timed out, or every claim if `all` is set.
     pub fn end_claims(&mut self, node: &mut Node, all: bool, turn: &mut Turn<'_>) {
-        let over = self.open.iter().filter(|(_, claim)| all || turn.now.0.abs_diff(claim.began.0) >= PATIENCE_MS);
+        let over = self.open.iter().filter(|(_, claim)| all || turn.now.0.abs_diff(claim.began.0) >= TIMEOUT_MS);
         over.map(|(number, _)| *number).collect::<Vec<_>>().into_iter().for_each(|number| self.end(node, number, turn));
     }
 }

@@ -13,23 +13,23 @@ mod writer_id;
 pub mod writes;
 
 use crate::api::{DroppedView, TrafficView};
-use crate::config::{Config, FRAME_SLACK_BYTES, Pace};
+use crate::config::{Config, FRAME_SLACK_BYTES, FoldTiming};
 use crate::ids::dot::Dot;
 use crate::member::clocks::Clocks;
 use crate::member::{Members, name_from};
 use crate::repair::recent_roots::RecentRoots;
-use crate::repair::{Bounds, Repair};
-use crate::spread::outbox::{Outbox, Written};
-use crate::spread::overlay::Overlay;
+use crate::repair::{Repair, RepairLimits};
+use crate::spread::outbox::{Outbox, PendingWrite};
+use crate::spread::overlay::OverlayState;
 use crate::spread::share_watch::ShareWatch;
-use crate::spread::snapshot::Log;
+use crate::spread::snapshot::BrokerLog;
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
 use crate::wire::formats::Formats;
 use barrier::Barrier;
 use broadcast::Broadcast;
 use inbox_check::InboxCheck;
-use outage::Outage;
+use outage::BrokerOutage;
 use writes::LocalWriter;
 
 pub struct Node {
@@ -45,7 +45,7 @@ pub struct Node {
     pub store: Store,
     pub recent_roots: RecentRoots,
     /// Counts the changes to the set of retired writers.
-    pub ledger_generation: u64,
+    pub fold_generation: u64,
     pub loading: Loading,
     pub members: Members,
     pub clocks: Clocks,
@@ -55,40 +55,40 @@ pub struct Node {
     pub outbox: Outbox,
     pub broadcast: Broadcast,
     /// `None` unless the host has set neighbours.
-    pub overlay: Option<Overlay>,
-    pub log: Log,
-    pub outage: Outage,
+    pub overlay: Option<OverlayState>,
+    pub log: BrokerLog,
+    pub outage: BrokerOutage,
     pub barrier: Barrier,
     pub inbox_check: InboxCheck,
-    pub counts: Counts,
+    pub counts: NodeCounters,
 }
 
 /// Tracks saved state that still has to be joined into the store.
 #[derive(Default)]
 pub struct Loading {
     /// The state from before a freeze beyond the retention, kept until bootstrap completes.
-    pub asleep: Option<Store>,
+    pub pre_freeze_store: Option<Store>,
     /// When to announce again that a checkpoint is loading. `None` if none is.
     pub announce_at: Option<Timestamp>,
 }
 
 /// The counters that `/v1/status` reports.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Counts {
+pub struct NodeCounters {
     pub dropped: DroppedView,
     pub sent: TrafficView,
     pub received: TrafficView,
-    pub asks_answered: u64,
+    pub repair_requests_served: u64,
     pub shares: u64,
     pub combined: u64,
     pub redone: u64,
-    pub redo_refused: u64,
+    pub redo_rejected: u64,
     pub rescued: u64,
     pub inherited: u64,
     pub fired: u64,
     pub fire_failed: u64,
     pub leases_granted: u64,
-    pub leases_refused: u64,
+    pub leases_rejected: u64,
 }
 
 impl Node {
@@ -102,7 +102,7 @@ impl Node {
             holds_folding: false,
             store: Store::new(),
             recent_roots: RecentRoots::default(),
-            ledger_generation: 0,
+            fold_generation: 0,
             loading: Loading::default(),
             members: Members::new(config.retention_ms, config.skew_ms),
             clocks: Clocks::default(),
@@ -111,17 +111,17 @@ impl Node {
             outbox: Outbox::default(),
             broadcast: Broadcast::default(),
             overlay: None,
-            log: Log::new(config.log_bytes),
-            outage: Outage::default(),
+            log: BrokerLog::new(config.log_bytes),
+            outage: BrokerOutage::default(),
             barrier: Barrier::default(),
             inbox_check: InboxCheck::new(config.bootstrap_ms == 0),
-            counts: Counts::default(),
+            counts: NodeCounters::default(),
             config,
         }
     }
 
-    pub fn bounds(config: &Config) -> Bounds {
-        Bounds {
+    pub fn bounds(config: &Config) -> RepairLimits {
+        RepairLimits {
             repair_bytes: config.repair_bytes,
             bootstrap_ms: config.bootstrap_ms.into(),
             has_log: config.log_bytes > 0,
@@ -130,77 +130,77 @@ impl Node {
 
     fn new_repair(config: &Config) -> Repair {
         let bounds = Self::bounds(config);
-        if config.bootstrap_ms == 0 { Repair::founder(bounds) } else { Repair::newcomer(bounds) }
+        if config.bootstrap_ms == 0 { Repair::founder(bounds) } else { Repair::joiner(bounds) }
     }
 
     /// Begins a new incarnation with an empty store, after a freeze beyond the retention. Returns
     /// the writes that the broker had not confirmed.
-    pub fn reincarnate(&mut self, turn: &mut Turn<'_>) -> Vec<Written> {
+    pub fn reincarnate(&mut self, turn: &mut Turn<'_>) -> Vec<PendingWrite> {
         self.incarnation = turn.now.0.max(self.incarnation + 1);
         // Use `Store::new()`: the first changes to a `Store::default()` would be missing from
         // checkpoints.
-        let asleep = std::mem::replace(&mut self.store, Store::new());
-        if !asleep.is_empty() {
-            self.loading.asleep = Some(asleep);
+        let pre_freeze_store = std::mem::replace(&mut self.store, Store::new());
+        if !pre_freeze_store.is_empty() {
+            self.loading.pre_freeze_store = Some(pre_freeze_store);
         }
-        self.outage.had_older_members = self.members.without(Formats::WITH_GENERATIONS, turn.now).is_some();
+        self.outage.had_older_members = self.members.member_lacking(Formats::WITH_GENERATIONS, turn.now).is_some();
         self.recent_roots = RecentRoots::default();
         self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
         self.writer.id = None;
-        self.inbox_check.doubt();
+        self.inbox_check.invalidate();
         // Even the founder of the database has to bootstrap now.
         let bootstrap_ms = self.config.bootstrap_ms.max(1000);
         self.repair = Self::new_repair(&Config { bootstrap_ms, ..self.config.clone() });
         self.broadcast.share_watch = ShareWatch::default();
-        self.broadcast.beat_at = None;
+        self.broadcast.heartbeat_at = None;
         self.log.abandon();
         if let Some(overlay) = &mut self.overlay {
-            overlay.start_anew(&self.name, turn.now);
+            overlay.reset(&self.name, turn.now);
         }
         if self.is_awake {
             self.repair.wake(turn, &self.store);
         }
-        self.outbox.start_anew()
+        self.outbox.reset()
     }
 
     /// Returns whether bootstrap has completed and no repair is half applied.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_consistent(&self) -> bool {
         self.repair.is_complete() && !self.repair.is_partial()
     }
 
     /// Returns whether decisions may be based on the local state: the replica is awake, and no
     /// repair or checkpoint is half applied.
     pub fn can_decide(&self) -> bool {
-        self.is_awake && self.is_whole() && !self.is_loading()
+        self.is_awake && self.is_consistent() && !self.is_loading()
     }
 
     /// Returns whether a checkpoint or the state from before a long freeze still has to be joined.
     pub fn is_loading(&self) -> bool {
-        self.loading.announce_at.is_some() || self.loading.asleep.is_some()
+        self.loading.announce_at.is_some() || self.loading.pre_freeze_store.is_some()
     }
 
-    pub fn pace(&self) -> Pace {
-        Pace::of(&self.config)
+    pub fn fold_timing(&self) -> FoldTiming {
+        FoldTiming::of(&self.config)
     }
 
     /// Applies new fold entries to the store. Waits while a repair is partial, since it may still
     /// bring replacements for the entries that folding removes.
-    pub fn follow_ledger(&mut self) {
-        if !self.repair.is_partial() && self.store.apply_ledger() {
+    pub fn apply_folds(&mut self) {
+        if !self.repair.is_partial() && self.store.apply_fold_state() {
             self.recent_roots.note(self.store.root());
-            self.ledger_generation += 1;
+            self.fold_generation += 1;
         }
     }
 
     /// Returns the time until which corrections must wait after a long outage.
     pub fn caught_up_at(&self) -> Option<Timestamp> {
-        self.outage.caught_up_at(self.pace())
+        self.outage.caught_up_at(self.fold_timing())
     }
 
     /// Returns whether the dot's writer was folded before the dot arrived, or `None` if that is no
     /// longer known.
     pub fn was_folded_without(&self, dot: Dot) -> Option<bool> {
-        self.store.ledger().tails.of(dot.writer).map(|last| last < dot.seq.0)
+        self.store.fold_state().tails.of(dot.writer).map(|last| last < dot.seq.0)
     }
 
     /// Returns the maximum size of a frame in bytes, excluding its header.

@@ -4,126 +4,134 @@
 //! requests, and `fast_path` handles states that are nearly equal.
 
 pub mod compare;
-mod near;
+mod fast_path;
 
 use super::node::Node;
-use super::node::broadcast::{CLOSING_BEAT_MS, Way};
-use super::node::members::{Root, Sender};
+use super::node::broadcast::{BroadcastMode, CLOSING_HEARTBEAT_MS};
+use super::node::members::{DigestFreshness, FrameSender};
 use crate::effect::Route;
 use crate::ids::intervals::DotSet;
-use crate::ids::ranges::Ranges;
-use crate::member::News;
+use crate::ids::ranges::DotRanges;
+use crate::member::MemberUpdates;
 use crate::repair::holdback::Removals;
-use crate::repair::requests::{Peers, Question};
-use crate::repair::responses::Reply;
-use crate::repair::serve::{Served, serve};
+use crate::repair::requests::{OutgoingRepairRequest, RepairPeers};
+use crate::repair::responses::RepairPieceInfo;
+use crate::repair::serve::{ServedRepair, serve};
 use crate::time::Turn;
 use crate::wire::formats::Formats;
-use crate::wire::frame::{ASK_AHEAD_MS, Answer, Ask, Body, Want};
-use crate::wire::tally::Tally;
-use crate::wire::writes::Writes;
+use crate::wire::frame::{FrameBody, REQUEST_AHEAD_MS, RepairQuery, RepairRequest, RepairResponse};
+use crate::wire::packed::PackedCounters;
+use crate::wire::writes::EncodedWrites;
 
 /// The broker TTL of a repair response. No session waits longer than this.
-const ANSWER_MS: u32 = 16_000;
+const RESPONSE_TTL_MS: u32 = 16_000;
 
 const MAX_LIST_REQUESTS: u8 = 3;
 
 /// The maximum number of buffered counter totals from unknown writers. Repair fetches any further
 /// ones.
-const UNREAD_MAX: usize = 65_536;
+const UNRESOLVED_MAX: usize = 65_536;
 
 pub struct AntiEntropy {
     /// Whether repair has changed the state since it was last idle.
-    has_gained: bool,
+    has_changed_state: bool,
     /// Whether the replica has announced that it is complete. Until then peers ignore its digest.
-    has_told_complete: bool,
+    has_announced_complete: bool,
     /// Packed counter deltas with unknown writers, kept until repair has fetched those writers.
-    unread: Vec<Tally>,
+    unresolved: Vec<PackedCounters>,
 }
 
 impl AntiEntropy {
     pub fn new(is_complete: bool) -> Self {
-        Self { has_gained: false, has_told_complete: is_complete, unread: Vec::new() }
+        Self { has_changed_state: false, has_announced_complete: is_complete, unresolved: Vec::new() }
     }
 
     /// Prepares for another bootstrap.
     pub fn restart(&mut self) {
-        self.has_told_complete = false;
-        self.unread.clear();
+        self.has_announced_complete = false;
+        self.unresolved.clear();
     }
 
-    pub fn has_unread(&self) -> bool {
-        !self.unread.is_empty()
+    pub fn has_unresolved(&self) -> bool {
+        !self.unresolved.is_empty()
     }
 
     /// Once repair is idle, announces the new state. Returns whether bootstrap has just completed.
     pub fn announce(&mut self, node: &mut Node, turn: &Turn<'_>) -> bool {
-        if self.has_gained && node.repair.is_idle() {
-            self.has_gained = false;
-            self.read_again(node);
+        if self.has_changed_state && node.repair.is_idle() {
+            self.has_changed_state = false;
+            self.retry_unresolved(node);
             if let Some(overlay) = &mut node.overlay {
                 overlay.skip(turn.now);
             }
             if node.is_awake && node.overlay.is_none() {
                 // No peer had our previous digest, so each would start a repair unless we announce
                 // the new one. With a combiner, only the combiner receives it.
-                node.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
+                node.broadcast.heartbeat_at = Some(turn.now.plus_ms(CLOSING_HEARTBEAT_MS));
             }
         }
-        let has_completed = node.is_awake && node.repair.is_complete() && !self.has_told_complete;
+        let has_completed = node.is_awake && node.repair.is_complete() && !self.has_announced_complete;
         if has_completed {
-            self.has_told_complete = true;
-            node.broadcast.beat_at = Some(turn.now);
+            self.has_announced_complete = true;
+            node.broadcast.heartbeat_at = Some(turn.now);
         }
         has_completed
     }
 
-    pub fn take_ask(&mut self, node: &mut Node, from: Sender<'_>, ask: &Ask, turn: &mut Turn<'_>) {
+    pub fn handle_request(
+        &mut self,
+        node: &mut Node,
+        from: FrameSender<'_>,
+        request: &RepairRequest,
+        turn: &mut Turn<'_>,
+    ) {
         let (_, formats) = Formats::of_host(&from.record.host);
-        let ahead_ms = ask.clock_ahead_ms(turn.now, formats);
+        let ahead_ms = request.clock_ahead_ms(turn.now, formats);
         // While the broker blocks publishers, a request is delayed and its sender's clock seems to
         // be behind.
         let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
         let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
-        if !node.hear(from, Root::Passing, turn) {
+        if !node.observe_sender(from, DigestFreshness::Transient, turn) {
             return;
         }
         if let Some(ahead_ms) = ahead_ms.filter(|_| is_fresh) {
             node.note_clock(from.name(), ahead_ms, turn.now);
         }
-        node.counts.asks_answered += 1;
+        node.counts.repair_requests_served += 1;
         node.offer_writer(from, turn);
         // Flush local writes first. Repair may bring writes that replace our unsent entries, and a
         // frame built after that would carry their removal without the replacements.
         node.flush(turn);
-        match ask.want {
-            Want::All { members: true, .. } => node.send_members(from.name(), &News::OfAll, turn),
-            Want::Missed(_) | Want::Near { .. } => return self.answer_near(node, from, ask, turn),
-            Want::All { members: false, .. } | Want::Sketched { .. } | Want::Described { .. } => {}
+        match request.query {
+            RepairQuery::All { members: true, .. } => node.send_members(from.name(), &MemberUpdates::All, turn),
+            RepairQuery::Missed(_) | RepairQuery::FastRepair { .. } => {
+                return self.serve_fast_path(node, from, request, turn);
+            }
+            RepairQuery::All { members: false, .. } | RepairQuery::Sketched { .. } | RepairQuery::Described { .. } => {}
         }
-        let Served { answers, only, knows_more } = if from.root == node.store.root() {
-            serve_equal(ask)
+        let ServedRepair { responses, only, requester_has_more } = if from.root == node.store.root() {
+            serve_equal(request)
         } else {
-            serve(&node.store, ask, node.config.frame_bytes as usize)
+            serve(&node.store, request, node.config.frame_bytes as usize)
         };
-        for answer in answers {
-            let covers = answer.covers;
-            let mut body = node.envelope(Body::Answer(answer), turn).begin(&node.config.cluster);
+        for response in responses {
+            let covers = response.covers;
+            let mut body = node.envelope(FrameBody::RepairResponse(response), turn).begin(&node.config.cluster);
             node.store.write_chunk(covers, only.as_ref(), &mut body);
-            node.send_encoded(Route::One(from.name().to_owned()), body.into_bytes(), Some(ANSWER_MS));
+            node.send_encoded(Route::One(from.name().to_owned()), body.into_bytes(), Some(RESPONSE_TTL_MS));
         }
-        if knows_more {
-            compare::expect_news(node, from, turn);
+        if requester_has_more {
+            compare::schedule_repair_with(node, from, turn);
         }
     }
 
     /// Joins one piece of a repair response.
-    pub fn take_answer(
+    pub fn handle_response(
         &mut self,
         node: &mut Node,
-        from: Sender<'_>,
-        answer: &Answer,
-        mut writes: Writes<'_>,
+        from: FrameSender<'_>,
+        response: &RepairResponse,
+        mut writes: EncodedWrites<'_>,
         turn: &mut Turn<'_>,
     ) {
         // A responding peer is awake. If its awake period seems over, its clock is behind ours by
@@ -132,7 +140,7 @@ impl AntiEntropy {
         if over_ms > node.config.skew_ms && node.members.is_heard_steadily(from.name(), over_ms, turn.now) {
             node.note_clock(from.name(), -i64::try_from(over_ms).unwrap_or(i64::MAX), turn.now);
         }
-        if !node.hear(from, Root::Passing, turn) {
+        if !node.observe_sender(from, DigestFreshness::Transient, turn) {
             return;
         }
         let (mut changed, mut removals) = (false, Removals::default());
@@ -142,7 +150,7 @@ impl AntiEntropy {
             changed |= node.store.join_piece(chunk, &mut gone).changed();
             removals.add(&gone);
         }
-        self.end_piece(node, from, answer, changed, removals, turn);
+        self.end_piece(node, from, response, changed, removals, turn);
     }
 
     /// Finishes a response piece whose entries have been joined: applies the released removals and
@@ -150,53 +158,55 @@ impl AntiEntropy {
     pub fn end_piece(
         &mut self,
         node: &mut Node,
-        sender: Sender<'_>,
-        answer: &Answer,
+        sender: FrameSender<'_>,
+        response: &RepairResponse,
         mut changed: bool,
         removals: Removals,
         turn: &mut Turn<'_>,
     ) {
-        let (from, Sender { record, complete, root, bytes }) = (sender.name(), sender);
-        let released = node.repair.hold_back(answer, from, record.incarnation, root, removals);
+        let (from, FrameSender { record, complete, root, bytes }) = (sender.name(), sender);
+        let released = node.repair.hold_back(response, from, record.incarnation, root, removals);
         changed |= node.store.remove(released.removals.into_dots()).changed();
-        changed |= node.store.see_gone(released.later.into_dots()).changed();
+        changed |= node.store.mark_seen(released.later.into_dots()).changed();
         node.recent_roots.note(node.store.root());
-        self.has_gained |= changed;
+        self.has_changed_state |= changed;
         let equal = node.store.root() == root;
-        let reply = Reply { from, complete, root, changed, equal, bytes };
-        if let Some((peer, root)) = node.repair.answered(answer, reply, turn, &node.store) {
+        let reply = RepairPieceInfo { from, complete, root, changed, equal, bytes };
+        if let Some((peer, root)) = node.repair.handle_response(response, reply, turn, &node.store) {
             node.include(&peer, root);
         }
-        node.follow_ledger();
-        if answer.last {
+        node.apply_folds();
+        if response.last {
             request_member_list(node, from, turn);
         }
         // Only the last piece shows whether the states are equal.
-        if answer.last && node.repair.is_idle() {
+        if response.last && node.repair.is_idle() {
             compare::with_peer(node, sender, turn);
-            compare::look_further(node, turn);
+            compare::schedule_next_repair(node, turn);
         }
     }
 
     /// Joins a packed counter delta from the combiner. If it has an unknown writer, it is buffered
     /// until repair has fetched that writer.
-    pub fn join_tally(&mut self, node: &mut Node, tally: Tally) {
-        if node.store.join_tally(&tally).is_some() {
+    pub fn join_packed(&mut self, node: &mut Node, packed: PackedCounters) {
+        if node.store.join_packed(&packed).is_some() {
             return node.recent_roots.note(node.store.root());
         }
         // The unapplied delta may hold the decrement of a counter lease that has already been
         // released.
-        node.inbox_check.doubt();
-        if tally.entry_count() + self.unread.iter().map(Tally::entry_count).sum::<usize>() <= UNREAD_MAX {
-            self.unread.push(tally);
+        node.inbox_check.invalidate();
+        if packed.entry_count() + self.unresolved.iter().map(PackedCounters::entry_count).sum::<usize>()
+            <= UNRESOLVED_MAX
+        {
+            self.unresolved.push(packed);
         }
     }
 
     /// Retries the buffered packed counter deltas after a repair, and drops those that still cannot
     /// be resolved.
-    fn read_again(&mut self, node: &mut Node) {
-        for tally in std::mem::take(&mut self.unread) {
-            node.store.join_tally(&tally);
+    fn retry_unresolved(&mut self, node: &mut Node) {
+        for packed in std::mem::take(&mut self.unresolved) {
+            node.store.join_packed(&packed);
             node.recent_roots.note(node.store.root());
         }
     }
@@ -205,33 +215,33 @@ impl AntiEntropy {
 /// Sends the repair requests that are due, and marks peers that timed out as unresponsive.
 pub fn tick(node: &mut Node, turn: &mut Turn<'_>) {
     if node.repair.due().is_some_and(|at| at <= turn.now) {
-        ask(node, turn);
+        send_due_requests(node, turn);
     }
-    for name in node.repair.take_silent() {
-        node.members.silence(&name);
-        compare::look_further(node, turn);
+    for name in node.repair.take_unresponsive() {
+        node.members.mark_unresponsive(&name);
+        compare::schedule_next_repair(node, turn);
     }
 }
 
-fn ask(node: &mut Node, turn: &mut Turn<'_>) {
-    compare::recognise_past(node);
-    let peers = Peers {
+fn send_due_requests(node: &mut Node, turn: &mut Turn<'_>) {
+    compare::dismiss_included_peers(node);
+    let peers = RepairPeers {
         members: &node.members,
         own: &node.name,
         root: node.store.root(),
-        of_all: !node.repair.is_complete(),
+        include_incomplete: !node.repair.is_complete(),
         now: turn.now,
-        are_combining: node.way(turn.now) == Way::Combined,
+        are_combining: node.broadcast_mode(turn.now) == BroadcastMode::Combined,
     };
-    for Question { route, ask, ttl_ms } in node.repair.tick(turn, &node.store, peers) {
-        let frame = node.send(route, Body::Ask(ask), Some(ttl_ms), turn);
-        node.repair.asked(frame, turn.now);
+    for OutgoingRepairRequest { route, request, ttl_ms } in node.repair.tick(turn, &node.store, peers) {
+        let frame = node.send(route, FrameBody::RepairRequest(request), Some(ttl_ms), turn);
+        node.repair.note_request_sent(frame, turn.now);
     }
-    if node.repair.take_wants_telling() {
+    if node.repair.take_wants_combiner_root() {
         // The heartbeat prompts the combiner to broadcast its digest, and replicas that differ then
         // send requests again.
         node.members.forget_roots();
-        node.announce(Body::Beat, turn);
+        node.announce(FrameBody::Heartbeat, turn);
     }
 }
 
@@ -242,15 +252,19 @@ fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
         return;
     }
     node.members.list_requests += 1;
-    let want = Want::All { ranges: Ranges::default(), members: true };
-    let until_ms = turn.now.plus_ms(ASK_AHEAD_MS).0;
-    let ask = Ask { session: 0, budget_bytes: node.config.repair_bytes, until_ms, want };
-    node.send(Route::One(peer.to_owned()), Body::Ask(ask), Some(ANSWER_MS), turn);
+    let want = RepairQuery::All { ranges: DotRanges::default(), members: true };
+    let until_ms = turn.now.plus_ms(REQUEST_AHEAD_MS).0;
+    let request = RepairRequest { session: 0, budget_bytes: node.config.repair_bytes, until_ms, query: want };
+    node.send(Route::One(peer.to_owned()), FrameBody::RepairRequest(request), Some(RESPONSE_TTL_MS), turn);
 }
 
 /// Returns the empty response for a requester whose digest equals ours.
-fn serve_equal(ask: &Ask) -> Served {
-    Served { answers: vec![Answer::of_all(ask.session)], only: Some(DotSet::default()), knows_more: false }
+fn serve_equal(request: &RepairRequest) -> ServedRepair {
+    ServedRepair {
+        responses: vec![RepairResponse::of_all(request.session)],
+        only: Some(DotSet::default()),
+        requester_has_more: false,
+    }
 }
 
 #[cfg(test)]
@@ -303,17 +317,17 @@ mod tests {
         let mut sender = Store::new();
         let first = increment(&mut sender);
         let mut second = increment(&mut sender);
-        let packed = Tally::take(&mut second, |writer| Some(sender.head_bits(writer)));
+        let packed = PackedCounters::take(&mut second, |writer| Some(sender.head_bits(writer)));
         let mut turn = Turn { now: Timestamp(1_000), chance: &mut || 1 };
         let mut node = Node::new(config(), &mut turn);
         let mut anti_entropy = AntiEntropy::new(true);
 
-        anti_entropy.join_tally(&mut node, packed);
-        assert!(anti_entropy.has_unread());
+        anti_entropy.join_packed(&mut node, packed);
+        assert!(anti_entropy.has_unresolved());
 
         // The repair response was built before the second increment.
         node.store.join(&first);
-        anti_entropy.has_gained = true;
+        anti_entropy.has_changed_state = true;
         assert_ne!(node.store.root(), sender.root());
         anti_entropy.announce(&mut node, &turn);
         assert_eq!(node.store.root(), sender.root());

@@ -2,94 +2,101 @@
 
 use std::rc::Rc;
 
-use super::node::broadcast::Way;
-use super::node::writes::Applied;
+use super::node::broadcast::BroadcastMode;
+use super::node::writes::AppliedWrite;
 use super::repair::compare;
 use super::{Replica, folding, idempotency, tokens, triggers, views};
 use crate::api::{
-    Answer, Call, ClockView, CombiningView, Extent, Kind, LeasesView, LogView, Look, MemberView, Part, RepairView,
-    StatusView, Token, TriggersView, UsageView, WriteAnswer, observed, openapi,
+    ApiCall, ApiResponse, CallKind, ClockView, CombiningView, LeasesView, LogView, MemberView, ReadExtent, ReadOptions,
+    ReadSelection, RepairView, SessionToken, StatusView, TriggersView, UsageView, WriteResponseKind, observed, openapi,
 };
 use crate::effect::{FrameId, Route};
+use crate::error::RequestError;
 use crate::ids::dot::Seq;
-use crate::ids::observed::Observed;
-use crate::member::Presence;
-use crate::refusal::Refusal;
+use crate::ids::observed::ObservedContext;
+use crate::member::MemberPresence;
 use crate::time::{Timestamp, Turn};
 use crate::triggers::TRIGGERS_MAX;
-use crate::types::once::Once;
+use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
 use crate::types::{catalog, rights};
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 use crate::views::VIEWS_MAX;
 use crate::wire::formats::Formats;
-use crate::wire::frame::Body;
+use crate::wire::frame::FrameBody;
 
 impl Replica {
-    pub(super) fn answer(&mut self, call: Call, turn: &mut Turn<'_>) -> Result<(Answer, Option<FrameId>), Refusal> {
+    pub(super) fn handle_call(
+        &mut self,
+        call: ApiCall,
+        turn: &mut Turn<'_>,
+    ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
         let mut claim = call.claim;
-        let answered = self.answer_with(call, &mut claim, turn);
-        if let Some(number) = claim.filter(|number| !matches!(answered, Err(Refusal::Leasing(held)) if held == *number))
+        let result = self.execute_call(call, &mut claim, turn);
+        if let Some(number) =
+            claim.filter(|number| !matches!(result, Err(RequestError::LeasePending(held)) if held == *number))
         {
             self.claims.end(&mut self.node, number, turn);
         }
-        self.node.counts.leases_refused +=
-            u64::from(matches!(answered, Err(Refusal::NoRights | Refusal::Insufficient(_))));
-        answered
+        self.node.counts.leases_rejected +=
+            u64::from(matches!(result, Err(RequestError::NoRights | RequestError::Insufficient(_))));
+        result
     }
 
     /// Executes a request. `claim` holds the number of the request's counter lease claim, and is
     /// set if the request starts one.
-    fn answer_with(
+    fn execute_call(
         &mut self,
-        call: Call,
+        call: ApiCall,
         claim: &mut Option<u64>,
         turn: &mut Turn<'_>,
-    ) -> Result<(Answer, Option<FrameId>), Refusal> {
-        if self.sealing.is_locked_out(&self.node, turn.now) && call.kind != Kind::Status {
-            return Err(Refusal::WrongKey);
+    ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
+        if self.sealing.is_locked_out(&self.node, turn.now) && call.kind != CallKind::Status {
+            return Err(RequestError::WrongKey);
         }
-        if call.has_token() && !tokens::has_all_of(&mut self.node, call.awaited(), turn.now) {
+        if call.has_token() && !tokens::has_all_of(&mut self.node, call.required_writes(), turn.now) {
             self.watches.note_unmet(&call);
-            return Err(Refusal::NotYet);
+            return Err(RequestError::NotYet);
         }
-        let answer = match call.kind {
-            Kind::Write { operations, answer } => {
+        let response = match call.kind {
+            CallKind::Write { operations, response } => {
                 let once = match call.scope {
-                    Some(scope) => {
-                        call.once.map(|it| it.in_scope(&scope, &self.node.store, self.node.has_older_members(turn.now)))
-                    }
-                    None => call.once,
+                    Some(scope) => call
+                        .idempotency_key
+                        .map(|it| it.in_scope(&scope, &self.node.store, self.node.has_older_members(turn.now))),
+                    None => call.idempotency_key,
                 };
-                return self.write(operations, answer, call.context, (call.observed, once, claim), turn);
+                return self.write(operations, response, call.context, (call.observed, once, claim), turn);
             }
-            Kind::Read { name, data_type, look } => {
-                let answer = self.read(&name, data_type, &look, turn.now)?.tagged();
+            CallKind::Read { name, data_type, options: look } => {
+                let response = self.read(&name, data_type, &look, turn.now)?.with_etag();
                 match look.part {
                     // Omit the session token, which would cover writes to earlier pages that the
                     // client has not seen.
-                    Part::All if matches!(look.extent, Extent::PageFrom(_)) => answer,
-                    Part::All => self.with_context(answer, (call.context, call.after), [(&*name, data_type)], turn.now),
+                    ReadSelection::All if matches!(look.extent, ReadExtent::PageFrom(_)) => response,
+                    ReadSelection::All => {
+                        self.with_context(response, (call.context, call.after), [(&*name, data_type)], turn.now)
+                    }
                     // Omit the session token, which cannot describe only a part of a map.
-                    Part::Fields(_) | Part::Top(_) => answer,
+                    ReadSelection::Fields(_) | ReadSelection::Top(_) => response,
                 }
             }
-            Kind::ReadEach(keys) => {
-                let answer = Answer::each(&self.node.store, &keys)?.tagged();
+            CallKind::ReadMany(keys) => {
+                let response = ApiResponse::read_many(&self.node.store, &keys)?.with_etag();
                 let keys = keys.iter().map(|(name, data_type)| (&**name, *data_type));
-                self.with_context(answer, (call.context, call.after), keys, turn.now)
+                self.with_context(response, (call.context, call.after), keys, turn.now)
             }
-            Kind::Values(page) => Answer::values(&self.node.store, &page).tagged(),
-            Kind::Keys(page) => Answer::keys(&self.node.store, &page).tagged(),
-            Kind::Usage(query) => Answer::usage(&self.node.store, &query).tagged(),
-            Kind::Members(page) => {
+            CallKind::Values(page) => ApiResponse::values(&self.node.store, &page).with_etag(),
+            CallKind::Keys(page) => ApiResponse::keys(&self.node.store, &page).with_etag(),
+            CallKind::Usage(query) => ApiResponse::usage(&self.node.store, &query).with_etag(),
+            CallKind::Members(page) => {
                 let views = self.node.members.current(turn.now).map(|(name, member)| MemberView {
                     name,
                     state: match self.node.members.presence(member, turn.now) {
-                        Presence::Awake => "awake",
-                        Presence::Dormant => "dormant",
-                        Presence::Gone => "gone",
+                        MemberPresence::Awake => "awake",
+                        MemberPresence::Dormant => "dormant",
+                        MemberPresence::Gone => "gone",
                     },
                     host: Formats::of_host(member.host).0,
                     region: member.region,
@@ -98,85 +105,93 @@ impl Replica {
                     incarnation: member.incarnation,
                     agrees: compare::agrees_with(&self.node, name),
                 });
-                Answer::members(views, &page)
+                ApiResponse::members(views, &page)
             }
-            Kind::View { name, until } => {
+            CallKind::View { name, until } => {
                 self.follow_changes(0, turn);
-                views::read(&self.node, &mut self.views, &name, until.as_deref(), turn)?.tagged()
+                views::read(&self.node, &mut self.views, &name, until.as_deref(), turn)?.with_etag()
             }
-            Kind::Trigger(name) => {
-                let trigger = triggers::show(&self.node, &self.views, &name).ok_or(Refusal::NoSuchTrigger)?;
-                Answer::json(200, trigger.into_bytes()).tagged()
+            CallKind::Trigger(name) => {
+                let trigger = triggers::show(&self.node, &self.views, &name).ok_or(RequestError::NoSuchTrigger)?;
+                ApiResponse::json(200, trigger.into_bytes()).with_etag()
             }
-            Kind::Definitions(Catalog::Views, page) => views::list(&self.node, &self.views, &page).tagged(),
-            Kind::Definitions(_, page) => triggers::list(&self.node, &self.views, &page).tagged(),
-            Kind::OpenApi => Answer::json(200, openapi::document()).tagged(),
-            Kind::Status => Answer::status(&self.status(turn)),
-            Kind::Snapshot if self.node.config.log_bytes == 0 => {
-                return Err(Refusal::BadRequest("cannot write a snapshot: this replica has no broker log".into()));
+            CallKind::Definitions(SystemCatalog::Views, page) => {
+                views::list(&self.node, &self.views, &page).with_etag()
             }
-            Kind::Snapshot => {
+            CallKind::Definitions(_, page) => triggers::list(&self.node, &self.views, &page).with_etag(),
+            CallKind::OpenApi => ApiResponse::json(200, openapi::document()).with_etag(),
+            CallKind::Status => ApiResponse::status(&self.status(turn)),
+            CallKind::Snapshot if self.node.config.log_bytes == 0 => {
+                return Err(RequestError::BadRequest("cannot write a snapshot: this replica has no broker log".into()));
+            }
+            CallKind::Snapshot => {
                 self.node.log.make_due();
-                self.node.send(Route::Combiner, Body::SnapshotDue, None, turn);
-                Answer::no_content()
+                self.node.send(Route::Combiner, FrameBody::SnapshotDue, None, turn);
+                ApiResponse::no_content()
             }
         };
-        Ok((answer, None))
+        Ok((response, None))
     }
 
-    pub(super) fn read(&self, name: &str, data_type: DataType, look: &Look, now: Timestamp) -> Result<Answer, Refusal> {
+    pub(super) fn read(
+        &self,
+        name: &str,
+        data_type: DataType,
+        look: &ReadOptions,
+        now: Timestamp,
+    ) -> Result<ApiResponse, RequestError> {
         if look.until.as_ref().is_some_and(|bound| !bound.is_reached(&self.node.store, name, data_type)) {
-            return Err(Refusal::NotYet);
+            return Err(RequestError::NotYet);
         }
         let locked = if data_type == DataType::BCounter { rights::locked(&self.node.store, name, now) } else { 0 };
-        Ok(Answer::read(&self.node.store, name, data_type, look)?.with_locked(locked))
+        Ok(ApiResponse::read(&self.node.store, name, data_type, look)?.with_locked(locked))
     }
 
     /// Adds the `dayfly-context` header to a read response, unless some member's version cannot
     /// parse it.
     fn with_context<'k>(
         &self,
-        mut answer: Answer,
-        (mut context, after): (Token, Option<Token>),
+        mut response: ApiResponse,
+        (mut context, after): (SessionToken, Option<SessionToken>),
         keys: impl IntoIterator<Item = (&'k str, DataType)>,
         now: Timestamp,
-    ) -> Answer {
-        if self.node.members.without(Formats::WITH_OBSERVED, now).is_none()
+    ) -> ApiResponse {
+        if self.node.members.member_lacking(Formats::WITH_OBSERVED, now).is_none()
             && after.is_none_or(|after| context.join(&after).is_ok())
             && let Some(token) = observed::token(&self.node.store, &context, keys)
         {
-            answer.headers.push(("dayfly-context".into(), token));
+            response.headers.push(("dayfly-context".into(), token));
         }
-        answer
+        response
     }
 
     pub(super) fn write(
         &mut self,
         operations: Vec<(String, DataType, Operation)>,
-        kind: WriteAnswer,
-        mut context: Token,
-        (observed, once, claim): (Option<Rc<Observed>>, Option<Once>, &mut Option<u64>),
+        kind: WriteResponseKind,
+        mut context: SessionToken,
+        (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         turn: &mut Turn<'_>,
-    ) -> Result<(Answer, Option<FrameId>), Refusal> {
+    ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
         // Look up the idempotency key before any check, since a retry succeeds even if the write
         // would now fail.
         let maybe_used = once.as_ref().filter(|once| !once.is_newest(&self.node.store));
-        let earlier = maybe_used.and_then(|once| once.first(&self.node.store));
+        let earlier = maybe_used.and_then(|once| once.first_record(&self.node.store));
         if earlier.is_none() && (self.node.outbox.is_busy() || self.node.log.is_full()) {
-            return Err(Refusal::Busy);
+            return Err(RequestError::Busy);
         }
         let writer = self.node.own_writer(turn);
         let dependencies = tokens::abridge(&self.node, &mut context, turn.now);
         // Reject a full session token now, before anything is applied.
-        let can_abridge_later = || !self.node.repair.is_complete() && self.node.is_folding_understood(turn.now);
-        context.check_room(writer).map_err(|full| if can_abridge_later() { Refusal::NotYet } else { full })?;
+        let can_abridge_later = || !self.node.repair.is_complete() && self.node.is_folding_supported(turn.now);
+        context.check_room(writer).map_err(|full| if can_abridge_later() { RequestError::NotYet } else { full })?;
         let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
         let (count, key) = (operations.len(), once.as_ref().map(|once| once.key.clone()));
-        let is_batch = matches!(kind, WriteAnswer::Batch { .. });
+        let is_batch = matches!(kind, WriteResponseKind::Batch { .. });
         let (mut after, changed) = match earlier {
-            Some((_, false)) => return Err(Refusal::KeyReused),
+            Some((_, false)) => return Err(RequestError::KeyReused),
             None if maybe_used.is_some_and(|once| once.is_outdated(&self.node.store)) => {
-                return Err(Refusal::KeyOutdated);
+                return Err(RequestError::KeyOutdated);
             }
             Some((first, true)) => {
                 once.iter().for_each(|once| idempotency::extend_window(&mut self.node, once, turn));
@@ -187,7 +202,7 @@ impl Replica {
             }
             None => {
                 let applied = self.check_and_apply(operations, (observed, once, claim), is_batch, turn);
-                let Applied { after, changed } = applied.map_err(|error| match key.clone() {
+                let AppliedWrite { after, changed } = applied.map_err(|error| match key.clone() {
                     Some(key) => self.idempotency.reject(&mut self.node, key, error, *claim, turn),
                     None => error,
                 })?;
@@ -203,36 +218,36 @@ impl Replica {
         // confirmed those.
         let after = after.or_else(|| self.node.last_unconfirmed(turn));
         let (name, data_type) = first.expect("a parsed write has an operation");
-        let mut answer = match kind {
-            WriteAnswer::Value => Answer::written(&self.node.store, &name, data_type),
-            WriteAnswer::Minimal => Answer::no_content(),
-            WriteAnswer::Batch { changes } => Answer::applied(count, changes.then_some(&changed)),
+        let mut response = match kind {
+            WriteResponseKind::Value => ApiResponse::written(&self.node.store, &name, data_type),
+            WriteResponseKind::Minimal => ApiResponse::no_content(),
+            WriteResponseKind::Batch { changes } => ApiResponse::applied(count, changes.then_some(&changed)),
         };
         if let Some(seen) = self.node.store.seen(writer) {
             context.insert(writer, Seq(seen.max()));
         }
-        answer.headers.push(("dayfly-context".into(), context.to_text()));
-        Ok((answer, after))
+        response.headers.push(("dayfly-context".into(), context.to_text()));
+        Ok((response, after))
     }
 
     /// Validates and applies a client write that is not a known retry.
     fn check_and_apply(
         &mut self,
         mut operations: Vec<(String, DataType, Operation)>,
-        (observed, once, claim): (Option<Rc<Observed>>, Option<Once>, &mut Option<u64>),
+        (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         is_batch: bool,
         turn: &mut Turn<'_>,
-    ) -> Result<Applied, Refusal> {
-        let of_headers = match (&once, &observed) {
-            (Some(_), _) => Formats::WITH_REPEATS,
+    ) -> Result<AppliedWrite, RequestError> {
+        let header_formats = match (&once, &observed) {
+            (Some(_), _) => Formats::WITH_IDEMPOTENCY,
             (None, Some(_)) => Formats::WITH_OBSERVED,
             (None, None) => Formats::default(),
         };
-        self.node.check_formats(&mut operations, of_headers, turn.now)?;
+        self.node.check_formats(&mut operations, header_formats, turn.now)?;
         if let [(name, _, Operation::Record(within, Some(definition)))] = &operations[..] {
             self.check_definition(*within, name, definition)?;
         }
-        self.claims.cover(&mut self.node, &self.corrections, &mut operations, claim, turn)?;
+        self.claims.acquire(&mut self.node, &self.corrections, &mut operations, claim, turn)?;
         if observed.is_some() {
             folding::expect_sums(&mut self.node, turn.now);
         }
@@ -242,12 +257,12 @@ impl Replica {
     /// Reapplies the unconfirmed writes of an earlier incarnation that no replica has received.
     pub(super) fn redo(&mut self, turn: &mut Turn<'_>) {
         for written in std::mem::take(&mut self.to_redo) {
-            let is_repeated = written.once.as_ref().is_some_and(|once| once.first(&self.node.store).is_some());
+            let is_repeated = written.once.as_ref().is_some_and(|once| once.first_record(&self.node.store).is_some());
             let is_lost = self.node.store.is_retired(written.first.writer)
                 && self.node.was_folded_without(written.first) == Some(true);
             // A trigger run is not reapplied: the trigger fires again unless another replica has
             // run it meanwhile.
-            let is_run = matches!(written.operations.last(), Some((.., Operation::Record(Catalog::Runs, _))));
+            let is_run = matches!(written.operations.last(), Some((.., Operation::Record(SystemCatalog::Runs, _))));
             if is_run || is_repeated || (self.node.store.has_seen_all(&written.dots) && !is_lost) {
                 // The client has already retried the write, or it was published after all.
                 continue;
@@ -259,7 +274,7 @@ impl Replica {
             // are only counted.
             match self.node.apply(written.operations, written.observed, written.once, false, turn) {
                 Ok(_) => self.node.counts.redone += 1,
-                Err(_) => self.node.counts.redo_refused += 1,
+                Err(_) => self.node.counts.redo_rejected += 1,
             }
         }
     }
@@ -292,7 +307,7 @@ impl Replica {
             },
             unsettled: self.node.outbox.unsettled_writes() as u64,
             redone: counts.redone,
-            redo_refused: counts.redo_refused,
+            redo_refused: counts.redo_rejected,
             repair: RepairView {
                 sessions: self.node.repair.session_count() as u64,
                 pending_ranges: self.node.repair.pending_ranges() as u64,
@@ -301,8 +316,8 @@ impl Replica {
                     false => self.node.repair.expected_entries,
                 },
                 received_bytes: self.node.repair.received_bytes,
-                asked: self.node.repair.asked,
-                answered: counts.asks_answered,
+                asked: self.node.repair.requests_sent,
+                answered: counts.repair_requests_served,
             },
             clocks_off: self
                 .node
@@ -313,7 +328,7 @@ impl Replica {
                 .collect(),
             dropped: counts.dropped,
             combining: CombiningView {
-                active: self.node.way(turn.now) == Way::Combined,
+                active: self.node.broadcast_mode(turn.now) == BroadcastMode::Combined,
                 shares: counts.shares,
                 sent: counts.combined,
             },
@@ -331,7 +346,7 @@ impl Replica {
             leases: LeasesView {
                 open: self.claims.len(),
                 granted: counts.leases_granted,
-                refused: counts.leases_refused,
+                refused: counts.leases_rejected,
             },
             sent: counts.sent,
             received: counts.received,
@@ -340,14 +355,17 @@ impl Replica {
 
     /// Validates a view or trigger definition against the local state, which request parsing cannot
     /// do.
-    fn check_definition(&self, within: Catalog, name: &str, text: &str) -> Result<(), Refusal> {
-        let (most, what) = if within == Catalog::Views { (VIEWS_MAX, "views") } else { (TRIGGERS_MAX, "triggers") };
+    fn check_definition(&self, within: SystemCatalog, name: &str, text: &str) -> Result<(), RequestError> {
+        let (most, what) =
+            if within == SystemCatalog::Views { (VIEWS_MAX, "views") } else { (TRIGGERS_MAX, "triggers") };
         if catalog::read(&self.node.store, within, name).is_none()
             && catalog::names_after(&self.node.store, within, "").count() >= most
         {
-            return Err(Refusal::BadRequest(format!("the limit of {most} {what} has been reached; delete one first")));
+            return Err(RequestError::BadRequest(format!(
+                "the limit of {most} {what} has been reached; delete one first"
+            )));
         }
-        if within == Catalog::Views {
+        if within == SystemCatalog::Views {
             views::check(&self.node, name, text)
         } else {
             self.triggers.check(&self.node, text)

@@ -5,12 +5,12 @@
 
 use std::borrow::Cow;
 
-use dayfly_crypto::{ClusterKeys, NONCE_BYTES, Opened, Place, Unopened};
+use dayfly_crypto::{ClusterKeys, NONCE_BYTES, Opened, SealDestination, UnsealError};
 
 use super::node::Node;
 use crate::effect::{Frame, Route};
 use crate::time::{Timestamp, Turn};
-use crate::wire::frame::Body;
+use crate::wire::frame::FrameBody;
 
 /// The minimum interval between heartbeats sent in reply to requests that cannot be decrypted.
 const REPLY_EVERY_MS: u64 = 250;
@@ -51,48 +51,57 @@ enum LogCoverage {
     Unread,
     /// The start of the log cannot be decrypted. Holds the cause, and the latest snapshot known to
     /// the first complete sender after that point.
-    Lacking(Unopened, Option<u64>),
+    Lacking(UnsealError, Option<u64>),
     Covered,
 }
 
 impl Sealing {
     pub fn seal_frame(&self, node: &Node, frame: Frame, turn: &mut Turn<'_>) -> Frame {
         let (place, receiver) = match &frame.route {
-            Route::Everyone => (Place::Everyone, ""),
-            Route::One(name) => (Place::Inbox, &**name),
-            Route::Anyone => (Place::Anyone, ""),
-            Route::Combiner => (Place::Combiner, ""),
-            Route::Log => (Place::Log, ""),
+            Route::Everyone => (SealDestination::Everyone, ""),
+            Route::One(name) => (SealDestination::Inbox, &**name),
+            Route::Anyone => (SealDestination::Anyone, ""),
+            Route::Combiner => (SealDestination::Combiner, ""),
+            Route::Log => (SealDestination::Log, ""),
         };
         let body = self.keys.seal(frame.body, place, [&node.config.cluster, receiver], || nonce(turn));
         Frame { body, ..frame }
     }
 
-    fn unseal<'b>(&mut self, node: &mut Node, bytes: &'b [u8], places: &[Place]) -> Result<Opened<'b>, Unopened> {
+    fn unseal<'b>(
+        &mut self,
+        node: &mut Node,
+        bytes: &'b [u8],
+        places: &[SealDestination],
+    ) -> Result<Opened<'b>, UnsealError> {
         let opened = self.keys.open(bytes, places, [&node.config.cluster, &node.name]);
         opened.inspect_err(|unopened| match unopened {
-            Unopened::Unsealed | Unopened::OtherKey(_) => node.counts.dropped.other_key += 1,
-            Unopened::Forged => node.counts.dropped.forged += 1,
+            UnsealError::Unsealed | UnsealError::OtherKey(_) => node.counts.dropped.other_key += 1,
+            UnsealError::Forged => node.counts.dropped.forged += 1,
         })
     }
 
     /// Decrypts a message from a broker queue, or returns `None` if that fails.
     pub fn unseal_received<'b>(&mut self, node: &mut Node, body: &'b [u8], turn: &Turn<'_>) -> Option<Cow<'b, [u8]>> {
-        let unopened = match self.unseal(node, body, &[Place::Everyone, Place::Inbox, Place::Anyone, Place::Combiner]) {
+        let unopened = match self.unseal(
+            node,
+            body,
+            &[SealDestination::Everyone, SealDestination::Inbox, SealDestination::Anyone, SealDestination::Combiner],
+        ) {
             Ok(opened) => return Some(opened.bytes),
             Err(unopened) => unopened,
         };
         // The message may take up space in the broker log even though it cannot be decrypted.
         node.log.grow(body.len());
-        let may_be_request = matches!(unopened, Unopened::Unsealed | Unopened::OtherKey(Place::Anyone));
-        if !node.repair.is_complete() && unopened != Unopened::Forged {
+        let may_be_request = matches!(unopened, UnsealError::Unsealed | UnsealError::OtherKey(SealDestination::Anyone));
+        if !node.repair.is_complete() && unopened != UnsealError::Forged {
             self.locked_out_until = turn.now.plus_ms(LOCKED_OUT_MS);
-            node.repair.hear_loading(UNKNOWN_SENDER, true, self.locked_out_until);
+            node.repair.note_loading(UNKNOWN_SENDER, true, self.locked_out_until);
         } else if may_be_request && self.reply_at <= turn.now {
             // The bootstrapping sender cannot decrypt this heartbeat either, which shows it that
             // the cluster is not empty.
             self.reply_at = turn.now.plus_ms(REPLY_EVERY_MS);
-            node.send(Route::Everyone, Body::Beat, None, turn);
+            node.send(Route::Everyone, FrameBody::Heartbeat, None, turn);
         }
         None
     }
@@ -104,13 +113,18 @@ impl Sealing {
     }
 
     /// Decrypts a checkpoint part or frame that the host has stored, and updates the key state.
-    pub fn unseal_stored<'b>(&mut self, node: &mut Node, bytes: &'b [u8], places: &[Place]) -> Option<Cow<'b, [u8]>> {
+    pub fn unseal_stored<'b>(
+        &mut self,
+        node: &mut Node,
+        bytes: &'b [u8],
+        places: &[SealDestination],
+    ) -> Option<Cow<'b, [u8]>> {
         let opened = self.unseal(node, bytes, places);
         match &opened {
             Ok(opened) if opened.is_outdated && self.state == KeyState::Current => {
                 self.state = KeyState::Outdated;
             }
-            Ok(_) | Err(Unopened::Forged) => {}
+            Ok(_) | Err(UnsealError::Forged) => {}
             Err(unopened) => self.state = missing("the stored state", *unopened),
         }
         opened.ok().map(|opened| opened.bytes)
@@ -118,13 +132,13 @@ impl Sealing {
 
     /// Decrypts a message from the broker log, or a frame that the host has stored.
     pub fn unseal_replayed<'b>(&mut self, node: &mut Node, body: &'b [u8]) -> Option<Cow<'b, [u8]>> {
-        let places = [Place::Everyone, Place::Combiner, Place::Log];
+        let places = [SealDestination::Everyone, SealDestination::Combiner, SealDestination::Log];
         if !node.is_awake {
             return self.unseal_stored(node, body, &places);
         }
         let opened = self.unseal(node, body, &places);
         match (&opened, self.log) {
-            (Ok(_) | Err(Unopened::Forged), _) | (_, LogCoverage::Covered) => {}
+            (Ok(_) | Err(UnsealError::Forged), _) | (_, LogCoverage::Covered) => {}
             (Err(unopened), _) => self.log = LogCoverage::Lacking(*unopened, None),
         }
         opened.ok().map(|opened| opened.bytes)
@@ -163,12 +177,12 @@ impl Sealing {
     }
 
     pub fn seal_part(&self, chunk: Vec<u8>, turn: &mut Turn<'_>) -> Vec<u8> {
-        self.keys.seal(chunk, Place::Storage, ["", ""], || nonce(turn))
+        self.keys.seal(chunk, SealDestination::Storage, ["", ""], || nonce(turn))
     }
 }
 
-fn missing(what: &str, why: Unopened) -> KeyState {
-    KeyState::Missing(if why == Unopened::Unsealed {
+fn missing(what: &str, why: UnsealError) -> KeyState {
+    KeyState::Missing(if why == UnsealError::Unsealed {
         format!("{what} is not encrypted; add the entry `none` to cluster-keys until it has been rewritten")
     } else {
         format!("{what} is encrypted with a key that is not in cluster-keys; add that key")

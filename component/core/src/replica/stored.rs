@@ -1,18 +1,18 @@
 //! Saves and loads checkpoints, replays the broker log, and restores the state that a replica kept
 //! through a long freeze.
 
-use dayfly_crypto::Place;
+use dayfly_crypto::SealDestination;
 
 use super::Replica;
 use super::deadlines::Deadline;
 use crate::effect::{Effects, Part, Route, Saved};
 use crate::ids::digest::Digest;
-use crate::repair::{LOADING_MS, LOADING_TOLD_MS};
-use crate::store::Range;
+use crate::repair::{LOADING_ANNOUNCE_MS, LOADING_MS};
+use crate::store::DotRange;
 use crate::structures::codec::CodecError;
 use crate::time::Turn;
-use crate::wire::frame::{Body, Combined};
-use crate::wire::writes::Writes;
+use crate::wire::frame::{Combined, FrameBody};
+use crate::wire::writes::EncodedWrites;
 
 /// Loading is announced only if it takes longer than this, which is well below the bootstrap
 /// timeout.
@@ -39,13 +39,13 @@ impl Replica {
         self.begin(turn);
         let chunk = self
             .sealing
-            .unseal_stored(&mut self.node, chunk, &[Place::Storage])
-            .ok_or(CodecError::Broken("cannot decrypt"))?;
+            .unseal_stored(&mut self.node, chunk, &[SealDestination::Storage])
+            .ok_or(CodecError::Malformed("cannot decrypt"))?;
         let before = self.node.store.root();
-        self.node.join_writes(Writes::of_chunk(&chunk)?, turn);
+        self.node.join_writes(EncodedWrites::of_chunk(&chunk)?, turn);
         self.note_joined_piece(before);
         self.collector.note_loaded();
-        self.tell_loading(turn);
+        self.announce_loading(turn);
         Ok(self.effects(turn))
     }
 
@@ -59,21 +59,30 @@ impl Replica {
             self.sealing.note_replayed(&self.node, frame.log.snapshot, frame.complete);
             self.node.log.merge(frame.log);
             match frame.body {
-                Body::Delta(_) | Body::Lease(_) if self.log_check.wants_replay() => {
+                FrameBody::Delta(_) | FrameBody::Lease(_) if self.log_check.wants_replay() => {
                     let chunk = writes.into_chunk();
                     self.log_check.note(&chunk);
                     self.node.join(&chunk, None, turn);
                 }
                 // Shares never appear in the log, but a host may have stored some with its
                 // checkpoint.
-                Body::Delta(_) | Body::Share(_) | Body::Lease(_) => self.node.join_writes(writes, turn),
-                Body::Combined(Combined { members: _, tally, chunk: _ }) => {
+                FrameBody::Delta(_) | FrameBody::Share(_) | FrameBody::Lease(_) => self.node.join_writes(writes, turn),
+                FrameBody::Combined(Combined { members: _, packed, chunk: _ }) => {
                     self.node.join_writes(writes, turn);
-                    self.anti_entropy.join_tally(&mut self.node, tally);
+                    self.anti_entropy.join_packed(&mut self.node, packed);
                 }
                 // Skip stale heartbeats and the kinds of frame that are never logged.
-                Body::Beat | Body::Wake | Body::Ask(_) | Body::Answer(_) | Body::Members(_) | Body::SnapshotDue => {}
-                Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {}
+                FrameBody::Heartbeat
+                | FrameBody::Wake
+                | FrameBody::RepairRequest(_)
+                | FrameBody::RepairResponse(_)
+                | FrameBody::Members(_)
+                | FrameBody::SnapshotDue => {}
+                FrameBody::Link(_)
+                | FrameBody::FastRepair(_)
+                | FrameBody::Probe(_)
+                | FrameBody::Handover(_)
+                | FrameBody::Fire(..) => {}
             }
         }
         self.note_joined_piece(before);
@@ -88,7 +97,7 @@ impl Replica {
             }
             self.work(turn);
         } else {
-            self.tell_loading(turn);
+            self.announce_loading(turn);
         }
         self.effects(turn)
     }
@@ -109,7 +118,7 @@ impl Replica {
     pub fn doubt_log(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         if self.node.config.log_bytes > 0 {
-            self.log_check.doubt();
+            self.log_check.restart();
         }
         self.work(turn);
         self.effects(turn)
@@ -117,7 +126,7 @@ impl Replica {
 
     /// Periodically announces that this replica is loading, so that a bootstrapping peer does not
     /// conclude that the database is new.
-    fn tell_loading(&mut self, turn: &Turn<'_>) {
+    fn announce_loading(&mut self, turn: &Turn<'_>) {
         if self.node.repair.is_complete() || self.node.overlay.is_some() {
             return;
         }
@@ -125,22 +134,23 @@ impl Replica {
         if at > turn.now {
             return;
         }
-        self.node.loading.announce_at = Some(turn.now.plus_ms(LOADING_TOLD_MS));
+        self.node.loading.announce_at = Some(turn.now.plus_ms(LOADING_ANNOUNCE_MS));
         // Appear awake for as long as the announcement is valid. A replica that is really awake
         // already has a later deadline.
         self.node.awake_until = self.node.awake_until.max(turn.now.plus_ms(LOADING_MS));
         // Broadcast directly, since the combiner would forward only the member record.
-        self.node.send(Route::Everyone, Body::Wake, None, turn);
+        self.node.send(Route::Everyone, FrameBody::Wake, None, turn);
     }
 
     /// Restores the state from before a long freeze once bootstrap has completed. The state is
     /// joined only if no peer had the database, or if the peers' database was founded during the
     /// freeze.
-    pub(super) fn recall_asleep(&mut self) {
-        let Some(asleep) = self.node.loading.asleep.take() else { return };
-        if self.node.repair.found_nobody() || asleep.context().all(|(writer, _)| self.node.store.seen(writer).is_none())
+    pub(super) fn restore_pre_freeze_state(&mut self) {
+        let Some(pre_freeze_store) = self.node.loading.pre_freeze_store.take() else { return };
+        if self.node.repair.found_no_peer()
+            || pre_freeze_store.context().all(|(writer, _)| self.node.store.seen(writer).is_none())
         {
-            for piece in asleep.walk_down(Range::ALL, None, self.node.config.frame_bytes as usize) {
+            for piece in pre_freeze_store.walk_down(DotRange::ALL, None, self.node.config.frame_bytes as usize) {
                 self.node.store.join(&piece.chunk);
             }
             self.node.recent_roots.note(self.node.store.root());
@@ -149,12 +159,12 @@ impl Replica {
 
     /// Runs the due work for the broker log: starts a log check, requests a snapshot, and as
     /// combiner writes the next snapshot pieces.
-    pub(super) fn tend_log(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn tick_log(&mut self, turn: &mut Turn<'_>) {
         if self.is_due(Deadline::LogCheck, turn.now) {
             self.log_check.begin_replay(&self.node.store);
         }
-        if self.node.log.asks(turn) {
-            self.node.send(Route::Combiner, Body::SnapshotDue, None, turn);
+        if self.node.log.poll_request(turn) {
+            self.node.send(Route::Combiner, FrameBody::SnapshotDue, None, turn);
         }
         if self.is_due(Deadline::Snapshot, turn.now) {
             // Flush first, as before a repair response: a local write must not reach peers by
@@ -163,7 +173,7 @@ impl Replica {
         }
         let fill_bytes = self.node.config.frame_bytes as usize;
         while let Some(piece) = self.node.log.next_piece(&self.node.store, fill_bytes, turn.now) {
-            let body = self.node.encode(Body::Delta(piece.chunk), turn);
+            let body = self.node.encode(FrameBody::Delta(piece.chunk), turn);
             let bytes = body.len();
             let frame = self.node.send_encoded(Route::Log, body, None);
             self.node.log.sent(frame, bytes, piece.covers);

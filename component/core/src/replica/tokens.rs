@@ -6,8 +6,8 @@
 //! dependency per writer, regardless of the number of clients.
 
 use super::node::Node;
-use crate::api::{TOKEN_MAX_WRITERS, Token};
-use crate::config::{Pace, WRITER_MAX_MS};
+use crate::api::{SessionToken, TOKEN_MAX_WRITERS};
+use crate::config::{FoldTiming, WRITER_MAX_MS};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::store::Write;
@@ -45,9 +45,9 @@ fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
 
 /// Abridges a long session token and returns the dots to pass to `add_dependencies`. The caller
 /// must then add the latest local dot to the token.
-pub fn abridge(node: &Node, token: &mut Token, now: Timestamp) -> Vec<Dot> {
+pub fn abridge(node: &Node, token: &mut SessionToken, now: Timestamp) -> Vec<Dot> {
     let mut moved = Vec::new();
-    if token.iter().count() <= ABRIDGE_ABOVE || !node.is_folding_understood(now) {
+    if token.iter().count() <= ABRIDGE_ABOVE || !node.is_folding_supported(now) {
         return moved;
     }
     for (writer, seq) in std::mem::take(token).iter() {
@@ -67,17 +67,17 @@ pub fn abridge(node: &Node, token: &mut Token, now: Timestamp) -> Vec<Dot> {
 pub fn add_dependencies(node: &mut Node, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
     // Round the deadline up so that dependencies expire together. Otherwise digests would keep
     // changing in an idle cluster.
-    let Pace { wait_ms, age_ms, .. } = node.pace();
+    let FoldTiming { wait_ms, age_ms, .. } = node.fold_timing();
     let (cell, at) = (dependency::cell(), Timestamp(turn.now.plus_ms(wait_ms).0.next_multiple_of(age_ms)));
-    let ends = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };
+    let expiry = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };
     let add = |write: &mut Write<'_>| {
         for dot in dots {
             let (store, prefix) = (write.store(), dependency::prefix(dot.writer));
             let earlier: Vec<_> =
-                store.find(&cell).into_iter().flat_map(|it| store.entries_with(it, &prefix)).collect();
+                store.find(&cell).into_iter().flat_map(|it| store.entries_with_prefix(it, &prefix)).collect();
             let last = earlier.iter().filter_map(|entry| dependency::parse(store.payload(*entry))).fold(*dot, Dot::max);
             earlier.into_iter().for_each(|entry| write.drop_entry(entry));
-            write.put(&cell, &ends.payload(DataType::GSet, dependency::element(last).as_bytes()))?;
+            write.put(&cell, &expiry.payload(DataType::GSet, dependency::element(last).as_bytes()))?;
         }
         Ok(())
     };

@@ -6,34 +6,34 @@ use std::rc::Rc;
 
 use super::corrections::Corrections;
 use super::node::Node;
-use super::node::barrier::Mark;
-use super::node::members::{Root, Sender};
-use crate::api::{Answer, NamesPage};
+use super::node::barrier::BarrierMark;
+use super::node::members::{DigestFreshness, FrameSender};
+use crate::api::{ApiResponse, NamesPage};
 use crate::effect::Route;
+use crate::error::{RequestError, quoted};
 use crate::ids::digest::hash;
 use crate::member::Members;
-use crate::refusal::{Refusal, quoted};
 use crate::time::{Timestamp, Turn};
-use crate::triggers::call::{Call, Post, Reply};
-use crate::triggers::definition::{Action, Condition, Definition};
-use crate::triggers::run::Run;
-use crate::triggers::url::{Hosts, Url};
-use crate::triggers::{Ask, Stored, TRIGGERS_MAX, Triggers};
+use crate::triggers::call::{HttpAction, TriggerCall, TriggerCallReply};
+use crate::triggers::definition::{Condition, TriggerAction, TriggerDefinition};
+use crate::triggers::run::TriggerRun;
+use crate::triggers::url::{TriggerHosts, Url};
+use crate::triggers::{FireRequest, StoredTrigger, TRIGGERS_MAX, TriggerScheduler};
 use crate::types::catalog;
-use crate::types::once::Once;
+use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 use crate::values::json;
 use crate::values::payload::request;
-use crate::views::Views;
+use crate::views::ViewRegistry;
 use crate::views::query::Query;
 use crate::wire::formats::Formats;
-use crate::wire::frame::Body;
+use crate::wire::frame::FrameBody;
 
 /// How long an assigned trigger may wait before it is dropped. Other replicas then request it
 /// again.
-const HANDED_MS: u64 = 10_000;
+const ASSIGNMENT_TIMEOUT_MS: u64 = 10_000;
 /// How long to wait for the host to report the outcome of a webhook call.
 const CALL_MS: u64 = 12_000;
 /// Limits on concurrent webhook calls per URL path, per host and in total. An endpoint that hangs
@@ -53,30 +53,30 @@ const DELAY_PEERS_MAX: usize = 500;
 #[derive(Default)]
 pub struct TriggerRunner {
     /// Tracks which triggers are waiting for their threshold and which are due.
-    conditions: Triggers,
-    hosts: Hosts,
+    conditions: TriggerScheduler,
+    hosts: TriggerHosts,
     /// The triggers that the broker has assigned to this replica, by name and id.
-    handed: BTreeMap<(Rc<str>, u64), Handed>,
+    assigned: BTreeMap<(Rc<str>, u64), AssignedTrigger>,
     calls: BTreeMap<u64, OpenCall>,
     /// The webhook calls that the host has not fetched yet.
-    to_begin: Vec<Call>,
+    to_begin: Vec<TriggerCall>,
 }
 
-struct Handed {
-    mark: Mark,
+struct AssignedTrigger {
+    mark: BarrierMark,
     at: Timestamp,
     /// The webhook destination, set once an attempt found it at its concurrency limit.
-    waits_for: Option<Receiver>,
+    waits_for: Option<WebhookDestination>,
 }
 
 /// The hashes of a webhook URL's origin and path, used to enforce concurrency limits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Receiver {
+struct WebhookDestination {
     host: u64,
     path: u64,
 }
 
-impl Receiver {
+impl WebhookDestination {
     fn of(url: &Url) -> Self {
         Self { host: hash([url.origin().as_bytes()]), path: hash([url.path().as_bytes()]) }
     }
@@ -85,9 +85,9 @@ impl Receiver {
 struct OpenCall {
     name: Rc<str>,
     /// The destination in the trigger's definition. Redirects do not change it.
-    receiver: Receiver,
-    run: Run,
-    post: Post,
+    destination: WebhookDestination,
+    run: TriggerRun,
+    post: HttpAction,
     event: String,
     began: Timestamp,
 }
@@ -102,13 +102,13 @@ fn id_text(id: u64) -> String {
     format!("{id:016x}")
 }
 
-fn record(name: &str, run: &Run) -> (String, DataType, Operation) {
-    (name.to_owned(), DataType::Catalog, Operation::Record(Catalog::Runs, Some(run.text())))
+fn record(name: &str, run: &TriggerRun) -> (String, DataType, Operation) {
+    (name.to_owned(), DataType::Catalog, Operation::Record(SystemCatalog::Runs, Some(run.text())))
 }
 
 impl TriggerRunner {
     pub fn is_idle(&self) -> bool {
-        self.handed.is_empty() && self.calls.is_empty()
+        self.assigned.is_empty() && self.calls.is_empty()
     }
 
     /// Returns when to next request, start or time out a trigger attempt.
@@ -116,33 +116,33 @@ impl TriggerRunner {
         if !node.is_awake || (!self.conditions.has_work() && self.is_idle()) {
             return None;
         }
-        let attempts = [self.next_to_fire(node).map(|_| now), self.conditions.next_ask()];
+        let attempts = [self.next_to_fire(node).map(|_| now), self.conditions.next_request_at()];
         let calls = self.calls.values().map(|call| call.began.plus_ms(CALL_MS));
         calls
-            .chain(self.handed.values().map(|handed| handed.at.plus_ms(HANDED_MS)))
+            .chain(self.assigned.values().map(|assigned| assigned.at.plus_ms(ASSIGNMENT_TIMEOUT_MS)))
             .chain(attempts.into_iter().flatten())
             .min()
     }
 
-    fn has_room_for(&self, receiver: Receiver) -> bool {
-        let to_host = self.calls.values().filter(|call| call.receiver.host == receiver.host);
+    fn has_room_for(&self, destination: WebhookDestination) -> bool {
+        let to_host = self.calls.values().filter(|call| call.destination.host == destination.host);
         self.calls.len() < CALLS_MAX
             && to_host.clone().count() < HOST_CALLS_MAX
-            && to_host.filter(|call| call.receiver == receiver).count() < PATH_CALLS_MAX
+            && to_host.filter(|call| call.destination == destination).count() < PATH_CALLS_MAX
     }
 
-    pub fn conditions(&self) -> &Triggers {
+    pub fn conditions(&self) -> &TriggerScheduler {
         &self.conditions
     }
 
     /// Forgets all triggers, because the store was replaced. Calls in flight continue.
     pub fn restart(&mut self) {
-        self.conditions = Triggers::default();
+        self.conditions = TriggerScheduler::default();
     }
 
     /// Notes that a key or view of this name has changed.
     pub fn note(&mut self, name: &Rc<str>) {
-        self.conditions.note(name);
+        self.conditions.mark_changed(name);
     }
 
     /// Notes that the definition or the run of a trigger has changed.
@@ -150,21 +150,21 @@ impl TriggerRunner {
         self.conditions.reload(&node.store, name, turn.now, delay_ms(&node.members, &node.name, turn));
     }
 
-    pub fn allow_calls(&mut self, hosts: Hosts) {
+    pub fn allow_calls(&mut self, hosts: TriggerHosts) {
         self.hosts = hosts;
     }
 
-    pub fn take_calls(&mut self) -> Vec<Call> {
+    pub fn take_calls(&mut self) -> Vec<TriggerCall> {
         std::mem::take(&mut self.to_begin)
     }
 
     /// Evaluates the trigger conditions, and sends a request to fire each trigger that is due.
-    pub fn ask_to_fire(
+    pub fn request_due_triggers(
         &mut self,
         node: &mut Node,
-        views: &Views,
+        views: &ViewRegistry,
         corrections: &Corrections,
-        is_last_chance: bool,
+        is_final_call: bool,
         turn: &mut Turn<'_>,
     ) {
         // A retried increment counts twice until it is corrected, so wait for pending corrections.
@@ -172,22 +172,25 @@ impl TriggerRunner {
             let now = turn.now;
             self.conditions.check(&node.store, views, now, || delay_ms(&node.members, &node.name, turn));
         }
-        for Ask { name, id, is_for_combiner } in self.conditions.take_asks(turn.now, is_last_chance) {
+        for FireRequest { name, id, is_for_combiner } in self.conditions.take_requests(turn.now, is_final_call) {
             // Send the write that reached the threshold first, so that a trigger never fires
             // because of a lost write.
             node.flush_all(turn);
-            let (route, ttl_ms) =
-                if is_for_combiner { (Route::Combiner, None) } else { (Route::Anyone, Some(HANDED_MS as u32)) };
-            node.send(route, Body::Fire(name.to_string(), id), ttl_ms, turn);
+            let (route, ttl_ms) = if is_for_combiner {
+                (Route::Combiner, None)
+            } else {
+                (Route::Anyone, Some(ASSIGNMENT_TIMEOUT_MS as u32))
+            };
+            node.send(route, FrameBody::Fire(name.to_string(), id), ttl_ms, turn);
         }
     }
 
-    pub fn take_fire(&mut self, node: &mut Node, from: Sender<'_>, name: &str, id: u64, turn: &mut Turn<'_>) {
-        node.hear(from, Root::Old, turn);
-        if self.handed.len() < TRIGGERS_MAX {
+    pub fn handle_fire(&mut self, node: &mut Node, from: FrameSender<'_>, name: &str, id: u64, turn: &mut Turn<'_>) {
+        node.observe_sender(from, DigestFreshness::Stale, turn);
+        if self.assigned.len() < TRIGGERS_MAX {
             // Drain the inbox first: another replica may already have fired the trigger, and its
             // record may be waiting there.
-            self.handed.entry((name.into(), id)).or_insert_with(|| Handed {
+            self.assigned.entry((name.into(), id)).or_insert_with(|| AssignedTrigger {
                 mark: node.barrier.mark(),
                 at: turn.now,
                 waits_for: None,
@@ -196,9 +199,15 @@ impl TriggerRunner {
     }
 
     /// Handles the outcome of an HTTP call, and follows a redirect.
-    pub fn end_call(&mut self, node: &mut Node, id: u64, outcome: Result<Reply, String>, turn: &mut Turn<'_>) {
+    pub fn end_call(
+        &mut self,
+        node: &mut Node,
+        id: u64,
+        outcome: Result<TriggerCallReply, String>,
+        turn: &mut Turn<'_>,
+    ) {
         if let Some(mut call) = self.calls.remove(&id) {
-            match outcome.and_then(|reply| call.post.take_reply(reply, &self.hosts)) {
+            match outcome.and_then(|reply| call.post.handle_reply(reply, &self.hosts)) {
                 Ok(false) => self.begin_call(OpenCall { began: turn.now, ..call }, turn),
                 ended => end_attempt(node, &call.name, call.run, ended.err(), turn),
             }
@@ -207,8 +216,8 @@ impl TriggerRunner {
 
     /// Drops the requests and calls that have timed out.
     pub fn drop_overdue(&mut self, now: Timestamp) {
-        let Self { handed, calls, to_begin, .. } = self;
-        handed.retain(|_, handed| now.0.abs_diff(handed.at.0) < HANDED_MS);
+        let Self { assigned, calls, to_begin, .. } = self;
+        assigned.retain(|_, assigned| now.0.abs_diff(assigned.at.0) < ASSIGNMENT_TIMEOUT_MS);
         calls.retain(|_, call| now.0.abs_diff(call.began.0) < CALL_MS);
         to_begin.retain(|call| calls.contains_key(&call.id));
     }
@@ -217,21 +226,21 @@ impl TriggerRunner {
     pub fn fire_next(&mut self, node: &mut Node, turn: &mut Turn<'_>) -> bool {
         let Some(trigger) = self.next_to_fire(node).cloned() else { return false };
         match self.attempt(node, &trigger.0, trigger.1, turn) {
-            Ok(()) => drop(self.handed.remove(&trigger)),
-            Err(busy) => drop(self.handed.entry(trigger).and_modify(|it| it.waits_for = Some(busy))),
+            Ok(()) => drop(self.assigned.remove(&trigger)),
+            Err(busy) => drop(self.assigned.entry(trigger).and_modify(|it| it.waits_for = Some(busy))),
         }
         true
     }
 
     fn next_to_fire(&self, node: &Node) -> Option<&(Rc<str>, u64)> {
-        if self.handed.is_empty() || node.outbox.is_busy() || node.log.is_full() || !node.can_decide() {
+        if self.assigned.is_empty() || node.outbox.is_busy() || node.log.is_full() || !node.can_decide() {
             return None;
         }
         let mut busy = BTreeSet::new();
-        for (trigger, handed) in self.handed.iter().filter(|(_, it)| node.barrier.has_passed(it.mark)) {
-            match handed.waits_for {
-                Some(receiver) if busy.contains(&receiver) => {}
-                Some(receiver) if !self.has_room_for(receiver) => drop(busy.insert(receiver)),
+        for (trigger, assigned) in self.assigned.iter().filter(|(_, it)| node.barrier.has_passed(it.mark)) {
+            match assigned.waits_for {
+                Some(destination) if busy.contains(&destination) => {}
+                Some(destination) if !self.has_room_for(destination) => drop(busy.insert(destination)),
                 _ => return Some(trigger),
             }
         }
@@ -240,28 +249,35 @@ impl TriggerRunner {
 
     /// Runs one attempt of a trigger. Fails without side effects if the webhook destination is at
     /// its concurrency limit.
-    fn attempt(&mut self, node: &mut Node, name: &Rc<str>, id: u64, turn: &mut Turn<'_>) -> Result<(), Receiver> {
+    fn attempt(
+        &mut self,
+        node: &mut Node,
+        name: &Rc<str>,
+        id: u64,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), WebhookDestination> {
         let is_calling = self.calls.values().any(|call| call.name == *name);
-        let is_due =
-            |stored: &Stored<'_>| stored.is_open(id) && !is_calling && !self.conditions.is_too_early(name, turn.now);
-        let Some(stored) = Stored::of(&node.store, name).filter(is_due) else { return Ok(()) };
-        let Ok(definition) = Definition::parse(stored.definition) else { return Ok(()) };
+        let is_due = |stored: &StoredTrigger<'_>| {
+            stored.is_open(id) && !is_calling && !self.conditions.is_too_early(name, turn.now)
+        };
+        let Some(stored) = StoredTrigger::load(&node.store, name).filter(is_due) else { return Ok(()) };
+        let Ok(definition) = TriggerDefinition::parse(stored.definition) else { return Ok(()) };
         let attempts = stored.run.map_or(0, |run| run.attempts).saturating_add(1);
-        let run = Run { is_done: false, attempts, error: None, at: turn.now.0, id: stored.id };
+        let run = TriggerRun { is_done: false, attempts, error: None, at: turn.now.0, id: stored.id };
         let event = definition.event(name, &id_text(run.id));
         let outcome = match definition.action {
-            Action::Write(operations) => {
-                write_once(node, name, &run, operations, turn).map_err(|refusal| refusal.message())
+            TriggerAction::Write(operations) => {
+                write_once(node, name, &run, operations, turn).map_err(|error| error.message())
             }
-            Action::Post(post) => {
-                let receiver = Receiver::of(&post.url);
-                if !self.has_room_for(receiver) {
-                    return Err(receiver);
+            TriggerAction::Post(post) => {
+                let destination = WebhookDestination::of(&post.url);
+                if !self.has_room_for(destination) {
+                    return Err(destination);
                 }
                 self.hosts.check(&post.url).map(|()| {
                     record_run(node, name, &run, turn);
                     let (name, run) = (Rc::clone(name), run.clone());
-                    self.begin_call(OpenCall { name, receiver, run, post, event, began: turn.now }, turn);
+                    self.begin_call(OpenCall { name, destination, run, post, event, began: turn.now }, turn);
                 })
             }
         };
@@ -278,15 +294,15 @@ impl TriggerRunner {
     }
 
     /// Validates the view and the URL in a definition.
-    pub fn check(&self, node: &Node, text: &str) -> Result<(), Refusal> {
-        let view = |name: &str| catalog::read(&node.store, Catalog::Views, name);
-        let Definition { when, action, .. } = Definition::parse(text)?;
+    pub fn check(&self, node: &Node, text: &str) -> Result<(), RequestError> {
+        let view = |name: &str| catalog::read(&node.store, SystemCatalog::Views, name);
+        let TriggerDefinition { when, action, .. } = TriggerDefinition::parse(text)?;
         if let Condition::View(name, until) = &when {
-            Query::of_view(name, &view)?.bound(until)?;
+            Query::of_view(name, &view)?.threshold(until)?;
         }
         match action {
-            Action::Post(post) => self.hosts.check(&post.url).map_err(Refusal::Forbidden),
-            Action::Write(_) => Ok(()),
+            TriggerAction::Post(post) => self.hosts.check(&post.url).map_err(RequestError::Forbidden),
+            TriggerAction::Write(_) => Ok(()),
         }
     }
 }
@@ -294,13 +310,14 @@ impl TriggerRunner {
 fn write_once(
     node: &mut Node,
     name: &str,
-    run: &Run,
+    run: &TriggerRun,
     mut operations: Vec<(String, DataType, Operation)>,
     turn: &mut Turn<'_>,
-) -> Result<(), Refusal> {
-    let once = Once { key: format!("{}{}", request::OF_TRIGGER, id_text(run.id)), digest: 0, is_retry: false };
-    let done = Run { is_done: true, ..run.clone() };
-    if once.first(&node.store).is_some() {
+) -> Result<(), RequestError> {
+    let once =
+        IdempotencyKey { key: format!("{}{}", request::TRIGGER_PREFIX, id_text(run.id)), digest: 0, is_retry: false };
+    let done = TriggerRun { is_done: true, ..run.clone() };
+    if once.first_record(&node.store).is_some() {
         // An earlier attempt already applied the write, even if it would be rejected now.
         record_run(node, name, &done, turn);
         return Ok(());
@@ -314,17 +331,17 @@ fn write_once(
     Ok(())
 }
 
-fn end_attempt(node: &mut Node, name: &str, run: Run, error: Option<String>, turn: &mut Turn<'_>) {
+fn end_attempt(node: &mut Node, name: &str, run: TriggerRun, error: Option<String>, turn: &mut Turn<'_>) {
     *if error.is_some() { &mut node.counts.fire_failed } else { &mut node.counts.fired } += 1;
     let error = error.map(|error| format!("at {}: {error}", node.name).chars().take(ERROR_MAX_CHARS).collect());
-    record_run(node, name, &Run { is_done: error.is_none(), error, at: turn.now.0, ..run }, turn);
+    record_run(node, name, &TriggerRun { is_done: error.is_none(), error, at: turn.now.0, ..run }, turn);
 }
 
 /// Writes the record of a trigger run, unless the trigger was deleted or another replica completed
 /// it meanwhile.
-fn record_run(node: &mut Node, name: &str, run: &Run, turn: &mut Turn<'_>) {
+fn record_run(node: &mut Node, name: &str, run: &TriggerRun, turn: &mut Turn<'_>) {
     // A run record fits in any frame and ignores the store limit, so it is never rejected.
-    if Stored::of(&node.store, name).is_some_and(|stored| stored.is_open(run.id))
+    if StoredTrigger::load(&node.store, name).is_some_and(|stored| stored.is_open(run.id))
         && node.apply(vec![record(name, run)], None, None, false, turn).is_ok()
     {
         node.flush_all(turn);
@@ -332,12 +349,12 @@ fn record_run(node: &mut Node, name: &str, run: &Run, turn: &mut Turn<'_>) {
 }
 
 /// Returns a trigger's definition and state as JSON, or `None` if it does not exist.
-pub fn show(node: &Node, views: &Views, name: &str) -> Option<String> {
-    let Stored { id, definition, run, .. } = Stored::of(&node.store, name)?;
+pub fn show(node: &Node, views: &ViewRegistry, name: &str) -> Option<String> {
+    let StoredTrigger { id, definition, run, .. } = StoredTrigger::load(&node.store, name)?;
     let (state, attempts, error) = match run {
         Some(run) => (run.state(), run.attempts, run.error),
         None => {
-            let when = Definition::parse(definition).ok()?.when;
+            let when = TriggerDefinition::parse(definition).ok()?.when;
             let refusal = when.is_reached(&node.store, views).err();
             ("waiting", 0, refusal.map(|refusal| format!("{}: {}", quoted(when.subject()), refusal.message())))
         }
@@ -349,7 +366,7 @@ pub fn show(node: &Node, views: &Views, name: &str) -> Option<String> {
     ))
 }
 
-pub fn list(node: &Node, views: &Views, page: &NamesPage) -> Answer {
-    let names = catalog::names_after(&node.store, Catalog::Triggers, &page.after);
-    Answer::named("triggers", names, |name| show(node, views, name), page)
+pub fn list(node: &Node, views: &ViewRegistry, page: &NamesPage) -> ApiResponse {
+    let names = catalog::names_after(&node.store, SystemCatalog::Triggers, &page.after);
+    ApiResponse::name_page("triggers", names, |name| show(node, views, name), page)
 }

@@ -9,11 +9,11 @@ use std::rc::Rc;
 use super::node::Node;
 use super::tokens;
 use crate::api;
-use crate::api::{Call, Kind};
+use crate::api::{ApiCall, CallKind};
 use crate::http::Request;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Seq, WriterId};
-use crate::store::{Names, Store};
+use crate::store::{ChangedKeys, Store};
 use crate::time::{Timestamp, Turn};
 
 /// The interval at which watches on the member list fire. The list also changes with the passage of
@@ -22,7 +22,7 @@ const MEMBERS_EVERY_MS: u64 = 1_000;
 
 /// The data that the response to a watched read depends on.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Scope {
+enum WatchScope {
     /// The keys with these names.
     Keys(Vec<String>),
     /// The keys whose names start with this prefix.
@@ -38,18 +38,18 @@ enum Scope {
 /// The writes that a read waits for, taken from its `dayfly-after` header.
 type Awaited = Vec<(WriterId, Seq)>;
 
-impl Scope {
-    fn of(kind: Kind) -> Self {
+impl WatchScope {
+    fn of(kind: CallKind) -> Self {
         match kind {
-            Kind::Read { name, .. } => Self::Keys(vec![name]),
-            Kind::ReadEach(keys) => Self::Keys(keys.into_iter().map(|(name, _)| name).collect()),
-            Kind::Keys(page) => Self::Prefix(page.prefix),
-            Kind::Values(page) => Self::Prefix(page.keys.prefix),
-            Kind::Usage(query) => Self::Prefix(query.prefix),
-            Kind::Members(_) => Self::Members,
-            Kind::View { name, .. } => Self::View(name),
-            Kind::Status | Kind::Snapshot | Kind::Trigger(_) | Kind::Definitions(..) => Self::All,
-            Kind::Write { .. } | Kind::OpenApi => Self::Nothing,
+            CallKind::Read { name, .. } => Self::Keys(vec![name]),
+            CallKind::ReadMany(keys) => Self::Keys(keys.into_iter().map(|(name, _)| name).collect()),
+            CallKind::Keys(page) => Self::Prefix(page.prefix),
+            CallKind::Values(page) => Self::Prefix(page.keys.prefix),
+            CallKind::Usage(query) => Self::Prefix(query.prefix),
+            CallKind::Members(_) => Self::Members,
+            CallKind::View { name, .. } => Self::View(name),
+            CallKind::Status | CallKind::Snapshot | CallKind::Trigger(_) | CallKind::Definitions(..) => Self::All,
+            CallKind::Write { .. } | CallKind::OpenApi => Self::Nothing,
         }
     }
 }
@@ -97,9 +97,9 @@ impl WatchIndex<String> {
 
 /// The active watches, indexed by the data that they depend on.
 #[derive(Debug, Default)]
-pub struct Watches {
+pub struct WatchRegistry {
     next: u64,
-    scopes: BTreeMap<u64, Scope>,
+    scopes: BTreeMap<u64, WatchScope>,
     by_name: WatchIndex<String>,
     by_prefix: WatchIndex<String>,
     by_view: WatchIndex<String>,
@@ -117,7 +117,7 @@ pub struct Watches {
     members_at: Timestamp,
 }
 
-impl Watches {
+impl WatchRegistry {
     fn is_empty(&self) -> bool {
         self.scopes.is_empty()
     }
@@ -129,14 +129,14 @@ impl Watches {
     }
 
     /// Notes that a request was rejected because this replica lacks the writes of its token.
-    pub fn note_unmet(&mut self, call: &Call) {
+    pub fn note_unmet(&mut self, call: &ApiCall) {
         if !self.by_token.0.is_empty() {
-            let token: Awaited = call.awaited().collect();
+            let token: Awaited = call.required_writes().collect();
             self.unmet.extend(self.by_token.0.contains_key(&token).then_some(token));
         }
     }
 
-    fn add(&mut self, scope: Scope, token: Option<Awaited>) -> u64 {
+    fn add(&mut self, scope: WatchScope, token: Option<Awaited>) -> u64 {
         self.next += 1;
         let watch = self.next;
         if let Some(token) = token {
@@ -144,12 +144,12 @@ impl Watches {
             self.tokens.insert(watch, token);
         }
         match &scope {
-            Scope::Keys(names) => names.iter().for_each(|name| self.by_name.insert(name, watch)),
-            Scope::Prefix(prefix) => self.by_prefix.insert(prefix, watch),
-            Scope::View(name) => self.by_view.insert(name, watch),
-            Scope::Members => drop(self.of_members.insert(watch)),
-            Scope::All => drop(self.of_all.insert(watch)),
-            Scope::Nothing => {}
+            WatchScope::Keys(names) => names.iter().for_each(|name| self.by_name.insert(name, watch)),
+            WatchScope::Prefix(prefix) => self.by_prefix.insert(prefix, watch),
+            WatchScope::View(name) => self.by_view.insert(name, watch),
+            WatchScope::Members => drop(self.of_members.insert(watch)),
+            WatchScope::All => drop(self.of_all.insert(watch)),
+            WatchScope::Nothing => {}
         }
         self.scopes.insert(watch, scope);
         watch
@@ -162,19 +162,19 @@ impl Watches {
                 self.unmet.remove(&token);
             }
         }
-        match self.scopes.remove(&watch).unwrap_or(Scope::Nothing) {
-            Scope::Keys(names) => names.iter().for_each(|name| self.by_name.remove(name, watch)),
-            Scope::Prefix(prefix) => self.by_prefix.remove(&prefix, watch),
-            Scope::View(name) => self.by_view.remove(&name, watch),
-            Scope::Members => drop(self.of_members.remove(&watch)),
-            Scope::All => drop(self.of_all.remove(&watch)),
-            Scope::Nothing => {}
+        match self.scopes.remove(&watch).unwrap_or(WatchScope::Nothing) {
+            WatchScope::Keys(names) => names.iter().for_each(|name| self.by_name.remove(name, watch)),
+            WatchScope::Prefix(prefix) => self.by_prefix.remove(&prefix, watch),
+            WatchScope::View(name) => self.by_view.remove(&name, watch),
+            WatchScope::Members => drop(self.of_members.remove(&watch)),
+            WatchScope::All => drop(self.of_all.remove(&watch)),
+            WatchScope::Nothing => {}
         }
     }
 
     /// Returns the watches that depend on keys with these names.
-    fn of_names(&self, names: &Names) -> BTreeSet<u64> {
-        let Names::Some(names) = names else { return self.scopes.keys().copied().collect() };
+    fn of_names(&self, names: &ChangedKeys) -> BTreeSet<u64> {
+        let ChangedKeys::Some(names) = names else { return self.scopes.keys().copied().collect() };
         let mut found = BTreeSet::new();
         for name in names {
             found.extend(self.by_name.get(&**name));
@@ -192,22 +192,22 @@ impl Watches {
 
     pub fn watch(&mut self, node: &mut Node, request: &Request, now: Timestamp) -> u64 {
         if self.is_empty() {
-            node.store.note_changes(true);
+            node.store.track_changes(true);
         }
-        let Ok(call) = api::parse(request) else { return self.add(Scope::Nothing, None) };
-        let token: Option<Awaited> = call.has_token().then(|| call.awaited().collect());
+        let Ok(call) = api::parse(request) else { return self.add(WatchScope::Nothing, None) };
+        let token: Option<Awaited> = call.has_token().then(|| call.required_writes().collect());
         if let Some(token) = &token
             && !tokens::has_all_of(node, token.iter().copied(), now)
         {
             self.unmet.insert(token.clone());
         }
-        self.add(Scope::of(call.kind), token)
+        self.add(WatchScope::of(call.kind), token)
     }
 
     pub fn unwatch(&mut self, node: &mut Node, watch: u64) {
         self.remove(watch);
         if self.is_empty() {
-            node.store.note_changes(false);
+            node.store.track_changes(false);
         }
     }
 
@@ -221,7 +221,7 @@ impl Watches {
             }
         }
         let state = (node.store.root(), node.repair.is_partial());
-        let is_another = self.seen.replace(state) != Some(state);
+        let has_state_changed = self.seen.replace(state) != Some(state);
         if turn.now.since_ms(self.members_at) >= MEMBERS_EVERY_MS {
             self.members_at = turn.now;
             found.extend(&self.of_members);
@@ -229,7 +229,7 @@ impl Watches {
         let views = std::mem::take(&mut self.views);
         found.extend(views.iter().flat_map(|name| self.by_view.get(&**name)));
         // The state of a trigger can depend on a view.
-        if is_another || !views.is_empty() {
+        if has_state_changed || !views.is_empty() {
             found.extend(&self.of_all);
         }
         found.into_iter().collect()

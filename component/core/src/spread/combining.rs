@@ -9,21 +9,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::dot::{Era, WriterId};
-use crate::member::{Record, Roster};
-use crate::store::{Range, Store};
-use crate::structures::codec::Writer;
+use crate::member::{MemberRecord, Roster};
+use crate::store::{DotRange, Store};
+use crate::structures::codec::ByteWriter;
 use crate::time::Timestamp;
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::Combined;
-use crate::wire::tally::{self, COUNT_BYTES, Tally};
+use crate::wire::packed::{self, COUNT_BYTES, PackedCounters};
 
 /// The exact size of the next frame is recomputed only after `1 / REMEASURE_DIVISOR` of a frame has
 /// been added.
-const REMEASURED_PART: usize = 8;
+const REMEASURE_DIVISOR: usize = 8;
 
 /// The shares that the combiner has collected in the current interval.
 #[derive(Default)]
-pub struct Gathering {
+pub struct ShareBatch {
     /// The join of the shares, kept apart from the combiner's state. Each share holds a removal
     /// together with its replacement, and so does their join. The combiner's state may hold
     /// removals whose replacements are unpublished.
@@ -31,9 +31,9 @@ pub struct Gathering {
     /// The writers to exclude from the packed counter delta. These are new writers, which receivers
     /// cannot resolve yet, and writers in multi-writer shares, whose entries must appear
     /// atomically.
-    in_full: BTreeSet<WriterId>,
+    unpacked_writers: BTreeSet<WriterId>,
     /// The updated member records of the senders, each with its `complete` flag.
-    records: BTreeMap<String, (Record, bool)>,
+    records: BTreeMap<String, (MemberRecord, bool)>,
     /// An upper bound on the size of the next frame: its last measured size plus the shares added
     /// since.
     bytes: usize,
@@ -44,13 +44,13 @@ pub struct Gathering {
     pending: Option<(Timestamp, u64)>,
 }
 
-pub struct Share<'a> {
+pub struct ReceivedShare<'a> {
     pub chunk: &'a Chunk,
     pub bytes: usize,
     pub message: u64,
 }
 
-impl Gathering {
+impl ShareBatch {
     pub fn due(&self) -> Option<Timestamp> {
         self.pending.map(|(due, _)| due)
     }
@@ -65,8 +65,8 @@ impl Gathering {
         let is_full = |now: &Self| now.pending.is_some() && now.bytes + bytes > fill_bytes;
         // The estimate is too high, since a small share is mostly header and a later counter total
         // replaces an earlier one. Measuring costs as much as encoding the frame, so do it rarely.
-        if is_full(self) && self.added_bytes > fill_bytes / REMEASURED_PART {
-            let mut out = Writer::new();
+        if is_full(self) && self.added_bytes > fill_bytes / REMEASURE_DIVISOR {
+            let mut out = ByteWriter::new();
             let (due, _) = self.pending.expect("a full batch is not empty");
             self.combined(known).write(Era::at(due), &mut out);
             self.bytes = out.len();
@@ -92,25 +92,26 @@ impl Gathering {
 
     /// Builds the body of the next combined frame. See [`Self::take`] for `known`.
     fn combined(&self, known: Option<&Store>) -> Combined {
-        let mut chunk = self.store.chunk(Range::ALL, None);
-        let head_bits = |writer| known.filter(|_| !self.in_full.contains(&writer)).map(|known| known.head_bits(writer));
-        let tally = Tally::take(&mut chunk, head_bits);
-        Combined { members: Roster::of(self.records.values()), tally, chunk }
+        let mut chunk = self.store.chunk(DotRange::ALL, None);
+        let head_bits =
+            |writer| known.filter(|_| !self.unpacked_writers.contains(&writer)).map(|known| known.head_bits(writer));
+        let packed = PackedCounters::take(&mut chunk, head_bits);
+        Combined { members: Roster::of(self.records.values()), packed, chunk }
     }
 
     /// Adds a share that must be sent within `wait_ms`. `known` is the combiner's state before it
     /// joins the share.
-    pub fn add(&mut self, share: Share<'_>, known: &Store, wait_ms: u32, now: Timestamp) {
-        let Share { chunk, bytes, message } = share;
+    pub fn add(&mut self, share: ReceivedShare<'_>, known: &Store, wait_ms: u32, now: Timestamp) {
+        let ReceivedShare { chunk, bytes, message } = share;
         let bytes = match &chunk.parts[..] {
             [part] if known.seen(part.writer).is_some() => {
                 // Use the packed size only for a writer's first share, since several totals of one
                 // writer may not be packable.
-                let is_count = tally::can_tell(chunk, part) && self.store.seen(part.writer).is_none();
+                let is_count = packed::can_pack(chunk, part) && self.store.seen(part.writer).is_none();
                 if is_count { COUNT_BYTES } else { bytes }
             }
             parts => {
-                self.in_full.extend(parts.iter().map(|part| part.writer));
+                self.unpacked_writers.extend(parts.iter().map(|part| part.writer));
                 bytes
             }
         };
@@ -120,7 +121,7 @@ impl Gathering {
         self.pending.get_or_insert((now.plus_ms(wait_ms.into()), message));
     }
 
-    pub fn tell(&mut self, record: Record, complete: bool) {
+    pub fn add_member(&mut self, record: MemberRecord, complete: bool) {
         self.records.insert(record.name.clone(), (record, complete));
     }
 
@@ -150,59 +151,64 @@ mod tests {
     }
 
     #[test]
-    fn shares_become_their_join_and_nothing_else() {
+    fn combined_frame_is_exactly_the_join_of_shares() {
         let (mut one, mut two) = (Store::new(), Store::new());
         let before = put(&mut one, 1, b"before");
         two.join(&before);
         let first = put(&mut one, 1, b"one");
         let second = put(&mut two, 2, b"two");
-        let mut gathering = Gathering::default();
+        let mut batch = ShareBatch::default();
         let known = Store::new();
-        gathering.add(Share { chunk: &first, bytes: 10, message: 4 }, &known, 100, Timestamp(1_000));
-        gathering.add(Share { chunk: &second, bytes: 10, message: 5 }, &known, 100, Timestamp(1_050));
-        assert_eq!(gathering.due(), Some(Timestamp(1_100)), "a second share does not extend the deadline");
-        let (gathered, first_message) = gathering.take(Some(&known)).expect("two shares were added");
+        batch.add(ReceivedShare { chunk: &first, bytes: 10, message: 4 }, &known, 100, Timestamp(1_000));
+        batch.add(ReceivedShare { chunk: &second, bytes: 10, message: 5 }, &known, 100, Timestamp(1_050));
+        assert_eq!(batch.due(), Some(Timestamp(1_100)), "a second share does not extend the deadline");
+        let (combined, first_message) = batch.take(Some(&known)).expect("two shares were added");
         assert_eq!(first_message, 4);
         let mut apart = Store::new();
         [&first, &second].into_iter().for_each(|chunk| assert!(apart.join(chunk).changed()));
         let mut together = Store::new();
-        together.join(&gathered.chunk);
+        together.join(&combined.chunk);
         assert_eq!(together.root(), apart.root());
-        assert_eq!(gathering.take(None), None);
-        assert_eq!((gathering.due(), gathering.first_message()), (None, None));
+        assert_eq!(batch.take(None), None);
+        assert_eq!((batch.due(), batch.first_message()), (None, None));
     }
 
     #[test]
-    fn a_frame_is_sent_before_it_is_too_full_and_an_empty_one_never_is() {
+    fn batch_is_full_near_the_limit_but_never_when_empty() {
         const FILL_BYTES: usize = 2_000;
         // The size of a share including its frame header. A combined frame has only one header.
         const MESSAGE_BYTES: usize = 130;
-        let mut gathering = Gathering::default();
-        assert!(!gathering.is_full_for(FILL_BYTES + 1, FILL_BYTES, None));
+        let mut batch = ShareBatch::default();
+        assert!(!batch.is_full_for(FILL_BYTES + 1, FILL_BYTES, None));
         let mut writers = 0;
-        while !gathering.is_full_for(MESSAGE_BYTES, FILL_BYTES, None) {
+        while !batch.is_full_for(MESSAGE_BYTES, FILL_BYTES, None) {
             writers += 1;
             assert!(writers < 1_000, "the batch never became full");
             let share = put(&mut Store::new(), writers, b"four");
             assert!(share.encode().len() <= MESSAGE_BYTES);
-            gathering.add(Share { chunk: &share, bytes: MESSAGE_BYTES, message: 1 }, &Store::new(), 100, Timestamp(0));
+            batch.add(
+                ReceivedShare { chunk: &share, bytes: MESSAGE_BYTES, message: 1 },
+                &Store::new(),
+                100,
+                Timestamp(0),
+            );
         }
-        let mut out = Writer::new();
-        gathering.take(None).expect("shares were added").0.write(Era(0), &mut out);
+        let mut out = ByteWriter::new();
+        batch.take(None).expect("shares were added").0.write(Era(0), &mut out);
         let bytes = out.len();
         assert!((FILL_BYTES / 4 * 3..=FILL_BYTES).contains(&bytes), "{bytes} of {FILL_BYTES} bytes");
-        assert!(!gathering.is_full_for(FILL_BYTES + 1, FILL_BYTES, None));
+        assert!(!batch.is_full_for(FILL_BYTES + 1, FILL_BYTES, None));
     }
 
     #[test]
-    fn what_takes_the_place_of_what_was_gathered_takes_no_room() {
-        let (mut gathering, mut store) = (Gathering::default(), Store::new());
+    fn replaced_entries_take_no_space() {
+        let (mut batch, mut store) = (ShareBatch::default(), Store::new());
         for message in 1..1_000 {
             let share = put(&mut store, 1, b"again");
-            assert!(!gathering.is_full_for(130, 2_000, None), "full after {message} messages");
-            gathering.add(Share { chunk: &share, bytes: 130, message }, &Store::new(), 100, Timestamp(0));
+            assert!(!batch.is_full_for(130, 2_000, None), "full after {message} messages");
+            batch.add(ReceivedShare { chunk: &share, bytes: 130, message }, &Store::new(), 100, Timestamp(0));
         }
-        let (gathered, first_message) = gathering.take(None).expect("shares were added");
-        assert_eq!((first_message, gathered.chunk.parts[0].entries.len()), (1, 1));
+        let (combined, first_message) = batch.take(None).expect("shares were added");
+        assert_eq!((first_message, combined.chunk.parts[0].entries.len()), (1, 1));
     }
 }

@@ -6,7 +6,7 @@
 //! snapshot if anything is missing, and replays it again.
 
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::store::{Range, Store};
+use crate::store::{DotRange, Store};
 use crate::time::Timestamp;
 use crate::wire::chunk::Chunk;
 
@@ -22,21 +22,21 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The progress of a check of the broker log.
 #[derive(Debug, Default)]
 pub struct LogCheck {
-    step: Step,
+    step: LogCheckStep,
     /// The dots that the replica had when the check began and that have not been found in the log.
     /// Later writes reach the log through normal broadcasts.
-    missing: Dots,
+    missing: DotSummary,
     /// The number of replays that found dots missing.
     rounds: u32,
 }
 
 #[derive(Debug, Default)]
-enum Step {
+enum LogCheckStep {
     #[default]
     Done,
-    Doubted,
+    Requested,
     /// The log is being replayed. Holds the dots read so far.
-    Reading(Dots),
+    Reading(DotSummary),
     /// Waiting for a snapshot newer than `snapshot`, and for the backoff to end at `until`.
     Waiting {
         snapshot: u64,
@@ -47,12 +47,12 @@ enum Step {
 /// The dots of a state without its payloads. Removed dots are tracked separately, since the causal
 /// context alone does not reveal a missing removal.
 #[derive(Debug, Default)]
-struct Dots {
+struct DotSummary {
     context: DotSet,
     removed: DotSet,
 }
 
-impl Dots {
+impl DotSummary {
     fn add(&mut self, chunk: &Chunk) {
         for part in &chunk.parts {
             let mut live = Intervals::default();
@@ -82,13 +82,13 @@ impl Dots {
 
 impl LogCheck {
     /// Starts or restarts the check.
-    pub fn doubt(&mut self) {
-        *self = Self { step: Step::Doubted, ..Self::default() };
+    pub fn restart(&mut self) {
+        *self = Self { step: LogCheckStep::Requested, ..Self::default() };
     }
 
     /// Returns whether no check is pending.
     pub fn is_done(&self) -> bool {
-        matches!(self.step, Step::Done)
+        matches!(self.step, LogCheckStep::Done)
     }
 
     /// Returns whether the replica should stay awake to finish the check.
@@ -100,36 +100,37 @@ impl LogCheck {
     /// knows of.
     pub fn due(&self, snapshot: u64) -> Option<Timestamp> {
         match self.step {
-            Step::Doubted => Some(Timestamp(0)),
-            Step::Waiting { snapshot: before, until } => (snapshot != before).then_some(until),
-            Step::Done | Step::Reading(_) => None,
+            LogCheckStep::Requested => Some(Timestamp(0)),
+            LogCheckStep::Waiting { snapshot: before, until } => (snapshot != before).then_some(until),
+            LogCheckStep::Done | LogCheckStep::Reading(_) => None,
         }
     }
 
     /// Starts a replay. No other replay may be running, since the check needs the log from its
     /// start.
     pub fn begin_replay(&mut self, store: &Store) {
-        if matches!(self.step, Step::Doubted) {
-            store.walk_down(Range::ALL, None, PIECE_BYTES).for_each(|piece| self.missing.add(&piece.chunk));
+        if matches!(self.step, LogCheckStep::Requested) {
+            store.walk_down(DotRange::ALL, None, PIECE_BYTES).for_each(|piece| self.missing.add(&piece.chunk));
         }
-        self.step = if self.missing.is_empty() { Step::Done } else { Step::Reading(Dots::default()) };
+        self.step =
+            if self.missing.is_empty() { LogCheckStep::Done } else { LogCheckStep::Reading(DotSummary::default()) };
     }
 
     /// Returns whether the host should replay the log now.
     pub fn wants_replay(&self) -> bool {
-        matches!(self.step, Step::Reading(_))
+        matches!(self.step, LogCheckStep::Reading(_))
     }
 
     /// Records the dots of a chunk that was read from the log.
     pub fn note(&mut self, chunk: &Chunk) {
-        if let Step::Reading(read) = &mut self.step {
+        if let LogCheckStep::Reading(read) = &mut self.step {
             read.add(chunk);
         }
     }
 
     /// Finishes a replay, and returns whether a snapshot is needed.
     pub fn end_replay(&mut self, store: &Store, snapshot: u64, now: Timestamp) -> bool {
-        let Step::Reading(read) = &self.step else { return false };
+        let LogCheckStep::Reading(read) = &self.step else { return false };
         self.missing.subtract(read, store);
         if self.missing.is_empty() {
             *self = Self::default();
@@ -137,7 +138,7 @@ impl LogCheck {
         }
         let pause_ms = PAUSE_MS.saturating_mul(2_u64.saturating_pow(self.rounds)).min(PAUSE_MAX_MS);
         self.rounds += 1;
-        self.step = Step::Waiting { snapshot, until: now.plus_ms(pause_ms) };
+        self.step = LogCheckStep::Waiting { snapshot, until: now.plus_ms(pause_ms) };
         true
     }
 }

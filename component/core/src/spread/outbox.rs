@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use crate::effect::{Frame, FrameId, Receipt, Route, Verdict};
+use crate::effect::{Frame, FrameId, PublishOutcome, Receipt, Route};
 use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
-use crate::ids::observed::Observed;
-use crate::store::{Count, WritePiece};
+use crate::ids::observed::ObservedContext;
+use crate::store::{CounterChange, WritePiece};
 use crate::time::Timestamp;
-use crate::types::once::Once;
+use crate::types::idempotency::IdempotencyKey;
 use crate::types::operation::Operation;
 use crate::values::cell::DataType;
 
@@ -28,23 +28,23 @@ const RESEND_MAX_MS: u64 = 5_000;
 /// The writes of one HTTP request. They are kept until the broker confirms them, since they may
 /// have to be reapplied after a freeze longer than the retention.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Written {
+pub struct PendingWrite {
     /// The dots that the write's delta covers.
     pub dots: DotSet,
     /// The first dot that the write created.
     pub first: Dot,
-    pub counts: Vec<Count>,
+    pub counts: Vec<CounterChange>,
     pub operations: Vec<(String, DataType, Operation)>,
     /// The dots that the write was allowed to remove (`dayfly-observed`), or `None` if it was
     /// unrestricted.
-    pub observed: Option<Rc<Observed>>,
+    pub observed: Option<Rc<ObservedContext>>,
     /// The idempotency key of the request, if it had one.
-    pub once: Option<Once>,
+    pub once: Option<IdempotencyKey>,
     /// An upper bound on the encoded size of the write's delta.
     pub wire_bytes: usize,
 }
 
-impl Written {
+impl PendingWrite {
     /// Wraps one piece of the transaction that began at `first`. It has no operations to reapply.
     pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
         Self { dots, first, counts: Vec::new(), operations: Vec::new(), observed: None, once: None, wire_bytes }
@@ -53,22 +53,22 @@ impl Written {
 
 /// The local writes that will be sent together in the next frame.
 #[derive(Clone, Debug)]
-struct Burst {
+struct OutboxBatch {
     id: FrameId,
-    writes: Vec<Written>,
+    writes: Vec<PendingWrite>,
     wire_bytes: usize,
 }
 
 /// An unconfirmed frame that must not be lost.
 #[derive(Clone, Debug)]
-struct Unsettled {
+struct UnconfirmedFrame {
     /// The frame's id at its first publish. Each resend gets a new id.
     first_id: FrameId,
     route: Route,
     body: Vec<u8>,
     /// For a combined frame, the number of the first received message that it includes.
     first_message: Option<u64>,
-    writes: Vec<Written>,
+    writes: Vec<PendingWrite>,
     /// When to resend the frame, or `None` if its publish has not failed.
     resend_at: Option<Timestamp>,
     /// The backoff to apply after the next failure.
@@ -78,9 +78,9 @@ struct Unsettled {
 #[derive(Clone, Debug, Default)]
 pub struct Outbox {
     next_id: u64,
-    burst: Option<Burst>,
-    burst_sent: Option<Timestamp>,
-    unsettled: BTreeMap<FrameId, Unsettled>,
+    batch: Option<OutboxBatch>,
+    batch_sent_at: Option<Timestamp>,
+    unsettled: BTreeMap<FrameId, UnconfirmedFrame>,
     unsettled_bytes: usize,
     unsettled_writes: usize,
     /// The recipient of each unicast frame whose publish outcome is pending.
@@ -121,33 +121,33 @@ impl Outbox {
 
     /// Returns whether new writes must be rejected because too many are waiting for the broker.
     pub fn is_busy(&self) -> bool {
-        let waiting = self.burst.as_ref().map_or((0, 0), |burst| (burst.writes.len(), burst.wire_bytes));
+        let waiting = self.batch.as_ref().map_or((0, 0), |batch| (batch.writes.len(), batch.wire_bytes));
         self.unsettled_writes + waiting.0 >= UNSETTLED_MAX_WRITES
             || self.unsettled_bytes + waiting.1 >= UNSETTLED_MAX_BYTES
     }
 
     /// Returns whether a write of `wire_bytes` would overflow the current batch.
     pub fn is_full_for(&self, wire_bytes: usize, fill_bytes: usize) -> bool {
-        self.burst.as_ref().is_some_and(|burst| burst.wire_bytes + wire_bytes > fill_bytes)
+        self.batch.as_ref().is_some_and(|batch| batch.wire_bytes + wire_bytes > fill_bytes)
     }
 
     /// Adds a write to the current batch, and returns the id of the frame that will carry it.
-    pub fn add(&mut self, written: Written) -> FrameId {
-        let id = match &self.burst {
-            Some(burst) => burst.id,
+    pub fn add(&mut self, written: PendingWrite) -> FrameId {
+        let id = match &self.batch {
+            Some(batch) => batch.id,
             None => self.next_id(),
         };
-        let burst = self.burst.get_or_insert_with(|| Burst { id, writes: Vec::new(), wire_bytes: 0 });
-        burst.wire_bytes += written.wire_bytes;
-        burst.writes.push(written);
+        let batch = self.batch.get_or_insert_with(|| OutboxBatch { id, writes: Vec::new(), wire_bytes: 0 });
+        batch.wire_bytes += written.wire_bytes;
+        batch.writes.push(written);
         id
     }
 
     /// Returns when to send the batch: immediately, unless the previous one was sent less than
     /// `burst_ms` ago.
-    pub fn burst_due(&self, burst_ms: u32, now: Timestamp) -> Option<Timestamp> {
-        self.burst.as_ref()?;
-        Some(match self.burst_sent {
+    pub fn batch_due(&self, burst_ms: u32, now: Timestamp) -> Option<Timestamp> {
+        self.batch.as_ref()?;
+        Some(match self.batch_sent_at {
             // A clock that jumped back must not delay writes.
             Some(sent) if sent <= now => sent.plus_ms(burst_ms.into()),
             _ => now,
@@ -155,14 +155,14 @@ impl Outbox {
     }
 
     /// Returns an upper bound on the encoded size of the batch, or 0 if there is none.
-    pub fn burst_bytes(&self) -> usize {
-        self.burst.as_ref().map_or(0, |burst| burst.wire_bytes)
+    pub fn batch_bytes(&self) -> usize {
+        self.batch.as_ref().map_or(0, |batch| batch.wire_bytes)
     }
 
-    pub fn burst_dots(&self) -> Option<DotSet> {
-        let burst = self.burst.as_ref()?;
+    pub fn batch_dots(&self) -> Option<DotSet> {
+        let batch = self.batch.as_ref()?;
         let mut dots = DotSet::default();
-        burst.writes.iter().for_each(|written| dots.extend(&written.dots));
+        batch.writes.iter().for_each(|written| dots.extend(&written.dots));
         Some(dots)
     }
 
@@ -170,22 +170,22 @@ impl Outbox {
     ///
     /// # Panics
     /// Panics if there is no batch.
-    pub fn send_burst(&mut self, route: Route, body: Vec<u8>, now: Timestamp) -> Frame {
-        let burst = self.burst.take().expect("the caller encoded the body from the batch");
-        self.burst_sent = Some(now);
-        self.send(burst.id, route, body, burst.writes, None)
+    pub fn send_batch(&mut self, route: Route, body: Vec<u8>, now: Timestamp) -> Frame {
+        let batch = self.batch.take().expect("the caller encoded the body from the batch");
+        self.batch_sent_at = Some(now);
+        self.send(batch.id, route, body, batch.writes, None)
     }
 
     /// Creates a combined frame that is kept until it is confirmed. It includes the received
     /// messages from `first_message` on.
-    pub fn send_gathered(&mut self, body: Vec<u8>, first_message: u64) -> Frame {
+    pub fn send_combined(&mut self, body: Vec<u8>, first_message: u64) -> Frame {
         let id = self.next_id();
         self.send(id, Route::Everyone, body, Vec::new(), Some(first_message))
     }
 
     /// Creates a frame that forwards remote writes to a neighbour. It is resent if the publish
     /// fails.
-    pub fn pass_on(&mut self, route: Route, body: Vec<u8>) -> Frame {
+    pub fn forward(&mut self, route: Route, body: Vec<u8>) -> Frame {
         let id = self.next_id();
         self.send(id, route, body, Vec::new(), None)
     }
@@ -193,10 +193,10 @@ impl Outbox {
     /// Handles the loss of the inbox `from`. Its unconfirmed frames with local writes are
     /// redirected to `to` unchanged, and the others are dropped.
     pub fn redirect(&mut self, from: &str, to: &str, now: Timestamp) {
-        let is_meant = |unsettled: &Unsettled| matches!(&unsettled.route, Route::One(name) if name == from);
-        let meant: Vec<FrameId> =
-            self.unsettled.iter().filter(|(_, unsettled)| is_meant(unsettled)).map(|(id, _)| *id).collect();
-        for id in meant {
+        let is_affected = |unsettled: &UnconfirmedFrame| matches!(&unsettled.route, Route::One(name) if name == from);
+        let affected: Vec<FrameId> =
+            self.unsettled.iter().filter(|(_, unsettled)| is_affected(unsettled)).map(|(id, _)| *id).collect();
+        for id in affected {
             let Some(mut unsettled) = self.release(id) else { continue };
             if !unsettled.writes.is_empty() {
                 unsettled.route = Route::One(to.to_owned());
@@ -211,13 +211,13 @@ impl Outbox {
         id: FrameId,
         route: Route,
         body: Vec<u8>,
-        writes: Vec<Written>,
+        writes: Vec<PendingWrite>,
         first_message: Option<u64>,
     ) -> Frame {
         self.address(id, &route);
         let frame = Frame { id, route: route.clone(), body: body.clone(), ttl_ms: None };
         let (resend_at, wait_ms) = (None, RESEND_MIN_MS);
-        self.hold(id, Unsettled { first_id: id, route, body, first_message, writes, resend_at, wait_ms });
+        self.hold(id, UnconfirmedFrame { first_id: id, route, body, first_message, writes, resend_at, wait_ms });
         frame
     }
 
@@ -226,13 +226,13 @@ impl Outbox {
         self.unsettled.values().filter_map(|unsettled| unsettled.first_message).min()
     }
 
-    fn hold(&mut self, id: FrameId, unsettled: Unsettled) {
+    fn hold(&mut self, id: FrameId, unsettled: UnconfirmedFrame) {
         self.unsettled_bytes += unsettled.body.len();
         self.unsettled_writes += unsettled.writes.len();
         self.unsettled.insert(id, unsettled);
     }
 
-    fn release(&mut self, id: FrameId) -> Option<Unsettled> {
+    fn release(&mut self, id: FrameId) -> Option<UnconfirmedFrame> {
         let unsettled = self.unsettled.remove(&id)?;
         self.unsettled_bytes -= unsettled.body.len();
         self.unsettled_writes -= unsettled.writes.len();
@@ -243,15 +243,15 @@ impl Outbox {
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) -> Option<String> {
         let addressee = self.addressed.remove(&receipt.id);
         match receipt.verdict {
-            Verdict::Confirmed => {
+            PublishOutcome::Confirmed => {
                 self.release(receipt.id);
                 None
             }
-            Verdict::Failed | Verdict::Unroutable => {
+            PublishOutcome::Failed | PublishOutcome::Unroutable => {
                 if let Some(unsettled) = self.unsettled.get_mut(&receipt.id) {
                     unsettled.resend_at = Some(now.plus_ms(unsettled.wait_ms));
                 }
-                addressee.filter(|_| receipt.verdict == Verdict::Unroutable)
+                addressee.filter(|_| receipt.verdict == PublishOutcome::Unroutable)
             }
         }
     }
@@ -293,30 +293,30 @@ impl Outbox {
     /// batch.
     pub fn last_with_writes(&self) -> Option<FrameId> {
         let sent = self.unsettled.iter().rfind(|(_, unsettled)| !unsettled.writes.is_empty()).map(|(id, _)| *id);
-        self.burst.as_ref().map(|burst| burst.id).or(sent)
+        self.batch.as_ref().map(|batch| batch.id).or(sent)
     }
 
     /// Returns whether the broker has confirmed all writes and retained frames.
     pub fn is_settled(&self) -> bool {
-        self.burst.is_none() && self.unsettled.is_empty()
+        self.batch.is_none() && self.unsettled.is_empty()
     }
 
     /// Returns all unconfirmed writes, including those in the unsent batch.
-    pub fn unconfirmed(&self) -> impl Iterator<Item = &Written> {
-        self.unsettled.values().flat_map(|it| &it.writes).chain(self.burst.iter().flat_map(|burst| &burst.writes))
+    pub fn unconfirmed(&self) -> impl Iterator<Item = &PendingWrite> {
+        self.unsettled.values().flat_map(|it| &it.writes).chain(self.batch.iter().flat_map(|batch| &batch.writes))
     }
 
     pub fn unsettled_writes(&self) -> usize {
-        self.unsettled_writes + self.burst.as_ref().map_or(0, |burst| burst.writes.len())
+        self.unsettled_writes + self.batch.as_ref().map_or(0, |batch| batch.writes.len())
     }
 
     /// Empties the outbox for a new incarnation, and returns the unconfirmed writes, oldest first.
     /// Frame ids keep increasing, so that a late receipt cannot match a new frame.
-    pub fn start_anew(&mut self) -> Vec<Written> {
-        let mut frames: Vec<Unsettled> = std::mem::take(&mut self.unsettled).into_values().collect();
+    pub fn reset(&mut self) -> Vec<PendingWrite> {
+        let mut frames: Vec<UnconfirmedFrame> = std::mem::take(&mut self.unsettled).into_values().collect();
         frames.sort_by_key(|unsettled| unsettled.first_id);
         let unsettled = frames.into_iter().flat_map(|unsettled| unsettled.writes);
-        let writes = unsettled.chain(self.burst.take().into_iter().flat_map(|burst| burst.writes)).collect();
+        let writes = unsettled.chain(self.batch.take().into_iter().flat_map(|batch| batch.writes)).collect();
         *self = Self { next_id: self.next_id, ..Self::default() };
         writes
     }
@@ -330,12 +330,12 @@ mod tests {
     fn failed_frames_are_resent_in_their_original_order() {
         let mut outbox = Outbox::default();
         let fail = |outbox: &mut Outbox, frame: &Frame, at| {
-            outbox.settle(Receipt { id: frame.id, verdict: Verdict::Failed }, Timestamp(at));
+            outbox.settle(Receipt { id: frame.id, verdict: PublishOutcome::Failed }, Timestamp(at));
         };
         // The first frame fails twice, so it has the longer delay and the higher id.
-        let first = outbox.pass_on(Route::Everyone, vec![1]);
+        let first = outbox.forward(Route::Everyone, vec![1]);
         fail(&mut outbox, &first, 0);
-        let second = outbox.pass_on(Route::Everyone, vec![2]);
+        let second = outbox.forward(Route::Everyone, vec![2]);
         let first = outbox.resend(Timestamp(100)).remove(0);
         fail(&mut outbox, &second, 100);
         fail(&mut outbox, &first, 100);

@@ -19,16 +19,16 @@ use crate::config::is_name;
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::member::{News, Record};
+use crate::member::{MemberRecord, MemberUpdates};
 use crate::store::Store;
 use crate::time::Timestamp;
-use crate::wire::brief::Head;
 use crate::wire::chunk::{CHUNK_BYTES, Chunk, ChunkPart, INTERVAL_BYTES, PART_BYTES, entry_wire_bytes};
-use crate::wire::frame::{self, Claim};
+use crate::wire::compact::WriterPrefix;
+use crate::wire::frame::{self, TreePosition};
 
+pub use link::LinkBatch;
 use link::NeighbourState;
-pub use link::Parcel;
-use tree::Tree;
+use tree::SpanningTree;
 
 /// The maximum number of neighbours of a replica.
 pub const NEIGHBOURS_MAX: usize = 64;
@@ -40,20 +40,20 @@ pub const INTERVAL_MAX_MS: u32 = 60_000;
 // The following durations are measured in send intervals.
 /// The idle time after which a replica announces its tree position on a link. The tree root
 /// advances its heartbeat at the same rate.
-const SAY_AFTER: u64 = 8;
+const ANNOUNCE_AFTER: u64 = 8;
 /// The delay between the last frame with writes and the next announcement on a link.
 const CLOSE_AFTER: u64 = 2;
 /// The silence after which a neighbour is removed from the tree.
 const SILENT_AFTER: u64 = 20;
 /// How long two different digests must stay unchanged before a repair starts.
-const CALM_AFTER: u64 = 16;
+const STABLE_AFTER: u64 = 16;
 /// How long the parent's digest may match no recent local digest before a repair starts despite
 /// ongoing writes.
 const AGREE_WITHIN: u64 = 128;
 /// How long the heartbeats of other tree roots are remembered.
-const REMEMBER: u64 = 64;
+const REMEMBER_ROOTS_FOR: u64 = 64;
 /// A change to the tree is announced within the interval divided by this number.
-const HURRY: u64 = 8;
+const FAST_ANNOUNCE_DIVISOR: u64 = 8;
 
 /// The error for an invalid overlay configuration. The previous neighbours stay in effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -62,7 +62,7 @@ pub struct OverlayError(String);
 
 impl OverlayError {
     /// Returns the error for setting neighbours on a replica that uses the broker log.
-    pub fn of_log() -> Self {
+    pub fn incompatible_with_log() -> Self {
         Self(
             "neighbours cannot be set on a replica with a broker log, because frames sent to \
             neighbours bypass the log; log-bytes must be 0"
@@ -71,61 +71,61 @@ impl OverlayError {
     }
 }
 
-pub struct Overlay {
+pub struct OverlayState {
     interval_ms: u64,
     /// The random offset of the send time within an interval, so that replicas do not all send at
     /// once.
     phase_ms: u64,
     links: BTreeMap<String, NeighbourState>,
-    tree: Tree,
+    tree: SpanningTree,
     /// When to next send on the tree links, or `None` if nothing is queued.
     sync_at: Option<Timestamp>,
     /// Whether a local write is waiting to be sent at `sync_at`.
-    expects: bool,
+    has_local_write: bool,
     /// The highest frame number used so far, including on links that have been removed.
     numbers: u64,
     /// The known writers by id prefix. The value is `None` if several writers share the prefix.
-    heads: BTreeMap<Head, Option<WriterId>>,
+    prefixes: BTreeMap<WriterPrefix, Option<WriterId>>,
 }
 
 /// Validates a list of neighbours and a send interval. The interval is ignored if the list is
 /// empty.
 pub fn check(own: &str, neighbours: &[String], interval_ms: u32) -> Result<(), OverlayError> {
-    let refuse = |reason: String| Err(OverlayError(reason));
+    let reject = |reason: String| Err(OverlayError(reason));
     if neighbours.len() > NEIGHBOURS_MAX {
-        return refuse(format!("neighbours must be at most {NEIGHBOURS_MAX}, not {}", neighbours.len()));
+        return reject(format!("neighbours must be at most {NEIGHBOURS_MAX}, not {}", neighbours.len()));
     }
     if let Some(name) = neighbours.iter().find(|name| !is_name(name)) {
-        return refuse(format!(
+        return reject(format!(
             "neighbours must be names of 1 to 64 characters of a-z, 0-9, '-', '_', '.', not {name:?}"
         ));
     }
     if neighbours.iter().any(|name| name == own) {
-        return refuse(format!("neighbours must not include the replica itself, {own:?}"));
+        return reject(format!("neighbours must not include the replica itself, {own:?}"));
     }
     if let Some((at, name)) = neighbours.iter().enumerate().find(|(at, name)| neighbours[..*at].contains(name)) {
-        return refuse(format!("neighbours must be unique; {name:?} is repeated at position {at}"));
+        return reject(format!("neighbours must be unique; {name:?} is repeated at position {at}"));
     }
     if !neighbours.is_empty() && !(INTERVAL_MIN_MS..=INTERVAL_MAX_MS).contains(&interval_ms) {
-        return refuse(format!("interval-ms must be {INTERVAL_MIN_MS} to {INTERVAL_MAX_MS}, not {interval_ms}"));
+        return reject(format!("interval-ms must be {INTERVAL_MIN_MS} to {INTERVAL_MAX_MS}, not {interval_ms}"));
     }
     Ok(())
 }
 
-impl Overlay {
+impl OverlayState {
     /// Creates an overlay. `numbers` is [`Self::numbers`] of this incarnation's previous overlay,
     /// or 0, so that new frames are not mistaken for old ones.
-    pub fn new(own: &str, neighbours: &[String], interval_ms: u32, numbers: u64, chance: u64, now: Timestamp) -> Self {
+    pub fn new(own: &str, neighbours: &[String], interval_ms: u32, numbers: u64, random: u64, now: Timestamp) -> Self {
         let interval_ms = u64::from(interval_ms);
         let mut overlay = Self {
             interval_ms,
-            phase_ms: chance % interval_ms,
+            phase_ms: random % interval_ms,
             links: BTreeMap::new(),
-            tree: Tree::new(own.to_owned(), now),
+            tree: SpanningTree::new(own.to_owned(), now),
             sync_at: None,
-            expects: false,
+            has_local_write: false,
             numbers,
-            heads: BTreeMap::new(),
+            prefixes: BTreeMap::new(),
         };
         overlay.set(neighbours, interval_ms as u32, now);
         overlay
@@ -147,22 +147,22 @@ impl Overlay {
         self.links.values().map(NeighbourState::number).max().unwrap_or(0).max(self.numbers)
     }
 
-    pub fn start_anew(&mut self, own: &str, now: Timestamp) {
+    pub fn reset(&mut self, own: &str, now: Timestamp) {
         let neighbours: Vec<String> = self.links.keys().cloned().collect();
         self.set(&[], self.interval_ms as u32, now);
-        self.tree = Tree::new(own.to_owned(), now);
+        self.tree = SpanningTree::new(own.to_owned(), now);
         self.sync_at = None;
-        self.expects = false;
-        self.heads.clear();
+        self.has_local_write = false;
+        self.prefixes.clear();
         self.set(&neighbours, self.interval_ms as u32, now);
     }
 
     /// Detects from an overdue deadline that the process was paused, and extends the neighbours'
     /// timeouts so that they do not count as silent.
-    pub fn look_at_clock(&mut self, now: Timestamp) {
+    pub fn detect_pause(&mut self, now: Timestamp) {
         let late_ms = self.due().map_or(0, |due| now.since_ms(due));
         if late_ms > 2 * self.interval_ms {
-            self.links.values_mut().for_each(|link| link.stood_still(late_ms, now));
+            self.links.values_mut().for_each(|link| link.resume_after_pause(late_ms, now));
         }
     }
 
@@ -172,31 +172,31 @@ impl Overlay {
 
     /// Returns the name of the root of this replica's spanning tree.
     pub fn root(&self) -> String {
-        self.tree.claim_for("").root
+        self.tree.position_for("").root
     }
 
     /// Schedules an immediate announcement of the tree position to all neighbours.
-    pub fn say_to_all(&mut self, now: Timestamp) {
-        self.links.values_mut().for_each(|link| link.say_at = now);
+    pub fn announce_to_all(&mut self, now: Timestamp) {
+        self.links.values_mut().for_each(|link| link.announce_at = now);
     }
 
     /// Updates the link state from a neighbour's frame, without joining its writes. Returns whether
     /// an earlier frame may have been lost.
-    pub fn hear(
+    pub fn handle_frame(
         &mut self,
-        sender: &Record,
+        sender: &MemberRecord,
         complete: bool,
         root: Digest,
         frame: &frame::OverlayDelta,
         now: Timestamp,
     ) -> bool {
-        let hurry_at = now.plus_ms(self.interval_ms / HURRY);
-        let claim = self.tree.claim_for(&sender.name);
+        let announce_by = now.plus_ms(self.interval_ms / FAST_ANNOUNCE_DIVISOR);
+        let position = self.tree.position_for(&sender.name);
         let Some(link) = self.links.get_mut(&sender.name) else { return false };
-        let (is_new_life, is_gap) = link.hear(sender.incarnation, complete, root, frame, now);
-        let is_elsewhere = frame.claim.as_ref().is_some_and(|theirs| theirs.root != claim.root);
-        if is_new_life || (is_elsewhere && link.told.as_ref() != Some(&claim)) {
-            link.say_at = link.say_at.min(hurry_at);
+        let (is_new_incarnation, is_gap) = link.handle_frame(sender.incarnation, complete, root, frame, now);
+        let position_differs = frame.position.as_ref().is_some_and(|theirs| theirs.root != position.root);
+        if is_new_incarnation || (position_differs && link.announced.as_ref() != Some(&position)) {
+            link.announce_at = link.announce_at.min(announce_by);
         }
         is_gap
     }
@@ -210,37 +210,37 @@ impl Overlay {
     }
 
     /// Returns whether a neighbour is complete, and its latest state digest.
-    pub fn told_by(&self, name: &str) -> Option<(bool, Digest)> {
+    pub fn reported_state(&self, name: &str) -> Option<(bool, Digest)> {
         let link = self.links.get(name)?;
         Some((link.complete, link.root?))
     }
 
     /// Recomputes the tree position from the neighbours that are not silent and satisfy `is_awake`.
     /// Returns the neighbours whose links have just joined the tree.
-    pub fn tend(&mut self, now: Timestamp, is_there: impl Fn(&str) -> bool) -> Vec<String> {
+    pub fn update_tree(&mut self, now: Timestamp, is_awake: impl Fn(&str) -> bool) -> Vec<String> {
         let silent_ms = SILENT_AFTER * self.interval_ms;
         for (name, link) in &mut self.links {
-            link.mind_clock(now, SAY_AFTER * self.interval_ms);
-            if link.is_silent(now, silent_ms) || !is_there(name) {
-                link.claim = None;
+            link.clamp_future_times(now, ANNOUNCE_AFTER * self.interval_ms);
+            if link.is_silent(now, silent_ms) || !is_awake(name) {
+                link.position = None;
             }
         }
-        let claims = self.links.iter().filter_map(|(name, link)| Some((name.as_str(), link.claim.as_ref()?)));
-        self.tree.choose(claims, SAY_AFTER * self.interval_ms, REMEMBER * self.interval_ms, now);
-        let hurry_at = now.plus_ms(self.interval_ms / HURRY);
+        let positions = self.links.iter().filter_map(|(name, link)| Some((name.as_str(), link.position.as_ref()?)));
+        self.tree.choose(positions, ANNOUNCE_AFTER * self.interval_ms, REMEMBER_ROOTS_FOR * self.interval_ms, now);
+        let announce_by = now.plus_ms(self.interval_ms / FAST_ANNOUNCE_DIVISOR);
         let mut grafted = Vec::new();
         for (name, link) in &mut self.links {
-            let claim = self.tree.claim_for(name);
-            let is_branch = link.claim.as_ref().is_some_and(|theirs| theirs.is_child || claim.is_child);
+            let position = self.tree.position_for(name);
+            let is_branch = link.position.as_ref().is_some_and(|theirs| theirs.is_child || position.is_child);
             if is_branch && !link.is_branch {
                 grafted.push(name.clone());
             }
             link.set_branch(is_branch);
-            if link.told.as_ref().is_none_or(|told| is_elsewhere(told, &claim)) {
-                link.say_at = link.say_at.min(hurry_at);
+            if link.announced.as_ref().is_none_or(|announced| position_differs(announced, &position)) {
+                link.announce_at = link.announce_at.min(announce_by);
             }
         }
-        if !self.expects && self.links.values().all(NeighbourState::has_nothing) {
+        if !self.has_local_write && self.links.values().all(NeighbourState::is_queue_empty) {
             self.sync_at = None;
         }
         self.sync_at = self.sync_at.map(|at| at.min(now.plus_ms(self.interval_ms)));
@@ -250,12 +250,12 @@ impl Overlay {
     /// Returns the neighbours that need a repair: their digest differs from ours and both are
     /// stable, or the two have differed for very long.
     pub fn differing(&mut self, own: Digest, is_past: impl Fn(Digest) -> bool, now: Timestamp) -> Vec<String> {
-        let (calm_ms, most_ms) = (CALM_AFTER * self.interval_ms, AGREE_WITHIN * self.interval_ms);
+        let (stable_ms, max_ms) = (STABLE_AFTER * self.interval_ms, AGREE_WITHIN * self.interval_ms);
         let parent = self.tree.parent().map(str::to_owned);
         let mut differing = Vec::new();
-        for (name, link) in self.links.iter_mut().filter(|(_, link)| link.claim.is_some()) {
-            let most_ms = if parent.as_ref() == Some(name) { most_ms } else { u64::MAX };
-            if link.differs(own, &is_past, (calm_ms, most_ms), now) {
+        for (name, link) in self.links.iter_mut().filter(|(_, link)| link.position.is_some()) {
+            let max_ms = if parent.as_ref() == Some(name) { max_ms } else { u64::MAX };
+            if link.differs(own, &is_past, (stable_ms, max_ms), now) {
                 differing.push(name.clone());
             }
         }
@@ -265,13 +265,13 @@ impl Overlay {
     /// Returns whether the local state includes the states of all neighbours, according to their
     /// latest digests.
     pub fn agrees(&self) -> bool {
-        self.links.values().all(|link| link.claim.is_none() || link.differs_since.is_none())
+        self.links.values().all(|link| link.position.is_none() || link.differs_since.is_none())
     }
 
-    /// Returns when [`Self::tend`], [`Self::differing`] or [`Self::take`] next has work to do.
+    /// Returns when [`Self::update_tree`], [`Self::differing`] or [`Self::take`] next has work to do.
     pub fn due(&self) -> Option<Timestamp> {
-        let (silent_ms, calm_ms) = (SILENT_AFTER * self.interval_ms, CALM_AFTER * self.interval_ms);
-        let links = self.links.values().map(|link| link.due(silent_ms, calm_ms));
+        let (silent_ms, stable_ms) = (SILENT_AFTER * self.interval_ms, STABLE_AFTER * self.interval_ms);
+        let links = self.links.values().map(|link| link.due(silent_ms, stable_ms));
         links.chain(self.sync_at).min()
     }
 
@@ -287,21 +287,21 @@ impl Overlay {
     }
 
     /// Queues writes for every tree link except the one that they arrived on.
-    pub fn gather(&mut self, chunk: &Chunk, from: Option<&str>, now: Timestamp) {
+    pub fn queue_writes(&mut self, chunk: &Chunk, from: Option<&str>, now: Timestamp) {
         if chunk.is_empty() {
             return;
         }
         let weight = weight(chunk);
         let others = self.links.iter_mut().filter(|(name, link)| link.is_branch && Some(name.as_str()) != from);
         for (_, link) in others {
-            link.gathered.join(chunk);
+            link.queued.join(chunk);
             link.weight += weight;
             self.sync_at = self.sync_at.or(Some(next_turn(now, self.interval_ms, self.phase_ms)));
         }
     }
 
-    pub fn expect(&mut self, now: Timestamp) {
-        self.expects = true;
+    pub fn schedule_local_write(&mut self, now: Timestamp) {
+        self.has_local_write = true;
         self.sync_at = self.sync_at.or(Some(next_turn(now, self.interval_ms, self.phase_ms)));
     }
 
@@ -309,32 +309,32 @@ impl Overlay {
     /// neighbours see a gap and start their own repair. The writes are not forwarded, since the
     /// pieces of a response must stay together.
     pub fn skip(&mut self, now: Timestamp) {
-        let hurry_at = now.plus_ms(self.interval_ms / HURRY);
+        let announce_by = now.plus_ms(self.interval_ms / FAST_ANNOUNCE_DIVISOR);
         for link in self.links.values_mut() {
             if link.is_branch {
                 link.skip();
             }
-            link.say_at = link.say_at.min(hurry_at);
+            link.announce_at = link.announce_at.min(announce_by);
         }
     }
 
     /// Queues a member's record for every tree link, except those to its sender and to the member
     /// itself.
-    pub fn tell(&mut self, name: &str, from: Option<&str>, now: Timestamp) {
+    pub fn queue_member(&mut self, name: &str, from: Option<&str>, now: Timestamp) {
         let others = self
             .links
             .iter_mut()
             .filter(|(other, link)| link.is_branch && Some(other.as_str()) != from && *other != name);
         for (_, link) in others {
-            link.news.add(name);
+            link.member_updates.add(name);
             self.sync_at = self.sync_at.or(Some(next_turn(now, self.interval_ms, self.phase_ms)));
         }
     }
 
     /// Queues the records of all members for a neighbour whose link has joined the tree.
-    pub fn introduce(&mut self, to: &str, now: Timestamp) {
+    pub fn queue_all_members(&mut self, to: &str, now: Timestamp) {
         let Some(link) = self.links.get_mut(to) else { return };
-        link.news = News::OfAll;
+        link.member_updates = MemberUpdates::All;
         self.sync_at = self.sync_at.or(Some(next_turn(now, self.interval_ms, self.phase_ms)));
     }
 
@@ -344,26 +344,26 @@ impl Overlay {
     }
 
     /// Removes and returns the queued writes and member records of each link.
-    pub fn take(&mut self) -> Vec<Parcel> {
+    pub fn take(&mut self) -> Vec<LinkBatch> {
         self.sync_at = None;
-        self.expects = false;
-        let full = self.links.iter_mut().filter(|(_, link)| !link.has_nothing());
+        self.has_local_write = false;
+        let full = self.links.iter_mut().filter(|(_, link)| !link.is_queue_empty());
         full.map(|(name, link)| link.take(name)).collect()
     }
 
     /// Returns the neighbours that are due an announcement of the tree position.
-    pub fn to_greet(&self, now: Timestamp) -> Vec<String> {
-        self.links.iter().filter(|(_, link)| link.say_at <= now).map(|(name, _)| name.clone()).collect()
+    pub fn announcements_due(&self, now: Timestamp) -> Vec<String> {
+        self.links.iter().filter(|(_, link)| link.announce_at <= now).map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns the number for the next frame to a neighbour, and the tree position to include in
     /// it, if any.
-    pub fn number(&mut self, to: &str, has_writes: bool, now: Timestamp) -> (u64, Option<Claim>) {
-        let claim = self.tree.claim_for(to);
-        let after_ms = self.interval_ms * if has_writes { CLOSE_AFTER } else { SAY_AFTER };
-        let Some(link) = self.links.get_mut(to) else { return (0, Some(claim)) };
-        link.say_at = now.plus_ms(after_ms);
-        (link.next_number(has_writes), link.tell_claim(claim, has_writes))
+    pub fn number(&mut self, to: &str, has_writes: bool, now: Timestamp) -> (u64, Option<TreePosition>) {
+        let position = self.tree.position_for(to);
+        let after_ms = self.interval_ms * if has_writes { CLOSE_AFTER } else { ANNOUNCE_AFTER };
+        let Some(link) = self.links.get_mut(to) else { return (0, Some(position)) };
+        link.announce_at = now.plus_ms(after_ms);
+        (link.next_number(has_writes), link.position_to_announce(position, has_writes))
     }
 
     // --- Abbreviated writer ids ---
@@ -371,27 +371,27 @@ impl Overlay {
     /// Records that a neighbour knows these writers, because their writes were sent over its link.
     pub fn knows(&mut self, name: &str, writers: impl Iterator<Item = WriterId>) {
         if let Some(link) = self.links.get_mut(name) {
-            link.knows.extend(writers);
+            link.known_writers.extend(writers);
         }
     }
 
     /// Returns whether the id prefix is enough for a neighbour to identify `writer`.
-    pub fn is_head_enough(&mut self, name: &str, writer: WriterId, store: &Store) -> bool {
-        self.links.get(name).is_some_and(|link| link.knows.contains(&writer))
-            && self.find(Head::of(writer), store) == Some(writer)
+    pub fn is_prefix_enough(&mut self, name: &str, writer: WriterId, store: &Store) -> bool {
+        self.links.get(name).is_some_and(|link| link.known_writers.contains(&writer))
+            && self.find(WriterPrefix::of(writer), store) == Some(writer)
     }
 
-    pub fn find(&mut self, head: Head, store: &Store) -> Option<WriterId> {
-        if !self.heads.contains_key(&head) {
+    pub fn find(&mut self, prefix: WriterPrefix, store: &Store) -> Option<WriterId> {
+        if !self.prefixes.contains_key(&prefix) {
             // Rebuild the index only for an unknown prefix, which is rare because new writers are
             // rare.
-            self.heads.clear();
+            self.prefixes.clear();
             for (writer, _) in store.context() {
-                let known = self.heads.entry(Head::of(writer)).or_insert(Some(writer));
+                let known = self.prefixes.entry(WriterPrefix::of(writer)).or_insert(Some(writer));
                 *known = known.filter(|known| *known == writer);
             }
         }
-        self.heads.get(&head).copied().flatten()
+        self.prefixes.get(&prefix).copied().flatten()
     }
 }
 
@@ -402,7 +402,7 @@ fn next_turn(now: Timestamp, interval_ms: u64, phase_ms: u64) -> Timestamp {
 }
 
 /// Returns whether two tree positions differ in anything other than the heartbeat.
-fn is_elsewhere(one: &Claim, other: &Claim) -> bool {
+fn position_differs(one: &TreePosition, other: &TreePosition) -> bool {
     (&one.root, one.distance, one.is_child) != (&other.root, other.distance, other.is_child)
 }
 
@@ -412,31 +412,31 @@ fn is_elsewhere(one: &Claim, other: &Claim) -> bool {
 /// may have brought the replacements here but not to other replicas. The result is taken from the
 /// chunk and not from the store, which may hold further removals whose replacements were never
 /// sent.
-pub fn news(store: &Store, chunk: &Chunk) -> Chunk {
-    let (mut news, mut known) = (DotSet::default(), DotSet::default());
+pub fn part_to_forward(store: &Store, chunk: &Chunk) -> Chunk {
+    let (mut new_dots, mut known) = (DotSet::default(), DotSet::default());
     for part in &chunk.parts {
         let unseen = store.seen(part.writer).map_or_else(|| part.context.clone(), |seen| part.context.subtract(&seen));
         known.extend_writer(part.writer, &part.context.subtract(&unseen));
-        news.extend_writer(part.writer, &unseen);
+        new_dots.extend_writer(part.writer, &unseen);
     }
     if known.is_empty() {
         return chunk.clone();
     }
     let is_live = |part: &ChunkPart, seq: u64| part.entries.binary_search_by(|entry| entry.seq.cmp(&seq)).is_ok();
-    let tells_of_removals = chunk.parts.iter().any(|part| {
-        let unseen = news.of(part.writer).into_iter().flat_map(Intervals::iter);
+    let has_removals = chunk.parts.iter().any(|part| {
+        let unseen = new_dots.of(part.writer).into_iter().flat_map(Intervals::iter);
         unseen.flat_map(|(low, high)| low..=high).any(|seq| !is_live(part, seq))
     });
     let removes = |part: &ChunkPart| {
-        let told = chunk.parts.binary_search_by(|other| other.writer.cmp(&part.writer)).map(|at| &chunk.parts[at]);
-        part.entries.iter().any(|entry| told.is_ok_and(|told| !is_live(told, entry.seq)))
+        let received = chunk.parts.binary_search_by(|other| other.writer.cmp(&part.writer)).map(|at| &chunk.parts[at]);
+        part.entries.iter().any(|entry| received.is_ok_and(|received| !is_live(received, entry.seq)))
     };
-    if tells_of_removals || store.extract(&known).parts.iter().any(removes) {
+    if has_removals || store.extract(&known).parts.iter().any(removes) {
         return chunk.clone();
     }
-    let mut told = Store::new();
-    told.join(chunk);
-    told.extract(&news)
+    let mut received = Store::new();
+    received.join(chunk);
+    received.extract(&new_dots)
 }
 
 /// Returns an upper bound on the encoded size of a chunk, whether or not its writer ids are
@@ -474,18 +474,18 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_new_is_passed_on() {
+    fn only_new_writes_are_forwarded() {
         let mut source = Store::new();
         let (first, second) = (put(&mut source, 1, b"a"), put(&mut source, 2, b"b"));
-        let both = source.extract(&source.describe(crate::store::Range::ALL).seen);
+        let both = source.extract(&source.describe(crate::store::DotRange::ALL).seen);
         let knows_one = join(Store::new(), &first);
-        assert_eq!(news(&knows_one, &both), second);
-        assert_eq!(news(&Store::new(), &both), both);
-        assert!(news(&join(knows_one, &second), &both).is_empty());
+        assert_eq!(part_to_forward(&knows_one, &both), second);
+        assert_eq!(part_to_forward(&Store::new(), &both), both);
+        assert!(part_to_forward(&join(knows_one, &second), &both).is_empty());
     }
 
     #[test]
-    fn a_removal_is_passed_on_with_what_took_the_place_though_that_is_known() {
+    fn removal_is_forwarded_with_its_known_replacement() {
         let mut source = Store::new();
         let before = put(&mut source, 1, b"a");
         let after = put(&mut source, 2, b"a");
@@ -495,7 +495,7 @@ mod tests {
         let mut removals = DotSet::default();
         state.join_piece(&after, &mut removals);
         assert!(!removals.is_empty());
-        assert_eq!(news(&state, &after), after);
+        assert_eq!(part_to_forward(&state, &after), after);
     }
 
     #[test]

@@ -16,14 +16,14 @@ use crate::time::Timestamp;
 /// interval.
 const SILENCE_MAX_MS: u64 = 3_000;
 /// A share younger than this may still be in flight, and so be missing from a combined frame.
-const ON_ITS_WAY_MS: u64 = 1_000;
+const IN_FLIGHT_MS: u64 = 1_000;
 /// How long writes are broadcast directly if no combined frame arrives.
 const DIRECT_MS: u64 = 60_000;
 /// The maximum number of shares remembered. If the combiner hangs, older ones are delivered late.
-const BURSTS_MAX: usize = 1_024;
+const SHARES_MAX: usize = 1_024;
 
 #[derive(Clone, Debug)]
-struct Burst {
+struct SentShare {
     sent: Timestamp,
     dots: DotSet,
     /// The dots that were live when the share was sent.
@@ -34,7 +34,7 @@ struct Burst {
 #[derive(Clone, Debug, Default)]
 pub struct ShareWatch {
     /// Shares that may not have been published, oldest first.
-    bursts: VecDeque<Burst>,
+    shares: VecDeque<SentShare>,
     /// Since when this replica has been waiting for a combined frame, or `None` if it is not
     /// waiting.
     silent_since: Option<Timestamp>,
@@ -43,31 +43,31 @@ pub struct ShareWatch {
 
 impl ShareWatch {
     /// Records that a share was sent. `dots` is empty for a share without writes.
-    pub fn shared(&mut self, dots: DotSet, live: DotSet, wire_bytes: usize, now: Timestamp) {
+    pub fn note_share_sent(&mut self, dots: DotSet, live: DotSet, wire_bytes: usize, now: Timestamp) {
         self.silent_since.get_or_insert(now);
         if dots.is_empty() {
             return;
         }
-        if self.bursts.len() == BURSTS_MAX {
-            self.bursts.pop_front();
+        if self.shares.len() == SHARES_MAX {
+            self.shares.pop_front();
         }
-        self.bursts.push_back(Burst { sent: now, dots, live, wire_bytes });
+        self.shares.push_back(SentShare { sent: now, dots, live, wire_bytes });
     }
 
     /// Records the arrival of a combined frame. `is_equal` is true if its digest matches ours,
     /// which means that all shares were published.
-    pub fn heard(&mut self, is_equal: bool, now: Timestamp) {
+    pub fn note_combined_frame(&mut self, is_equal: bool, now: Timestamp) {
         self.direct_until = None;
         if is_equal {
-            self.bursts.clear();
+            self.shares.clear();
         } else {
-            self.bursts.retain(|burst| now.since_ms(burst.sent) < ON_ITS_WAY_MS);
+            self.shares.retain(|share| now.since_ms(share.sent) < IN_FLIGHT_MS);
         }
-        self.silent_since = (!self.bursts.is_empty()).then_some(now);
+        self.silent_since = (!self.shares.is_empty()).then_some(now);
     }
 
     /// Returns whether this replica is waiting for a combined frame.
-    pub fn is_owed(&self) -> bool {
+    pub fn is_waiting(&self) -> bool {
         self.silent_since.is_some()
     }
 
@@ -85,15 +85,15 @@ impl ShareWatch {
     /// The newest writes come first, so that a replacement never arrives after its removal. Writes
     /// whose entries were replaced by writes outside this set are omitted. Peers get them by
     /// repair, together with the replacements.
-    pub fn go_around(&mut self, fill_bytes: usize, is_live: impl Fn(Dot) -> bool, now: Timestamp) -> Vec<DotSet> {
+    pub fn bypass(&mut self, fill_bytes: usize, is_live: impl Fn(Dot) -> bool, now: Timestamp) -> Vec<DotSet> {
         self.silent_since = None;
         self.direct_until = Some(now.plus_ms(DIRECT_MS));
-        let (mut frames, mut told): (Vec<(DotSet, usize)>, DotSet) = Default::default();
-        for Burst { sent: _, dots, live, wire_bytes } in std::mem::take(&mut self.bursts).into_iter().rev() {
-            if !live.dots().all(|dot| is_live(dot) || told.contains(dot)) {
+        let (mut frames, mut included): (Vec<(DotSet, usize)>, DotSet) = Default::default();
+        for SentShare { sent: _, dots, live, wire_bytes } in std::mem::take(&mut self.shares).into_iter().rev() {
+            if !live.dots().all(|dot| is_live(dot) || included.contains(dot)) {
                 continue;
             }
-            told.extend(&dots);
+            included.extend(&dots);
             match frames.last_mut().filter(|(_, bytes)| bytes + wire_bytes <= fill_bytes) {
                 Some((together, bytes)) => {
                     together.extend(&dots);
@@ -120,57 +120,57 @@ mod tests {
     }
 
     #[test]
-    fn a_combiner_that_has_everything_owes_nothing() {
+    fn equal_digest_clears_pending_shares() {
         let mut watch = ShareWatch::default();
-        watch.shared(dots(1), DotSet::default(), 10, Timestamp(0));
+        watch.note_share_sent(dots(1), DotSet::default(), 10, Timestamp(0));
         assert_eq!(watch.due(COMBINE_MS), Some(Timestamp(3_100)));
-        watch.heard(true, Timestamp(100));
+        watch.note_combined_frame(true, Timestamp(100));
         assert_eq!(watch.due(COMBINE_MS), None);
-        assert!(watch.go_around(1_000, |_| true, Timestamp(200)).is_empty());
+        assert!(watch.bypass(1_000, |_| true, Timestamp(200)).is_empty());
     }
 
     #[test]
-    fn what_was_on_its_way_when_the_combiner_was_last_heard_is_sent_again() {
+    fn shares_in_flight_are_republished() {
         let mut watch = ShareWatch::default();
-        watch.shared(dots(1), DotSet::default(), 10, Timestamp(0));
-        watch.shared(dots(2), DotSet::default(), 10, Timestamp(1_900));
-        watch.heard(false, Timestamp(2_000));
-        watch.shared(dots(3), DotSet::default(), 10, Timestamp(2_100));
+        watch.note_share_sent(dots(1), DotSet::default(), 10, Timestamp(0));
+        watch.note_share_sent(dots(2), DotSet::default(), 10, Timestamp(1_900));
+        watch.note_combined_frame(false, Timestamp(2_000));
+        watch.note_share_sent(dots(3), DotSet::default(), 10, Timestamp(2_100));
         assert_eq!(watch.due(COMBINE_MS), Some(Timestamp(5_100)));
         let mut both = dots(2);
         both.extend(&dots(3));
-        assert_eq!(watch.go_around(1_000, |_| true, Timestamp(5_100)), [both]);
+        assert_eq!(watch.bypass(1_000, |_| true, Timestamp(5_100)), [both]);
     }
 
     #[test]
-    fn writes_go_around_a_silent_combiner_until_one_is_heard_or_for_a_minute() {
+    fn bypass_ends_on_combined_frame_or_timeout() {
         let mut watch = ShareWatch::default();
-        watch.shared(DotSet::default(), DotSet::default(), 0, Timestamp(0));
+        watch.note_share_sent(DotSet::default(), DotSet::default(), 0, Timestamp(0));
         assert!(!watch.is_direct(Timestamp(3_099)));
-        assert!(watch.go_around(1_000, |_| true, Timestamp(3_100)).is_empty(), "the share had no writes");
+        assert!(watch.bypass(1_000, |_| true, Timestamp(3_100)).is_empty(), "the share had no writes");
         assert!(watch.is_direct(Timestamp(3_100)) && !watch.is_direct(Timestamp(3_100 + DIRECT_MS)));
-        watch.heard(false, Timestamp(4_000));
+        watch.note_combined_frame(false, Timestamp(4_000));
         assert!(!watch.is_direct(Timestamp(4_000)));
     }
 
     #[test]
-    fn the_latest_come_first_and_share_frames() {
+    fn republished_writes_are_batched_newest_first() {
         let mut watch = ShareWatch::default();
-        (1..=5).for_each(|seq| watch.shared(dots(seq), DotSet::default(), 400, Timestamp(seq)));
-        let frames = watch.go_around(1_000, |_| true, Timestamp(4_000));
+        (1..=5).for_each(|seq| watch.note_share_sent(dots(seq), DotSet::default(), 400, Timestamp(seq)));
+        let frames = watch.bypass(1_000, |_| true, Timestamp(4_000));
         assert_eq!(frames.len(), 3);
         assert_eq!(frames[2], dots(1));
     }
 
     #[test]
-    fn what_was_replaced_meanwhile_is_told_only_with_what_took_its_place() {
+    fn replaced_write_is_republished_only_with_replacement() {
         let mut watch = ShareWatch::default();
         let (first, second, mut both) = (dots(1), dots(2), dots(1));
         both.extend(&second);
-        watch.shared(first.clone(), first.clone(), 10, Timestamp(0));
+        watch.note_share_sent(first.clone(), first.clone(), 10, Timestamp(0));
         let is_live = |dot: Dot| dot.seq.0 == 2;
-        assert!(watch.clone().go_around(1_000, is_live, Timestamp(4_000)).is_empty());
-        watch.shared(both.clone(), second, 10, Timestamp(1));
-        assert_eq!(watch.go_around(1_000, is_live, Timestamp(4_000)), [both]);
+        assert!(watch.clone().bypass(1_000, is_live, Timestamp(4_000)).is_empty());
+        watch.note_share_sent(both.clone(), second, 10, Timestamp(1));
+        assert_eq!(watch.bypass(1_000, is_live, Timestamp(4_000)), [both]);
     }
 }

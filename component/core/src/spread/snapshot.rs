@@ -15,10 +15,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::effect::{FrameId, Receipt, Verdict};
-use crate::store::{Piece, Range, Ranges, Store};
+use crate::effect::{FrameId, PublishOutcome, Receipt};
+use crate::store::{DotRange, DotRanges, StatePiece, Store};
 use crate::time::{Timestamp, Turn};
-pub use crate::wire::frame::LogMark;
+pub use crate::wire::frame::LogGrowth;
 
 /// The maximum number of snapshot pieces that may await a broker confirm.
 const UNSETTLED_MAX: usize = 8;
@@ -28,36 +28,36 @@ const MESSAGE_BYTES: u64 = 256;
 /// A snapshot is counted as at most `1 / SNAPSHOT_DIVISOR` of the log, which holds for the
 /// recommended log size (`log-bytes` in `wit/lifecycle.wit`). Without this cap, a smaller log would
 /// need the next snapshot immediately.
-const SNAPSHOT_PART: u64 = 8;
+const SNAPSHOT_DIVISOR: u64 = 8;
 /// A snapshot is due when a quarter of the log's capacity has been written since the last one, and
 /// urgent at half.
-const DUE_PART: u64 = 4;
-const URGENT_PART: u64 = 2;
+const DUE_DIVISOR: u64 = 4;
+const URGENT_DIVISOR: u64 = 2;
 /// The maximum random delay before a non-urgent snapshot request, which lets another replica send
 /// it first.
-const ASK_MAX_MS: u64 = 1_000;
+const REQUEST_JITTER_MS: u64 = 1_000;
 /// The delay before a snapshot request is repeated.
-const ASK_AGAIN_MS: u64 = 10_000;
+const REQUEST_RETRY_MS: u64 = 10_000;
 /// The delay before a snapshot continues after a piece failed to publish.
 const RETRY_MS: u64 = 1_000;
 
 /// This replica's estimate of the broker log's growth, and the snapshot that it is writing.
 #[derive(Debug)]
-pub struct Log {
+pub struct BrokerLog {
     /// The capacity of the log in bytes, or 0 if the log is disabled.
     bound_bytes: u64,
     /// Whether a peer's frames show that it uses a broker log.
-    is_elsewhere: bool,
-    mark: LogMark,
-    ask_at: Option<Timestamp>,
-    writing: Option<Writing>,
+    is_used_by_peers: bool,
+    mark: LogGrowth,
+    request_at: Option<Timestamp>,
+    writing: Option<SnapshotProgress>,
     /// How many snapshots this replica has written.
     pub written: u64,
 }
 
 /// The progress of a snapshot that this replica is writing.
 #[derive(Debug)]
-struct Writing {
+struct SnapshotProgress {
     /// The number of the received message that requested the snapshot.
     message: u64,
     began: Timestamp,
@@ -68,39 +68,46 @@ struct Writing {
     covered_bytes: u64,
     /// The log space that the snapshot's pieces take, including resent ones.
     written_bytes: u64,
-    rest: Ranges,
+    rest: DotRanges,
     /// The dot range of each piece that the broker has not confirmed yet.
-    unsettled: BTreeMap<FrameId, Range>,
+    unsettled: BTreeMap<FrameId, DotRange>,
     /// The earliest time for the next piece, used to back off after a failed publish.
     not_before: Timestamp,
 }
 
-impl Log {
+impl BrokerLog {
     /// Creates the state for a log with a capacity of `bound_bytes`. 0 disables the log.
     pub fn new(bound_bytes: u64) -> Self {
-        Self { bound_bytes, is_elsewhere: false, mark: LogMark::default(), ask_at: None, writing: None, written: 0 }
+        Self {
+            bound_bytes,
+            is_used_by_peers: false,
+            mark: LogGrowth::default(),
+            request_at: None,
+            writing: None,
+            written: 0,
+        }
     }
 
     /// Restores the state after instance recycling. `is_kept` is the previous instance's
     /// [`Self::is_kept`].
-    pub fn resumed(bound_bytes: u64, mark: LogMark, is_kept: bool, written: u64) -> Self {
-        Self { is_elsewhere: is_kept, mark, written, ..Self::new(bound_bytes) }
+    pub fn resumed(bound_bytes: u64, mark: LogGrowth, is_kept: bool, written: u64) -> Self {
+        Self { is_used_by_peers: is_kept, mark, written, ..Self::new(bound_bytes) }
     }
 
     /// Returns the log growth to gossip in frame headers.
-    pub fn mark(&self) -> LogMark {
+    pub fn mark(&self) -> LogGrowth {
         self.mark
     }
 
     /// Returns whether broadcasts are logged. If so, they need full writer ids, since a replaying
     /// replica knows no writers.
     pub fn is_kept(&self) -> bool {
-        self.bound_bytes > 0 || self.is_elsewhere
+        self.bound_bytes > 0 || self.is_used_by_peers
     }
 
     /// Merges the log growth that a peer has gossiped.
-    pub fn merge(&mut self, mark: LogMark) {
-        self.is_elsewhere |= mark != LogMark::default();
+    pub fn merge(&mut self, mark: LogGrowth) {
+        self.is_used_by_peers |= mark != LogGrowth::default();
         if self.bound_bytes > 0 {
             self.mark = self.mark.max(mark);
         }
@@ -115,11 +122,11 @@ impl Log {
 
     /// Makes a snapshot due, however little the log has grown.
     pub fn make_due(&mut self) {
-        self.mark.bytes = self.mark.bytes.max(self.bound_bytes / DUE_PART + 1);
+        self.mark.bytes = self.mark.bytes.max(self.bound_bytes / DUE_DIVISOR + 1);
     }
 
     fn is_due(&self) -> bool {
-        self.bound_bytes > 0 && self.mark.bytes > self.bound_bytes / DUE_PART
+        self.bound_bytes > 0 && self.mark.bytes > self.bound_bytes / DUE_DIVISOR
     }
 
     /// Returns whether writes must be rejected until the next snapshot, because the broker could
@@ -129,31 +136,32 @@ impl Log {
         self.bound_bytes > 0 && self.mark.bytes > self.bound_bytes / 4 * 3
     }
 
-    /// Returns when [`Self::asks`] or [`Self::next_piece`] next has work to do.
+    /// Returns when [`Self::poll_request`] or [`Self::next_piece`] next has work to do.
     pub fn due(&self) -> Option<Timestamp> {
-        let can_go_on =
-            |writing: &Writing| writing.has_read && writing.unsettled.len() < UNSETTLED_MAX && !writing.rest.is_empty();
+        let can_continue = |writing: &SnapshotProgress| {
+            writing.has_read && writing.unsettled.len() < UNSETTLED_MAX && !writing.rest.is_empty()
+        };
         match &self.writing {
-            Some(writing) => can_go_on(writing).then_some(writing.not_before),
-            None => self.is_due().then_some(self.ask_at.unwrap_or(Timestamp(0))),
+            Some(writing) => can_continue(writing).then_some(writing.not_before),
+            None => self.is_due().then_some(self.request_at.unwrap_or(Timestamp(0))),
         }
     }
 
     /// Returns whether to request a snapshot from the combiner now, and schedules the next request.
-    pub fn asks(&mut self, turn: &mut Turn<'_>) -> bool {
+    pub fn poll_request(&mut self, turn: &mut Turn<'_>) -> bool {
         if !self.is_due() || self.writing.is_some() {
-            self.ask_at = None;
+            self.request_at = None;
             return false;
         }
-        match self.ask_at {
+        match self.request_at {
             None => {
-                let is_urgent = self.mark.bytes > self.bound_bytes / URGENT_PART;
-                let wait_ms = if is_urgent { ASK_AGAIN_MS } else { (turn.chance)() % ASK_MAX_MS };
-                self.ask_at = Some(turn.now.plus_ms(wait_ms));
+                let is_urgent = self.mark.bytes > self.bound_bytes / URGENT_DIVISOR;
+                let wait_ms = if is_urgent { REQUEST_RETRY_MS } else { (turn.chance)() % REQUEST_JITTER_MS };
+                self.request_at = Some(turn.now.plus_ms(wait_ms));
                 is_urgent
             }
             Some(at) if at <= turn.now => {
-                self.ask_at = Some(turn.now.plus_ms(ASK_AGAIN_MS));
+                self.request_at = Some(turn.now.plus_ms(REQUEST_RETRY_MS));
                 true
             }
             Some(_) => false,
@@ -163,13 +171,13 @@ impl Log {
     /// Starts a snapshot if one is due. `message` is the number of the received request.
     pub fn begin(&mut self, message: u64, now: Timestamp) {
         if self.is_due() && self.writing.is_none() {
-            self.writing = Some(Writing {
+            self.writing = Some(SnapshotProgress {
                 message,
                 began: now,
                 has_read: false,
                 covered_bytes: self.mark.bytes,
                 written_bytes: 0,
-                rest: Ranges::all(),
+                rest: DotRanges::all(),
                 unsettled: BTreeMap::new(),
                 not_before: now,
             });
@@ -200,8 +208,8 @@ impl Log {
     }
 
     /// Returns the next snapshot piece to send, or `None` if there is none or it has to wait.
-    pub fn next_piece(&mut self, store: &Store, fill_bytes: usize, now: Timestamp) -> Option<Piece> {
-        let has_room = |writing: &&mut Writing| {
+    pub fn next_piece(&mut self, store: &Store, fill_bytes: usize, now: Timestamp) -> Option<StatePiece> {
+        let has_room = |writing: &&mut SnapshotProgress| {
             writing.has_read && writing.unsettled.len() < UNSETTLED_MAX && writing.not_before <= now
         };
         let writing = self.writing.as_mut().filter(has_room)?;
@@ -212,7 +220,7 @@ impl Log {
     }
 
     /// Records the frame in which a snapshot piece was sent.
-    pub fn sent(&mut self, frame: FrameId, bytes: usize, covers: Range) {
+    pub fn sent(&mut self, frame: FrameId, bytes: usize, covers: DotRange) {
         if let Some(writing) = &mut self.writing {
             writing.written_bytes += bytes as u64 + MESSAGE_BYTES;
             writing.unsettled.insert(frame, covers);
@@ -224,12 +232,12 @@ impl Log {
         let Some(writing) = &mut self.writing else { return false };
         let Some(range) = writing.unsettled.remove(&receipt.id) else { return false };
         match receipt.verdict {
-            Verdict::Confirmed => {}
-            Verdict::Failed => {
+            PublishOutcome::Confirmed => {}
+            PublishOutcome::Failed => {
                 writing.rest.insert(range);
                 writing.not_before = now.plus_ms(RETRY_MS);
             }
-            Verdict::Unroutable => {
+            PublishOutcome::Unroutable => {
                 // The broker has no log, despite the configuration. Abandon the snapshot until the
                 // next request.
                 self.writing = None;
@@ -239,12 +247,12 @@ impl Log {
         if !writing.unsettled.is_empty() || !writing.rest.is_empty() {
             return false;
         }
-        let own_bytes = writing.written_bytes.min(self.bound_bytes / SNAPSHOT_PART);
+        let own_bytes = writing.written_bytes.min(self.bound_bytes / SNAPSHOT_DIVISOR);
         let bytes = self.mark.bytes.saturating_sub(writing.covered_bytes) + own_bytes;
         // Make the snapshot id exceed all earlier ones, even if clocks differ.
-        self.mark = LogMark { snapshot: writing.began.0.max(self.mark.snapshot + 1), bytes };
+        self.mark = LogGrowth { snapshot: writing.began.0.max(self.mark.snapshot + 1), bytes };
         self.writing = None;
-        self.ask_at = None;
+        self.request_at = None;
         self.written += 1;
         true
     }
@@ -258,7 +266,7 @@ mod tests {
     use crate::values::cell::{Cell, DataType};
 
     const BOUND: u64 = 16 << 20;
-    const DUE: usize = (BOUND / DUE_PART) as usize;
+    const DUE: usize = (BOUND / DUE_DIVISOR) as usize;
 
     fn at<T>(now_ms: u64, act: impl FnOnce(&mut Turn<'_>) -> T) -> T {
         act(&mut Turn { now: Timestamp(now_ms), chance: &mut || 7 })
@@ -276,49 +284,49 @@ mod tests {
     }
 
     #[test]
-    fn the_combiner_is_asked_once_when_a_quarter_is_new() {
-        let mut log = Log::new(BOUND);
+    fn snapshot_is_requested_once_at_a_quarter() {
+        let mut log = BrokerLog::new(BOUND);
         log.grow(DUE - MESSAGE_BYTES as usize);
-        assert!(!at(0, |turn| log.asks(turn)) && log.due().is_none());
+        assert!(!at(0, |turn| log.poll_request(turn)) && log.due().is_none());
         log.grow(1);
         assert_eq!(log.due(), Some(Timestamp(0)));
-        assert!(!at(0, |turn| log.asks(turn)), "the request is delayed by jitter");
+        assert!(!at(0, |turn| log.poll_request(turn)), "the request is delayed by jitter");
         assert_eq!(log.due(), Some(Timestamp(7)));
-        assert!(at(7, |turn| log.asks(turn)));
-        assert!(!at(8, |turn| log.asks(turn)));
-        log.merge(LogMark { snapshot: 5, bytes: 0 });
+        assert!(at(7, |turn| log.poll_request(turn)));
+        assert!(!at(8, |turn| log.poll_request(turn)));
+        log.merge(LogGrowth { snapshot: 5, bytes: 0 });
         assert_eq!(log.due(), None, "a peer has written a snapshot");
     }
 
     #[test]
-    fn an_urgent_one_is_asked_for_at_once_and_writes_wait_before_the_log_forgets() {
-        let mut log = Log::new(BOUND);
+    fn urgent_request_is_immediate_and_full_log_blocks_writes() {
+        let mut log = BrokerLog::new(BOUND);
         log.grow(2 * DUE);
-        assert!(at(0, |turn| log.asks(turn)));
+        assert!(at(0, |turn| log.poll_request(turn)));
         assert!(!log.is_full());
         log.grow(DUE);
         assert!(log.is_full());
-        log.merge(LogMark { snapshot: 5, bytes: 0 });
+        log.merge(LogGrowth { snapshot: 5, bytes: 0 });
         assert!(!log.is_full(), "a snapshot makes room");
     }
 
     #[test]
-    fn idle_replicas_fill_the_log_with_what_the_broker_adds_to_their_beats() {
+    fn growth_includes_broker_overhead_of_heartbeats() {
         // The measured overhead per message in a RabbitMQ 3.10 stream.
         const STORED_BYTES: usize = 210;
-        const BEAT_BYTES: usize = 60;
-        let mut log = Log::new(BOUND);
+        const HEARTBEAT_BYTES: usize = 60;
+        let mut log = BrokerLog::new(BOUND);
         let mut stored = 0;
         while !log.is_due() {
-            log.grow(BEAT_BYTES);
-            stored += BEAT_BYTES + STORED_BYTES;
+            log.grow(HEARTBEAT_BYTES);
+            stored += HEARTBEAT_BYTES + STORED_BYTES;
         }
         assert!(stored <= DUE, "{stored} bytes are stored when a snapshot is due at {DUE}");
     }
 
     #[test]
-    fn a_snapshot_as_large_as_it_may_be_makes_the_next_due_earlier_and_not_at_once() {
-        let mut log = Log::new(BOUND);
+    fn large_snapshot_does_not_make_next_due_immediately() {
+        let mut log = BrokerLog::new(BOUND);
         log.grow(DUE + 1);
         log.begin(1, Timestamp(5));
         log.end_replay();
@@ -327,8 +335,8 @@ mod tests {
         while let Some(piece) = log.next_piece(&state(), usize::MAX, Timestamp(5)) {
             log.sent(FrameId(2), 0, piece.covers);
         }
-        log.settle(Receipt { id: FrameId(2), verdict: Verdict::Confirmed }, Timestamp(5));
-        log.settle(Receipt { id: FrameId(1), verdict: Verdict::Confirmed }, Timestamp(5));
+        log.settle(Receipt { id: FrameId(2), verdict: PublishOutcome::Confirmed }, Timestamp(5));
+        log.settle(Receipt { id: FrameId(1), verdict: PublishOutcome::Confirmed }, Timestamp(5));
         assert_eq!((log.written, log.is_due()), (1, false));
         log.grow(DUE / 2);
         assert!(log.is_due());
@@ -336,18 +344,18 @@ mod tests {
 
     #[test]
     fn without_a_log_nothing_is_counted() {
-        let mut log = Log::new(0);
+        let mut log = BrokerLog::new(0);
         log.grow(1 << 40);
-        log.merge(LogMark { snapshot: 1, bytes: u64::MAX });
-        assert_eq!((log.mark(), log.due()), (LogMark::default(), None));
+        log.merge(LogGrowth { snapshot: 1, bytes: u64::MAX });
+        assert_eq!((log.mark(), log.due()), (LogGrowth::default(), None));
         log.begin(1, Timestamp(0));
         assert_eq!(log.first_message(), None);
     }
 
     #[test]
-    fn all_pieces_confirmed_are_the_whole_state_though_some_failed() {
+    fn snapshot_is_complete_despite_failed_pieces() {
         let store = state();
-        let mut log = Log::new(BOUND);
+        let mut log = BrokerLog::new(BOUND);
         log.grow(DUE + 1);
         log.begin(3, Timestamp(1_000));
         log.grow(50);
@@ -355,7 +363,7 @@ mod tests {
         assert_eq!(log.first_message(), Some(3));
         assert!(log.wants_replay() && log.next_piece(&store, 4_096, Timestamp(1_000)).is_none());
         log.end_replay();
-        let (mut now, mut id, mut refused, mut read) = (1_000, 0, 0, Store::new());
+        let (mut now, mut id, mut failures, mut read) = (1_000, 0, 0, Store::new());
         'writing: loop {
             let mut sent = Vec::new();
             while let Some(piece) = log.next_piece(&store, 4_096, Timestamp(now)) {
@@ -367,23 +375,23 @@ mod tests {
             for (id, chunk) in sent {
                 // Every third publish fails.
                 let fails = id.0 % 3 == 0;
-                refused += usize::from(fails);
-                let verdict = if fails { Verdict::Failed } else { Verdict::Confirmed };
+                failures += usize::from(fails);
+                let outcome = if fails { PublishOutcome::Failed } else { PublishOutcome::Confirmed };
                 if !fails {
                     read.join(&chunk);
                 }
-                if log.settle(Receipt { id, verdict }, Timestamp(now)) {
+                if log.settle(Receipt { id, verdict: outcome }, Timestamp(now)) {
                     break 'writing;
                 }
             }
             now += RETRY_MS;
         }
-        assert!(refused > 1);
+        assert!(failures > 1);
         assert_eq!(read.root(), store.root());
         let bytes = 50 + MESSAGE_BYTES + id * (PIECE_BYTES as u64 + MESSAGE_BYTES);
         assert_eq!(
             log.mark(),
-            LogMark { snapshot: 1_000, bytes },
+            LogGrowth { snapshot: 1_000, bytes },
             "the growth includes later frames and the snapshot itself"
         );
         assert_eq!((log.first_message(), log.written), (None, 1));
@@ -391,13 +399,13 @@ mod tests {
 
     #[test]
     fn a_broker_without_a_log_ends_the_snapshot() {
-        let mut log = Log::new(BOUND);
+        let mut log = BrokerLog::new(BOUND);
         log.grow(DUE + 1);
         log.begin(1, Timestamp(0));
         log.end_replay();
         let piece = log.next_piece(&state(), 4_096, Timestamp(0)).expect("there is room");
         log.sent(FrameId(1), 100, piece.covers);
-        assert!(!log.settle(Receipt { id: FrameId(1), verdict: Verdict::Unroutable }, Timestamp(0)));
+        assert!(!log.settle(Receipt { id: FrameId(1), verdict: PublishOutcome::Unroutable }, Timestamp(0)));
         assert_eq!((log.first_message(), log.written), (None, 0));
     }
 }

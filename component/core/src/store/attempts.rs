@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use super::{CellRef, Store};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
-use crate::structures::blocks::Position;
+use crate::structures::blocks::BlockPosition;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::request::{self, Effect, Overwritten, Recorded};
@@ -38,13 +38,13 @@ pub(super) struct RetryIndex {
     /// Maps each entry that a retry has overwritten to the retried request.
     overwritten: BTreeMap<Overwritten, RetriedRequest>,
     /// Counter totals that may have been partly deleted, and must be checked against `increments`.
-    suspect: BTreeSet<(Cell, WriterId)>,
+    maybe_deleted: BTreeSet<(Cell, WriterId)>,
 }
 
 impl Store {
     /// Schedules the idempotency key of a new record for reconciliation if a record adjacent to
     /// `place` may have the same key.
-    pub(super) fn note_request(&mut self, cell: CellRef, place: Position, payload: &[u8]) {
+    pub(super) fn note_request(&mut self, cell: CellRef, place: BlockPosition, payload: &[u8]) {
         let index = &self.cells[cell.0 as usize].entries;
         let neighbours = [index.range(index.start(), place).next_back(), index.get(place)];
         if neighbours.into_iter().flatten().any(|slot| request::may_share_key(self.entry(slot).payload, payload)) {
@@ -83,7 +83,7 @@ impl Store {
 
     /// Takes the set of idempotency keys whose attempts need to be reconciled.
     pub fn take_retried_keys(&mut self) -> BTreeSet<String> {
-        while let Some(total) = self.retries.suspect.pop_first() {
+        while let Some(total) = self.retries.maybe_deleted.pop_first() {
             let deleted = self.deleted_up_to(&total.0, total.1);
             let Some(keys) = self.retries.increments.get_mut(&total) else { continue };
             self.retries.due.extend(keys.extract_if(..=deleted, |_, _| true).map(|(_, key)| key));
@@ -97,18 +97,20 @@ impl Store {
 
 impl RetryIndex {
     fn note(&mut self, cell: &Cell, dot: Dot, payload: &[u8], is_removed: bool) {
-        let about = || {
+        let parse_baseline = || {
             Baseline::parse(payload)
                 .ok()
                 .map(|it| ((Cell { leaf: it.leaf, ..cell.clone() }, it.up_to.writer), it.up_to))
         };
         match cell.leaf {
-            leaf if leaf.is_counter() => drop(self.suspect.insert((cell.clone(), dot.writer))),
-            DataType::Baseline => self.suspect.extend(about().map(|(total, _)| total)),
+            leaf if leaf.is_counter() => drop(self.maybe_deleted.insert((cell.clone(), dot.writer))),
+            DataType::Baseline => self.maybe_deleted.extend(parse_baseline().map(|(total, _)| total)),
             _ if !is_removed => {}
             DataType::Repeat => {
                 self.due.extend(
-                    about().and_then(|(total, increment)| self.increments.get(&total)?.get(&increment.seq.0)).cloned(),
+                    parse_baseline()
+                        .and_then(|(total, increment)| self.increments.get(&total)?.get(&increment.seq.0))
+                        .cloned(),
                 );
             }
             _ if request::is_cell(cell) => self.forget(dot, payload),

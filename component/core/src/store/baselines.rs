@@ -63,12 +63,12 @@ const TOTAL_BYTES: usize = 160;
 pub(super) struct DeletedTotals {
     totals: Recent<(WriterId, Cell), Baseline>,
     /// Deleted totals whose writer has since stored a new total in the same counter.
-    returned: Vec<(Cell, Baseline)>,
+    reappeared: Vec<(Cell, Baseline)>,
 }
 
 impl Default for DeletedTotals {
     fn default() -> Self {
-        Self { totals: Recent::keeping(DELETED_BYTES), returned: Vec::new() }
+        Self { totals: Recent::with_weight(DELETED_BYTES), reappeared: Vec::new() }
     }
 }
 
@@ -82,7 +82,7 @@ impl DeletedTotals {
         if !self.totals.is_empty()
             && let Some(((_, counter), total)) = self.totals.remove(&(writer, counter.clone()))
         {
-            self.returned.push((counter, total));
+            self.reappeared.push((counter, total));
         }
     }
 }
@@ -90,8 +90,8 @@ impl DeletedTotals {
 impl Store {
     /// Takes the totals that this replica deleted and whose writers have since stored a new total
     /// in the same counter.
-    pub fn take_returned_totals(&mut self) -> Vec<(Cell, Baseline)> {
-        std::mem::take(&mut self.deleted_totals.returned)
+    pub fn take_reappeared_totals(&mut self) -> Vec<(Cell, Baseline)> {
+        std::mem::take(&mut self.deleted_totals.reappeared)
     }
 
     /// Returns whether writing `baseline` would change the counter's value: it must apply, and no
@@ -148,7 +148,7 @@ impl Store {
             return self.total(counter);
         }
         let cell = &self.cells[counter.0 as usize].cell;
-        let folded: i128 = self.sums_in_force(cell).iter().map(|sum| sum.totals - sum.deducted).sum();
+        let folded: i128 = self.effective_sums(cell).iter().map(|sum| sum.totals - sum.deducted).sum();
         let count = self.total(counter) + folded - self.deductions(cell).values().sum::<i128>();
         // Clamp at 0: a baseline can subtract too much while the writer's restart marker is still
         // in transit.
@@ -159,7 +159,7 @@ impl Store {
     pub(super) fn count_of_writers(&self, counter: &Cell, writers: &BTreeSet<WriterId>) -> i128 {
         let totals = writers.iter().filter_map(|writer| self.entry_of_writer(self.find(counter)?, *writer));
         let totals = totals.map(|entry| total::amount(counter.leaf, self.payload(entry)));
-        let sums = self.sums_in_force(counter).into_iter().map(|sum| (sum.anchor, sum.totals - sum.deducted));
+        let sums = self.effective_sums(counter).into_iter().map(|sum| (sum.anchor, sum.totals - sum.deducted));
         let others = sums.chain(self.deductions(counter).into_iter().map(|(writer, amount)| (writer, -amount)));
         let count =
             totals.chain(others.filter(|(writer, _)| writers.contains(writer)).map(|(_, amount)| amount)).sum::<i128>();
@@ -168,13 +168,13 @@ impl Store {
 
     /// Returns all entries of a counter that concern the selected writers: totals, baselines,
     /// repeats and folded sums.
-    pub(super) fn entries_of_counter(&self, counter: &Cell, is_meant: impl Fn(WriterId) -> bool) -> Vec<EntryRef> {
+    pub(super) fn entries_of_counter(&self, counter: &Cell, is_selected: impl Fn(WriterId) -> bool) -> Vec<EntryRef> {
         let totals = self.find(counter).into_iter().flat_map(|found| self.entries(found));
         let totals = totals.map(|entry| (entry, self.dot(entry).writer));
         let baselines = self.baselines(counter).map(|(entry, baseline)| (entry, baseline.up_to.writer));
         let sums = self.sums(counter).map(|(entry, sum)| (entry, sum.anchor));
         let all = totals.chain(baselines).chain(sums).chain(self.repeats(counter));
-        all.filter(|(_, writer)| is_meant(*writer)).map(|(entry, _)| entry).collect()
+        all.filter(|(_, writer)| is_selected(*writer)).map(|(entry, _)| entry).collect()
     }
 
     /// Returns the sequence number up to which a writer's increments have been deleted, according
@@ -186,25 +186,25 @@ impl Store {
             return u64::MAX;
         }
         let marker = totals.find(|entry| total::amount(counter.leaf, self.payload(*entry)) == 0);
-        let baseline = self.baselines_in_force(counter).remove(&writer).map(|(_, baseline)| baseline.up_to);
+        let baseline = self.effective_baselines(counter).remove(&writer).map(|(_, baseline)| baseline.up_to);
         marker.map(|marker| self.dot(marker)).max(baseline).map_or(0, |dot| dot.seq.0)
     }
 
     /// Returns, per writer, the amount to subtract from a counter for partial deletions (baselines)
     /// and duplicate increments (repeats).
     pub fn deductions(&self, counter: &Cell) -> BTreeMap<WriterId, i128> {
-        let in_force = self.baselines_in_force(counter);
+        let effective = self.effective_baselines(counter);
         let mut all: BTreeMap<_, _> =
-            in_force.iter().map(|(writer, (_, baseline))| (*writer, baseline.total)).collect();
+            effective.iter().map(|(writer, (_, baseline))| (*writer, baseline.total)).collect();
         for writer in self.repeating_writers(counter) {
-            let deleted_up_to = in_force.get(&writer).map_or(0, |(_, baseline)| baseline.up_to.seq.0);
+            let deleted_up_to = effective.get(&writer).map_or(0, |(_, baseline)| baseline.up_to.seq.0);
             *all.entry(writer).or_default() += self.repeated_after(counter, writer, deleted_up_to);
         }
         all
     }
 
     /// Returns the effective baseline of each writer: the applicable one with the highest dot.
-    pub fn baselines_in_force(&self, counter: &Cell) -> BTreeMap<WriterId, (EntryRef, Baseline)> {
+    pub fn effective_baselines(&self, counter: &Cell) -> BTreeMap<WriterId, (EntryRef, Baseline)> {
         let mut valid: Vec<_> = self.baselines(counter).filter(|(_, it)| self.applies(counter, *it)).collect();
         valid.sort_by_key(|(entry, baseline)| (baseline.up_to, self.dot(*entry)));
         valid.into_iter().map(|(entry, baseline)| (baseline.up_to.writer, (entry, baseline))).collect()

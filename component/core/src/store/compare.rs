@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::ids::ranges::Range;
+use crate::ids::ranges::DotRange;
 use crate::store::Store;
-use crate::store::live::Live;
+use crate::store::live::LiveRef;
 use crate::structures::sketch::Sketch;
 use crate::wire::repair::Description;
-use crate::wire::words::{Item, Layout};
+use crate::wire::short_dots::{ShortDot, ShortDotLayout};
 
 /// The result of comparing the local state with a peer's summary: the dots to send to that peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lack {
+pub struct PeerMissing {
     /// Dots that the peer has not seen, or that are still live at the peer but removed locally.
     pub dots: DotSet,
     /// Whether the peer has writes or removals that are missing locally.
-    pub knows_more: bool,
+    pub peer_has_more: bool,
 }
 
 /// An index of writers by tag (a short form of the writer id). It stores only writer indices, since
@@ -50,25 +50,25 @@ impl Tags<'_> {
 impl Store {
     /// Builds a sketch of the state, omitting the live dots in `except`.
     pub fn sketch(&self, symbols: usize, except: &DotSet) -> Sketch {
-        self.sketch_of(Layout::WIDE, symbols, except)
+        self.sketch_of(ShortDotLayout::WIDE, symbols, except)
     }
 
     /// Builds a sketch whose items are encoded with `layout`, which must be wide enough for every
     /// sequence number.
-    pub(super) fn sketch_of(&self, layout: Layout, symbols: usize, except: &DotSet) -> Sketch {
+    pub(super) fn sketch_of(&self, layout: ShortDotLayout, symbols: usize, except: &DotSet) -> Sketch {
         let items = self.writers.iter().flat_map(|(_, writer)| {
             let (tag, except) = (layout.tag(writer.id()), except.of(writer.id()));
             let kept = move |seq: &u64| except.is_none_or(|except| !except.contains(*seq));
-            let live = writer.live().map(Live::seq).filter(kept);
-            let live = live.map(move |seq| layout.word(Item { tag, is_tail: false, seq }));
+            let live = writer.live().map(LiveRef::seq).filter(kept);
+            let live = live.map(move |seq| layout.word(ShortDot { tag, is_tail: false, seq }));
             let tail = writer.tail();
-            let tail = (tail > 0).then(|| layout.word(Item { tag, is_tail: true, seq: tail }));
+            let tail = (tail > 0).then(|| layout.word(ShortDot { tag, is_tail: true, seq: tail }));
             live.chain(tail)
         });
         Sketch::of(items, symbols)
     }
 
-    pub(super) fn tags(&self, layout: Layout) -> Tags<'_> {
+    pub(super) fn tags(&self, layout: ShortDotLayout) -> Tags<'_> {
         let mut writers = Vec::with_capacity(self.writers.len());
         writers.extend(self.writers.iter().map(|(index, writer)| (layout.tag(writer.id()), index)));
         writers.sort_unstable();
@@ -76,7 +76,7 @@ impl Store {
     }
 
     /// Returns whether a sketch of the local state would contain `item`.
-    pub(super) fn has_item(&self, item: Item, tags: &Tags<'_>) -> bool {
+    pub(super) fn has_item(&self, item: ShortDot, tags: &Tags<'_>) -> bool {
         let has = |writer| {
             if item.is_tail { self.tail(writer) == item.seq } else { self.is_live(Dot { writer, seq: Seq(item.seq) }) }
         };
@@ -88,27 +88,27 @@ impl Store {
     ///
     /// If several writers share a tag, the result includes dots of all of them. Sending extra dots
     /// is harmless.
-    pub fn lack_by_sketch(&self, theirs: &Sketch, gaps: &DotSet) -> Option<Lack> {
-        let layout = Layout::WIDE;
+    pub fn missing_by_sketch(&self, theirs: &Sketch, gaps: &DotSet) -> Option<PeerMissing> {
+        let layout = ShortDotLayout::WIDE;
         let tags = self.tags(layout);
         let of_tag = |tag: u32| tags.of(tag);
         let own = self.sketch(theirs.symbols(), gaps);
         let difference = own.subtract(theirs).decode(|word| self.has_item(layout.item(word), &tags))?;
-        let mut lack = Lack { dots: gaps.clone(), knows_more: false };
+        let mut missing = PeerMissing { dots: gaps.clone(), peer_has_more: false };
         let mut their_tails: BTreeMap<u32, u64> = BTreeMap::new();
         for item in difference.theirs.iter().map(|word| layout.item(*word)) {
             if item.is_tail {
                 // If writers share a tag, use the lowest tail: sending extra dots is harmless.
                 their_tails.entry(item.tag).and_modify(|tail| *tail = item.seq.min(*tail)).or_insert(item.seq);
-                lack.knows_more |= !of_tag(item.tag).any(|writer| self.tail(writer) >= item.seq);
+                missing.peer_has_more |= !of_tag(item.tag).any(|writer| self.tail(writer) >= item.seq);
             } else {
                 // The dot is live only at the peer. If we have seen it, the peer is missing its
                 // removal.
-                let seen = of_tag(item.tag).filter(|writer| self.knows(*writer, item.seq));
+                let seen = of_tag(item.tag).filter(|writer| self.has_seen_seq(*writer, item.seq));
                 let dots: Vec<Dot> = seen.map(|writer| Dot { writer, seq: Seq(item.seq) }).collect();
-                lack.knows_more |= dots.is_empty();
+                missing.peer_has_more |= dots.is_empty();
                 dots.into_iter().for_each(|dot| {
-                    lack.dots.insert(dot);
+                    missing.dots.insert(dot);
                 });
             }
         }
@@ -123,28 +123,28 @@ impl Store {
                 let their_tail = their_tails.get(&item.tag).copied().unwrap_or_else(|| self.tail(writer));
                 if item.is_tail {
                     if their_tail < item.seq {
-                        lack.dots.insert_span(writer, their_tail + 1, item.seq);
+                        missing.dots.insert_span(writer, their_tail + 1, item.seq);
                     }
-                } else if self.knows(writer, item.seq) {
+                } else if self.has_seen_seq(writer, item.seq) {
                     // The dot is live only locally: the peer has either not seen it or removed it.
                     let dot = Dot { writer, seq: Seq(item.seq) };
-                    lack.knows_more |= item.seq <= their_tail && !gaps.contains(dot);
-                    lack.dots.insert(dot);
+                    missing.peer_has_more |= item.seq <= their_tail && !gaps.contains(dot);
+                    missing.dots.insert(dot);
                 }
             }
         }
         let none = Intervals::default();
-        lack.knows_more |= self.gaps().iter().any(|(writer, unseen)| {
+        missing.peer_has_more |= self.gaps().iter().any(|(writer, unseen)| {
             // Check our own gaps separately, because a sketch does not list dots that the peer has
             // seen and removed.
             let their_tail = their_tails.get(&layout.tag(writer)).copied().unwrap_or_else(|| self.tail(writer));
             !unseen.subtract(gaps.of(writer).unwrap_or(&none)).clip(1, their_tail).is_empty()
         });
-        Some(lack)
+        Some(missing)
     }
 
     /// Lists the seen dots and the live dots within `range`.
-    pub fn describe(&self, range: Range) -> Description {
+    pub fn describe(&self, range: DotRange) -> Description {
         let mut description = Description::default();
         for (_, writer) in self.writers.range(range.low.writer, range.high.writer) {
             let Some((low, high)) = range.span_of(writer.id()) else { continue };
@@ -159,36 +159,36 @@ impl Store {
     }
 
     /// Computes the dots in `range` that a peer is missing, given the description of its state.
-    pub fn lack_by_description(&self, range: Range, theirs: &Description) -> Lack {
+    pub fn missing_by_description(&self, range: DotRange, theirs: &Description) -> PeerMissing {
         let mine = self.describe(range);
         let none = Intervals::default();
-        let mut lack = Lack::default();
+        let mut missing = PeerMissing::default();
         for (writer, seen) in mine.seen.iter() {
             let live = mine.live.of(writer).unwrap_or(&none);
             let their_live = theirs.live.of(writer).unwrap_or(&none);
             let unseen = seen.subtract(theirs.seen.of(writer).unwrap_or(&none));
             let dropped = seen.subtract(live).intersect(their_live);
             for (low, high) in unseen.iter().chain(dropped.iter()) {
-                lack.dots.insert_span(writer, low, high);
+                missing.dots.insert_span(writer, low, high);
             }
         }
-        lack.knows_more = theirs.seen.iter().any(|(writer, their_seen)| {
+        missing.peer_has_more = theirs.seen.iter().any(|(writer, their_seen)| {
             let seen = mine.seen.of(writer).unwrap_or(&none);
             let their_dead = their_seen.subtract(theirs.live.of(writer).unwrap_or(&none));
             let live = mine.live.of(writer).unwrap_or(&none);
             !their_seen.subtract(seen).is_empty() || !their_dead.intersect(live).is_empty()
         });
-        lack
+        missing
     }
 
     /// Splits `range` into consecutive, ascending subranges of about `weight` each. A live entry
     /// weighs 1, an interval 2 and a writer 8.
-    pub fn cut(&self, range: Range, weight: usize) -> Vec<Range> {
+    pub fn split_range(&self, range: DotRange, weight: usize) -> Vec<DotRange> {
         let mut pieces = Vec::new();
         let (mut low, mut weighed) = (range.low, 0);
         let mut cut_at = |dot: Dot, weighed: &mut usize| {
             if *weighed >= weight && dot > low {
-                pieces.push(Range { low, high: dot });
+                pieces.push(DotRange { low, high: dot });
                 low = dot;
                 *weighed = 0;
             }
@@ -205,7 +205,7 @@ impl Store {
                 }
             }
         }
-        pieces.push(Range { low, high: range.high });
+        pieces.push(DotRange { low, high: range.high });
         pieces
     }
 
@@ -214,7 +214,7 @@ impl Store {
         self.writers.find(writer).map_or(0, |index| self.writers.get(index).tail())
     }
 
-    fn knows(&self, writer: WriterId, seq: u64) -> bool {
+    fn has_seen_seq(&self, writer: WriterId, seq: u64) -> bool {
         self.has_seen(Dot { writer, seq: Seq(seq) })
     }
 }

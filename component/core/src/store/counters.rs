@@ -8,8 +8,8 @@
 //! state.
 
 mod advance;
-mod held;
+mod inline;
+mod packed;
 mod put;
-mod tally;
 #[cfg(test)]
 mod tests;

@@ -12,7 +12,7 @@ use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::store::Store;
 use crate::structures::sketch::Sketch;
-use crate::wire::words::Layout;
+use crate::wire::short_dots::ShortDotLayout;
 
 /// Maximum number of dots missing locally for which `differ_by_gaps` still tries to reconstruct the
 /// peer's digest.
@@ -20,29 +20,29 @@ const GUESSED_MAX: u64 = 4_096;
 
 /// The exact difference between the local state and a peer's.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Difference {
+pub struct StateDifference {
     /// Dots that this replica has seen and the peer has not.
     pub unseen_there: DotSet,
     /// Dots that are live at the peer but have been removed locally.
-    pub gone_here: DotSet,
+    pub removed_here: DotSet,
     /// Dots that are live locally but have been removed at the peer.
-    pub gone_there: DotSet,
+    pub removed_there: DotSet,
     /// Whether the peer has seen dots that this replica has not.
-    pub knows_more: bool,
+    pub peer_has_more: bool,
 }
 
 impl Store {
     /// Builds a sketch of short dots for a peer's [`Self::differ_by_sketch`]. The local causal
     /// context must have no gaps.
-    pub fn brief_sketch(&self, symbols: usize) -> (Layout, Sketch) {
+    pub fn compact_sketch(&self, symbols: usize) -> (ShortDotLayout, Sketch) {
         let greatest = self.writers.iter().map(|(_, writer)| writer.tail()).max();
-        let layout = Layout::for_seqs_to(greatest.unwrap_or(0));
+        let layout = ShortDotLayout::for_seqs_to(greatest.unwrap_or(0));
         (layout, self.sketch_of(layout, symbols, &DotSet::default()))
     }
 
     /// Computes the difference from a peer that has no gaps, given its sketch and its state digest
     /// `root`. Returns `None` if the difference is too large or cannot be verified.
-    pub fn differ_by_sketch(&self, layout: Layout, theirs: &Sketch, root: Digest) -> Option<Difference> {
+    pub fn differ_by_sketch(&self, layout: ShortDotLayout, theirs: &Sketch, root: Digest) -> Option<StateDifference> {
         if self.writers.iter().any(|(_, writer)| !layout.has_room_for(writer.tail())) {
             return None;
         }
@@ -63,36 +63,36 @@ impl Store {
                 }
             }
         }
-        let mut difference = Difference::default();
-        let mut there = self.root;
+        let mut difference = StateDifference::default();
+        let mut peer_digest = self.root;
         for (writer, seen) in self.context() {
             let tail = tails.get(&writer).copied().unwrap_or(seen.max());
             let seen_there = if tail == 0 { Intervals::default() } else { Intervals::span(1, tail) };
             if *seen != seen_there {
-                replace_seen(&mut there, writer, &seen, &seen_there);
+                replace_seen(&mut peer_digest, writer, &seen, &seen_there);
                 difference.unseen_there.extend_writer(writer, &seen.subtract(&seen_there));
-                difference.knows_more |= !seen_there.subtract(&seen).is_empty();
+                difference.peer_has_more |= !seen_there.subtract(&seen).is_empty();
             }
         }
         for dot in live_here {
-            there.subtract(Digest::of(dot.writer, dot.seq.0));
+            peer_digest.subtract(Digest::of(dot.writer, dot.seq.0));
             if !difference.unseen_there.contains(dot) {
-                difference.gone_there.insert(dot);
+                difference.removed_there.insert(dot);
             }
         }
         for dot in live_there {
-            there.add(Digest::of(dot.writer, dot.seq.0));
+            peer_digest.add(Digest::of(dot.writer, dot.seq.0));
             if self.has_seen(dot) {
-                difference.gone_here.insert(dot);
+                difference.removed_here.insert(dot);
             }
         }
-        (there == root).then_some(difference)
+        (peer_digest == root).then_some(difference)
     }
 
     /// Computes the difference from a peer that is missing the dots in `gaps` and has the state
     /// digest `root`. Returns `None` if the gaps are not the whole difference, or if that cannot be
     /// verified.
-    pub fn differ_by_gaps(&self, gaps: &DotSet, root: Digest) -> Option<Difference> {
+    pub fn differ_by_gaps(&self, gaps: &DotSet, root: Digest) -> Option<StateDifference> {
         let own = self.gaps();
         if own.dot_count() > GUESSED_MAX {
             return None;
@@ -104,37 +104,37 @@ impl Store {
         let [mut unseen, mut gone] = [self.root; 2];
         let mut live = Digest::default();
         for (writer, seen) in self.context() {
-            let (asked, missing) = (gaps.of(writer).unwrap_or(&none), own.of(writer).unwrap_or(&none));
-            if asked.is_empty() && missing.is_empty() {
+            let (requested, missing) = (gaps.of(writer).unwrap_or(&none), own.of(writer).unwrap_or(&none));
+            if requested.is_empty() && missing.is_empty() {
                 continue;
             }
-            let missing = missing.subtract(asked);
-            let shared = seen.subtract(asked);
+            let missing = missing.subtract(requested);
+            let shared = seen.subtract(requested);
             let mut all = shared.clone();
             all.extend(&missing);
             replace_seen(&mut unseen, writer, &seen, &shared);
             replace_seen(&mut gone, writer, &seen, &all);
             missing.iter().flat_map(|(low, high)| low..=high).for_each(|seq| live.add(Digest::of(writer, seq)));
-            unseen_there.extend_writer(writer, &seen.intersect(asked));
+            unseen_there.extend_writer(writer, &seen.intersect(requested));
         }
-        for (writer, asked) in unseen_there.iter() {
-            for seq in self.live(writer).filter(|seq| asked.contains(*seq)) {
+        for (writer, requested) in unseen_there.iter() {
+            for seq in self.live(writer).filter(|seq| requested.contains(*seq)) {
                 unseen.subtract(Digest::of(writer, seq));
                 gone.subtract(Digest::of(writer, seq));
             }
         }
         live.add(gone);
-        let knows_more = match root {
+        let peer_has_more = match root {
             root if root == unseen => false,
             root if root == gone || root == live => true,
             _ => return None,
         };
-        Some(Difference { unseen_there, knows_more, ..Difference::default() })
+        Some(StateDifference { unseen_there, peer_has_more, ..StateDifference::default() })
     }
 
     /// Returns a function that maps a tag (a short writer id) to its writer, or to `None` if the
     /// tag is unknown or ambiguous.
-    pub fn writer_of_tag(&self, layout: Layout) -> impl Fn(u32) -> Option<WriterId> {
+    pub fn writer_of_tag(&self, layout: ShortDotLayout) -> impl Fn(u32) -> Option<WriterId> {
         let tags = self.tags(layout);
         move |tag| tags.only(tag)
     }

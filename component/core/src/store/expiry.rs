@@ -120,7 +120,7 @@ impl Store {
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
         let due = self.deadlines.pending.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX);
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
-        let (mut gone, mut kept) = (DotSet::default(), Vec::new());
+        let (mut removed, mut kept) = (DotSet::default(), Vec::new());
         for (cell, element) in &items {
             let item = self.item(cell, element);
             let mut entries: Vec<EntryRef> =
@@ -135,11 +135,11 @@ impl Store {
                 entries.extend(values);
             }
             for entry in entries {
-                gone.insert(self.dot(entry));
+                removed.insert(self.dot(entry));
             }
         }
-        kept.retain(|entry| !gone.contains(self.dot(*entry)));
-        let has_changed = self.remove(gone).changed() | self.collect_sequenced_keys(horizon);
+        kept.retain(|entry| !removed.contains(self.dot(*entry)));
+        let has_changed = self.remove(removed).changed() | self.collect_sequenced_keys(horizon);
         items.iter().for_each(|item| self.mark_outlived(item, horizon));
         let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
         // Reschedule the metadata that was kept. Metadata kept by an earlier collection is still in
@@ -154,8 +154,8 @@ impl Store {
     /// Moves an item's expiry entries and covers that are due but survived collection from
     /// `pending` to `outlived`.
     fn mark_outlived(&mut self, (cell, element): &ItemKey, horizon: Timestamp) {
-        let Some(statements) = self.find(&cell.expiry()) else { return };
-        let left: Vec<EntryRef> = self.entries_of_element(statements, &target(cell.leaf, element)).collect();
+        let Some(expiry_entries) = self.find(&cell.expiry()) else { return };
+        let left: Vec<EntryRef> = self.entries_of_element(expiry_entries, &target(cell.leaf, element)).collect();
         for entry in left {
             let own = self.deadline_of(entry.0);
             let Deadlines { pending, outlived, emptied, .. } = &mut self.deadlines;
@@ -170,21 +170,23 @@ impl Store {
     /// Returns whether the expiry entries and covers of an expired lifetime can be removed in the
     /// same collection as `values`.
     fn may_remove_metadata(&self, lifetime: &Lifetime, values: &[EntryRef], horizon: Timestamp) -> bool {
-        let statements: Vec<EntryRef> = lifetime.statements().collect();
+        let expiry_entries: Vec<EntryRef> = lifetime.expiry_entries().collect();
         // A snapshot reads a writer's newest entries first, so if it contains a value it also
         // contains that writer's later expiry entry. This does not help if there are no values: a
         // peer may have collected them a moment ago.
-        let follows_values = |statement| values.iter().all(|value| precedes(self.dot(*value), self.dot(statement)));
-        let is_self_contained = matches!(statements[..], [only] if !values.is_empty() && follows_values(only));
+        let follows_values =
+            |expiry_entry| values.iter().all(|value| precedes(self.dot(*value), self.dot(expiry_entry)));
+        let is_self_contained = matches!(expiry_entries[..], [only] if !values.is_empty() && follows_values(only));
         let has_waited =
-            |statement: &EntryRef| self.deadlines.emptied.get(&statement.0).is_some_and(|at| *at <= horizon);
-        lifetime.expiry.is_lifted || is_self_contained || statements.iter().any(has_waited)
+            |expiry_entry: &EntryRef| self.deadlines.emptied.get(&expiry_entry.0).is_some_and(|at| *at <= horizon);
+        lifetime.expiry.is_lifted || is_self_contained || expiry_entries.iter().any(has_waited)
     }
 
     /// Returns the item that an expiry entry or cover applies to.
-    pub fn item_key(&self, statement: EntryRef) -> ItemKey {
-        let (leaf, element) = of_target(target_of(self.payload(statement))).expect("payloads are checked on decoding");
-        (Cell { leaf, ..self.cell_of(statement).clone() }, element.to_vec())
+    pub fn item_key(&self, expiry_entry: EntryRef) -> ItemKey {
+        let (leaf, element) =
+            of_target(target_of(self.payload(expiry_entry))).expect("payloads are checked on decoding");
+        (Cell { leaf, ..self.cell_of(expiry_entry).clone() }, element.to_vec())
     }
 
     /// Returns the items with a TTL that have changed since the last call.
@@ -212,7 +214,7 @@ impl Store {
         self.deadlines.with_generations += usize::from(!is_plain);
         self.deadlines.pending.insert((at, slot));
         self.deadlines.earliest_added = Some(self.deadlines.earliest_added.map_or(at, |other| other.min(at)));
-        self.review_item(slot);
+        self.recheck_item(slot);
     }
 
     /// Removes an entry of an expiry cell from the deadline index, just before the entry itself is
@@ -223,7 +225,7 @@ impl Store {
         if holds_records(cell) {
             return self.forget_record(slot);
         }
-        self.review_item(slot);
+        self.recheck_item(slot);
         self.deadlines.with_generations -= usize::from(!is_plain);
         let at = self.deadlines.emptied.remove(&slot).unwrap_or(at);
         self.deadlines.pending.remove(&(at, slot));
@@ -231,11 +233,11 @@ impl Store {
 
     /// Moves an item's `outlived` entries back to `pending` and marks the item as changed. Adding
     /// or removing one expiry entry can change which of the others determines the deadline.
-    fn review_item(&mut self, slot: u32) {
+    fn recheck_item(&mut self, slot: u32) {
         let key = self.item_key(EntryRef(slot));
         if !self.deadlines.outlived.is_empty() {
-            let (statements, target) = (CellRef(self.table.get(slot).cell), target(key.0.leaf, &key.1));
-            for other in self.entries_of_element(statements, &target).collect::<Vec<_>>() {
+            let (expiry_entries, target) = (CellRef(self.table.get(slot).cell), target(key.0.leaf, &key.1));
+            for other in self.entries_of_element(expiry_entries, &target).collect::<Vec<_>>() {
                 if self.deadlines.outlived.remove(&other.0) {
                     let at = self.deadline_of(other.0);
                     self.deadlines.pending.insert((at, other.0));

@@ -5,14 +5,14 @@ use super::known_cells::KnownCells;
 use super::writer::Writer;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::store::state::Joined;
+use crate::store::state::JoinStats;
 use crate::store::{EntryRef, Store};
 use crate::wire::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
 
 impl Store {
     /// Merges a chunk into the store, and returns what changed.
-    pub fn join(&mut self, chunk: &Chunk) -> Joined {
-        self.join_but(chunk, None)
+    pub fn join(&mut self, chunk: &Chunk) -> JoinStats {
+        self.join_with(chunk, None)
     }
 
     /// Joins one piece of a repair response, but collects its removals in `removals` instead of
@@ -21,30 +21,30 @@ impl Store {
     /// The replacement of a removed entry may be in another piece, and the entry must survive if
     /// that piece is lost. Removals of dots that this store has not seen are deferred too, or it
     /// would pass them on to replicas that still hold the entry.
-    pub fn join_piece(&mut self, chunk: &Chunk, removals: &mut DotSet) -> Joined {
-        self.join_but(chunk, Some(removals))
+    pub fn join_piece(&mut self, chunk: &Chunk, removals: &mut DotSet) -> JoinStats {
+        self.join_with(chunk, Some(removals))
     }
 
     /// Removes the entries with the given dots, and marks all of the dots as seen. Any replacement
     /// entries must already be in the store.
-    pub fn remove(&mut self, dots: impl IntoIterator<Item = (WriterId, Intervals)>) -> Joined {
-        self.remove_but(dots, |_, context| context)
+    pub fn remove(&mut self, dots: impl IntoIterator<Item = (WriterId, Intervals)>) -> JoinStats {
+        self.remove_filtered(dots, |_, context| context)
     }
 
     /// Marks the given dots as seen, without removing any live entry.
-    pub fn see_gone(&mut self, dots: impl IntoIterator<Item = (WriterId, Intervals)>) -> Joined {
-        self.remove_but(dots, |writer, context| {
+    pub fn mark_seen(&mut self, dots: impl IntoIterator<Item = (WriterId, Intervals)>) -> JoinStats {
+        self.remove_filtered(dots, |writer, context| {
             let live = context.iter().flat_map(|(low, high)| writer.live_within(low, high));
             context.subtract(&live.map(|live| (live.seq(), live.seq())).collect())
         })
     }
 
-    fn remove_but(
+    fn remove_filtered(
         &mut self,
         dots: impl IntoIterator<Item = (WriterId, Intervals)>,
         limit: impl Fn(&Writer, Intervals) -> Intervals,
-    ) -> Joined {
-        let (mut joined, mut cells) = (Joined::default(), KnownCells::of(&[]));
+    ) -> JoinStats {
+        let (mut joined, mut cells) = (JoinStats::default(), KnownCells::of(&[]));
         // Join one writer at a time instead of building a chunk, since there may be very many
         // writers.
         for (writer, context) in dots {
@@ -61,8 +61,8 @@ impl Store {
         joined
     }
 
-    fn join_but(&mut self, chunk: &Chunk, mut removals: Option<&mut DotSet>) -> Joined {
-        let mut joined = Joined::default();
+    fn join_with(&mut self, chunk: &Chunk, mut removals: Option<&mut DotSet>) -> JoinStats {
+        let mut joined = JoinStats::default();
         let mut cells = KnownCells::of(&chunk.cells);
         // Look up all writers before the loop, so that the CPU can overlap the memory accesses.
         let known: Vec<_> = self.writers.search_all(chunk.parts.iter().map(|part| part.writer)).collect();
@@ -70,7 +70,7 @@ impl Store {
             if self.ignores(part) {
                 continue;
             }
-            let is_plain = removals.is_none() && !self.sums.may_concern(part.writer);
+            let is_plain = removals.is_none() && !self.sums.may_cover(part.writer);
             if is_plain && self.put_count(part, known, &mut cells, &mut joined) {
                 continue;
             }
@@ -78,34 +78,40 @@ impl Store {
             let before = self.writers.get(index).digest();
             match &mut removals {
                 None => self.join_part(index, part, &mut cells, &mut joined),
-                Some(removals) => self.join_part_but(index, part, &mut cells, &mut joined, removals),
+                Some(removals) => self.join_part_deferring_removals(index, part, &mut cells, &mut joined, removals),
             }
             self.refresh_from(before, index);
             if known.is_err() {
-                self.writers.forget_unused(part.writer);
+                self.writers.remove_if_unused(part.writer);
             }
         }
         joined.removed += self.drop_summed_totals();
-        self.put_writers_in_order();
+        self.sort_writers();
         joined
     }
 
     /// Sorts the writers by id if that is worth the cost, and updates the writer indices stored in
     /// the table.
-    pub(super) fn put_writers_in_order(&mut self) {
-        if let Some(indices) = self.writers.put_in_order(self.table.len()) {
+    pub(super) fn sort_writers(&mut self) {
+        if let Some(indices) = self.writers.sort_if_worthwhile(self.table.len()) {
             self.table.iter_mut().for_each(|entry| entry.writer = indices[entry.writer as usize]);
         }
     }
 
-    pub(super) fn join_part(&mut self, writer: u32, part: &ChunkPart, cells: &mut KnownCells<'_>, joined: &mut Joined) {
+    pub(super) fn join_part(
+        &mut self,
+        writer: u32,
+        part: &ChunkPart,
+        cells: &mut KnownCells<'_>,
+        joined: &mut JoinStats,
+    ) {
         // Move an inline entry to the table first, so that its slot does not change during the
         // join.
-        self.release(writer);
+        self.move_to_table(writer);
         for (low, high) in part.context.iter() {
             let incoming = part.entries_of(low, high);
             let absent = self.absent_from(writer, (low, high), incoming);
-            joined.added += self.take_over(writer, incoming, cells);
+            joined.added += self.insert_unseen(writer, incoming, cells);
             joined.removed += absent.len();
             self.note_bare_markers(&absent);
             for slot in absent {
@@ -113,42 +119,42 @@ impl Store {
                 self.unlink(slot);
             }
         }
-        joined.dots += self.see(writer, &part.context);
+        joined.dots += self.add_to_context(writer, &part.context);
     }
 
     /// Joins a chunk part like `join_part`, but collects its removals in `removals` instead of
     /// applying them.
-    fn join_part_but(
+    fn join_part_deferring_removals(
         &mut self,
         writer: u32,
         part: &ChunkPart,
         cells: &mut KnownCells<'_>,
-        joined: &mut Joined,
+        joined: &mut JoinStats,
         removals: &mut DotSet,
     ) {
         // Move an inline entry to the table first, so that its slot does not change during the
         // join.
-        self.release(writer);
-        let (mut gone, mut unseen) = (Intervals::default(), Intervals::default());
+        self.move_to_table(writer);
+        let (mut removed, mut unseen) = (Intervals::default(), Intervals::default());
         for (low, high) in part.context.iter() {
             let incoming = part.entries_of(low, high);
             let absent = self.absent_from(writer, (low, high), incoming);
-            joined.added += self.take_over(writer, incoming, cells);
+            joined.added += self.insert_unseen(writer, incoming, cells);
             let live: Intervals = incoming.iter().map(|entry| (entry.seq, entry.seq)).collect();
-            let told = Intervals::span(low, high).subtract(&live);
-            unseen.extend(&told.subtract(&self.writers.get(writer).seen().clip(low, high)));
-            gone.extend(&absent.into_iter().map(|slot| self.entry(slot).seq).map(|seq| (seq, seq)).collect());
+            let removed_dots = Intervals::span(low, high).subtract(&live);
+            unseen.extend(&removed_dots.subtract(&self.writers.get(writer).seen().clip(low, high)));
+            removed.extend(&absent.into_iter().map(|slot| self.entry(slot).seq).map(|seq| (seq, seq)).collect());
         }
         removals.extend_writer(part.writer, &unseen);
-        removals.extend_writer(part.writer, &gone);
+        removals.extend_writer(part.writer, &removed);
         // Update the causal context once for all intervals. A piece has thousands of them, and each
         // update takes time linear in the size of the writer's context.
-        joined.dots += self.see(writer, &part.entries.iter().map(|entry| (entry.seq, entry.seq)).collect());
+        joined.dots += self.add_to_context(writer, &part.entries.iter().map(|entry| (entry.seq, entry.seq)).collect());
     }
 
     /// Inserts the incoming entries whose dots have not been seen, and returns their number. The
     /// caller must add the dots to the causal context afterwards.
-    fn take_over(&mut self, writer: u32, incoming: &[ChunkEntry], cells: &mut KnownCells<'_>) -> usize {
+    fn insert_unseen(&mut self, writer: u32, incoming: &[ChunkEntry], cells: &mut KnownCells<'_>) -> usize {
         let mut added = 0;
         for entry in incoming {
             if !self.writers.get(writer).has_seen(entry.seq) {
@@ -164,8 +170,8 @@ impl Store {
     /// and so were removed by the sender.
     fn absent_from(&self, writer: u32, (low, high): (u64, u64), incoming: &[ChunkEntry]) -> Vec<u32> {
         let mut incoming = incoming.iter().map(|entry| entry.seq).peekable();
-        let told = self.writers.get(writer).live_within(low, high);
-        let absent = told.filter(|live| {
+        let covered = self.writers.get(writer).live_within(low, high);
+        let absent = covered.filter(|live| {
             while incoming.next_if(|&other| other < live.seq()).is_some() {}
             incoming.peek() != Some(&live.seq())
         });
@@ -206,7 +212,7 @@ mod tests {
         let mut store = Store::new();
         for chunk in chunks {
             store.join(chunk);
-            store.assert_sound();
+            store.assert_invariants();
         }
         store
     }
@@ -216,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_takes_the_place_of_its_writers_last() {
+    fn new_total_replaces_previous_total() {
         let store =
             joined(&[count("k", &[1], 5), count("k", &[1, 2], 6), count("k", &[2, 3], 9), count("k", &[2, 3], 9)]);
         assert_eq!((total(&store, "k"), store.entry_count()), (9, 1));
@@ -224,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_stays_a_hole() {
+    fn skipped_dot_remains_a_gap() {
         let store = joined(&[count("k", &[1], 5), count("k", &[1, 3], 9)]);
         assert_eq!(total(&store, "k"), 9);
         assert!(!store.has_seen_all(&[(WRITER, Intervals::span(1, 3))].into_iter().collect()));
@@ -236,7 +242,7 @@ mod tests {
     /// A write that adds an entry and then deletes it leaves a dot without an entry, later than the
     /// counter's dot. The total must keep its own dot.
     #[test]
-    fn a_count_that_is_told_with_a_later_dot_keeps_its_own() {
+    fn total_keeps_its_dot_when_context_has_later_dot() {
         let mut with_later = count("k", &[1, 2], 5);
         with_later.parts[0].entries[0].seq = 1;
         let store = joined(&[count("k", &[1], 5), with_later]);
@@ -244,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_does_not_take_the_place_of_one_in_another_counter() {
+    fn total_does_not_reuse_entry_of_another_counter() {
         let store = joined(&[count("k", &[1], 5), count("l", &[1, 2], 6)]);
         assert_eq!((total(&store, "k"), total(&store, "l"), store.entry_count()), (0, 6, 1));
     }
@@ -252,7 +258,7 @@ mod tests {
     /// The second total arrives without the removal of the first, and the third removes only one of
     /// the two. Only the newest total may count.
     #[test]
-    fn counts_that_came_in_pieces_count_once() {
+    fn totals_from_separate_pieces_count_once() {
         let store = joined(&[count("k", &[1], 5), count("k", &[2], 6), count("k", &[1, 3], 9)]);
         assert_eq!((total(&store, "k"), store.entry_count()), (9, 2));
         let store = joined(&[count("k", &[1], 5), count("k", &[2], 6), count("k", &[2, 3], 9)]);
@@ -260,12 +266,12 @@ mod tests {
     }
 
     #[test]
-    fn the_last_count_of_a_forgotten_counter_is_put_into_a_new_one() {
+    fn new_total_recreates_removed_counter() {
         let mut store = joined(&[count("k", &[1], 5)]);
         store.remove([(WRITER, Intervals::span(1, 1))]);
         store.join(&count("l", &[2], 3));
         store.join(&count("k", &[3], 4));
-        store.assert_sound();
+        store.assert_invariants();
         assert_eq!((total(&store, "k"), total(&store, "l")), (4, 3));
     }
 }

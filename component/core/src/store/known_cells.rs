@@ -9,12 +9,12 @@ pub(super) struct KnownCells<'a> {
     /// The store indices found so far. The cache is cleared when the store removes a cell, since
     /// indices are reused.
     indices: Vec<Option<u32>>,
-    forgotten: u64,
+    cells_removed: u64,
 }
 
 impl<'a> KnownCells<'a> {
     pub fn of(cells: &'a [Cell]) -> Self {
-        Self { cells, indices: vec![None; cells.len()], forgotten: 0 }
+        Self { cells, indices: vec![None; cells.len()], cells_removed: 0 }
     }
 
     pub fn leaf(&self, cell: u32) -> DataType {
@@ -25,8 +25,8 @@ impl<'a> KnownCells<'a> {
     /// cell.
     #[inline]
     pub fn find(&mut self, store: &Store, cell: u32) -> Option<u32> {
-        if store.cells_forgotten != self.forgotten {
-            self.forgotten = store.cells_forgotten;
+        if store.cells_removed != self.cells_removed {
+            self.cells_removed = store.cells_removed;
             self.indices.fill(None);
         }
         let index = &mut self.indices[cell as usize];

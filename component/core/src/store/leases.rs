@@ -3,11 +3,11 @@
 
 use super::{EntryRef, Store};
 use crate::time::Timestamp;
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 
 /// A replica's temporary right to decrement a bounded counter. Stored as the JSON array `[amount,
 /// until, taken]`, or as `[amount, until]` before member format 6.
-pub struct Lease {
+pub struct CounterLease {
     /// The entry in the rights catalog that stores this lease.
     pub entry: EntryRef,
     /// The amount reserved for the holder to decrement.
@@ -22,11 +22,13 @@ pub struct Lease {
 impl Store {
     /// Iterates over all leases of the bounded counter `name`, including leases from expired
     /// lifetimes.
-    pub fn leases<'s>(&'s self, name: &str) -> impl Iterator<Item = Lease> + use<'s> {
-        self.find(&Catalog::Rights.cell(name)).into_iter().flat_map(|found| self.entries(found)).filter_map(|entry| {
-            let numbers: Vec<u64> = serde_json::from_slice(self.payload(entry)).ok()?;
-            let ([amount, until @ taken] | [amount, until, taken]) = numbers[..] else { return None };
-            Some(Lease { entry, amount: amount.into(), until: Timestamp(until), taken: Timestamp(taken) })
-        })
+    pub fn leases<'s>(&'s self, name: &str) -> impl Iterator<Item = CounterLease> + use<'s> {
+        self.find(&SystemCatalog::Rights.cell(name)).into_iter().flat_map(|found| self.entries(found)).filter_map(
+            |entry| {
+                let numbers: Vec<u64> = serde_json::from_slice(self.payload(entry)).ok()?;
+                let ([amount, until @ taken] | [amount, until, taken]) = numbers[..] else { return None };
+                Some(CounterLease { entry, amount: amount.into(), until: Timestamp(until), taken: Timestamp(taken) })
+            },
+        )
     }
 }

@@ -26,7 +26,7 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::expiry::{Cover, Expiry, Form, Span, target};
+use crate::values::payload::expiry::{Cover, Expiry, ExpiryPayload, LifetimeSpan, target};
 
 /// How long a TTL extension may take to reach the broker. Hosts time out an unconfirmed publish
 /// sooner than this.
@@ -39,18 +39,18 @@ const EARLIEST_COLLECTION_MS: u64 = GRACE_MS - 5_000;
 #[derive(Clone, Debug)]
 pub struct Lifetime {
     /// The times of the first and the latest write in this lifetime.
-    pub span: Span,
+    pub span: LifetimeSpan,
     /// The effective deadline, chosen among the lifetime's expiry entries.
     pub expiry: Expiry,
-    statements: Vec<Statement>,
+    expiry_entries: Vec<ExpiryEntry>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Statement {
+struct ExpiryEntry {
     entry: EntryRef,
     dot: Dot,
     expiry: Expiry,
-    span: Span,
+    span: LifetimeSpan,
     has_span: bool,
     /// For an `ivar` (a first-writer-wins register), the timestamp of the value that was written
     /// together with this expiry entry.
@@ -60,7 +60,7 @@ struct Statement {
 /// A part of an item that expires as a unit: an entry of the base cell, or one generation of a
 /// counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Piece {
+pub enum ItemPiece {
     /// An entry of the base cell. For a counter, this is the newest total of one writer.
     Entry(EntryRef),
     /// All totals in a counter's generation cell, identified by its creation time in Unix
@@ -70,7 +70,7 @@ pub enum Piece {
 
 /// The unit that a TTL applies to (a cell or one set element), with its computed lifetimes. Valid
 /// until the store is next modified.
-pub struct Item<'s> {
+pub struct TtlItem<'s> {
     store: &'s Store,
     /// The item's cell, with generation 0.
     cell: Cell,
@@ -84,26 +84,27 @@ pub struct Item<'s> {
 }
 
 impl Lifetime {
-    fn of(statement: Statement) -> Self {
-        Self { span: statement.span, expiry: statement.expiry, statements: vec![statement] }
+    fn of(expiry_entry: ExpiryEntry) -> Self {
+        Self { span: expiry_entry.span, expiry: expiry_entry.expiry, expiry_entries: vec![expiry_entry] }
     }
 
     /// Adds an expiry entry to this lifetime and recomputes the effective deadline.
-    fn add(&mut self, statement: Statement) {
-        self.statements.push(statement);
-        let written = self.span.written.max(statement.span.written);
+    fn add(&mut self, expiry_entry: ExpiryEntry) {
+        self.expiry_entries.push(expiry_entry);
+        let written = self.span.written.max(expiry_entry.span.written);
         // Applying a deadline that precedes a write would lose that write.
         let outlasts_writes =
-            |it: &Statement| it.expiry.is_lifted || it.expiry.at > written || it.span.written == written;
-        let ignored = self.statements.iter().filter(|it| !outlasts_writes(it)).map(|it| it.expiry);
+            |it: &ExpiryEntry| it.expiry.is_lifted || it.expiry.at > written || it.span.written == written;
+        let ignored = self.expiry_entries.iter().filter(|it| !outlasts_writes(it)).map(|it| it.expiry);
         let ignored = ignored.max_by_key(|it| (it.stamp, it.at));
         // An ignored TTL still overrides earlier TTLs, unless the item was written under them after
         // the ignored deadline.
         let is_overruled =
-            |it: &Statement| ignored.is_some_and(|by| it.expiry.stamp < by.stamp && it.span.written < by.at);
-        let order =
-            |it: &&Statement| (it.claim.map(Reverse), outlasts_writes(it), !is_overruled(it), it.expiry.stamp, it.dot);
-        self.expiry = self.statements.iter().max_by_key(order).expect("an expiry entry was just added").expiry;
+            |it: &ExpiryEntry| ignored.is_some_and(|by| it.expiry.stamp < by.stamp && it.span.written < by.at);
+        let order = |it: &&ExpiryEntry| {
+            (it.claim.map(Reverse), outlasts_writes(it), !is_overruled(it), it.expiry.stamp, it.dot)
+        };
+        self.expiry = self.expiry_entries.iter().max_by_key(order).expect("an expiry entry was just added").expiry;
         self.span.written = written;
     }
 
@@ -122,33 +123,38 @@ impl Lifetime {
     /// removing them would resurrect those values at a peer.
     pub fn may_be_half_collected(&self, now: Timestamp) -> bool {
         may_be_collected(self.expiry, now)
-            && self.statements.iter().any(|statement| statement.dot.writer.has_generations() || statement.has_span)
+            && self
+                .expiry_entries
+                .iter()
+                .any(|expiry_entry| expiry_entry.dot.writer.has_generations() || expiry_entry.has_span)
     }
 
     /// Iterates over the expiry entries that make up this lifetime.
-    pub fn statements(&self) -> impl Iterator<Item = EntryRef> + '_ {
-        self.statements.iter().map(|statement| statement.entry)
+    pub fn expiry_entries(&self) -> impl Iterator<Item = EntryRef> + '_ {
+        self.expiry_entries.iter().map(|expiry_entry| expiry_entry.entry)
     }
 }
 
 impl Store {
     /// Computes the lifetimes of the item in `cell`, which may be any generation of a counter.
     /// `element` is empty except for sets.
-    pub fn item<'s>(&'s self, cell: &Cell, element: &'s [u8]) -> Item<'s> {
+    pub fn item<'s>(&'s self, cell: &Cell, element: &'s [u8]) -> TtlItem<'s> {
         let (cell, target) = (cell.base(), target(cell.leaf, element));
-        let (mut statements, mut covers) = (Vec::new(), Vec::new());
+        let (mut expiry_entries, mut covers) = (Vec::new(), Vec::new());
         for entry in self.find(&cell.expiry()).into_iter().flat_map(|found| self.entries_of_element(found, &target)) {
-            match Form::of_payload(self.payload(entry)) {
-                Form::Statement(expiry, span) => statements.push(self.statement(&cell, entry, expiry, span)),
-                Form::Cover(cover) => covers.push((entry, cover)),
+            match ExpiryPayload::of_payload(self.payload(entry)) {
+                ExpiryPayload::Deadline(expiry, span) => {
+                    expiry_entries.push(self.expiry_entry(&cell, entry, expiry, span))
+                }
+                ExpiryPayload::Cover(cover) => covers.push((entry, cover)),
             }
         }
-        statements.sort_by_key(|statement| statement.span.born);
+        expiry_entries.sort_by_key(|expiry_entry| expiry_entry.span.born);
         let mut lifetimes: Vec<Lifetime> = Vec::new();
-        for statement in statements {
-            match lifetimes.last_mut().filter(|last| last.includes(statement.span.born)) {
-                Some(last) => last.add(statement),
-                None => lifetimes.push(Lifetime::of(statement)),
+        for expiry_entry in expiry_entries {
+            match lifetimes.last_mut().filter(|last| last.includes(expiry_entry.span.born)) {
+                Some(last) => last.add(expiry_entry),
+                None => lifetimes.push(Lifetime::of(expiry_entry)),
             }
         }
         let mut covered = BTreeMap::new();
@@ -159,10 +165,10 @@ impl Store {
                 *known = if *is_weak { index.min(*known) } else { index.max(*known) };
             }
         }
-        Item { store: self, cell, element, lifetimes, covers, covered }
+        TtlItem { store: self, cell, element, lifetimes, covers, covered }
     }
 
-    fn statement(&self, cell: &Cell, entry: EntryRef, expiry: Expiry, span: Option<Span>) -> Statement {
+    fn expiry_entry(&self, cell: &Cell, entry: EntryRef, expiry: Expiry, span: Option<LifetimeSpan>) -> ExpiryEntry {
         let dot = self.dot(entry);
         let claims = (cell.leaf == DataType::IVar).then(|| self.find(cell)).flatten().into_iter();
         let mut claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
@@ -172,7 +178,14 @@ impl Store {
         // write, so that it cannot revive values that expired earlier.
         let written = expiry.stamp.time().min(Timestamp(expiry.at.0.saturating_sub(1)));
         let born = if dot.writer.has_generations() { written } else { Timestamp(0) };
-        Statement { entry, dot, expiry, span: span.unwrap_or(Span { born, written }), has_span: span.is_some(), claim }
+        ExpiryEntry {
+            entry,
+            dot,
+            expiry,
+            span: span.unwrap_or(LifetimeSpan { born, written }),
+            has_span: span.is_some(),
+            claim,
+        }
     }
 
     /// Iterates over the cells of a counter in order of generation, starting with the base cell if
@@ -194,7 +207,7 @@ pub(super) fn precedes(earlier: Dot, later: Dot) -> bool {
     earlier.writer == later.writer && earlier.seq < later.seq
 }
 
-impl Item<'_> {
+impl TtlItem<'_> {
     /// Returns the item's lifetimes, oldest first.
     pub fn lifetimes(&self) -> &[Lifetime] {
         &self.lifetimes
@@ -213,88 +226,88 @@ impl Item<'_> {
 
     /// Returns the most recent TTL that was set before `stamp`.
     pub fn ttl_before(&self, stamp: Stamp) -> Option<Expiry> {
-        self.statements().map(|(_, it)| it.expiry).filter(|it| it.stamp < stamp).max_by_key(|it| it.stamp)
+        self.expiry_entries().map(|(_, it)| it.expiry).filter(|it| it.stamp < stamp).max_by_key(|it| it.stamp)
     }
 
     /// Returns whether any of the item's expiry entries has a lifetime span, which requires member
     /// format 6.
     pub fn has_spans(&self) -> bool {
-        self.statements().any(|(_, statement)| statement.has_span)
+        self.expiry_entries().any(|(_, expiry_entry)| expiry_entry.has_span)
     }
 
-    fn statements(&self) -> impl Iterator<Item = (&Lifetime, &Statement)> {
-        self.lifetimes.iter().flat_map(|lifetime| lifetime.statements.iter().map(move |it| (lifetime, it)))
+    fn expiry_entries(&self) -> impl Iterator<Item = (&Lifetime, &ExpiryEntry)> {
+        self.lifetimes.iter().flat_map(|lifetime| lifetime.expiry_entries.iter().map(move |it| (lifetime, it)))
     }
 
     /// Returns all separately expiring pieces of the item (entries and counter generations),
     /// including expired ones.
-    pub fn pieces(&self) -> Vec<Piece> {
+    pub fn pieces(&self) -> Vec<ItemPiece> {
         let store = self.store;
         let Some(found) = store.find(&self.cell) else { return self.generations().collect() };
         if self.cell.leaf.is_set() {
-            return store.entries_of_element(found, self.element).map(Piece::Entry).collect();
+            return store.entries_of_element(found, self.element).map(ItemPiece::Entry).collect();
         }
         let counts = |entry: &EntryRef| {
             !self.cell.leaf.is_counter() || store.entry_of_writer(found, store.dot(*entry).writer) == Some(*entry)
         };
-        store.entries(found).filter(counts).map(Piece::Entry).chain(self.generations()).collect()
+        store.entries(found).filter(counts).map(ItemPiece::Entry).chain(self.generations()).collect()
     }
 
-    fn generations(&self) -> impl Iterator<Item = Piece> + '_ {
+    fn generations(&self) -> impl Iterator<Item = ItemPiece> + '_ {
         let cells = self.cell.leaf.is_counter().then(|| self.store.generations(&self.cell)).into_iter().flatten();
-        cells.filter(|(cell, _)| cell.generation > 0).map(|(cell, _)| Piece::Generation(cell.generation))
+        cells.filter(|(cell, _)| cell.generation > 0).map(|(cell, _)| ItemPiece::Generation(cell.generation))
     }
 
     /// Returns the dot that identifies a piece in a cover. A generation is encoded with writer id
     /// 0, which no real writer has.
-    pub fn name_of(&self, piece: Piece) -> Dot {
+    pub fn dot_of(&self, piece: ItemPiece) -> Dot {
         match piece {
-            Piece::Entry(entry) => self.store.dot(entry),
-            Piece::Generation(born) => Dot { writer: WriterId(0), seq: Seq(born) },
+            ItemPiece::Entry(entry) => self.store.dot(entry),
+            ItemPiece::Generation(born) => Dot { writer: WriterId(0), seq: Seq(born) },
         }
     }
 
     /// Returns the lifetime that `piece` belongs to, or `None` if no TTL applies to it.
-    pub fn lifetime_of(&self, piece: Piece) -> Option<&Lifetime> {
-        let dot = self.name_of(piece);
+    pub fn lifetime_of(&self, piece: ItemPiece) -> Option<&Lifetime> {
+        let dot = self.dot_of(piece);
         let covered = |is_weak| self.covered.get(&(is_weak, dot)).map(|index| &self.lifetimes[*index]);
         let own = || match piece {
-            Piece::Generation(born) => self.lifetime_at(Timestamp(born)),
-            Piece::Entry(_) => self.lifetime_by_statement(dot),
+            ItemPiece::Generation(born) => self.lifetime_at(Timestamp(born)),
+            ItemPiece::Entry(_) => self.lifetime_by_expiry_entry(dot),
         };
-        let weak = || covered(true).filter(|lifetime| !self.beats_claims_of(piece, lifetime));
+        let weak = || covered(true).filter(|lifetime| !self.wins_against_claims(piece, lifetime));
         covered(false).or_else(|| own().into_iter().chain(weak()).min_by_key(|lifetime| lifetime.span.born))
     }
 
     /// Returns whether an `ivar` value is older than, and so wins against, every value that set a
     /// TTL in this lifetime. Its weak cover must then have been created for an earlier winner that
     /// has since been deleted.
-    fn beats_claims_of(&self, piece: Piece, lifetime: &Lifetime) -> bool {
-        let (DataType::IVar, Piece::Entry(entry)) = (self.cell.leaf, piece) else { return false };
+    fn wins_against_claims(&self, piece: ItemPiece, lifetime: &Lifetime) -> bool {
+        let (DataType::IVar, ItemPiece::Entry(entry)) = (self.cell.leaf, piece) else { return false };
         let stamp = Stamp::of_payload(self.store.payload(entry));
-        lifetime.statements.iter().all(|statement| statement.claim.is_some_and(|claim| stamp < claim))
+        lifetime.expiry_entries.iter().all(|expiry_entry| expiry_entry.claim.is_some_and(|claim| stamp < claim))
             && !self.covers.iter().any(|(_, cover)| !cover.is_weak && lifetime.includes(cover.time))
     }
 
-    fn lifetime_by_statement(&self, dot: Dot) -> Option<&Lifetime> {
-        let own = self.statements().filter(|(_, it)| precedes(dot, it.dot)).min_by_key(|(_, it)| it.dot);
-        let ends_all = |(lifetime, it): &(&Lifetime, &Statement)| {
-            let is_old = !dot.writer.has_generations() || dot.writer.made() <= it.span.written;
-            let is_old_statement = !it.has_span && !it.dot.writer.has_generations();
-            self.cell.leaf.is_counter() && is_old && is_old_statement && lifetime.includes(dot.writer.made())
+    fn lifetime_by_expiry_entry(&self, dot: Dot) -> Option<&Lifetime> {
+        let own = self.expiry_entries().filter(|(_, it)| precedes(dot, it.dot)).min_by_key(|(_, it)| it.dot);
+        let expires_whole_counter = |(lifetime, it): &(&Lifetime, &ExpiryEntry)| {
+            let is_old = !dot.writer.has_generations() || dot.writer.created_at() <= it.span.written;
+            let is_old_format = !it.has_span && !it.dot.writer.has_generations();
+            self.cell.leaf.is_counter() && is_old && is_old_format && lifetime.includes(dot.writer.created_at())
         };
-        own.or_else(|| self.statements().find(ends_all)).map(|(lifetime, _)| lifetime)
+        own.or_else(|| self.expiry_entries().find(expires_whole_counter)).map(|(lifetime, _)| lifetime)
     }
 
     /// Returns whether the lifetime of `piece` has expired, which hides the piece from reads.
-    pub fn has_expired(&self, piece: Piece) -> bool {
+    pub fn has_expired(&self, piece: ItemPiece) -> bool {
         self.lifetime_of(piece).is_some_and(|lifetime| lifetime.has_expired(self.store.now()))
     }
 
     /// Returns the identifying dots of the pieces that belong to no lifetime.
     pub fn uncovered(&self) -> Vec<Dot> {
         let pieces = self.pieces().into_iter();
-        pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.name_of(piece)).collect()
+        pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.dot_of(piece)).collect()
     }
 
     /// Returns whether an entry without a lifetime should be assigned to `lifetime` by a weak
@@ -316,14 +329,16 @@ impl Item<'_> {
     ///
     /// `sets_ttl` means that the entry sets a new TTL instead of repeating that of another write.
     /// `was_seen` means that a copy of the entry has been removed or replaced.
-    pub fn is_dispensable(
+    pub fn is_removable(
         &self,
-        statement: EntryRef,
+        expiry_entry: EntryRef,
         sets_ttl: bool,
         was_seen: bool,
         is_substitute: impl Fn(Expiry) -> bool,
     ) -> bool {
-        let Some((lifetime, own)) = self.statements().find(|(_, it)| it.entry == statement) else { return false };
+        let Some((lifetime, own)) = self.expiry_entries().find(|(_, it)| it.entry == expiry_entry) else {
+            return false;
+        };
         let pieces = self.pieces_of(lifetime);
         if pieces.is_empty() && lifetime.may_be_half_collected(self.store.now()) {
             // Keep the entry. Otherwise an older TTL that it overrides would apply to the next
@@ -333,10 +348,10 @@ impl Item<'_> {
         // An expired entry is left to garbage collection, since the values that it applies to may
         // still be in transit.
         let is_idle = was_seen && pieces.is_empty() && !lifetime.has_expired(self.store.now());
-        let follows_own = |piece: &Piece| precedes(self.name_of(*piece), own.dot);
+        let follows_own = |piece: &ItemPiece| precedes(self.dot_of(*piece), own.dot);
         // Skip substitutes that a peer may already have collected, since the pieces would never
         // expire at that peer.
-        let others = lifetime.statements.iter().filter(|other| other.entry != statement);
+        let others = lifetime.expiry_entries.iter().filter(|other| other.entry != expiry_entry);
         let mut others = others.filter(|other| !may_be_collected(other.expiry, self.store.now()));
         let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
         // For types that keep one entry per write, an expiry entry applies only to the value
@@ -363,11 +378,11 @@ impl Item<'_> {
     /// Iterates over the expiry entries and covers of `lifetime`.
     pub fn metadata_of<'a>(&'a self, lifetime: &'a Lifetime) -> impl Iterator<Item = EntryRef> + 'a {
         let covers = self.covers.iter().filter(|(_, cover)| lifetime.includes(cover.time));
-        lifetime.statements().chain(covers.map(|(entry, ..)| *entry))
+        lifetime.expiry_entries().chain(covers.map(|(entry, ..)| *entry))
     }
 
     /// Returns the pieces (entries and counter generations) that belong to `lifetime`.
-    pub fn pieces_of(&self, lifetime: &Lifetime) -> Vec<Piece> {
+    pub fn pieces_of(&self, lifetime: &Lifetime) -> Vec<ItemPiece> {
         let mut pieces = self.pieces();
         pieces.retain(|piece| self.lifetime_of(*piece).is_some_and(|own| own.span == lifetime.span));
         pieces
@@ -383,12 +398,12 @@ impl Item<'_> {
         let (store, mut entries) = (self.store, Vec::new());
         for piece in self.pieces_of(lifetime) {
             match piece {
-                Piece::Entry(entry) if self.cell.leaf.is_counter() => {
+                ItemPiece::Entry(entry) if self.cell.leaf.is_counter() => {
                     let writer = store.dot(entry).writer;
                     entries.extend(store.entries_of_counter(&self.cell, |other| other == writer));
                 }
-                Piece::Entry(entry) => entries.push(entry),
-                Piece::Generation(born) => {
+                ItemPiece::Entry(entry) => entries.push(entry),
+                ItemPiece::Generation(born) => {
                     entries.extend(store.entries_of_counter(&self.cell.in_generation(born), |_| true))
                 }
             }

@@ -5,18 +5,18 @@ use crate::wire::chunk::SEQ_END;
 /// The sequence number and table slot of a live entry, packed into 8 bytes and ordered by sequence
 /// number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Live(u64);
+pub(super) struct LiveRef(u64);
 
 /// Slot flag for an entry that is stored inline in its writer's record. The lower bits are then the
 /// writer's index. Table slots never reach this bit: at 40 bytes per entry, the table would need 5
 /// GiB, more than a component can address.
-pub(super) const HELD: u32 = 1 << (SLOT_BITS - 1);
+pub(super) const INLINE: u32 = 1 << (SLOT_BITS - 1);
 /// Exclusive upper bound of slot numbers.
 pub(super) const SLOT_END: u64 = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 28;
 const _: () = assert!(SEQ_END.trailing_zeros() + SLOT_BITS <= u64::BITS);
 
-impl Live {
+impl LiveRef {
     pub fn new(seq: u64, slot: u32) -> Self {
         assert!(seq < SEQ_END && u64::from(slot) < SLOT_END, "a sequence number or a slot is out of its bounds");
         Self(seq << SLOT_BITS | u64::from(slot))
@@ -29,7 +29,7 @@ impl Live {
     /// Returns the entry's slot. For an inline entry, the slot is derived from the index `writer`.
     pub fn slot(self, writer: u32) -> u32 {
         match self.slot_in_table() {
-            HELD => HELD | writer,
+            INLINE => INLINE | writer,
             slot => slot,
         }
     }
@@ -41,7 +41,7 @@ impl Live {
     }
 
     /// Returns a reference to the same slot with the sequence number `seq`.
-    pub fn at(self, seq: u64) -> Self {
+    pub fn with_seq(self, seq: u64) -> Self {
         Self::new(seq, self.slot_in_table())
     }
 }
@@ -51,10 +51,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greatest_of_both_fit_beside_each_other() {
-        let live = Live::new(SEQ_END - 1, (SLOT_END - 1) as u32);
+    fn maximum_seq_and_slot_round_trip() {
+        let live = LiveRef::new(SEQ_END - 1, (SLOT_END - 1) as u32);
         assert_eq!((live.seq(), live.slot(0)), (SEQ_END - 1, (SLOT_END - 1) as u32));
-        assert_eq!(Live::new(1, HELD).slot(7), HELD | 7);
-        assert!(Live::new(2, 0) > Live::new(1, 7), "entries sort by sequence number");
+        assert_eq!(LiveRef::new(1, INLINE).slot(7), INLINE | 7);
+        assert!(LiveRef::new(2, 0) > LiveRef::new(1, 7), "entries sort by sequence number");
     }
 }

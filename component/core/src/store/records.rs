@@ -14,7 +14,7 @@ use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 use crate::values::cell::Cell;
 use crate::values::payload::expiry::Expiry;
-use crate::values::payload::request::KeyKind;
+use crate::values::payload::request::IdempotencyKeyKind;
 use crate::values::payload::{dependency, request};
 
 /// Maximum number of items or records that one garbage collection step processes. Clients are
@@ -73,20 +73,20 @@ impl Store {
     /// keys. Returns whether any were removed.
     pub fn remove_expired_records(&mut self) -> bool {
         let expired = self.records.expiring.range(..=(self.now(), u32::MAX)).take(COLLECTED_MAX);
-        let gone: DotSet = expired.map(|(_, slot)| self.dot(EntryRef(*slot))).collect();
-        self.remove(gone).changed()
+        let removed: DotSet = expired.map(|(_, slot)| self.dot(EntryRef(*slot))).collect();
+        self.remove(removed).changed()
     }
 
     /// Removes the oldest sequenced idempotency keys whose records have all expired by `horizon`.
     /// Returns whether any were removed.
     pub(super) fn collect_sequenced_keys(&mut self, horizon: Timestamp) -> bool {
         let due: Vec<_> = self.records.sequenced.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX).copied().collect();
-        let mut gone = Vec::new();
+        let mut removed = Vec::new();
         for (at, slot) in due {
             let entry = self.entry(slot);
-            let same_key = self.entries_with(CellRef(entry.cell), request::prefix_of_sequenced(entry.payload));
+            let same_key = self.entries_with_prefix(CellRef(entry.cell), request::prefix_of_sequenced(entry.payload));
             match same_key.map(|other| self.deadline_of(other.0)).max().filter(|last| *last > horizon) {
-                None => gone.push(self.dot(EntryRef(slot))),
+                None => removed.push(self.dot(EntryRef(slot))),
                 Some(last) => {
                     self.records.sequenced.remove(&(at, slot));
                     self.records.sequenced.insert((last, slot));
@@ -94,8 +94,8 @@ impl Store {
                 }
             }
         }
-        gone.sort_unstable();
-        self.remove(DotSet::from_iter(gone)).changed()
+        removed.sort_unstable();
+        self.remove(DotSet::from_iter(removed)).changed()
     }
 
     pub(super) fn deadline_of(&self, slot: u32) -> Timestamp {
@@ -103,10 +103,10 @@ impl Store {
     }
 
     /// Returns the kind, the deadline and the size in bytes of the record in `slot`.
-    fn describe_record(&self, slot: u32) -> (KeyKind, Timestamp, usize) {
+    fn describe_record(&self, slot: u32) -> (IdempotencyKeyKind, Timestamp, usize) {
         let payload = &self.table.get(slot).payload;
         let is_request = request::is_cell(self.cell_of(EntryRef(slot)));
-        let kind = if is_request { KeyKind::of_payload(payload) } else { KeyKind::Internal };
+        let kind = if is_request { IdempotencyKeyKind::of_payload(payload) } else { IdempotencyKeyKind::Internal };
         (kind, self.deadline_of(slot), ENTRY_BYTES + payload.heap_bytes())
     }
 
@@ -115,11 +115,11 @@ impl Store {
         let (kind, at, bytes) = self.describe_record(slot);
         let Records { expiring, sequenced, caller_bytes, sequenced_bytes, .. } = &mut self.records;
         match kind {
-            KeyKind::Caller => *caller_bytes += bytes,
-            KeyKind::Sequenced => *sequenced_bytes += bytes,
-            KeyKind::Internal => {}
+            IdempotencyKeyKind::Caller => *caller_bytes += bytes,
+            IdempotencyKeyKind::Sequenced => *sequenced_bytes += bytes,
+            IdempotencyKeyKind::Internal => {}
         }
-        if kind == KeyKind::Sequenced { sequenced } else { expiring }.insert((at, slot));
+        if kind == IdempotencyKeyKind::Sequenced { sequenced } else { expiring }.insert((at, slot));
     }
 
     /// Removes a record from the deadline indexes and from the memory accounting, just before its
@@ -128,12 +128,12 @@ impl Store {
         let (kind, at, bytes) = self.describe_record(slot);
         let Records { expiring, sequenced, postponed, caller_bytes, sequenced_bytes } = &mut self.records;
         match kind {
-            KeyKind::Caller => *caller_bytes -= bytes,
-            KeyKind::Sequenced => *sequenced_bytes -= bytes,
-            KeyKind::Internal => {}
+            IdempotencyKeyKind::Caller => *caller_bytes -= bytes,
+            IdempotencyKeyKind::Sequenced => *sequenced_bytes -= bytes,
+            IdempotencyKeyKind::Internal => {}
         }
         let at = postponed.remove(&slot).unwrap_or(at);
-        if kind == KeyKind::Sequenced { sequenced } else { expiring }.remove(&(at, slot));
+        if kind == IdempotencyKeyKind::Sequenced { sequenced } else { expiring }.remove(&(at, slot));
     }
 
     /// Asserts that the record indexes and byte counts match a full scan of the records.
@@ -142,10 +142,11 @@ impl Store {
         let mut expected = Records::default();
         for EntryRef(slot) in cells.into_iter().flatten().flat_map(|found| self.entries(found)) {
             let (kind, at, bytes) = self.describe_record(slot);
-            let index = if kind == KeyKind::Sequenced { &mut expected.sequenced } else { &mut expected.expiring };
+            let index =
+                if kind == IdempotencyKeyKind::Sequenced { &mut expected.sequenced } else { &mut expected.expiring };
             index.insert((self.records.postponed.get(&slot).copied().unwrap_or(at), slot));
-            expected.caller_bytes += if kind == KeyKind::Caller { bytes } else { 0 };
-            expected.sequenced_bytes += if kind == KeyKind::Sequenced { bytes } else { 0 };
+            expected.caller_bytes += if kind == IdempotencyKeyKind::Caller { bytes } else { 0 };
+            expected.sequenced_bytes += if kind == IdempotencyKeyKind::Sequenced { bytes } else { 0 };
         }
         let [actual, expected] =
             [&self.records, &expected].map(|it| (&it.expiring, &it.sequenced, it.caller_bytes, it.sequenced_bytes));

@@ -15,10 +15,10 @@ use crate::values::payload::total;
 /// An index of the repeat entries (cancelled duplicate increments) by counter and writer. After an
 /// outage a counter may have thousands, too many to scan on each read.
 #[derive(Debug, Default)]
-pub(super) struct Repeats(BTreeMap<Cell, BTreeMap<WriterId, OfWriter>>);
+pub(super) struct Repeats(BTreeMap<Cell, BTreeMap<WriterId, WriterRepeats>>);
 
 #[derive(Debug, Default)]
-struct OfWriter {
+struct WriterRepeats {
     /// Maps the sequence number of a duplicate increment to its amount and the number of repeat
     /// entries that cancel it.
     amounts: BTreeMap<u64, (i128, u32)>,

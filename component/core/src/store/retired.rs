@@ -11,17 +11,17 @@ use crate::ids::dot::{Dot, Rank, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::values::cell::Cell;
 use crate::values::payload::Payload;
-use crate::values::payload::fold::{self, Fold, Progress, Proposal, Tails};
+use crate::values::payload::fold::{self, CutoffProposal, Fold, GcProgress, Tails};
 use crate::wire::chunk::{ChunkEntry, ChunkPart};
 
 /// The replicated state of folding (garbage collection of dead writers), merged from all live
 /// entries of the folding cell.
 #[derive(Clone, Debug, Default)]
-pub struct Ledger {
+pub struct FoldState {
     /// The pending proposals to fold old writers, each with the dot of its entry.
-    pub proposals: Vec<(Dot, Proposal)>,
+    pub proposals: Vec<(Dot, CutoffProposal)>,
     /// How far folding has advanced. Among concurrent progress entries, the most advanced wins.
-    pub progress: Progress,
+    pub progress: GcProgress,
     /// The last sequence numbers of the most recently folded writers.
     pub tails: Tails,
     /// The rank of the database's first writer, or `None` if no writer has been retired yet.
@@ -37,7 +37,7 @@ pub struct Ledger {
 
 #[derive(Debug, Default)]
 pub(super) struct Retired {
-    ledger: Ledger,
+    fold_state: FoldState,
     /// Whether the folding entries have changed since the cached state was computed.
     pub is_outdated: bool,
 }
@@ -45,7 +45,7 @@ pub(super) struct Retired {
 /// Local writes that may reach peers only after their writer has been garbage-collected, and may
 /// have to be reapplied. Not replicated.
 #[derive(Debug, Default)]
-pub struct Late {
+pub struct LateWrites {
     /// The dots of the writes that are at risk.
     pub dots: DotSet,
     /// The entries of these writes that folding has removed from the local store.
@@ -53,22 +53,22 @@ pub struct Late {
 }
 
 impl Store {
-    /// Returns the folding state as of the last call to [`Self::apply_ledger`].
-    pub fn ledger(&self) -> &Ledger {
-        &self.retired.ledger
+    /// Returns the folding state as of the last call to [`Self::apply_fold_state`].
+    pub fn fold_state(&self) -> &FoldState {
+        &self.retired.fold_state
     }
 
     /// Returns whether `writer` has been garbage-collected and removed from the causal context.
     #[inline]
     pub fn is_retired(&self, writer: WriterId) -> bool {
-        !self.ledger().retired.is_empty() && self.ledger().retired.contains(writer.rank())
+        !self.fold_state().retired.is_empty() && self.fold_state().retired.contains(writer.rank())
     }
 
     /// Returns whether a join must skip this chunk part because its writer is retired. Retirement
     /// entries from a different database are accepted even from a retired writer.
     #[inline]
     pub(super) fn ignores(&self, part: &ChunkPart) -> bool {
-        let is_foreign = |entry: &ChunkEntry| matches!(Fold::parse(&entry.payload), Ok(Fold::Retired { origin, .. }) if Some(origin) != self.ledger().origin);
+        let is_foreign = |entry: &ChunkEntry| matches!(Fold::parse(&entry.payload), Ok(Fold::Retired { origin, .. }) if Some(origin) != self.fold_state().origin);
         self.is_retired(part.writer) && !(part.writer.is_for_folding() && part.entries.iter().any(is_foreign))
     }
 
@@ -77,57 +77,59 @@ impl Store {
     ///
     /// This is separate from the join because it removes entries, which must wait until a running
     /// repair has delivered all replacements.
-    pub fn apply_ledger(&mut self) -> bool {
+    pub fn apply_fold_state(&mut self) -> bool {
         let has_changed = self.retired.is_outdated;
         // Loop, because the entries removed below may themselves be part of the folding state.
         while std::mem::take(&mut self.retired.is_outdated) {
-            let ledger = self.read_ledger();
-            let is_kept = |writer: WriterId| !ledger.retired.contains(writer.rank());
-            let gone: Vec<WriterId> = self.writer_ids().filter(|writer| !is_kept(*writer)).collect();
-            if !gone.is_empty() {
+            let fold_state = self.read_fold_state();
+            let is_kept = |writer: WriterId| !fold_state.retired.contains(writer.rank());
+            let removed: Vec<WriterId> = self.writer_ids().filter(|writer| !is_kept(*writer)).collect();
+            if !removed.is_empty() {
                 let entries: Vec<_> =
-                    gone.iter().flat_map(|writer| self.entries_within(*writer, 0, u64::MAX)).collect();
+                    removed.iter().flat_map(|writer| self.entries_within(*writer, 0, u64::MAX)).collect();
                 // Clear the list of retired writers first, since `remove` skips their dots.
-                self.retired.ledger = Ledger::default();
+                self.retired.fold_state = FoldState::default();
                 self.drop_folded(&entries);
                 self.root.subtract(self.seen_digest(|writer| !is_kept(writer)));
                 let indices = self.writers.retain(is_kept);
                 self.table.iter_mut().for_each(|entry| entry.writer = indices[entry.writer as usize]);
             }
-            self.retired.ledger = ledger;
+            self.retired.fold_state = fold_state;
         }
         has_changed
     }
 
-    fn read_ledger(&self) -> Ledger {
-        let mut ledger = Ledger::default();
+    fn read_fold_state(&self) -> FoldState {
+        let mut fold_state = FoldState::default();
         let mut by_origin: BTreeMap<Rank, Intervals> = BTreeMap::new();
-        for entry in self.find(&fold::ledger()).into_iter().flat_map(|found| self.entries(found)) {
+        for entry in self.find(&fold::state_cell()).into_iter().flat_map(|found| self.entries(found)) {
             match Fold::parse(self.payload(entry)).expect("payloads are checked on decoding") {
-                Fold::Sum(_) => {}
-                Fold::Proposal(proposal) => ledger.proposals.push((self.dot(entry), proposal)),
-                Fold::Progress(progress) => {
-                    ledger.progress = std::cmp::max_by_key(ledger.progress, progress, |it| (it.until, it.retired));
-                    ledger.results.push(self.dot(entry));
+                Fold::CounterSum(_) => {}
+                Fold::CutoffProposal(proposal) => fold_state.proposals.push((self.dot(entry), proposal)),
+                Fold::GcProgress(progress) => {
+                    fold_state.progress =
+                        std::cmp::max_by_key(fold_state.progress, progress, |it| (it.until, it.retired));
+                    fold_state.results.push(self.dot(entry));
                 }
                 Fold::Tails(Tails { from, until, last }) => {
-                    (ledger.tails.from, ledger.tails.until) =
-                        (ledger.tails.from.max(from), ledger.tails.until.max(until));
-                    last.into_iter().for_each(|(rank, seq)| ledger.tails.raise(rank, seq));
-                    ledger.results.push(self.dot(entry));
+                    (fold_state.tails.from, fold_state.tails.until) =
+                        (fold_state.tails.from.max(from), fold_state.tails.until.max(until));
+                    last.into_iter().for_each(|(rank, seq)| fold_state.tails.raise(rank, seq));
+                    fold_state.results.push(self.dot(entry));
                 }
                 Fold::Retired { origin, ranks } => {
                     by_origin.entry(origin).or_default().extend(&ranks);
-                    ledger.results.push(self.dot(entry));
+                    fold_state.results.push(self.dot(entry));
                 }
             }
         }
-        ledger.closed = ledger.proposals.iter().map(|(_, it)| it.until).fold(ledger.progress.until, Rank::max);
-        ledger.origin = by_origin.keys().next().copied();
+        fold_state.closed =
+            fold_state.proposals.iter().map(|(_, it)| it.until).fold(fold_state.progress.until, Rank::max);
+        fold_state.origin = by_origin.keys().next().copied();
         // If two databases were merged, for example because a node loaded the wrong directory,
         // neither may retire the other's writers. Use only the ranks that all of them have retired.
-        ledger.retired = by_origin.into_values().reduce(|all, other| all.intersect(&other)).unwrap_or_default();
-        ledger
+        fold_state.retired = by_origin.into_values().reduce(|all, other| all.intersect(&other)).unwrap_or_default();
+        fold_state
     }
 
     /// Removes entries of folded writers and returns how many were removed. Local writes that may
@@ -139,8 +141,8 @@ impl Store {
         let mut dots = DotSet::default();
         for entry in entries {
             let dot = self.dot(*entry);
-            if dots.insert(dot) && self.late.dots.contains(dot) {
-                self.late.dropped.push((dot, self.cell_of(*entry).clone(), self.payload(*entry).into()));
+            if dots.insert(dot) && self.late_writes.dots.contains(dot) {
+                self.late_writes.dropped.push((dot, self.cell_of(*entry).clone(), self.payload(*entry).into()));
             }
         }
         self.remove(dots).removed
@@ -152,9 +154,9 @@ impl Store {
     }
 
     /// Returns the digest of the causal context, restricted to the selected writers.
-    pub fn seen_digest(&self, is_meant: impl Fn(WriterId) -> bool) -> Digest {
+    pub fn seen_digest(&self, is_selected: impl Fn(WriterId) -> bool) -> Digest {
         let mut all = Digest::default();
-        for (writer, seen) in self.context().filter(|(writer, _)| is_meant(*writer)) {
+        for (writer, seen) in self.context().filter(|(writer, _)| is_selected(*writer)) {
             all.add(seen_digest(writer, seen.iter()));
         }
         all

@@ -30,14 +30,14 @@ impl Store {
 mod tests {
     use super::*;
     use crate::store::Write;
-    use crate::types::site::Site;
+    use crate::types::test_replica::TestReplica;
     use crate::values::cell::DataType;
 
     #[test]
-    fn removing_fields_before_their_ttls_takes_few_steps_in_any_order() {
+    fn removing_fields_before_their_ttls_is_not_quadratic() {
         const FIELDS: usize = 1_024;
         for stride in [1, FIELDS - 1, 397] {
-            let mut site = Site::new(1);
+            let mut site = TestReplica::new(1);
             for field in 0..FIELDS {
                 let update = format!(r#"{{"update":{{"{field}":{{"type":"ewflag","enable":true}}}},"expires_in":9}}"#);
                 site.run(DataType::Map, &update).unwrap();

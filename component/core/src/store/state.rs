@@ -7,18 +7,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::rc::Rc;
 
-use super::live::{HELD, Live};
+use super::live::{INLINE, LiveRef};
 use super::table::{Entry, EntryView};
 use super::{CellRef, CellState, EntryRef, Store};
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::structures::blocks::{Blocks, Position};
+use crate::structures::blocks::{BlockPosition, Blocks};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::{Payload, dependency, request, total};
 
 /// The effect of one entry on the cached total of a counter.
-struct Share {
+struct Contribution {
     amount: i128,
     /// Whether this is its writer's only entry in the counter.
     is_only: bool,
@@ -26,7 +26,7 @@ struct Share {
 
 /// Counts of the changes that a join made to the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Joined {
+pub struct JoinStats {
     /// Number of dots added to the causal context.
     pub dots: u64,
     /// Number of entries inserted.
@@ -35,7 +35,7 @@ pub struct Joined {
     pub removed: usize,
 }
 
-impl Joined {
+impl JoinStats {
     /// Records that `count` entries were replaced and `dots` new dots were seen.
     pub(super) fn replace(&mut self, count: usize, dots: u64) {
         self.dots += dots;
@@ -69,7 +69,7 @@ impl Store {
 
     /// Returns the number of live entries.
     pub fn entry_count(&self) -> usize {
-        self.table.len() + self.held_count
+        self.table.len() + self.inline_count
     }
 
     /// Returns the number of live entries that are internal metadata for folding or session tokens.
@@ -95,7 +95,7 @@ impl Store {
     /// Estimates the memory used by the state in bytes, from the numbers of entries, cells and
     /// writers.
     pub fn bytes(&self) -> usize {
-        self.table.len() * ENTRY_BYTES + self.cell_index.len() * CELL_BYTES + self.writer_bytes() + self.text_bytes
+        self.table.len() * ENTRY_BYTES + self.cell_index.len() * CELL_BYTES + self.writer_bytes() + self.string_bytes
     }
 
     /// Returns the part of [`Self::bytes`] used by the causal context.
@@ -109,7 +109,7 @@ impl Store {
         self.table.heap_bytes()
             + self.cells.iter().map(|cell| cell.entries.heap_bytes()).sum::<usize>()
             + self.writers.heap_bytes()
-            + self.text_bytes
+            + self.string_bytes
     }
 
     /// Returns whether `dot` is in the causal context, whether or not its entry is still live.
@@ -131,11 +131,11 @@ impl Store {
     /// Returns whether this replica has all writes that were moved out of session tokens into
     /// dependency entries, to keep the tokens short.
     pub fn meets_dependencies(&mut self) -> bool {
-        let mut unmet = std::mem::take(&mut self.unmet);
+        let mut unmet = std::mem::take(&mut self.unmet_dependencies);
         let is_missing = |dot: Dot| !self.has_seen_up_to(dot.writer, dot.seq) && !self.is_retired(dot.writer);
         unmet.retain(|slot| dependency::parse(self.entry(*slot).payload).is_some_and(is_missing));
-        self.unmet = unmet;
-        self.unmet.is_empty()
+        self.unmet_dependencies = unmet;
+        self.unmet_dependencies.is_empty()
     }
 
     /// Returns whether every dot in `dots` is in the causal context or belongs to a retired writer.
@@ -160,7 +160,7 @@ impl Store {
     /// Iterates over the sequence numbers of a writer's live entries in ascending order.
     pub fn live(&self, writer: WriterId) -> impl DoubleEndedIterator<Item = u64> + '_ {
         let live = self.writers.find(writer).map(|index| self.writers.get(index).live());
-        live.into_iter().flatten().map(Live::seq)
+        live.into_iter().flatten().map(LiveRef::seq)
     }
 
     /// Returns the gaps in the causal context: unseen dots that precede a seen dot of the same
@@ -204,30 +204,30 @@ impl Store {
 
     /// Iterates over the live entries of a cell. Entries of a set are ordered by element.
     pub fn entries(&self, cell: CellRef) -> impl DoubleEndedIterator<Item = EntryRef> + '_ {
-        self.cells[cell.0 as usize].entries.iter().chain(self.held_in(cell.0)).map(EntryRef)
+        self.cells[cell.0 as usize].entries.iter().chain(self.inline_entries(cell.0)).map(EntryRef)
     }
 
     /// Returns the number of live entries in a cell.
     pub fn entry_count_of(&self, cell: CellRef) -> usize {
         let state = &self.cells[cell.0 as usize];
-        state.entries.len() + state.held as usize
+        state.entries.len() + state.inline_count as usize
     }
 
     /// Iterates over the live entries of a set that hold `element`.
     pub fn entries_of_element<'a>(&'a self, cell: CellRef, element: &'a [u8]) -> impl Iterator<Item = EntryRef> + 'a {
-        self.entries_of_element_at(cell, element, self.element_place(cell, element))
+        self.entries_of_element_at(cell, element, self.element_position(cell, element))
     }
 
     /// Iterates over the live entries of a set whose element starts with `prefix`.
-    pub fn entries_with<'a>(&'a self, cell: CellRef, begin: &'a [u8]) -> impl Iterator<Item = EntryRef> + 'a {
+    pub fn entries_with_prefix<'a>(&'a self, cell: CellRef, prefix: &'a [u8]) -> impl Iterator<Item = EntryRef> + 'a {
         let leaf = self.cell_at(cell).leaf;
-        self.entries_from(cell, begin).take_while(move |entry| leaf.element(self.payload(*entry)).starts_with(begin))
+        self.entries_from(cell, prefix).take_while(move |entry| leaf.element(self.payload(*entry)).starts_with(prefix))
     }
 
     /// Iterates over the live entries of a set whose element is greater than or equal to `least`.
     pub fn entries_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
         let entries = &self.cells[cell.0 as usize].entries;
-        entries.range(self.element_place(cell, least), entries.end()).map(EntryRef)
+        entries.range(self.element_position(cell, least), entries.end()).map(EntryRef)
     }
 
     /// Returns the smallest element of a set that is greater than or equal to `least`.
@@ -258,7 +258,7 @@ impl Store {
         &'a self,
         cell: CellRef,
         element: &'a [u8],
-        place: Position,
+        place: BlockPosition,
     ) -> impl Iterator<Item = EntryRef> + 'a {
         let state = &self.cells[cell.0 as usize];
         let leaf = state.cell.leaf;
@@ -271,7 +271,7 @@ impl Store {
 
     /// Returns the position of the first entry with `element` in a set's index, or the position
     /// where it would be inserted.
-    pub(super) fn element_place(&self, cell: CellRef, element: &[u8]) -> Position {
+    pub(super) fn element_position(&self, cell: CellRef, element: &[u8]) -> BlockPosition {
         let state = &self.cells[cell.0 as usize];
         let of_slot = |slot: &u32| compare(state.cell.leaf.element(&self.table.get(*slot).payload), element);
         // Never return `Equal`, so that the binary search finds the lower bound of the matching
@@ -315,7 +315,7 @@ impl Store {
     pub(super) fn link(&mut self, writer: u32, cell: u32, seq: u64, payload: Payload) {
         // Move the writer's inline entry into the cell's index first, since it can affect the
         // insertion position.
-        self.release(writer);
+        self.move_to_table(writer);
         let state = &self.cells[cell as usize];
         match self.place(state, state.cell.leaf.element(&payload), writer, seq) {
             Err(place) => self.link_at(place, writer, cell, seq, payload),
@@ -324,15 +324,15 @@ impl Store {
     }
 
     /// Inserts an entry like `link`, at a known position in the cell's index.
-    pub(super) fn link_at(&mut self, place: Position, writer: u32, cell: u32, seq: u64, payload: Payload) {
-        self.release(writer);
-        self.text_bytes += payload.heap_bytes();
+    pub(super) fn link_at(&mut self, place: BlockPosition, writer: u32, cell: u32, seq: u64, payload: Payload) {
+        self.move_to_table(writer);
+        self.string_bytes += payload.heap_bytes();
         let state = &self.cells[cell as usize];
         let leaf = state.cell.leaf;
         if leaf.is_counter() {
-            let share = self.share(state, place, state.entries.get(place), writer, &payload);
-            self.cells[cell as usize].total += share.amount;
-            self.cells[cell as usize].outdated += usize::from(!share.is_only);
+            let contribution = self.contribution(state, place, state.entries.get(place), writer, &payload);
+            self.cells[cell as usize].total += contribution.amount;
+            self.cells[cell as usize].outdated += usize::from(!contribution.is_only);
             self.deleted_totals.note_arrival(&self.cells[cell as usize].cell, self.writers.get(writer).id());
             self.sums.note_total(&self.cells[cell as usize].cell, self.writers.get(writer).id());
         } else if leaf == DataType::Fold {
@@ -348,10 +348,10 @@ impl Store {
         self.fold_count += usize::from(leaf == DataType::Fold);
         self.baseline_count += usize::from(leaf == DataType::Baseline);
         if dependency::is_cell(&self.cells[cell as usize].cell) {
-            self.unmet.insert(slot);
+            self.unmet_dependencies.insert(slot);
         }
         self.cells[cell as usize].entries.insert_at(place, slot);
-        self.writers.get_mut(writer).insert_live(Live::new(seq, slot), self.save_version);
+        self.writers.get_mut(writer).insert_live(LiveRef::new(seq, slot), self.save_version);
         if leaf == DataType::Expiry {
             self.index_deadline(slot);
         }
@@ -362,12 +362,12 @@ impl Store {
     pub(super) fn unlink(&mut self, slot: u32) -> Entry {
         let entry = self.unlink_keeping_cell(slot);
         let state = &self.cells[entry.cell as usize];
-        if state.entries.is_empty() && state.held == 0 {
+        if state.entries.is_empty() && state.inline_count == 0 {
             let cell = state.cell.clone();
-            self.text_bytes -= cell.text_bytes();
+            self.string_bytes -= cell.text_bytes();
             self.cell_index.remove(&cell);
             self.free_cells.push(entry.cell);
-            self.cells_forgotten += 1;
+            self.cells_removed += 1;
             self.generation_count -= usize::from(cell.generation > 0);
             if cell.has_value() && !self.has_other_cells(&cell) {
                 self.key_count -= 1;
@@ -379,10 +379,10 @@ impl Store {
     /// Removes an entry like `unlink`, but keeps the cell even if it becomes empty, for callers
     /// that insert another entry next.
     pub(super) fn unlink_keeping_cell(&mut self, slot: u32) -> Entry {
-        let slot = if slot & HELD == 0 {
+        let slot = if slot & INLINE == 0 {
             slot
         } else {
-            self.release(slot & !HELD).expect("a slot flagged as inline has an inline entry")
+            self.move_to_table(slot & !INLINE).expect("a slot flagged as inline has an inline entry")
         };
         let entry = self.table.get(slot);
         let (writer, cell, seq) = (entry.writer, entry.cell, entry.seq);
@@ -390,13 +390,13 @@ impl Store {
         let leaf = state.cell.leaf;
         let place = self.place(state, leaf.element(&entry.payload), writer, seq).unwrap_or_else(|_| missing());
         if leaf.is_counter() {
-            let behind = state.entries.range(place, state.entries.end()).nth(1);
-            let share = self.share(state, place, behind, writer, &entry.payload);
-            self.cells[cell as usize].total -= share.amount;
-            self.cells[cell as usize].outdated -= usize::from(!share.is_only);
+            let next = state.entries.range(place, state.entries.end()).nth(1);
+            let contribution = self.contribution(state, place, next, writer, &entry.payload);
+            self.cells[cell as usize].total -= contribution.amount;
+            self.cells[cell as usize].outdated -= usize::from(!contribution.is_only);
         }
         if leaf == DataType::Expiry {
-            self.unmet.remove(&slot);
+            self.unmet_dependencies.remove(&slot);
             self.forget_deadline(slot);
         } else if leaf == DataType::Repeat {
             self.repeats.remove(&self.cells[cell as usize].cell, &entry.payload);
@@ -407,7 +407,7 @@ impl Store {
         if leaf == DataType::Fold {
             self.note_fold(cell, &entry.payload);
         }
-        self.text_bytes -= entry.payload.heap_bytes();
+        self.string_bytes -= entry.payload.heap_bytes();
         self.touch(cell, &entry.payload);
         self.note_for_retries(cell, (writer, seq), &entry.payload, true);
         self.cells[cell as usize].entries.remove_at(place);
@@ -421,36 +421,43 @@ impl Store {
     ///
     /// Only a writer's newest entry counts. An older one can be present too, because repair sends
     /// the newest dots first and its removal may not have arrived yet.
-    fn share(&self, state: &CellState, place: Position, behind: Option<u32>, writer: u32, payload: &[u8]) -> Share {
+    fn contribution(
+        &self,
+        state: &CellState,
+        place: BlockPosition,
+        next: Option<u32>,
+        writer: u32,
+        payload: &[u8],
+    ) -> Contribution {
         let of_writer =
             |slot: Option<u32>| slot.map(|slot| self.table.get(slot)).filter(|entry| entry.writer == writer);
-        if of_writer(behind).is_some() {
-            return Share { amount: 0, is_only: false };
+        if of_writer(next).is_some() {
+            return Contribution { amount: 0, is_only: false };
         }
         let before = of_writer(state.entries.range(state.entries.start(), place).next_back());
         let amount = |payload: &[u8]| total::amount(state.cell.leaf, payload);
         let amount = amount(payload) - before.map_or(0, |entry| amount(&entry.payload));
-        Share { amount, is_only: before.is_none() }
+        Contribution { amount, is_only: before.is_none() }
     }
 
     /// Returns the entry in `slot`, whether it is stored in the table or inline in its writer's
     /// record.
     pub(super) fn entry(&self, slot: u32) -> EntryView<'_> {
-        if slot & HELD == 0 {
+        if slot & INLINE == 0 {
             let Entry { payload, writer, cell, seq } = self.table.get(slot);
             return EntryView { payload, writer: *writer, cell: *cell, seq: *seq };
         }
-        let writer = slot & !HELD;
+        let writer = slot & !INLINE;
         let (cell, seq, payload) =
-            self.writers.get(writer).held().expect("a slot flagged as inline has an inline entry");
+            self.writers.get(writer).inline_entry().expect("a slot flagged as inline has an inline entry");
         EntryView { payload, writer, cell, seq }
     }
 
     /// Adds a writer's dots to the causal context, and returns how many were new. The digest is
     /// stale until [`Self::refresh`].
-    pub(super) fn see(&mut self, writer: u32, dots: &Intervals) -> u64 {
-        self.release(writer);
-        self.writers.get_mut(writer).see(dots, self.save_version)
+    pub(super) fn add_to_context(&mut self, writer: u32, dots: &Intervals) -> u64 {
+        self.move_to_table(writer);
+        self.writers.get_mut(writer).add_to_context(dots, self.save_version)
     }
 
     /// Recomputes a writer's digest and updates the state digest accordingly.
@@ -463,12 +470,18 @@ impl Store {
     pub(super) fn refresh_from(&mut self, before: Digest, writer: u32) {
         self.root.subtract(before);
         self.root.add(self.writers.refresh(writer).digest());
-        self.hold(writer);
+        self.move_inline(writer);
     }
 
     /// Searches a cell's index for an entry. Returns its position, or `Err` with the position where
     /// it would be inserted.
-    pub(super) fn place(&self, state: &CellState, element: &[u8], writer: u32, seq: u64) -> Result<Position, Position> {
+    pub(super) fn place(
+        &self,
+        state: &CellState,
+        element: &[u8],
+        writer: u32,
+        seq: u64,
+    ) -> Result<BlockPosition, BlockPosition> {
         let leaf = state.cell.leaf;
         let by_dot = |slot: u32| {
             let entry = self.table.get(slot);
@@ -486,8 +499,8 @@ impl Store {
 
     /// Returns the slot of a writer's newest entry in a counter cell.
     fn counter_entry(&self, cell: u32, writer: u32) -> Option<u32> {
-        if let Some((held_in, ..)) = self.writers.get(writer).held() {
-            return (held_in == cell).then_some(HELD | writer);
+        if let Some((inline_cell, ..)) = self.writers.get(writer).inline_entry() {
+            return (inline_cell == cell).then_some(INLINE | writer);
         }
         self.counter_entry_before(cell, writer, u64::MAX)
     }
@@ -496,8 +509,8 @@ impl Store {
     /// below `seq`.
     fn counter_entry_before(&self, cell: u32, writer: u32, seq: u64) -> Option<u32> {
         let state = &self.cells[cell as usize];
-        let behind = self.place(state, &[], writer, seq).unwrap_or_else(|place| place);
-        let newest = state.entries.range(state.entries.start(), behind).next_back();
+        let next = self.place(state, &[], writer, seq).unwrap_or_else(|place| place);
+        let newest = state.entries.range(state.entries.start(), next).next_back();
         newest.filter(|slot| self.table.get(*slot).writer == writer)
     }
 
@@ -511,13 +524,13 @@ impl Store {
 
     /// Adds a cell that is not in the store yet, and returns its index.
     pub(super) fn add_cell(&mut self, cell: &Cell) -> u32 {
-        self.text_bytes += cell.text_bytes();
+        self.string_bytes += cell.text_bytes();
         if cell.has_value() && !self.has_other_cells(cell) {
             self.key_count += 1;
         }
         self.generation_count += usize::from(cell.generation > 0);
         let cell = Rc::new(cell.clone());
-        let state = CellState { cell: cell.clone(), entries: Blocks::new(), held: 0, total: 0, outdated: 0 };
+        let state = CellState { cell: cell.clone(), entries: Blocks::new(), inline_count: 0, total: 0, outdated: 0 };
         let index = match self.free_cells.pop() {
             Some(index) => {
                 self.cells[index as usize] = state;
@@ -533,10 +546,10 @@ impl Store {
     }
 
     /// Asserts all invariants of the store with a full scan. Intended for tests.
-    pub fn assert_sound(&self) {
+    pub fn assert_invariants(&self) {
         let mut slots = 0;
         let mut root = Digest::default();
-        self.writers.assert_sound();
+        self.writers.assert_invariants();
         for (index, writer) in self.writers.iter() {
             for live in writer.live() {
                 let entry = self.entry(live.slot(index));

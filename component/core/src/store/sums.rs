@@ -11,13 +11,13 @@ use super::{EntryRef, Store};
 use crate::ids::dot::{Dot, Rank, WriterId};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::fold::{Fold, Sum};
+use crate::values::payload::fold::{CounterSum, Fold};
 
 /// Local state for removing counter totals that a folded sum already includes.
 ///
 /// Invariant between joins: no counter has a total that one of its effective sums covers.
 #[derive(Debug, Default)]
-pub(super) struct Sums {
+pub(super) struct SumIndex {
     /// The greatest rank of any sum's anchor writer so far, or 0 if there has been no sum.
     newest: Rank,
     /// Another replica may fold the totals of writers below this rank into a sum at any moment.
@@ -26,18 +26,18 @@ pub(super) struct Sums {
     to_check: BTreeSet<Cell>,
 }
 
-impl Sums {
+impl SumIndex {
     pub fn is_unused(&self) -> bool {
         self.newest == 0
     }
 
     #[inline]
-    pub fn may_concern(&self, writer: WriterId) -> bool {
+    pub fn may_cover(&self, writer: WriterId) -> bool {
         !self.is_unused() && writer.rank() <= self.newest
     }
 
     pub fn note_total(&mut self, counter: &Cell, writer: WriterId) {
-        if self.may_concern(writer) {
+        if self.may_cover(writer) {
             self.to_check.insert(counter.clone());
         }
     }
@@ -47,7 +47,7 @@ impl Store {
     /// Records that a folding entry was inserted or removed, so that the affected counter or the
     /// folding state is checked again.
     pub(super) fn note_fold(&mut self, cell: u32, payload: &[u8]) {
-        if let Ok(Fold::Sum(sum)) = Fold::parse(payload) {
+        if let Ok(Fold::CounterSum(sum)) = Fold::parse(payload) {
             self.sums.newest = self.sums.newest.max(sum.anchor.rank());
             self.sums.to_check.insert(Cell { leaf: sum.leaf, ..(*self.cells[cell as usize].cell).clone() });
         } else {
@@ -64,23 +64,23 @@ impl Store {
     /// Returns whether the counter totals of `writer` may have been folded into a sum, or are about
     /// to be.
     pub fn is_being_summed(&self, writer: WriterId) -> bool {
-        self.sums.may_concern(writer) || writer.rank() < self.sums.imminent
+        self.sums.may_cover(writer) || writer.rank() < self.sums.imminent
     }
 
     /// Iterates over all folded sums of a counter, including those that no longer count.
-    pub fn sums(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, Sum)> + use<'_> {
+    pub fn sums(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, CounterSum)> + use<'_> {
         let (leaf, found) = (counter.leaf, (!self.sums.is_unused()).then(|| self.find(&counter.sums())));
         let entries = found.flatten().into_iter().flat_map(|found| self.entries(found));
         entries.filter_map(move |entry| match Fold::parse(self.payload(entry)) {
-            Ok(Fold::Sum(sum)) if sum.leaf == leaf => Some((entry, sum)),
+            Ok(Fold::CounterSum(sum)) if sum.leaf == leaf => Some((entry, sum)),
             _ => None,
         })
     }
 
     /// Returns the sums that contribute to a counter: the widest sum of each anchor writer whose
     /// total is still present.
-    pub fn sums_in_force(&self, counter: &Cell) -> Vec<Sum> {
-        let mut sums: Vec<Sum> = self.sums(counter).map(|(_, sum)| sum).collect();
+    pub fn effective_sums(&self, counter: &Cell) -> Vec<CounterSum> {
+        let mut sums: Vec<CounterSum> = self.sums(counter).map(|(_, sum)| sum).collect();
         sums.retain(|sum| self.has_total(counter, sum.anchor));
         sums.sort_by_key(|sum| (sum.anchor, sum.from));
         sums.dedup_by_key(|sum| sum.anchor);
@@ -97,7 +97,7 @@ impl Store {
         let mut summed = Vec::new();
         while let Some(counter) = self.sums.to_check.pop_first() {
             let Some(found) = self.find(&counter).filter(|found| self.entry_count_of(*found) > 1) else { continue };
-            for sum in self.sums_in_force(&counter) {
+            for sum in self.effective_sums(&counter) {
                 summed.extend(self.entries(found).filter(|entry| sum.covers(self.dot(*entry).writer)));
             }
         }
@@ -106,7 +106,7 @@ impl Store {
 
     /// Returns up to `limit` counters that have totals from several writers below rank `until`.
     /// Each counter comes with those writers, oldest first.
-    pub fn counters_to_sum(&self, until: Rank, most: usize) -> Vec<(Cell, Vec<WriterId>)> {
+    pub fn counters_to_sum(&self, until: Rank, limit: usize) -> Vec<(Cell, Vec<WriterId>)> {
         let totals = || {
             let writers = self.writers.iter().filter(|(_, writer)| writer.id().rank() < until);
             let entries =
@@ -117,7 +117,7 @@ impl Store {
         let mut counters: BTreeMap<u32, BTreeSet<(Rank, WriterId)>> = BTreeMap::new();
         for entry in totals() {
             let first = *first_writers[entry.cell as usize].get_or_insert(entry.writer);
-            if first != entry.writer && (counters.len() < most || counters.contains_key(&entry.cell)) {
+            if first != entry.writer && (counters.len() < limit || counters.contains_key(&entry.cell)) {
                 let both = [first, entry.writer].map(|index| self.writers.get(index).id());
                 counters.entry(entry.cell).or_default().extend(both.map(|writer| (writer.rank(), writer)));
             }
@@ -128,14 +128,14 @@ impl Store {
 
     /// Returns the dots of the sums, baselines and repeats that refer to a removed total of a
     /// writer below rank `until`.
-    pub fn leftovers(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
+    pub fn orphaned_metadata(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
         let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
-        let beside =
+        let metadata_cells =
             cells.filter(|(cell, _)| matches!(cell.leaf, DataType::Fold | DataType::Baseline | DataType::Repeat));
-        beside.flat_map(|(_, found)| self.entries(found)).filter_map(move |entry| {
+        metadata_cells.flat_map(|(_, found)| self.entries(found)).filter_map(move |entry| {
             let (cell, payload) = (self.cell_of(entry), self.payload(entry));
             let (leaf, writer) = match (cell.leaf, Fold::parse(payload)) {
-                (DataType::Fold, Ok(Fold::Sum(sum))) => (sum.leaf, sum.anchor),
+                (DataType::Fold, Ok(Fold::CounterSum(sum))) => (sum.leaf, sum.anchor),
                 (DataType::Fold, _) => return None,
                 _ => Baseline::parse(payload).map(|it| (it.leaf, it.up_to.writer)).ok()?,
             };

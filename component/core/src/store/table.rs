@@ -23,12 +23,12 @@ pub(super) struct EntryView<'s> {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Table {
+pub(super) struct EntryTable {
     slots: Pages<Entry>,
     free: Vec<u32>,
 }
 
-impl Table {
+impl EntryTable {
     pub fn len(&self) -> usize {
         self.slots.len() - self.free.len()
     }

@@ -14,11 +14,11 @@ const NAMES_MAX: usize = 10_000;
 /// The names of the changed keys, or `None` while tracking is disabled, so that writes pay nothing
 /// for it.
 #[derive(Default)]
-pub(super) struct Touched(Option<Names>);
+pub(super) struct Touched(Option<ChangedKeys>);
 
 /// The set of keys that may have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Names {
+pub enum ChangedKeys {
     /// Only the keys with these names have changed.
     Some(BTreeSet<Rc<str>>),
     /// Any key may have changed, for example because there were too many to record.
@@ -27,17 +27,17 @@ pub enum Names {
 
 /// The changes that views and triggers have not processed yet.
 #[derive(Debug, Default)]
-pub struct Feed {
+pub struct ChangeFeed {
     /// Whether to record changes to ordinary keys. Changes to the system catalogs are always
     /// recorded.
     pub has_keys: bool,
     /// The pending changes, without duplicates.
-    pub changes: BTreeSet<Change>,
+    pub changes: BTreeSet<CellChange>,
 }
 
 /// A cell that has gained or lost an entry, or whose TTL deadline has passed.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Change {
+pub struct CellChange {
     /// The changed cell, which may no longer exist in the store.
     pub cell: Rc<Cell>,
     /// The changed element if the cell is a set, and empty otherwise.
@@ -64,7 +64,7 @@ impl Store {
             // Skip the first byte of an expiry entry's target, which is the item's type and not
             // part of the element.
             let element = if changed.leaf == DataType::Expiry { &element[1..] } else { element };
-            self.feed.changes.insert(Change { cell: Rc::clone(changed), element: element.to_vec() });
+            self.feed.changes.insert(CellChange { cell: Rc::clone(changed), element: element.to_vec() });
         }
         if self.touched.0.is_some() {
             self.note_touched(cell);
@@ -73,29 +73,29 @@ impl Store {
 
     #[cold]
     fn note_touched(&mut self, cell: u32) {
-        let Some(Names::Some(names)) = &mut self.touched.0 else { return };
+        let Some(ChangedKeys::Some(names)) = &mut self.touched.0 else { return };
         let name = &self.cells[cell as usize].cell.name;
         if !names.contains(name) {
             names.insert(Rc::clone(name));
         }
         if names.len() > NAMES_MAX {
-            self.touched.0 = Some(Names::All);
+            self.touched.0 = Some(ChangedKeys::All);
         }
     }
 
     /// Enables or disables tracking of changed keys, and discards the keys recorded so far.
-    pub fn note_changes(&mut self, is_wanted: bool) {
-        self.touched.0 = is_wanted.then(|| Names::Some(BTreeSet::new()));
+    pub fn track_changes(&mut self, is_enabled: bool) {
+        self.touched.0 = is_enabled.then(|| ChangedKeys::Some(BTreeSet::new()));
     }
 
     /// Marks all keys as changed, for example when this store replaces another one.
     pub fn note_all_changed(&mut self) {
-        self.touched.0 = Some(Names::All);
+        self.touched.0 = Some(ChangedKeys::All);
     }
 
     /// Takes the keys that have changed since the last call, or since tracking was enabled.
-    pub fn take_changed(&mut self) -> Names {
-        let fresh = Names::Some(BTreeSet::new());
+    pub fn take_changed(&mut self) -> ChangedKeys {
+        let fresh = ChangedKeys::Some(BTreeSet::new());
         self.touched.0.as_mut().map_or(fresh.clone(), |names| std::mem::replace(names, fresh))
     }
 }

@@ -11,7 +11,7 @@ const LARGE_ENTRIES: usize = 1_000;
 
 /// A breakdown of [`Store::bytes`] by kind of content, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Usage {
+pub struct StoreUsage {
     /// Bytes used by keys with their values and TTLs, and by view and trigger definitions.
     pub data: usize,
     /// Bytes used by the idempotency keys that client libraries generate for automatic retries.
@@ -24,10 +24,10 @@ pub struct Usage {
 
 impl Store {
     /// Returns the estimated memory usage, broken down by kind of content.
-    pub fn usage(&self) -> Usage {
+    pub fn usage(&self) -> StoreUsage {
         let (sequenced_keys, caller_keys) = (self.sequenced_key_bytes(), self.caller_key_bytes());
         let writers = self.writer_bytes();
-        Usage { data: self.bytes() - sequenced_keys - caller_keys - writers, sequenced_keys, caller_keys, writers }
+        StoreUsage { data: self.bytes() - sequenced_keys - caller_keys - writers, sequenced_keys, caller_keys, writers }
     }
 
     /// Estimates the memory used by a cell and its entries, in time linear in the number of

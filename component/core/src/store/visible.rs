@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::lifetime::Piece;
+use super::lifetime::ItemPiece;
 use super::{CellRef, EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 
@@ -52,7 +52,7 @@ impl Store {
         let cell = self.cell_at(cell);
         let may_hide = self.may_hide(cell);
         entries.filter(move |entry| {
-            !may_hide || !self.item(cell, cell.leaf.element(self.payload(*entry))).has_expired(Piece::Entry(*entry))
+            !may_hide || !self.item(cell, cell.leaf.element(self.payload(*entry))).has_expired(ItemPiece::Entry(*entry))
         })
     }
 
@@ -70,8 +70,8 @@ impl Store {
         let (mut count, mut writers) = (None, BTreeSet::new());
         for piece in item.pieces().into_iter().filter(|piece| !item.has_expired(*piece)) {
             match piece {
-                Piece::Entry(entry) => drop(writers.insert(self.dot(entry).writer)),
-                Piece::Generation(born) => {
+                ItemPiece::Entry(entry) => drop(writers.insert(self.dot(entry).writer)),
+                ItemPiece::Generation(born) => {
                     let found = self.find(&base.in_generation(born)).expect("the item's generation cell exists");
                     *count.get_or_insert(0) += self.count(found);
                 }

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::dot::{Dot, Seq};
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::ids::ranges::Range;
+use crate::ids::ranges::DotRange;
 use crate::store::Store;
 use crate::store::table::EntryView;
 use crate::store::writer::SAVE_BLOCK;
 use crate::store::writer::Writer as WriterState;
-use crate::structures::codec::Writer;
+use crate::structures::codec::ByteWriter;
 use crate::values::cell::Cell;
 use crate::wire::chunk::{
     CHUNK_BYTES, Chunk, ChunkEntry, ChunkPart, INTERVAL_BYTES, PART_BYTES, PartsWriter, entry_wire_bytes,
@@ -18,34 +18,34 @@ use crate::wire::chunk::{
 
 /// One piece of a state that was split for transfer: a chunk and the range of dots that it covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Piece {
+pub struct StatePiece {
     /// The entries and the causal context within the range.
     pub chunk: Chunk,
     /// The range of dots that the chunk was extracted from.
-    pub covers: Range,
+    pub covers: DotRange,
 }
 
 impl Store {
     /// Extracts a chunk that covers exactly the given dots, omitting any that this store has not
     /// seen.
     pub fn extract(&self, dots: &DotSet) -> Chunk {
-        self.chunk(Range::ALL, Some(dots))
+        self.chunk(DotRange::ALL, Some(dots))
     }
 
     /// Extracts a chunk with the dots in `range`, restricted to `only` if that is given.
-    pub fn chunk(&self, range: Range, only: Option<&DotSet>) -> Chunk {
-        let mut cells = ToldCells::default();
+    pub fn chunk(&self, range: DotRange, only: Option<&DotSet>) -> Chunk {
+        let mut cells = ChunkCells::default();
         let mut parts = Vec::new();
-        self.tell(range, only, &mut cells, |part| parts.push(part));
+        self.for_each_part(range, only, &mut cells, |part| parts.push(part));
         Chunk { cells: cells.cells, parts }
     }
 
     /// Encodes the chunk for `range` and `only` directly into `out`. This avoids building a
     /// `Chunk`, which takes several times its encoded size if there are many writers.
-    pub fn write_chunk(&self, range: Range, only: Option<&DotSet>, out: &mut Writer) {
-        let mut cells = ToldCells::default();
+    pub fn write_chunk(&self, range: DotRange, only: Option<&DotSet>, out: &mut ByteWriter) {
+        let mut cells = ChunkCells::default();
         let mut parts = PartsWriter::default();
-        self.tell(range, only, &mut cells, |part| parts.add(&part));
+        self.for_each_part(range, only, &mut cells, |part| parts.add(&part));
         parts.end(&cells.cells, out);
     }
 
@@ -56,54 +56,61 @@ impl Store {
     /// leave no gaps, so a lost piece can be requested again by its range.
     pub fn walk_down<'a>(
         &'a self,
-        range: Range,
+        range: DotRange,
         only: Option<&'a DotSet>,
-        fill_bytes: usize,
-    ) -> impl Iterator<Item = Piece> + 'a {
-        self.cut_down(range, only, fill_bytes).map(move |covers| Piece { chunk: self.chunk(covers, only), covers })
+        target_bytes: usize,
+    ) -> impl Iterator<Item = StatePiece> + 'a {
+        self.split_down(range, only, target_bytes)
+            .map(move |covers| StatePiece { chunk: self.chunk(covers, only), covers })
     }
 
     /// Returns the ranges of the pieces that [`Self::walk_down`] would yield, without building the
     /// chunks.
-    pub fn cut_down<'a>(
+    pub fn split_down<'a>(
         &'a self,
-        range: Range,
+        range: DotRange,
         only: Option<&'a DotSet>,
-        fill_bytes: usize,
-    ) -> impl Iterator<Item = Range> + 'a {
+        target_bytes: usize,
+    ) -> impl Iterator<Item = DotRange> + 'a {
         let mut rest = Some(range);
         std::iter::from_fn(move || {
             let range = rest.take()?;
-            let low = self.cut_off(range, only, fill_bytes).unwrap_or(range.low);
+            let low = self.split_point(range, only, target_bytes).unwrap_or(range.low);
             if low > range.low {
-                rest = Some(Range { low: range.low, high: low });
+                rest = Some(DotRange { low: range.low, high: low });
             }
-            Some(Range { low, high: range.high })
+            Some(DotRange { low, high: range.high })
         })
     }
 
     /// Returns the lower bound of the topmost piece of `range`, or `None` if the whole range fits
     /// in one piece.
-    fn cut_off(&self, range: Range, only: Option<&DotSet>, fill_bytes: usize) -> Option<Dot> {
-        if fill_bytes == usize::MAX {
+    fn split_point(&self, range: DotRange, only: Option<&DotSet>, target_bytes: usize) -> Option<Dot> {
+        if target_bytes == usize::MAX {
             return None;
         }
-        let mut piece = Filling { store: self, cells: BTreeSet::new(), bytes: CHUNK_BYTES, fill_bytes };
+        let mut piece = PieceSizer { store: self, cells: BTreeSet::new(), bytes: CHUNK_BYTES, target_bytes };
         match only {
             None => {
                 let mut writers = self.writers.range(range.low.writer, range.high.writer).rev();
-                writers.find_map(|(index, _)| piece.fill(range, index, None))
+                writers.find_map(|(index, _)| piece.add_writer(range, index, None))
             }
             Some(only) => only.iter().rev().find_map(|(id, wanted)| {
                 let index = self.writers.find(id)?;
-                piece.fill(range, index, Some(wanted))
+                piece.add_writer(range, index, Some(wanted))
             }),
         }
     }
 
     /// Calls `part` with the chunk part of each writer that has dots in `range`, restricted to
     /// `only` if given.
-    fn tell(&self, range: Range, only: Option<&DotSet>, cells: &mut ToldCells, mut part: impl FnMut(ChunkPart)) {
+    fn for_each_part(
+        &self,
+        range: DotRange,
+        only: Option<&DotSet>,
+        cells: &mut ChunkCells,
+        mut part: impl FnMut(ChunkPart),
+    ) {
         let mut of_writer = |index: u32, wanted: Option<&Intervals>| {
             let writer = self.writers.get(index);
             let Some(context) = known_within(writer, range, wanted) else { return };
@@ -137,21 +144,21 @@ impl Store {
 
     /// Iterates over the blocks of dots that changed after checkpoint `version`. Each block's
     /// number comes with its range, which extends to the writer's next separately saved block.
-    pub fn changed_since(&self, version: u64) -> impl Iterator<Item = (u64, Range)> + '_ {
+    pub fn changed_since(&self, version: u64) -> impl Iterator<Item = (u64, DotRange)> + '_ {
         self.writers.iter().flat_map(move |(_, writer)| {
             let changed = writer.changed().into_owned();
             let dot = |block: u64| Dot { writer: writer.id(), seq: Seq(block.saturating_mul(SAVE_BLOCK)) };
             let next: Vec<u64> = changed.iter().skip(1).map(|(block, _)| *block).collect();
             let ends = next.into_iter().map(dot).chain([Dot { writer: writer.id(), seq: Seq(u64::MAX) }]);
             let blocks = changed.into_iter().zip(ends).filter(move |((_, at), _)| u64::from(*at) > version);
-            blocks.map(move |((block, _), high)| (block, Range { low: dot(block), high }))
+            blocks.map(move |((block, _), high)| (block, DotRange { low: dot(block), high }))
         })
     }
 }
 
 /// Returns the seen sequence numbers of `writer` within `range`, restricted to `wanted` if given.
 /// Returns `None` if there are none.
-fn known_within(writer: &WriterState, range: Range, wanted: Option<&Intervals>) -> Option<Intervals> {
+fn known_within(writer: &WriterState, range: DotRange, wanted: Option<&Intervals>) -> Option<Intervals> {
     let (low, high) = range.span_of(writer.id())?;
     let known = match wanted {
         Some(wanted) => writer.seen().intersect(wanted).clip(low, high),
@@ -162,14 +169,14 @@ fn known_within(writer: &WriterState, range: Range, wanted: Option<&Intervals>) 
 
 /// Assigns chunk-local numbers to cells while a chunk is being built.
 #[derive(Default)]
-struct ToldCells {
+struct ChunkCells {
     /// The chunk's cells, in order of first use.
     cells: Vec<Cell>,
     /// Maps a cell's index in the store to its number in the chunk.
     numbers: BTreeMap<u32, u32>,
 }
 
-impl ToldCells {
+impl ChunkCells {
     fn number(&mut self, store: &Store, cell: u32) -> u32 {
         *self.numbers.entry(cell).or_insert_with(|| {
             self.cells.push((*store.cells[cell as usize].cell).clone());
@@ -180,38 +187,38 @@ impl ToldCells {
 
 /// Accumulates the encoded size of a piece, from the greatest dot down, to find where the piece
 /// must end.
-struct Filling<'a> {
+struct PieceSizer<'a> {
     store: &'a Store,
     /// The cells whose encoded size is already included in `bytes`.
     cells: BTreeSet<u32>,
     bytes: usize,
-    fill_bytes: usize,
+    target_bytes: usize,
 }
 
-impl Filling<'_> {
+impl PieceSizer<'_> {
     /// Adds the encoded size of a writer's dots in `range`. If the piece becomes full, returns the
     /// lowest dot that it covers.
-    fn fill(&mut self, range: Range, index: u32, wanted: Option<&Intervals>) -> Option<Dot> {
+    fn add_writer(&mut self, range: DotRange, index: u32, wanted: Option<&Intervals>) -> Option<Dot> {
         let writer = self.store.writers.get(index);
-        let behind = |seq: u64| Some(Dot { writer: writer.id(), seq: Seq(seq.saturating_add(1)) });
+        let dot_after = |seq: u64| Some(Dot { writer: writer.id(), seq: Seq(seq.saturating_add(1)) });
         let spans = known_within(writer, range, wanted)?;
         // A chunk part without dots is invalid, so start a part only if its first interval fits
         // too.
-        if self.bytes + PART_BYTES + INTERVAL_BYTES > self.fill_bytes && self.bytes > CHUNK_BYTES {
-            return behind(range.span_of(writer.id())?.1);
+        if self.bytes + PART_BYTES + INTERVAL_BYTES > self.target_bytes && self.bytes > CHUNK_BYTES {
+            return dot_after(range.span_of(writer.id())?.1);
         }
         self.bytes += PART_BYTES;
         for (nth, (low, high)) in spans.iter().rev().enumerate() {
-            if self.bytes + INTERVAL_BYTES > self.fill_bytes && nth > 0 {
-                return behind(high);
+            if self.bytes + INTERVAL_BYTES > self.target_bytes && nth > 0 {
+                return dot_after(high);
             }
             self.bytes += INTERVAL_BYTES;
             for live in writer.live_within(low, high).rev() {
                 let entry = self.store.entry(live.slot(index));
                 let cost = self.cost(entry.cell, entry.payload.len());
-                let nothing_yet = self.bytes <= CHUNK_BYTES + PART_BYTES + INTERVAL_BYTES;
-                if self.bytes + cost > self.fill_bytes && !nothing_yet {
-                    return behind(entry.seq);
+                let is_first_entry = self.bytes <= CHUNK_BYTES + PART_BYTES + INTERVAL_BYTES;
+                if self.bytes + cost > self.target_bytes && !is_first_entry {
+                    return dot_after(entry.seq);
                 }
                 self.bytes += cost;
                 self.cells.insert(entry.cell);

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::ids::observed::Observed;
+use crate::ids::observed::ObservedContext;
 use crate::store::{EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
@@ -24,11 +24,11 @@ pub struct Write<'s> {
     store: &'s mut Store,
     writer: WriterId,
     /// The index of `writer` in the store, or `None` if the writer has not created a dot yet.
-    own: Option<u32>,
+    writer_index: Option<u32>,
     next: u64,
     first: u64,
     /// The changes made so far, in order, for rollback.
-    done: Vec<Done>,
+    undo: Vec<UndoEntry>,
     /// The causal context of the transaction's delta: the new dots and the dots of removed entries.
     context: DotSet,
     /// The cells whose encoded size is already included in `wire_bytes`.
@@ -38,9 +38,9 @@ pub struct Write<'s> {
     limit_bytes: usize,
     /// If set, removals affect only the entries that the client has observed and those written by
     /// this transaction. If `None`, they affect all entries.
-    observed: Option<&'s Observed>,
+    observed: Option<&'s ObservedContext>,
     /// The counters in which this transaction has replaced the writer's total.
-    counts: Vec<Count>,
+    counts: Vec<CounterChange>,
     /// Items for which no entry was written, because an equal or winning value was already present.
     skipped: Vec<Skipped>,
     /// The timestamp of the most recent TTL that this transaction has replaced.
@@ -63,7 +63,7 @@ pub struct WritePiece {
 
 /// Records that a transaction replaced its writer's total in a counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Count {
+pub struct CounterChange {
     /// The cell of the counter.
     pub cell: Cell,
     /// The sequence number and amount of the previous total, or `None` if the writer had no total
@@ -71,7 +71,7 @@ pub struct Count {
     pub former: Option<(u64, i128)>,
 }
 
-enum Done {
+enum UndoEntry {
     Put(Dot),
     Dropped { dot: Dot, cell: Rc<Cell>, payload: Payload },
 }
@@ -84,15 +84,15 @@ impl<'s> Write<'s> {
     /// Starts a transaction for `writer`, all of whose earlier writes must be in the store. New
     /// entries are rejected once the store reaches `limit_bytes` (see [`Store::bytes`]).
     pub fn begin(store: &'s mut Store, writer: WriterId, limit_bytes: usize) -> Self {
-        let own = store.writers.find(writer);
-        let next = own.map_or(0, |own| store.writers.get(own).tail()) + 1;
+        let writer_index = store.writers.find(writer);
+        let next = writer_index.map_or(0, |writer_index| store.writers.get(writer_index).tail()) + 1;
         Self {
             store,
             writer,
-            own,
+            writer_index,
             next,
             first: next,
-            done: Vec::new(),
+            undo: Vec::new(),
             context: DotSet::default(),
             cells: BTreeSet::new(),
             wire_bytes: CHUNK_BYTES,
@@ -108,22 +108,22 @@ impl<'s> Write<'s> {
 
     /// Splits the delta of a large removal into pieces of about `piece_bytes`. Commit with
     /// [`Self::commit_pieces`] to get them.
-    pub fn cut_at(&mut self, piece_bytes: usize) {
+    pub fn split_at(&mut self, piece_bytes: usize) {
         self.piece_bytes = piece_bytes;
     }
 
     /// Returns whether the delta has been split into more than one piece.
-    pub fn is_cut(&self) -> bool {
+    pub fn is_split(&self) -> bool {
         !self.pieces.is_empty()
     }
 
     /// Starts a new piece before the given entry is removed, if the current piece is full. A
     /// counter total is never separated from its restart marker or its metadata.
-    fn cut_before(&mut self, dot: Dot, cell: &Rc<Cell>) {
-        let is_same_total = |done: &Done| matches!(done, Done::Dropped { dot: last, cell: other, .. } if last.writer == dot.writer && other == cell);
+    fn split_before(&mut self, dot: Dot, cell: &Rc<Cell>) {
+        let is_same_total = |undo: &UndoEntry| matches!(undo, UndoEntry::Dropped { dot: last, cell: other, .. } if last.writer == dot.writer && other == cell);
         if self.wire_bytes > self.piece_bytes
             && (cell.has_value() || cell.leaf == DataType::Expiry)
-            && !(cell.leaf.is_counter() && self.done.last().is_some_and(is_same_total))
+            && !(cell.leaf.is_counter() && self.undo.last().is_some_and(is_same_total))
         {
             let wire_bytes = std::mem::replace(&mut self.wire_bytes, CHUNK_BYTES);
             self.pieces.push(WritePiece { dots: std::mem::take(&mut self.context), wire_bytes });
@@ -177,8 +177,8 @@ impl<'s> Write<'s> {
     pub fn put(&mut self, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         self.check_room(payload)?;
         let index = self.store.cell(cell);
-        let (own, dot) = self.next_dot();
-        self.store.link(own, index, dot.seq.0, Payload::from(payload));
+        let (writer_index, dot) = self.next_dot();
+        self.store.link(writer_index, index, dot.seq.0, Payload::from(payload));
         self.note_put(index, cell, payload, dot);
         Ok(())
     }
@@ -187,7 +187,7 @@ impl<'s> Write<'s> {
     pub fn replace(&mut self, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         let Some(found) = self.store.find(cell) else { return self.put(cell, payload) };
         let element = cell.leaf.element(payload);
-        let place = self.store.element_place(found, element);
+        let place = self.store.element_position(found, element);
         let observed: Vec<EntryRef> = self.store.entries_of_element_at(found, element, place).collect();
         if !observed.is_empty() {
             observed.into_iter().for_each(|entry| self.drop_entry(entry));
@@ -195,28 +195,28 @@ impl<'s> Write<'s> {
         }
         // Common case: the element is new, so insert it at the position that the search found.
         self.check_room(payload)?;
-        let (own, dot) = self.next_dot();
-        self.store.link_at(place, own, found.0, dot.seq.0, Payload::from(payload));
+        let (writer_index, dot) = self.next_dot();
+        self.store.link_at(place, writer_index, found.0, dot.seq.0, Payload::from(payload));
         self.note_put(found.0, cell, payload, dot);
         Ok(())
     }
 
     /// Replaces `former` with a new entry in the same cell. This is faster than a removal and a
     /// `put`, because the cell is neither looked up nor recreated.
-    pub fn put_in_place_of(&mut self, former: EntryRef, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
+    pub fn replace_entry(&mut self, former: EntryRef, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         let dot = self.store.dot(former);
-        if self.has_made(dot) || self.check_room(payload).is_err() {
+        if self.has_created(dot) || self.check_room(payload).is_err() {
             // Take the general path, which accounts for the space that the removal frees.
             self.drop_entry(former);
             return self.put(cell, payload);
         }
-        let gone = self.store.unlink_keeping_cell(former.0);
-        self.speak_of(dot);
-        let shared = Rc::clone(&self.store.cells[gone.cell as usize].cell);
-        self.done.push(Done::Dropped { dot, cell: shared, payload: gone.payload });
-        let (own, dot) = self.next_dot();
-        self.store.link(own, gone.cell, dot.seq.0, Payload::from(payload));
-        self.note_put(gone.cell, cell, payload, dot);
+        let removed = self.store.unlink_keeping_cell(former.0);
+        self.cover_dot(dot);
+        let shared = Rc::clone(&self.store.cells[removed.cell as usize].cell);
+        self.undo.push(UndoEntry::Dropped { dot, cell: shared, payload: removed.payload });
+        let (writer_index, dot) = self.next_dot();
+        self.store.link(writer_index, removed.cell, dot.seq.0, Payload::from(payload));
+        self.note_put(removed.cell, cell, payload, dot);
         Ok(())
     }
 
@@ -228,7 +228,7 @@ impl<'s> Write<'s> {
     fn note_put(&mut self, index: u32, cell: &Cell, payload: &[u8], dot: Dot) {
         let is_new_cell = self.cells.insert(index);
         self.wire_bytes += entry_wire_bytes(is_new_cell.then_some(cell), payload.len());
-        self.done.push(Done::Put(dot));
+        self.undo.push(UndoEntry::Put(dot));
     }
 
     /// Removes a live entry, whether or not the client has observed it.
@@ -236,16 +236,16 @@ impl<'s> Write<'s> {
         let dot = self.store.dot(entry);
         let index = self.store.entry(entry.0).cell;
         let cell = Rc::clone(&self.store.cells[index as usize].cell);
-        self.cut_before(dot, &cell);
-        let gone = self.store.unlink(entry.0);
-        self.speak_of(dot);
-        if self.has_made(dot) && !self.is_cut() {
+        self.split_before(dot, &cell);
+        let removed = self.store.unlink(entry.0);
+        self.cover_dot(dot);
+        if self.has_created(dot) && !self.is_split() {
             // An entry that this transaction both added and removed is not sent, so subtract its
             // size.
-            let is_cell_gone = self.store.find(&cell).is_none() && self.cells.remove(&index);
-            self.wire_bytes -= entry_wire_bytes(is_cell_gone.then_some(&*cell), gone.payload.len());
+            let is_cell_removed = self.store.find(&cell).is_none() && self.cells.remove(&index);
+            self.wire_bytes -= entry_wire_bytes(is_cell_removed.then_some(&*cell), removed.payload.len());
         }
-        self.done.push(Done::Dropped { dot, cell, payload: gone.payload });
+        self.undo.push(UndoEntry::Dropped { dot, cell, payload: removed.payload });
     }
 
     /// Removes the given live entries. Duplicates are allowed.
@@ -272,14 +272,14 @@ impl<'s> Write<'s> {
 
     /// Restricts removals to the entries covered by `observed` and those written by this
     /// transaction.
-    pub fn observing(mut self, observed: Option<&'s Observed>) -> Self {
+    pub fn observing(mut self, observed: Option<&'s ObservedContext>) -> Self {
         self.observed = observed;
         self
     }
 
     /// Returns the client's observed context that restricts removals, or `None` if they are
     /// unrestricted.
-    pub fn observed(&self) -> Option<&'s Observed> {
+    pub fn observed(&self) -> Option<&'s ObservedContext> {
         self.observed
     }
 
@@ -294,10 +294,10 @@ impl<'s> Write<'s> {
     /// wrote it, or removals are unrestricted.
     pub fn may_remove(&self, entry: EntryRef) -> bool {
         let dot = self.store.dot(entry);
-        self.has_made(dot) || self.observed.is_none_or(|observed| observed.covers(dot))
+        self.has_created(dot) || self.observed.is_none_or(|observed| observed.covers(dot))
     }
 
-    fn has_made(&self, dot: Dot) -> bool {
+    fn has_created(&self, dot: Dot) -> bool {
         dot.writer == self.writer && dot.seq.0 >= self.first
     }
 
@@ -306,8 +306,8 @@ impl<'s> Write<'s> {
         while let Some(entry) = self.store.find(cell).and_then(|found| self.store.entry_of_writer(found, writer)) {
             // A total that this transaction started from zero cannot have been read, so its removal
             // needs no restart marker later.
-            let continues = |count: &Count| count.former.is_some() && count.cell == *cell;
-            if !self.has_made(self.store.dot(entry)) || self.counts.iter().any(continues) {
+            let continues = |count: &CounterChange| count.former.is_some() && count.cell == *cell;
+            if !self.has_created(self.store.dot(entry)) || self.counts.iter().any(continues) {
                 self.store.note_removal(entry);
             }
             self.drop_entry(entry);
@@ -334,39 +334,39 @@ impl<'s> Write<'s> {
                 // vector until the broker confirms.
                 self.counts.reserve_exact(1);
             }
-            self.counts.push(Count { cell: cell.clone(), former });
+            self.counts.push(CounterChange { cell: cell.clone(), former });
         }
     }
 
     /// Returns the counter totals that this transaction has replaced so far.
-    pub fn counts(&self) -> &[Count] {
+    pub fn counts(&self) -> &[CounterChange] {
         &self.counts
     }
 
     /// Takes the list of counter totals that this transaction has replaced.
-    pub fn take_counts(&mut self) -> Vec<Count> {
+    pub fn take_counts(&mut self) -> Vec<CounterChange> {
         std::mem::take(&mut self.counts)
     }
 
     /// Returns the number of insertions and removals so far.
     pub fn changes(&self) -> usize {
-        self.done.len()
+        self.undo.len()
     }
 
     /// Iterates over the pre-existing values that this transaction has removed, each as dot, cell
     /// and set element. Counter totals are excluded.
     pub fn dropped_values(&self) -> impl Iterator<Item = (Dot, &Cell, &[u8])> {
-        self.done.iter().filter_map(|done| match done {
-            Done::Dropped { dot, cell, payload } if !self.has_made(*dot) && !cell.leaf.is_counter() => {
+        self.undo.iter().filter_map(|undo| match undo {
+            UndoEntry::Dropped { dot, cell, payload } if !self.has_created(*dot) && !cell.leaf.is_counter() => {
                 (cell.has_value() || cell.leaf == DataType::Catalog)
                     .then(|| (*dot, &**cell, cell.leaf.element(payload)))
             }
-            Done::Dropped { .. } | Done::Put(_) => None,
+            UndoEntry::Dropped { .. } | UndoEntry::Put(_) => None,
         })
     }
 
     /// Returns the number of dots that this transaction has created.
-    pub fn made(&self) -> u64 {
+    pub fn created_dots(&self) -> u64 {
         self.next - self.first
     }
 
@@ -382,7 +382,7 @@ impl<'s> Write<'s> {
             // In dot order, each removal is a cheap append to the delta's context and usually
             // extends its last interval.
             entries.sort_unstable_by_key(|entry| self.store.dot(*entry));
-            self.done.reserve_exact(entries.len() + 1);
+            self.undo.reserve_exact(entries.len() + 1);
         }
         entries.into_iter().for_each(|entry| self.remove_entry(entry));
     }
@@ -416,17 +416,17 @@ impl<'s> Write<'s> {
             self.next += 1;
         }
         let wire_bytes = self.wire_bytes;
-        if !pieces.is_empty() || !self.done.iter().any(|done| matches!(done, Done::Put(_))) {
+        if !pieces.is_empty() || !self.undo.iter().any(|undo| matches!(undo, UndoEntry::Put(_))) {
             self.next_dot();
         }
-        let own = self.own();
-        let made = Intervals::span(self.first, self.next - 1);
-        self.store.see(own, &made);
+        let writer_index = self.writer_index();
+        let created_dots = Intervals::span(self.first, self.next - 1);
+        self.store.add_to_context(writer_index, &created_dots);
         // Discard the undo log, but remember other writers' deleted counter totals. Iterate in
         // reverse so that each writer's newest total, which was removed first, is the one
         // remembered.
-        for done in self.done.drain(..).rev() {
-            if let Done::Dropped { dot, cell, payload } = done
+        for undo in self.undo.drain(..).rev() {
+            if let UndoEntry::Dropped { dot, cell, payload } = undo
                 && cell.leaf.is_counter()
                 && dot.writer != self.writer
                 && !self.writer.is_for_folding()
@@ -437,7 +437,7 @@ impl<'s> Write<'s> {
         }
         let last = WritePiece { dots: std::mem::take(&mut self.context), wire_bytes };
         for (writer, _) in pieces.iter().chain([&last]).flat_map(|piece| piece.dots.iter()) {
-            let index = if writer == self.writer { own } else { self.store.writers.find_or_insert(writer) };
+            let index = if writer == self.writer { writer_index } else { self.store.writers.find_or_insert(writer) };
             self.store.refresh(index);
         }
         (pieces, last)
@@ -446,19 +446,19 @@ impl<'s> Write<'s> {
     fn next_dot(&mut self) -> (u32, Dot) {
         let dot = Dot { writer: self.writer, seq: Seq(self.next) };
         self.next += 1;
-        self.speak_of(dot);
-        (self.own(), dot)
+        self.cover_dot(dot);
+        (self.writer_index(), dot)
     }
 
     /// Returns the store index of this transaction's writer, adding the writer if it is new.
-    fn own(&mut self) -> u32 {
-        *self.own.get_or_insert_with(|| self.store.writers.find_or_insert(self.writer))
+    fn writer_index(&mut self) -> u32 {
+        *self.writer_index.get_or_insert_with(|| self.store.writers.find_or_insert(self.writer))
     }
 
     /// Adds a dot to the delta's causal context and updates the size estimate. A dot that extends
     /// an interval takes no extra space.
-    pub fn speak_of(&mut self, dot: Dot) {
-        let intervals = |context: &DotSet| context.of(dot.writer).map(|own| own.interval_count());
+    pub fn cover_dot(&mut self, dot: Dot) {
+        let intervals = |context: &DotSet| context.of(dot.writer).map(|writer_index| writer_index.interval_count());
         let before = intervals(&self.context);
         self.context.insert(dot);
         let after = intervals(&self.context);
@@ -472,15 +472,15 @@ impl<'s> Write<'s> {
 
 impl Drop for Write<'_> {
     fn drop(&mut self) {
-        for done in std::mem::take(&mut self.done).into_iter().rev() {
-            match done {
-                Done::Put(dot) => {
+        for undo in std::mem::take(&mut self.undo).into_iter().rev() {
+            match undo {
+                UndoEntry::Put(dot) => {
                     let writer = self.store.writers.find_or_insert(dot.writer);
                     let put = self.store.writers.get(writer).live_within(dot.seq.0, dot.seq.0).next();
                     self.store.unlink(put.expect("a put entry is live until it is undone").slot(writer));
                     self.store.refresh(writer);
                 }
-                Done::Dropped { dot, cell, payload } => {
+                UndoEntry::Dropped { dot, cell, payload } => {
                     let writer = self.store.writers.find_or_insert(dot.writer);
                     let index = self.store.cell(&cell);
                     self.store.link(writer, index, dot.seq.0, payload);
@@ -488,6 +488,6 @@ impl Drop for Write<'_> {
                 }
             }
         }
-        self.store.writers.forget_unused(self.writer);
+        self.store.writers.remove_if_unused(self.writer);
     }
 }

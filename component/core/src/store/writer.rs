@@ -5,24 +5,24 @@ use std::borrow::Cow;
 
 use smallvec::{SmallVec, smallvec};
 
-use super::live::{HELD, Live};
+use super::live::{INLINE, LiveRef};
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::Intervals;
-use crate::structures::blocks::{self, Blocks, Position};
+use crate::structures::blocks::{self, BlockPosition, Blocks};
 use crate::structures::codec;
 
 /// Number of consecutive dots of a writer that a checkpoint saves as one block.
 pub const SAVE_BLOCK: u64 = 4096;
 
 /// The state of one writer. It takes 32 bytes in the component, and allocates only if it fits
-/// neither [`State::Plain`] nor the inline form.
+/// neither [`WriterRepr::Plain`] nor the inline form.
 pub(super) struct Writer {
     pub(super) id: WriterId,
-    pub(super) state: State,
+    pub(super) state: WriterRepr,
 }
 
-pub(super) enum State {
+pub(super) enum WriterRepr {
     /// The compact form for most writers in a large cluster. All dots up to `newest` have been
     /// seen, only the newest can be live, and all lie in the first checkpoint block.
     Plain {
@@ -35,11 +35,11 @@ pub(super) enum State {
     },
     /// Like `Plain`, but the newest entry is a small counter total that is stored inline instead of
     /// in the table.
-    Count {
+    Inline {
         /// The greatest sequence number seen in the low 12 bits, and the payload length in the high
         /// 4 bits.
         newest: u16,
-        payload: [u8; HELD_BYTES_MAX],
+        payload: [u8; INLINE_BYTES_MAX],
         cell: u32,
         /// The checkpoint version in which this writer last changed.
         changed: u32,
@@ -48,9 +48,9 @@ pub(super) enum State {
 }
 
 /// Maximum length of an inline payload, which is enough for a 32-bit `gcounter` total.
-pub(super) const HELD_BYTES_MAX: usize = codec::SHORT_FORM_BYTES;
+pub(super) const INLINE_BYTES_MAX: usize = codec::U32_BYTES_MAX;
 pub(super) const NEWEST_BITS: u32 = 12;
-const _: () = assert!(SAVE_BLOCK <= 1 << NEWEST_BITS && HELD_BYTES_MAX < 1 << (u16::BITS - NEWEST_BITS));
+const _: () = assert!(SAVE_BLOCK <= 1 << NEWEST_BITS && INLINE_BYTES_MAX < 1 << (u16::BITS - NEWEST_BITS));
 
 pub(super) const NO_SLOT: u32 = u32::MAX;
 
@@ -58,7 +58,7 @@ pub(super) struct Full {
     /// The sequence numbers seen. They include those of all live entries, except during an
     /// uncommitted transaction.
     seen: Intervals,
-    live: Blocks<Live>,
+    live: Blocks<LiveRef>,
     /// Sum of the digests of the live dots.
     live_digest: Digest,
     /// This writer's contribution to the state digest.
@@ -75,7 +75,7 @@ pub(super) type Changed = SmallVec<[(u64, u32); 1]>;
 
 impl Writer {
     pub fn new(id: WriterId) -> Self {
-        Self { id, state: State::Plain { newest: 0, slot: NO_SLOT, changed: 0 } }
+        Self { id, state: WriterRepr::Plain { newest: 0, slot: NO_SLOT, changed: 0 } }
     }
 
     /// Moves the writer out, leaving an unused placeholder behind.
@@ -89,25 +89,25 @@ impl Writer {
 
     pub fn seen(&self) -> Cow<'_, Intervals> {
         match &self.state {
-            State::Plain { newest: 0, .. } => Cow::Owned(Intervals::default()),
-            State::Plain { .. } | State::Count { .. } => Cow::Owned(Intervals::span(1, self.tail())),
-            State::Full(full) => Cow::Borrowed(&full.seen),
+            WriterRepr::Plain { newest: 0, .. } => Cow::Owned(Intervals::default()),
+            WriterRepr::Plain { .. } | WriterRepr::Inline { .. } => Cow::Owned(Intervals::span(1, self.tail())),
+            WriterRepr::Full(full) => Cow::Borrowed(&full.seen),
         }
     }
 
     pub fn has_seen(&self, seq: u64) -> bool {
         match &self.state {
-            State::Plain { .. } | State::Count { .. } => (1..=self.tail()).contains(&seq),
-            State::Full(full) => full.seen.contains(seq),
+            WriterRepr::Plain { .. } | WriterRepr::Inline { .. } => (1..=self.tail()).contains(&seq),
+            WriterRepr::Full(full) => full.seen.contains(seq),
         }
     }
 
     /// Returns the greatest sequence number seen, or 0 if there is none.
     pub fn tail(&self) -> u64 {
         match &self.state {
-            State::Plain { newest, .. } => (*newest).into(),
-            State::Count { newest, .. } => newest_of(*newest).into(),
-            State::Full(full) => full.seen.max(),
+            WriterRepr::Plain { newest, .. } => (*newest).into(),
+            WriterRepr::Inline { newest, .. } => newest_of(*newest).into(),
+            WriterRepr::Full(full) => full.seen.max(),
         }
     }
 
@@ -118,59 +118,61 @@ impl Writer {
     /// Iterates over the live entries with sequence numbers in `low..=high`.
     pub fn live_within(&self, low: u64, high: u64) -> LiveIter<'_> {
         match &self.state {
-            State::Plain { .. } | State::Count { .. } => {
+            WriterRepr::Plain { .. } | WriterRepr::Inline { .. } => {
                 LiveIter::Plain(self.plain_live().filter(|live| (low..=high).contains(&live.seq())).into_iter())
             }
-            State::Full(full) => {
-                let to = high.checked_add(1).map_or(full.live.end(), |behind| full.place(behind));
+            WriterRepr::Full(full) => {
+                let to = high.checked_add(1).map_or(full.live.end(), |after| full.place(after));
                 LiveIter::Full(full.live.range(full.place(low), to))
             }
         }
     }
 
-    pub fn last_live(&self) -> Option<Live> {
+    pub fn last_live(&self) -> Option<LiveRef> {
         match &self.state {
-            State::Plain { .. } | State::Count { .. } => self.plain_live(),
-            State::Full(full) => full.live.iter().next_back(),
+            WriterRepr::Plain { .. } | WriterRepr::Inline { .. } => self.plain_live(),
+            WriterRepr::Full(full) => full.live.iter().next_back(),
         }
     }
 
-    fn plain_live(&self) -> Option<Live> {
+    fn plain_live(&self) -> Option<LiveRef> {
         match self.state {
-            State::Plain { newest, slot, .. } if slot != NO_SLOT => Some(Live::new(newest.into(), slot)),
-            State::Count { newest, .. } => Some(Live::new(newest_of(newest).into(), HELD)),
-            State::Plain { .. } | State::Full(_) => None,
+            WriterRepr::Plain { newest, slot, .. } if slot != NO_SLOT => Some(LiveRef::new(newest.into(), slot)),
+            WriterRepr::Inline { newest, .. } => Some(LiveRef::new(newest_of(newest).into(), INLINE)),
+            WriterRepr::Plain { .. } | WriterRepr::Full(_) => None,
         }
     }
 
     /// Returns whether this writer has neither seen dots nor live entries.
     pub fn is_unused(&self) -> bool {
-        matches!(self.state, State::Plain { newest: 0, slot: NO_SLOT, .. })
-            || matches!(&self.state, State::Full(full) if full.seen.is_empty() && full.live.is_empty())
+        matches!(self.state, WriterRepr::Plain { newest: 0, slot: NO_SLOT, .. })
+            || matches!(&self.state, WriterRepr::Full(full) if full.seen.is_empty() && full.live.is_empty())
     }
 
     /// Returns this writer's contribution to the state digest, as of the last [`Self::refresh`].
     pub fn digest(&self) -> Digest {
         match &self.state {
-            State::Plain { .. } | State::Count { .. } => {
+            WriterRepr::Plain { .. } | WriterRepr::Inline { .. } => {
                 let live = self.plain_live().map_or(Digest::default(), |live| Digest::of(self.id, live.seq()));
                 digest(self.id, live, self.seen().iter())
             }
-            State::Full(full) => full.digest,
+            WriterRepr::Full(full) => full.digest,
         }
     }
 
     /// Returns the checkpoint version in which each block of this writer's dots last changed.
     pub fn changed(&self) -> Cow<'_, Changed> {
         match &self.state {
-            State::Plain { changed: 0, .. } => Cow::Owned(Changed::new()),
-            State::Plain { changed, .. } | State::Count { changed, .. } => Cow::Owned(smallvec![(0, *changed)]),
-            State::Full(full) => Cow::Borrowed(&full.changed),
+            WriterRepr::Plain { changed: 0, .. } => Cow::Owned(Changed::new()),
+            WriterRepr::Plain { changed, .. } | WriterRepr::Inline { changed, .. } => {
+                Cow::Owned(smallvec![(0, *changed)])
+            }
+            WriterRepr::Full(full) => Cow::Borrowed(&full.changed),
         }
     }
 
     /// Adds a live entry. The writer's digest is stale until [`Self::refresh`].
-    pub fn insert_live(&mut self, live: Live, version: u32) {
+    pub fn insert_live(&mut self, live: LiveRef, version: u32) {
         let id = self.id;
         let full = self.full();
         let place = full.place(live.seq());
@@ -181,7 +183,7 @@ impl Writer {
 
     /// Removes a live entry, which must exist. The writer's digest is stale until
     /// [`Self::refresh`].
-    pub fn remove_live(&mut self, seq: u64, version: u32) -> Live {
+    pub fn remove_live(&mut self, seq: u64, version: u32) -> LiveRef {
         let id = self.id;
         let full = self.full();
         let place = full.place(seq);
@@ -194,7 +196,7 @@ impl Writer {
 
     /// Adds dots to the causal context and returns how many were new. The writer's digest is stale
     /// until [`Self::refresh`].
-    pub fn see(&mut self, dots: &Intervals, version: u32) -> u64 {
+    pub fn add_to_context(&mut self, dots: &Intervals, version: u32) -> u64 {
         let full = self.full();
         let before = full.seen.len();
         full.seen.extend(dots);
@@ -208,9 +210,9 @@ impl Writer {
     /// Changes the sequence number of a live entry to `seq`, the new maximum, and marks `dots` as
     /// seen. `dots` must be a short list that includes `seq`. Returns how many dots were new. The
     /// writer's digest is stale until [`Self::refresh`].
-    pub fn move_live(&mut self, old: Live, seq: u64, dots: &[(u64, u64)], version: u32) -> u64 {
+    pub fn move_live(&mut self, old: LiveRef, seq: u64, dots: &[(u64, u64)], version: u32) -> u64 {
         self.remove_live(old.seq(), version);
-        self.insert_live(old.at(seq), version);
+        self.insert_live(old.with_seq(seq), version);
         let full = self.full();
         let before = full.seen.len();
         for (low, high) in dots {
@@ -225,7 +227,7 @@ impl Writer {
     /// `full_count`, the number of heap-allocated writers in [`super::writers::Writers`], up to
     /// date.
     pub fn refresh(&mut self, full_count: &mut usize) {
-        if let State::Full(full) = &mut self.state {
+        if let WriterRepr::Full(full) = &mut self.state {
             full.digest = digest(self.id, full.live_digest, full.seen.iter());
             let plain = full.as_plain();
             match (plain.is_none(), full.is_counted) {
@@ -243,11 +245,11 @@ impl Writer {
     /// Switches to the general, heap-allocated representation and returns it. An inline entry must
     /// have been moved to the table first.
     fn full(&mut self) -> &mut Full {
-        if let State::Plain { .. } = self.state {
+        if let WriterRepr::Plain { .. } = self.state {
             let plain = self.plain_live();
             let mut live = Blocks::new();
             plain.into_iter().for_each(|entry| live.insert_at(live.end(), entry));
-            self.state = State::Full(Box::new(Full {
+            self.state = WriterRepr::Full(Box::new(Full {
                 seen: self.seen().into_owned(),
                 live,
                 live_digest: plain.map_or(Digest::default(), |live| Digest::of(self.id, live.seq())),
@@ -257,27 +259,27 @@ impl Writer {
             }));
         }
         match &mut self.state {
-            State::Full(full) => full,
-            State::Plain { .. } => unreachable!("the writer was converted above"),
-            State::Count { .. } => unreachable!("the inline entry was moved to the table"),
+            WriterRepr::Full(full) => full,
+            WriterRepr::Plain { .. } => unreachable!("the writer was converted above"),
+            WriterRepr::Inline { .. } => unreachable!("the inline entry was moved to the table"),
         }
     }
 
     pub fn heap_bytes(&self) -> usize {
         match &self.state {
-            State::Plain { .. } | State::Count { .. } => 0,
-            State::Full(full) => size_of::<Full>() + full.live.heap_bytes() + full.seen.heap_bytes(),
+            WriterRepr::Plain { .. } | WriterRepr::Inline { .. } => 0,
+            WriterRepr::Full(full) => size_of::<Full>() + full.live.heap_bytes() + full.seen.heap_bytes(),
         }
     }
 
     pub fn is_full(&self) -> bool {
-        matches!(self.state, State::Full(_))
+        matches!(self.state, WriterRepr::Full(_))
     }
 
     /// Asserts this writer's invariants by recomputing its digests and checking the order of its
     /// indexes.
-    pub fn assert_sound(&self) {
-        assert!(self.live().map(Live::seq).is_sorted_by(|a, b| a < b), "live entries are sorted");
+    pub fn assert_invariants(&self) {
+        assert!(self.live().map(LiveRef::seq).is_sorted_by(|a, b| a < b), "live entries are sorted");
         assert!(self.changed().is_sorted_by(|a, b| a.0 < b.0), "changed blocks are sorted");
         let mut live_digest = Digest::default();
         for live in self.live() {
@@ -285,7 +287,7 @@ impl Writer {
             live_digest.add(Digest::of(self.id, live.seq()));
         }
         assert_eq!(digest(self.id, live_digest, self.seen().iter()), self.digest(), "a writer's digest is up to date");
-        if let State::Full(full) = &self.state {
+        if let WriterRepr::Full(full) = &self.state {
             assert_eq!(live_digest, full.live_digest, "the digest of the live dots is up to date");
             assert!(full.as_plain().is_none(), "a writer that fits the compact form uses it");
         }
@@ -295,7 +297,7 @@ impl Writer {
 impl Full {
     /// Returns the position of `seq` among the live entries, or the position where it would be
     /// inserted.
-    fn place(&self, seq: u64) -> Position {
+    fn place(&self, seq: u64) -> BlockPosition {
         // Fast path: `seq` is nearly always the writer's next write, which belongs at the end.
         if self.live.iter().next_back().is_none_or(|last| last.seq() < seq) {
             return self.live.end();
@@ -317,15 +319,15 @@ impl Full {
     fn touch_span(&mut self, low: u64, high: u64, version: u32) {
         self.touch(low, version);
         let from = self.changed.partition_point(|(block, _)| *block < low / SAVE_BLOCK);
-        let behind = self.changed[from..].iter_mut().take_while(|(block, _)| *block <= high / SAVE_BLOCK);
-        behind.for_each(|(_, at)| *at = version);
+        let after = self.changed[from..].iter_mut().take_while(|(block, _)| *block <= high / SAVE_BLOCK);
+        after.for_each(|(_, at)| *at = version);
     }
 
-    /// Returns the equivalent [`State::Plain`], or `None` if this writer does not fit the compact
+    /// Returns the equivalent [`WriterRepr::Plain`], or `None` if this writer does not fit the compact
     /// form.
-    fn as_plain(&self) -> Option<State> {
+    fn as_plain(&self) -> Option<WriterRepr> {
         let newest = self.seen.max();
-        let is_whole = self.seen.is_empty() || self.seen.covers(1, newest);
+        let has_no_gaps = self.seen.is_empty() || self.seen.covers(1, newest);
         let mut live = self.live.iter();
         let slot = match (live.next(), live.next()) {
             (None, _) => Some(NO_SLOT),
@@ -337,23 +339,23 @@ impl Full {
             [(0, version)] => Some(version),
             [..] => None,
         };
-        if !is_whole || newest >= SAVE_BLOCK {
+        if !has_no_gaps || newest >= SAVE_BLOCK {
             return None;
         }
         // The cast is lossless because `newest` is below `SAVE_BLOCK`.
-        Some(State::Plain { newest: newest as u32, slot: slot?, changed: changed? })
+        Some(WriterRepr::Plain { newest: newest as u32, slot: slot?, changed: changed? })
     }
 }
 
 pub(super) enum LiveIter<'a> {
-    Plain(std::option::IntoIter<Live>),
-    Full(blocks::Iter<'a, Live>),
+    Plain(std::option::IntoIter<LiveRef>),
+    Full(blocks::Iter<'a, LiveRef>),
 }
 
 impl Iterator for LiveIter<'_> {
-    type Item = Live;
+    type Item = LiveRef;
 
-    fn next(&mut self) -> Option<Live> {
+    fn next(&mut self) -> Option<LiveRef> {
         match self {
             Self::Plain(live) => live.next(),
             Self::Full(live) => live.next(),
@@ -362,7 +364,7 @@ impl Iterator for LiveIter<'_> {
 }
 
 impl DoubleEndedIterator for LiveIter<'_> {
-    fn next_back(&mut self) -> Option<Live> {
+    fn next_back(&mut self) -> Option<LiveRef> {
         match self {
             Self::Plain(live) => live.next_back(),
             Self::Full(live) => live.next_back(),

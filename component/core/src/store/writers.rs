@@ -16,10 +16,10 @@ pub(super) struct Writers {
     /// Length of the prefix of `writers` that is sorted by id.
     ordered: u32,
     /// Indices of the writers appended after the sorted prefix, in order of writer id.
-    late: Vec<u32>,
+    appended: Vec<u32>,
     /// The overhead that appended writers have caused since the last sort, in units of the time to
     /// move one writer.
-    detours: usize,
+    unsorted_cost: usize,
     /// Number of writers that use the heap-allocated representation, as of their last
     /// [`Self::refresh`].
     full_count: usize,
@@ -27,16 +27,16 @@ pub(super) struct Writers {
 
 /// The result of a failed search, which records where to insert the writer.
 #[derive(Clone, Copy)]
-pub(super) struct Absent {
+pub(super) struct VacantWriter {
     /// The insertion position in the index of appended writers.
     place: usize,
     /// The number of appended writers at the time of the search.
-    late: usize,
+    appended: usize,
 }
 
 /// The overhead of one appended writer, in units of the time to move a writer. It is charged on
 /// insertion and on every scan of all writers.
-const LATE_COST: usize = 8;
+const APPENDED_COST: usize = 8;
 
 impl Writers {
     pub fn len(&self) -> usize {
@@ -48,12 +48,12 @@ impl Writers {
     }
 
     /// Returns the index of the writer, or `Err` with the position to pass to [`Self::insert`].
-    pub fn search(&self, id: WriterId) -> Result<u32, Absent> {
+    pub fn search(&self, id: WriterId) -> Result<u32, VacantWriter> {
         self.search_all([id].into_iter()).next().expect("one id yields one result")
     }
 
     /// Searches for several writers, whose ids must be in ascending order.
-    pub fn search_all(&self, ids: impl Iterator<Item = WriterId>) -> impl Iterator<Item = Result<u32, Absent>> {
+    pub fn search_all(&self, ids: impl Iterator<Item = WriterId>) -> impl Iterator<Item = Result<u32, VacantWriter>> {
         let mut last = None;
         ids.map(move |id| {
             let (index, place) = match last {
@@ -61,13 +61,13 @@ impl Writers {
                 // Search forward from the previous result, since the next id is usually close to
                 // it.
                 Some((index, place)) => (
-                    partition_point_behind(index..self.ordered as usize, |index| self.get(index as u32).id < id),
-                    partition_point_behind(place..self.late.len(), |place| self.get(self.late[place]).id < id),
+                    exponential_search(index..self.ordered as usize, |index| self.get(index as u32).id < id),
+                    exponential_search(place..self.appended.len(), |place| self.get(self.appended[place]).id < id),
                 ),
             };
             last = Some((index, place));
-            let found = [(index < self.ordered as usize).then_some(index as u32), self.late.get(place).copied()];
-            let absent = Absent { place, late: self.late.len() };
+            let found = [(index < self.ordered as usize).then_some(index as u32), self.appended.get(place).copied()];
+            let absent = VacantWriter { place, appended: self.appended.len() };
             found.into_iter().flatten().find(|index| self.get(*index).id == id).ok_or(absent)
         })
     }
@@ -79,26 +79,26 @@ impl Writers {
 
     /// Inserts a writer after a failed search, and returns its index. Only writers with smaller ids
     /// may have been inserted or removed since that search.
-    pub fn insert(&mut self, id: WriterId, absent: Absent) -> u32 {
+    pub fn insert(&mut self, id: WriterId, absent: VacantWriter) -> u32 {
         let index = self.writers.push(Writer::new(id));
-        self.late.insert(absent.place + self.late.len() - absent.late, index);
-        self.detours += LATE_COST;
+        self.appended.insert(absent.place + self.appended.len() - absent.appended, index);
+        self.unsorted_cost += APPENDED_COST;
         index
     }
 
     /// Removes the writer `id` if it was the last to be added and has no seen dots.
-    pub fn forget_unused(&mut self, id: WriterId) {
+    pub fn remove_if_unused(&mut self, id: WriterId) {
         if self.writers.last().is_some_and(|last| last.id == id && last.is_unused()) {
             // An unused writer is never merged into the sorted prefix, so it must be among the
             // appended writers.
-            self.late.remove(self.places(id).1);
+            self.appended.remove(self.places(id).1);
             self.writers.pop();
         }
     }
 
     /// Accounts for the overhead that appended writers add to an upcoming scan of all writers.
-    pub fn expect_walk(&mut self) {
-        self.detours += LATE_COST * self.late.len();
+    pub fn note_scan(&mut self) {
+        self.unsorted_cost += APPENDED_COST * self.appended.len();
     }
 
     /// Sorts all writers by id, if that costs no more than the overhead that appended writers have
@@ -106,11 +106,11 @@ impl Writers {
     ///
     /// `others` is the number of writer indices stored elsewhere. If it is non-zero and the writers
     /// were sorted, returns the mapping from old to new indices.
-    pub fn put_in_order(&mut self, others: usize) -> Option<Vec<u32>> {
-        if self.late.is_empty() || self.detours < self.len() + others {
+    pub fn sort_if_worthwhile(&mut self, others: usize) -> Option<Vec<u32>> {
+        if self.appended.is_empty() || self.unsorted_cost < self.len() + others {
             return None;
         }
-        self.detours = 0;
+        self.unsorted_cost = 0;
         let indices = (others > 0).then(|| {
             let (mut indices, mut places) = (vec![0; self.len()], 0..);
             self.iter().in_runs(|first, run| {
@@ -121,11 +121,11 @@ impl Writers {
             });
             indices
         });
-        let late = std::mem::take(&mut self.late).into_iter();
-        let mut late: Vec<Writer> = late.map(|index| self.writers.get_mut(index).take()).collect();
+        let appended = std::mem::take(&mut self.appended).into_iter();
+        let mut appended: Vec<Writer> = appended.map(|index| self.writers.get_mut(index).take()).collect();
         // Merge in place from the back, since the free slots are at the end.
         let mut to = self.len() as u32;
-        while let Some(last) = late.pop() {
+        while let Some(last) = appended.pop() {
             while self.ordered > 0 && self.get(self.ordered - 1).id > last.id {
                 (self.ordered, to) = (self.ordered - 1, to - 1);
                 self.writers.swap(self.ordered, to);
@@ -160,8 +160,8 @@ impl Writers {
     }
 
     /// Returns the page of writers that contains `index`, and the index of the page's first writer.
-    pub fn around_mut(&mut self, index: u32) -> (u32, &mut [Writer]) {
-        self.writers.around_mut(index)
+    pub fn page_mut(&mut self, index: u32) -> (u32, &mut [Writer]) {
+        self.writers.page_mut(index)
     }
 
     pub fn compare(&self, one: u32, other: u32) -> Ordering {
@@ -180,18 +180,18 @@ impl Writers {
         writer
     }
 
-    pub fn iter(&self) -> ById<'_> {
-        ById { writers: self, ordered: 0..self.ordered, late: &self.late }
+    pub fn iter(&self) -> WritersById<'_> {
+        WritersById { writers: self, ordered: 0..self.ordered, appended: &self.appended }
     }
 
     /// Iterates in id order over the writers with ids in `low..=high`, together with their indices.
-    pub fn range(&self, low: WriterId, high: WriterId) -> ById<'_> {
-        let end = (self.ordered as usize, self.late.len());
+    pub fn range(&self, low: WriterId, high: WriterId) -> WritersById<'_> {
+        let end = (self.ordered as usize, self.appended.len());
         let (from, to) = (self.places(low), high.0.checked_add(1).map_or(end, |next| self.places(WriterId(next))));
-        ById {
+        WritersById {
             writers: self,
             ordered: from.0 as u32..to.0 as u32,
-            late: self.late.get(from.1..to.1).unwrap_or_default(),
+            appended: self.appended.get(from.1..to.1).unwrap_or_default(),
         }
     }
 
@@ -205,7 +205,7 @@ impl Writers {
     /// Returns the number of writers with an id below `id`, separately for the sorted prefix and
     /// the appended writers.
     fn places(&self, id: WriterId) -> (usize, usize) {
-        (self.place_in_order(id), self.late.partition_point(|index| self.get(*index).id < id))
+        (self.place_in_order(id), self.appended.partition_point(|index| self.get(*index).id < id))
     }
 
     fn place_in_order(&self, id: WriterId) -> usize {
@@ -213,8 +213,8 @@ impl Writers {
     }
 
     /// Asserts the invariants of the list and of every writer with a full scan.
-    pub fn assert_sound(&self) {
-        self.writers.iter().for_each(Writer::assert_sound);
+    pub fn assert_invariants(&self) {
+        self.writers.iter().for_each(Writer::assert_invariants);
         assert!(self.iter().map(|(_, writer)| writer.id).is_sorted_by(|a, b| a < b), "writers are sorted by id");
         assert_eq!(self.iter().count(), self.len(), "each writer is listed once");
         assert!(self.iter().all(|(index, writer)| self.find(writer.id) == Some(index)), "each writer is found");
@@ -227,14 +227,14 @@ impl Writers {
 
     pub fn heap_bytes(&self) -> usize {
         self.writers.heap_bytes()
-            + self.late.capacity() * size_of::<u32>()
+            + self.appended.capacity() * size_of::<u32>()
             + self.writers.iter().map(Writer::heap_bytes).sum::<usize>()
     }
 }
 
 /// Works like `partition_point` but uses exponential search, which is faster if the result is near
 /// the start of the range.
-fn partition_point_behind(numbers: Range<usize>, is_true: impl Fn(usize) -> bool) -> usize {
+fn exponential_search(numbers: Range<usize>, is_true: impl Fn(usize) -> bool) -> usize {
     let (Range { start: mut from, end }, mut step) = (numbers, 1);
     while from + step <= end && is_true(from + step - 1) {
         from += step;
@@ -250,19 +250,19 @@ fn partition_point_behind(numbers: Range<usize>, is_true: impl Fn(usize) -> bool
 
 /// An iterator over writers and their indices in id order, which merges the sorted prefix with the
 /// appended writers.
-pub(super) struct ById<'a> {
+pub(super) struct WritersById<'a> {
     writers: &'a Writers,
     /// The remaining indices in the sorted prefix.
     ordered: Range<u32>,
     /// The remaining indices of appended writers.
-    late: &'a [u32],
+    appended: &'a [u32],
 }
 
-impl<'a> ById<'a> {
+impl<'a> WritersById<'a> {
     /// Returns whether the writer at index `ordered` has a smaller id than the one at index
     /// `appended`.
-    fn comes_first(&self, ordered: u32, late: u32) -> bool {
-        self.writers.get(ordered).id < self.writers.get(late).id
+    fn comes_first(&self, ordered: u32, appended: u32) -> bool {
+        self.writers.get(ordered).id < self.writers.get(appended).id
     }
 
     fn at(&self, index: u32) -> (u32, &'a Writer) {
@@ -271,43 +271,44 @@ impl<'a> ById<'a> {
 
     /// Visits the writers in id order as contiguous slices, passing the index of each slice's first
     /// writer.
-    pub fn in_runs(self, mut give: impl FnMut(u32, &'a [Writer])) {
-        let Self { writers, ordered, late } = self;
-        let latecomers = late.iter().map(|late| (writers.place_in_order(writers.get(*late).id) as u32, Some(*late)));
+    pub fn in_runs(self, mut visit: impl FnMut(u32, &'a [Writer])) {
+        let Self { writers, ordered, appended } = self;
+        let insertions =
+            appended.iter().map(|appended| (writers.place_in_order(writers.get(*appended).id) as u32, Some(*appended)));
         let mut from = ordered.start;
-        for (to, late) in latecomers.chain([(ordered.end, None)]) {
+        for (to, appended) in insertions.chain([(ordered.end, None)]) {
             for run in writers.writers.range(from..to) {
-                give(from, run);
+                visit(from, run);
                 from += run.len() as u32;
             }
-            if let Some(late) = late {
-                give(late, std::slice::from_ref(writers.get(late)));
+            if let Some(appended) = appended {
+                visit(appended, std::slice::from_ref(writers.get(appended)));
             }
         }
     }
 }
 
-impl<'a> Iterator for ById<'a> {
+impl<'a> Iterator for WritersById<'a> {
     type Item = (u32, &'a Writer);
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let [late, others @ ..] = self.late
-            && (self.ordered.is_empty() || !self.comes_first(self.ordered.start, *late))
+        if let [appended, others @ ..] = self.appended
+            && (self.ordered.is_empty() || !self.comes_first(self.ordered.start, *appended))
         {
-            self.late = others;
-            return Some(self.at(*late));
+            self.appended = others;
+            return Some(self.at(*appended));
         }
         self.ordered.next().map(|index| self.at(index))
     }
 }
 
-impl DoubleEndedIterator for ById<'_> {
+impl DoubleEndedIterator for WritersById<'_> {
     fn next_back(&mut self) -> Option<Self::Item> {
-        if let [others @ .., late] = self.late
-            && (self.ordered.is_empty() || self.comes_first(self.ordered.end - 1, *late))
+        if let [others @ .., appended] = self.appended
+            && (self.ordered.is_empty() || self.comes_first(self.ordered.end - 1, *appended))
         {
-            self.late = others;
-            return Some(self.at(*late));
+            self.appended = others;
+            return Some(self.at(*appended));
         }
         self.ordered.next_back().map(|index| self.at(index))
     }

@@ -33,32 +33,32 @@ pub const BLOCK: usize = 256;
 /// used with the same total order. Otherwise searches may miss elements, but nothing else breaks.
 #[derive(Clone)]
 pub struct Blocks<T: Copy, const B: usize = BLOCK> {
-    form: Form<T>,
+    repr: BlocksRepr<T>,
 }
 
 /// The storage of a sequence. Elements are stored inline if and only if there are at most three.
 #[derive(Clone)]
-enum Form<T> {
+enum BlocksRepr<T> {
     Empty,
     One([T; 1]),
     Two([T; 2]),
     Three([T; 3]),
     /// A single heap block with more than three and at most `B` elements.
-    Few(Box<Block<T>>),
+    Few(Box<LeafBlock<T>>),
     /// A list of at least two blocks.
-    Many(Box<List<T>>),
+    Many(Box<BlockList<T>>),
 }
 
 #[derive(Clone)]
-struct List<T> {
+struct BlockList<T> {
     /// Invariant: each block has 1 to `B` elements, and any two adjacent blocks have more than `B /
     /// 2` together.
-    blocks: Vec<Block<T>>,
+    blocks: Vec<LeafBlock<T>>,
     len: usize,
 }
 
 #[derive(Clone)]
-struct Block<T> {
+struct LeafBlock<T> {
     items: Vec<T>,
 }
 
@@ -68,12 +68,12 @@ struct Block<T> {
 /// sequence, yields a wrong element or panics. Positions compare in element order, except that the
 /// boundary between two blocks has two equivalent positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Position {
+pub struct BlockPosition {
     block: u32,
     index: u32,
 }
 
-impl Position {
+impl BlockPosition {
     fn new(block: usize, index: usize) -> Self {
         // The casts are lossless: 2^32 blocks would not fit in memory, and an index is at most `B`.
         Self { block: block as u32, index: index as u32 }
@@ -93,39 +93,39 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         // Half of a split block must exceed the inline capacity, and an index must fit in a
         // position.
         const { assert!(B >= 8 && B <= 1 << 16, "block size out of bounds") };
-        Self { form: Form::Empty }
+        Self { repr: BlocksRepr::Empty }
     }
 
     pub fn len(&self) -> usize {
-        match &self.form {
-            Form::Many(list) => list.len,
+        match &self.repr {
+            BlocksRepr::Many(list) => list.len,
             _ => self.block(0).len(),
         }
     }
 
     pub fn is_empty(&self) -> bool {
-        matches!(self.form, Form::Empty)
+        matches!(self.repr, BlocksRepr::Empty)
     }
 
     /// Returns the heap bytes requested from the allocator, which may round them up.
     pub fn heap_bytes(&self) -> usize {
-        match &self.form {
-            Form::Empty | Form::One(_) | Form::Two(_) | Form::Three(_) => 0,
-            Form::Few(block) => size_of::<Block<T>>() + block.heap_bytes(),
-            Form::Many(list) => {
-                let headers = list.blocks.capacity() * size_of::<Block<T>>();
-                size_of::<List<T>>() + headers + list.blocks.iter().map(Block::heap_bytes).sum::<usize>()
+        match &self.repr {
+            BlocksRepr::Empty | BlocksRepr::One(_) | BlocksRepr::Two(_) | BlocksRepr::Three(_) => 0,
+            BlocksRepr::Few(block) => size_of::<LeafBlock<T>>() + block.heap_bytes(),
+            BlocksRepr::Many(list) => {
+                let headers = list.blocks.capacity() * size_of::<LeafBlock<T>>();
+                size_of::<BlockList<T>>() + headers + list.blocks.iter().map(LeafBlock::heap_bytes).sum::<usize>()
             }
         }
     }
 
-    pub fn start(&self) -> Position {
-        Position::new(0, 0)
+    pub fn start(&self) -> BlockPosition {
+        BlockPosition::new(0, 0)
     }
 
-    pub fn end(&self) -> Position {
+    pub fn end(&self) -> BlockPosition {
         let last = self.block_count() - 1;
-        Position::new(last, self.block(last).len())
+        BlockPosition::new(last, self.block(last).len())
     }
 
     /// Finds an element by binary search. `order` compares an element with the target, as in
@@ -133,32 +133,36 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     ///
     /// Returns `Ok` with the position of a matching element, or `Err` with the position where it
     /// would be inserted. To find the bound of a range, pass a closure that never returns `Equal`.
-    pub fn search(&self, mut order: impl FnMut(&T) -> Ordering) -> Result<Position, Position> {
+    pub fn search(&self, mut order: impl FnMut(&T) -> Ordering) -> Result<BlockPosition, BlockPosition> {
         let number = self.block_of(0..self.block_count(), &mut order);
         self.search_block(number, order)
     }
 
     /// Works like `search`, but is faster if the result lies shortly after the hint `near`. The
     /// hint may be a stale position.
-    pub fn search_near(&self, near: Position, mut order: impl FnMut(&T) -> Ordering) -> Result<Position, Position> {
-        let (near, count) = (near.block(), self.block_count());
-        let mut begins_behind = |number: usize| {
+    pub fn search_near(
+        &self,
+        hint: BlockPosition,
+        mut order: impl FnMut(&T) -> Ordering,
+    ) -> Result<BlockPosition, BlockPosition> {
+        let (hint, count) = (hint.block(), self.block_count());
+        let mut starts_after = |number: usize| {
             number >= count || self.block(number).first().is_none_or(|first| order(first) == Ordering::Greater)
         };
-        let among = if begins_behind(near) {
-            0..near.min(count)
-        } else if begins_behind(near + 1) {
-            near..near + 1
-        } else if begins_behind(near + 2) {
-            near + 1..near + 2
+        let among = if starts_after(hint) {
+            0..hint.min(count)
+        } else if starts_after(hint + 1) {
+            hint..hint + 1
+        } else if starts_after(hint + 2) {
+            hint + 1..hint + 2
         } else {
-            near + 2..count
+            hint + 2..count
         };
         let number = self.block_of(among, &mut order);
         let block = self.block(number);
         // Fast path for appending: the target sorts after the block's last element.
         if block.last().is_some_and(|last| order(last) == Ordering::Less) {
-            return Err(Position::new(number, block.len()));
+            return Err(BlockPosition::new(number, block.len()));
         }
         self.search_block(number, order)
     }
@@ -166,24 +170,24 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     /// Returns the last block in `among` whose first element is not greater than the target, or the
     /// first block if there is none.
     fn block_of(&self, among: Range<usize>, order: &mut impl FnMut(&T) -> Ordering) -> usize {
-        let blocks = match &self.form {
-            Form::Many(list) if among.len() > 1 => &list.blocks[among.clone()],
+        let blocks = match &self.repr {
+            BlocksRepr::Many(list) if among.len() > 1 => &list.blocks[among.clone()],
             _ => return among.start,
         };
         let up_to = blocks.partition_point(|block| order(&block.items[0]) != Ordering::Greater);
         among.start + up_to.saturating_sub(1)
     }
 
-    fn search_block(&self, number: usize, order: impl FnMut(&T) -> Ordering) -> Result<Position, Position> {
+    fn search_block(&self, number: usize, order: impl FnMut(&T) -> Ordering) -> Result<BlockPosition, BlockPosition> {
         match self.block(number).binary_search_by(order) {
-            Ok(index) => Ok(Position::new(number, index)),
-            Err(index) => Err(Position::new(number, index)),
+            Ok(index) => Ok(BlockPosition::new(number, index)),
+            Err(index) => Err(BlockPosition::new(number, index)),
         }
     }
 
     /// Returns the element at position `at`, or `None` at the end of the sequence.
-    pub fn get(&self, at: Position) -> Option<T> {
-        let at = self.forward(at);
+    pub fn get(&self, at: BlockPosition) -> Option<T> {
+        let at = self.normalize(at);
         self.block(at.block()).get(at.index()).copied()
     }
 
@@ -191,15 +195,15 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     ///
     /// # Panics
     /// Panics if `at` is the end of the sequence.
-    pub fn replace_at(&mut self, at: Position, with: T) -> T {
-        let at = self.forward(at);
-        let items = match &mut self.form {
-            Form::Empty => &mut [],
-            Form::One(items) => items.as_mut_slice(),
-            Form::Two(items) => items,
-            Form::Three(items) => items,
-            Form::Few(block) => &mut block.items,
-            Form::Many(list) => &mut list.blocks[at.block()].items,
+    pub fn replace_at(&mut self, at: BlockPosition, with: T) -> T {
+        let at = self.normalize(at);
+        let items = match &mut self.repr {
+            BlocksRepr::Empty => &mut [],
+            BlocksRepr::One(items) => items.as_mut_slice(),
+            BlocksRepr::Two(items) => items,
+            BlocksRepr::Three(items) => items,
+            BlocksRepr::Few(block) => &mut block.items,
+            BlocksRepr::Many(list) => &mut list.blocks[at.block()].items,
         };
         std::mem::replace(&mut items[at.index()], with)
     }
@@ -212,28 +216,30 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     ///
     /// # Panics
     /// Panics if `at` is not a position of this sequence.
-    pub fn insert_at(&mut self, at: Position, element: T) {
+    pub fn insert_at(&mut self, at: BlockPosition, element: T) {
         let index = at.index();
-        self.form = match std::mem::replace(&mut self.form, Form::Empty) {
-            Form::Empty => {
+        self.repr = match std::mem::replace(&mut self.repr, BlocksRepr::Empty) {
+            BlocksRepr::Empty => {
                 assert!(index == 0, "a position of another sequence");
-                Form::One([element])
+                BlocksRepr::One([element])
             }
-            Form::One(items) => Form::Two(with(items, index, element)),
-            Form::Two(items) => Form::Three(with(items, index, element)),
-            Form::Three(items) => Form::Few(Box::new(Block { items: with::<T, 3, 4>(items, index, element).to_vec() })),
-            Form::Few(mut block) if block.items.len() < B => {
+            BlocksRepr::One(items) => BlocksRepr::Two(with(items, index, element)),
+            BlocksRepr::Two(items) => BlocksRepr::Three(with(items, index, element)),
+            BlocksRepr::Three(items) => {
+                BlocksRepr::Few(Box::new(LeafBlock { items: with::<T, 3, 4>(items, index, element).to_vec() }))
+            }
+            BlocksRepr::Few(mut block) if block.items.len() < B => {
                 block.insert(index, element, B);
-                Form::Few(block)
+                BlocksRepr::Few(block)
             }
-            Form::Few(block) => {
-                let mut list = Box::new(List { len: block.items.len(), blocks: vec![*block] });
+            BlocksRepr::Few(block) => {
+                let mut list = Box::new(BlockList { len: block.items.len(), blocks: vec![*block] });
                 list.insert::<B>(at, element);
-                Form::Many(list)
+                BlocksRepr::Many(list)
             }
-            Form::Many(mut list) => {
+            BlocksRepr::Many(mut list) => {
                 list.insert::<B>(at, element);
-                Form::Many(list)
+                BlocksRepr::Many(list)
             }
         };
     }
@@ -242,24 +248,24 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     ///
     /// # Panics
     /// Panics if `at` is the end of the sequence.
-    pub fn remove_at(&mut self, at: Position) -> T {
-        let at = self.forward(at);
+    pub fn remove_at(&mut self, at: BlockPosition) -> T {
+        let at = self.normalize(at);
         let index = at.index();
-        let (form, removed) = match std::mem::replace(&mut self.form, Form::Empty) {
-            Form::Empty => panic!("nothing to remove from an empty sequence"),
-            Form::One(items) => (Form::Empty, items[index]),
-            Form::Two(items) => (Form::One(without(items, index)), items[index]),
-            Form::Three(items) => (Form::Two(without(items, index)), items[index]),
-            Form::Few(mut block) => {
+        let (repr, removed) = match std::mem::replace(&mut self.repr, BlocksRepr::Empty) {
+            BlocksRepr::Empty => panic!("nothing to remove from an empty sequence"),
+            BlocksRepr::One(items) => (BlocksRepr::Empty, items[index]),
+            BlocksRepr::Two(items) => (BlocksRepr::One(without(items, index)), items[index]),
+            BlocksRepr::Three(items) => (BlocksRepr::Two(without(items, index)), items[index]),
+            BlocksRepr::Few(mut block) => {
                 let removed = block.remove(index);
-                (Form::Few(block), removed)
+                (BlocksRepr::Few(block), removed)
             }
-            Form::Many(mut list) => {
+            BlocksRepr::Many(mut list) => {
                 let removed = list.remove::<B>(at);
-                (Form::Many(list), removed)
+                (BlocksRepr::Many(list), removed)
             }
         };
-        self.form = form.settled();
+        self.repr = repr.compacted();
         removed
     }
 
@@ -268,18 +274,18 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     ///
     /// # Panics
     /// Panics if `from` or `to` is not a position of this sequence.
-    pub fn retain(&mut self, from: Position, to: Position, mut keep: impl FnMut(T) -> bool) {
+    pub fn retain(&mut self, from: BlockPosition, to: BlockPosition, mut keep: impl FnMut(T) -> bool) {
         if from >= to {
             return;
         }
-        self.form = match std::mem::replace(&mut self.form, Form::Empty) {
-            Form::Many(mut list) => {
+        self.repr = match std::mem::replace(&mut self.repr, BlocksRepr::Empty) {
+            BlocksRepr::Many(mut list) => {
                 list.retain::<B>(from, to, keep);
-                Form::Many(list)
+                BlocksRepr::Many(list)
             }
-            Form::Few(mut block) => {
+            BlocksRepr::Few(mut block) => {
                 block.retain(from.index(), to.index(), &mut keep);
-                Form::Few(block)
+                BlocksRepr::Few(block)
             }
             inline => {
                 let mut items = inline.inline().to_vec();
@@ -289,16 +295,16 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
                     index += 1;
                     stays
                 });
-                Form::Few(Box::new(Block { items }))
+                BlocksRepr::Few(Box::new(LeafBlock { items }))
             }
         }
-        .settled();
+        .compacted();
     }
 
     /// Returns a double-ended iterator over all elements in order.
     pub fn iter(&self) -> Iter<'_, T> {
-        match &self.form {
-            Form::Many(list) => Iter { front: [].iter(), middle: list.blocks.iter(), back: [].iter() },
+        match &self.repr {
+            BlocksRepr::Many(list) => Iter { front: [].iter(), middle: list.blocks.iter(), back: [].iter() },
             _ => Iter { front: self.block(0).iter(), middle: [].iter(), back: [].iter() },
         }
     }
@@ -316,7 +322,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     ///
     /// # Panics
     /// Panics if `from` or `to` is not a position of this sequence.
-    pub fn range(&self, from: Position, to: Position) -> Iter<'_, T> {
+    pub fn range(&self, from: BlockPosition, to: BlockPosition) -> Iter<'_, T> {
         if from >= to {
             return Iter { front: [].iter(), middle: [].iter(), back: [].iter() };
         }
@@ -324,19 +330,19 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         if from.block == to.block {
             return Iter { front: first[from.index()..to.index()].iter(), middle: [].iter(), back: [].iter() };
         }
-        let middle = match &self.form {
-            Form::Many(list) => &list.blocks[from.block() + 1..to.block()],
+        let middle = match &self.repr {
+            BlocksRepr::Many(list) => &list.blocks[from.block() + 1..to.block()],
             _ => unreachable!("only a list has a block after its first"),
         };
         Iter { front: first[from.index()..].iter(), middle: middle.iter(), back: last[..to.index()].iter() }
     }
 
     /// Normalises a position at the end of a block to the start of the next block, if there is one.
-    fn forward(&self, at: Position) -> Position {
-        match &self.form {
-            Form::Many(list) if at.block() + 1 < list.blocks.len() => {
-                let behind = at.index() >= list.blocks[at.block()].items.len();
-                if behind { Position::new(at.block() + 1, 0) } else { at }
+    fn normalize(&self, at: BlockPosition) -> BlockPosition {
+        match &self.repr {
+            BlocksRepr::Many(list) if at.block() + 1 < list.blocks.len() => {
+                let is_at_block_end = at.index() >= list.blocks[at.block()].items.len();
+                if is_at_block_end { BlockPosition::new(at.block() + 1, 0) } else { at }
             }
             _ => at,
         }
@@ -344,56 +350,56 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
 
     /// Returns the number of blocks. Inline storage counts as one block.
     fn block_count(&self) -> usize {
-        match &self.form {
-            Form::Many(list) => list.blocks.len(),
+        match &self.repr {
+            BlocksRepr::Many(list) => list.blocks.len(),
             _ => 1,
         }
     }
 
     fn block(&self, number: usize) -> &[T] {
-        match &self.form {
-            Form::Many(list) => &list.blocks[number].items,
+        match &self.repr {
+            BlocksRepr::Many(list) => &list.blocks[number].items,
             _ if number > 0 => panic!("a position of another sequence"),
-            Form::Few(block) => &block.items,
+            BlocksRepr::Few(block) => &block.items,
             inline => inline.inline(),
         }
     }
 }
 
-impl<T: Copy> Form<T> {
+impl<T: Copy> BlocksRepr<T> {
     /// Returns the elements that are stored inline. Panics for the heap-allocated variants.
     fn inline(&self) -> &[T] {
         match self {
-            Form::Empty => &[],
-            Form::One(items) => items,
-            Form::Two(items) => items,
-            Form::Three(items) => items,
-            Form::Few(_) | Form::Many(_) => unreachable!("not an inline form"),
+            BlocksRepr::Empty => &[],
+            BlocksRepr::One(items) => items,
+            BlocksRepr::Two(items) => items,
+            BlocksRepr::Three(items) => items,
+            BlocksRepr::Few(_) | BlocksRepr::Many(_) => unreachable!("not an inline form"),
         }
     }
 
     /// Converts to the smallest representation that holds the elements left after a removal.
-    fn settled(self) -> Self {
+    fn compacted(self) -> Self {
         let block = match self {
-            Form::Many(mut list) if list.blocks.len() < 2 => match list.blocks.pop() {
+            BlocksRepr::Many(mut list) if list.blocks.len() < 2 => match list.blocks.pop() {
                 Some(block) => Box::new(block),
-                None => return Form::Empty,
+                None => return BlocksRepr::Empty,
             },
-            Form::Few(block) => block,
+            BlocksRepr::Few(block) => block,
             other => return other,
         };
         match *block.items {
-            [] => Form::Empty,
-            [a] => Form::One([a]),
-            [a, b] => Form::Two([a, b]),
-            [a, b, c] => Form::Three([a, b, c]),
-            _ => Form::Few(block),
+            [] => BlocksRepr::Empty,
+            [a] => BlocksRepr::One([a]),
+            [a, b] => BlocksRepr::Two([a, b]),
+            [a, b, c] => BlocksRepr::Three([a, b, c]),
+            _ => BlocksRepr::Few(block),
         }
     }
 }
 
-impl<T: Copy> List<T> {
-    fn insert<const B: usize>(&mut self, at: Position, element: T) {
+impl<T: Copy> BlockList<T> {
+    fn insert<const B: usize>(&mut self, at: BlockPosition, element: T) {
         let (mut number, mut index) = (at.block(), at.index());
         let len = self.blocks[number].items.len();
         if len == B {
@@ -402,18 +408,18 @@ impl<T: Copy> List<T> {
             let alone = self.blocks.get(number + 1).is_none_or(|next| next.items.len() >= B / 2);
             if index == len {
                 if alone {
-                    self.insert_block(number + 1, Block { items: Vec::new() });
+                    self.insert_block(number + 1, LeafBlock { items: Vec::new() });
                 }
                 (number, index) = (number + 1, 0);
             } else if index == 0 && number == 0 {
-                self.insert_block(0, Block { items: Vec::new() });
+                self.insert_block(0, LeafBlock { items: Vec::new() });
             } else {
                 // An insertion near the end is probably part of an ascending run. Split at the
                 // insertion point, so that this block ends up full.
                 let cut = if alone && index >= B - B / 8 { index } else { B / 2 };
                 let upper = self.blocks[number].items.split_off(cut);
                 self.blocks[number].items.shrink_to(cut + cut / 4);
-                self.insert_block(number + 1, Block { items: upper });
+                self.insert_block(number + 1, LeafBlock { items: upper });
                 if index > cut {
                     (number, index) = (number + 1, index - cut);
                 }
@@ -423,12 +429,12 @@ impl<T: Copy> List<T> {
         self.len += 1;
     }
 
-    fn insert_block(&mut self, number: usize, block: Block<T>) {
+    fn insert_block(&mut self, number: usize, block: LeafBlock<T>) {
         reserve_one(&mut self.blocks, usize::MAX);
         self.blocks.insert(number, block);
     }
 
-    fn remove<const B: usize>(&mut self, at: Position) -> T {
+    fn remove<const B: usize>(&mut self, at: BlockPosition) -> T {
         let number = at.block();
         let removed = self.blocks[number].remove(at.index());
         self.len -= 1;
@@ -440,7 +446,7 @@ impl<T: Copy> List<T> {
         if number > 0 {
             self.merge::<B>(number - 1);
         }
-        give_back(&mut self.blocks);
+        shrink_if_sparse(&mut self.blocks);
         removed
     }
 
@@ -454,7 +460,7 @@ impl<T: Copy> List<T> {
         }
     }
 
-    fn retain<const B: usize>(&mut self, from: Position, to: Position, mut keep: impl FnMut(T) -> bool) {
+    fn retain<const B: usize>(&mut self, from: BlockPosition, to: BlockPosition, mut keep: impl FnMut(T) -> bool) {
         for number in from.block()..=to.block() {
             let block = &mut self.blocks[number];
             let before = block.items.len();
@@ -466,7 +472,7 @@ impl<T: Copy> List<T> {
         // Include one more block on each side, because the shrunken edge blocks may now need to
         // merge with a neighbour.
         let touched = from.block().saturating_sub(1)..self.blocks.len().min(to.block() + 2);
-        let mut merged: Vec<Block<T>> = Vec::with_capacity(touched.len());
+        let mut merged: Vec<LeafBlock<T>> = Vec::with_capacity(touched.len());
         for block in self.blocks.drain(touched.clone()) {
             match merged.last_mut() {
                 _ if block.items.is_empty() => {}
@@ -475,27 +481,27 @@ impl<T: Copy> List<T> {
             }
         }
         self.blocks.splice(touched.start..touched.start, merged);
-        give_back(&mut self.blocks);
+        shrink_if_sparse(&mut self.blocks);
     }
 }
 
-impl<T: Copy> Block<T> {
+impl<T: Copy> LeafBlock<T> {
     fn heap_bytes(&self) -> usize {
         self.items.capacity() * size_of::<T>()
     }
 
-    fn insert(&mut self, index: usize, element: T, most: usize) {
-        reserve_one(&mut self.items, most);
+    fn insert(&mut self, index: usize, element: T, limit: usize) {
+        reserve_one(&mut self.items, limit);
         self.items.insert(index, element);
     }
 
     fn remove(&mut self, index: usize) -> T {
         let removed = self.items.remove(index);
-        give_back(&mut self.items);
+        shrink_if_sparse(&mut self.items);
         removed
     }
 
-    fn append(&mut self, other: Block<T>) {
+    fn append(&mut self, other: LeafBlock<T>) {
         self.items.reserve_exact(other.items.len());
         self.items.extend_from_slice(&other.items);
     }
@@ -508,22 +514,22 @@ impl<T: Copy> Block<T> {
             index += 1;
             stays
         });
-        give_back(&mut self.items);
+        shrink_if_sparse(&mut self.items);
     }
 }
 
 /// Reserves space for one more element. The capacity grows by a quarter but at least by four, since
 /// the allocator rounds up anyway, and is capped at `limit`.
-fn reserve_one<T>(items: &mut Vec<T>, most: usize) {
+fn reserve_one<T>(items: &mut Vec<T>, limit: usize) {
     let len = items.len();
     if len == items.capacity() {
-        items.reserve_exact((len / 4).max(4).min(most - len).max(1));
+        items.reserve_exact((len / 4).max(4).min(limit - len).max(1));
     }
 }
 
 /// Shrinks the vector once more than half of its capacity is unused. Keeps 25 % headroom, so that
 /// the next insertion does not reallocate.
-fn give_back<T>(items: &mut Vec<T>) {
+fn shrink_if_sparse<T>(items: &mut Vec<T>) {
     let len = items.len();
     if items.capacity() > 2 * len.max(4) {
         items.shrink_to(len + len / 4);
@@ -550,7 +556,7 @@ fn without<T: Copy, const N: usize, const M: usize>(items: [T; N], index: usize)
 #[derive(Clone)]
 pub struct Iter<'a, T> {
     front: slice::Iter<'a, T>,
-    middle: slice::Iter<'a, Block<T>>,
+    middle: slice::Iter<'a, LeafBlock<T>>,
     back: slice::Iter<'a, T>,
 }
 
@@ -646,13 +652,15 @@ mod tests {
 
     /// Asserts the structural invariants that must hold after every operation.
     fn check<const B: usize>(blocks: &Blocks<u32, B>) {
-        match &blocks.form {
-            Form::Empty | Form::One(_) | Form::Two(_) | Form::Three(_) => assert_eq!(blocks.heap_bytes(), 0),
-            Form::Few(block) => {
+        match &blocks.repr {
+            BlocksRepr::Empty | BlocksRepr::One(_) | BlocksRepr::Two(_) | BlocksRepr::Three(_) => {
+                assert_eq!(blocks.heap_bytes(), 0)
+            }
+            BlocksRepr::Few(block) => {
                 assert!(block.items.len() > 3 && block.items.len() <= B);
                 check_capacity(&block.items);
             }
-            Form::Many(list) => {
+            BlocksRepr::Many(list) => {
                 assert!(list.blocks.len() > 1);
                 assert_eq!(list.len, list.blocks.iter().map(|block| block.items.len()).sum::<usize>());
                 for block in &list.blocks {
@@ -671,11 +679,11 @@ mod tests {
     }
 
     /// Converts an element index into a position.
-    fn position<const B: usize>(blocks: &Blocks<u32, B>, mut index: usize) -> Position {
+    fn position<const B: usize>(blocks: &Blocks<u32, B>, mut index: usize) -> BlockPosition {
         for block in 0..blocks.block_count() {
             let len = blocks.block(block).len();
             if index <= len {
-                return Position::new(block, index);
+                return BlockPosition::new(block, index);
             }
             index -= len;
         }
@@ -683,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn tiny_sequences_are_tiny() {
+    fn short_sequences_use_little_memory() {
         assert!(size_of::<Blocks<u32>>() <= 16);
         let mut blocks = Blocks::<u32>::new();
         let sizes: Vec<usize> = (0..12)
@@ -693,7 +701,7 @@ mod tests {
                 blocks.heap_bytes()
             })
             .collect();
-        let header = size_of::<Block<u32>>();
+        let header = size_of::<LeafBlock<u32>>();
         assert_eq!(sizes[..3], [0, 0, 0]);
         assert_eq!(sizes[3..8], [16, 32, 32, 32, 32].map(|bytes| header + bytes));
         assert_eq!(sizes[8..], [48; 4].map(|bytes| header + bytes));
@@ -702,7 +710,7 @@ mod tests {
     #[test]
     fn a_single_block_shrinks() {
         let mut blocks: Blocks<u32> = (0..BLOCK as u32).collect();
-        assert!(matches!(blocks.form, Form::Few(_)));
+        assert!(matches!(blocks.repr, BlocksRepr::Few(_)));
         while !blocks.is_empty() {
             blocks.remove_at(blocks.start());
             check(&blocks);
@@ -710,7 +718,7 @@ mod tests {
     }
 
     #[test]
-    fn orderly_insertion_fills_blocks() {
+    fn sequential_insertion_fills_blocks() {
         let n = 64 * BLOCK as u32;
         let ascending: Blocks<u32> = (0..n).collect();
         let mut descending = Blocks::<u32>::new();
@@ -730,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_the_content() {
+    fn memory_grows_and_shrinks_with_length() {
         let n = 50_000_u32;
         let scattered = |i: u32| i.wrapping_mul(0x9E37_79B1);
         let mut blocks = Blocks::<u32>::new();
@@ -754,13 +762,13 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "nothing to remove")]
-    fn nothing_is_removed_at_the_end() {
+    fn remove_at_end_panics() {
         let mut blocks: Small = [1, 2].into_iter().collect();
         blocks.remove_at(blocks.end());
     }
 
     #[derive(Clone, Debug)]
-    enum Step {
+    enum BlocksStep {
         /// Inserts the value if it is absent, and removes it otherwise.
         Toggle(u32),
         /// Inserts consecutive values, given as start and count.
@@ -773,13 +781,13 @@ mod tests {
         Replace(u32),
     }
 
-    fn step(values: u32) -> impl Strategy<Value = Step> {
+    fn step(values: u32) -> impl Strategy<Value = BlocksStep> {
         prop_oneof![
-            6 => (0..values).prop_map(Step::Toggle),
-            1 => (0..values, 0..40_u32).prop_map(|(from, len)| Step::Ascend(from, len)),
-            1 => (0..values, 0..40_u32).prop_map(|(from, len)| Step::Clear(from, len)),
-            1 => (0..values, 0..200_u32, any::<u64>()).prop_map(|(from, len, mask)| Step::Keep(from, len, mask)),
-            1 => (0..values).prop_map(Step::Replace),
+            6 => (0..values).prop_map(BlocksStep::Toggle),
+            1 => (0..values, 0..40_u32).prop_map(|(from, len)| BlocksStep::Ascend(from, len)),
+            1 => (0..values, 0..40_u32).prop_map(|(from, len)| BlocksStep::Clear(from, len)),
+            1 => (0..values, 0..200_u32, any::<u64>()).prop_map(|(from, len, mask)| BlocksStep::Keep(from, len, mask)),
+            1 => (0..values).prop_map(BlocksStep::Replace),
         ]
     }
 
@@ -816,23 +824,23 @@ mod tests {
             let mut model: Vec<u32> = Vec::new();
             for step in steps {
                 match step {
-                    Step::Toggle(v) if model.binary_search(&v).is_ok() => remove(&mut blocks, &mut model, v),
-                    Step::Toggle(v) => add(&mut blocks, &mut model, v),
-                    Step::Ascend(from, len) => (from..from + len).for_each(|v| add(&mut blocks, &mut model, v)),
-                    Step::Clear(from, len) => (from..from + len).for_each(|v| remove(&mut blocks, &mut model, v)),
-                    Step::Keep(from, len, mask) => {
+                    BlocksStep::Toggle(v) if model.binary_search(&v).is_ok() => remove(&mut blocks, &mut model, v),
+                    BlocksStep::Toggle(v) => add(&mut blocks, &mut model, v),
+                    BlocksStep::Ascend(from, len) => (from..from + len).for_each(|v| add(&mut blocks, &mut model, v)),
+                    BlocksStep::Clear(from, len) => (from..from + len).for_each(|v| remove(&mut blocks, &mut model, v)),
+                    BlocksStep::Keep(from, len, mask) => {
                         let bound = |value: u32| {
                             blocks.search(|&other| if other < value { Ordering::Less } else { Ordering::Greater })
                         };
                         let (start, end) = (bound(from).unwrap_err(), bound(from + len).unwrap_err());
                         let keeps = |value: u32| mask >> (value % 64) & 1 == 1;
-                        let mut asked = Vec::new();
-                        blocks.retain(start, end, |value| { asked.push(value); keeps(value) });
+                        let mut visited = Vec::new();
+                        blocks.retain(start, end, |value| { visited.push(value); keeps(value) });
                         let expected = model.iter().copied().filter(|v| (from..from + len).contains(v));
-                        prop_assert!(expected.eq(asked));
+                        prop_assert!(expected.eq(visited));
                         model.retain(|&v| !(from..from + len).contains(&v) || keeps(v));
                     }
-                    Step::Replace(value) => {
+                    BlocksStep::Replace(value) => {
                         if let Ok(at) = blocks.search(|other| other.cmp(&value)) {
                             prop_assert_eq!(blocks.replace_at(at, value), value);
                         }
@@ -845,7 +853,7 @@ mod tests {
             for value in model.iter().flat_map(|value| [*value, value + 1]) {
                 let found = blocks.search(|other| other.cmp(&value));
                 for block in 0..=blocks.block_count() {
-                    prop_assert_eq!(blocks.search_near(Position::new(block, 0), |other| other.cmp(&value)), found);
+                    prop_assert_eq!(blocks.search_near(BlockPosition::new(block, 0), |other| other.cmp(&value)), found);
                 }
             }
             prop_assert!(blocks.iter().eq(model.iter().copied()));
@@ -874,7 +882,7 @@ mod tests {
 
         /// `replace_at` returns the old element and leaves all other elements unchanged.
         #[test]
-        fn replaces(n in 1..100_u32, index in any::<prop::sample::Index>()) {
+        fn replace_at_changes_one_element(n in 1..100_u32, index in any::<prop::sample::Index>()) {
             let mut blocks: Small = (0..n).map(|v| 2 * v).collect();
             let index = index.index(n as usize);
             let at = position(&blocks, index);

@@ -1,7 +1,7 @@
 //! Binary encoding primitives. This is the only module that uses `bincode`, which is no longer
 //! maintained (RUSTSEC-2025-0141).
 //!
-//! Variable-length data is stored in columns: byte strings of numbers and text that a [`Reader`]
+//! Variable-length data is stored in columns: byte strings of numbers and text that a [`ByteReader`]
 //! consumes sequentially. Decoding thus allocates only for data that it has actually read, and a
 //! short malicious input cannot cause a huge allocation. Numbers use bincode 2's variable-length
 //! encoding. Overlong encodings are rejected, so each value has exactly one.
@@ -19,13 +19,13 @@ const ONE_BYTE_MAX: u8 = 250;
 pub enum CodecError {
     /// The input ended in the middle of a value.
     #[error("unexpected end of data")]
-    Short,
+    Truncated,
     /// The input has extra bytes after the last value.
     #[error("unexpected trailing bytes")]
-    Long,
+    TrailingBytes,
     /// The input is not a valid encoding. The string describes the invalid part.
     #[error("malformed data: {0}")]
-    Broken(&'static str),
+    Malformed(&'static str),
     /// The input has a format version that this replica does not support.
     #[error("unsupported format version {0}; upgrade this replica")]
     Version(u8),
@@ -33,11 +33,11 @@ pub enum CodecError {
 
 /// Decodes values sequentially from a byte slice.
 #[derive(Clone, Debug)]
-pub struct Reader<'a> {
+pub struct ByteReader<'a> {
     rest: &'a [u8],
 }
 
-impl<'a> Reader<'a> {
+impl<'a> ByteReader<'a> {
     /// Creates a reader positioned at the start of `bytes`.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes }
@@ -55,19 +55,19 @@ impl<'a> Reader<'a> {
 
     /// Checks that all input has been consumed, and returns an error otherwise.
     pub fn end(&self) -> Result<(), CodecError> {
-        if self.is_empty() { Ok(()) } else { Err(CodecError::Long) }
+        if self.is_empty() { Ok(()) } else { Err(CodecError::TrailingBytes) }
     }
 
     /// Reads one byte.
     pub fn byte(&mut self) -> Result<u8, CodecError> {
-        let (first, rest) = self.rest.split_first().ok_or(CodecError::Short)?;
+        let (first, rest) = self.rest.split_first().ok_or(CodecError::Truncated)?;
         self.rest = rest;
         Ok(*first)
     }
 
     /// Reads exactly `count` bytes.
     pub fn take(&mut self, count: usize) -> Result<&'a [u8], CodecError> {
-        let (taken, rest) = self.rest.split_at_checked(count).ok_or(CodecError::Short)?;
+        let (taken, rest) = self.rest.split_at_checked(count).ok_or(CodecError::Truncated)?;
         self.rest = rest;
         Ok(taken)
     }
@@ -87,11 +87,11 @@ impl<'a> Reader<'a> {
     fn long_number(&mut self) -> Result<u64, CodecError> {
         let (number, used): (u64, usize) =
             bincode::decode_from_slice(self.rest, CONFIG).map_err(|error| match error {
-                DecodeError::UnexpectedEnd { .. } => CodecError::Short,
-                _ => CodecError::Broken("invalid number"),
+                DecodeError::UnexpectedEnd { .. } => CodecError::Truncated,
+                _ => CodecError::Malformed("invalid number"),
             })?;
         if used != number_bytes(number) {
-            return Err(CodecError::Broken("a number is not in its shortest form"));
+            return Err(CodecError::Malformed("a number is not in its shortest form"));
         }
         self.rest = &self.rest[used..];
         Ok(number)
@@ -99,7 +99,7 @@ impl<'a> Reader<'a> {
 
     /// Reads a variable-length integer that must fit in a `u32`.
     pub fn small(&mut self) -> Result<u32, CodecError> {
-        u32::try_from(self.number()?).map_err(|_| CodecError::Broken("a number is too large"))
+        u32::try_from(self.number()?).map_err(|_| CodecError::Malformed("a number is too large"))
     }
 
     /// Reads a fixed-width, big-endian `u128`.
@@ -110,13 +110,13 @@ impl<'a> Reader<'a> {
 
     /// Reads a length-prefixed byte string.
     pub fn bytes(&mut self) -> Result<&'a [u8], CodecError> {
-        let count = usize::try_from(self.number()?).map_err(|_| CodecError::Short)?;
+        let count = usize::try_from(self.number()?).map_err(|_| CodecError::Truncated)?;
         self.take(count)
     }
 
     /// Reads a length-prefixed UTF-8 string.
     pub fn text(&mut self) -> Result<&'a str, CodecError> {
-        str::from_utf8(self.bytes()?).map_err(|_| CodecError::Broken("a string is not UTF-8"))
+        str::from_utf8(self.bytes()?).map_err(|_| CodecError::Malformed("a string is not UTF-8"))
     }
 
     /// Reads a boolean, encoded as the byte 0 or 1.
@@ -124,18 +124,18 @@ impl<'a> Reader<'a> {
         match self.byte()? {
             0 => Ok(false),
             1 => Ok(true),
-            _ => Err(CodecError::Broken("invalid flag")),
+            _ => Err(CodecError::Malformed("invalid flag")),
         }
     }
 }
 
-/// Encodes values into a byte buffer, in the format that [`Reader`] decodes.
+/// Encodes values into a byte buffer, in the format that [`ByteReader`] decodes.
 #[derive(Clone, Debug, Default)]
-pub struct Writer {
+pub struct ByteWriter {
     bytes: Vec<u8>,
 }
 
-impl Writer {
+impl ByteWriter {
     /// Creates a writer with an empty buffer.
     pub fn new() -> Self {
         Self::default()
@@ -209,20 +209,20 @@ impl Writer {
 }
 
 /// Maximum encoded length of a `u32`, in bytes.
-pub const SHORT_FORM_BYTES: usize = 5;
+pub const U32_BYTES_MAX: usize = 5;
 
-/// Encodes a `u32` like [`Writer`] does, but without allocating. Returns the encoded length and the
+/// Encodes a `u32` like [`ByteWriter`] does, but without allocating. Returns the encoded length and the
 /// bytes, padded with zeros.
 #[inline]
-pub fn short_form(number: u32) -> (usize, [u8; SHORT_FORM_BYTES]) {
+pub fn encode_u32(number: u32) -> (usize, [u8; U32_BYTES_MAX]) {
     match u8::try_from(number) {
         Ok(byte @ ..=ONE_BYTE_MAX) => (1, [byte, 0, 0, 0, 0]),
-        _ => longer_form(number),
+        _ => encode_long_u32(number),
     }
 }
 
 #[cold]
-fn longer_form(number: u32) -> (usize, [u8; SHORT_FORM_BYTES]) {
+fn encode_long_u32(number: u32) -> (usize, [u8; U32_BYTES_MAX]) {
     let (length, first) = if number <= 0xffff { (3, 251) } else { (5, 252) };
     let [a, b, c, d] = number.to_le_bytes();
     (length, [first, a, b, c, d])
@@ -230,7 +230,7 @@ fn longer_form(number: u32) -> (usize, [u8; SHORT_FORM_BYTES]) {
 
 /// Decodes a `u32` from its zero-padded variable-length encoding.
 #[inline]
-pub fn of_short_form(bytes: [u8; SHORT_FORM_BYTES]) -> u32 {
+pub fn decode_u32(bytes: [u8; U32_BYTES_MAX]) -> u32 {
     let [length, a, b, c, d] = bytes;
     if length <= ONE_BYTE_MAX { length.into() } else { u32::from_le_bytes([a, b, c, d]) }
 }
@@ -250,13 +250,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn short_forms_are_what_a_writer_writes() {
+    fn encode_u32_matches_byte_writer() {
         for number in [0, 1, 250, 251, 255, 256, 0xffff, 0x1_0000, 0x0102_0304, u32::MAX] {
-            let mut out = Writer::new();
+            let mut out = ByteWriter::new();
             out.number(number.into());
-            let (length, bytes) = short_form(number);
+            let (length, bytes) = encode_u32(number);
             assert_eq!(out.into_bytes(), bytes[..length]);
-            assert_eq!(of_short_form(bytes), number);
+            assert_eq!(decode_u32(bytes), number);
         }
     }
 }

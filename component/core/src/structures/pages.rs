@@ -68,7 +68,7 @@ impl<T> Pages<T> {
 
     /// Returns the index of the first element of the page that contains `index`, and that page as a
     /// mutable slice.
-    pub fn around_mut(&mut self, index: u32) -> (u32, &mut [T]) {
+    pub fn page_mut(&mut self, index: u32) -> (u32, &mut [T]) {
         let page = index as usize / PAGE;
         ((page * PAGE) as u32, &mut self.pages[page])
     }
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_a_list() {
+    fn list_operations_work_across_pages() {
         let mut pages = Pages::default();
         assert_eq!(pages.len(), 0);
         let count = 2 * PAGE as u32 + 1;
@@ -135,7 +135,7 @@ mod tests {
         }
         *pages.get_mut(PAGE as u32) += 1;
         assert_eq!((*pages.get(PAGE as u32), pages.last()), (PAGE as u32 + 1, Some(&(count - 1))));
-        assert_eq!(pages.around_mut(count - 1), (count - 1, &mut [count - 1][..]));
+        assert_eq!(pages.page_mut(count - 1), (count - 1, &mut [count - 1][..]));
         pages.swap(0, 1);
         pages.swap(1, count - 1);
         assert_eq!((*pages.get(0), *pages.get(1), *pages.get(count - 1)), (1, count - 1, 0));

@@ -16,7 +16,7 @@ pub struct Recent<K, V> {
 
 impl<K: Ord, V> Recent<K, V> {
     /// Creates an empty map that retains recent entries up to a total weight of at least `half`.
-    pub fn keeping(half: u64) -> Self {
+    pub fn with_weight(half: u64) -> Self {
         Self { half, weight: 0, latest: BTreeMap::new(), earlier: BTreeMap::new() }
     }
 
@@ -48,7 +48,7 @@ impl<K: Ord, V> Recent<K, V> {
 
     /// Removes all entries.
     pub fn clear(&mut self) {
-        *self = Self::keeping(self.half);
+        *self = Self::with_weight(self.half);
     }
 
     /// Iterates over all entries, with mutable access to the values.
@@ -62,8 +62,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_latest_are_kept_and_the_others_go() {
-        let mut recent = Recent::keeping(6);
+    fn keeps_recent_entries_and_evicts_old_ones() {
+        let mut recent = Recent::with_weight(6);
         (0..100).for_each(|n| recent.insert(n, n, 2));
         recent.insert(97, 7, 2);
         let mut kept: Vec<(i32, i32)> = recent.iter_mut().map(|(key, value)| (*key, *value)).collect();

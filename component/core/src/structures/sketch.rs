@@ -67,7 +67,7 @@ pub struct Sketch {
 
 /// The symmetric difference of two sets, split by side. Both lists are sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Difference {
+pub struct SetDifference {
     /// Items that are only in the local set.
     pub mine: Vec<u64>,
     /// Items that are only in the remote set.
@@ -104,7 +104,7 @@ impl Sketch {
     pub fn toggle(&mut self, item: u64) {
         let hashed = Hashed::of(item);
         self.total ^= hashed.check;
-        for index in hashed.row(self.symbols.len()) {
+        for index in hashed.symbol_indices(self.symbols.len()) {
             self.symbols[index].toggle(&hashed);
         }
     }
@@ -133,11 +133,11 @@ impl Sketch {
     /// `is_mine` must return whether the local set contains an item, and is called once per
     /// differing item. Returns `None` if the sketches are too short for the difference, in which
     /// case longer ones may succeed.
-    pub fn decode(mut self, mut is_mine: impl FnMut(u64) -> bool) -> Option<Difference> {
+    pub fn decode(mut self, mut is_mine: impl FnMut(u64) -> bool) -> Option<SetDifference> {
         let mut items = self.peel()?;
         items.sort_unstable();
         let (mine, theirs) = items.into_iter().partition(|&item| is_mine(item));
-        Some(Difference { mine, theirs })
+        Some(SetDifference { mine, theirs })
     }
 
     /// Encodes the sketch: the overall checksum, then the item XOR and checksum of each symbol.
@@ -188,34 +188,34 @@ impl Sketch {
     /// per symbol. Each pass runs from the last symbol to the first. The first symbols hold the
     /// most items, so testing them early would be wasted work and would risk checksum collisions.
     fn peel(&mut self) -> Option<Vec<u64>> {
-        let mut states = vec![State::Changed; self.symbols.len()];
+        let mut states = vec![SymbolState::Changed; self.symbols.len()];
         let mut found = Vec::new();
         let mut searching = true;
         while searching {
             searching = false;
             for index in (0..self.symbols.len()).rev() {
-                if states[index] != State::Changed {
+                if states[index] != SymbolState::Changed {
                     continue;
                 }
-                states[index] = State::Seen;
+                states[index] = SymbolState::Seen;
                 let Some(hashed) = self.single(index) else { continue };
-                for place in hashed.row(self.symbols.len()) {
-                    if states[place] == State::Empty {
+                for place in hashed.symbol_indices(self.symbols.len()) {
+                    if states[place] == SymbolState::Empty {
                         // This symbol's last item was already extracted, so one of the two items
                         // was a checksum collision.
                         return None;
                     }
-                    states[place] = State::Changed;
+                    states[place] = SymbolState::Changed;
                     self.symbols[place].toggle(&hashed);
                 }
-                states[index] = State::Empty;
+                states[index] = SymbolState::Empty;
                 self.total ^= hashed.check;
                 found.push(hashed.item);
                 searching = true;
             }
         }
-        let nothing = self.total == 0 && self.symbols.iter().all(Symbol::is_empty);
-        nothing.then_some(found)
+        let is_empty = self.total == 0 && self.symbols.iter().all(Symbol::is_empty);
+        is_empty.then_some(found)
     }
 
     /// Returns the item in symbol `index`, if the checksum indicates that the symbol holds exactly
@@ -229,13 +229,13 @@ impl Sketch {
         // Symbol 0 contains every item, so it can also be verified against the full 64-bit
         // checksum.
         let fits = hashed.symbol_check() == symbol.checks && (index > 0 || hashed.check == self.total);
-        (fits && hashed.row(index + 1).last() == Some(index)).then_some(hashed)
+        (fits && hashed.symbol_indices(index + 1).last() == Some(index)).then_some(hashed)
     }
 }
 
 /// The decoder's knowledge about one symbol.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum State {
+enum SymbolState {
     /// The symbol has not been tested since its contents last changed.
     Changed,
     /// The symbol has been tested, and does not hold exactly one item.
@@ -266,14 +266,14 @@ struct Hashed {
 
 /// An odd multiplier with evenly distributed bits, so that each input bit affects all higher output
 /// bits.
-const SPREAD: u64 = 0xD6E8_FEB8_6659_FD93;
+const MIX_MULTIPLIER: u64 = 0xD6E8_FEB8_6659_FD93;
 
 impl Hashed {
     /// Hashes an item. Items are ids and sequence numbers rather than random values, so the hashes
     /// must preserve neither their order nor their XOR. The mixing is a bijection, so distinct
     /// items get distinct seeds.
     fn of(item: u64) -> Self {
-        let mixed = spread(spread(item.wrapping_add(0x9E37_79B9_7F4A_7C15)));
+        let mixed = mix(mix(item.wrapping_add(0x9E37_79B9_7F4A_7C15)));
         let mixed = mixed ^ mixed >> 32;
         let check = (mixed ^ mixed >> 29).wrapping_mul(0xC4CE_B9FE_1A85_EC53);
         Self { item, mixed, check }
@@ -286,13 +286,13 @@ impl Hashed {
     }
 
     /// Iterates over the indices below `symbols` of the symbols that contain this item.
-    fn row(&self, symbols: usize) -> Row {
-        Row { state: self.mixed, next: 0, symbols: symbols as u64 }
+    fn symbol_indices(&self, symbols: usize) -> SymbolIndices {
+        SymbolIndices { state: self.mixed, next: 0, symbols: symbols as u64 }
     }
 }
 
-fn spread(bits: u64) -> u64 {
-    (bits ^ bits >> 32).wrapping_mul(SPREAD)
+fn mix(bits: u64) -> u64 {
+    (bits ^ bits >> 32).wrapping_mul(MIX_MULTIPLIER)
 }
 
 /// An iterator over the indices of the symbols that contain an item, in ascending order.
@@ -305,7 +305,7 @@ fn spread(bits: u64) -> u64 {
 ///
 /// The approximation lowers the probability of index 1 by 4 %, of index 2 by 2 %, and of indices
 /// from 4 on by less than 1 %.
-struct Row {
+struct SymbolIndices {
     /// State of the pseudorandom number generator.
     state: u64,
     next: u64,
@@ -314,7 +314,7 @@ struct Row {
     symbols: u64,
 }
 
-impl Iterator for Row {
+impl Iterator for SymbolIndices {
     type Item = usize;
 
     #[inline]
@@ -323,7 +323,7 @@ impl Iterator for Row {
             return None;
         }
         let index = self.next;
-        self.state = spread(self.state);
+        self.state = mix(self.state);
         // The maximum of two uniform random numbers, as a non-zero fixed-point value in units of
         // 2^-32.
         let greater = (self.state >> 32).max(self.state & 0xFFFF_FFFF) + 1;
@@ -349,20 +349,20 @@ mod tests {
         Sketch::of(items.iter().copied(), symbols)
     }
 
-    fn reconcile(mine: &BTreeSet<u64>, theirs: &BTreeSet<u64>, symbols: usize) -> Option<Difference> {
-        let mut asked = 0;
+    fn reconcile(mine: &BTreeSet<u64>, theirs: &BTreeSet<u64>, symbols: usize) -> Option<SetDifference> {
+        let mut lookups = 0;
         let difference = sketch(mine, symbols).subtract(&sketch(theirs, symbols)).decode(|item| {
-            asked += 1;
+            lookups += 1;
             mine.contains(&item)
         });
-        if let Some(Difference { mine, theirs }) = &difference {
-            assert_eq!(asked, mine.len() + theirs.len(), "is_mine must be called once per item");
+        if let Some(SetDifference { mine, theirs }) = &difference {
+            assert_eq!(lookups, mine.len() + theirs.len(), "is_mine must be called once per item");
         }
         difference
     }
 
-    fn exact(mine: &BTreeSet<u64>, theirs: &BTreeSet<u64>) -> Difference {
-        Difference {
+    fn exact(mine: &BTreeSet<u64>, theirs: &BTreeSet<u64>) -> SetDifference {
+        SetDifference {
             mine: mine.difference(theirs).copied().collect(),
             theirs: theirs.difference(mine).copied().collect(),
         }
@@ -413,11 +413,11 @@ mod tests {
     }
 
     #[test]
-    fn symbols_thin_out_as_they_should() {
+    fn symbol_density_matches_theory() {
         let items = 400_000;
         let mut members = [0_u32; 512];
         for item in structured(1).take(items) {
-            Hashed::of(item).row(members.len()).for_each(|index| members[index] += 1);
+            Hashed::of(item).symbol_indices(members.len()).for_each(|index| members[index] += 1);
         }
         for (index, &count) in members.iter().enumerate() {
             let wanted = items as f64 / (1.0 + index as f64 / 2.0);
@@ -432,7 +432,7 @@ mod tests {
 
     /// Golden test: builds for different platforms and versions must produce identical sketches.
     #[test]
-    fn sketches_never_change() {
+    fn sketch_matches_golden_bytes() {
         let sketch = Sketch::of([0, 1, 2, u64::MAX].into_iter(), 3);
         let golden = [
             &[0xFC, 0x65, 0x13, 0x7B, 0x70, 0xCD, 0xB8, 0x9D][..],
@@ -441,7 +441,7 @@ mod tests {
             &[0x03, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0xEF, 0xD9],
         ];
         assert_eq!(sketch.to_bytes(), golden.concat());
-        let rows: Vec<Vec<usize>> = (0..4).map(|item| Hashed::of(item).row(1_000).collect()).collect();
+        let rows: Vec<Vec<usize>> = (0..4).map(|item| Hashed::of(item).symbol_indices(1_000).collect()).collect();
         let golden: [&[usize]; 4] = [
             &[0, 1, 3, 4, 5, 6, 8, 9, 23, 24, 35, 36, 50, 72, 74, 87, 96, 129, 221, 442, 825],
             &[0, 1, 2, 3, 66, 81, 84, 183, 298],
@@ -458,9 +458,9 @@ mod tests {
     }
 
     #[test]
-    fn without_symbols_only_equality_is_told() {
+    fn empty_sketch_only_detects_equality() {
         let (some, other) = (BTreeSet::from([1, 2]), BTreeSet::from([1, 3]));
-        assert_eq!(reconcile(&some, &some, 0), Some(Difference::default()));
+        assert_eq!(reconcile(&some, &some, 0), Some(SetDifference::default()));
         assert_eq!(reconcile(&some, &other, 0), None);
     }
 
@@ -484,13 +484,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn exact_or_nothing((mine, theirs) in sets(), symbols in 0..200_usize) {
+        fn decoding_is_exact_or_fails((mine, theirs) in sets(), symbols in 0..200_usize) {
             let (found, expected) = (reconcile(&mine, &theirs, symbols), exact(&mine, &theirs));
             prop_assert!(found.is_none() || found == Some(expected));
         }
 
         #[test]
-        fn enough_symbols_tell_all((mine, theirs) in sets()) {
+        fn enough_symbols_decode_any_difference((mine, theirs) in sets()) {
             let expected = exact(&mine, &theirs);
             let differences = expected.mine.len() + expected.theirs.len();
             let found = [4, 64, 1024].into_iter().find_map(|factor| reconcile(&mine, &theirs, factor * differences));
@@ -507,7 +507,7 @@ mod tests {
 
         /// Decoding a corrupted sketch terminates, and any result re-encodes to that same sketch.
         #[test]
-        fn any_sketch_is_decoded_or_not(
+        fn corrupted_sketch_decodes_consistently_or_fails(
             (mine, theirs) in sets(), symbols in 1..40_usize, noise in prop::collection::vec(any::<u64>(), 0..40),
         ) {
             let mut forged = sketch(&mine, symbols).subtract(&sketch(&theirs, symbols));
@@ -516,7 +516,7 @@ mod tests {
                 forged.total ^= hashed.check;
                 // Corrupt the sketch: add the item either to a single symbol, or to its proper
                 // symbols with one symbol flipped.
-                for index in hashed.row(symbols).skip(number % 2 * 1000).chain([bits as usize % symbols]) {
+                for index in hashed.symbol_indices(symbols).skip(number % 2 * 1000).chain([bits as usize % symbols]) {
                     forged.symbols[index].toggle(&hashed);
                 }
             }
@@ -548,7 +548,7 @@ mod tests {
     /// sketch sizes.
     #[test]
     #[ignore = "a measurement, which needs a release build and a person to read it"]
-    fn costs_and_odds() {
+    fn measure_time_and_success_rate() {
         let items: Vec<u64> = structured(1).take(100_000).collect();
         for symbols in [40, 400, 3_000] {
             let start = std::time::Instant::now();

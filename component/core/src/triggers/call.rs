@@ -1,13 +1,16 @@
 //! The outgoing HTTP requests that triggers make, including redirect handling. The public types
 //! mirror `wit/calls.wit`.
 
-use super::url::{Hosts, Url};
+#[allow(deprecated, reason = "these are the deprecated aliases")]
+pub use crate::compat::{Call, Reply};
+
+use super::url::{TriggerHosts, Url};
 
 const REDIRECTS_MAX: u8 = 5;
 
 /// An HTTP `POST` request for the host to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct TriggerCall {
     /// Identifies the request when the host reports its outcome.
     pub id: u64,
     /// The absolute target URL.
@@ -22,7 +25,7 @@ pub struct Call {
 
 /// The parts of the HTTP response to a trigger call that the replica needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reply {
+pub struct TriggerCallReply {
     /// The HTTP status code.
     pub status: u16,
     /// The `Location` header, if present.
@@ -31,7 +34,7 @@ pub struct Reply {
 
 /// The HTTP action of a trigger, updated as redirects are followed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Post {
+pub(crate) struct HttpAction {
     pub url: Url,
     /// Extra headers from the trigger's definition.
     pub headers: Vec<(String, String)>,
@@ -41,25 +44,29 @@ pub(crate) struct Post {
     pub redirects: u8,
 }
 
-impl Post {
+impl HttpAction {
     pub fn new(url: Url) -> Self {
         Self { url, headers: Vec::new(), body: None, aws_region: None, redirects: 0 }
     }
 
     /// Builds the HTTP request for `event`. The trigger's id is sent as the idempotency key.
-    pub fn call(&self, id: u64, trigger_id: &str, event: &str) -> Call {
+    pub fn call(&self, id: u64, trigger_id: &str, event: &str) -> TriggerCall {
         let mut headers = self.headers.clone();
         if headers.iter().all(|(name, _)| name != "content-type") {
             headers.push(("content-type".into(), "application/json".into()));
         }
         headers.push(("idempotency-key".into(), trigger_id.into()));
         let body = self.body.as_deref().unwrap_or(event).into();
-        Call { id, url: self.url.to_string(), headers, body, aws_region: self.aws_region.clone() }
+        TriggerCall { id, url: self.url.to_string(), headers, body, aws_region: self.aws_region.clone() }
     }
 
     /// Handles the HTTP response. Returns `true` on success, or `false` after a redirect, in which
     /// case the request must be sent again to the updated URL.
-    pub fn take_reply(&mut self, Reply { status, location }: Reply, hosts: &Hosts) -> Result<bool, String> {
+    pub fn handle_reply(
+        &mut self,
+        TriggerCallReply { status, location }: TriggerCallReply,
+        hosts: &TriggerHosts,
+    ) -> Result<bool, String> {
         let from = self.url.authority();
         match (status, location) {
             // 303 See Other means that the request was processed, so it is not followed.
@@ -72,7 +79,7 @@ impl Post {
         }
     }
 
-    fn redirect(&mut self, location: &str, hosts: &Hosts) -> Result<(), String> {
+    fn redirect(&mut self, location: &str, hosts: &TriggerHosts) -> Result<(), String> {
         if self.redirects == REDIRECTS_MAX {
             return Err(format!("{REDIRECTS_MAX} were followed already"));
         }

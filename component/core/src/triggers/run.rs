@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 use crate::time::Timestamp;
 
 /// An attempt that reports no outcome within this time is retried, since its replica may have died.
-const RUNNING_MS: u64 = 15_000;
+const ATTEMPT_TIMEOUT_MS: u64 = 15_000;
 /// Initial backoff after a failed attempt. Doubles on every failure, up to `BACKOFF_MAX_MS`.
-const PAUSE_MS: u64 = 1_000;
-const PAUSE_MAX_MS: u64 = 300_000;
+const BACKOFF_MS: u64 = 1_000;
+const BACKOFF_MAX_MS: u64 = 300_000;
 
 /// The progress of a trigger's action, stored as JSON. Among concurrent records the greatest wins,
 /// so the field order matters for the derived `Ord`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Run {
+pub struct TriggerRun {
     pub is_done: bool,
     pub attempts: u32,
     /// The error from the last attempt, if it failed.
@@ -25,7 +25,7 @@ pub struct Run {
     pub id: u64,
 }
 
-impl Run {
+impl TriggerRun {
     pub fn parse(text: &str) -> Option<Self> {
         serde_json::from_str(text).ok()
     }
@@ -45,7 +45,7 @@ impl Run {
     /// Returns the earliest time for the next attempt. The record's time is capped at `now`, so
     /// that a writer with a fast clock cannot delay the retry.
     pub fn next_attempt(&self, now: Timestamp) -> Timestamp {
-        let pause_ms = (PAUSE_MS << self.attempts.saturating_sub(1).min(16)).min(PAUSE_MAX_MS);
-        now.min(Timestamp(self.at)).plus_ms(if self.error.is_some() { pause_ms } else { RUNNING_MS })
+        let backoff_ms = (BACKOFF_MS << self.attempts.saturating_sub(1).min(16)).min(BACKOFF_MAX_MS);
+        now.min(Timestamp(self.at)).plus_ms(if self.error.is_some() { backoff_ms } else { ATTEMPT_TIMEOUT_MS })
     }
 }

@@ -6,7 +6,9 @@
 use std::fmt;
 use std::net::Ipv6Addr;
 
-use crate::refusal::quoted;
+#[allow(deprecated, reason = "these are the deprecated aliases")]
+pub use crate::compat::Hosts;
+use crate::error::quoted;
 
 const URL_MAX_BYTES: usize = 2_048;
 
@@ -41,7 +43,7 @@ impl Url {
         let (authority, target) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         let (host, port) =
             host_and_port(authority).ok_or("the URL must have a host, an optional port, and no user or password")?;
-        let port = port.filter(|port| *port != usual_port(is_secure));
+        let port = port.filter(|port| *port != default_port(is_secure));
         Ok(Self {
             is_secure,
             host,
@@ -91,7 +93,7 @@ impl fmt::Display for Url {
     }
 }
 
-fn usual_port(is_secure: bool) -> u16 {
+fn default_port(is_secure: bool) -> u16 {
     if is_secure { 443 } else { 80 }
 }
 
@@ -112,9 +114,9 @@ fn host_and_port(authority: &str) -> Option<(String, Option<u16>)> {
 
 /// The allowlist of hosts and ports that triggers may call.
 #[derive(Clone, Debug, Default)]
-pub struct Hosts(Vec<(String, Option<u16>)>);
+pub struct TriggerHosts(Vec<(String, Option<u16>)>);
 
-impl Hosts {
+impl TriggerHosts {
     /// Parses a comma-separated list of `HOST` or `HOST:PORT` entries.
     pub fn parse(list: &str) -> Result<Self, String> {
         let entries = list.split(',').map(str::trim).filter(|entry| !entry.is_empty());
@@ -128,7 +130,7 @@ impl Hosts {
     /// Returns an error unless the URL's host and port are on the allowlist.
     pub fn check(&self, url: &Url) -> Result<(), String> {
         let has_port =
-            |port: Option<u16>| port == url.port || port == Some(url.port.unwrap_or(usual_port(url.is_secure)));
+            |port: Option<u16>| port == url.port || port == Some(url.port.unwrap_or(default_port(url.is_secure)));
         match self.0.iter().any(|(host, port)| *host == url.host && has_port(*port)) {
             true => Ok(()),
             false => Err(format!("the setting trigger-hosts does not list {}", url.authority())),
@@ -145,7 +147,7 @@ mod tests {
 
     #[test]
     fn only_listed_hosts_and_ports_pass() {
-        let hosts = Hosts::parse("Hooks.example, 127.0.0.1:9000,[::1]:443,").unwrap();
+        let hosts = TriggerHosts::parse("Hooks.example, 127.0.0.1:9000,[::1]:443,").unwrap();
         let passes = |text| Url::parse(text).and_then(|url| hosts.check(&url)).is_ok();
         for text in
             ["http://hooks.example", "HTTPS://HOOKS.example:443?a#b", "http://127.0.0.1:9000/a@b", "https://[::1]/"]
@@ -166,7 +168,7 @@ mod tests {
         ];
         others.into_iter().for_each(|text| assert!(!passes(text), "{text}"));
         assert_eq!(
-            Hosts::parse("a,https://b").unwrap_err(),
+            TriggerHosts::parse("a,https://b").unwrap_err(),
             r#"each entry of trigger-hosts must be HOST or HOST:PORT, not "https://b""#
         );
     }
@@ -186,11 +188,11 @@ mod tests {
         #![proptest_config(ProptestConfig { cases: 4_000, rng_seed: RngSeed::Fixed(26), ..ProptestConfig::default() })]
 
         #[test]
-        fn what_is_accepted_is_written_so_that_it_reads_the_same(text in r"https?://[aB1.:@\[\]/?#%\\ é]{0,10}") {
+        fn accepted_urls_round_trip(text in r"https?://[aB1.:@\[\]/?#%\\ é]{0,10}") {
             if let Ok(url) = Url::parse(&text) {
                 prop_assert_eq!(Url::parse(&url.to_string()), Ok(url.clone()));
                 prop_assert!(!url.authority().contains(['@', '/', '?', '#', '%']));
-                prop_assert!(Hosts::parse(&url.authority()).unwrap().check(&url).is_ok());
+                prop_assert!(TriggerHosts::parse(&url.authority()).unwrap().check(&url).is_ok());
             }
         }
     }

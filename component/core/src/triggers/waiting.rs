@@ -8,14 +8,14 @@ use super::definition::Condition;
 use crate::store::Store;
 use crate::values::cell::DataType;
 use crate::values::number::Decimal;
-use crate::views::Views;
+use crate::views::ViewRegistry;
 
 /// The key or view that a trigger watches: its name, and the data type if it is a key.
 type Subject = (Rc<str>, Option<DataType>);
 
 /// The names of all triggers that watch the same key or view.
 #[derive(Default)]
-struct Group {
+struct TriggerGroup {
     /// Triggers with a numeric threshold, sorted so that a check can stop at the first one not
     /// reached.
     by_threshold: BTreeSet<(Decimal, Rc<str>)>,
@@ -23,10 +23,10 @@ struct Group {
 }
 
 #[derive(Default)]
-pub struct Waiting {
+pub struct WaitingTriggers {
     /// Each trigger's id and condition, by trigger name.
     conditions: BTreeMap<Rc<str>, (u64, Condition)>,
-    groups: BTreeMap<Subject, Group>,
+    groups: BTreeMap<Subject, TriggerGroup>,
     /// Triggers added since the last check.
     added: BTreeSet<Rc<str>>,
     changed: BTreeSet<Subject>,
@@ -37,7 +37,7 @@ fn subject(condition: &Condition) -> Subject {
     (condition.subject().into(), data_type)
 }
 
-impl Waiting {
+impl WaitingTriggers {
     pub fn len(&self) -> usize {
         self.conditions.len()
     }
@@ -79,13 +79,13 @@ impl Waiting {
     }
 
     /// Records that the key or view called `name` has changed.
-    pub fn note(&mut self, name: &Rc<str>) {
+    pub fn mark_changed(&mut self, name: &Rc<str>) {
         let subjects = self.groups.range((Rc::clone(name), None)..).map(|(subject, _)| subject);
         self.changed.extend(subjects.take_while(|(other, _)| other == name).cloned());
     }
 
     /// Removes the triggers that have reached their thresholds, and returns their names and ids.
-    pub fn take_reached(&mut self, store: &Store, views: &Views) -> Vec<(Rc<str>, u64)> {
+    pub fn take_reached(&mut self, store: &Store, views: &ViewRegistry) -> Vec<(Rc<str>, u64)> {
         let (added, changed) = (std::mem::take(&mut self.added), std::mem::take(&mut self.changed));
         let is_reached = |name: &&Rc<str>| self.conditions[*name].1.is_reached(store, views) == Ok(true);
         let mut reached: BTreeSet<Rc<str>> = added.iter().filter(is_reached).cloned().collect();

@@ -6,11 +6,11 @@ use std::rc::Rc;
 
 use serde_json::value::RawValue;
 
+use crate::error::RequestError;
 use crate::ids::clock::Stamp;
 use crate::ids::digest::hash;
-use crate::refusal::Refusal;
 use crate::store::{Store, Write};
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 
 /// One version of a catalog record, stored as the JSON array `[stamp, id, body]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -23,7 +23,11 @@ pub struct Version<'s> {
 }
 
 /// Returns all concurrent versions of a record.
-pub fn versions<'s>(store: &'s Store, catalog: Catalog, name: &str) -> impl Iterator<Item = Version<'s>> + use<'s> {
+pub fn versions<'s>(
+    store: &'s Store,
+    catalog: SystemCatalog,
+    name: &str,
+) -> impl Iterator<Item = Version<'s>> + use<'s> {
     store.find(&catalog.cell(name)).into_iter().flat_map(|found| store.entries(found)).filter_map(|entry| {
         let (stamp, id, body): (u64, u64, &RawValue) = serde_json::from_slice(store.payload(entry)).ok()?;
         Some(Version { stamp, id, body: body.get() })
@@ -31,26 +35,30 @@ pub fn versions<'s>(store: &'s Store, catalog: Catalog, name: &str) -> impl Iter
 }
 
 /// Returns the body of a record's latest version.
-pub fn read<'s>(store: &'s Store, catalog: Catalog, name: &str) -> Option<&'s str> {
+pub fn read<'s>(store: &'s Store, catalog: SystemCatalog, name: &str) -> Option<&'s str> {
     versions(store, catalog, name).max().map(|version| version.body)
 }
 
 /// Returns the record names that sort after `after`, in ascending order.
-pub fn names_after<'s>(store: &'s Store, catalog: Catalog, after: &str) -> impl Iterator<Item = &'s Rc<str>> + use<'s> {
+pub fn names_after<'s>(
+    store: &'s Store,
+    catalog: SystemCatalog,
+    after: &str,
+) -> impl Iterator<Item = &'s Rc<str>> + use<'s> {
     let first = catalog.cell(&format!("{after}\0"));
     let cells = store.cells_from(&first).take_while(move |(cell, _)| cell.name == first.name);
-    cells.filter_map(|(cell, _)| Some(Catalog::of(cell)?.1))
+    cells.filter_map(|(cell, _)| Some(SystemCatalog::of(cell)?.1))
 }
 
 /// Writes a record, or deletes it if `body` is `None`. Rewriting an identical body is a no-op, so a
 /// trigger that is redefined on every deployment still fires only once.
 pub fn write(
     write: &mut Write<'_>,
-    catalog: Catalog,
+    catalog: SystemCatalog,
     name: &str,
     body: Option<&str>,
     stamp: Stamp,
-) -> Result<(), Refusal> {
+) -> Result<(), RequestError> {
     let cell = catalog.cell(name);
     if body.is_some() && read(write.store(), catalog, name) == body {
         write.skip(&cell, &[]);
@@ -58,11 +66,11 @@ pub fn write(
     }
     write.drop_cell(&cell);
     match catalog {
-        Catalog::Triggers => write.drop_cell(&Catalog::Runs.cell(name)),
+        SystemCatalog::Triggers => write.drop_cell(&SystemCatalog::Runs.cell(name)),
         // Run records bypass the size limit. Otherwise a full store would make a trigger fire
         // forever.
-        Catalog::Runs => write.lift_limit(),
-        Catalog::Views | Catalog::Rights => {}
+        SystemCatalog::Runs => write.lift_limit(),
+        SystemCatalog::Views | SystemCatalog::Rights => {}
     }
     let Some(body) = body else { return Ok(()) };
     let id = hash([&{ write.writer().0 }.to_be_bytes()[..], &write.first().to_be_bytes()]);

@@ -4,18 +4,18 @@
 
 use std::collections::BTreeSet;
 
+use crate::error::RequestError;
 use crate::ids::dot::{Dot, Seq, WriterId};
-use crate::ids::observed::Observed;
-use crate::refusal::Refusal;
+use crate::ids::observed::ObservedContext;
 use crate::store::{CellRef, EntryRef, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::fold::{Fold, Sum};
+use crate::values::payload::fold::{CounterSum, Fold};
 use crate::values::payload::total;
 
 /// Adds `up - down` to the local writer's total. Fails if that total or the counter's value would
 /// overflow.
-pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(), Refusal> {
+pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(), RequestError> {
     if up == 0 && down == 0 {
         return Ok(());
     }
@@ -27,7 +27,7 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(),
     let any = found.or_else(|| store.find_value(cell));
     let value = any.and_then(|any| store.visible_count(any)).unwrap_or(0) + by;
     if !is_within_bounds(cell, sum) || !is_within_bounds(cell, value) {
-        return Err(Refusal::Overflow);
+        return Err(RequestError::Overflow);
     }
     let is_restart = own.map_or_else(|| store.removed_totals.contains(cell), |own| store.is_bare_marker(own));
     let own = own.filter(|_| !is_restart);
@@ -38,7 +38,7 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(),
     write.note_count(cell, own.map(|own| (own, sum - by)));
     let payload = total::payload(cell.leaf, sum);
     match own {
-        Some(own) => Ok(write.put_in_place_of(own, cell, &payload)?),
+        Some(own) => Ok(write.replace_entry(own, cell, &payload)?),
         None => Ok(write.put(cell, &payload)?),
     }
 }
@@ -49,19 +49,19 @@ fn is_within_bounds(cell: &Cell, total: i128) -> bool {
 
 /// Writes a zero total to mark that this writer's count restarts, which makes its earlier baselines
 /// obsolete (see `store/baselines.rs`).
-fn mark_restart(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
+fn mark_restart(write: &mut Write<'_>, cell: &Cell) -> Result<(), RequestError> {
     Ok(write.put(cell, &total::payload(cell.leaf, 0))?)
 }
 
 /// Deletes a counter. If `observed` is given, removes only the amounts that the client had read.
-pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&Observed>) -> Result<(), Refusal> {
+pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&ObservedContext>) -> Result<(), RequestError> {
     let store = write.store();
     let entries = store.find(cell).into_iter().flat_map(|found| store.entries(found));
     let writers: BTreeSet<WriterId> = entries.map(|entry| store.dot(entry).writer).collect();
-    let spares_folded = observed.map_or(Ok(false), |observed| spares_folded(store, cell, &writers, observed))?;
+    let keeps_folded = observed.map_or(Ok(false), |observed| keeps_folded(store, cell, &writers, observed))?;
     // Go in reverse order, because removing from the end of the cell's index is cheapest.
     for writer in writers.into_iter().rev() {
-        if spares_folded && write.store().is_being_summed(writer) {
+        if keeps_folded && write.store().is_being_summed(writer) {
             continue;
         }
         let (newest, _) = total_of(write.store(), cell, writer).expect("the writer was found in this cell");
@@ -83,14 +83,14 @@ pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&Observed>) -
 /// Returns whether a deletion must keep the totals that have been folded into a sum, or are about
 /// to be. They can only be deleted together, so this fails if the client observed just some of
 /// them.
-fn spares_folded(
+fn keeps_folded(
     store: &Store,
     cell: &Cell,
     writers: &BTreeSet<WriterId>,
-    observed: &Observed,
-) -> Result<bool, Refusal> {
+    observed: &ObservedContext,
+) -> Result<bool, RequestError> {
     let old: Vec<WriterId> = writers.iter().copied().filter(|writer| store.is_being_summed(*writer)).collect();
-    let sums = store.sums_in_force(cell);
+    let sums = store.effective_sums(cell);
     if old.len() < 2 && sums.is_empty() {
         return Ok(false);
     }
@@ -102,7 +102,7 @@ fn spares_folded(
     if read == all && totals.into_iter().all(|(entry, _)| observed.covers(store.dot(entry))) {
         return Ok(false);
     }
-    Err(Refusal::BadContext(
+    Err(RequestError::BadContext(
         "dayfly-observed is too old: the increments that it covers are being folded together \
             with later ones; read the key again"
             .into(),
@@ -111,12 +111,12 @@ fn spares_folded(
 
 /// Folds the totals of `writers` (oldest first) into one sum. The last writer keeps its total and
 /// becomes the sum's anchor.
-pub fn sum_up(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> Result<(), Refusal> {
+pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> Result<(), RequestError> {
     let (&anchor, others) = writers.split_last().expect("writers is not empty");
     let total =
         |write: &Write<'_>, writer| total_of(write.store(), cell, writer).expect("every folded writer has a total");
-    let mut sum = Sum { leaf: cell.leaf, anchor, from: writers[0].rank(), totals: 0, deducted: 0 };
-    for earlier in write.store().sums_in_force(cell).iter().filter(|it| writers.contains(&it.anchor)) {
+    let mut sum = CounterSum { leaf: cell.leaf, anchor, from: writers[0].rank(), totals: 0, deducted: 0 };
+    for earlier in write.store().effective_sums(cell).iter().filter(|it| writers.contains(&it.anchor)) {
         sum.from = sum.from.min(earlier.from);
         sum.totals += earlier.totals;
         sum.deducted += earlier.deducted;
@@ -129,8 +129,8 @@ pub fn sum_up(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> Resul
         write.drop_total(cell, *writer);
     }
     // Include the anchor in the delta, so that no replica receives the sum without it.
-    write.speak_of(write.store().dot(total(write, anchor).0));
-    Ok(write.put(&cell.sums(), &Fold::Sum(sum).payload())?)
+    write.cover_dot(write.store().dot(total(write, anchor).0));
+    Ok(write.put(&cell.sums(), &Fold::CounterSum(sum).payload())?)
 }
 
 fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
@@ -140,7 +140,7 @@ fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
 
 /// Removes a counter's deduction entries (baselines and repeats) that no longer affect its value.
 pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
-    let in_force = write.store().baselines_in_force(cell);
+    let in_force = write.store().effective_baselines(cell);
     let all = write.store().baselines(cell);
     // A baseline can arrive before the total that it applies to, so keep it until that writer's
     // dots have arrived.
@@ -159,16 +159,16 @@ pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
 /// Subtracts from the local writer's total an earlier total, written at `seq`, that another replica
 /// deleted concurrently. Restarts the total instead of writing a baseline, which older members
 /// could not decode.
-pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64, i128)) -> Result<(), Refusal> {
+pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64, i128)) -> Result<(), RequestError> {
     let writer = write.writer();
     let Some((own, total)) = total_of(write.store(), cell, writer) else { return Ok(()) };
-    let higher = write.store().baselines_in_force(cell).remove(&writer).filter(|(_, it)| it.up_to.seq.0 > seq);
-    let (seq, up_to_then) = higher.map_or((seq, deleted), |(_, baseline)| (baseline.up_to.seq.0, baseline.total));
+    let higher = write.store().effective_baselines(cell).remove(&writer).filter(|(_, it)| it.up_to.seq.0 > seq);
+    let (seq, deducted) = higher.map_or((seq, deleted), |(_, baseline)| (baseline.up_to.seq.0, baseline.total));
     // Subtract cancelled duplicate increments now, because their repeat entries stop applying after
     // the restart below.
-    let left = total - up_to_then - write.store().repeated_after(cell, writer, seq);
+    let left = total - deducted - write.store().repeated_after(cell, writer, seq);
     if !is_within_bounds(cell, left) {
-        return Err(Refusal::Overflow);
+        return Err(RequestError::Overflow);
     }
     // The caller has reduced its history of earlier totals by `deleted`. That history is invalid if
     // a different amount was subtracted here.
@@ -204,16 +204,16 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::store::Range;
-    use crate::types::site::Site;
+    use crate::store::DotRange;
+    use crate::types::test_replica::TestReplica;
 
-    fn run(site: &mut Site, leaf: DataType, operations: &[&str]) -> Result<(), Refusal> {
+    fn run(site: &mut TestReplica, leaf: DataType, operations: &[&str]) -> Result<(), RequestError> {
         operations.iter().try_for_each(|operation| site.run(leaf, operation).map(|_| ()))
     }
 
     #[test]
-    fn a_deletion_keeps_a_baseline_whose_total_has_not_arrived() {
-        let (leaf, mut writer, mut deleter) = (DataType::PnCounter, Site::new(1), Site::new(2));
+    fn delete_keeps_baseline_until_its_total_arrives() {
+        let (leaf, mut writer, mut deleter) = (DataType::PnCounter, TestReplica::new(1), TestReplica::new(2));
         run(&mut writer, leaf, &[r#"{"increment":5}"#, r#"{"increment":1}"#]).unwrap();
         let baseline = Baseline { leaf, up_to: Dot { writer: WriterId(1), seq: Seq(1) }, total: 5 };
         let mut write = Write::begin(&mut writer.store, WriterId(1), usize::MAX);
@@ -221,30 +221,30 @@ mod tests {
         let dots = write.commit();
         deleter.store.join(&writer.store.extract(&dots));
         run(&mut deleter, leaf, &[r#"{"delete":true}"#]).unwrap();
-        assert_eq!(Site::agree(&mut writer, &mut deleter, leaf).as_deref(), Some("1"));
+        assert_eq!(TestReplica::converge(&mut writer, &mut deleter, leaf).as_deref(), Some("1"));
     }
 
     #[test]
     fn a_gcounter_sums_over_writers() {
-        let (mut left, mut right) = Site::pair(DataType::GCounter, &[r#"{"increment":5}"#]);
+        let (mut left, mut right) = TestReplica::pair(DataType::GCounter, &[r#"{"increment":5}"#]);
         run(&mut left, DataType::GCounter, &[r#"{"increment":1}"#, r#"{"increment":1}"#]).unwrap();
         run(&mut right, DataType::GCounter, &[r#"{"increment":10}"#]).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::GCounter).as_deref(), Some("17"));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::GCounter).as_deref(), Some("17"));
         let cell = left.store.find(&Cell::of_key("key", DataType::GCounter)).unwrap();
         assert_eq!(left.store.entry_count_of(cell), 2, "one entry per writer");
     }
 
     #[test]
     fn a_pncounter_goes_below_zero() {
-        let (mut left, mut right) = Site::pair(DataType::PnCounter, &[r#"{"increment":5}"#]);
+        let (mut left, mut right) = TestReplica::pair(DataType::PnCounter, &[r#"{"increment":5}"#]);
         run(&mut left, DataType::PnCounter, &[r#"{"decrement":7}"#]).unwrap();
         run(&mut right, DataType::PnCounter, &[r#"{"decrement":8}"#]).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::PnCounter).as_deref(), Some("-10"));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::PnCounter).as_deref(), Some("-10"));
     }
 
     #[test]
     fn zero_writes_nothing() {
-        let mut site = Site::new(1);
+        let mut site = TestReplica::new(1);
         for (leaf, operation) in [
             (DataType::GCounter, r#"{"increment":0}"#),
             (DataType::PnCounter, r#"{"increment":0}"#),
@@ -257,28 +257,28 @@ mod tests {
     }
 
     #[test]
-    fn a_gcounter_holds_up_to_the_greatest_of_64_bits() {
-        let mut site = Site::new(1);
+    fn gcounter_overflows_above_u64_max() {
+        let mut site = TestReplica::new(1);
         run(&mut site, DataType::GCounter, &[r#"{"increment":18446744073709551615}"#]).unwrap();
-        assert_eq!(run(&mut site, DataType::GCounter, &[r#"{"increment":1}"#]), Err(Refusal::Overflow));
+        assert_eq!(run(&mut site, DataType::GCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
         assert_eq!(site.read(DataType::GCounter).as_deref(), Some("18446744073709551615"));
     }
 
     #[test]
-    fn a_pncounter_holds_what_a_signed_word_holds() {
-        let mut site = Site::new(1);
+    fn pncounter_has_the_range_of_i64() {
+        let mut site = TestReplica::new(1);
         run(&mut site, DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]).unwrap();
-        assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"increment":1}"#]), Err(Refusal::Overflow));
+        assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
         // The largest possible decrement takes the value from `i64::MAX` to `i64::MIN`.
         run(&mut site, DataType::PnCounter, &[r#"{"decrement":18446744073709551615}"#]).unwrap();
         assert_eq!(site.read(DataType::PnCounter).as_deref(), Some("-9223372036854775808"));
-        assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"decrement":1}"#]), Err(Refusal::Overflow));
+        assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"decrement":1}"#]), Err(RequestError::Overflow));
         assert_eq!(site.read(DataType::PnCounter).as_deref(), Some("-9223372036854775808"));
     }
 
     #[test]
-    fn what_was_added_and_taken_away_again_does_not_add_up() {
-        let mut site = Site::new(1);
+    fn cancelling_updates_do_not_overflow() {
+        let mut site = TestReplica::new(1);
         for _ in 0..3 {
             run(&mut site, DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]).unwrap();
             run(&mut site, DataType::PnCounter, &[r#"{"decrement":9223372036854775807}"#]).unwrap();
@@ -287,62 +287,62 @@ mod tests {
     }
 
     #[test]
-    fn another_writers_total_counts_for_the_bounds() {
-        let (mut left, mut right) = Site::pair(DataType::GCounter, &[r#"{"increment":18446744073709551615}"#]);
-        assert_eq!(run(&mut right, DataType::GCounter, &[r#"{"increment":1}"#]), Err(Refusal::Overflow));
+    fn overflow_check_includes_other_writers() {
+        let (mut left, mut right) = TestReplica::pair(DataType::GCounter, &[r#"{"increment":18446744073709551615}"#]);
+        assert_eq!(run(&mut right, DataType::GCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
         // Concurrent increments cannot be rejected, so the merged value may exceed `u64::MAX`. It
         // must still be exact.
         left.run(DataType::GCounter, r#"{"delete":true}"#).unwrap();
         run(&mut left, DataType::GCounter, &[r#"{"increment":2}"#]).unwrap();
-        let mut third = Site::new(3);
+        let mut third = TestReplica::new(3);
         run(&mut third, DataType::GCounter, &[r#"{"increment":18446744073709551615}"#]).unwrap();
-        third.take(&left);
+        third.merge_from(&left);
         assert_eq!(third.read(DataType::GCounter).as_deref(), Some("18446744073709551617"));
     }
 
     #[test]
-    fn the_writers_own_total_stays_in_bounds_even_if_the_value_would() {
-        let (mut left, mut right) = Site::pair(DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]);
+    fn overflow_check_applies_to_the_writers_total() {
+        let (mut left, mut right) = TestReplica::pair(DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]);
         run(&mut right, DataType::PnCounter, &[r#"{"decrement":9223372036854775807}"#]).unwrap();
-        left.take(&right);
+        left.merge_from(&right);
         assert_eq!(left.read(DataType::PnCounter).as_deref(), Some("0"));
-        assert_eq!(run(&mut left, DataType::PnCounter, &[r#"{"increment":1}"#]), Err(Refusal::Overflow));
+        assert_eq!(run(&mut left, DataType::PnCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
         run(&mut left, DataType::PnCounter, &[r#"{"decrement":1}"#]).unwrap();
         assert_eq!(left.read(DataType::PnCounter).as_deref(), Some("-1"));
     }
 
     #[test]
-    fn an_increment_beside_a_deletion_keeps_its_writers_whole_total() {
-        let (mut left, mut right) = Site::pair(DataType::GCounter, &[r#"{"increment":5}"#]);
+    fn increment_concurrent_with_delete_keeps_whole_total() {
+        let (mut left, mut right) = TestReplica::pair(DataType::GCounter, &[r#"{"increment":5}"#]);
         run(&mut right, DataType::GCounter, &[r#"{"increment":3}"#]).unwrap();
-        left.take(&right);
+        left.merge_from(&right);
         run(&mut right, DataType::GCounter, &[r#"{"increment":1}"#]).unwrap();
         left.run(DataType::GCounter, r#"{"delete":true}"#).unwrap();
         assert_eq!(left.read(DataType::GCounter), None);
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::GCounter).as_deref(), Some("4"));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::GCounter).as_deref(), Some("4"));
     }
 
     #[test]
-    fn a_restart_is_marked_again_if_only_the_old_marker_is_left() {
+    fn restart_is_marked_again_if_only_old_marker_remains() {
         let (leaf, cell) = (DataType::PnCounter, Cell::of_key("key", DataType::PnCounter));
-        let (mut writer, mut deleter) = (Site::new(1), Site::new(2));
+        let (mut writer, mut deleter) = (TestReplica::new(1), TestReplica::new(2));
         run(&mut writer, leaf, &[r#"{"increment":1}"#, r#"{"delete":true}"#, r#"{"increment":2}"#]).unwrap();
         // The deleting replica receives the last increment but not the earlier restart marker.
         let last = writer.run(leaf, r#"{"increment":4}"#).unwrap();
-        deleter.store.join(&writer.store.chunk(Range::ALL, Some(&last)));
+        deleter.store.join(&writer.store.chunk(DotRange::ALL, Some(&last)));
         deleter.run(leaf, r#"{"delete":true}"#).unwrap();
-        writer.take(&deleter);
+        writer.merge_from(&deleter);
         writer.run(leaf, r#"{"increment":8}"#).unwrap();
 
-        assert_eq!(Site::agree(&mut writer, &mut deleter, leaf).as_deref(), Some("8"));
-        let [(_, deleted)] = deleter.store.take_returned_totals()[..] else { panic!("one total was deleted") };
+        assert_eq!(TestReplica::converge(&mut writer, &mut deleter, leaf).as_deref(), Some("8"));
+        let [(_, deleted)] = deleter.store.take_reappeared_totals()[..] else { panic!("one total was deleted") };
         assert!(!deleter.store.lacks_baseline(&cell, deleted), "the deleted 6 is not part of the new total");
     }
 
     proptest! {
         #[test]
         fn a_pncounter_is_a_sum(steps in prop::collection::vec((0..3_usize, any::<bool>(), 0..1000_u64), 0..40)) {
-            let mut sites = [Site::new(1), Site::new(2), Site::new(3)];
+            let mut sites = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)];
             let mut sum = 0_i64;
             for (at, up, by) in steps {
                 let (name, signed) = if up { ("increment", by as i64) } else { ("decrement", -(by as i64)) };
@@ -350,8 +350,8 @@ mod tests {
                 sum += signed;
             }
             let [mut first, second, third] = sites;
-            first.take(&second);
-            first.take(&third);
+            first.merge_from(&second);
+            first.merge_from(&third);
             let value = first.read(DataType::PnCounter).map_or(0, |json| json.parse().unwrap());
             prop_assert_eq!(value, sum);
         }

@@ -6,76 +6,78 @@
 
 use std::collections::BTreeSet;
 
+use crate::error::RequestError;
 use crate::ids::clock::Stamp;
-use crate::refusal::Refusal;
-use crate::store::{EntryRef, Item, ItemKey, ItemPiece, Lifetime, Store, TtlFormat, Write};
+use crate::store::{EntryRef, ItemKey, ItemPiece, Lifetime, Store, TtlFormat, TtlItem, Write};
 use crate::time::Timestamp;
 use crate::types::register;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::expiry::{Cover, Expiry, Span, TIME_END, target};
+use crate::values::payload::expiry::{Cover, Expiry, LifetimeSpan, TIME_END, target};
 
 /// Number of oldest, and of newest, expired lifetimes that an item keeps until garbage collection.
 /// This bounds memory use for very short TTLs and during long outages.
 const KEPT_LIFETIMES: usize = 16;
 /// Maximum number of expiry entries per item while a bootstrapping replica does not yet know which
 /// TTL format the cluster supports.
-const PLAIN_STATEMENTS_MAX: usize = 64;
+const PLAIN_EXPIRY_ENTRIES_MAX: usize = 64;
 
 /// The expiry that a write requests with `expires_in` or `expires_at`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lasting {
+pub enum TtlSpec {
     /// Expires this many milliseconds after the write.
-    For(u64),
+    In(u64),
     /// Expires at this absolute time.
-    Until(Timestamp),
+    At(Timestamp),
     /// Never expires. Removes any earlier TTL.
-    ForEver,
+    Never,
 }
 
 /// How long the removal of a TTL is remembered. It must exceed the longest time that a replica can
 /// be offline, since that replica may resend the old deadline.
-const LIFTED_MS: u64 = 8 * 24 * 3_600_000;
+const TTL_REMOVAL_RETENTION_MS: u64 = 8 * 24 * 3_600_000;
 
-impl Lasting {
+impl TtlSpec {
     /// Converts a relative TTL into an absolute deadline, so that applying the operation later does
     /// not extend it. Rejects deadlines that are in the past or out of range.
-    pub fn from(self, now: Timestamp) -> Result<Self, Refusal> {
+    pub fn resolve(self, now: Timestamp) -> Result<Self, RequestError> {
         match self {
-            Self::For(ms) => Ok(Self::Until(now.plus_ms(ms))),
-            Self::Until(at) if at <= now => Err(Refusal::BadValue(format!(
+            Self::In(ms) => Ok(Self::At(now.plus_ms(ms))),
+            Self::At(at) if at <= now => Err(RequestError::BadValue(format!(
                 "expires_at is over: it takes milliseconds since 1970, and the current time is {}",
                 now.0
             ))),
-            Self::Until(at) if at.0 >= TIME_END => Err(Refusal::BadValue("expires_at is too far in the future".into())),
-            Self::Until(_) | Self::ForEver => Ok(self),
+            Self::At(at) if at.0 >= TIME_END => {
+                Err(RequestError::BadValue("expires_at is too far in the future".into()))
+            }
+            Self::At(_) | Self::Never => Ok(self),
         }
     }
 
     fn expiry(self, stamp: Stamp) -> Expiry {
         let (at, is_lifted) = match self {
-            Self::For(ms) => (stamp.time().plus_ms(ms), false),
-            Self::Until(at) => (at, false),
-            Self::ForEver => (stamp.time().plus_ms(LIFTED_MS), true),
+            Self::In(ms) => (stamp.time().plus_ms(ms), false),
+            Self::At(at) => (at, false),
+            Self::Never => (stamp.time().plus_ms(TTL_REMOVAL_RETENTION_MS), true),
         };
         Expiry { stamp, at, is_lifted }
     }
 }
 
 /// Returns whether any item in `cell` has an expiry entry.
-pub fn has_statements(store: &Store, cell: &Cell) -> bool {
+pub fn has_expiry_entries(store: &Store, cell: &Cell) -> bool {
     store.has_ttls() && store.find(&cell.expiry()).is_some()
 }
 
 /// Returns the deadline of a non-set value, or `None` if it is missing, expired or has no TTL.
 pub fn deadline(store: &Store, cell: &Cell) -> Option<Timestamp> {
     let item = store.item(cell, &[]);
-    let lifetime = governing(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
+    let lifetime = governing_lifetime(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
     store.find_value(cell).filter(|found| store.is_visible(*found)).map(|_| lifetime.expiry.at)
 }
 
 /// Returns the lifetime that determines an item's expiry. For an `ivar`, this is the lifetime of
 /// the winning value.
-fn governing<'i>(store: &Store, item: &'i Item<'_>, cell: &Cell) -> Option<&'i Lifetime> {
+fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> Option<&'i Lifetime> {
     match cell.leaf {
         DataType::IVar => item.lifetime_of(ItemPiece::Entry(register::winning_claim(store, store.find(cell)?)?)),
         _ => item.current(),
@@ -88,36 +90,38 @@ fn governing<'i>(store: &Store, item: &'i Item<'_>, cell: &Cell) -> Option<&'i L
 pub fn write_item(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
-    ttl: Option<Lasting>,
+    ttl: Option<TtlSpec>,
     stamp: Stamp,
-    apply: impl FnOnce(&mut Write<'_>, &Cell) -> Result<(), Refusal>,
-) -> Result<(), Refusal> {
+    apply: impl FnOnce(&mut Write<'_>, &Cell) -> Result<(), RequestError>,
+) -> Result<(), RequestError> {
     let store = write.store();
     let (item, now) = (store.item(cell, element), store.now());
     let has_spans = store.ttl_format == TtlFormat::Generations || item.has_spans();
     let current = item.current().map(|lifetime| (lifetime.span, lifetime.expiry));
-    let span =
-        current.map_or(Span { born: now, written: now }, |(span, _)| Span { written: span.written.max(now), ..span });
+    let span = current.map_or(LifetimeSpan { born: now, written: now }, |(span, _)| LifetimeSpan {
+        written: span.written.max(now),
+        ..span
+    });
     // Keep expired entries that this write would merge with, in case a peer has extended their TTL.
     let keeps_expired = has_spans && cell.leaf.merges_entries();
     // A write without a TTL still needs an expiry entry, to record that it came after the previous
     // deadline. Stamp 0 makes it lose against a TTL extension that is still in flight.
     let unbounded = (keeps_expired && !item.lifetimes().is_empty())
-        .then(|| Expiry { stamp: Stamp(0), ..Lasting::ForEver.expiry(stamp) });
+        .then(|| Expiry { stamp: Stamp(0), ..TtlSpec::Never.expiry(stamp) });
     let expiry = ttl.map(|ttl| ttl.expiry(stamp)).or(current.map(|(_, expiry)| expiry)).or(unbounded);
     let generation = if has_spans && cell.leaf.is_counter() && expiry.is_some() { generation(&item, span) } else { 0 };
     let superseded = superseded(write, &item, cell, has_spans)?;
     let follows_deadline = has_spans && !item.lifetimes().is_empty();
 
-    let made = write.made();
+    let made = write.created_dots();
     if let (Some(_), Some((_, replaced))) = (ttl, current) {
         write.note_replaced_ttl(replaced.stamp);
     }
     write.drop_entries(superseded);
     apply(write, &cell.in_generation(generation))?;
     match expiry {
-        _ if ttl.is_none() && write.made() == made => Ok(()),
-        Some(expiry) => state(write, (cell, element), expiry, has_spans.then_some(span)),
+        _ if ttl.is_none() && write.created_dots() == made => Ok(()),
+        Some(expiry) => write_expiry_entry(write, (cell, element), expiry, has_spans.then_some(span)),
         None if follows_deadline => record_write_time(write, (cell, element)),
         None => Ok(()),
     }
@@ -125,7 +129,7 @@ pub fn write_item(
 
 /// Records the time of a write without a TTL that follows an earlier deadline. This stops a peer
 /// with a slower clock from assigning the write to the expired lifetime.
-fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> Result<(), Refusal> {
+fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> Result<(), RequestError> {
     let (item, now) = (write.store().item(cell, element), write.store().now());
     let (dots, replaced) = (item.uncovered(), item.obsolete_covers().collect::<Vec<_>>());
     write.drop_entries(replaced);
@@ -134,7 +138,7 @@ fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> 
 
 /// Returns the counter generation to increment: the oldest one of the current lifetime, or else a
 /// new one.
-fn generation(item: &Item<'_>, span: Span) -> u64 {
+fn generation(item: &TtlItem<'_>, span: LifetimeSpan) -> u64 {
     let mut pieces = item.current().into_iter().flat_map(|lifetime| item.pieces_of(lifetime));
     let oldest = pieces.find_map(|piece| match piece {
         ItemPiece::Generation(born) if born >= span.born.0 => Some(born),
@@ -145,7 +149,12 @@ fn generation(item: &Item<'_>, span: Span) -> u64 {
 
 /// Returns the entries of expired lifetimes that a write removes. Expiry entries with a time span
 /// are left to garbage collection, because entries that have not arrived yet may depend on them.
-fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, has_spans: bool) -> Result<Vec<EntryRef>, Refusal> {
+fn superseded(
+    write: &Write<'_>,
+    item: &TtlItem<'_>,
+    cell: &Cell,
+    has_spans: bool,
+) -> Result<Vec<EntryRef>, RequestError> {
     let store = write.store();
     let expired: Vec<&Lifetime> = item.lifetimes().iter().filter(|it| it.has_expired(store.now())).collect();
     let kept = if has_spans { KEPT_LIFETIMES } else { 0 };
@@ -158,7 +167,7 @@ fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, has_spans: bool) 
     if store.ttl_format == TtlFormat::Undecided && !has_spans && cell.leaf.merges_entries() && !entries.is_empty() {
         // Defer the write: a peer may have extended the TTL, and whether the expired entries can be
         // kept depends on the TTL format, which is not known yet.
-        return Err(Refusal::NotYet);
+        return Err(RequestError::NotYet);
     }
     if overwrites {
         entries.extend(expired.iter().flat_map(|lifetime| item.values_of(lifetime)));
@@ -170,12 +179,12 @@ fn superseded(write: &Write<'_>, item: &Item<'_>, cell: &Cell, has_spans: bool) 
 
 /// Replaces the expiry entries of the current lifetime, and writes a cover that assigns the entries
 /// that depended on them to that lifetime.
-fn state(
+fn write_expiry_entry(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
     expiry: Expiry,
-    span: Option<Span>,
-) -> Result<(), Refusal> {
+    span: Option<LifetimeSpan>,
+) -> Result<(), RequestError> {
     let item = write.store().item(cell, element);
     if item.pieces().into_iter().all(|piece| item.has_expired(piece)) {
         // There is no live value to expire, for example after an increment of 0 on a missing
@@ -189,10 +198,10 @@ fn state(
     let is_repeated = |entry: &EntryRef| {
         store.dot(*entry).writer == write.writer() && Expiry::of_payload(store.payload(*entry)) == expiry
     };
-    let statements = item.current().into_iter().flat_map(Lifetime::statements);
-    let (mut replaced, kept): (Vec<_>, Vec<_>) = statements.partition(|entry| !lacks_covers || is_repeated(entry));
-    if kept.len() >= PLAIN_STATEMENTS_MAX {
-        return Err(Refusal::NotYet);
+    let expiry_entries = item.current().into_iter().flat_map(Lifetime::expiry_entries);
+    let (mut replaced, kept): (Vec<_>, Vec<_>) = expiry_entries.partition(|entry| !lacks_covers || is_repeated(entry));
+    if kept.len() >= PLAIN_EXPIRY_ENTRIES_MAX {
+        return Err(RequestError::NotYet);
     }
     replaced.extend(item.obsolete_covers());
     write.drop_entries(replaced);
@@ -206,14 +215,14 @@ fn state(
         Some(span) => {
             put_cover(write, (cell, element), &Cover { time: span.born, review_at: expiry.at, is_weak: false, dots })
         }
-        None if lacks_covers && !expiry.is_lifted && !dots.is_empty() => Err(Refusal::NotYet),
+        None if lacks_covers && !expiry.is_lifted && !dots.is_empty() => Err(RequestError::NotYet),
         None => Ok(()),
     }
 }
 
 /// Writes a cover entry, unless it is empty. Dots that do not fit in one cover are handled by a
 /// later correction.
-fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), Refusal> {
+fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), RequestError> {
     if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
 
@@ -221,7 +230,7 @@ fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cov
 /// Keeps those that the remaining values need, which would otherwise lose their TTL.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (store, target) = (write.store(), target(cell.leaf, element));
-    if !has_statements(store, cell) {
+    if !has_expiry_entries(store, cell) {
         return;
     }
     let (item, is_observed) = (store.item(cell, element), |entry: &EntryRef| write.may_remove(*entry));
@@ -233,8 +242,9 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
         if may_be_overwritten || lifetime.may_be_half_collected(store.now()) {
             needed.extend(item.metadata_of(lifetime));
         } else if write.observed().is_some() && !item.pieces_of(lifetime).is_empty() {
-            let has_later_statement = !lifetime.statements().all(|entry| is_observed(&entry));
-            let is_replaced = |entry: &EntryRef| has_later_statement && lifetime.statements().any(|it| it == *entry);
+            let has_later_expiry_entry = !lifetime.expiry_entries().all(|entry| is_observed(&entry));
+            let is_replaced =
+                |entry: &EntryRef| has_later_expiry_entry && lifetime.expiry_entries().any(|it| it == *entry);
             needed.extend(item.metadata_of(lifetime).filter(|entry| !is_replaced(entry)));
         }
     }
@@ -244,9 +254,9 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
 }
 
 /// Calls `remove` for every item that has an entry in the given expiry cell.
-pub fn remove_all(write: &mut Write<'_>, statements: &Cell) {
+pub fn remove_all(write: &mut Write<'_>, expiry_cell: &Cell) {
     let store = write.store();
-    let entries = store.find(statements).into_iter().flat_map(|found| store.entries(found));
+    let entries = store.find(expiry_cell).into_iter().flat_map(|found| store.entries(found));
     let items: BTreeSet<ItemKey> = entries.map(|entry| store.item_key(entry)).collect();
     // Go in reverse order, because removing from the end of the cell's index is cheapest.
     items.iter().rev().for_each(|(cell, element)| remove(write, cell, element));
@@ -261,7 +271,7 @@ impl Uncovered {
     /// Returns the uncovered entries of an item, if there are any and its deadline has not passed.
     pub fn find(store: &Store, (cell, element): &ItemKey) -> Option<Self> {
         let item = store.item(cell, element);
-        let lifetime = governing(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
+        let lifetime = governing_lifetime(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
         let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
         dots.retain(|dot| item.needs_weak_cover(*dot, lifetime));
         // The cover is weak because an expiry entry that already expired these entries may still be
@@ -271,7 +281,7 @@ impl Uncovered {
 
     /// Writes a cover that assigns the entries to the item's lifetime, skipping any that were
     /// covered since `find`.
-    pub fn cover(&self, write: &mut Write<'_>, (cell, element): &ItemKey) -> Result<(), Refusal> {
+    pub fn cover(&self, write: &mut Write<'_>, (cell, element): &ItemKey) -> Result<(), RequestError> {
         let item = write.store().item(cell, element);
         let mut dots = item.lifetime_at(self.0.time).map(|_| item.uncovered()).unwrap_or_default();
         dots.retain(|dot| self.0.dots.contains(dot));

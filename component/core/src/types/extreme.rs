@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use crate::refusal::Refusal;
+use crate::error::RequestError;
 use crate::store::{CellRef, EntryRef, Store, TtlFormat, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::number;
@@ -11,7 +11,7 @@ use crate::values::payload::as_text;
 /// Writes a JSON number if it beats every current value, and removes the values that it replaces.
 /// If `renews` is set, existing winning values are also rewritten under new dots to extend their
 /// TTL.
-pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Result<(), Refusal> {
+pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Result<(), RequestError> {
     let store = write.store();
     let entries: Vec<EntryRef> = store.find(cell).into_iter().flat_map(|found| store.visible(found)).collect();
     let (beaten, unbeaten): (Vec<_>, Vec<_>) = entries
@@ -59,11 +59,11 @@ fn better(leaf: DataType, a: &str, b: &str) -> Ordering {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::site::Site;
+    use crate::types::test_replica::TestReplica;
 
     /// Returns the register's value after setting each of `numbers` in order.
     fn after(leaf: DataType, numbers: &[&str]) -> String {
-        let mut site = Site::new(1);
+        let mut site = TestReplica::new(1);
         for number in numbers {
             site.run(leaf, &format!(r#"{{"set":{number}}}"#)).unwrap();
         }
@@ -72,16 +72,16 @@ mod tests {
     }
 
     #[test]
-    fn the_extreme_of_all_that_was_set() {
+    fn register_keeps_max_or_min() {
         let numbers = ["3", "-7.5", "12", "0", "-7"];
         assert_eq!(after(DataType::MaxRegister, &numbers), "12");
         assert_eq!(after(DataType::MinRegister, &numbers), "-7.5");
     }
 
     #[test]
-    fn a_number_that_beats_nothing_writes_nothing() {
+    fn losing_number_writes_nothing() {
         for (leaf, beaten) in [(DataType::MaxRegister, "2"), (DataType::MinRegister, "4")] {
-            let mut site = Site::new(1);
+            let mut site = TestReplica::new(1);
             site.run(leaf, r#"{"set":3}"#).unwrap();
             for number in [beaten, "3"] {
                 assert!(site.run(leaf, &format!(r#"{{"set":{number}}}"#)).unwrap().is_empty(), "{leaf:?} {number}");
@@ -93,16 +93,16 @@ mod tests {
     #[test]
     fn concurrent_numbers_join_to_the_extreme() {
         for (leaf, value) in [(DataType::MaxRegister, "9"), (DataType::MinRegister, "4")] {
-            let (mut left, mut right) = Site::pair(leaf, &[r#"{"set":5}"#]);
+            let (mut left, mut right) = TestReplica::pair(leaf, &[r#"{"set":5}"#]);
             left.run(leaf, r#"{"set":9}"#).unwrap();
             right.run(leaf, r#"{"set":4}"#).unwrap();
-            assert_eq!(Site::agree(&mut left, &mut right, leaf).as_deref(), Some(value), "{leaf:?}");
+            assert_eq!(TestReplica::converge(&mut left, &mut right, leaf).as_deref(), Some(value), "{leaf:?}");
         }
     }
 
     #[test]
     fn deletion_forgets_the_extreme() {
-        let mut site = Site::new(1);
+        let mut site = TestReplica::new(1);
         site.run(DataType::MaxRegister, r#"{"set":5}"#).unwrap();
         site.run(DataType::MaxRegister, r#"{"delete":true}"#).unwrap();
         assert_eq!(site.read(DataType::MaxRegister), None);
@@ -133,12 +133,12 @@ mod tests {
     }
 
     #[test]
-    fn equal_values_of_different_form_have_an_order_of_their_own() {
+    fn equal_numbers_break_ties_deterministically() {
         for forms in [["1", "1.0"], ["1.0", "1"], ["-0.0", "0"], ["0", "0.0"]] {
-            let (mut left, mut right) = Site::pair(DataType::MaxRegister, &[]);
+            let (mut left, mut right) = TestReplica::pair(DataType::MaxRegister, &[]);
             left.run(DataType::MaxRegister, &format!(r#"{{"set":{}}}"#, forms[0])).unwrap();
             right.run(DataType::MaxRegister, &format!(r#"{{"set":{}}}"#, forms[1])).unwrap();
-            let joined = Site::agree(&mut left, &mut right, DataType::MaxRegister).unwrap();
+            let joined = TestReplica::converge(&mut left, &mut right, DataType::MaxRegister).unwrap();
             assert_eq!(joined, after(DataType::MaxRegister, &forms), "whether concurrent or not");
         }
     }

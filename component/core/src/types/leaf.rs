@@ -1,10 +1,10 @@
 //! Dispatches reads and writes of a single cell (a non-map key or a map field) to the module for
 //! its data type.
 
+use crate::error::RequestError;
 use crate::ids::clock::Stamp;
-use crate::refusal::Refusal;
 use crate::store::{CellRef, Store, Write};
-use crate::types::expiry::{self, Lasting};
+use crate::types::expiry::{self, TtlSpec};
 use crate::types::operation::Operation;
 use crate::types::{counter, extreme, flag, register, rights, set};
 use crate::values::cell::{Cell, DataType};
@@ -15,12 +15,12 @@ pub fn apply(
     write: &mut Write<'_>,
     cell: &Cell,
     operation: &Operation,
-    lasting: Option<Lasting>,
+    inherited_ttl: Option<TtlSpec>,
     stamp: Stamp,
-) -> Result<(), Refusal> {
+) -> Result<(), RequestError> {
     let (operation, own) = operation.parts();
-    let ttl = own.or(lasting);
-    if ttl.is_none() && !expiry::has_statements(write.store(), cell) {
+    let ttl = own.or(inherited_ttl);
+    if ttl.is_none() && !expiry::has_expiry_entries(write.store(), cell) {
         return apply_plain(write, cell, operation, false, stamp);
     }
     match operation {
@@ -56,10 +56,10 @@ fn apply_plain(
     operation: &Operation,
     renews: bool,
     stamp: Stamp,
-) -> Result<(), Refusal> {
+) -> Result<(), RequestError> {
     match operation {
         Operation::Increment(by) => counter::add(write, cell, *by, 0),
-        Operation::Decrement(1..) if cell.leaf == DataType::BCounter => Err(Refusal::NoRights),
+        Operation::Decrement(1..) if cell.leaf == DataType::BCounter => Err(RequestError::NoRights),
         Operation::Spend(by, lease) => rights::spend(write, cell, *by, *lease),
         Operation::Unlock => {
             rights::unlock(write, &cell.name, stamp.time());
@@ -77,7 +77,7 @@ fn apply_plain(
         Operation::Update(_)
         | Operation::RemoveFields(_)
         | Operation::Delete
-        | Operation::Lasting(..)
+        | Operation::WithTtl(..)
         | Operation::Record(..) => {
             unreachable!("the parser rejects these operations for leaf types")
         }
@@ -86,13 +86,13 @@ fn apply_plain(
 
 /// Removes the entries of `cells`, limited to the observed ones if the request has
 /// `dayfly-observed`.
-pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), Refusal> {
+pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), RequestError> {
     // Process expiry cells last, because an expiry entry is kept if any of its values remain.
     cells.sort_by_key(|cell| cell.leaf == DataType::Expiry);
     cells.iter().try_for_each(|cell| remove(write, cell))
 }
 
-fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
+fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), RequestError> {
     match cell.leaf {
         leaf if leaf.is_counter() => return counter::delete(write, cell, write.observed()),
         // Baselines and repeats can outlive a counter that was deleted concurrently, so clean them
@@ -114,10 +114,10 @@ fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), Refusal> {
 
 /// Returns the value of a cell if it is a number.
 pub fn number(store: &Store, cell: CellRef, leaf: DataType) -> Option<String> {
-    let may_be = leaf.is_counter()
+    let may_be_number = leaf.is_counter()
         || matches!(leaf, DataType::MaxRegister | DataType::MinRegister | DataType::LwwRegister | DataType::IVar);
     let mut json = String::new();
-    if may_be {
+    if may_be_number {
         read(store, cell, leaf, &mut json);
     }
     json.starts_with(|first: char| first == '-' || first.is_ascii_digit()).then_some(json)

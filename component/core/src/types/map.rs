@@ -3,10 +3,10 @@
 
 use std::rc::Rc;
 
+use crate::error::RequestError;
 use crate::ids::clock::Stamp;
-use crate::refusal::Refusal;
 use crate::store::{CellRef, Store, Write};
-use crate::types::expiry::Lasting;
+use crate::types::expiry::TtlSpec;
 use crate::types::leaf;
 use crate::types::operation::Operation;
 use crate::values::cell::{Cell, DataType, PATH_MAX_BYTES, PATH_MAX_FIELDS};
@@ -18,11 +18,11 @@ pub fn apply(
     write: &mut Write<'_>,
     at: &Cell,
     operation: &Operation,
-    lasting: Option<Lasting>,
+    ttl: Option<TtlSpec>,
     stamp: Stamp,
-) -> Result<(), Refusal> {
+) -> Result<(), RequestError> {
     let (operation, own) = operation.parts();
-    let lasting = own.or(lasting);
+    let ttl = own.or(ttl);
     match operation {
         Operation::Update(fields) => {
             for (field, data_type, operation) in fields {
@@ -32,11 +32,11 @@ pub fn apply(
                 let path_bytes: usize = inner.path.iter().map(|field| field.len()).sum();
                 if inner.path.len() > PATH_MAX_FIELDS || path_bytes > PATH_MAX_BYTES {
                     let bounds = format!("a path may have at most {PATH_MAX_FIELDS} fields and {PATH_MAX_BYTES} bytes");
-                    return Err(Refusal::BadValue(format!("the map is nested too deeply: {bounds}")));
+                    return Err(RequestError::BadValue(format!("the map is nested too deeply: {bounds}")));
                 }
                 match data_type {
-                    DataType::Map => apply(write, &inner, operation, lasting, stamp)?,
-                    _ => leaf::apply(write, &inner, operation, lasting, stamp)?,
+                    DataType::Map => apply(write, &inner, operation, ttl, stamp)?,
+                    _ => leaf::apply(write, &inner, operation, ttl, stamp)?,
                 }
             }
         }
@@ -132,20 +132,20 @@ pub fn greatest<N>(all: impl Iterator<Item = (N, DataType, String)>, count: usiz
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::site::Site;
+    use crate::types::test_replica::TestReplica;
 
-    fn update(site: &mut Site, fields: &str) -> Result<bool, Refusal> {
+    fn update(site: &mut TestReplica, fields: &str) -> Result<bool, RequestError> {
         let dots = site.run(DataType::Map, &format!(r#"{{"update":{{{fields}}}}}"#))?;
         Ok(!dots.is_empty())
     }
 
-    fn read_map(site: &Site) -> Option<String> {
+    fn read_map(site: &TestReplica) -> Option<String> {
         site.read(DataType::Map)
     }
 
     #[test]
-    fn it_reads_as_fields_by_type() {
-        let mut site = Site::new(1);
+    fn map_renders_fields_by_type() {
+        let mut site = TestReplica::new(1);
         update(
             &mut site,
             r#""visits":{"type":"gcounter","increment":3},
@@ -158,8 +158,8 @@ mod tests {
     }
 
     #[test]
-    fn fields_have_every_type_that_they_may() {
-        let mut site = Site::new(1);
+    fn all_field_types_are_supported() {
+        let mut site = TestReplica::new(1);
         for (data_type, operation, value) in [
             (DataType::GCounter, r#""increment":1"#, "1"),
             (DataType::PnCounter, r#""decrement":1"#, "-1"),
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn names_of_fields_are_escaped() {
-        let mut site = Site::new(1);
+        let mut site = TestReplica::new(1);
         update(&mut site, r#""a\"\\\n\u0000é{":{"type":"ewflag","enable":true}"#).unwrap();
         let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
         assert_eq!(value["a\"\\\n\0é{"]["ewflag"], true);
@@ -206,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn what_changes_nothing_writes_nothing() {
-        let mut site = Site::new(1);
+    fn no_op_update_writes_nothing() {
+        let mut site = TestReplica::new(1);
         for fields in [
             "",
             r#""f":{"type":"map","update":{}}"#,
@@ -224,8 +224,8 @@ mod tests {
     }
 
     #[test]
-    fn remove_drops_all_under_a_name_and_nothing_else() {
-        let mut site = Site::new(1);
+    fn remove_drops_only_the_named_subtree() {
+        let mut site = TestReplica::new(1);
         for name in ["f", "f\u{0}", "fa", "e"] {
             let name = serde_json::Value::from(name);
             update(&mut site, &format!(r#"{name}:{{"type":"gcounter","increment":1}}"#)).unwrap();
@@ -249,22 +249,22 @@ mod tests {
     #[test]
     fn fields_merge_by_their_own_types() {
         let (mut left, mut right) =
-            Site::pair(DataType::Map, &[r#"{"update":{"n":{"type":"gcounter","increment":1}}}"#]);
+            TestReplica::pair(DataType::Map, &[r#"{"update":{"n":{"type":"gcounter","increment":1}}}"#]);
         update(&mut left, r#""n":{"type":"gcounter","increment":2},"s":{"type":"rwset","add":["x"]}"#).unwrap();
         update(&mut right, r#""n":{"type":"gcounter","increment":4},"s":{"type":"rwset","remove":["x"]}"#).unwrap();
-        let value = Site::agree(&mut left, &mut right, DataType::Map);
+        let value = TestReplica::converge(&mut left, &mut right, DataType::Map);
         assert_eq!(value.as_deref(), Some(r#"{"n":{"gcounter":7},"s":{"rwset":[]}}"#));
     }
 
     #[test]
-    fn removal_spares_what_was_written_beside_it() {
+    fn concurrent_write_survives_removal() {
         for removal in [r#"{"remove":["f"]}"#, r#"{"delete":true}"#] {
             let before = r#"{"update":{"f":{"type":"orset","add":["seen"]}}}"#;
-            let (mut left, mut right) = Site::pair(DataType::Map, &[before]);
+            let (mut left, mut right) = TestReplica::pair(DataType::Map, &[before]);
             left.run(DataType::Map, removal).unwrap();
             assert_eq!(read_map(&left), None);
             update(&mut right, r#""f":{"type":"orset","add":["beside"]}"#).unwrap();
-            let value = Site::agree(&mut left, &mut right, DataType::Map);
+            let value = TestReplica::converge(&mut left, &mut right, DataType::Map);
             assert_eq!(value.as_deref(), Some(r#"{"f":{"orset":["beside"]}}"#), "{removal}");
         }
     }
@@ -291,12 +291,12 @@ mod tests {
             (names(2, PATH_MAX_BYTES / 2), true),
             ([names(2, PATH_MAX_BYTES / 2 - 1), names(1, 3)].concat(), false),
         ] {
-            let mut site = Site::new(1);
+            let mut site = TestReplica::new(1);
             let written = site.run(DataType::Map, &nested(&path));
             let bytes: usize = path.iter().map(String::len).sum();
             match written {
                 Ok(_) => assert!(fits, "{} fields, {bytes} bytes", path.len()),
-                Err(Refusal::BadValue(_)) => assert!(!fits, "{} fields, {bytes} bytes", path.len()),
+                Err(RequestError::BadValue(_)) => assert!(!fits, "{} fields, {bytes} bytes", path.len()),
                 Err(other) => panic!("{other:?}"),
             }
             assert_eq!(read_map(&site).is_some(), fits);
@@ -304,14 +304,14 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_field_refuses_the_whole_update() {
-        let mut site = Site::new(1);
+    fn one_bad_field_fails_the_whole_update() {
+        let mut site = TestReplica::new(1);
         let good = r#""a":{"type":"gcounter","increment":18446744073709551615}"#;
         update(&mut site, good).unwrap();
         let before = (site.store.root(), read_map(&site));
         let mixed = r#""0":{"type":"orset","add":["x"]},"a":{"type":"gcounter","increment":1}"#;
-        assert_eq!(update(&mut site, mixed), Err(Refusal::Overflow));
+        assert_eq!(update(&mut site, mixed), Err(RequestError::Overflow));
         assert_eq!((site.store.root(), read_map(&site)), before);
-        site.store.assert_sound();
+        site.store.assert_invariants();
     }
 }

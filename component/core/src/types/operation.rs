@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
+use crate::error::{RequestError, quoted};
 use crate::ids::dot::Dot;
-use crate::refusal::{Refusal, quoted};
 use crate::time::Timestamp;
-use crate::types::expiry::Lasting;
-use crate::values::catalog::Catalog;
+use crate::types::expiry::TtlSpec;
+use crate::values::catalog::SystemCatalog;
 use crate::values::cell::{DataType, NAME_MAX_BYTES};
-use crate::values::json::{Json, Members};
+use crate::values::json::{Json, JsonMembers};
 use crate::values::number;
 use crate::wire::formats::Formats;
 
@@ -28,7 +28,7 @@ pub enum Operation {
     /// Releases the rights of a `bcounter` that are locked by expired leases.
     Unlock,
     /// Writes a JSON record to a catalog (such as a view definition), or deletes it if `None`.
-    Record(Catalog, Option<String>),
+    Record(SystemCatalog, Option<String>),
     /// Adds elements to a set. They are canonical JSON, sorted and deduplicated.
     Add(Vec<String>),
     /// Removes elements from a set. They are canonical JSON, sorted and deduplicated.
@@ -45,36 +45,36 @@ pub enum Operation {
     /// Deletes the entire key, of any type.
     Delete,
     /// An operation with a TTL. The inner operation is never `Delete` or another `WithTtl`.
-    Lasting(Box<Operation>, Lasting),
+    WithTtl(Box<Operation>, TtlSpec),
 }
 
 impl Operation {
     /// Parses exactly one operation, with an optional TTL, from a JSON object whose `type` and
     /// `key` members have been removed. `delete` is accepted only if `may_delete` is set.
-    pub fn parse(data_type: DataType, members: Members<'_>, may_delete: bool) -> Result<Self, Refusal> {
+    pub fn parse(data_type: DataType, members: JsonMembers<'_>, may_delete: bool) -> Result<Self, RequestError> {
         let operation = parse_one(data_type, members, may_delete)?;
         if operation.payload_bytes() > PAYLOAD_MAX_BYTES {
-            return Err(Refusal::PayloadTooLarge);
+            return Err(RequestError::PayloadTooLarge);
         }
         Ok(operation)
     }
 
     /// Splits the operation into its inner operation and its TTL, if any.
-    pub fn parts(&self) -> (&Self, Option<Lasting>) {
+    pub fn parts(&self) -> (&Self, Option<TtlSpec>) {
         match self {
-            Self::Lasting(inner, lasting) => (inner, Some(*lasting)),
+            Self::WithTtl(inner, ttl) => (inner, Some(*ttl)),
             plain => (plain, None),
         }
     }
 
     /// Converts all relative TTLs in the operation into deadlines, counted from `now`.
-    pub fn begin(&mut self, now: Timestamp) -> Result<(), Refusal> {
+    pub fn resolve_ttls(&mut self, now: Timestamp) -> Result<(), RequestError> {
         match self {
-            Self::Lasting(inner, lasting) => {
-                *lasting = lasting.from(now)?;
-                inner.begin(now)
+            Self::WithTtl(inner, ttl) => {
+                *ttl = ttl.resolve(now)?;
+                inner.resolve_ttls(now)
             }
-            Self::Update(fields) => fields.iter_mut().try_for_each(|(_, _, operation)| operation.begin(now)),
+            Self::Update(fields) => fields.iter_mut().try_for_each(|(_, _, operation)| operation.resolve_ttls(now)),
             _ => Ok(()),
         }
     }
@@ -83,12 +83,12 @@ impl Operation {
     pub fn formats(&self, data_type: DataType) -> Formats {
         match self {
             _ if data_type >= DataType::BCounter => Formats::WITH_PROGRAMS,
-            Self::Lasting(inner, _) => inner.formats(data_type).max(Formats::WITH_ENDS),
+            Self::WithTtl(inner, _) => inner.formats(data_type).max(Formats::WITH_EXPIRY),
             Self::Update(fields) => {
                 let formats = fields.iter().map(|(_, data_type, operation)| operation.formats(*data_type));
                 formats.max().unwrap_or_default()
             }
-            _ if data_type == DataType::IVar => Formats::WITH_ENDS,
+            _ if data_type == DataType::IVar => Formats::WITH_EXPIRY,
             _ => Formats::default(),
         }
     }
@@ -96,7 +96,7 @@ impl Operation {
     /// Returns the total size of the operation's values as canonical JSON.
     fn payload_bytes(&self) -> usize {
         match self {
-            Self::Lasting(inner, _) => inner.payload_bytes(),
+            Self::WithTtl(inner, _) => inner.payload_bytes(),
             Self::Increment(_) | Self::Decrement(_) | Self::Spend(..) | Self::Unlock | Self::Flag(_) | Self::Delete => {
                 0
             }
@@ -110,57 +110,57 @@ impl Operation {
     }
 }
 
-fn parse_one(data_type: DataType, mut members: Members<'_>, may_delete: bool) -> Result<Operation, Refusal> {
-    let lasting = take_lasting(&mut members)?;
+fn parse_one(data_type: DataType, mut members: JsonMembers<'_>, may_delete: bool) -> Result<Operation, RequestError> {
+    let ttl = take_ttl(&mut members)?;
     let operation = parse_plain(data_type, members, may_delete)?;
-    let Some(lasting) = lasting else { return Ok(operation) };
+    let Some(ttl) = ttl else { return Ok(operation) };
     let leaves_nothing = match operation {
         Operation::Remove(_) => !data_type.keeps_removals(),
         Operation::RemoveFields(_) | Operation::Delete | Operation::Unlock => true,
         _ => false,
     };
     if leaves_nothing {
-        return Err(Refusal::BadRequest(
+        return Err(RequestError::BadRequest(
             "this operation takes effect immediately and cannot expire; omit expires_in and expires_at".into(),
         ));
     }
-    Ok(Operation::Lasting(Box::new(operation), lasting))
+    Ok(Operation::WithTtl(Box::new(operation), ttl))
 }
 
 /// Removes `expires_in` or `expires_at` from `members` and parses it.
-fn take_lasting(members: &mut Members<'_>) -> Result<Option<Lasting>, Refusal> {
-    let said = members.extract_if(.., |(name, _)| matches!(&**name, "expires_in" | "expires_at"));
-    let said: Vec<_> = said.collect();
-    match &said[..] {
+fn take_ttl(members: &mut JsonMembers<'_>) -> Result<Option<TtlSpec>, RequestError> {
+    let ttl_members = members.extract_if(.., |(name, _)| matches!(&**name, "expires_in" | "expires_at"));
+    let ttl_members: Vec<_> = ttl_members.collect();
+    match &ttl_members[..] {
         [] => Ok(None),
-        [(_, Json::Null)] => Ok(Some(Lasting::ForEver)),
-        [(name, Json::Number(number))] if name == "expires_in" => seconds(number).map(Lasting::For).map(Some),
+        [(_, Json::Null)] => Ok(Some(TtlSpec::Never)),
+        [(name, Json::Number(number))] if name == "expires_in" => seconds(number).map(TtlSpec::In).map(Some),
         [(name, Json::Number(number))] if name == "expires_at" => {
-            let at = number::whole(number).map(|at| Some(Lasting::Until(Timestamp(at))));
+            let at = number::whole(number).map(|at| Some(TtlSpec::At(Timestamp(at))));
             at.ok_or_else(|| {
-                Refusal::BadValue("expires_at must be an integer of milliseconds since 1970, or null".into())
+                RequestError::BadValue("expires_at must be an integer of milliseconds since 1970, or null".into())
             })
         }
-        [(name, _)] => Err(Refusal::BadValue(format!("{name} must be a number, or null for no expiry"))),
-        _ => Err(Refusal::BadRequest("expires_in and expires_at cannot be used together".into())),
+        [(name, _)] => Err(RequestError::BadValue(format!("{name} must be a number, or null for no expiry"))),
+        _ => Err(RequestError::BadRequest("expires_in and expires_at cannot be used together".into())),
     }
 }
 
 /// Maximum value of `expires_in`, in seconds (100 years).
-const LASTING_MAX_S: f64 = 3_155_760_000.0;
+const TTL_MAX_S: f64 = 3_155_760_000.0;
 
 /// Parses an `expires_in` value in seconds and returns it in milliseconds.
-fn seconds(number: &str) -> Result<u64, Refusal> {
-    let seconds = number.parse().ok().filter(|seconds| (0.001..=LASTING_MAX_S).contains(seconds));
+fn seconds(number: &str) -> Result<u64, RequestError> {
+    let seconds = number.parse().ok().filter(|seconds| (0.001..=TTL_MAX_S).contains(seconds));
     // The range check above ensures that the cast cannot overflow.
     let ms = seconds.map(|seconds: f64| (seconds * 1000.0).round() as u64);
-    ms.ok_or_else(|| Refusal::BadValue("expires_in must be 0.001 to 3155760000 seconds, or null".into()))
+    ms.ok_or_else(|| RequestError::BadValue("expires_in must be 0.001 to 3155760000 seconds, or null".into()))
 }
 
-fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> Result<Operation, Refusal> {
+fn parse_plain(data_type: DataType, members: JsonMembers<'_>, may_delete: bool) -> Result<Operation, RequestError> {
     let no_operation = |name: &str| {
         let (type_name, example) = (data_type.name(), example(data_type));
-        Refusal::BadRequest(format!("{} is not an operation; a {type_name} accepts {example}", quoted(name)))
+        RequestError::BadRequest(format!("{} is not an operation; a {type_name} accepts {example}", quoted(name)))
     };
     if let Some((name, _)) = members.iter().find(|(name, _)| !OPERATIONS.contains(&&**name)) {
         return Err(no_operation(name));
@@ -168,7 +168,7 @@ fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> R
     let mut members = members.into_iter();
     let (Some((name, argument)), None) = (members.next(), members.next()) else {
         let example = example(data_type);
-        return Err(Refusal::BadRequest(format!("exactly one operation is needed, such as {example}")));
+        return Err(RequestError::BadRequest(format!("exactly one operation is needed, such as {example}")));
     };
     if name == "delete" {
         return if may_delete {
@@ -179,30 +179,32 @@ fn parse_plain(data_type: DataType, members: Members<'_>, may_delete: bool) -> R
     }
     let Some((_, kind)) = operations_of(data_type).iter().find(|(known, _)| *known == name) else {
         let (type_name, example) = (data_type.name(), example(data_type));
-        return Err(Refusal::WrongOperation(format!("a {type_name} has no operation {name}; it accepts {example}")));
+        return Err(RequestError::WrongOperation(format!(
+            "a {type_name} has no operation {name}; it accepts {example}"
+        )));
     };
     match (kind, &*name) {
-        (Argument::Amount, "increment") => amount(&argument, &name).map(Operation::Increment),
-        (Argument::Amount, _) => amount(&argument, &name).map(Operation::Decrement),
-        (Argument::Elements, "add") => elements(&argument, &name).map(Operation::Add),
-        (Argument::Elements, _) => elements(&argument, &name).map(Operation::Remove),
-        (Argument::Value, _) => Ok(Operation::Set(argument.canonical(number::written))),
-        (Argument::Number, _) => match argument {
+        (ArgumentKind::Amount, "increment") => amount(&argument, &name).map(Operation::Increment),
+        (ArgumentKind::Amount, _) => amount(&argument, &name).map(Operation::Decrement),
+        (ArgumentKind::Elements, "add") => elements(&argument, &name).map(Operation::Add),
+        (ArgumentKind::Elements, _) => elements(&argument, &name).map(Operation::Remove),
+        (ArgumentKind::Value, _) => Ok(Operation::Set(argument.canonical(number::written))),
+        (ArgumentKind::Number, _) => match argument {
             Json::Number(number) => Ok(Operation::Set(number.to_owned())),
-            _ => Err(Refusal::BadValue(format!("`set` on a {} requires a number", data_type.name()))),
+            _ => Err(RequestError::BadValue(format!("`set` on a {} requires a number", data_type.name()))),
         },
-        (Argument::True, "unlock") => must_be_true(&argument, &name).map(|()| Operation::Unlock),
-        (Argument::Field, _) => fields(Json::Object(vec![(name, argument)])).map(Operation::Update),
-        (Argument::True, _) => must_be_true(&argument, &name).map(|()| Operation::Flag(name == "enable")),
-        (Argument::Fields, _) => fields(argument).map(Operation::Update),
-        (Argument::FieldNames, _) => field_names(argument).map(Operation::RemoveFields),
+        (ArgumentKind::True, "unlock") => must_be_true(&argument, &name).map(|()| Operation::Unlock),
+        (ArgumentKind::Field, _) => fields(Json::Object(vec![(name, argument)])).map(Operation::Update),
+        (ArgumentKind::True, _) => must_be_true(&argument, &name).map(|()| Operation::Flag(name == "enable")),
+        (ArgumentKind::Fields, _) => fields(argument).map(Operation::Update),
+        (ArgumentKind::FieldNames, _) => field_names(argument).map(Operation::RemoveFields),
     }
 }
 
 /// The kind of argument that an operation takes. Each variant name is also a schema name in the
 /// OpenAPI document.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Argument {
+pub(crate) enum ArgumentKind {
     Amount,
     Elements,
     Value,
@@ -214,8 +216,8 @@ pub(crate) enum Argument {
 }
 
 /// Returns the name and argument kind of each operation that `data_type` supports.
-pub(crate) fn operations_of(data_type: DataType) -> &'static [(&'static str, Argument)] {
-    use Argument::{Amount, Elements, Field, FieldNames, Fields, Number, True, Value};
+pub(crate) fn operations_of(data_type: DataType) -> &'static [(&'static str, ArgumentKind)] {
+    use ArgumentKind::{Amount, Elements, Field, FieldNames, Fields, Number, True, Value};
     match data_type {
         DataType::GCounter => &[("increment", Amount)],
         DataType::BCounter => &[("increment", Amount), ("decrement", Amount), ("unlock", True)],
@@ -256,73 +258,75 @@ fn example(data_type: DataType) -> &'static str {
     }
 }
 
-fn must_be_true(argument: &Json<'_>, name: &str) -> Result<(), Refusal> {
+fn must_be_true(argument: &Json<'_>, name: &str) -> Result<(), RequestError> {
     match argument {
         Json::Bool(true) => Ok(()),
-        _ => Err(Refusal::BadValue(format!("the value of {name} must be true"))),
+        _ => Err(RequestError::BadValue(format!("the value of {name} must be true"))),
     }
 }
 
-fn amount(argument: &Json<'_>, name: &str) -> Result<u64, Refusal> {
+fn amount(argument: &Json<'_>, name: &str) -> Result<u64, RequestError> {
     let amount =
         if let Json::Number(number) = argument { number.parse().ok().or_else(|| number::whole(number)) } else { None };
-    amount.ok_or_else(|| Refusal::BadValue(format!("{name} must be an integer from 0 to {}", u64::MAX)))
+    amount.ok_or_else(|| RequestError::BadValue(format!("{name} must be an integer from 0 to {}", u64::MAX)))
 }
 
-fn elements(argument: &Json<'_>, name: &str) -> Result<Vec<String>, Refusal> {
+fn elements(argument: &Json<'_>, name: &str) -> Result<Vec<String>, RequestError> {
     let Json::Array(values) = argument else {
-        return Err(Refusal::BadValue(format!("{name} requires an array of elements")));
+        return Err(RequestError::BadValue(format!("{name} requires an array of elements")));
     };
-    Ok(each_once(values.iter().map(|value| value.canonical(number::canonical)).collect()))
+    Ok(sorted_unique(values.iter().map(|value| value.canonical(number::canonical)).collect()))
 }
 
 /// Sorts and deduplicates, so that the order of writes does not depend on the order in the request.
-fn each_once(mut texts: Vec<String>) -> Vec<String> {
+fn sorted_unique(mut texts: Vec<String>) -> Vec<String> {
     texts.sort_unstable();
     texts.dedup();
     texts
 }
 
-fn field_name(name: &str) -> Result<(), Refusal> {
+fn field_name(name: &str) -> Result<(), RequestError> {
     if (1..=NAME_MAX_BYTES).contains(&name.len()) {
         return Ok(());
     }
-    Err(Refusal::BadValue(format!("a field name must be 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
+    Err(RequestError::BadValue(format!("a field name must be 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
 }
 
-fn field_names(argument: Json<'_>) -> Result<Vec<String>, Refusal> {
-    let wrong = || Refusal::BadValue("`remove` on a map requires an array of field names".into());
-    let Json::Array(values) = argument else { return Err(wrong()) };
+fn field_names(argument: Json<'_>) -> Result<Vec<String>, RequestError> {
+    let invalid = || RequestError::BadValue("`remove` on a map requires an array of field names".into());
+    let Json::Array(values) = argument else { return Err(invalid()) };
     let names = values.into_iter().map(|value| match value {
         Json::Text(name) => field_name(&name).map(|()| name.into_owned()),
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     });
-    Ok(each_once(names.collect::<Result<_, _>>()?))
+    Ok(sorted_unique(names.collect::<Result<_, _>>()?))
 }
 
-fn fields(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, Refusal> {
+fn fields(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, RequestError> {
     let Json::Object(fields) = argument else {
-        return Err(Refusal::BadValue("`update` requires an object of fields".into()));
+        return Err(RequestError::BadValue("`update` requires an object of fields".into()));
     };
     let parse = |(name, field): (Cow<'_, str>, Json<'_>)| {
         field_name(&name)?;
         let Json::Object(members) = field else {
             let name = quoted(&name);
-            return Err(Refusal::BadValue(format!("the field {name} must be an object with a type and an operation")));
+            return Err(RequestError::BadValue(format!(
+                "the field {name} must be an object with a type and an operation"
+            )));
         };
-        match typed(members) {
+        match parse_field(members) {
             Ok((data_type, operation)) => Ok((name.into_owned(), data_type, operation)),
-            Err(why) => Err(Refusal::InField(name.into_owned(), Box::new(why))),
+            Err(why) => Err(RequestError::InField(name.into_owned(), Box::new(why))),
         }
     };
     fields.into_iter().map(parse).collect()
 }
 
 /// Parses the type and operation of one map field.
-fn typed(mut members: Members<'_>) -> Result<(DataType, Operation), Refusal> {
+fn parse_field(mut members: JsonMembers<'_>) -> Result<(DataType, Operation), RequestError> {
     let data_type = take_type(&mut members)?;
     if !data_type.can_be_field() {
-        return Err(Refusal::BadValue(format!(
+        return Err(RequestError::BadValue(format!(
             "a {} cannot be a field; store it under a separate key",
             data_type.name()
         )));
@@ -331,48 +335,48 @@ fn typed(mut members: Members<'_>) -> Result<(DataType, Operation), Refusal> {
 }
 
 /// Parses one item of a batch: an object with `type`, `key` and exactly one operation.
-pub fn keyed(item: Json<'_>) -> Result<(String, DataType, Operation), Refusal> {
+pub fn parse_batch_item(item: Json<'_>) -> Result<(String, DataType, Operation), RequestError> {
     let Json::Object(mut members) = item else {
-        return Err(Refusal::BadRequest("expected an object with type, key and exactly one operation".into()));
+        return Err(RequestError::BadRequest("expected an object with type, key and exactly one operation".into()));
     };
     let (name, data_type) = take_key(&mut members)?;
     Ok((name, data_type, Operation::parse(data_type, members, true)?))
 }
 
 /// Removes `type` and `key` from `members`, and returns the validated key name and data type.
-pub fn take_key(members: &mut Members<'_>) -> Result<(String, DataType), Refusal> {
+pub fn take_key(members: &mut JsonMembers<'_>) -> Result<(String, DataType), RequestError> {
     let data_type = take_type(members)?;
     let name = take_text(members, "key")?.into_owned();
     check_name(&name).map(|()| (name, data_type))
 }
 
 /// Rejects a key name that is empty or too long.
-pub fn check_name(name: &str) -> Result<(), Refusal> {
+pub fn check_name(name: &str) -> Result<(), RequestError> {
     if (1..=NAME_MAX_BYTES).contains(&name.len()) {
         return Ok(());
     }
-    Err(Refusal::BadKey(format!("a key must be 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
+    Err(RequestError::BadKey(format!("a key must be 1 to {NAME_MAX_BYTES} bytes, not {}", name.len())))
 }
 
 /// Removes `type` from `members` and parses it as a data type.
-pub fn take_type(members: &mut Members<'_>) -> Result<DataType, Refusal> {
+pub fn take_type(members: &mut JsonMembers<'_>) -> Result<DataType, RequestError> {
     type_of_name(&take_text(members, "type")?)
 }
 
 /// Removes the member `name` and returns its value. Fails if it is missing or not a string.
-pub fn take_text<'j>(members: &mut Members<'j>, name: &str) -> Result<Cow<'j, str>, Refusal> {
+pub fn take_text<'j>(members: &mut JsonMembers<'j>, name: &str) -> Result<Cow<'j, str>, RequestError> {
     match members.iter().position(|(member, _)| member == name).map(|index| members.remove(index)) {
         Some((_, Json::Text(text))) => Ok(text),
-        Some(_) => Err(Refusal::BadRequest(format!("{name} must be a string"))),
-        None => Err(Refusal::BadRequest(format!("the property {name} is missing"))),
+        Some(_) => Err(RequestError::BadRequest(format!("{name} must be a string"))),
+        None => Err(RequestError::BadRequest(format!("the property {name} is missing"))),
     }
 }
 
 /// Parses a data type's name. The error lists the valid names.
-pub fn type_of_name(name: &str) -> Result<DataType, Refusal> {
+pub fn type_of_name(name: &str) -> Result<DataType, RequestError> {
     DataType::from_name(name).ok_or_else(|| {
         let known: Vec<&str> = DataType::ALL.into_iter().map(DataType::name).collect();
-        Refusal::UnknownType(format!("{} is not a type; the types are {}", quoted(name), known.join(", ")))
+        RequestError::UnknownType(format!("{} is not a type; the types are {}", quoted(name), known.join(", ")))
     })
 }
 
@@ -381,15 +385,15 @@ mod tests {
     use super::*;
     use crate::values::json;
 
-    fn parse(data_type: DataType, operation: &str) -> Result<Operation, Refusal> {
+    fn parse(data_type: DataType, operation: &str) -> Result<Operation, RequestError> {
         let Json::Object(members) = json::read(operation).expect("test input is valid JSON") else {
             panic!("test input must be an object");
         };
         Operation::parse(data_type, members, false)
     }
 
-    fn code(result: Result<Operation, Refusal>) -> &'static str {
-        result.map_or_else(|refusal| refusal.status_and_code().1, |_| "ok")
+    fn code(result: Result<Operation, RequestError>) -> &'static str {
+        result.map_or_else(|error| error.status_and_code().1, |_| "ok")
     }
 
     /// Every operation name, with an argument that is valid for at least one type.
@@ -408,7 +412,7 @@ mod tests {
         ("delete", "true"),
     ];
 
-    fn has(data_type: DataType) -> &'static [&'static str] {
+    fn supported_operations(data_type: DataType) -> &'static [&'static str] {
         match data_type {
             DataType::GCounter => &["increment"],
             DataType::PnCounter | DataType::LexCounter => &["increment", "decrement"],
@@ -428,13 +432,13 @@ mod tests {
     }
 
     #[test]
-    fn each_type_has_its_operations_and_no_others() {
+    fn each_type_accepts_only_its_operations() {
         for data_type in DataType::ALL {
             for (name, argument) in OPERATIONS {
                 let expected = match name {
                     // `delete` is an operation only within a batch.
                     "delete" => "bad_request",
-                    _ if has(data_type).contains(&name) => "ok",
+                    _ if supported_operations(data_type).contains(&name) => "ok",
                     _ => "wrong_operation",
                 };
                 let operation = format!(r#"{{"{name}":{argument}}}"#);
@@ -448,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn each_argument_is_of_its_kind() {
+    fn invalid_arguments_are_rejected() {
         for (data_type, name, arguments) in [
             (
                 DataType::GCounter,
@@ -475,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_reach_from_zero_to_the_greatest_of_64_bits() {
+    fn amounts_cover_the_u64_range() {
         for amount in [0, 1, u64::MAX] {
             assert_eq!(
                 parse(DataType::PnCounter, &format!(r#"{{"decrement":{amount}}}"#)),
@@ -485,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amount_may_be_written_as_a_fraction_that_is_whole() {
+    fn amount_accepts_integral_decimals() {
         for (amount, whole) in [("3.0", 3), ("3e0", 3), ("1.5e1", 15), ("0.0", 0), ("18446744073709551615.0", u64::MAX)]
         {
             let operation = format!(r#"{{"increment":{amount}}}"#);
@@ -494,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_names_the_member_or_the_field_that_is_wrong() {
+    fn error_names_the_invalid_member_or_field() {
         for (data_type, operation, part) in [
             (DataType::LwwRegister, r#"{"set":1,"ttl":60}"#, r#""ttl" is not an operation"#),
             (
@@ -514,7 +518,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_canonical_and_elements_stand_once_and_in_order() {
+    fn values_are_canonicalized_and_elements_deduplicated() {
         assert_eq!(
             parse(DataType::OrSet, r#"{"add":["b", {"y": 1, "x": [ ]}, "a", "b"]}"#),
             Ok(Operation::Add(vec![r#""a""#.into(), r#""b""#.into(), r#"{"x":[],"y":1}"#.into()]))
@@ -570,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_takes_at_most_64_kib_in_canonical_form() {
+    fn canonical_payload_is_limited_to_64_kib() {
         // The size includes the two quotes.
         let text = |bytes: usize| format!("\"{}\"", "x".repeat(bytes - 2));
         let half = PAYLOAD_MAX_BYTES / 2;
@@ -599,22 +603,22 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_says_how_long_it_lasts() {
-        let lasting = |text: &str| match parse(DataType::OrSet, &format!(r#"{{"add":["x"],{text}}}"#)) {
-            Ok(Operation::Lasting(_, lasting)) => Ok(lasting),
+    fn ttl_members_are_parsed() {
+        let ttl = |text: &str| match parse(DataType::OrSet, &format!(r#"{{"add":["x"],{text}}}"#)) {
+            Ok(Operation::WithTtl(_, ttl)) => Ok(ttl),
             Ok(other) => panic!("{other:?}"),
-            Err(refusal) => Err(refusal.status_and_code().1),
+            Err(error) => Err(error.status_and_code().1),
         };
-        assert_eq!(lasting(r#""expires_in":30"#), Ok(Lasting::For(30_000)));
-        assert_eq!(lasting(r#""expires_in":0.25"#), Ok(Lasting::For(250)));
-        assert_eq!(lasting(r#""expires_in":null"#), Ok(Lasting::ForEver));
-        assert_eq!(lasting(r#""expires_at":null"#), Ok(Lasting::ForEver));
-        assert_eq!(lasting(r#""expires_at":1.8e12"#), Ok(Lasting::Until(Timestamp(1_800_000_000_000))));
+        assert_eq!(ttl(r#""expires_in":30"#), Ok(TtlSpec::In(30_000)));
+        assert_eq!(ttl(r#""expires_in":0.25"#), Ok(TtlSpec::In(250)));
+        assert_eq!(ttl(r#""expires_in":null"#), Ok(TtlSpec::Never));
+        assert_eq!(ttl(r#""expires_at":null"#), Ok(TtlSpec::Never));
+        assert_eq!(ttl(r#""expires_at":1.8e12"#), Ok(TtlSpec::At(Timestamp(1_800_000_000_000))));
         for text in ["0", "-1", "1e300", r#""30""#, "true", "0.0001"] {
-            assert_eq!(lasting(&format!(r#""expires_in":{text}"#)), Err("bad_value"), "{text}");
+            assert_eq!(ttl(&format!(r#""expires_in":{text}"#)), Err("bad_value"), "{text}");
         }
-        assert_eq!(lasting(r#""expires_at":1.5"#), Err("bad_value"));
-        assert_eq!(lasting(r#""expires_in":1,"expires_at":1"#), Err("bad_request"));
+        assert_eq!(ttl(r#""expires_at":1.5"#), Err("bad_value"));
+        assert_eq!(ttl(r#""expires_in":1,"expires_at":1"#), Err("bad_request"));
         for (data_type, operation) in [
             (DataType::OrSet, r#"{"remove":[1],"expires_in":1}"#),
             (DataType::Map, r#"{"remove":["a"],"expires_in":1}"#),
@@ -630,17 +634,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_cannot_be_written() {
-        let mut operation = Operation::Lasting(Box::new(Operation::Increment(1)), Lasting::Until(Timestamp(5)));
-        assert_eq!(operation.begin(Timestamp(4)), Ok(()));
-        assert!(matches!(operation.begin(Timestamp(5)), Err(Refusal::BadValue(_))));
-        let mut operation = Operation::Lasting(Box::new(Operation::Increment(1)), Lasting::For(5));
-        assert_eq!(operation.begin(Timestamp(4)), Ok(()));
-        assert_eq!(operation.parts().1, Some(Lasting::Until(Timestamp(9))));
+    fn deadline_in_the_past_is_rejected() {
+        let mut operation = Operation::WithTtl(Box::new(Operation::Increment(1)), TtlSpec::At(Timestamp(5)));
+        assert_eq!(operation.resolve_ttls(Timestamp(4)), Ok(()));
+        assert!(matches!(operation.resolve_ttls(Timestamp(5)), Err(RequestError::BadValue(_))));
+        let mut operation = Operation::WithTtl(Box::new(Operation::Increment(1)), TtlSpec::In(5));
+        assert_eq!(operation.resolve_ttls(Timestamp(4)), Ok(()));
+        assert_eq!(operation.parts().1, Some(TtlSpec::At(Timestamp(9))));
     }
 
     #[test]
-    fn delete_belongs_where_it_is_allowed_and_takes_true() {
+    fn delete_requires_true() {
         for (argument, expected) in [("true", "ok"), ("false", "bad_value"), ("null", "bad_value"), ("1", "bad_value")]
         {
             for data_type in DataType::ALL {
@@ -656,12 +660,12 @@ mod tests {
             assert_eq!(type_of_name(data_type.name()), Ok(data_type));
         }
         for name in ["", "GCounter", "gcounter ", "counter"] {
-            assert!(matches!(type_of_name(name), Err(Refusal::UnknownType(_))), "{name:?}");
+            assert!(matches!(type_of_name(name), Err(RequestError::UnknownType(_))), "{name:?}");
         }
     }
 
     #[test]
-    fn a_message_repeats_no_more_than_the_beginning_of_a_long_text() {
+    fn errors_truncate_long_input() {
         let long = "x".repeat(1 << 20);
         let messages = [
             parse(DataType::GSet, &format!(r#"{{"{long}":1}}"#)).unwrap_err().message(),

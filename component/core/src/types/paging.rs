@@ -7,7 +7,7 @@ use std::hash::{DefaultHasher, Hasher};
 use std::rc::Rc;
 
 use super::{leaf, map, set};
-use crate::refusal::Refusal;
+use crate::error::RequestError;
 use crate::store::{CellRef, Store};
 use crate::values::cell::{Cell, DataType};
 use crate::values::json;
@@ -18,7 +18,7 @@ pub const ELEMENT_PREFIX_BYTES: usize = 512;
 
 /// Identifies the item at which a page starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Position {
+pub struct PagePosition {
     /// The field names from the map's root to the item. Empty if the key is not a map.
     pub path: Vec<Rc<str>>,
     /// The data type of the item, or of the set that contains it.
@@ -31,25 +31,25 @@ pub struct Position {
 
 /// Selects the items to render on one page.
 #[derive(Clone, Copy, Debug)]
-pub struct Window<'a> {
+pub struct PageWindow<'a> {
     /// If set, only these map fields are rendered. Must be sorted.
     pub fields: Option<&'a [String]>,
     /// Where the page starts, or `None` for the first page.
-    pub from: Option<&'a Position>,
+    pub from: Option<&'a PagePosition>,
     /// Size limit of the page. The first item is always included, even if it exceeds the limit.
     pub max_bytes: usize,
 }
 
 /// One rendered page of a value.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Page {
+pub struct ValuePage {
     /// The page as JSON, or `None` if the window contains no items.
     pub json: Option<String>,
     /// Where the next page starts, or `None` if this is the last page.
-    pub next: Option<Position>,
+    pub next: Option<PagePosition>,
 }
 
-impl Position {
+impl PagePosition {
     fn new(cell: &Cell, element: &[u8]) -> Self {
         let prefix = &element[..element.len().min(ELEMENT_PREFIX_BYTES)];
         let digest = (prefix.len() < element.len()).then(|| digest(element));
@@ -57,9 +57,10 @@ impl Position {
     }
 
     /// Returns the element (or prefix) of `set` from which reading resumes.
-    fn least_element<'a>(&'a self, store: &'a Store, set: CellRef) -> Result<&'a [u8], Refusal> {
+    fn least_element<'a>(&'a self, store: &'a Store, set: CellRef) -> Result<&'a [u8], RequestError> {
         let Some(wanted) = self.digest else { return Ok(&self.element) };
-        let similar = store.entries_with(set, &self.element).map(|entry| self.leaf.element(store.payload(entry)));
+        let similar =
+            store.entries_with_prefix(set, &self.element).map(|entry| self.leaf.element(store.payload(entry)));
         let mut similar = similar.peekable();
         if similar.peek().is_none() {
             return Ok(&self.element);
@@ -67,7 +68,7 @@ impl Position {
         // If the element was removed, there is no way to know which elements with the same prefix
         // were already returned.
         similar.find(|element| digest(element) == wanted).ok_or_else(|| {
-            Refusal::BadRequest(
+            RequestError::BadRequest(
                 "the element at which this page starts was removed; read the key again from the first page".into(),
             )
         })
@@ -81,15 +82,15 @@ fn digest(element: &[u8]) -> u64 {
 }
 
 /// Renders the first page of a key's value.
-pub fn read_first(store: &Store, name: &str, key_type: DataType, max_bytes: usize) -> Page {
-    let window = Window { fields: None, from: None, max_bytes };
+pub fn read_first(store: &Store, name: &str, key_type: DataType, max_bytes: usize) -> ValuePage {
+    let window = PageWindow { fields: None, from: None, max_bytes };
     read(store, name, key_type, window).expect("only a position can be rejected")
 }
 
 /// Renders one page of a key's value. A key that is neither a set nor a map is a single item.
-pub fn read(store: &Store, name: &str, key_type: DataType, window: Window<'_>) -> Result<Page, Refusal> {
+pub fn read(store: &Store, name: &str, key_type: DataType, window: PageWindow<'_>) -> Result<ValuePage, RequestError> {
     let mut text = String::new();
-    let mut writer = Writer::new(store, &mut text, window.max_bytes);
+    let mut writer = PageWriter::new(store, &mut text, window.max_bytes);
     let key = Cell::of_key(name, key_type);
     let start = window.from.map(|from| Cell { path: from.path.clone(), leaf: from.leaf, ..key.clone() });
     if let (Some(from), Some(cell)) = (window.from, &start)
@@ -105,7 +106,7 @@ pub fn read(store: &Store, name: &str, key_type: DataType, window: Window<'_>) -
         store.find_value(&key).is_some_and(|found| writer.push_leaf(&key, found))
     };
     let next = writer.next;
-    Ok(Page { json: exists.then_some(text), next })
+    Ok(ValuePage { json: exists.then_some(text), next })
 }
 
 /// Appends `cells` to `json` as a map, omitting the first `depth` fields of each path. Returns
@@ -116,10 +117,10 @@ pub(super) fn render_map<'s>(
     depth: usize,
     json: &mut String,
 ) -> bool {
-    Writer::new(store, json, usize::MAX).push_map(cells, depth)
+    PageWriter::new(store, json, usize::MAX).push_map(cells, depth)
 }
 
-struct Writer<'a> {
+struct PageWriter<'a> {
     store: &'a Store,
     json: &'a mut String,
     max_bytes: usize,
@@ -127,10 +128,10 @@ struct Writer<'a> {
     resumed: Option<(CellRef, &'a [u8])>,
     has_item: bool,
     /// The first item that did not fit on the page.
-    next: Option<Position>,
+    next: Option<PagePosition>,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> PageWriter<'a> {
     fn new(store: &'a Store, json: &'a mut String, max_bytes: usize) -> Self {
         Self { store, json, max_bytes, resumed: None, has_item: false, next: None }
     }
@@ -208,7 +209,7 @@ impl<'a> Writer<'a> {
     fn admit(&mut self, cell: &Cell, element: &[u8], bytes: usize) -> bool {
         let closing = 2 * cell.path.len() + usize::from(bytes > 0);
         if std::mem::replace(&mut self.has_item, true) && self.json.len() + bytes + closing > self.max_bytes {
-            self.next = Some(Position::new(cell, element));
+            self.next = Some(PagePosition::new(cell, element));
         }
         self.next.is_none()
     }

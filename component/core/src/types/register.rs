@@ -3,14 +3,14 @@
 //! latest hybrid logical timestamp. The write-once `ivar` returns the earliest, and rejects later
 //! writes of a different value.
 
+use crate::error::RequestError;
 use crate::ids::clock::Stamp;
-use crate::refusal::Refusal;
 use crate::store::{CellRef, EntryRef, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::as_text;
 
 /// Replaces all entries of the register with `value`, which is canonical JSON.
-pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, stamp: Stamp) -> Result<(), Refusal> {
+pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, stamp: Stamp) -> Result<(), RequestError> {
     write.drop_cell(cell);
     match cell.leaf {
         DataType::LwwRegister => write.put(cell, &[&stamp.to_bytes(), value.as_bytes()].concat())?,
@@ -21,14 +21,14 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, stamp: Stamp) -> Res
 
 /// Sets a write-once register (`ivar`). Fails if it already has a different value. Setting the same
 /// value again is a no-op, unless `renews` is set, which rewrites it under a new dot.
-pub fn claim(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool, stamp: Stamp) -> Result<(), Refusal> {
+pub fn claim(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool, stamp: Stamp) -> Result<(), RequestError> {
     let Some(found) = write.store().find(cell).filter(|found| write.store().is_visible(*found)) else {
         return Ok(write.put(cell, &[&stamp.to_bytes(), value.as_bytes()].concat())?);
     };
     let first = first(write.store(), found).to_vec();
     let set = as_text(&first[Stamp::BYTES..]);
     if set != value {
-        return Err(Refusal::AlreadySet(set.to_owned()));
+        return Err(RequestError::AlreadySet(set.to_owned()));
     }
     if renews {
         write.drop_entries(write.store().visible(found).collect::<Vec<_>>());
@@ -75,10 +75,10 @@ pub fn read_all(store: &Store, cell: CellRef, json: &mut String) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::site::Site;
+    use crate::types::test_replica::TestReplica;
 
     #[test]
-    fn a_value_is_any_json_and_stands_as_it_is() {
+    fn any_json_value_is_preserved() {
         for (leaf, open, close) in [(DataType::LwwRegister, "", ""), (DataType::MvRegister, "[", "]")] {
             for (sent, read) in [
                 ("null", "null"),
@@ -91,7 +91,7 @@ mod tests {
                 (r#""\u00e9\n\"""#, r#""é\n\"""#),
                 (r#"{"b": [1, {}], "a": ""}"#, r#"{"a":"","b":[1,{}]}"#),
             ] {
-                let mut site = Site::new(1);
+                let mut site = TestReplica::new(1);
                 site.run(leaf, &format!(r#"{{"set":{sent}}}"#)).unwrap();
                 assert_eq!(site.read(leaf), Some(format!("{open}{read}{close}")), "{leaf:?}");
             }
@@ -99,74 +99,77 @@ mod tests {
     }
 
     #[test]
-    fn the_last_writer_is_the_one_with_the_greatest_clock() {
-        let (mut left, mut right) = Site::pair(DataType::LwwRegister, &[r#"{"set":"old"}"#]);
+    fn latest_timestamp_wins() {
+        let (mut left, mut right) = TestReplica::pair(DataType::LwwRegister, &[r#"{"set":"old"}"#]);
         left.stamp = Stamp(1000);
         left.run(DataType::LwwRegister, r#"{"set":"later"}"#).unwrap();
         right.stamp = Stamp(999);
         right.run(DataType::LwwRegister, r#"{"set":"earlier"}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::LwwRegister).as_deref(), Some(r#""later""#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::LwwRegister).as_deref(), Some(r#""later""#));
         assert_eq!(left.store.entry_count(), 2, "concurrent values stay until replaced");
         // A write replaces every value that it has seen, even those with later timestamps.
         right.stamp = Stamp(1);
         right.run(DataType::LwwRegister, r#"{"set":"new"}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::LwwRegister).as_deref(), Some(r#""new""#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::LwwRegister).as_deref(), Some(r#""new""#));
         assert_eq!(left.store.entry_count(), 1);
     }
 
     #[test]
-    fn of_equal_clocks_the_greatest_writer_wins() {
-        let (mut left, mut right) = Site::pair(DataType::LwwRegister, &[]);
+    fn highest_writer_id_breaks_ties() {
+        let (mut left, mut right) = TestReplica::pair(DataType::LwwRegister, &[]);
         left.run(DataType::LwwRegister, r#"{"set":"z, but of writer 1"}"#).unwrap();
         right.run(DataType::LwwRegister, r#"{"set":"a, but of writer 2"}"#).unwrap();
-        let value = Site::agree(&mut left, &mut right, DataType::LwwRegister);
+        let value = TestReplica::converge(&mut left, &mut right, DataType::LwwRegister);
         assert_eq!(value.as_deref(), Some(r#""a, but of writer 2""#));
     }
 
     #[test]
-    fn the_first_claim_wins_everywhere() {
-        let (mut left, mut right) = Site::pair(DataType::IVar, &[]);
+    fn earliest_ivar_write_wins() {
+        let (mut left, mut right) = TestReplica::pair(DataType::IVar, &[]);
         left.stamp = Stamp(1_000);
         left.run(DataType::IVar, r#"{"set":"later"}"#).unwrap();
         right.stamp = Stamp(999);
         right.run(DataType::IVar, r#"{"set":"earlier"}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::IVar).as_deref(), Some(r#""earlier""#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::IVar).as_deref(), Some(r#""earlier""#));
         assert!(
-            matches!(left.run(DataType::IVar, r#"{"set":"later"}"#), Err(Refusal::AlreadySet(value)) if value.contains("earlier"))
+            matches!(left.run(DataType::IVar, r#"{"set":"later"}"#), Err(RequestError::AlreadySet(value)) if value.contains("earlier"))
         );
         assert!(left.run(DataType::IVar, r#"{"set":"earlier"}"#).unwrap().is_empty(), "it may be claimed again");
         left.run(DataType::IVar, r#"{"delete":true}"#).unwrap();
         left.run(DataType::IVar, r#"{"set":"new"}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::IVar).as_deref(), Some(r#""new""#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::IVar).as_deref(), Some(r#""new""#));
     }
 
     #[test]
-    fn a_multi_value_register_keeps_all_that_no_other_replaced() {
-        let (mut left, mut right) = Site::pair(DataType::MvRegister, &[r#"{"set":"old"}"#]);
+    fn mvregister_keeps_concurrent_values() {
+        let (mut left, mut right) = TestReplica::pair(DataType::MvRegister, &[r#"{"set":"old"}"#]);
         left.run(DataType::MvRegister, r#"{"set":"b"}"#).unwrap();
         right.run(DataType::MvRegister, r#"{"set":"passing"}"#).unwrap();
         right.run(DataType::MvRegister, r#"{"set":{"a":1}}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::MvRegister).as_deref(), Some(r#"["b",{"a":1}]"#));
+        assert_eq!(
+            TestReplica::converge(&mut left, &mut right, DataType::MvRegister).as_deref(),
+            Some(r#"["b",{"a":1}]"#)
+        );
         left.run(DataType::MvRegister, r#"{"set":"all"}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::MvRegister).as_deref(), Some(r#"["all"]"#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::MvRegister).as_deref(), Some(r#"["all"]"#));
     }
 
     #[test]
     fn equal_concurrent_values_read_once() {
-        let (mut left, mut right) = Site::pair(DataType::MvRegister, &[]);
+        let (mut left, mut right) = TestReplica::pair(DataType::MvRegister, &[]);
         left.run(DataType::MvRegister, r#"{"set":1}"#).unwrap();
         right.run(DataType::MvRegister, r#"{"set":1}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::MvRegister).as_deref(), Some("[1]"));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::MvRegister).as_deref(), Some("[1]"));
     }
 
     #[test]
-    fn deletion_spares_what_was_set_beside_it() {
+    fn concurrent_set_survives_delete() {
         for (leaf, value) in [(DataType::LwwRegister, "2"), (DataType::MvRegister, "[2]")] {
-            let (mut left, mut right) = Site::pair(leaf, &[r#"{"set":1}"#]);
+            let (mut left, mut right) = TestReplica::pair(leaf, &[r#"{"set":1}"#]);
             left.run(leaf, r#"{"delete":true}"#).unwrap();
             assert_eq!(left.read(leaf), None, "{leaf:?}");
             right.run(leaf, r#"{"set":2}"#).unwrap();
-            assert_eq!(Site::agree(&mut left, &mut right, leaf).as_deref(), Some(value), "{leaf:?}");
+            assert_eq!(TestReplica::converge(&mut left, &mut right, leaf).as_deref(), Some(value), "{leaf:?}");
         }
     }
 }

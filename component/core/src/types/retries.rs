@@ -8,11 +8,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use super::{counter, once};
+use super::{counter, idempotency};
+use crate::error::RequestError;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::DotSet;
-use crate::refusal::Refusal;
 use crate::store::{EntryRef, RetriedRequest, Store, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
@@ -23,7 +23,7 @@ use crate::values::payload::request::{Effect, Overwritten, Recorded, Skipped};
 const SIMULTANEOUS_MS: u64 = 2_000;
 
 /// One replica's execution of a request that has an idempotency key.
-struct Attempt {
+struct WriteAttempt {
     /// The dot of the attempt's idempotency record, which is the last dot that it created.
     record: Dot,
     /// Summary of the entries and increments that the attempt wrote.
@@ -32,7 +32,7 @@ struct Attempt {
 }
 
 /// Two or more attempts of the same request, earliest first.
-pub struct Retried(Vec<Attempt>);
+pub struct Retried(Vec<WriteAttempt>);
 
 /// Identifies an item by its cell and, for a set, its element.
 type ItemRef<'s> = (Cell, &'s [u8]);
@@ -46,7 +46,7 @@ pub struct Cancellation {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum IncrementState {
     Counting,
     Cancelled,
     /// The increment has been folded into a sum and can no longer be cancelled.
@@ -54,7 +54,7 @@ enum Fate {
     Deleted,
 }
 
-impl Attempt {
+impl WriteAttempt {
     fn first_seq(&self) -> u64 {
         self.record.seq.0.saturating_sub(self.effect.0)
     }
@@ -85,7 +85,7 @@ impl Attempt {
 
     /// Returns whether the attempt arrived after its writer was folded, so that no sum includes it.
     fn is_late(&self, store: &Store) -> bool {
-        store.ledger().tails.of(self.record.writer).is_some_and(|last| last < self.record.seq.0)
+        store.fold_state().tails.of(self.record.writer).is_some_and(|last| last < self.record.seq.0)
     }
 
     fn increments(&self) -> impl Iterator<Item = (Cell, Baseline)> + '_ {
@@ -97,13 +97,13 @@ impl Attempt {
     }
 }
 
-fn fate(store: &Store, counter: &Cell, increment: Dot) -> Fate {
+fn increment_state(store: &Store, counter: &Cell, increment: Dot) -> IncrementState {
     if increment.seq.0 > store.deleted_up_to(counter, increment.writer) {
-        if store.has_repeat(counter, increment) { Fate::Cancelled } else { Fate::Counting }
-    } else if store.sums_in_force(counter).iter().any(|sum| sum.covers(increment.writer)) {
-        Fate::Folded
+        if store.has_repeat(counter, increment) { IncrementState::Cancelled } else { IncrementState::Counting }
+    } else if store.effective_sums(counter).iter().any(|sum| sum.covers(increment.writer)) {
+        IncrementState::Folded
     } else {
-        Fate::Deleted
+        IncrementState::Deleted
     }
 }
 
@@ -136,20 +136,20 @@ impl Retried {
         }
         for (_, retried) in &due {
             store.remove(retried.stale_values(store));
-            store.remove(retried.stale_statements(store));
+            store.remove(retried.stale_expiry_entries(store));
         }
         due
     }
 
     /// Returns the requests with idempotency key `key` that were applied more than once.
     pub fn all(store: &Store, key: &str) -> Vec<Self> {
-        let mut requests: Vec<(String, Vec<Attempt>)> = Vec::new();
-        for ((stamp, record), Recorded(_, digest, effect)) in once::recorded(store, key) {
+        let mut requests: Vec<(String, Vec<WriteAttempt>)> = Vec::new();
+        for ((stamp, record), Recorded(_, digest, effect)) in idempotency::records_for_key(store, key) {
             let Some(effect) = effect else { continue };
-            let attempt = Attempt { record, effect, stamp };
-            let is_same = |(other, attempts): &&mut (String, Vec<Attempt>)| {
-                let Attempt { stamp: first, record, .. } = attempts[0];
-                *other == digest && stamp.time().since_ms(first.time()) < once::concurrency_ms(store, record)
+            let attempt = WriteAttempt { record, effect, stamp };
+            let is_same = |(other, attempts): &&mut (String, Vec<WriteAttempt>)| {
+                let WriteAttempt { stamp: first, record, .. } = attempts[0];
+                *other == digest && stamp.time().since_ms(first.time()) < idempotency::concurrency_ms(store, record)
             };
             match requests.iter_mut().find(is_same) {
                 Some((_, attempts)) => attempts.push(attempt),
@@ -167,7 +167,7 @@ impl Retried {
     /// which case `copy` must be kept. Otherwise two writes that are retried in opposite order
     /// would remove each other. A much later `copy` is part of such a cycle only if it also
     /// overwrote the older request.
-    fn was_reordered(&self, store: &Store, attempt: &Attempt, copy: &Attempt, item: &ItemRef<'_>) -> bool {
+    fn was_reordered(&self, store: &Store, attempt: &WriteAttempt, copy: &WriteAttempt, item: &ItemRef<'_>) -> bool {
         let is_later = copy.stamp.time().since_ms(attempt.stamp.time()) > SIMULTANEOUS_MS;
         let has_overwritten = |other: &RetriedRequest| {
             let mut attempts = Self::all(store, &other.key).into_iter().flat_map(|retried| retried.0);
@@ -179,9 +179,9 @@ impl Retried {
 
     /// Returns the dots of values whose copy in another attempt has been removed or overwritten.
     fn stale_values(&self, store: &Store) -> DotSet {
-        let values = |attempt: &Attempt| {
+        let values = |attempt: &WriteAttempt| {
             let items = attempt.entries(store).map(|entry| (item_of(store, entry), store.dot(entry)));
-            items.filter(|((_, is_statement), _)| !is_statement).map(|((item, _), dot)| (item, dot)).collect::<Vec<_>>()
+            items.filter(|((_, is_expiry), _)| !is_expiry).map(|((item, _), dot)| (item, dot)).collect::<Vec<_>>()
         };
         let values: Vec<_> = self.0.iter().map(values).collect();
         let live: Vec<BTreeSet<_>> = values.iter().map(|all| all.iter().map(|(item, _)| item).collect()).collect();
@@ -189,12 +189,12 @@ impl Retried {
         let mut stale = DotSet::default();
         for (index, attempt) in self.0.iter().enumerate() {
             for (item, dot) in values[index].iter().filter(|((cell, _), _)| is_value(cell)) {
-                let has_lost_it = |(number, other): (usize, &Attempt)| {
+                let has_lost_value = |(number, other): (usize, &WriteAttempt)| {
                     !live[number].contains(item)
                         && other.has_written(item, attempt, number > index)
                         && !self.was_reordered(store, other, attempt, item)
                 };
-                if self.0.iter().enumerate().any(has_lost_it) {
+                if self.0.iter().enumerate().any(has_lost_value) {
                     stale.insert(*dot);
                 }
             }
@@ -205,12 +205,12 @@ impl Retried {
     /// Returns the dots of expiry entries that should be removed: those whose value is gone, and
     /// those with which a retry would override a TTL set after the first attempt. Entries that
     /// other entries depend on are excluded.
-    fn stale_statements(&self, store: &Store) -> DotSet {
-        let stated = |attempt: &Attempt| {
+    fn stale_expiry_entries(&self, store: &Store) -> DotSet {
+        let expiring_items = |attempt: &WriteAttempt| {
             let items = attempt.entries(store).map(|entry| item_of(store, entry));
-            items.filter_map(|(item, is_statement)| is_statement.then_some(item)).collect::<BTreeSet<_>>()
+            items.filter_map(|(item, is_expiry)| is_expiry.then_some(item)).collect::<BTreeSet<_>>()
         };
-        let stated: Vec<_> = self.0.iter().map(stated).collect();
+        let expiring_items: Vec<_> = self.0.iter().map(expiring_items).collect();
         let mut stale = DotSet::default();
         for attempt in &self.0 {
             for entry in attempt.entries(store) {
@@ -221,15 +221,15 @@ impl Retried {
                 // would expire the item too early.
                 let may_be_outdated = item
                     .ttl_before(own.stamp)
-                    .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.ends_before(own));
+                    .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.expires_before(own));
                 let overrules = |other: Expiry| {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
                 // If every attempt still has its expiry entry, the value was replaced without
                 // knowledge of the TTL, which then still applies.
-                let was_seen = !stated.iter().all(|items| items.contains(&(cell.clone(), element)));
-                if item.is_dispensable(entry, own.stamp == attempt.stamp, was_seen, overrules) {
+                let was_seen = !expiring_items.iter().all(|items| items.contains(&(cell.clone(), element)));
+                if item.is_removable(entry, own.stamp == attempt.stamp, was_seen, overrules) {
                     stale.insert(store.dot(entry));
                 }
             }
@@ -238,8 +238,8 @@ impl Retried {
     }
 
     /// Returns the attempts in order of precedence. The increments of the first one count.
-    fn by_precedence(&self, store: &Store) -> Vec<&Attempt> {
-        let mut attempts: Vec<&Attempt> = self.0.iter().collect();
+    fn by_precedence(&self, store: &Store) -> Vec<&WriteAttempt> {
+        let mut attempts: Vec<&WriteAttempt> = self.0.iter().collect();
         if self.has_generations() {
             // Prefer the oldest writer: it is folded first, and a folded increment cannot be
             // cancelled.
@@ -247,8 +247,10 @@ impl Retried {
         } else {
             // Match the choice of older members, which keep the earliest attempt that was made
             // online.
-            let is_folded =
-                |it: &Attempt| it.increments().any(|(cell, added)| fate(store, &cell, added.up_to) == Fate::Folded);
+            let is_folded = |it: &WriteAttempt| {
+                it.increments()
+                    .any(|(cell, added)| increment_state(store, &cell, added.up_to) == IncrementState::Folded)
+            };
             attempts.sort_by_key(|it| (it.is_late(store), !is_folded(it), it.record.writer.is_offline()));
         }
         attempts
@@ -260,21 +262,23 @@ impl Retried {
 
     /// Returns the duplicate increments that still count and must be cancelled.
     pub fn cancellations(&self, store: &Store) -> Vec<Cancellation> {
-        let mut by_counter: BTreeMap<Cell, Vec<(Cell, Baseline, Fate)>> = BTreeMap::new();
+        let mut by_counter: BTreeMap<Cell, Vec<(Cell, Baseline, IncrementState)>> = BTreeMap::new();
         for attempt in self.by_precedence(store) {
             for (counter, increment) in attempt.increments() {
-                let fate = fate(store, &counter, increment.up_to);
-                if fate != Fate::Folded || !attempt.is_late(store) {
-                    by_counter.entry(counter.base()).or_default().push((counter, increment, fate));
+                let state = increment_state(store, &counter, increment.up_to);
+                if state != IncrementState::Folded || !attempt.is_late(store) {
+                    by_counter.entry(counter.base()).or_default().push((counter, increment, state));
                 }
             }
         }
         let mut all = Vec::new();
         for copies in by_counter.into_values() {
-            let is_deleted = copies.iter().any(|(.., fate)| *fate == Fate::Deleted);
-            let surplus =
-                copies.into_iter().filter(|(.., fate)| *fate != Fate::Cancelled).skip(usize::from(!is_deleted));
-            let counting = surplus.filter(|(.., fate)| *fate == Fate::Counting);
+            let is_deleted = copies.iter().any(|(.., state)| *state == IncrementState::Deleted);
+            let surplus = copies
+                .into_iter()
+                .filter(|(.., state)| *state != IncrementState::Cancelled)
+                .skip(usize::from(!is_deleted));
+            let counting = surplus.filter(|(.., state)| *state == IncrementState::Counting);
             all.extend(counting.map(|(counter, repeat, _)| Cancellation { counter, repeat, is_deleted }));
         }
         all
@@ -303,7 +307,7 @@ impl Cancellation {
 
     /// Writes the repeat entry that cancels the increment. Several replicas may safely do so
     /// concurrently.
-    pub fn write(&self, write: &mut Write<'_>) -> Result<(), Refusal> {
+    pub fn write(&self, write: &mut Write<'_>) -> Result<(), RequestError> {
         let Self { counter, repeat, is_deleted } = self;
         write.put(&counter.repeats(), &repeat.payload())?;
         let (store, writer) = (write.store(), repeat.up_to.writer);

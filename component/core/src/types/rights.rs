@@ -10,24 +10,24 @@ use std::collections::BTreeMap;
 
 use super::counter;
 use super::operation::Operation;
+use crate::error::{RequestError, quoted};
 use crate::ids::dot::{Dot, Seq};
-use crate::refusal::{Refusal, quoted};
-use crate::store::{Lease, Store, TtlFormat, Write};
+use crate::store::{CounterLease, Store, TtlFormat, Write};
 use crate::time::Timestamp;
-use crate::values::catalog::Catalog;
+use crate::values::catalog::SystemCatalog;
 use crate::values::cell::{Cell, DataType};
 
 /// The rights that one decrement requires: the counter's name and the amount.
 pub type Need = (String, u64);
 
 /// Returns a counter's leases, excluding those taken in a lifetime of the counter that has expired.
-fn leases<'s>(store: &'s Store, name: &str) -> impl Iterator<Item = Lease> + use<'s> {
+fn leases<'s>(store: &'s Store, name: &str) -> impl Iterator<Item = CounterLease> + use<'s> {
     let item = store.item(&Cell::of_key(name, DataType::BCounter), &[]);
     store.leases(name).filter(move |lease| !item.lifetime_at(lease.taken).is_some_and(|it| it.has_expired(store.now())))
 }
 
 /// Returns the counter's value minus the amounts of the leases selected by `counts`.
-fn left(store: &Store, name: &str, counts: impl Fn(&Lease) -> bool) -> i128 {
+fn remaining_rights(store: &Store, name: &str, counts: impl Fn(&CounterLease) -> bool) -> i128 {
     let found = store.find_value(&Cell::of_key(name, DataType::BCounter));
     let all = found.and_then(|found| store.visible_count(found)).unwrap_or(0);
     all - leases(store, name).filter(counts).map(|lease| lease.amount).sum::<i128>()
@@ -63,16 +63,16 @@ fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
 /// Fails if a counter has too few rights, so that waiting for a lease would be pointless. `is_own`
 /// identifies leases of requests pending at this replica, which will be spent or released even if
 /// they have expired.
-pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot) -> bool) -> Result<(), Refusal> {
-    let is_locked = |lease: &Lease| lease.until < now && !is_own(store.dot(lease.entry));
+pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot) -> bool) -> Result<(), RequestError> {
+    let is_locked = |lease: &CounterLease| lease.until < now && !is_own(store.dot(lease.entry));
     for (name, needed) in by_counter(needs) {
-        let rest = left(store, name, is_locked).max(0);
+        let rest = remaining_rights(store, name, is_locked).max(0);
         if rest < needed {
             let locked: i128 = leases(store, name).filter(is_locked).map(|lease| lease.amount).sum();
             let locked = (locked > 0).then_some(locked);
             let more =
                 locked.map(|locked| format!("; {locked} more are locked by replicas that stopped during a decrement"));
-            return Err(Refusal::Insufficient(format!(
+            return Err(RequestError::Insufficient(format!(
                 "{} has {rest}, which is less than {needed}{}",
                 quoted(name),
                 more.unwrap_or_default()
@@ -84,27 +84,27 @@ pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot)
 
 /// Returns whether each counter has enough unleased rights for `needs`.
 pub fn are_free(store: &Store, needs: &[Need]) -> bool {
-    by_counter(needs).into_iter().all(|(name, needed)| left(store, name, |_| true) >= needed)
+    by_counter(needs).into_iter().all(|(name, needed)| remaining_rights(store, name, |_| true) >= needed)
 }
 
 /// Returns whether each counter's value is at least the sum of its leases.
 pub fn are_covered(store: &Store, needs: &[Need]) -> bool {
-    by_counter(needs).into_keys().all(|name| left(store, name, |_| true) >= 0)
+    by_counter(needs).into_keys().all(|name| remaining_rights(store, name, |_| true) >= 0)
 }
 
 /// Returns whether the leases in `own` must be released, because a counter would be overcommitted
 /// even if all later leases were. Expired leases are never released, so they always count.
-pub fn must_give_way(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) -> bool {
-    let stays = |lease: &Lease| lease.until < now || Some(&store.dot(lease.entry)) <= own.last();
-    by_counter(needs).into_keys().any(|name| left(store, name, stays) < 0)
+pub fn must_release(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) -> bool {
+    let stays = |lease: &CounterLease| lease.until < now || Some(&store.dot(lease.entry)) <= own.last();
+    by_counter(needs).into_keys().any(|name| remaining_rights(store, name, stays) < 0)
 }
 
 /// Writes a lease entry and returns its dot.
-pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> Result<Dot, Refusal> {
-    let dot = Dot { writer: write.writer(), seq: Seq(write.first() + write.made()) };
+pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> Result<Dot, RequestError> {
+    let dot = Dot { writer: write.writer(), seq: Seq(write.first() + write.created_dots()) };
     let has_generations = write.store().ttl_format == TtlFormat::Generations;
     let taken = if has_generations { format!(",{}", write.store().now().0) } else { String::new() };
-    write.put(&Catalog::Rights.cell(name), format!("[{amount},{}{taken}]", until.0).as_bytes())?;
+    write.put(&SystemCatalog::Rights.cell(name), format!("[{amount},{}{taken}]", until.0).as_bytes())?;
     Ok(dot)
 }
 
@@ -114,34 +114,34 @@ pub fn attach(operations: &mut [(String, DataType, Operation)], leases: &[Dot]) 
         .iter_mut()
         .filter_map(|(_, data_type, operation)| Some((need_of(*data_type, operation)?, operation)));
     for ((by, operation), lease) in decrements.zip(leases) {
-        let plain = if let Operation::Lasting(inner, _) = operation { inner } else { operation };
+        let plain = if let Operation::WithTtl(inner, _) = operation { inner } else { operation };
         *plain = Operation::Spend(by, *lease);
     }
 }
 
 /// Removes a lease and decrements the counter by `amount`. Fails if the lease is gone because the
 /// counter was deleted, unlocked or has expired.
-pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Result<(), Refusal> {
+pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Result<(), RequestError> {
     let store = write.store();
     let entry = leases(store, &cell.name).map(|it| it.entry).find(|entry| store.dot(*entry) == lease);
-    write.drop_entry(entry.ok_or(Refusal::NoRights)?);
+    write.drop_entry(entry.ok_or(RequestError::NoRights)?);
     counter::add(write, cell, 0, amount)
 }
 
 /// Removes the expired leases of a counter, which makes their rights available again.
 pub fn unlock(write: &mut Write<'_>, name: &str, now: Timestamp) {
-    let ended: Vec<_> = leases(write.store(), name).filter(|lease| lease.until < now).collect();
-    ended.into_iter().for_each(|lease| write.drop_entry(lease.entry));
+    let expired: Vec<_> = leases(write.store(), name).filter(|lease| lease.until < now).collect();
+    expired.into_iter().for_each(|lease| write.drop_entry(lease.entry));
 }
 
 /// Removes all leases of a counter that is being deleted. Rejects a partial deletion with
 /// `dayfly-observed`.
-pub fn delete(write: &mut Write<'_>, name: &str) -> Result<(), Refusal> {
+pub fn delete(write: &mut Write<'_>, name: &str) -> Result<(), RequestError> {
     if write.observed().is_some() {
         let reason = "a bcounter can only be deleted entirely, or later decrements could take it below zero; \
                 omit dayfly-observed";
-        return Err(Refusal::BadContext(reason.into()));
+        return Err(RequestError::BadContext(reason.into()));
     }
-    write.drop_cell(&Catalog::Rights.cell(name));
+    write.drop_cell(&SystemCatalog::Rights.cell(name));
     Ok(())
 }

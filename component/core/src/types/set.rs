@@ -5,7 +5,7 @@
 
 use std::iter;
 
-use crate::refusal::Refusal;
+use crate::error::RequestError;
 use crate::store::{CellRef, EntryRef, Store, StoreFull, Write};
 use crate::values::cell::{Cell, DataType};
 use crate::values::json;
@@ -17,14 +17,14 @@ const ADDED: u8 = 1;
 
 /// Adds `elements`, which are canonical JSON. With `renews`, elements already in a `gset` are
 /// rewritten too, to extend their TTL.
-pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool) -> Result<(), Refusal> {
+pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool) -> Result<(), RequestError> {
     for element in elements {
         match cell.leaf {
             DataType::GSet if !renews && !observed(write.store(), cell, element).is_empty() => {
                 write.skip(cell, element.as_bytes())
             }
             _ if is_finally_removed(write.store(), cell, element) => write.skip(cell, element.as_bytes()),
-            DataType::RwSet | DataType::TwoPSet => state(write, cell, element, ADDED)?,
+            DataType::RwSet | DataType::TwoPSet => write_tagged(write, cell, element, ADDED)?,
             _ => write.replace(cell, element.as_bytes())?,
         }
     }
@@ -33,13 +33,13 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool
 
 /// Removes `elements`, which are canonical JSON. If an element is absent, its form with rounded
 /// numbers is removed too, since older versions stored numbers that way.
-pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result<(), Refusal> {
+pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result<(), RequestError> {
     for element in elements {
-        let rounded = (!holds(write.store(), cell, element)).then(|| json::rounded(element));
-        let rounded = rounded.filter(|rounded| rounded != element && holds(write.store(), cell, rounded));
+        let rounded = (!has_add_entry(write.store(), cell, element)).then(|| json::rounded(element));
+        let rounded = rounded.filter(|rounded| rounded != element && has_add_entry(write.store(), cell, rounded));
         for element in iter::once(element).chain(&rounded) {
             match cell.leaf {
-                DataType::RwSet | DataType::TwoPSet => state(write, cell, element, REMOVED)?,
+                DataType::RwSet | DataType::TwoPSet => write_tagged(write, cell, element, REMOVED)?,
                 _ => write.remove_element(cell, element.as_bytes()),
             }
         }
@@ -97,12 +97,12 @@ pub fn is_finally_removed(store: &Store, cell: &Cell, element: &str) -> bool {
 
 /// Returns whether `element` has an entry that adds it. This also works for untagged payloads,
 /// because JSON never starts with the `REMOVED` byte.
-fn holds(store: &Store, cell: &Cell, element: &str) -> bool {
+fn has_add_entry(store: &Store, cell: &Cell, element: &str) -> bool {
     observed(store, cell, element).into_iter().any(|entry| store.payload(entry)[0] != REMOVED)
 }
 
-fn state(write: &mut Write<'_>, cell: &Cell, element: &str, what: u8) -> Result<(), StoreFull> {
-    write.replace(cell, &[&[what], element.as_bytes()].concat())
+fn write_tagged(write: &mut Write<'_>, cell: &Cell, element: &str, tag: u8) -> Result<(), StoreFull> {
+    write.replace(cell, &[&[tag], element.as_bytes()].concat())
 }
 
 #[cfg(test)]
@@ -112,14 +112,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::types::site::Site;
+    use crate::types::test_replica::TestReplica;
 
     const SETS: [DataType; 3] = [DataType::GSet, DataType::OrSet, DataType::RwSet];
 
     #[test]
     fn elements_are_any_json_in_canonical_form_and_order() {
         for leaf in SETS {
-            let mut site = Site::new(1);
+            let mut site = TestReplica::new(1);
             site.run(leaf, r#"{"add":["b", 1, 1.0, null, {"z": [ ], "a": true}, [2, "é"], "a", "\u0061"]}"#).unwrap();
             let expected = r#"["a","b",1,1.0,[2,"é"],null,{"a":true,"z":[]}]"#;
             assert_eq!(site.read(leaf).as_deref(), Some(expected), "{leaf:?}");
@@ -127,17 +127,17 @@ mod tests {
     }
 
     #[test]
-    fn an_element_that_stands_twice_counts_once() {
+    fn duplicate_elements_are_stored_once() {
         for leaf in SETS {
-            let mut site = Site::new(1);
+            let mut site = TestReplica::new(1);
             site.run(leaf, r#"{"add":[{"a":1,"b":2},"x",{"b":2,"a":1},"x"]}"#).unwrap();
             assert_eq!(site.store.entry_count(), 2, "{leaf:?}");
         }
     }
 
     #[test]
-    fn what_changes_nothing_writes_nothing() {
-        let mut site = Site::new(1);
+    fn no_op_writes_nothing() {
+        let mut site = TestReplica::new(1);
         for leaf in SETS {
             assert!(site.run(leaf, r#"{"add":[]}"#).unwrap().is_empty(), "{leaf:?}");
             assert_eq!(site.read(leaf), None, "{leaf:?}");
@@ -151,48 +151,51 @@ mod tests {
     }
 
     #[test]
-    fn a_gset_unites() {
-        let (mut left, mut right) = Site::pair(DataType::GSet, &[r#"{"add":["a"]}"#]);
+    fn gset_merges_by_union() {
+        let (mut left, mut right) = TestReplica::pair(DataType::GSet, &[r#"{"add":["a"]}"#]);
         left.run(DataType::GSet, r#"{"add":["b","d"]}"#).unwrap();
         right.run(DataType::GSet, r#"{"add":["b","c"]}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::GSet).as_deref(), Some(r#"["a","b","c","d"]"#));
+        assert_eq!(
+            TestReplica::converge(&mut left, &mut right, DataType::GSet).as_deref(),
+            Some(r#"["a","b","c","d"]"#)
+        );
     }
 
     #[test]
     fn in_an_orset_the_add_wins() {
-        let (mut left, mut right) = Site::pair(DataType::OrSet, &[r#"{"add":["x","y"]}"#]);
+        let (mut left, mut right) = TestReplica::pair(DataType::OrSet, &[r#"{"add":["x","y"]}"#]);
         left.run(DataType::OrSet, r#"{"remove":["x","y"]}"#).unwrap();
         right.run(DataType::OrSet, r#"{"add":["x"]}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::OrSet).as_deref(), Some(r#"["x"]"#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::OrSet).as_deref(), Some(r#"["x"]"#));
         left.run(DataType::OrSet, r#"{"remove":["x"]}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::OrSet), None, "emptied, it does not exist");
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::OrSet), None, "emptied, it does not exist");
     }
 
     #[test]
     fn in_an_rwset_the_removal_wins() {
-        let (mut left, mut right) = Site::pair(DataType::RwSet, &[r#"{"add":["x","y"]}"#]);
+        let (mut left, mut right) = TestReplica::pair(DataType::RwSet, &[r#"{"add":["x","y"]}"#]);
         left.run(DataType::RwSet, r#"{"remove":["x"]}"#).unwrap();
         right.run(DataType::RwSet, r#"{"add":["x"]}"#).unwrap();
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::RwSet).as_deref(), Some(r#"["y"]"#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::RwSet).as_deref(), Some(r#"["y"]"#));
         right.run(DataType::RwSet, r#"{"add":["x"]}"#).unwrap();
-        let value = Site::agree(&mut left, &mut right, DataType::RwSet);
+        let value = TestReplica::converge(&mut left, &mut right, DataType::RwSet);
         assert_eq!(value.as_deref(), Some(r#"["x","y"]"#), "an add that saw the removal undoes it");
     }
 
     #[test]
-    fn an_rwset_removal_of_what_is_absent_is_a_statement() {
-        let (mut left, mut right) = Site::pair(DataType::RwSet, &[]);
+    fn rwset_records_removal_of_absent_element() {
+        let (mut left, mut right) = TestReplica::pair(DataType::RwSet, &[]);
         assert!(!left.run(DataType::RwSet, r#"{"remove":["x"]}"#).unwrap().is_empty());
         right.run(DataType::RwSet, r#"{"add":["x"]}"#).unwrap();
         // The removal is a live entry, so the key exists and reads as an empty set.
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::RwSet).as_deref(), Some("[]"));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::RwSet).as_deref(), Some("[]"));
     }
 
     #[test]
-    fn numbers_are_elements_to_the_last_digit() {
+    fn large_numbers_stay_distinct() {
         let ids = ["10769150350006150715113082367", "10769150350006150715113082368", "10769150350006150715113082369"];
         for leaf in [DataType::OrSet, DataType::RwSet] {
-            let mut site = Site::new(1);
+            let mut site = TestReplica::new(1);
             site.run(leaf, &format!(r#"{{"add":[{}]}}"#, ids.join(","))).unwrap();
             assert_eq!(site.read(leaf), Some(format!("[{}]", ids.join(","))));
             site.run(leaf, &format!(r#"{{"remove":[{}]}}"#, ids[1])).unwrap();
@@ -201,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_earlier_versions_stored_is_found_as_it_was_sent() {
+    fn remove_finds_numbers_rounded_by_older_versions() {
         for (sent, stored) in [
             ("1.0", "1.0"),
             ("1e2", "100.0"),
@@ -211,7 +214,7 @@ mod tests {
             (r#"[{"id":10769150350006150715113082367}]"#, r#"[{"id":1.076915035000615e+28}]"#),
         ] {
             for leaf in [DataType::OrSet, DataType::RwSet] {
-                let mut site = Site::new(1);
+                let mut site = TestReplica::new(1);
                 site.run(leaf, &format!(r#"{{"add":[{stored},"x"]}}"#)).unwrap();
                 assert!(site.read(leaf).is_some_and(|value| value.contains(stored)), "{stored} has that form still");
                 site.run(leaf, &format!(r#"{{"remove":[{sent}]}}"#)).unwrap();
@@ -221,9 +224,9 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_is_there_is_removed_without_its_neighbour() {
+    fn exact_match_does_not_remove_rounded_form() {
         for leaf in [DataType::OrSet, DataType::RwSet] {
-            let mut site = Site::new(1);
+            let mut site = TestReplica::new(1);
             site.run(leaf, r#"{"add":[0.1,0.10000000000000001]}"#).unwrap();
             site.run(leaf, r#"{"remove":[0.10000000000000001]}"#).unwrap();
             assert_eq!(site.read(leaf).as_deref(), Some("[0.1]"), "{leaf:?}");
@@ -233,21 +236,25 @@ mod tests {
     #[test]
     fn an_element_added_on_both_sides_reads_once() {
         for leaf in SETS {
-            let (mut left, mut right) = Site::pair(leaf, &[]);
+            let (mut left, mut right) = TestReplica::pair(leaf, &[]);
             left.run(leaf, r#"{"add":["x"]}"#).unwrap();
             right.run(leaf, r#"{"add":["x"]}"#).unwrap();
-            assert_eq!(Site::agree(&mut left, &mut right, leaf).as_deref(), Some(r#"["x"]"#), "{leaf:?}");
+            assert_eq!(TestReplica::converge(&mut left, &mut right, leaf).as_deref(), Some(r#"["x"]"#), "{leaf:?}");
         }
     }
 
     #[test]
-    fn deletion_spares_what_was_added_beside_it() {
+    fn concurrent_add_survives_delete() {
         for leaf in SETS {
-            let (mut left, mut right) = Site::pair(leaf, &[r#"{"add":["seen"]}"#]);
+            let (mut left, mut right) = TestReplica::pair(leaf, &[r#"{"add":["seen"]}"#]);
             left.run(leaf, r#"{"delete":true}"#).unwrap();
             assert_eq!(left.read(leaf), None, "{leaf:?}");
             right.run(leaf, r#"{"add":["beside"]}"#).unwrap();
-            assert_eq!(Site::agree(&mut left, &mut right, leaf).as_deref(), Some(r#"["beside"]"#), "{leaf:?}");
+            assert_eq!(
+                TestReplica::converge(&mut left, &mut right, leaf).as_deref(),
+                Some(r#"["beside"]"#),
+                "{leaf:?}"
+            );
         }
     }
 
@@ -258,7 +265,7 @@ mod tests {
         #[test]
         fn each_set_follows_its_plain_model(steps in prop::collection::vec((0..3_usize, any::<bool>()), 1..12)) {
             for leaf in [DataType::OrSet, DataType::RwSet] {
-                let mut sites = [Site::new(1), Site::new(2), Site::new(3)];
+                let mut sites = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)];
                 let mut last = [None; 3];
                 for (at, add) in &steps {
                     let name = if *add { "add" } else { "remove" };
@@ -266,12 +273,12 @@ mod tests {
                     last[*at] = Some(*add);
                 }
                 let [mut first, second, third] = sites;
-                first.take(&second);
-                first.take(&third);
-                let said: BTreeSet<bool> = last.into_iter().flatten().collect();
+                first.merge_from(&second);
+                first.merge_from(&third);
+                let last_operations: BTreeSet<bool> = last.into_iter().flatten().collect();
                 let expected = match leaf {
-                    DataType::OrSet => said.contains(&true).then_some("[\"x\"]"),
-                    _ => Some(if said.contains(&false) { "[]" } else { "[\"x\"]" }),
+                    DataType::OrSet => last_operations.contains(&true).then_some("[\"x\"]"),
+                    _ => Some(if last_operations.contains(&false) { "[]" } else { "[\"x\"]" }),
                 };
                 let value = first.read(leaf);
                 prop_assert_eq!(value.as_deref(), expected, "{:?}", leaf);

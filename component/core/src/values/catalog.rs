@@ -7,7 +7,7 @@ use super::cell::{Cell, DataType};
 
 /// Identifies one of the hidden, replicated maps that hold the database's own metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Catalog {
+pub enum SystemCatalog {
     /// The definitions of views.
     Views,
     /// The definitions of triggers.
@@ -18,7 +18,7 @@ pub enum Catalog {
     Rights,
 }
 
-impl Catalog {
+impl SystemCatalog {
     fn key(self) -> &'static str {
         match self {
             Self::Views => "\0views",

@@ -8,7 +8,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::refusal::{Refusal, excerpt, quoted};
+use crate::error::{RequestError, excerpt, quoted};
 use crate::values::number;
 
 /// Maximum nesting depth of arrays and objects.
@@ -18,7 +18,7 @@ pub const NESTING_MAX: usize = 64;
 const VALUE_BYTES: usize = 64;
 
 /// The members of a JSON object, sorted by name and without duplicate names.
-pub type Members<'j> = Vec<(Cow<'j, str>, Json<'j>)>;
+pub type JsonMembers<'j> = Vec<(Cow<'j, str>, Json<'j>)>;
 
 /// A parsed JSON value that borrows from the input and preserves the exact text of numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,12 +34,12 @@ pub enum Json<'j> {
     /// An array.
     Array(Vec<Json<'j>>),
     /// An object, with its members sorted by name.
-    Object(Members<'j>),
+    Object(JsonMembers<'j>),
 }
 
 /// Validates that `text` is well-formed JSON of any depth, and returns it unparsed.
-pub fn check(text: &str) -> Result<&RawValue, Refusal> {
-    serde_json::from_str(text).map_err(|error| Refusal::BadJson(format!("the body is not JSON: {error}")))
+pub fn check(text: &str) -> Result<&RawValue, RequestError> {
+    serde_json::from_str(text).map_err(|error| RequestError::BadJson(format!("the body is not JSON: {error}")))
 }
 
 /// Splits a JSON array into its unparsed elements. Returns `None` if the value is not an array.
@@ -53,7 +53,7 @@ pub fn member<'j>(value: &'j str, name: &str) -> Option<&'j str> {
     let found = match value.as_bytes().first()? {
         b'[' => *serde_json::from_str::<Vec<&RawValue>>(value).ok()?.get(name.parse::<usize>().ok()?)?,
         b'{' => {
-            let Parts(parts) = serde_json::from_str(value).ok()?;
+            let RawMembers(parts) = serde_json::from_str(value).ok()?;
             parts.into_iter().find(|(known, _)| unescaped(known.get()).is_ok_and(|known| known == name))?.1
         }
         _ => return None,
@@ -79,7 +79,7 @@ pub fn push_text(json: &mut String, content: &str) {
 }
 
 /// Parses JSON without depth or memory limits. The caller must know that the input is bounded.
-pub fn read(text: &str) -> Result<Json<'_>, Refusal> {
+pub fn read(text: &str) -> Result<Json<'_>, RequestError> {
     Json::read(check(text)?, usize::MAX, usize::MAX)
 }
 
@@ -91,19 +91,21 @@ pub fn rounded(text: &str) -> String {
 impl<'j> Json<'j> {
     /// Parses a value, and rejects it if it nests deeper than `levels` or needs more than
     /// `max_bytes` of memory.
-    pub fn read(value: &'j RawValue, levels: usize, mut most_bytes: usize) -> Result<Self, Refusal> {
-        Self::read_part(value, levels, &mut most_bytes)
+    pub fn read(value: &'j RawValue, levels: usize, mut max_bytes: usize) -> Result<Self, RequestError> {
+        Self::read_part(value, levels, &mut max_bytes)
     }
 
-    fn read_part(value: &'j RawValue, levels: usize, left_bytes: &mut usize) -> Result<Self, Refusal> {
+    fn read_part(value: &'j RawValue, levels: usize, remaining_bytes: &mut usize) -> Result<Self, RequestError> {
         let text = value.get();
         let is_nested = text.starts_with(['[', '{']);
         // Charge arrays and objects for their full length. They are rescanned at each nesting
         // level, so this bounds CPU time too.
         let cost = VALUE_BYTES + if is_nested { text.len() } else { 0 };
-        *left_bytes = left_bytes.checked_sub(cost).ok_or(Refusal::PayloadTooLarge)?;
+        *remaining_bytes = remaining_bytes.checked_sub(cost).ok_or(RequestError::PayloadTooLarge)?;
         if is_nested && levels == 0 {
-            return Err(Refusal::BadJson(format!("arrays and objects are nested more than {NESTING_MAX} levels deep")));
+            return Err(RequestError::BadJson(format!(
+                "arrays and objects are nested more than {NESTING_MAX} levels deep"
+            )));
         }
         Ok(match text.as_bytes()[0] {
             b'n' => Self::Null,
@@ -112,25 +114,28 @@ impl<'j> Json<'j> {
             b'"' => Self::Text(unescaped(text)?),
             b'[' => {
                 let parts = elements(value).expect("the grammar was checked").into_iter();
-                Self::Array(parts.map(|part| Self::read_part(part, levels - 1, left_bytes)).collect::<Result<_, _>>()?)
+                Self::Array(
+                    parts.map(|part| Self::read_part(part, levels - 1, remaining_bytes)).collect::<Result<_, _>>()?,
+                )
             }
             b'{' => {
-                let Parts(parts) = serde_json::from_str(text).expect("the grammar was checked");
+                let RawMembers(parts) = serde_json::from_str(text).expect("the grammar was checked");
                 let mut read = |(name, value): (&'j RawValue, &'j RawValue)| {
-                    Ok((unescaped(name.get())?, Self::read_part(value, levels - 1, left_bytes)?))
+                    Ok((unescaped(name.get())?, Self::read_part(value, levels - 1, remaining_bytes)?))
                 };
-                let mut members: Members<'j> = parts.into_iter().map(&mut read).collect::<Result<_, Refusal>>()?;
+                let mut members: JsonMembers<'j> =
+                    parts.into_iter().map(&mut read).collect::<Result<_, RequestError>>()?;
                 members.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
                 if let Some(pair) = members.windows(2).find(|pair| pair[0].0 == pair[1].0) {
                     // Reject duplicate names, since one of the values would otherwise be lost
                     // silently.
                     let twice = format!("the property {} appears twice in one object", quoted(&pair[0].0));
-                    return Err(Refusal::BadRequest(twice));
+                    return Err(RequestError::BadRequest(twice));
                 }
                 Self::Object(members)
             }
             _ => {
-                number::check(text).map_err(Refusal::BadJson)?;
+                number::check(text).map_err(RequestError::BadJson)?;
                 Self::Number(text)
             }
         })
@@ -177,14 +182,14 @@ fn write_text(content: &str, text: &mut String) {
 }
 
 /// Decodes a well-formed JSON string literal, removing the quotes and escape sequences.
-pub fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
+pub fn unescaped(json: &str) -> Result<Cow<'_, str>, RequestError> {
     if !json.contains('\\') {
         return Ok(Cow::Borrowed(&json[1..json.len() - 1]));
     }
     // The syntax check accepts `\u` followed by any four hex digits, so an unpaired surrogate is
     // only detected here.
     serde_json::from_str(json).map(Cow::Owned).map_err(|_| {
-        Refusal::BadJson(format!(
+        RequestError::BadJson(format!(
             "the text {} holds half of a surrogate pair, perhaps from truncating an emoji; \
                 truncate strings at character boundaries",
             excerpt(json)
@@ -193,24 +198,24 @@ pub fn unescaped(json: &str) -> Result<Cow<'_, str>, Refusal> {
 }
 
 /// The unparsed names and values of a JSON object, in input order and including duplicates.
-struct Parts<'j>(Vec<(&'j RawValue, &'j RawValue)>);
+struct RawMembers<'j>(Vec<(&'j RawValue, &'j RawValue)>);
 
-impl<'de> Deserialize<'de> for Parts<'de> {
+impl<'de> Deserialize<'de> for RawMembers<'de> {
     fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
         struct Collect;
         impl<'de> Visitor<'de> for Collect {
-            type Value = Parts<'de>;
+            type Value = RawMembers<'de>;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an object")
             }
 
-            fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Parts<'de>, A::Error> {
+            fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<RawMembers<'de>, A::Error> {
                 let mut parts = Vec::new();
                 while let Some(part) = members.next_entry()? {
                     parts.push(part);
                 }
-                Ok(Parts(parts))
+                Ok(RawMembers(parts))
             }
         }
         json.deserialize_map(Collect)

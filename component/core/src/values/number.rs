@@ -9,7 +9,7 @@ use std::ops::Range;
 
 use serde_json::Number;
 
-use crate::refusal::excerpt;
+use crate::error::excerpt;
 
 /// Rejects a number that common JSON parsers cannot represent, with an error message for the
 /// client. `text` must be a well-formed JSON number.

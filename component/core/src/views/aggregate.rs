@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::bag::{Bag, Delta, Meter};
-use super::query::Function;
+use super::query::AggregateFunction;
 use super::row::{Pointer, Row, elements};
 use crate::values::number::Decimal;
 
@@ -19,13 +19,13 @@ const GROUP_BYTES: usize = 192;
 const NODE_BYTES: usize = 448;
 
 pub struct Aggregate {
-    function: Function,
+    function: AggregateFunction,
     has_groups: bool,
-    groups: BTreeMap<Row, Group>,
+    groups: BTreeMap<Row, AggregateGroup>,
 }
 
 #[derive(Default)]
-struct Group {
+struct AggregateGroup {
     count: i64,
     /// The sum of the integer parts, and the sum of the fractional parts scaled by `ONE`.
     sums: [i128; 2],
@@ -37,7 +37,7 @@ struct Group {
 }
 
 impl Aggregate {
-    pub fn new(function: Function, has_groups: bool) -> Self {
+    pub fn new(function: AggregateFunction, has_groups: bool) -> Self {
         Self { function, has_groups, groups: BTreeMap::new() }
     }
 
@@ -52,62 +52,66 @@ impl Aggregate {
             changed.push(name);
         }
         changed.dedup();
-        changed.iter().flat_map(|name| self.renew(name, meter)).collect()
+        changed.iter().flat_map(|name| self.recompute(name, meter)).collect()
     }
 
     fn group_bytes(&self, name: &str) -> usize {
-        GROUP_BYTES + name.len() + if matches!(self.function, Function::Min | Function::Max) { NODE_BYTES } else { 0 }
+        GROUP_BYTES
+            + name.len()
+            + if matches!(self.function, AggregateFunction::Min | AggregateFunction::Max) { NODE_BYTES } else { 0 }
     }
 
-    fn group(&mut self, name: &Row, meter: &mut Meter) -> &mut Group {
+    fn group(&mut self, name: &Row, meter: &mut Meter) -> &mut AggregateGroup {
         let bytes = self.group_bytes(name);
         self.groups.entry(name.clone()).or_insert_with(|| {
             meter.bytes += bytes;
-            Group::default()
+            AggregateGroup::default()
         })
     }
 
     /// Recomputes a group's output row and returns the change.
-    fn renew(&mut self, name: &Row, meter: &mut Meter) -> Delta {
+    fn recompute(&mut self, name: &Row, meter: &mut Meter) -> Delta {
         let Self { function, has_groups, .. } = *self;
         let group = self.group(name, meter);
         let is_gone = has_groups && group.count == 0;
         let value = group.value(function).filter(|_| !is_gone);
         let row = value
             .map(|value| Row::from(if has_groups { format!(r#"{{"key":{name},"value":{value}}}"#) } else { value }));
-        let former = std::mem::replace(&mut group.row, row.clone());
+        let previous = std::mem::replace(&mut group.row, row.clone());
         if is_gone {
             self.groups.remove(name);
             meter.bytes -= self.group_bytes(name);
         }
-        if former == row {
+        if previous == row {
             Delta::new()
         } else {
-            former.map(|row| (row, -1)).into_iter().chain(row.map(|row| (row, 1))).collect()
+            previous.map(|row| (row, -1)).into_iter().chain(row.map(|row| (row, 1))).collect()
         }
     }
 }
 
-impl Group {
-    fn add(&mut self, function: Function, value: &str, count: i64, meter: &mut Meter) {
+impl AggregateGroup {
+    fn add(&mut self, function: AggregateFunction, value: &str, count: i64, meter: &mut Meter) {
         match (function, Decimal::of_json(value)) {
-            (Function::Count, _) => {}
+            (AggregateFunction::Count, _) => {}
             (_, None) => return,
-            (Function::Sum, Some(number)) => match number.split(WHOLE_DIGITS, PLACES as i64) {
+            (AggregateFunction::Sum, Some(number)) => match number.split(WHOLE_DIGITS, PLACES as i64) {
                 Some(parts) => self.sums = [0, 1].map(|at| self.sums[at] + parts[at] * i128::from(count)),
                 None => self.too_large += count,
             },
-            (Function::Min | Function::Max, Some(number)) => self.numbers.add((number, value.into()), count, meter),
+            (AggregateFunction::Min | AggregateFunction::Max, Some(number)) => {
+                self.numbers.add((number, value.into()), count, meter)
+            }
         }
         self.count += count;
     }
 
-    fn value(&self, function: Function) -> Option<String> {
+    fn value(&self, function: AggregateFunction) -> Option<String> {
         match function {
-            Function::Count => Some(self.count.to_string()),
-            Function::Sum => (self.too_large == 0).then(|| decimal(self.sums)),
-            Function::Min => self.numbers.iter().next().map(|((_, text), _)| text.to_string()),
-            Function::Max => self.numbers.iter().next_back().map(|((_, text), _)| text.to_string()),
+            AggregateFunction::Count => Some(self.count.to_string()),
+            AggregateFunction::Sum => (self.too_large == 0).then(|| decimal(self.sums)),
+            AggregateFunction::Min => self.numbers.iter().next().map(|((_, text), _)| text.to_string()),
+            AggregateFunction::Max => self.numbers.iter().next_back().map(|((_, text), _)| text.to_string()),
         }
     }
 }
@@ -145,9 +149,9 @@ impl Top {
         for (row, count) in changes {
             let Some(number) = self.by.find(&row).and_then(Decimal::of_json) else { continue };
             let ranked = (Reverse(number), row);
-            let lacking = if count < 0 { -count - self.rest.count(&ranked) } else { 0 };
-            if lacking > 0 {
-                delta.push(self.promote(ranked.clone(), -lacking, meter));
+            let shortfall = if count < 0 { -count - self.rest.count(&ranked) } else { 0 };
+            if shortfall > 0 {
+                delta.push(self.promote(ranked.clone(), -shortfall, meter));
             }
             self.rest.add(ranked, count, meter);
         }

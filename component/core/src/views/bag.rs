@@ -34,8 +34,8 @@ impl Meter {
     /// `bytes` estimates the value's size, and is called only if the store is large enough to hold
     /// such a value.
     pub fn admit(&self, store: &Store, bytes: impl FnOnce() -> usize) -> Result<(), TooLarge> {
-        let most = self.limit_bytes / 2;
-        if store.bytes() > most && bytes() > most { Err(TooLarge) } else { Ok(()) }
+        let max_bytes = self.limit_bytes / 2;
+        if store.bytes() > max_bytes && bytes() > max_bytes { Err(TooLarge) } else { Ok(()) }
     }
 
     pub fn check(&self) -> Result<(), TooLarge> {
@@ -43,18 +43,18 @@ impl Meter {
     }
 }
 
-pub trait Item: Ord {
+pub trait BagItem: Ord {
     fn bytes(&self) -> usize;
 }
 
-impl Item for Row {
+impl BagItem for Row {
     fn bytes(&self) -> usize {
         ITEM_BYTES + self.len()
     }
 }
 
 /// A row paired with its sort key.
-impl<N: Ord> Item for (N, Row) {
+impl<N: Ord> BagItem for (N, Row) {
     fn bytes(&self) -> usize {
         ITEM_BYTES + self.1.bytes()
     }
@@ -72,7 +72,7 @@ impl<T> Default for Bag<T> {
     }
 }
 
-impl<T: Item> Bag<T> {
+impl<T: BagItem> Bag<T> {
     /// Adds `count` copies of `item`, or removes copies if `count` is negative.
     pub fn add(&mut self, item: T, count: i64, meter: &mut Meter) {
         self.len += count;

@@ -2,11 +2,11 @@
 //! input rows into changes to its output rows.
 
 use super::aggregate::{Aggregate, Top};
-use super::bag::{Bag, Delta, Item, Meter, TooLarge};
-use super::query::{Combination, Query, Step};
+use super::bag::{Bag, BagItem, Delta, Meter, TooLarge};
+use super::query::{Combination, Query, QueryStep};
 use super::row::{Row, RowStep};
-use super::source::Source;
-use crate::store::{Change, Store};
+use super::source::RowSource;
+use crate::store::{CellChange, Store};
 
 /// Limits for a Cartesian product: the total number of pairs, and the bytes of output caused by one
 /// change. They are needed because processing a change cannot be interrupted.
@@ -14,7 +14,7 @@ const PAIRS_MAX: i64 = 1_000_000;
 const DELTA_BYTES_MAX: usize = 16 << 20;
 
 pub struct Pipeline {
-    source: Source,
+    source: RowSource,
     operators: Vec<Operator>,
 }
 
@@ -35,29 +35,33 @@ struct Combine {
 
 impl Pipeline {
     pub fn new(Query { input, steps }: &Query) -> Self {
-        let first: Vec<RowStep> =
-            steps.iter().map_while(|step| if let Step::Row(step) = step { Some(step.clone()) } else { None }).collect();
+        let first: Vec<RowStep> = steps
+            .iter()
+            .map_while(|step| if let QueryStep::Row(step) = step { Some(step.clone()) } else { None })
+            .collect();
         let operators = steps[first.len()..].iter().map(|step| match step {
-            Step::Row(step) => Operator::Row(step.clone()),
-            Step::Distinct => Operator::Distinct(Bag::default()),
-            Step::Top(count, by) => Operator::Top(Top::new(*count, by.clone())),
-            Step::Aggregate { function, has_groups } => Operator::Aggregate(Aggregate::new(*function, *has_groups)),
-            Step::Combine(how, other) => {
+            QueryStep::Row(step) => Operator::Row(step.clone()),
+            QueryStep::Distinct => Operator::Distinct(Bag::default()),
+            QueryStep::Top(count, by) => Operator::Top(Top::new(*count, by.clone())),
+            QueryStep::Aggregate { function, has_groups } => {
+                Operator::Aggregate(Aggregate::new(*function, *has_groups))
+            }
+            QueryStep::Combine(how, other) => {
                 Operator::Combine(Box::new(Combine { how: *how, other: Self::new(other), sides: Default::default() }))
             }
         });
-        Self { operators: operators.collect(), source: Source::new(input.clone(), first) }
+        Self { operators: operators.collect(), source: RowSource::new(input.clone(), first) }
     }
 
     /// Records a store change, and returns whether it affects any of the pipeline's sources.
-    pub fn note(&mut self, change: &Change) -> bool {
-        let mut is_concerned = self.source.note(change);
+    pub fn mark_changed(&mut self, change: &CellChange) -> bool {
+        let mut is_affected = self.source.mark_changed(change);
         for operator in &mut self.operators {
             if let Operator::Combine(combine) = operator {
-                is_concerned |= combine.other.note(change);
+                is_affected |= combine.other.mark_changed(change);
             }
         }
-        is_concerned
+        is_affected
     }
 
     pub fn is_behind(&self) -> bool {

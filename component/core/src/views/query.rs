@@ -2,12 +2,12 @@
 
 use std::cmp::Ordering::{Equal, Greater, Less};
 
-use super::row::{Pointer, RowStep, Test};
-use crate::refusal::{Refusal, quoted};
-use crate::types::bound::Bound;
+use super::row::{Pointer, Predicate, RowStep};
+use crate::error::{RequestError, quoted};
 use crate::types::operation::{take_key, take_text, take_type};
+use crate::types::threshold::Threshold;
 use crate::values::cell::DataType;
-use crate::values::json::{self, Json, Members, NESTING_MAX};
+use crate::values::json::{self, Json, JsonMembers, NESTING_MAX};
 use crate::values::number;
 
 /// Maximum number of sources and steps in a view, including those of the views that it references.
@@ -17,12 +17,12 @@ const TOP_MAX: u64 = 1_000;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
-    pub input: Input,
-    pub steps: Vec<Step>,
+    pub input: QueryInput,
+    pub steps: Vec<QueryStep>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Input {
+pub enum QueryInput {
     /// All keys with a prefix, optionally restricted to one data type.
     Keys(String, Option<DataType>),
     Key(String, DataType),
@@ -31,21 +31,21 @@ pub enum Input {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum QueryStep {
     Row(RowStep),
     Distinct,
     Top(i64, Pointer),
     /// Aggregates rows of the form `[group, number]`. `group` is omitted without grouping, and
     /// `number` is omitted for a count.
     Aggregate {
-        function: Function,
+        function: AggregateFunction,
         has_groups: bool,
     },
     Combine(Combination, Query),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Function {
+pub enum AggregateFunction {
     Count,
     Sum,
     Min,
@@ -63,32 +63,34 @@ pub enum Combination {
 type Definitions<'a, 'd> = &'a dyn Fn(&str) -> Option<&'d str>;
 
 impl Query {
-    pub fn parse(definition: &str) -> Result<Self, Refusal> {
+    pub fn parse(definition: &str) -> Result<Self, RequestError> {
         query(read(definition)?)
     }
 
     /// Returns the query of the view `name`, with all references to other views inlined.
-    pub fn of_view(name: &str, definitions: Definitions<'_, '_>) -> Result<Self, Refusal> {
-        Self { input: Input::View(name.to_owned()), steps: Vec::new() }.resolve(definitions, &mut (PARTS_MAX + 1))
+    pub fn of_view(name: &str, definitions: Definitions<'_, '_>) -> Result<Self, RequestError> {
+        Self { input: QueryInput::View(name.to_owned()), steps: Vec::new() }.resolve(definitions, &mut (PARTS_MAX + 1))
     }
 
-    fn resolve(self, definitions: Definitions<'_, '_>, parts: &mut usize) -> Result<Self, Refusal> {
+    fn resolve(self, definitions: Definitions<'_, '_>, parts: &mut usize) -> Result<Self, RequestError> {
         let too_many = || {
-            Refusal::BrokenView(format!("the view refers to itself, or has more than {PARTS_MAX} sources and steps"))
+            RequestError::BrokenView(format!(
+                "the view refers to itself, or has more than {PARTS_MAX} sources and steps"
+            ))
         };
-        let written = self.steps.iter().filter(|step| !matches!(step, Step::Row(RowStep::Pick(_))));
+        let written = self.steps.iter().filter(|step| !matches!(step, QueryStep::Row(RowStep::Pick(_))));
         *parts = parts.checked_sub(1 + written.count()).ok_or_else(too_many)?;
         let mut resolved = match self.input {
-            Input::View(name) => {
+            QueryInput::View(name) => {
                 let missing =
-                    || Refusal::BrokenView(format!("the view {} does not exist on this replica", quoted(&name)));
+                    || RequestError::BrokenView(format!("the view {} does not exist on this replica", quoted(&name)));
                 Self::parse(definitions(&name).ok_or_else(missing)?)?.resolve(definitions, parts)?
             }
             input => Self { input, steps: Vec::new() },
         };
         for step in self.steps {
             resolved.steps.push(match step {
-                Step::Combine(how, other) => Step::Combine(how, other.resolve(definitions, parts)?),
+                QueryStep::Combine(how, other) => QueryStep::Combine(how, other.resolve(definitions, parts)?),
                 step => step,
             });
         }
@@ -97,147 +99,151 @@ impl Query {
 
     /// Returns the final aggregate function if the result is a single number, or `None` if it is an
     /// array.
-    pub fn function(&self) -> Option<Function> {
+    pub fn function(&self) -> Option<AggregateFunction> {
         match self.steps.last()? {
-            Step::Aggregate { function, has_groups: false } => Some(*function),
+            QueryStep::Aggregate { function, has_groups: false } => Some(*function),
             _ => None,
         }
     }
 
     /// Parses an `until` threshold and checks that it matches the query's result type.
-    pub fn bound(&self, until: &str) -> Result<Bound, Refusal> {
+    pub fn threshold(&self, until: &str) -> Result<Threshold, RequestError> {
         match (read(until), self.function()) {
-            (Ok(Json::Number(number)), Some(_)) => Ok(Bound::Number(number.to_owned())),
+            (Ok(Json::Number(number)), Some(_)) => Ok(Threshold::Number(number.to_owned())),
             (Ok(Json::Array(rows)), None) => {
-                Ok(Bound::Elements(rows.iter().map(|row| row.canonical(number::written)).collect()))
+                Ok(Threshold::Elements(rows.iter().map(|row| row.canonical(number::written)).collect()))
             }
-            (_, Some(_)) => Err(wrong("for this view, `until` must be a number")),
-            (_, None) => Err(wrong("for this view, `until` must be an array of rows")),
+            (_, Some(_)) => Err(bad_request("for this view, `until` must be a number")),
+            (_, None) => Err(bad_request("for this view, `until` must be an array of rows")),
         }
     }
 }
 
 /// Parses a definition as JSON. Limits are enforced again because it may have come from a peer.
-pub fn read(text: &str) -> Result<Json<'_>, Refusal> {
+pub fn read(text: &str) -> Result<Json<'_>, RequestError> {
     Json::read(json::check(text)?, NESTING_MAX, 1 << 20)
 }
 
-pub fn wrong(reason: &str) -> Refusal {
-    Refusal::BadRequest(reason.to_owned())
+pub fn bad_request(reason: &str) -> RequestError {
+    RequestError::BadRequest(reason.to_owned())
 }
 
 /// Returns the members of `value`, or an error that names `what` if it is not an object.
-pub fn object<'j>(value: Option<Json<'j>>, what: &str) -> Result<Members<'j>, Refusal> {
-    if let Some(Json::Object(members)) = value { Ok(members) } else { Err(wrong(&format!("{what} must be an object"))) }
+pub fn object<'j>(value: Option<Json<'j>>, what: &str) -> Result<JsonMembers<'j>, RequestError> {
+    if let Some(Json::Object(members)) = value {
+        Ok(members)
+    } else {
+        Err(bad_request(&format!("{what} must be an object")))
+    }
 }
 
-pub fn take<'j>(members: &mut Members<'j>, name: &str) -> Option<Json<'j>> {
+pub fn take<'j>(members: &mut JsonMembers<'j>, name: &str) -> Option<Json<'j>> {
     members.iter().position(|(member, _)| member == name).map(|at| members.remove(at).1)
 }
 
 /// Rejects any members that remain unparsed, since ignoring a misspelled one would silently change
 /// the query.
-pub fn end(members: &Members<'_>, what: &str) -> Result<(), Refusal> {
-    members.first().map_or(Ok(()), |(name, _)| Err(wrong(&format!("{} is not allowed in {what}", quoted(name)))))
+pub fn reject_unknown_members(members: &JsonMembers<'_>, what: &str) -> Result<(), RequestError> {
+    members.first().map_or(Ok(()), |(name, _)| Err(bad_request(&format!("{} is not allowed in {what}", quoted(name)))))
 }
 
-fn query(value: Json<'_>) -> Result<Query, Refusal> {
+fn query(value: Json<'_>) -> Result<Query, RequestError> {
     let mut members = object(Some(value), "a query")?;
-    let (from, given) = (take(&mut members, "from"), take(&mut members, "steps"));
-    end(&members, "a query, which has only `from` and `steps`")?;
+    let (from, step_values) = (take(&mut members, "from"), take(&mut members, "steps"));
+    reject_unknown_members(&members, "a query, which has only `from` and `steps`")?;
     let mut query = Query { input: input(object(from, "from")?, "from")?, steps: Vec::new() };
-    let Json::Array(given) = given.unwrap_or(Json::Array(Vec::new())) else {
-        return Err(wrong("steps must be an array"));
+    let Json::Array(step_values) = step_values.unwrap_or(Json::Array(Vec::new())) else {
+        return Err(bad_request("steps must be an array"));
     };
-    for (index, value) in given.into_iter().enumerate() {
-        query.steps.extend(steps(value).map_err(|why| wrong(&format!("step {index}: {}", why.message())))?);
+    for (index, value) in step_values.into_iter().enumerate() {
+        query.steps.extend(steps(value).map_err(|why| bad_request(&format!("step {index}: {}", why.message())))?);
     }
     Ok(query)
 }
 
-pub fn input(mut members: Members<'_>, what: &str) -> Result<Input, Refusal> {
+pub fn input(mut members: JsonMembers<'_>, what: &str) -> Result<QueryInput, RequestError> {
     let [has_view, has_prefix, has_type] =
         ["view", "prefix", "type"].map(|name| members.iter().any(|(member, _)| member == name));
     let input = if has_view {
-        Input::View(take_text(&mut members, "view")?.into_owned())
+        QueryInput::View(take_text(&mut members, "view")?.into_owned())
     } else if has_prefix {
-        Input::Keys(
+        QueryInput::Keys(
             take_text(&mut members, "prefix")?.into_owned(),
             has_type.then(|| take_type(&mut members)).transpose()?,
         )
     } else {
-        take_key(&mut members).map(|(name, data_type)| Input::Key(name, data_type))?
+        take_key(&mut members).map(|(name, data_type)| QueryInput::Key(name, data_type))?
     };
-    end(&members, what).map(|()| input)
+    reject_unknown_members(&members, what).map(|()| input)
 }
 
 /// Parses one step of a definition. An aggregate expands to a `Pick` and an `Aggregate` step, so
 /// that the source keeps only the members that are needed.
-fn steps(value: Json<'_>) -> Result<Vec<Step>, Refusal> {
+fn steps(value: Json<'_>) -> Result<Vec<QueryStep>, RequestError> {
     let members = object(Some(value), "a step")?;
-    let (mut options, operations): (Members<'_>, Members<'_>) =
+    let (mut options, operations): (JsonMembers<'_>, JsonMembers<'_>) =
         members.into_iter().partition(|(name, _)| name == "by" || name == "group_by");
     let known = "filter, map, distinct, top, count, sum, min, max, union, intersection, product";
     let [(name, argument)] =
-        operations.try_into().map_err(|_| wrong(&format!("a step needs exactly one of {known}")))?;
+        operations.try_into().map_err(|_| bad_request(&format!("a step needs exactly one of {known}")))?;
     let mut aggregate = |function, of: Option<Json<'_>>| {
         let group = take(&mut options, "group_by");
-        let aggregate = Step::Aggregate { function, has_groups: group.is_some() };
+        let aggregate = QueryStep::Aggregate { function, has_groups: group.is_some() };
         let members = group.iter().map(pointer).chain(of.iter().map(pointer)).collect::<Result<_, _>>()?;
-        Ok::<_, Refusal>(vec![Step::Row(RowStep::Pick(members)), aggregate])
+        Ok::<_, RequestError>(vec![QueryStep::Row(RowStep::Pick(members)), aggregate])
     };
     let steps = match &*name {
         "count" | "distinct" if argument != Json::Bool(true) => {
-            return Err(wrong(&format!("the value of {name} must be true")));
+            return Err(bad_request(&format!("the value of {name} must be true")));
         }
-        "count" => aggregate(Function::Count, None)?,
-        "sum" => aggregate(Function::Sum, Some(argument))?,
-        "min" => aggregate(Function::Min, Some(argument))?,
-        "max" => aggregate(Function::Max, Some(argument))?,
-        "filter" => vec![Step::Row(filter(argument)?)],
-        "map" => vec![Step::Row(RowStep::Map(pointer(&argument)?))],
-        "distinct" => vec![Step::Distinct],
+        "count" => aggregate(AggregateFunction::Count, None)?,
+        "sum" => aggregate(AggregateFunction::Sum, Some(argument))?,
+        "min" => aggregate(AggregateFunction::Min, Some(argument))?,
+        "max" => aggregate(AggregateFunction::Max, Some(argument))?,
+        "filter" => vec![QueryStep::Row(filter(argument)?)],
+        "map" => vec![QueryStep::Row(RowStep::Map(pointer(&argument)?))],
+        "distinct" => vec![QueryStep::Distinct],
         "top" => vec![top(&argument, take(&mut options, "by"))?],
-        "union" => vec![Step::Combine(Combination::Union, query(argument)?)],
-        "intersection" => vec![Step::Combine(Combination::Intersection, query(argument)?)],
-        "product" => vec![Step::Combine(Combination::Product, query(argument)?)],
-        _ => return Err(wrong(&format!("{} is not one of {known}", quoted(&name)))),
+        "union" => vec![QueryStep::Combine(Combination::Union, query(argument)?)],
+        "intersection" => vec![QueryStep::Combine(Combination::Intersection, query(argument)?)],
+        "product" => vec![QueryStep::Combine(Combination::Product, query(argument)?)],
+        _ => return Err(bad_request(&format!("{} is not one of {known}", quoted(&name)))),
     };
-    end(&options, &name).map(|()| steps)
+    reject_unknown_members(&options, &name).map(|()| steps)
 }
 
-fn top(count: &Json<'_>, by: Option<Json<'_>>) -> Result<Step, Refusal> {
+fn top(count: &Json<'_>, by: Option<Json<'_>>) -> Result<QueryStep, RequestError> {
     let count = if let Json::Number(count) = count { number::whole(count) } else { None };
     match (count, by) {
-        (Some(count @ 1..=TOP_MAX), Some(by)) => Ok(Step::Top(count.cast_signed(), pointer(&by)?)),
-        _ => Err(wrong(&format!(
+        (Some(count @ 1..=TOP_MAX), Some(by)) => Ok(QueryStep::Top(count.cast_signed(), pointer(&by)?)),
+        _ => Err(bad_request(&format!(
             "`top` must be an integer from 1 to {TOP_MAX}, and `by` must name the property to rank by"
         ))),
     }
 }
 
-fn pointer(value: &Json<'_>) -> Result<Pointer, Refusal> {
+fn pointer(value: &Json<'_>) -> Result<Pointer, RequestError> {
     let pointer = if let Json::Text(text) = value { Pointer::parse(text) } else { None };
-    pointer.ok_or_else(|| wrong(r#"expected a JSON Pointer such as "/value", or "" for the whole row"#))
+    pointer.ok_or_else(|| bad_request(r#"expected a JSON Pointer such as "/value", or "" for the whole row"#))
 }
 
-fn filter(value: Json<'_>) -> Result<RowStep, Refusal> {
+fn filter(value: Json<'_>) -> Result<RowStep, RequestError> {
     let mut tests = Vec::new();
-    for (member, asked) in object(Some(value), "filter")? {
+    for (member, conditions) in object(Some(value), "filter")? {
         let member = pointer(&Json::Text(member))?;
-        for (name, argument) in object(Some(asked), r#"a test, such as {"gte": 1},"#)? {
+        for (name, argument) in object(Some(conditions), r#"a test, such as {"gte": 1},"#)? {
             let value = argument.canonical(number::written);
             let test = match &*name {
-                "eq" => Test::Is(&[Equal], value),
-                "ne" => Test::IsNot(value),
-                "lt" => Test::Is(&[Less], value),
-                "lte" => Test::Is(&[Less, Equal], value),
-                "gt" => Test::Is(&[Greater], value),
-                "gte" => Test::Is(&[Greater, Equal], value),
-                "contains" => Test::Contains(value),
-                "same_as" => Test::SameAs(pointer(&argument)?),
+                "eq" => Predicate::Is(&[Equal], value),
+                "ne" => Predicate::IsNot(value),
+                "lt" => Predicate::Is(&[Less], value),
+                "lte" => Predicate::Is(&[Less, Equal], value),
+                "gt" => Predicate::Is(&[Greater], value),
+                "gte" => Predicate::Is(&[Greater, Equal], value),
+                "contains" => Predicate::Contains(value),
+                "same_as" => Predicate::SameAs(pointer(&argument)?),
                 _ => {
-                    return Err(wrong(&format!(
+                    return Err(bad_request(&format!(
                         "{} is not one of eq, ne, lt, lte, gt, gte, contains, same_as",
                         quoted(&name)
                     )));

@@ -33,7 +33,7 @@ impl Pointer {
 
 /// A filter predicate on one member of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Test {
+pub enum Predicate {
     /// Holds if comparing the member with the JSON value yields one of the listed orderings.
     Is(&'static [Ordering], String),
     IsNot(String),
@@ -43,7 +43,7 @@ pub enum Test {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RowStep {
-    Filter(Vec<(Pointer, Test)>),
+    Filter(Vec<(Pointer, Predicate)>),
     Map(Pointer),
     /// Maps a row to an array of the selected members, as input for an aggregate.
     Pick(Vec<Pointer>),
@@ -66,7 +66,7 @@ impl RowStep {
     pub fn apply(&self, row: Row) -> Option<Row> {
         match self {
             Self::Filter(tests) => {
-                let holds = |(pointer, test): &(Pointer, Test)| {
+                let holds = |(pointer, test): &(Pointer, Predicate)| {
                     pointer.find(&row).is_some_and(|member| test.holds(member, &row))
                 };
                 tests.iter().all(holds).then_some(row)
@@ -80,7 +80,7 @@ impl RowStep {
     }
 }
 
-impl Test {
+impl Predicate {
     /// Returns the pointer to the second member that a `SameAs` test reads.
     pub fn other(&self) -> Option<&Pointer> {
         if let Self::SameAs(pointer) = self { Some(pointer) } else { None }

@@ -7,19 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::bag::{Delta, ITEM_BYTES, Item, Meter, TooLarge};
+use super::bag::{BagItem, Delta, ITEM_BYTES, Meter, TooLarge};
 use super::projection::{Projection, prefilter};
-use super::query::Input;
+use super::query::QueryInput;
 use super::row::{Row, RowStep, elements};
-use crate::store::{Change, Store};
-use crate::types::place::Place;
+use crate::store::{CellChange, Store};
+use crate::types::value_ref::ValueRef;
 use crate::types::{self, map, set};
 use crate::values::cell::{Cell, DataType};
 use crate::values::json;
 use crate::values::payload::as_text;
 
-pub struct Source {
-    input: Input,
+pub struct RowSource {
+    input: QueryInput,
     /// The query's leading stateless steps. They run before rows are cached in `rows`, which saves
     /// memory.
     steps: Vec<RowStep>,
@@ -30,12 +30,12 @@ pub struct Source {
     rows: BTreeMap<Rc<str>, Box<[Row]>>,
     changed: BTreeSet<Rc<str>>,
     /// The backfill resumes at the first item at or after this one. `None` once it is complete.
-    fill_from: Option<String>,
+    backfill_from: Option<String>,
 }
 
-impl Source {
-    pub fn new(input: Input, steps: Vec<RowStep>) -> Self {
-        let first = if let Input::Keys(prefix, _) = &input { prefix.clone() } else { String::new() };
+impl RowSource {
+    pub fn new(input: QueryInput, steps: Vec<RowStep>) -> Self {
+        let first = if let QueryInput::Keys(prefix, _) = &input { prefix.clone() } else { String::new() };
         let (projection, prefilter) = (Projection::of(&steps), prefilter(&steps));
         Self {
             input,
@@ -44,69 +44,71 @@ impl Source {
             prefilter,
             rows: BTreeMap::new(),
             changed: BTreeSet::new(),
-            fill_from: Some(first),
+            backfill_from: Some(first),
         }
     }
 
     /// Marks the changed item for rereading, and returns whether the change affects this source.
-    pub fn note(&mut self, Change { cell, element }: &Change) -> bool {
+    pub fn mark_changed(&mut self, CellChange { cell, element }: &CellChange) -> bool {
         let item = match &self.input {
-            Input::Keys(prefix, only)
+            QueryInput::Keys(prefix, only)
                 if cell.name.starts_with(prefix) && only.is_none_or(|only| only == cell.key_type) =>
             {
                 Rc::clone(&cell.name)
             }
-            Input::Key(name, key_type) if (&**name, *key_type) == (&cell.name, cell.key_type) => {
+            QueryInput::Key(name, key_type) if (&**name, *key_type) == (&cell.name, cell.key_type) => {
                 cell.path.first().cloned().unwrap_or_else(|| as_text(element).into())
             }
             _ => return false,
         };
-        if self.fill_from.as_deref().is_none_or(|from| *item < *from) {
+        if self.backfill_from.as_deref().is_none_or(|from| *item < *from) {
             self.changed.insert(item);
         }
         true
     }
 
     pub fn is_behind(&self) -> bool {
-        self.fill_from.is_some() || !self.changed.is_empty()
+        self.backfill_from.is_some() || !self.changed.is_empty()
     }
 
     /// Reads one changed or backfilled item, and returns the changes to its rows.
     pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
-        let Some(item) = self.changed.pop_first().or_else(|| self.fill(store)) else { return Ok(Delta::new()) };
+        let Some(item) = self.changed.pop_first().or_else(|| self.next_backfill_item(store)) else {
+            return Ok(Delta::new());
+        };
         meter.work_on(&item);
         let read = self.read(store, &item, meter)?.into_iter().inspect(|row| meter.work_on(row));
         let rows: Box<[Row]> =
             read.filter_map(|row| self.steps.iter().try_fold(row, |row, step| step.apply(row))).collect();
         let bytes = |rows: &[Row]| rows.iter().map(|row| ITEM_BYTES / 2 + item.len() + row.bytes()).sum::<usize>();
-        let former =
+        let previous =
             if rows.is_empty() { self.rows.remove(&item) } else { self.rows.insert(Rc::clone(&item), rows.clone()) };
-        let former = former.unwrap_or_default();
-        if former == rows {
+        let previous = previous.unwrap_or_default();
+        if previous == rows {
             return Ok(Delta::new());
         }
-        meter.bytes = meter.bytes + bytes(&rows) - bytes(&former);
-        Ok(former.into_iter().map(|row| (row, -1)).chain(rows.into_iter().map(|row| (row, 1))).collect())
+        meter.bytes = meter.bytes + bytes(&rows) - bytes(&previous);
+        Ok(previous.into_iter().map(|row| (row, -1)).chain(rows.into_iter().map(|row| (row, 1))).collect())
     }
 
-    fn fill(&mut self, store: &Store) -> Option<Rc<str>> {
-        let from = self.fill_from.take()?;
+    fn next_backfill_item(&mut self, store: &Store) -> Option<Rc<str>> {
+        let from = self.backfill_from.take()?;
         let item = match &self.input {
-            Input::Keys(prefix, _) => {
+            QueryInput::Keys(prefix, _) => {
                 let (cell, _) = store.cells_from(&Cell::of_key(&from, DataType::ALL[0])).next()?;
                 cell.name.starts_with(prefix).then(|| Rc::clone(&cell.name))?
             }
-            Input::Key(name, key_type) if key_type.has_fields() => {
+            QueryInput::Key(name, key_type) if key_type.has_fields() => {
                 let first = Cell { path: vec![from.into()], leaf: DataType::ALL[0], ..Cell::of_key(name, *key_type) };
                 let (cell, _) = store.cells_from(&first).next()?;
                 (cell.name == first.name && cell.key_type == *key_type).then(|| Rc::clone(&cell.path[0]))?
             }
-            Input::Key(name, key_type) if key_type.is_set() => {
+            QueryInput::Key(name, key_type) if key_type.is_set() => {
                 as_text(store.element_from(store.find(&Cell::of_key(name, *key_type))?, from.as_bytes())?).into()
             }
             _ => return Some("".into()),
         };
-        self.fill_from = Some(format!("{item}\0"));
+        self.backfill_from = Some(format!("{item}\0"));
         Some(item)
     }
 
@@ -121,46 +123,52 @@ impl Source {
             Ok(exists.then(|| Row::from(row)))
         };
         let key =
-            |key_type| named(key_type, &mut |row| self.read_value(store, &Place::key(item, key_type), meter, row));
+            |key_type| named(key_type, &mut |row| self.read_value(store, &ValueRef::key(item, key_type), meter, row));
         let plain = |name: &str, key_type| {
             let mut value = String::new();
-            meter.admit(store, || Place::key(name, key_type).json_bytes(store, None))?;
+            meter.admit(store, || ValueRef::key(name, key_type).json_bytes(store, None))?;
             Ok(types::read(store, name, key_type, &mut value).then_some(value))
         };
         match &self.input {
-            Input::Keys(_, Some(only)) => Ok(key(*only)?.into_iter().collect()),
-            Input::Keys(_, None) => types::types_of(store, item).filter_map(|it| key(it).transpose()).collect(),
-            Input::Key(name, key_type) if key_type.has_fields() => {
+            QueryInput::Keys(_, Some(only)) => Ok(key(*only)?.into_iter().collect()),
+            QueryInput::Keys(_, None) => types::types_of(store, item).filter_map(|it| key(it).transpose()).collect(),
+            QueryInput::Key(name, key_type) if key_type.has_fields() => {
                 let row = |data_type| {
-                    let place = Place::field(name, *key_type, item, data_type);
-                    named(data_type, &mut |row| self.read_value(store, &place, meter, row)).transpose()
+                    let value_ref = ValueRef::field(name, *key_type, item, data_type);
+                    named(data_type, &mut |row| self.read_value(store, &value_ref, meter, row)).transpose()
                 };
                 map::types_of_field(store, name, *key_type, item).into_iter().filter_map(row).collect()
             }
-            Input::Key(name, key_type) if key_type.is_set() => {
+            QueryInput::Key(name, key_type) if key_type.is_set() => {
                 let found = store.find(&Cell::of_key(name, *key_type));
                 let is_present = found.is_some_and(|found| set::has(store, found, *key_type, item));
                 Ok(is_present.then(|| Rc::clone(item)).into_iter().collect())
             }
-            Input::Key(name, DataType::MvRegister) => {
+            QueryInput::Key(name, DataType::MvRegister) => {
                 Ok(elements(&plain(name, DataType::MvRegister)?.unwrap_or_default()).map(Row::from).collect())
             }
-            Input::Key(name, key_type) => Ok(plain(name, *key_type)?.map(Row::from).into_iter().collect()),
-            Input::View(_) => unreachable!("views are resolved before they are computed"),
+            QueryInput::Key(name, key_type) => Ok(plain(name, *key_type)?.map(Row::from).into_iter().collect()),
+            QueryInput::View(_) => unreachable!("views are resolved before they are computed"),
         }
     }
 
     /// Appends the part of a value that the steps use to `json`. Returns whether the value exists.
-    fn read_value(&self, store: &Store, place: &Place, meter: &Meter, json: &mut String) -> Result<bool, TooLarge> {
+    fn read_value(
+        &self,
+        store: &Store,
+        value_ref: &ValueRef,
+        meter: &Meter,
+        json: &mut String,
+    ) -> Result<bool, TooLarge> {
         let fields = match &self.projection {
             Projection::Fields(fields) if fields.is_empty() => {
                 json.push_str("null");
-                return Ok(place.exists(store));
+                return Ok(value_ref.exists(store));
             }
-            Projection::Fields(fields) if place.has_fields() => Some(fields),
+            Projection::Fields(fields) if value_ref.has_fields() => Some(fields),
             Projection::Fields(_) | Projection::Whole => None,
         };
-        meter.admit(store, || place.json_bytes(store, fields))?;
-        Ok(place.read(store, fields, json))
+        meter.admit(store, || value_ref.json_bytes(store, fields))?;
+        Ok(value_ref.read(store, fields, json))
     }
 }

@@ -2,11 +2,11 @@
 
 use super::bag::{Bag, Meter, TooLarge};
 use super::pipeline::Pipeline;
-use super::query::{Function, Query};
+use super::query::{AggregateFunction, Query};
 use super::row::Row;
-use crate::refusal::Refusal;
-use crate::store::{Change, Store};
-use crate::types::bound::Bound;
+use crate::error::RequestError;
+use crate::store::{CellChange, Store};
+use crate::types::threshold::Threshold;
 use crate::values::number;
 
 pub struct View {
@@ -24,8 +24,8 @@ impl View {
     }
 
     /// Records a store change, and returns whether it affects this view.
-    pub(super) fn note(&mut self, change: &Change) -> bool {
-        self.pipeline.note(change)
+    pub(super) fn mark_changed(&mut self, change: &CellChange) -> bool {
+        self.pipeline.mark_changed(change)
     }
 
     /// Returns whether the result does not reflect the current state of the store yet.
@@ -51,37 +51,37 @@ impl View {
     }
 
     /// Returns the result as JSON, or an error if it is larger than `max_bytes`.
-    pub fn value(&self, most_bytes: usize) -> Result<String, Refusal> {
+    pub fn value(&self, max_bytes: usize) -> Result<String, RequestError> {
         if self.query.function().is_some() {
             let number = self.rows.iter().next().map_or("null", |(row, _)| row);
-            return if number.len() > most_bytes { Err(Refusal::AnswerTooLarge) } else { Ok(number.to_owned()) };
+            return if number.len() > max_bytes { Err(RequestError::ResponseTooLarge) } else { Ok(number.to_owned()) };
         }
         match self.pipeline.ranked() {
-            Some(ranked) => array(ranked.iter().map(|(row, count)| (row, *count)), most_bytes),
-            None => array(self.rows.iter(), most_bytes),
+            Some(ranked) => array(ranked.iter().map(|(row, count)| (row, *count)), max_bytes),
+            None => array(self.rows.iter(), max_bytes),
         }
     }
 
     /// Returns whether the view is up to date and its result has reached the JSON threshold
     /// `until`.
-    pub fn has_reached(&self, until: &str) -> Result<bool, Refusal> {
-        let is_reached = match self.query.bound(until)? {
-            Bound::Number(bound) => self.rows.iter().any(|(row, _)| {
+    pub fn has_reached(&self, until: &str) -> Result<bool, RequestError> {
+        let is_reached = match self.query.threshold(until)? {
+            Threshold::Number(bound) => self.rows.iter().any(|(row, _)| {
                 let order = number::compare_values(row, &bound);
-                if self.query.function() == Some(Function::Min) { order.is_le() } else { order.is_ge() }
+                if self.query.function() == Some(AggregateFunction::Min) { order.is_le() } else { order.is_ge() }
             }),
-            Bound::Elements(rows) => rows.into_iter().all(|row| self.rows.count(&row.into()) > 0),
-            Bound::Value(_) => false,
+            Threshold::Elements(rows) => rows.into_iter().all(|row| self.rows.count(&row.into()) > 0),
+            Threshold::Value(_) => false,
         };
         Ok(is_reached && !self.is_behind())
     }
 }
 
-fn array<'r>(rows: impl Iterator<Item = (&'r Row, i64)>, most_bytes: usize) -> Result<String, Refusal> {
+fn array<'r>(rows: impl Iterator<Item = (&'r Row, i64)>, max_bytes: usize) -> Result<String, RequestError> {
     let mut json = "[".to_owned();
     for row in rows.flat_map(|(row, count)| (0..count).map(move |_| row)) {
-        if json.len() + row.len() + 2 > most_bytes {
-            return Err(Refusal::AnswerTooLarge);
+        if json.len() + row.len() + 2 > max_bytes {
+            return Err(RequestError::ResponseTooLarge);
         }
         json.extend([if json.len() > 1 { "," } else { "" }, row]);
     }

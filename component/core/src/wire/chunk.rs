@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
-use crate::structures::codec::{CodecError, Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::values::cell::{Cell, DataType, PATH_MAX_FIELDS};
 use crate::values::payload::{self, Payload};
 
@@ -94,13 +94,13 @@ impl Chunk {
     /// Returns the canonical encoding. It has columns for writers, intervals, cells, sequence
     /// numbers, cell indices and payload lengths, followed by the payloads.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Writer::new();
+        let mut out = ByteWriter::new();
         self.write(&mut out);
         out.into_bytes()
     }
 
     /// Appends the canonical encoding to `out`.
-    pub fn write(&self, out: &mut Writer) {
+    pub fn write(&self, out: &mut ByteWriter) {
         let mut parts = PartsWriter::default();
         self.parts.iter().for_each(|part| parts.add(part));
         parts.end(&self.cells, out);
@@ -111,10 +111,10 @@ impl Chunk {
 #[derive(Default)]
 pub struct PartsWriter {
     dots: DotsWriter,
-    seqs: Writer,
-    numbers: Writer,
-    lengths: Writer,
-    payloads: Writer,
+    seqs: ByteWriter,
+    numbers: ByteWriter,
+    lengths: ByteWriter,
+    payloads: ByteWriter,
 }
 
 impl PartsWriter {
@@ -133,12 +133,12 @@ impl PartsWriter {
     }
 
     /// Finishes the chunk with the given cells and appends it to `out`.
-    pub fn end(self, cells: &[Cell], out: &mut Writer) {
+    pub fn end(self, cells: &[Cell], out: &mut ByteWriter) {
         out.byte(FORMAT);
         // The second byte is reserved and always 0.
         out.byte(0);
         self.dots.end(out);
-        let mut column = Writer::new();
+        let mut column = ByteWriter::new();
         cells.iter().for_each(|cell| write_cell(&mut column, cell));
         [column, self.seqs, self.numbers, self.lengths].into_iter().for_each(|column| out.column(column));
         out.raw(&self.payloads.into_bytes());
@@ -147,28 +147,28 @@ impl PartsWriter {
 
 /// Decodes a chunk incrementally, one writer's part at a time.
 #[derive(Clone)]
-pub struct Parts<'a> {
-    dots: Dots<'a>,
-    seqs: Reader<'a>,
-    numbers: Reader<'a>,
-    payloads: Payloads<'a>,
+pub struct ChunkPartReader<'a> {
+    dots: DotSetReader<'a>,
+    seqs: ByteReader<'a>,
+    numbers: ByteReader<'a>,
+    payloads: PayloadReader<'a>,
     cells_used: u32,
 }
 
 /// Reads the payloads of an encoded chunk in order.
 #[derive(Clone)]
-pub struct Payloads<'a> {
-    lengths: Reader<'a>,
+pub struct PayloadReader<'a> {
+    lengths: ByteReader<'a>,
     /// The concatenated payloads.
-    all: Reader<'a>,
+    all: ByteReader<'a>,
     /// Whether the payloads were already validated. Validating JSON again would double the decoding
     /// time.
     is_checked: bool,
 }
 
-impl<'a> Payloads<'a> {
+impl<'a> PayloadReader<'a> {
     /// Creates a reader from the column of lengths and the concatenated payloads.
-    pub fn of(lengths: Reader<'a>, all: Reader<'a>) -> Self {
+    pub fn of(lengths: ByteReader<'a>, all: ByteReader<'a>) -> Self {
         Self { lengths, all, is_checked: false }
     }
 
@@ -180,7 +180,7 @@ impl<'a> Payloads<'a> {
     /// Reads the next payload and validates it for the type `leaf`.
     #[inline]
     pub fn read(&mut self, leaf: DataType) -> Result<&'a [u8], CodecError> {
-        let length = usize::try_from(self.lengths.number()?).map_err(|_| CodecError::Short)?;
+        let length = usize::try_from(self.lengths.number()?).map_err(|_| CodecError::Truncated)?;
         let payload = self.all.take(length)?;
         if !self.is_checked {
             payload::check(leaf, payload)?;
@@ -194,22 +194,22 @@ impl<'a> Payloads<'a> {
     }
 }
 
-impl<'a> Parts<'a> {
+impl<'a> ChunkPartReader<'a> {
     /// Decodes the header of a chunk, and returns its cells and a decoder for its parts.
     pub fn of(bytes: &'a [u8]) -> Result<(Vec<Cell>, Self), CodecError> {
-        let mut reader = Reader::new(bytes);
+        let mut reader = ByteReader::new(bytes);
         match reader.byte()? {
             FORMAT => {}
             other => return Err(CodecError::Version(other)),
         }
         if reader.byte()? != 0 {
-            return Err(CodecError::Broken("unsupported watermark"));
+            return Err(CodecError::Malformed("unsupported watermark"));
         }
-        let dots = Dots::of(&mut reader)?;
+        let dots = DotSetReader::of(&mut reader)?;
         let cells = read_cells(reader.bytes()?)?;
-        let mut column = || reader.bytes().map(Reader::new);
+        let mut column = || reader.bytes().map(ByteReader::new);
         let (seqs, numbers, lengths) = (column()?, column()?, column()?);
-        Ok((cells, Self { dots, seqs, numbers, payloads: Payloads::of(lengths, reader), cells_used: 0 }))
+        Ok((cells, Self { dots, seqs, numbers, payloads: PayloadReader::of(lengths, reader), cells_used: 0 }))
     }
 
     /// Returns the number of parts left to decode.
@@ -239,16 +239,16 @@ impl<'a> Parts<'a> {
         let mut next = 1;
         for _ in 0..count {
             let seq = self.seqs.number()?.checked_add(next).filter(|seq| *seq < SEQ_END);
-            let seq = seq.ok_or(CodecError::Broken("invalid sequence number"))?;
+            let seq = seq.ok_or(CodecError::Malformed("invalid sequence number"))?;
             next = seq + 1;
             let cell = self.numbers.small()?;
             if cell > self.cells_used || cell as usize >= cells.len() {
-                return Err(CodecError::Broken("cells are not in order of first use"));
+                return Err(CodecError::Malformed("cells are not in order of first use"));
             }
             self.cells_used = self.cells_used.max(cell + 1);
             let payload = self.payloads.read(cells[cell as usize].leaf)?;
             if !context.contains(seq) {
-                return Err(CodecError::Broken("an entry is not in its causal context"));
+                return Err(CodecError::Malformed("an entry is not in its causal context"));
             }
             if let Some(entries) = &mut entries {
                 entries.push(ChunkEntry { seq, cell, payload: payload.into() });
@@ -259,15 +259,15 @@ impl<'a> Parts<'a> {
 
     fn end(&self, cells: &[Cell]) -> Result<(), CodecError> {
         if self.cells_used as usize != cells.len() {
-            return Err(CodecError::Broken("a cell is not used"));
+            return Err(CodecError::Malformed("a cell is not used"));
         }
-        [&self.dots.spans, &self.seqs, &self.numbers].into_iter().try_for_each(Reader::end)?;
+        [&self.dots.spans, &self.seqs, &self.numbers].into_iter().try_for_each(ByteReader::end)?;
         self.payloads.end()
     }
 }
 
 /// Encodes a set of dots as a column of writers and a column of intervals.
-pub fn write_dots<'a>(out: &mut Writer, dots: impl Iterator<Item = (WriterId, &'a Intervals)>) {
+pub fn write_dots<'a>(out: &mut ByteWriter, dots: impl Iterator<Item = (WriterId, &'a Intervals)>) {
     let mut columns = DotsWriter::default();
     dots.for_each(|(writer, intervals)| columns.add(writer, intervals));
     columns.end(out);
@@ -275,8 +275,8 @@ pub fn write_dots<'a>(out: &mut Writer, dots: impl Iterator<Item = (WriterId, &'
 
 #[derive(Default)]
 struct DotsWriter {
-    writers: Writer,
-    spans: Writer,
+    writers: ByteWriter,
+    spans: ByteWriter,
 }
 
 impl DotsWriter {
@@ -286,7 +286,7 @@ impl DotsWriter {
         write_intervals(&mut self.spans, intervals);
     }
 
-    fn end(self, out: &mut Writer) {
+    fn end(self, out: &mut ByteWriter) {
         out.column(self.writers);
         out.column(self.spans);
     }
@@ -294,8 +294,8 @@ impl DotsWriter {
 
 /// Decodes a set of dots. The writers must be in ascending order, and each must have at least one
 /// dot.
-pub fn read_dot_set(reader: &mut Reader<'_>) -> Result<DotSet, CodecError> {
-    let mut dots = Dots::of(reader)?;
+pub fn read_dot_set(reader: &mut ByteReader<'_>) -> Result<DotSet, CodecError> {
+    let mut dots = DotSetReader::of(reader)?;
     let read: Result<DotSet, CodecError> = std::iter::from_fn(|| dots.read().transpose()).collect();
     dots.end()?;
     read
@@ -303,16 +303,16 @@ pub fn read_dot_set(reader: &mut Reader<'_>) -> Result<DotSet, CodecError> {
 
 /// Decodes a set of dots incrementally, one writer at a time.
 #[derive(Clone)]
-struct Dots<'a> {
-    writers: Reader<'a>,
-    spans: Reader<'a>,
+struct DotSetReader<'a> {
+    writers: ByteReader<'a>,
+    spans: ByteReader<'a>,
     /// The previous writer, used to check the order.
     last: Option<WriterId>,
 }
 
-impl<'a> Dots<'a> {
-    fn of(reader: &mut Reader<'a>) -> Result<Self, CodecError> {
-        Ok(Self { writers: Reader::new(reader.bytes()?), spans: Reader::new(reader.bytes()?), last: None })
+impl<'a> DotSetReader<'a> {
+    fn of(reader: &mut ByteReader<'a>) -> Result<Self, CodecError> {
+        Ok(Self { writers: ByteReader::new(reader.bytes()?), spans: ByteReader::new(reader.bytes()?), last: None })
     }
 
     /// Returns the number of writers left to decode.
@@ -327,7 +327,7 @@ impl<'a> Dots<'a> {
         }
         let writer = WriterId(self.writers.wide()?);
         if self.last.replace(writer).is_some_and(|last| last >= writer) {
-            return Err(CodecError::Broken("writers are not in ascending order"));
+            return Err(CodecError::Malformed("writers are not in ascending order"));
         }
         let count = self.spans.number()?;
         Ok(Some((writer, read_intervals(&mut self.spans, count)?)))
@@ -340,7 +340,7 @@ impl<'a> Dots<'a> {
 }
 
 /// Appends the intervals of one writer's dots. The caller must encode their count.
-pub fn write_intervals(out: &mut Writer, intervals: &Intervals) {
+pub fn write_intervals(out: &mut ByteWriter, intervals: &Intervals) {
     let mut least = 1;
     for (low, high) in intervals.iter() {
         out.number(low - least);
@@ -351,9 +351,9 @@ pub fn write_intervals(out: &mut Writer, intervals: &Intervals) {
 }
 
 /// Decodes `count` intervals. Fails if `count` is 0.
-pub fn read_intervals(reader: &mut Reader<'_>, count: u64) -> Result<Intervals, CodecError> {
+pub fn read_intervals(reader: &mut ByteReader<'_>, count: u64) -> Result<Intervals, CodecError> {
     if count == 0 {
-        return Err(CodecError::Broken("a writer without dots"));
+        return Err(CodecError::Malformed("a writer without dots"));
     }
     let (low, high) = read_interval(reader, 1)?;
     let mut intervals = Intervals::span(low, high);
@@ -367,12 +367,12 @@ pub fn read_intervals(reader: &mut Reader<'_>, count: u64) -> Result<Intervals, 
 }
 
 /// Reads an interval that begins at `least` or later.
-fn read_interval(reader: &mut Reader<'_>, least: u64) -> Result<(u64, u64), CodecError> {
+fn read_interval(reader: &mut ByteReader<'_>, least: u64) -> Result<(u64, u64), CodecError> {
     let low = least.checked_add(reader.number()?);
     let high = low.zip(Some(reader.number()?)).and_then(|(low, more)| low.checked_add(more));
     match (low, high) {
         (Some(low), Some(high)) if high < SEQ_END => Ok((low, high)),
-        _ => Err(CodecError::Broken("invalid interval")),
+        _ => Err(CodecError::Malformed("invalid interval")),
     }
 }
 
@@ -391,7 +391,7 @@ const FOLD: u8 = 0x20;
 const GENERATION: u8 = 0;
 
 /// Appends the encoding of a cell.
-pub fn write_cell(out: &mut Writer, cell: &Cell) {
+pub fn write_cell(out: &mut ByteWriter, cell: &Cell) {
     if cell.generation > 0 {
         out.byte(GENERATION);
         out.number(cell.generation);
@@ -413,25 +413,25 @@ pub fn write_cell(out: &mut Writer, cell: &Cell) {
 }
 
 fn read_cells(column: &[u8]) -> Result<Vec<Cell>, CodecError> {
-    let mut reader = Reader::new(column);
+    let mut reader = ByteReader::new(column);
     let mut cells = Vec::new();
     while !reader.is_empty() {
         cells.push(read_cell(&mut reader)?);
     }
-    all_different(cells)
+    reject_duplicates(cells)
 }
 
 /// Returns `cells` unchanged, or an error if it contains a duplicate.
-pub fn all_different(cells: Vec<Cell>) -> Result<Vec<Cell>, CodecError> {
-    let is_right = cells.iter().collect::<BTreeSet<_>>().len() == cells.len();
-    if is_right { Ok(cells) } else { Err(CodecError::Broken("duplicate cell")) }
+pub fn reject_duplicates(cells: Vec<Cell>) -> Result<Vec<Cell>, CodecError> {
+    let is_unique = cells.iter().collect::<BTreeSet<_>>().len() == cells.len();
+    if is_unique { Ok(cells) } else { Err(CodecError::Malformed("duplicate cell")) }
 }
 
 /// Decodes and validates a cell.
-pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
+pub fn read_cell(reader: &mut ByteReader<'_>) -> Result<Cell, CodecError> {
     let (generation, number) = match reader.byte()? {
         GENERATION => match reader.number()? {
-            0 => return Err(CodecError::Broken("invalid cell generation")),
+            0 => return Err(CodecError::Malformed("invalid cell generation")),
             generation => (generation, reader.byte()?),
         },
         number => (0, number),
@@ -444,13 +444,13 @@ pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
         BASELINE if !key_type.has_fields() => DataType::Baseline,
         FOLD if !key_type.has_fields() => DataType::Fold,
         REPEAT if !key_type.has_fields() => DataType::Repeat,
-        _ => return Err(CodecError::Broken("invalid cell")),
+        _ => return Err(CodecError::Malformed("invalid cell")),
     };
     let mut path = Vec::new();
     if key_type.has_fields() {
         let fields = reader.small()? as usize;
         if fields > PATH_MAX_FIELDS {
-            return Err(CodecError::Broken("a path is too long"));
+            return Err(CodecError::Malformed("a path is too long"));
         }
         for _ in 0..fields {
             path.push(reader.text()?.into());
@@ -458,11 +458,11 @@ pub fn read_cell(reader: &mut Reader<'_>) -> Result<Cell, CodecError> {
         leaf = type_of(reader.byte()?)?;
     }
     let cell = Cell { name, key_type, path, leaf, generation };
-    if cell.is_valid() { Ok(cell) } else { Err(CodecError::Broken("invalid cell")) }
+    if cell.is_valid() { Ok(cell) } else { Err(CodecError::Malformed("invalid cell")) }
 }
 
 fn type_of(number: u8) -> Result<DataType, CodecError> {
-    DataType::from_number(number).ok_or(CodecError::Broken("unsupported data type"))
+    DataType::from_number(number).ok_or(CodecError::Malformed("unsupported data type"))
 }
 
 /// An upper bound on the fixed overhead of an encoded chunk, in bytes.

@@ -16,11 +16,11 @@ const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
     /// Adds expiry entries and write-once registers.
-    pub const WITH_ENDS: Self = Self(1);
+    pub const WITH_EXPIRY: Self = Self(1);
     /// Adds counter baselines and the `dayfly-observed` header, which earlier versions ignore.
     pub const WITH_OBSERVED: Self = Self(2);
     /// Adds the `idempotency-key` header and the entries that cancel a retried increment.
-    pub const WITH_REPEATS: Self = Self(3);
+    pub const WITH_IDEMPOTENCY: Self = Self(3);
     /// Adds folding, writer id handovers and abridged session tokens.
     pub const WITH_FOLDING: Self = Self(4);
     /// Adds views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
@@ -32,25 +32,25 @@ impl Formats {
 
     /// Appends this format as a suffix to a host string. Returns `host` unchanged if the result
     /// would be too long.
-    pub fn told_with(self, host: &str, holds_folding: bool) -> String {
-        let told = format!("{host}+{}{}", self.0, if holds_folding { HOLDS_FOLDING } else { "" });
-        if told.len() <= HOST_MAX_BYTES { told } else { host.to_owned() }
+    pub fn tag_host(self, host: &str, holds_folding: bool) -> String {
+        let tagged = format!("{host}+{}{}", self.0, if holds_folding { HOLDS_FOLDING } else { "" });
+        if tagged.len() <= HOST_MAX_BYTES { tagged } else { host.to_owned() }
     }
 
     /// Returns whether the replica with this host string supports folding and has not disabled it.
-    pub fn lets_fold(told: &str) -> bool {
-        Self::last_of(told).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
+    pub fn allows_folding(tagged: &str) -> bool {
+        Self::split_suffix(tagged).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
     }
 
-    /// Splits a host string built by [`Self::told_with`] into the host name and the format.
-    pub fn of_host(told: &str) -> (&str, Self) {
-        let holding = told.strip_suffix(HOLDS_FOLDING).and_then(Self::last_of);
+    /// Splits a host string built by [`Self::tag_host`] into the host name and the format.
+    pub fn of_host(tagged: &str) -> (&str, Self) {
+        let holding = tagged.strip_suffix(HOLDS_FOLDING).and_then(Self::split_suffix);
         let holding = holding.filter(|(_, formats)| *formats >= Self::WITH_PROGRAMS);
-        holding.or_else(|| Self::last_of(told)).unwrap_or((told, Self::default()))
+        holding.or_else(|| Self::split_suffix(tagged)).unwrap_or((tagged, Self::default()))
     }
 
-    fn last_of(told: &str) -> Option<(&str, Self)> {
-        told.rsplit_once('+').and_then(|(host, formats)| Some((host, Self(formats.parse().ok()?))))
+    fn split_suffix(tagged: &str) -> Option<(&str, Self)> {
+        tagged.rsplit_once('+').and_then(|(host, formats)| Some((host, Self(formats.parse().ok()?))))
     }
 }
 
@@ -59,16 +59,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_tells_what_it_understands() {
-        assert_eq!(Formats::OWN.told_with("native", false), "native+6");
-        let holding = Formats::OWN.told_with("native", true);
+    fn format_round_trips_through_host_string() {
+        assert_eq!(Formats::OWN.tag_host("native", false), "native+6");
+        let holding = Formats::OWN.tag_host("native", true);
         assert_eq!(Formats::of_host(&holding), ("native", Formats::OWN));
-        assert_eq!([&*holding, "native+3", "native+4", "native+5"].map(Formats::lets_fold), [false, false, true, true]);
+        assert_eq!(
+            [&*holding, "native+3", "native+4", "native+5"].map(Formats::allows_folding),
+            [false, false, true, true]
+        );
         for host in ["", "native", "a+b", &"x".repeat(30)] {
-            assert_eq!(Formats::of_host(&Formats::OWN.told_with(host, false)), (host, Formats::OWN));
+            assert_eq!(Formats::of_host(&Formats::OWN.tag_host(host, false)), (host, Formats::OWN));
             assert_eq!(Formats::of_host(host), (host, Formats::default()));
         }
         let long = "x".repeat(31);
-        assert_eq!(Formats::OWN.told_with(&long, false), long, "members reject longer host strings");
+        assert_eq!(Formats::OWN.tag_host(&long, false), long, "members reject longer host strings");
     }
 }

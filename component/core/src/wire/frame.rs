@@ -7,15 +7,17 @@
 use crate::config::is_name;
 use crate::ids::digest::Digest;
 use crate::ids::dot::Era;
-use crate::structures::codec::{CodecError, Reader, Writer};
-use crate::wire::brief::Brief;
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::wire::chunk::Chunk;
+use crate::wire::compact::CompactDelta;
 pub use crate::wire::handover::Handover;
-use crate::wire::record::Record;
-pub use crate::wire::repair::{ASK_AHEAD_MS, Answer, Ask, Near, Said, Want};
+use crate::wire::packed::PackedCounters;
+use crate::wire::record::MemberRecord;
+pub use crate::wire::repair::{
+    FastRepair, FastRepairResult, REQUEST_AHEAD_MS, RepairQuery, RepairRequest, RepairResponse,
+};
 use crate::wire::roster::Roster;
-use crate::wire::tally::Tally;
-use crate::wire::writes::Writes;
+use crate::wire::writes::EncodedWrites;
 
 /// The wire version, which is the first byte of a frame. Frames of another version are dropped and
 /// counted in the status.
@@ -30,21 +32,21 @@ pub struct Frame {
     /// The hour in which the frame was sent.
     pub era: Era,
     /// The sender's member record.
-    pub sender: Record,
+    pub sender: MemberRecord,
     /// Whether the sender has finished bootstrapping.
     pub complete: bool,
     /// The sender's state digest at the time of sending.
     pub root: Digest,
     /// The sender's estimate of the broker log's growth since the last snapshot.
-    pub log: LogMark,
+    pub log: LogGrowth,
     /// The content of the frame.
-    pub body: Body,
+    pub body: FrameBody,
 }
 
 /// The gossiped growth of the broker log since the last snapshot. When two values are merged, the
 /// later snapshot wins, then the larger byte count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogMark {
+pub struct LogGrowth {
     /// When the last snapshot was started, in milliseconds since the Unix epoch, or 0 if there is
     /// none.
     pub snapshot: u64,
@@ -54,17 +56,17 @@ pub struct LogMark {
 
 /// The content of a frame, by kind.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Body {
+pub enum FrameBody {
     /// A heartbeat. Only the header matters, with its awake period and state digest.
-    Beat,
+    Heartbeat,
     /// The first heartbeat after a freeze. Its digest is stale, so receivers ignore it.
     Wake,
     /// A delta with new writes.
     Delta(Chunk),
     /// A repair or bootstrap request.
-    Ask(Ask),
+    RepairRequest(RepairRequest),
     /// One piece of a repair response.
-    Answer(Answer),
+    RepairResponse(RepairResponse),
     /// A list of members, for a bootstrapping replica or an overlay neighbour.
     Members(Roster),
     /// A possibly empty delta for the combiner to broadcast.
@@ -76,7 +78,7 @@ pub enum Body {
     /// A frame for an overlay neighbour. Versions without overlays drop it as malformed.
     Link(OverlayDelta),
     /// A response to a fast-path repair request.
-    Near(Near),
+    FastRepair(FastRepair),
     /// A probe with a random number. When it returns through the sender's own inbox, all frames
     /// confirmed earlier have been received. A peer responds to it with another probe.
     Probe(u64),
@@ -88,18 +90,18 @@ pub enum Body {
     Fire(String, u64),
 }
 
-impl Body {
+impl FrameBody {
     /// Returns the number of live entries that the frame carries.
     pub fn entry_count(&self) -> usize {
         match self {
             Self::Delta(chunk) | Self::Share(chunk) | Self::Lease(chunk) => chunk.entry_count(),
-            Self::Combined(combined) => combined.tally.entry_count() + combined.chunk.entry_count(),
-            Self::Answer(answer) => answer.chunk.entry_count(),
+            Self::Combined(combined) => combined.packed.entry_count() + combined.chunk.entry_count(),
+            Self::RepairResponse(reply) => reply.chunk.entry_count(),
             Self::Link(link) => link.chunk.entry_count(),
-            Self::Near(near) => near.said.entry_count(),
-            Self::Beat
+            Self::FastRepair(response) => response.result.entry_count(),
+            Self::Heartbeat
             | Self::Wake
-            | Self::Ask(_)
+            | Self::RepairRequest(_)
             | Self::Members(_)
             | Self::SnapshotDue
             | Self::Probe(_)
@@ -115,7 +117,7 @@ pub struct Combined {
     /// The members whose records have changed.
     pub members: Roster,
     /// The packed counter totals of writers that all replicas should already know.
-    pub tally: Tally,
+    pub packed: PackedCounters,
     /// The writes that are not in the packed counter delta.
     pub chunk: Chunk,
 }
@@ -127,18 +129,18 @@ pub struct OverlayDelta {
     /// lost frame or a period in which the link carried no writes.
     pub number: u64,
     /// The sender's position in the spanning tree. A frame with writes omits it if it is unchanged.
-    pub claim: Option<Claim>,
+    pub position: Option<TreePosition>,
     /// The writes, which may be empty.
-    pub chunk: Brief,
+    pub chunk: CompactDelta,
 }
 
 /// A replica's position in the spanning tree of an overlay.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct TreePosition {
     /// The name of the tree's root replica.
     pub root: String,
     /// The latest heartbeat number received from the root, which increases while the root is alive.
-    pub beat: u64,
+    pub heartbeat: u64,
     /// The distance from the root, in links.
     pub distance: u32,
     /// Whether the receiver is the sender's parent.
@@ -147,14 +149,14 @@ pub struct Claim {
 
 /// The reason why a received frame was dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum FrameDecodeError {
     /// The frame belongs to another cluster.
     OtherCluster,
     /// The frame is malformed or has another wire version.
     Codec(CodecError),
 }
 
-impl From<CodecError> for Refused {
+impl From<CodecError> for FrameDecodeError {
     fn from(error: CodecError) -> Self {
         Self::Codec(error)
     }
@@ -165,20 +167,25 @@ impl Frame {
     pub fn encode(&self, cluster: &str) -> Vec<u8> {
         let mut out = self.begin(cluster);
         match &self.body {
-            Body::Delta(chunk) | Body::Share(chunk) | Body::Lease(chunk) | Body::Answer(Answer { chunk, .. }) => {
-                chunk.write(&mut out)
-            }
-            Body::Combined(combined) => combined.write_chunk(self.era, &mut out),
-            Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) => {}
-            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {
-            }
+            FrameBody::Delta(chunk)
+            | FrameBody::Share(chunk)
+            | FrameBody::Lease(chunk)
+            | FrameBody::RepairResponse(RepairResponse { chunk, .. }) => chunk.write(&mut out),
+            FrameBody::Combined(combined) => combined.write_chunk(self.era, &mut out),
+            FrameBody::Heartbeat | FrameBody::Wake | FrameBody::RepairRequest(_) | FrameBody::Members(_) => {}
+            FrameBody::SnapshotDue
+            | FrameBody::Link(_)
+            | FrameBody::FastRepair(_)
+            | FrameBody::Probe(_)
+            | FrameBody::Handover(_)
+            | FrameBody::Fire(..) => {}
         }
         out.into_bytes()
     }
 
     /// Encodes the frame up to its chunk, which the caller must append.
-    pub fn begin(&self, cluster: &str) -> Writer {
-        let mut out = Writer::new();
+    pub fn begin(&self, cluster: &str) -> ByteWriter {
+        let mut out = ByteWriter::new();
         out.byte(VERSION);
         out.text(cluster);
         out.number(self.era.0.into());
@@ -188,113 +195,124 @@ impl Frame {
         out.number(self.log.snapshot);
         out.number(self.log.bytes);
         match &self.body {
-            Body::Beat => out.byte(0),
-            Body::Wake => out.byte(5),
-            Body::Delta(_) => out.byte(1),
-            Body::Ask(ask) => {
+            FrameBody::Heartbeat => out.byte(0),
+            FrameBody::Wake => out.byte(5),
+            FrameBody::Delta(_) => out.byte(1),
+            FrameBody::RepairRequest(request) => {
                 out.byte(2);
-                ask.write(&mut out);
+                request.write(&mut out);
             }
-            Body::Answer(answer) => {
+            FrameBody::RepairResponse(response) => {
                 out.byte(3);
-                answer.write(&mut out);
+                response.write(&mut out);
             }
-            Body::Members(members) => {
+            FrameBody::Members(members) => {
                 out.byte(4);
                 out.raw(members.as_bytes());
             }
-            Body::Share(_) => out.byte(6),
-            Body::Combined(combined) => {
+            FrameBody::Share(_) => out.byte(6),
+            FrameBody::Combined(combined) => {
                 out.byte(7);
                 combined.write_head(&mut out);
             }
-            Body::SnapshotDue => out.byte(8),
-            Body::Probe(number) => {
+            FrameBody::SnapshotDue => out.byte(8),
+            FrameBody::Probe(number) => {
                 out.byte(11);
                 out.number(*number);
             }
-            Body::Handover(handover) => {
+            FrameBody::Handover(handover) => {
                 out.byte(12);
                 handover.write(&mut out);
             }
-            Body::Lease(_) => out.byte(13),
-            Body::Fire(name, id) => {
+            FrameBody::Lease(_) => out.byte(13),
+            FrameBody::Fire(name, id) => {
                 out.byte(14);
                 out.text(name);
                 out.number(*id);
             }
-            Body::Link(link) => {
+            FrameBody::Link(link) => {
                 out.byte(9);
                 link.write(self.era, &mut out);
             }
-            Body::Near(near) => {
+            FrameBody::FastRepair(response) => {
                 out.byte(10);
-                near.write(self.era, &mut out);
+                response.write(self.era, &mut out);
             }
         }
         out
     }
 
     /// Decodes a whole frame. Fails if it is malformed or belongs to another cluster.
-    pub fn decode(bytes: &[u8], cluster: &str) -> Result<Self, Refused> {
+    pub fn decode(bytes: &[u8], cluster: &str) -> Result<Self, FrameDecodeError> {
         let (mut frame, writes) = Self::open(bytes, cluster)?;
         match &mut frame.body {
-            Body::Delta(chunk)
-            | Body::Share(chunk)
-            | Body::Lease(chunk)
-            | Body::Answer(Answer { chunk, .. })
-            | Body::Combined(Combined { chunk, .. }) => *chunk = writes.into_chunk(),
-            Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) => {}
-            Body::SnapshotDue | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) | Body::Fire(..) => {
-            }
+            FrameBody::Delta(chunk)
+            | FrameBody::Share(chunk)
+            | FrameBody::Lease(chunk)
+            | FrameBody::RepairResponse(RepairResponse { chunk, .. })
+            | FrameBody::Combined(Combined { chunk, .. }) => *chunk = writes.into_chunk(),
+            FrameBody::Heartbeat | FrameBody::Wake | FrameBody::RepairRequest(_) | FrameBody::Members(_) => {}
+            FrameBody::SnapshotDue
+            | FrameBody::Link(_)
+            | FrameBody::FastRepair(_)
+            | FrameBody::Probe(_)
+            | FrameBody::Handover(_)
+            | FrameBody::Fire(..) => {}
         }
         Ok(frame)
     }
 
     /// Decodes a frame but leaves its chunk empty, and returns the chunk separately for incremental
     /// decoding. An [`OverlayDelta`] is always decoded in full.
-    pub fn open<'a>(bytes: &'a [u8], cluster: &str) -> Result<(Self, Writes<'a>), Refused> {
-        let mut reader = Reader::new(bytes);
+    pub fn open<'a>(bytes: &'a [u8], cluster: &str) -> Result<(Self, EncodedWrites<'a>), FrameDecodeError> {
+        let mut reader = ByteReader::new(bytes);
         match reader.byte()? {
             VERSION => {}
             other => return Err(CodecError::Version(other).into()),
         }
         if reader.text()? != cluster {
-            return Err(Refused::OtherCluster);
+            return Err(FrameDecodeError::OtherCluster);
         }
         let era = Era(reader.small()?);
-        let sender = Record::read(era, &mut reader)?;
+        let sender = MemberRecord::read(era, &mut reader)?;
         let complete = reader.flag()?;
         let root = reader.wide()?;
         let root = Digest([(root >> 64) as u64, root as u64]);
-        let log = LogMark { snapshot: reader.number()?, bytes: reader.number()? };
+        let log = LogGrowth { snapshot: reader.number()?, bytes: reader.number()? };
         let body = match reader.byte()? {
-            0 => Body::Beat,
-            1 => Body::Delta(Chunk::default()),
-            2 => Body::Ask(Ask::read(&mut reader)?),
-            3 => Body::Answer(Answer::read(&mut reader)?),
-            4 => Body::Members(Roster::from_bytes(reader.take(reader.len())?)?),
-            5 => Body::Wake,
-            6 => Body::Share(Chunk::default()),
-            7 => Body::Combined(Combined::read(&mut reader)?),
-            8 => Body::SnapshotDue,
-            9 => Body::Link(OverlayDelta::read(era, &mut reader)?),
-            10 => Body::Near(Near::read(era, &mut reader)?),
-            11 => Body::Probe(reader.number()?),
-            12 => Body::Handover(Handover::read(&mut reader)?),
-            13 => Body::Lease(Chunk::default()),
-            14 => Body::Fire(reader.text()?.to_owned(), reader.number()?),
-            _ => return Err(CodecError::Broken("unknown frame kind").into()),
+            0 => FrameBody::Heartbeat,
+            1 => FrameBody::Delta(Chunk::default()),
+            2 => FrameBody::RepairRequest(RepairRequest::read(&mut reader)?),
+            3 => FrameBody::RepairResponse(RepairResponse::read(&mut reader)?),
+            4 => FrameBody::Members(Roster::from_bytes(reader.take(reader.len())?)?),
+            5 => FrameBody::Wake,
+            6 => FrameBody::Share(Chunk::default()),
+            7 => FrameBody::Combined(Combined::read(&mut reader)?),
+            8 => FrameBody::SnapshotDue,
+            9 => FrameBody::Link(OverlayDelta::read(era, &mut reader)?),
+            10 => FrameBody::FastRepair(FastRepair::read(era, &mut reader)?),
+            11 => FrameBody::Probe(reader.number()?),
+            12 => FrameBody::Handover(Handover::read(&mut reader)?),
+            13 => FrameBody::Lease(Chunk::default()),
+            14 => FrameBody::Fire(reader.text()?.to_owned(), reader.number()?),
+            _ => return Err(CodecError::Malformed("unknown frame kind").into()),
         };
         let writes = match &body {
-            Body::Delta(_) | Body::Share(_) | Body::Lease(_) | Body::Answer(_) => {
-                Writes::of_chunk(reader.take(reader.len())?)?
+            FrameBody::Delta(_) | FrameBody::Share(_) | FrameBody::Lease(_) | FrameBody::RepairResponse(_) => {
+                EncodedWrites::of_chunk(reader.take(reader.len())?)?
             }
-            Body::Combined(_) if !reader.is_empty() => Writes::of_brief(era, &mut reader)?,
-            Body::Combined(_) | Body::Link(_) | Body::Near(_) | Body::Probe(_) | Body::Handover(_) => Writes::none(),
-            Body::Beat | Body::Wake | Body::Ask(_) | Body::Members(_) | Body::SnapshotDue | Body::Fire(..) => {
-                Writes::none()
-            }
+            FrameBody::Combined(_) if !reader.is_empty() => EncodedWrites::of_compact(era, &mut reader)?,
+            FrameBody::Combined(_)
+            | FrameBody::Link(_)
+            | FrameBody::FastRepair(_)
+            | FrameBody::Probe(_)
+            | FrameBody::Handover(_) => EncodedWrites::none(),
+            FrameBody::Heartbeat
+            | FrameBody::Wake
+            | FrameBody::RepairRequest(_)
+            | FrameBody::Members(_)
+            | FrameBody::SnapshotDue
+            | FrameBody::Fire(..) => EncodedWrites::none(),
         };
         reader.end()?;
         Ok((Self { era, sender, complete, root, log, body }, writes))
@@ -304,65 +322,65 @@ impl Frame {
 impl Combined {
     /// Returns whether the frame carries any writes.
     pub fn has_writes(&self) -> bool {
-        !self.tally.is_empty() || !self.chunk.is_empty()
+        !self.packed.is_empty() || !self.chunk.is_empty()
     }
 
     /// Appends the whole body for a frame of the given era.
-    pub fn write(&self, era: Era, out: &mut Writer) {
+    pub fn write(&self, era: Era, out: &mut ByteWriter) {
         self.write_head(out);
         self.write_chunk(era, out);
     }
 
-    fn write_head(&self, out: &mut Writer) {
+    fn write_head(&self, out: &mut ByteWriter) {
         out.bytes(self.members.as_bytes());
-        let mut tally = Writer::new();
-        self.tally.write(&mut tally);
-        out.column(tally);
+        let mut packed = ByteWriter::new();
+        self.packed.write(&mut packed);
+        out.column(packed);
     }
 
-    fn write_chunk(&self, era: Era, out: &mut Writer) {
+    fn write_chunk(&self, era: Era, out: &mut ByteWriter) {
         if !self.chunk.is_empty() {
-            Brief::of(self.chunk.clone(), |_| false).write(era, out);
+            CompactDelta::of(self.chunk.clone(), |_| false).write(era, out);
         }
     }
 
     /// Decodes everything except the chunk, which [`Frame::open`] returns separately.
-    fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    fn read(reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
         let members = Roster::from_bytes(reader.bytes()?)?;
-        let tally = Tally::read(&mut Reader::new(reader.bytes()?))?;
-        Ok(Self { members, tally, chunk: Chunk::default() })
+        let packed = PackedCounters::read(&mut ByteReader::new(reader.bytes()?))?;
+        Ok(Self { members, packed, chunk: Chunk::default() })
     }
 }
 
 impl OverlayDelta {
-    fn write(&self, era: Era, out: &mut Writer) {
+    fn write(&self, era: Era, out: &mut ByteWriter) {
         out.number(self.number);
-        out.flag(self.claim.is_some());
-        if let Some(claim) = &self.claim {
-            out.text(&claim.root);
-            out.number(claim.beat);
-            out.number(claim.distance.into());
-            out.flag(claim.is_child);
+        out.flag(self.position.is_some());
+        if let Some(position) = &self.position {
+            out.text(&position.root);
+            out.number(position.heartbeat);
+            out.number(position.distance.into());
+            out.flag(position.is_child);
         }
         if !self.chunk.is_empty() {
             self.chunk.write(era, out);
         }
     }
 
-    fn read(era: Era, reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    fn read(era: Era, reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
         let number = reader.number()?;
-        let claim = match reader.flag()? {
+        let position = match reader.flag()? {
             true => {
                 let root = reader.text()?;
                 if !is_name(root) {
-                    return Err(CodecError::Broken("invalid name of the spanning tree root"));
+                    return Err(CodecError::Malformed("invalid name of the spanning tree root"));
                 }
-                let (root, beat) = (root.to_owned(), reader.number()?);
-                Some(Claim { root, beat, distance: reader.small()?, is_child: reader.flag()? })
+                let (root, heartbeat) = (root.to_owned(), reader.number()?);
+                Some(TreePosition { root, heartbeat, distance: reader.small()?, is_child: reader.flag()? })
             }
             false => None,
         };
-        let chunk = if reader.is_empty() { Brief::default() } else { Brief::read(era, reader)? };
-        Ok(Self { number, claim, chunk })
+        let chunk = if reader.is_empty() { CompactDelta::default() } else { CompactDelta::read(era, reader)? };
+        Ok(Self { number, position, chunk })
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use crate::ids::dot::{Dot, Seq, WriterId};
-use crate::structures::codec::{CodecError, Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 
 /// Grants the recipient the exclusive right to continue writing under a writer id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,20 +23,20 @@ pub struct Handover {
 
 impl Handover {
     /// Appends the encoding of the handover.
-    pub fn write(&self, out: &mut Writer) {
+    pub fn write(&self, out: &mut ByteWriter) {
         out.wide(self.last.writer.0);
         [self.last.seq.0, self.to, self.number].into_iter().for_each(|number| out.number(number));
         self.counters.iter().for_each(|hash| out.number((*hash).into()));
     }
 
     /// Decodes a handover from the rest of `reader`.
-    pub fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    pub fn read(reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
         let last = Dot { writer: WriterId(reader.wide()?), seq: Seq(reader.number()?) };
         let (to, number, mut counters) = (reader.number()?, reader.number()?, BTreeSet::new());
         while !reader.is_empty() {
             let hash = reader.small()?;
             if counters.last().is_some_and(|last| *last >= hash) {
-                return Err(CodecError::Broken("counters are not in ascending order"));
+                return Err(CodecError::Malformed("counters are not in ascending order"));
             }
             counters.insert(hash);
         }

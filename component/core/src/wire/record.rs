@@ -4,12 +4,12 @@ use std::rc::Rc;
 
 use crate::config::is_name;
 use crate::ids::dot::Era;
-use crate::structures::codec::{CodecError, Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::time::Timestamp;
 
 /// The record that a replica gossips about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct MemberRecord {
     /// The replica's name.
     pub name: String,
     /// The replica's incarnation number, which increases with each restart.
@@ -26,30 +26,30 @@ pub struct Record {
     pub zone: Rc<str>,
 }
 
-impl Record {
+impl MemberRecord {
     /// Appends the encoding of the record for a frame of the given era.
-    pub fn write(&self, era: Era, out: &mut Writer) {
+    pub fn write(&self, era: Era, out: &mut ByteWriter) {
         out.text(&self.name);
-        out.number(way(era.start().0, self.incarnation));
+        out.number(zigzag_diff(era.start().0, self.incarnation));
         out.flag(self.left);
-        out.number(way(self.incarnation, self.awake_until.0));
+        out.number(zigzag_diff(self.incarnation, self.awake_until.0));
         out.text(&self.host);
         out.text(&self.region);
         out.text(&self.zone);
     }
 
     /// Decodes a record, and checks its strings against the same limits as the configuration.
-    pub fn read(era: Era, reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    pub fn read(era: Era, reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
         let name = checked_name(reader.bytes()?)?.to_owned();
-        let incarnation = end(era.start().0, reader.number()?);
+        let incarnation = apply_zigzag_diff(era.start().0, reader.number()?);
         Ok(Self {
             name,
             incarnation,
             left: reader.flag()?,
-            awake_until: Timestamp(end(incarnation, reader.number()?)),
-            host: read_word(reader)?.into(),
-            region: read_word(reader)?.into(),
-            zone: read_word(reader)?.into(),
+            awake_until: Timestamp(apply_zigzag_diff(incarnation, reader.number()?)),
+            host: read_label(reader)?.into(),
+            region: read_label(reader)?.into(),
+            zone: read_label(reader)?.into(),
         })
     }
 
@@ -81,8 +81,8 @@ pub struct Member<'a> {
 
 impl Member<'_> {
     /// Converts the view to an owned record with the given name.
-    pub fn record(&self, name: &str) -> Record {
-        Record {
+    pub fn record(&self, name: &str) -> MemberRecord {
+        MemberRecord {
             name: name.to_owned(),
             incarnation: self.incarnation,
             left: self.left,
@@ -103,22 +103,22 @@ impl Member<'_> {
 /// Validates a member name from a frame.
 fn checked_name(bytes: &[u8]) -> Result<&str, CodecError> {
     let name = is_name(bytes).then(|| str::from_utf8(bytes).ok()).flatten();
-    name.ok_or(CodecError::Broken("invalid member name"))
+    name.ok_or(CodecError::Malformed("invalid member name"))
 }
 
 /// Reads a member's host, region or zone.
-pub(super) fn read_word<'a>(reader: &mut Reader<'a>) -> Result<&'a str, CodecError> {
-    let word = reader.text()?;
-    if word.len() <= 32 { Ok(word) } else { Err(CodecError::Broken("invalid member host, region or zone")) }
+pub(super) fn read_label<'a>(reader: &mut ByteReader<'a>) -> Result<&'a str, CodecError> {
+    let label = reader.text()?;
+    if label.len() <= 32 { Ok(label) } else { Err(CodecError::Malformed("invalid member host, region or zone")) }
 }
 
 /// Returns the zigzag encoding of `to - from`, modulo 2^64.
-pub(super) fn way(from: u64, to: u64) -> u64 {
-    let way = to.wrapping_sub(from) as i64;
-    ((way << 1) ^ (way >> 63)) as u64
+pub(super) fn zigzag_diff(from: u64, to: u64) -> u64 {
+    let diff = to.wrapping_sub(from) as i64;
+    ((diff << 1) ^ (diff >> 63)) as u64
 }
 
 /// Adds a zigzag-encoded difference to `from`. This is the inverse of `zigzag_diff`.
-pub(super) fn end(from: u64, way: u64) -> u64 {
-    from.wrapping_add((way >> 1) ^ (way & 1).wrapping_neg())
+pub(super) fn apply_zigzag_diff(from: u64, diff: u64) -> u64 {
+    from.wrapping_add((diff >> 1) ^ (diff & 1).wrapping_neg())
 }

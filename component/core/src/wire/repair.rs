@@ -2,43 +2,43 @@
 
 use crate::ids::dot::{Dot, Era, Seq, WriterId};
 use crate::ids::intervals::DotSet;
-use crate::ids::ranges::{Range, Ranges};
-use crate::structures::codec::{CodecError, Reader, Writer};
+use crate::ids::ranges::{DotRange, DotRanges};
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::structures::sketch::Sketch;
 use crate::time::Timestamp;
-use crate::wire::brief::Brief;
 use crate::wire::chunk::{Chunk, read_dot_set, write_dots};
+use crate::wire::compact::CompactDelta;
 use crate::wire::formats::Formats;
-use crate::wire::words::{Layout, Words};
+use crate::wire::short_dots::{ShortDotLayout, ShortDots};
 
 /// The offset added to the send time in a repair request. Older versions treat that time as a
 /// deadline on their own clock, so adding a day makes them respond despite any skew.
-pub const ASK_AHEAD_MS: u64 = 24 * 3_600_000;
+pub const REQUEST_AHEAD_MS: u64 = 24 * 3_600_000;
 /// Older versions set the time at most 16 s ahead. A time within this distance of now is taken to
 /// come from one, and does not reveal the sender's clock.
-const ASK_AHEAD_EARLIER_MS: u64 = 600_000;
+const LEGACY_AHEAD_MAX_MS: u64 = 600_000;
 
 /// A repair request. The responder keeps no state for it.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Ask {
+pub struct RepairRequest {
     /// The requester's session id, which the response echoes.
     pub session: u64,
     /// The maximum size of the response in bytes. One frame is always allowed.
     pub budget_bytes: u32,
-    /// The send time on the sender's clock plus [`ASK_AHEAD_MS`]. The request's real expiry is a
+    /// The send time on the sender's clock plus [`REQUEST_AHEAD_MS`]. The request's real expiry is a
     /// broker TTL, since clocks differ.
     pub until_ms: u64,
     /// The data that is requested.
-    pub want: Want,
+    pub query: RepairQuery,
 }
 
 /// Specifies which entries a repair request is for.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Want {
+pub enum RepairQuery {
     /// All entries in the given ranges.
     All {
         /// The ranges of dots to send.
-        ranges: Ranges,
+        ranges: DotRanges,
         /// Whether to send the member list too.
         members: bool,
     },
@@ -52,7 +52,7 @@ pub enum Want {
     /// The entries in a range that the requester lacks according to an exact description.
     Described {
         /// The range of dots that is described.
-        range: Range,
+        range: DotRange,
         /// The requester's seen and live dots in the range.
         description: Description,
     },
@@ -60,12 +60,12 @@ pub enum Want {
     ///
     /// Older versions drop fast-path requests as malformed. After a timeout, the requester retries
     /// with [`Self::Sketched`].
-    Missed(Words),
+    Missed(ShortDots),
     /// Fast path: the few entries that a requester without gaps lacks, according to a sketch of
     /// short dots.
-    Near {
+    FastRepair {
         /// The bit layout of the short dots in the sketch.
-        layout: Layout,
+        layout: ShortDotLayout,
         /// A sketch of the requester's state.
         sketch: Sketch,
     },
@@ -73,11 +73,11 @@ pub enum Want {
 
 /// One piece of a repair response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Answer {
+pub struct RepairResponse {
     /// The session id from the request.
     pub session: u64,
     /// The range of dots that this piece covers.
-    pub covers: Range,
+    pub covers: DotRange,
     /// Whether this is the last piece. Ranges that were not covered must be requested again.
     pub last: bool,
     /// Whether the sketch was too small for the difference: a description is needed.
@@ -91,30 +91,30 @@ pub struct Answer {
     pub chunk: Chunk,
 }
 
-/// A response to [`Want::Missed`] or [`Want::Near`]. It holds either all missing writes or none.
+/// A response to [`RepairQuery::Missed`] or [`RepairQuery::FastRepair`]. It holds either all missing writes or none.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Near {
+pub struct FastRepair {
     /// The session id from the request.
     pub session: u64,
     /// The missing writes, or the signal to fall back to a full request.
-    pub said: Said,
+    pub result: FastRepairResult,
 }
 
 /// The result of a fast-path repair request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Said {
+pub enum FastRepairResult {
     /// The difference could not be verified or does not fit in a frame. The requester should retry
-    /// with [`Want::Sketched`].
-    Unclear,
+    /// with [`RepairQuery::Sketched`].
+    Inconclusive,
     /// The requested writes. Each dot is replaced by its index in the request, under a single
     /// placeholder writer.
-    Missed(Brief),
+    Missed(CompactDelta),
     /// The difference that the responder decoded from the sketch.
     Lacking {
         /// The dots that are live on the requester but removed on the responder.
-        gone: Words,
+        gone: ShortDots,
         /// The writes that the requester has not seen.
-        chunk: Brief,
+        chunk: CompactDelta,
     },
 }
 
@@ -127,7 +127,7 @@ pub struct Description {
     pub live: DotSet,
 }
 
-impl Ask {
+impl RepairRequest {
     /// Returns how many milliseconds the sender's clock is ahead of ours, minus the request's
     /// delay. The result is negative if it is behind.
     ///
@@ -135,43 +135,43 @@ impl Ask {
     /// clock.
     pub fn clock_ahead_ms(&self, now: Timestamp, formats: Formats) -> Option<i64> {
         let until = Timestamp(self.until_ms);
-        let is_near = until.since_ms(now).max(now.since_ms(until)) <= ASK_AHEAD_EARLIER_MS;
+        let is_near = until.since_ms(now).max(now.since_ms(until)) <= LEGACY_AHEAD_MAX_MS;
         // Check the format too: a newer sender whose clock is a day behind also sends a time close
         // to now.
-        if is_near && formats < Formats::WITH_ENDS {
+        if is_near && formats < Formats::WITH_EXPIRY {
             return None;
         }
         let signed = |ms: u64| i64::try_from(ms).unwrap_or(i64::MAX);
-        Some(signed(self.until_ms).saturating_sub(signed(now.plus_ms(ASK_AHEAD_MS).0)))
+        Some(signed(self.until_ms).saturating_sub(signed(now.plus_ms(REQUEST_AHEAD_MS).0)))
     }
 
-    pub(super) fn write(&self, out: &mut Writer) {
+    pub(super) fn write(&self, out: &mut ByteWriter) {
         out.number(self.session);
         out.number(self.budget_bytes.into());
         out.number(self.until_ms);
-        match &self.want {
-            Want::All { ranges, members } => {
+        match &self.query {
+            RepairQuery::All { ranges, members } => {
                 out.byte(0);
                 out.flag(*members);
                 out.number(ranges.len() as u64);
                 ranges.iter().for_each(|range| write_range(out, range));
             }
-            Want::Sketched { sketch, gaps } => {
+            RepairQuery::Sketched { sketch, gaps } => {
                 out.byte(1);
                 out.bytes(&sketch.to_bytes());
                 write_dots(out, gaps.iter());
             }
-            Want::Described { range, description } => {
+            RepairQuery::Described { range, description } => {
                 out.byte(2);
                 write_range(out, *range);
                 write_dots(out, description.seen.iter());
                 write_dots(out, description.live.iter());
             }
-            Want::Missed(dots) => {
+            RepairQuery::Missed(dots) => {
                 out.byte(3);
                 dots.write(out);
             }
-            Want::Near { layout, sketch } => {
+            RepairQuery::FastRepair { layout, sketch } => {
                 out.byte(4);
                 layout.write(out);
                 out.bytes(&sketch.to_bytes_of(layout.word_bytes()));
@@ -179,11 +179,11 @@ impl Ask {
         }
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
         let session = reader.number()?;
         let budget_bytes = reader.small()?;
         let until_ms = reader.number()?;
-        let want = match reader.byte()? {
+        let query = match reader.byte()? {
             0 => {
                 let members = reader.flag()?;
                 let count = reader.number()?;
@@ -191,41 +191,42 @@ impl Ask {
                 for _ in 0..count {
                     list.push(read_range(reader)?);
                 }
-                let ranges: Ranges = list.iter().copied().collect();
+                let ranges: DotRanges = list.iter().copied().collect();
                 if !ranges.iter().eq(list) {
-                    return Err(CodecError::Broken("ranges are not in ascending order"));
+                    return Err(CodecError::Malformed("ranges are not in ascending order"));
                 }
-                Want::All { ranges, members }
+                RepairQuery::All { ranges, members }
             }
             1 => {
-                let sketch = Sketch::from_bytes(reader.bytes()?).map_err(|_| CodecError::Broken("invalid sketch"))?;
-                Want::Sketched { sketch, gaps: read_dot_set(reader)? }
+                let sketch =
+                    Sketch::from_bytes(reader.bytes()?).map_err(|_| CodecError::Malformed("invalid sketch"))?;
+                RepairQuery::Sketched { sketch, gaps: read_dot_set(reader)? }
             }
             2 => {
                 let range = read_range(reader)?;
                 let description = Description { seen: read_dot_set(reader)?, live: read_dot_set(reader)? };
-                Want::Described { range, description }
+                RepairQuery::Described { range, description }
             }
-            3 => Want::Missed(Words::read(reader)?),
+            3 => RepairQuery::Missed(ShortDots::read(reader)?),
             4 => {
-                let layout = Layout::read(reader)?;
+                let layout = ShortDotLayout::read(reader)?;
                 let sketch = Sketch::from_bytes_of(reader.bytes()?, layout.word_bytes());
-                Want::Near { layout, sketch: sketch.map_err(|_| CodecError::Broken("invalid sketch"))? }
+                RepairQuery::FastRepair { layout, sketch: sketch.map_err(|_| CodecError::Malformed("invalid sketch"))? }
             }
-            _ => return Err(CodecError::Broken("unknown kind of repair request")),
+            _ => return Err(CodecError::Malformed("unknown kind of repair request")),
         };
-        Ok(Self { session, budget_bytes, until_ms, want })
+        Ok(Self { session, budget_bytes, until_ms, query })
     }
 }
 
-impl Answer {
+impl RepairResponse {
     /// Creates a single-piece response that covers all dots and has an empty chunk.
     pub fn of_all(session: u64) -> Self {
         let (outline, chunk) = (Vec::new(), Chunk::default());
-        Self { session, covers: Range::ALL, last: true, undecoded: false, entries: 0, outline, chunk }
+        Self { session, covers: DotRange::ALL, last: true, undecoded: false, entries: 0, outline, chunk }
     }
 
-    pub(super) fn write(&self, out: &mut Writer) {
+    pub(super) fn write(&self, out: &mut ByteWriter) {
         out.number(self.session);
         write_range(out, self.covers);
         out.flag(self.last);
@@ -236,7 +237,7 @@ impl Answer {
     }
 
     /// Decodes everything except the chunk, which [`super::frame::Frame::open`] returns separately.
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    pub(super) fn read(reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
         let session = reader.number()?;
         let covers = read_range(reader)?;
         let last = reader.flag()?;
@@ -251,16 +252,16 @@ impl Answer {
     }
 }
 
-impl Near {
-    pub(super) fn write(&self, era: Era, out: &mut Writer) {
+impl FastRepair {
+    pub(super) fn write(&self, era: Era, out: &mut ByteWriter) {
         out.number(self.session);
-        let chunk = match &self.said {
-            Said::Unclear => return out.byte(0),
-            Said::Missed(chunk) => {
+        let chunk = match &self.result {
+            FastRepairResult::Inconclusive => return out.byte(0),
+            FastRepairResult::Missed(chunk) => {
                 out.byte(1);
                 chunk
             }
-            Said::Lacking { gone, chunk } => {
+            FastRepairResult::Lacking { gone, chunk } => {
                 out.byte(2);
                 gone.write(out);
                 chunk
@@ -271,45 +272,45 @@ impl Near {
         }
     }
 
-    pub(super) fn read(era: Era, reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    pub(super) fn read(era: Era, reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
         let session = reader.number()?;
-        let chunk = |reader: &mut Reader<'_>| {
-            if reader.is_empty() { Ok(Brief::default()) } else { Brief::read(era, reader) }
+        let chunk = |reader: &mut ByteReader<'_>| {
+            if reader.is_empty() { Ok(CompactDelta::default()) } else { CompactDelta::read(era, reader) }
         };
-        let said = match reader.byte()? {
-            0 => Said::Unclear,
-            1 => Said::Missed(chunk(reader)?),
-            2 => Said::Lacking { gone: Words::read(reader)?, chunk: chunk(reader)? },
-            _ => return Err(CodecError::Broken("unknown kind of repair response")),
+        let result = match reader.byte()? {
+            0 => FastRepairResult::Inconclusive,
+            1 => FastRepairResult::Missed(chunk(reader)?),
+            2 => FastRepairResult::Lacking { gone: ShortDots::read(reader)?, chunk: chunk(reader)? },
+            _ => return Err(CodecError::Malformed("unknown kind of repair response")),
         };
-        Ok(Self { session, said })
+        Ok(Self { session, result })
     }
 }
 
-impl Said {
+impl FastRepairResult {
     pub(super) fn entry_count(&self) -> usize {
         match self {
-            Self::Unclear => 0,
+            Self::Inconclusive => 0,
             Self::Missed(chunk) | Self::Lacking { chunk, gone: _ } => chunk.entry_count(),
         }
     }
 }
 
-fn write_dot(out: &mut Writer, dot: Dot) {
+fn write_dot(out: &mut ByteWriter, dot: Dot) {
     out.wide(dot.writer.0);
     out.number(dot.seq.0);
 }
 
-fn read_dot(reader: &mut Reader<'_>) -> Result<Dot, CodecError> {
+fn read_dot(reader: &mut ByteReader<'_>) -> Result<Dot, CodecError> {
     Ok(Dot { writer: WriterId(reader.wide()?), seq: Seq(reader.number()?) })
 }
 
-fn write_range(out: &mut Writer, range: Range) {
+fn write_range(out: &mut ByteWriter, range: DotRange) {
     write_dot(out, range.low);
     write_dot(out, range.high);
 }
 
-fn read_range(reader: &mut Reader<'_>) -> Result<Range, CodecError> {
-    let range = Range { low: read_dot(reader)?, high: read_dot(reader)? };
-    if range.is_empty() { Err(CodecError::Broken("empty range")) } else { Ok(range) }
+fn read_range(reader: &mut ByteReader<'_>) -> Result<DotRange, CodecError> {
+    let range = DotRange { low: read_dot(reader)?, high: read_dot(reader)? };
+    if range.is_empty() { Err(CodecError::Malformed("empty range")) } else { Ok(range) }
 }

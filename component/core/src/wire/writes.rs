@@ -3,71 +3,71 @@
 
 use crate::ids::dot::{Era, WriterId};
 use crate::ids::intervals::Intervals;
-use crate::structures::codec::{CodecError, Reader};
+use crate::structures::codec::{ByteReader, CodecError};
 use crate::values::cell::Cell;
-use crate::wire::brief::{BriefParts, Name};
-use crate::wire::chunk::{Chunk, ChunkEntries, ChunkPart, Parts};
+use crate::wire::chunk::{Chunk, ChunkEntries, ChunkPart, ChunkPartReader};
+use crate::wire::compact::{CompactPartReader, WriterRef};
 
 /// The number of parts decoded per batch. This covers most chunks and takes about 20 KiB.
-const AT_ONCE: usize = 256;
+const BATCH_PARTS: usize = 256;
 
 /// A fully validated chunk that is decoded on demand.
-pub struct Writes<'a> {
+pub struct EncodedWrites<'a> {
     /// All of the chunk's cells, and the current batch of decoded parts.
     read: Chunk,
     /// Whether the current batch has already been returned to the caller.
-    is_given: bool,
-    rest: Rest<'a>,
+    is_returned: bool,
+    rest: RemainingParts<'a>,
 }
 
 #[derive(Clone)]
-enum Rest<'a> {
+enum RemainingParts<'a> {
     None,
-    Chunk(Parts<'a>),
+    Chunk(ChunkPartReader<'a>),
     /// A compact delta with full writer ids, and the previous writer for checking their order.
-    Brief(BriefParts<'a>, Option<WriterId>),
+    Compact(CompactPartReader<'a>, Option<WriterId>),
 }
 
-impl<'a> Writes<'a> {
+impl<'a> EncodedWrites<'a> {
     pub fn none() -> Self {
-        Self { read: Chunk::default(), is_given: false, rest: Rest::None }
+        Self { read: Chunk::default(), is_returned: false, rest: RemainingParts::None }
     }
 
     /// Validates an encoded [`Chunk`]. Fails if it violates an invariant or a limit.
     pub fn of_chunk(bytes: &'a [u8]) -> Result<Self, CodecError> {
-        let (cells, parts) = Parts::of(bytes)?;
+        let (cells, parts) = ChunkPartReader::of(bytes)?;
         let count = parts.count();
-        Self::begin(cells, Rest::Chunk(parts), count)
+        Self::begin(cells, RemainingParts::Chunk(parts), count)
     }
 
-    /// Validates a [`crate::wire::brief::Brief`] in the rest of `reader`. Fails if any writer id is
+    /// Validates a [`crate::wire::compact::Compact`] in the rest of `reader`. Fails if any writer id is
     /// abbreviated.
-    pub fn of_brief(era: Era, reader: &mut Reader<'a>) -> Result<Self, CodecError> {
-        let (cells, parts) = BriefParts::of(era, reader)?;
+    pub fn of_compact(era: Era, reader: &mut ByteReader<'a>) -> Result<Self, CodecError> {
+        let (cells, parts) = CompactPartReader::of(era, reader)?;
         let count = parts.count();
-        Self::begin(cells, Rest::Brief(parts, None), count)
+        Self::begin(cells, RemainingParts::Compact(parts, None), count)
     }
 
     /// Decodes the first batch of parts, and validates the rest.
-    fn begin(cells: Vec<Cell>, mut rest: Rest<'a>, count: usize) -> Result<Self, CodecError> {
-        let mut parts = Vec::with_capacity(count.min(AT_ONCE));
+    fn begin(cells: Vec<Cell>, mut rest: RemainingParts<'a>, count: usize) -> Result<Self, CodecError> {
+        let mut parts = Vec::with_capacity(count.min(BATCH_PARTS));
         while let Some(part) = rest.read(&cells)? {
             parts.push(part);
-            if parts.len() == AT_ONCE {
+            if parts.len() == BATCH_PARTS {
                 let mut ahead = rest.clone();
                 while ahead.walk(&cells, None)?.is_some() {}
                 rest.trust();
                 break;
             }
         }
-        Ok(Self { read: Chunk { cells, parts }, is_given: false, rest })
+        Ok(Self { read: Chunk { cells, parts }, is_returned: false, rest })
     }
 
     /// Returns the next batch of parts as a chunk with all cells, or `None` at the end.
     pub fn read_some(&mut self) -> Option<&Chunk> {
-        if std::mem::replace(&mut self.is_given, true) {
+        if std::mem::replace(&mut self.is_returned, true) {
             self.read.parts.clear();
-            self.read_up_to(AT_ONCE);
+            self.read_up_to(BATCH_PARTS);
         }
         (!self.read.is_empty()).then_some(&self.read)
     }
@@ -87,27 +87,27 @@ impl<'a> Writes<'a> {
 impl Chunk {
     /// Decodes the output of [`Self::encode`]. Fails if it violates an invariant or a limit.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        Ok(Writes::of_chunk(bytes)?.into_chunk())
+        Ok(EncodedWrites::of_chunk(bytes)?.into_chunk())
     }
 }
 
-impl Rest<'_> {
+impl RemainingParts<'_> {
     fn read(&mut self, cells: &[Cell]) -> Result<Option<ChunkPart>, CodecError> {
         let mut entries = ChunkEntries::new();
         let part = self.walk(cells, Some(&mut entries))?;
         Ok(part.map(|(writer, context)| ChunkPart { writer, context, entries }))
     }
 
-    /// Skips validation of the remaining payloads. See [`Parts::trust`].
+    /// Skips validation of the remaining payloads. See [`ChunkPartReader::trust`].
     fn trust(&mut self) {
         match self {
             Self::None => {}
             Self::Chunk(parts) => parts.trust(),
-            Self::Brief(parts, _) => parts.trust(),
+            Self::Compact(parts, _) => parts.trust(),
         }
     }
 
-    /// Decodes or validates the next part. See [`Parts::walk`].
+    /// Decodes or validates the next part. See [`ChunkPartReader::walk`].
     fn walk(
         &mut self,
         cells: &[Cell],
@@ -116,14 +116,16 @@ impl Rest<'_> {
         match self {
             Self::None => Ok(None),
             Self::Chunk(parts) => parts.walk(cells, entries),
-            Self::Brief(parts, last) => match parts.walk(cells, entries)? {
+            Self::Compact(parts, last) => match parts.walk(cells, entries)? {
                 None => Ok(None),
-                Some((Name::Full(writer), context)) if last.is_none_or(|last| last < writer) => {
+                Some((WriterRef::Full(writer), context)) if last.is_none_or(|last| last < writer) => {
                     *last = Some(writer);
                     Ok(Some((writer, context)))
                 }
-                Some((Name::Full(_), _)) => Err(CodecError::Broken("writers are not in ascending order")),
-                Some((Name::Head(_), _)) => Err(CodecError::Broken("unexpected abbreviated writer ids")),
+                Some((WriterRef::Full(_), _)) => Err(CodecError::Malformed("writers are not in ascending order")),
+                Some((WriterRef::WriterPrefix(_), _)) => {
+                    Err(CodecError::Malformed("unexpected abbreviated writer ids"))
+                }
             },
         }
     }

@@ -12,30 +12,30 @@ pub const CLUSTER: &str = "lives";
 pub const BEGIN: u64 = 1_800_000_000_000;
 
 /// A replica together with the seeded RNG that is passed to its calls.
-pub struct Life {
+pub struct SteppedReplica {
     pub replica: Replica,
-    pub chance: Rng,
+    pub rng: Rng,
 }
 
-impl Life {
-    pub fn start(name: &str, combine_above: u32, chance: u64) -> Self {
-        Self::with(name, Config { bootstrap_ms: 0, combine_above, ..Config::usual(CLUSTER) }, chance)
+impl SteppedReplica {
+    pub fn start(name: &str, combine_above: u32, seed: u64) -> Self {
+        Self::with(name, Config { bootstrap_ms: 0, combine_above, ..Config::with_defaults(CLUSTER) }, seed)
     }
 
     pub fn with(name: &str, config: Config, seed: u64) -> Self {
-        let mut chance = Rng::new(seed);
+        let mut rng = Rng::new(seed);
         let config = Config { name: Some(name.to_owned()), burst_ms: 0, ..config };
-        let mut turn = Turn { now: Timestamp(BEGIN), chance: &mut || chance.next_u64() };
+        let mut turn = Turn { now: Timestamp(BEGIN), chance: &mut || rng.next_u64() };
         let (replica, _) = Replica::start(config, &mut turn).expect("the configuration is within bounds");
-        Self { replica, chance }
+        Self { replica, rng }
     }
 
     pub fn call<T>(&mut self, at: u64, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
-        let chance = &mut self.chance;
-        call(&mut self.replica, &mut Turn { now: Timestamp(BEGIN + at), chance: &mut || chance.next_u64() })
+        let rng = &mut self.rng;
+        call(&mut self.replica, &mut Turn { now: Timestamp(BEGIN + at), chance: &mut || rng.next_u64() })
     }
 
-    pub fn ask(&mut self, at: u64, method: &str, path: &str, body: &str) -> Response {
+    pub fn request(&mut self, at: u64, method: &str, path: &str, body: &str) -> Response {
         let request = Request { method: method.into(), path: path.into(), body: body.into(), ..Request::default() };
         self.call(at, |replica, turn| replica.invoke(&request, turn))
     }

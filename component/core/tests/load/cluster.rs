@@ -4,19 +4,19 @@
 use std::collections::VecDeque;
 
 use dayfly_core::config::Config;
-use dayfly_core::effect::{Effects, Receipt, Route, Verdict};
+use dayfly_core::effect::{Effects, PublishOutcome, Receipt, Route};
 use dayfly_core::http::{Request, Response};
 use dayfly_core::replica::Replica;
 use dayfly_core::time::Timestamp;
 use serde_json::Value;
 
-use crate::life::{BEGIN, CLUSTER, Life};
+use crate::life::{BEGIN, CLUSTER, SteppedReplica};
 
 const NAMES: [&str; 2] = ["a", "b"];
-const LEASE_MS: u64 = 60_000;
+const AWAKE_MS: u64 = 60_000;
 
-pub struct Cluster {
-    pub lives: Vec<Life>,
+pub struct LoadCluster {
+    pub replicas: Vec<SteppedReplica>,
     pub now: u64,
     /// Size of each broadcast frame so far, in bytes.
     pub frame_bytes: Vec<usize>,
@@ -27,7 +27,7 @@ pub struct Cluster {
 }
 
 pub fn config() -> Config {
-    Config { bootstrap_ms: 0, ..Config::usual(CLUSTER) }
+    Config { bootstrap_ms: 0, ..Config::with_defaults(CLUSTER) }
 }
 
 pub fn request(method: &str, target: &str, body: &Value, headers: &[(&str, &str)]) -> Request {
@@ -45,18 +45,19 @@ pub fn json_of(response: &Response) -> Value {
     serde_json::from_slice(&response.body).unwrap_or_default()
 }
 
-impl Cluster {
+impl LoadCluster {
     pub fn new(count: usize, config: &Config) -> Self {
-        let lives = (0..count).map(|index| Life::with(NAMES[index], config.clone(), index as u64 + 1)).collect();
+        let replicas =
+            (0..count).map(|index| SteppedReplica::with(NAMES[index], config.clone(), index as u64 + 1)).collect();
         let next_ticks = vec![None; count];
-        let mut cluster = Self { lives, now: 0, frame_bytes: Vec::new(), lost_frame: None, next_ticks, renew_at: 0 };
-        cluster.pass(1_000);
+        let mut cluster = Self { replicas, now: 0, frame_bytes: Vec::new(), lost_frame: None, next_ticks, renew_at: 0 };
+        cluster.advance(1_000);
         cluster
     }
 
     pub fn send(&mut self, index: usize, request: &Request) -> Response {
-        let mut response = self.lives[index].call(self.now, |replica, turn| replica.invoke(request, turn));
-        self.carry_out(index, std::mem::take(&mut response.effects));
+        let mut response = self.replicas[index].call(self.now, |replica, turn| replica.invoke(request, turn));
+        self.apply_effects(index, std::mem::take(&mut response.effects));
         response
     }
 
@@ -73,7 +74,7 @@ impl Cluster {
 
     /// Advances the clock by `ms`, running the ticks that the replicas schedule and keeping them
     /// awake.
-    pub fn pass(&mut self, ms: u64) {
+    pub fn advance(&mut self, ms: u64) {
         let end = self.now + ms;
         loop {
             let ticks = self.next_ticks.iter().flatten().map(|at| at.0 - BEGIN);
@@ -84,32 +85,32 @@ impl Cluster {
             self.now = next;
             let renews = self.now >= self.renew_at;
             if renews {
-                self.renew_at = self.now + LEASE_MS / 2;
+                self.renew_at = self.now + AWAKE_MS / 2;
             }
-            for index in 0..self.lives.len() {
-                let until = Timestamp(BEGIN + self.now + LEASE_MS);
-                let effects = self.lives[index].call(self.now, |replica, turn| {
+            for index in 0..self.replicas.len() {
+                let until = Timestamp(BEGIN + self.now + AWAKE_MS);
+                let effects = self.replicas[index].call(self.now, |replica, turn| {
                     if renews { replica.wake(until, turn) } else { replica.tick(turn) }
                 });
-                self.carry_out(index, effects);
+                self.apply_effects(index, effects);
             }
         }
         self.now = end;
     }
 
     pub fn replica(&mut self, index: usize) -> &mut Replica {
-        &mut self.lives[index].replica
+        &mut self.replicas[index].replica
     }
 
-    fn carry_out(&mut self, index: usize, effects: Effects) {
+    fn apply_effects(&mut self, index: usize, effects: Effects) {
         self.next_ticks[index] = effects.next_tick;
         let mut frames: VecDeque<_> = effects.frames.into_iter().map(|frame| (index, frame)).collect();
         while let Some((sender, frame)) = frames.pop_front() {
             let is_lost = frame.route == Route::Everyone && self.lost_frame == Some(self.frame_bytes.len());
             self.frame_bytes.extend((frame.route == Route::Everyone).then_some(frame.body.len()));
-            let receipts = [Receipt { id: frame.id, verdict: Verdict::Confirmed }];
-            let mut calls = vec![(sender, self.lives[sender].call(self.now, |it, turn| it.settle(&receipts, turn)))];
-            for (receiver, life) in self.lives.iter_mut().enumerate() {
+            let receipts = [Receipt { id: frame.id, verdict: PublishOutcome::Confirmed }];
+            let mut calls = vec![(sender, self.replicas[sender].call(self.now, |it, turn| it.settle(&receipts, turn)))];
+            for (receiver, stepped) in self.replicas.iter_mut().enumerate() {
                 let is_addressed = match &frame.route {
                     Route::Everyone => receiver != sender && !is_lost,
                     Route::One(name) => name == NAMES[receiver],
@@ -118,7 +119,7 @@ impl Cluster {
                 };
                 if is_addressed {
                     let bodies = std::slice::from_ref(&frame.body);
-                    calls.push((receiver, life.call(self.now, |replica, turn| replica.receive(bodies, turn))));
+                    calls.push((receiver, stepped.call(self.now, |replica, turn| replica.receive(bodies, turn))));
                 }
             }
             for (index, effects) in calls {

@@ -3,21 +3,21 @@
 use dayfly_core::config::{Config, FRAME_SLACK_BYTES};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, config, json_of, request};
+use crate::cluster::{LoadCluster, config, json_of, request};
 
 const FRAME_BYTES: u32 = 4_096;
 
 /// Returns two replicas with one large key. Its writes are interleaved with others, so that its
 /// dots do not compress into ranges.
-fn cluster_with(data_type: &str, operation: fn(u32) -> Value) -> Cluster {
-    let mut cluster = Cluster::new(2, &Config { frame_bytes: FRAME_BYTES, ..config() });
+fn cluster_with(data_type: &str, operation: fn(u32) -> Value) -> LoadCluster {
+    let mut cluster = LoadCluster::new(2, &Config { frame_bytes: FRAME_BYTES, ..config() });
     for number in 0..5_000 {
         let mut write = operation(number);
         (write["type"], write["key"]) = (data_type.into(), "large".into());
         let batch = json!([write, {"type": "gcounter", "key": "other", "increment": 1}]);
         assert_eq!(cluster.send(number as usize % 2, &request("POST", "/v1/batch", &batch, &[])).status, 200);
     }
-    cluster.pass(1_000);
+    cluster.advance(1_000);
     cluster
 }
 
@@ -30,7 +30,7 @@ fn field(number: u32) -> Value {
 }
 
 #[test]
-fn a_large_key_is_deleted_in_several_frames_even_if_one_is_lost() {
+fn large_delete_spans_frames_and_survives_loss() {
     let expiring: fn(u32) -> Value = |number| {
         let mut write = field(number);
         write["expires_in"] = 600.into();
@@ -60,12 +60,12 @@ fn a_large_key_is_deleted_in_several_frames_even_if_one_is_lost() {
             let (_, token) = response.headers.iter().find(|(name, _)| name == "dayfly-context").unwrap();
             let read = request("GET", &path, &Value::Null, &[("dayfly-after", token)]);
             assert_eq!(cluster.send(1, &read).status, if loses_frame { 503 } else { 404 }, "{data_type}");
-            cluster.pass(10_000);
+            cluster.advance(10_000);
             assert_eq!(cluster.send(1, &read).status, 404);
             assert_eq!(cluster.get("/v1/data/gcounter/other")["value"], 5_000);
-            for life in &cluster.lives {
-                life.replica.store().assert_sound();
-                assert_eq!(life.replica.store().entry_count(), 3, "two totals and the idempotency record");
+            for stepped in &cluster.replicas {
+                stepped.replica.store().assert_invariants();
+                assert_eq!(stepped.replica.store().entry_count(), 3, "two totals and the idempotency record");
             }
         }
     }
@@ -78,5 +78,5 @@ fn a_batch_that_deletes_a_large_key_is_rejected_whole() {
     let batch = json!([{"type": "orset", "key": "large", "delete": true}]);
     assert_eq!(cluster.send(0, &request("POST", "/v1/batch", &batch, &[])).status, 413);
     assert_eq!(cluster.replica(0).store().root(), root);
-    cluster.replica(0).store().assert_sound();
+    cluster.replica(0).store().assert_invariants();
 }

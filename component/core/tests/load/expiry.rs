@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, config};
+use crate::cluster::{LoadCluster, config};
 
 const KEYS: usize = 5_000;
 
 #[test]
-fn a_mass_expiry_is_collected_in_small_steps_and_spares_extended_keys() {
-    let mut cluster = Cluster::new(2, &config());
+fn mass_expiry_runs_in_steps_and_keeps_extended_keys() {
+    let mut cluster = LoadCluster::new(2, &config());
     let write = |key: usize, seconds: u64| json!({"type": "gcounter", "key": key.to_string(), "increment": 1, "expires_in": seconds});
     for first in (0..KEYS).step_by(100) {
         cluster.ok("POST", "/v1/batch", &(first..first + 100).map(|key| write(key, 5)).collect());
@@ -16,7 +16,7 @@ fn a_mass_expiry_is_collected_in_small_steps_and_spares_extended_keys() {
     cluster.ok("POST", "/v1/batch", &(0..KEYS).step_by(100).map(|key| write(key, 600)).collect());
     let mut counts = vec![cluster.replica(0).store().key_count()];
     for _ in 0..60_000 {
-        cluster.pass(1);
+        cluster.advance(1);
         counts.push(cluster.replica(0).store().key_count());
     }
     counts.dedup();
@@ -28,18 +28,18 @@ fn a_mass_expiry_is_collected_in_small_steps_and_spares_extended_keys() {
     let values: Vec<&Value> = values.as_array().unwrap().iter().map(|item| &item["value"]).collect();
     assert_eq!(values, [&json!(2); KEYS / 100]);
     assert_eq!(cluster.replica(0).store().root(), cluster.replica(1).store().root());
-    cluster.lives.iter().for_each(|life| life.replica.store().assert_sound());
+    cluster.replicas.iter().for_each(|stepped| stepped.replica.store().assert_invariants());
 }
 
 #[test]
-fn the_key_count_in_the_status_catches_up_with_a_mass_expiry() {
-    let mut cluster = Cluster::new(1, &config());
+fn status_key_count_catches_up_after_mass_expiry() {
+    let mut cluster = LoadCluster::new(1, &config());
     for key in 0..KEYS {
         cluster.ok("POST", &format!("/v1/data/gcounter/{key}"), &json!({"increment": 1, "expires_in": 5}));
     }
-    cluster.pass(6_000);
+    cluster.advance(6_000);
     assert_eq!(cluster.get("/v1/data?count=true")["count"], 0);
     assert!(cluster.get("/v1/status")["keys"].as_u64().unwrap() < KEYS as u64);
-    cluster.pass(30_000);
+    cluster.advance(30_000);
     assert_eq!(cluster.get("/v1/status")["keys"], 0);
 }

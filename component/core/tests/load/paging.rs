@@ -3,15 +3,15 @@
 use dayfly_core::http::Response;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, config, json_of, request};
+use crate::cluster::{LoadCluster, config, json_of, request};
 
 const LIMIT: usize = 4 << 20;
 
-fn get(cluster: &mut Cluster, target: &str) -> Response {
+fn get(cluster: &mut LoadCluster, target: &str) -> Response {
     cluster.send(0, &request("GET", target, &Value::Null, &[]))
 }
 
-fn write(cluster: &mut Cluster, path: &str, operation: Value) {
+fn write(cluster: &mut LoadCluster, path: &str, operation: Value) {
     let response = cluster.send(0, &request("POST", path, &operation, &[("prefer", "return=minimal")]));
     assert_eq!(response.status, 204, "{}", json_of(&response));
 }
@@ -36,7 +36,7 @@ fn merge(value: &mut Value, page: Value) {
 }
 
 /// Reads and merges all pages from `cursor` on. `target` must end in `?` or `&`.
-fn read_pages(cluster: &mut Cluster, target: &str, cursor: &str) -> Value {
+fn read_pages(cluster: &mut LoadCluster, target: &str, cursor: &str) -> Value {
     let (mut value, mut cursor) = (Value::Null, cursor.to_owned());
     loop {
         let response = get(cluster, &format!("{target}after={cursor}"));
@@ -49,14 +49,14 @@ fn read_pages(cluster: &mut Cluster, target: &str, cursor: &str) -> Value {
     }
 }
 
-fn large_set(data_type: &str) -> (Cluster, String) {
-    let (mut cluster, path) = (Cluster::new(1, &config()), format!("/v1/data/{data_type}/large"));
+fn large_set(data_type: &str) -> (LoadCluster, String) {
+    let (mut cluster, path) = (LoadCluster::new(1, &config()), format!("/v1/data/{data_type}/large"));
     (0..100).for_each(|number| write(&mut cluster, &path, json!({"add": [element(number)]})));
     (cluster, path)
 }
 
 #[test]
-fn a_set_beyond_the_limit_is_rejected_whole_and_read_in_pages() {
+fn oversized_set_must_be_read_in_pages() {
     for data_type in ["gset", "orset", "rwset", "twopset"] {
         let (mut cluster, path) = large_set(data_type);
         let rejected = get(&mut cluster, &path);
@@ -72,8 +72,8 @@ fn a_set_beyond_the_limit_is_rejected_whole_and_read_in_pages() {
 }
 
 #[test]
-fn a_map_is_cut_between_fields_and_within_nested_sets_and_omits_expired_items() {
-    let (mut cluster, path) = (Cluster::new(1, &config()), "/v1/data/map/large");
+fn map_pages_split_nested_sets_and_omit_expired_items() {
+    let (mut cluster, path) = (LoadCluster::new(1, &config()), "/v1/data/map/large");
     let mut expected = json!({});
     for number in 0..120 {
         let (field, expires) = (format!("field-{}", number % 7), number % 11 == 0);
@@ -98,7 +98,7 @@ fn a_map_is_cut_between_fields_and_within_nested_sets_and_omits_expired_items() 
         }
         write(&mut cluster, path, json!({"update": {field: update}}));
     }
-    cluster.pass(2_000);
+    cluster.advance(2_000);
     assert_eq!(get(&mut cluster, path).status, 413);
     assert!(read_pages(&mut cluster, &format!("{path}?"), "") == expected);
     let some = json!({"field-1": expected["field-1"], "field-4": expected["field-4"], "field-5": expected["field-5"]});
@@ -106,7 +106,7 @@ fn a_map_is_cut_between_fields_and_within_nested_sets_and_omits_expired_items() 
 }
 
 #[test]
-fn a_write_to_a_large_value_succeeds_and_returns_its_first_page() {
+fn write_to_large_value_returns_first_page() {
     let (mut cluster, path) = large_set("orset");
     let mut written = cluster.ok("POST", &path, &json!({"add": [element(100)]}));
     let rest = read_pages(&mut cluster, &format!("{path}?"), written["next"].as_str().unwrap());
@@ -115,7 +115,7 @@ fn a_write_to_a_large_value_succeeds_and_returns_its_first_page() {
 }
 
 #[test]
-fn a_listing_marks_a_large_value_and_goes_on() {
+fn listing_marks_oversized_value_and_continues() {
     let (mut cluster, _) = large_set("orset");
     write(&mut cluster, "/v1/data/gcounter/small", json!({"increment": 1}));
     let listed =
@@ -126,10 +126,10 @@ fn a_listing_marks_a_large_value_and_goes_on() {
 }
 
 #[test]
-fn a_cursor_outlives_its_element_unless_its_place_is_ambiguous() {
+fn cursor_survives_element_removal_unless_ambiguous() {
     let distinct = |number: usize| format!("{number:04}{}", "x".repeat(50_000));
     for (element, is_ambiguous) in [(distinct as fn(usize) -> String, false), (element, true)] {
-        let (mut cluster, path) = (Cluster::new(1, &config()), "/v1/data/orset/large");
+        let (mut cluster, path) = (LoadCluster::new(1, &config()), "/v1/data/orset/large");
         (0..30).for_each(|number| write(&mut cluster, path, json!({"add": [element(number)]})));
         let first = cluster.get(&format!("{path}?after="));
         let count = first["value"].as_array().unwrap().len();

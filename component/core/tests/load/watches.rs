@@ -2,30 +2,30 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, config, request};
+use crate::cluster::{LoadCluster, config, request};
 
-fn changed(cluster: &mut Cluster) -> Vec<u64> {
+fn changed(cluster: &mut LoadCluster) -> Vec<u64> {
     let now = cluster.now;
-    cluster.lives[1].call(now, |replica, turn| replica.changed(turn))
+    cluster.replicas[1].call(now, |replica, turn| replica.changed(turn))
 }
 
 /// Increments a counter on the first replica and returns the write's session token.
-fn increment(cluster: &mut Cluster, key: &str) -> String {
+fn increment(cluster: &mut LoadCluster, key: &str) -> String {
     let response =
         cluster.send(0, &request("POST", &format!("/v1/data/gcounter/{key}"), &json!({"increment": 1}), &[]));
     response.headers.into_iter().find(|(name, _)| name == "dayfly-context").unwrap().1
 }
 
 #[test]
-fn a_watch_with_a_token_changes_when_that_is_met_and_then_only_with_its_key() {
-    let mut cluster = Cluster::new(2, &config());
+fn watch_wakes_for_its_token_then_only_for_its_key() {
+    let mut cluster = LoadCluster::new(2, &config());
     cluster.lost_frame = Some(cluster.frame_bytes.len());
     let token = increment(&mut cluster, "other");
     let read = request("GET", "/v1/data/gcounter/watched", &Value::Null, &[("dayfly-after", &token)]);
     let watch = cluster.replica(1).watch(&read);
     assert_eq!(cluster.send(1, &read).status, 503);
     assert!(changed(&mut cluster).is_empty());
-    cluster.pass(10_000);
+    cluster.advance(10_000);
     assert_eq!(changed(&mut cluster), [watch]);
     assert_eq!(cluster.send(1, &read).status, 404);
     increment(&mut cluster, "other");

@@ -7,7 +7,7 @@ use dayfly_core::chunk::Chunk;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::intervals::Intervals;
-use dayfly_core::store::{Range, Store};
+use dayfly_core::store::{DotRange, Store};
 use dayfly_core::types;
 
 /// A store's causal context, entries, key values and counts. Within one execution, two stores must
@@ -24,17 +24,17 @@ pub struct Contents {
 
 /// Whether a store has seen a dot and, if so, whether its entry still exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Status {
+pub enum DotStatus {
     Unseen,
     Live,
-    Gone,
+    Removed,
 }
 
 impl Contents {
     /// Reads a store's contents through its public API. Also asserts that its invariants hold and
     /// that its full chunk has the same contents.
     pub fn of(store: &Store) -> Self {
-        store.assert_sound();
+        store.assert_invariants();
         let mut entries = BTreeMap::new();
         let mut reads = BTreeMap::new();
         for (cell, found) in store.cells_from(&Cell::of_key("", DataType::GCounter)) {
@@ -69,11 +69,11 @@ impl Contents {
     }
 
     /// Returns whether `dot` is unseen, live or removed.
-    pub fn status(&self, dot: Dot) -> Status {
+    pub fn status(&self, dot: Dot) -> DotStatus {
         match self.context.get(&dot.writer) {
-            _ if self.entries.contains_key(&dot) => Status::Live,
-            Some(seen) if seen.contains(dot.seq.0) => Status::Gone,
-            _ => Status::Unseen,
+            _ if self.entries.contains_key(&dot) => DotStatus::Live,
+            Some(seen) if seen.contains(dot.seq.0) => DotStatus::Removed,
+            _ => DotStatus::Unseen,
         }
     }
 
@@ -85,9 +85,9 @@ impl Contents {
     /// Asserts that `chunk` contains exactly the dots and entries of this store for which `chosen`
     /// is true.
     pub fn check_chunk(&self, chunk: &Chunk, chosen: impl Fn(Dot) -> bool) {
-        let spoken: Vec<Dot> = chunk.parts.iter().flat_map(|part| dots_of(part.writer, &part.context)).collect();
+        let context: Vec<Dot> = chunk.parts.iter().flat_map(|part| dots_of(part.writer, &part.context)).collect();
         let expected: Vec<Dot> = self.dots().filter(|dot| chosen(*dot)).collect();
-        assert_eq!(spoken, expected, "the chunk has the wrong causal context");
+        assert_eq!(context, expected, "the chunk has the wrong causal context");
         let live: Vec<_> = chunk
             .parts
             .iter()
@@ -112,9 +112,9 @@ pub fn dots_of(writer: WriterId, seqs: &Intervals) -> impl Iterator<Item = Dot> 
 
 /// Returns a store's entire state as one chunk.
 pub fn whole(store: &Store) -> Chunk {
-    let mut pieces = store.walk_down(Range::ALL, None, usize::MAX);
+    let mut pieces = store.walk_down(DotRange::ALL, None, usize::MAX);
     let piece = pieces.next().expect("a walk yields at least one piece");
-    assert_eq!(piece.covers, Range::ALL);
+    assert_eq!(piece.covers, DotRange::ALL);
     assert!(pieces.next().is_none(), "an unbounded walk yielded a second piece");
     piece.chunk
 }

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use dayfly_core::chunk::Chunk;
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::intervals::DotSet;
-use dayfly_core::store::{Piece, Range, Store};
+use dayfly_core::store::{DotRange, StatePiece, Store};
 use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::{Contents, whole};
-use crate::execution::{Execution, Sample};
+use crate::execution::{Execution, RngExt};
 use crate::history::{REPLICAS, any_history, fill_bytes};
 use crate::reconcile::check_tiling;
 
@@ -20,11 +20,11 @@ use crate::reconcile::check_tiling;
 const SURPLUS_BYTES: usize = 64;
 
 /// Returns a random range whose bounds are near existing dots or at the ends of the dot space.
-fn range(store: &Store, rng: &mut Rng) -> Range {
+fn range(store: &Store, rng: &mut Rng) -> DotRange {
     let dots: Vec<Dot> = Contents::of(store).dots().collect();
     let mut end = || match rng.index(4) {
-        0 => [Range::ALL.low, Range::ALL.high][rng.index(2)],
-        _ if dots.is_empty() => Range::ALL.low,
+        0 => [DotRange::ALL.low, DotRange::ALL.high][rng.index(2)],
+        _ if dots.is_empty() => DotRange::ALL.low,
         1 => {
             let writer = dots[rng.index(dots.len())].writer;
             [Dot { writer, seq: Seq(0) }, Dot { writer: WriterId(writer.0 + 1), seq: Seq(0) }][rng.index(2)]
@@ -35,8 +35,8 @@ fn range(store: &Store, rng: &mut Rng) -> Range {
         }
     };
     let (one, other) = (end(), end());
-    let range = Range { low: one.min(other), high: one.max(other) };
-    if range.is_empty() { Range::ALL } else { range }
+    let range = DotRange { low: one.min(other), high: one.max(other) };
+    if range.is_empty() { DotRange::ALL } else { range }
 }
 
 /// Returns about half of the dots that any replica has seen, plus one dot that none has.
@@ -57,16 +57,16 @@ proptest! {
     /// Each piece contains exactly the requested dots and entries in its range. The pieces cover
     /// the range without gaps and respect the target size.
     #[test]
-    fn pieces_cover_what_they_say(
-        history in any_history(), from in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(), all in any::<bool>(),
+    fn pieces_match_their_declared_ranges(
+        history in any_history(), from in 0..REPLICAS, target_bytes in fill_bytes(), seed in any::<u64>(), all in any::<bool>(),
     ) {
         let execution = Execution::of(&history);
         let mut rng = Rng::new(seed);
         let store = &execution.peers[from].store;
         let (range, only) = (range(store, &mut rng), (!all).then(|| only(&execution, &mut rng)));
         let contents = Contents::of(store);
-        let pieces: Vec<Piece> = store.walk_down(range, only.as_ref(), fill).collect();
-        let covers: Vec<Range> = pieces.iter().rev().map(|piece| piece.covers).collect();
+        let pieces: Vec<StatePiece> = store.walk_down(range, only.as_ref(), target_bytes).collect();
+        let covers: Vec<DotRange> = pieces.iter().rev().map(|piece| piece.covers).collect();
         check_tiling(&covers, range);
         for piece in &pieces {
             contents.check_chunk(&piece.chunk, |dot| {
@@ -74,16 +74,16 @@ proptest! {
             });
             let encoded = piece.chunk.encode();
             prop_assert_eq!(Chunk::decode(&encoded), Ok(piece.chunk.clone()));
-            let small = encoded.len() <= fill.saturating_add(SURPLUS_BYTES) || piece.chunk.entry_count() <= 1;
-            prop_assert!(small, "{} bytes, but the fill is {}", encoded.len(), fill);
+            let small = encoded.len() <= target_bytes.saturating_add(SURPLUS_BYTES) || piece.chunk.entry_count() <= 1;
+            prop_assert!(small, "{} bytes, but the fill is {}", encoded.len(), target_bytes);
         }
     }
 
     /// Joining pieces in any order, with duplicates, equals joining the whole state. If some are
     /// lost, only their ranges need to be resent.
     #[test]
-    fn pieces_in_any_order_make_the_whole(
-        history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(),
+    fn pieces_join_in_any_order(
+        history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, target_bytes in fill_bytes(), seed in any::<u64>(),
     ) {
         let execution = Execution::of(&history);
         let mut rng = Rng::new(seed);
@@ -94,8 +94,8 @@ proptest! {
         expected.join(&whole(source));
         let mut store = Store::new();
         store.join(&target);
-        let mut rest: Vec<Range> = Vec::new();
-        for piece in rng.shuffled(source.walk_down(Range::ALL, None, fill)) {
+        let mut rest: Vec<DotRange> = Vec::new();
+        for piece in rng.shuffled(source.walk_down(DotRange::ALL, None, target_bytes)) {
             if rng.index(4) == 0 {
                 // Simulate a lost piece. Its range is requested again below, in smaller pieces.
                 rest.push(piece.covers);
@@ -104,7 +104,7 @@ proptest! {
             }
         }
         for range in rest {
-            for piece in source.walk_down(range, None, 1 + fill / 2) {
+            for piece in source.walk_down(range, None, 1 + target_bytes / 2) {
                 store.join(&piece.chunk);
             }
         }
@@ -114,8 +114,8 @@ proptest! {
     /// Deferring all removals until the last piece yields the same state, and no entry disappears
     /// before then.
     #[test]
-    fn removals_put_off_make_the_same_whole(
-        history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, fill in fill_bytes(), seed in any::<u64>(),
+    fn deferred_removals_yield_same_state(
+        history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, target_bytes in fill_bytes(), seed in any::<u64>(),
     ) {
         let execution = Execution::of(&history);
         let source = &execution.peers[from].store;
@@ -126,7 +126,7 @@ proptest! {
         expected.join(&whole(source));
         let (mut store, mut removals) = (Store::new(), DotSet::default());
         store.join(&target);
-        for piece in Rng::new(seed).shuffled(source.walk_down(Range::ALL, None, fill)) {
+        for piece in Rng::new(seed).shuffled(source.walk_down(DotRange::ALL, None, target_bytes)) {
             prop_assert_eq!(store.join_piece(&piece.chunk, &mut removals).removed, 0);
             let now = Contents::of(&store);
             prop_assert!(before.entries.keys().all(|dot| now.entries.contains_key(dot)));
@@ -137,7 +137,7 @@ proptest! {
 
     /// Splitting a state's dots into any two sets and joining both chunks restores the state.
     #[test]
-    fn two_sets_of_dots_make_the_whole(history in any_history(), from in 0..REPLICAS, seed in any::<u64>()) {
+    fn partition_by_dots_restores_state(history in any_history(), from in 0..REPLICAS, seed in any::<u64>()) {
         let execution = Execution::of(&history);
         let source = &execution.peers[from].store;
         let mut rng = Rng::new(seed);

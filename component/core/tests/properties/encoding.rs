@@ -1,27 +1,27 @@
 //! Property tests that chunks, frames and session tokens round-trip, and that each value has
 //! exactly one valid encoding.
 
-use dayfly_core::api::{TOKEN_MAX_WRITERS, Token};
+use dayfly_core::api::{SessionToken, TOKEN_MAX_WRITERS};
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart, SEQ_END};
 use dayfly_core::codec::CodecError;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::{Era, Seq, WriterId};
-use dayfly_core::frame::{Body, Frame, HEADER_MAX_BYTES, Refused, VERSION};
+use dayfly_core::frame::{Frame, FrameBody, FrameDecodeError, HEADER_MAX_BYTES, VERSION};
 use dayfly_core::intervals::Intervals;
-use dayfly_core::member::Record;
-use dayfly_core::snapshot::LogMark;
+use dayfly_core::member::MemberRecord;
+use dayfly_core::snapshot::LogGrowth;
 use dayfly_core::time::Timestamp;
 use proptest::prelude::*;
 
 use crate::contents::{Contents, store_of};
 use crate::wire::{CLUSTER, chunk, frame, mutate, mutations};
 
-fn token() -> impl Strategy<Value = Token> {
+fn token() -> impl Strategy<Value = SessionToken> {
     let writers =
         prop::collection::btree_map(any::<u128>(), prop_oneof![1..300_u64, 1..=u64::MAX], 0..=TOKEN_MAX_WRITERS);
     writers.prop_map(|writers| {
-        let mut token = Token::default();
+        let mut token = SessionToken::default();
         writers.into_iter().for_each(|(writer, seq)| token.insert(WriterId(writer), Seq(seq)));
         token
     })
@@ -29,7 +29,7 @@ fn token() -> impl Strategy<Value = Token> {
 
 proptest! {
     #[test]
-    fn chunks_come_back_from_their_bytes(chunk in chunk()) {
+    fn chunks_round_trip(chunk in chunk()) {
         let bytes = chunk.encode();
         let decoded = Chunk::decode(&bytes);
         prop_assert_eq!(decoded.as_ref(), Ok(&chunk));
@@ -37,30 +37,30 @@ proptest! {
     }
 
     #[test]
-    fn frames_come_back_from_their_bytes(frame in frame()) {
+    fn frames_round_trip(frame in frame()) {
         let bytes = frame.encode(CLUSTER);
         prop_assert_eq!(Frame::decode(&bytes, CLUSTER), Ok(frame));
-        prop_assert_eq!(Frame::decode(&bytes, "another"), Err(Refused::OtherCluster));
+        prop_assert_eq!(Frame::decode(&bytes, "another"), Err(FrameDecodeError::OtherCluster));
         let mut later = bytes;
         later[0] = VERSION + 1;
-        prop_assert_eq!(Frame::decode(&later, CLUSTER), Err(Refused::Codec(CodecError::Version(VERSION + 1))));
+        prop_assert_eq!(Frame::decode(&later, CLUSTER), Err(FrameDecodeError::Codec(CodecError::Version(VERSION + 1))));
     }
 
     #[test]
     fn headers_are_within_their_bound(frame in frame()) {
-        let header = Frame { body: Body::Beat, ..frame }.encode(&"c".repeat(64));
+        let header = Frame { body: FrameBody::Heartbeat, ..frame }.encode(&"c".repeat(64));
         prop_assert!(header.len() <= HEADER_MAX_BYTES, "{} bytes", header.len());
     }
 
     #[test]
-    fn tokens_come_back_from_their_texts(token in token()) {
+    fn tokens_round_trip(token in token()) {
         let text = token.to_text();
-        prop_assert_eq!(Token::from_text(&text), Some(token));
+        prop_assert_eq!(SessionToken::from_text(&text), Some(token));
         prop_assert!(text.len() <= 802);
     }
 
     #[test]
-    fn whatever_decodes_to_a_chunk_is_its_encoding(chunk in chunk(), mutations in mutations()) {
+    fn chunk_encoding_is_canonical(chunk in chunk(), mutations in mutations()) {
         let mut bytes = chunk.encode();
         mutate(&mut bytes, &mutations);
         if let Ok(decoded) = Chunk::decode(&bytes) {
@@ -71,7 +71,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_decodes_to_a_frame_is_its_encoding(frame in frame(), mutations in mutations()) {
+    fn frame_encoding_is_canonical(frame in frame(), mutations in mutations()) {
         let mut bytes = frame.encode(CLUSTER);
         mutate(&mut bytes, &mutations);
         if let Ok(decoded) = Frame::decode(&bytes, CLUSTER) {
@@ -80,25 +80,25 @@ proptest! {
     }
 
     #[test]
-    fn whatever_decodes_to_a_token_is_its_text(token in token(), mutations in mutations()) {
+    fn token_encoding_is_canonical(token in token(), mutations in mutations()) {
         let mut bytes = token.to_text().into_bytes();
         mutate(&mut bytes, &mutations);
         if let Ok(text) = str::from_utf8(&bytes)
-            && let Some(decoded) = Token::from_text(text)
+            && let Some(decoded) = SessionToken::from_text(text)
         {
             prop_assert_eq!(decoded.to_text(), text);
         }
     }
 
     #[test]
-    fn arbitrary_bytes_decode_to_what_they_encode(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_are_rejected_or_canonical(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         if let Ok(chunk) = Chunk::decode(&bytes) {
             prop_assert_eq!(chunk.encode(), &*bytes);
         }
         if let Ok(frame) = Frame::decode(&bytes, CLUSTER) {
             prop_assert_eq!(frame.encode(CLUSTER), &*bytes);
         }
-        if let Some(token) = str::from_utf8(&bytes).ok().and_then(Token::from_text) {
+        if let Some(token) = str::from_utf8(&bytes).ok().and_then(SessionToken::from_text) {
             prop_assert_eq!(token.to_text().into_bytes(), bytes);
         }
     }
@@ -107,7 +107,7 @@ proptest! {
 /// A JSON parser that only skips over a string does not validate its UTF-8, but reading the value
 /// later requires it to be valid.
 #[test]
-fn values_that_are_not_utf_8_are_refused() {
+fn non_utf8_values_are_rejected() {
     let chunk = |payload: &[u8]| Chunk {
         cells: vec![Cell::of_key("k", DataType::OrSet)],
         parts: vec![ChunkPart {
@@ -117,7 +117,7 @@ fn values_that_are_not_utf_8_are_refused() {
         }],
     };
     assert_eq!(Chunk::decode(&chunk(b"\"\xc3\xa9\"").encode()), Ok(chunk(b"\"\xc3\xa9\"")));
-    assert!(matches!(Chunk::decode(&chunk(b"\"\xff\"").encode()), Err(CodecError::Broken(_))));
+    assert!(matches!(Chunk::decode(&chunk(b"\"\xff\"").encode()), Err(CodecError::Malformed(_))));
 }
 
 /// Returns a valid chunk with two writers and two cells, for the tests to corrupt.
@@ -134,13 +134,13 @@ fn sample() -> Chunk {
 }
 
 /// A description of a corruption, and the function that applies it.
-type Break = (&'static str, fn(&mut Chunk));
+type Corruption = (&'static str, fn(&mut Chunk));
 
 /// Each corruption makes the chunk either meaningless or a second encoding of a valid chunk, so the
 /// decoder must reject it.
 #[test]
-fn chunks_that_break_the_invariant_are_refused() {
-    let breaks: [Break; 10] = [
+fn invalid_chunks_are_rejected() {
+    let corruptions: [Corruption; 10] = [
         ("cells in another order than that of their use", |chunk| {
             chunk.cells.swap(0, 1);
             chunk.parts.iter_mut().flat_map(|part| &mut part.entries).for_each(|entry| entry.cell = 1 - entry.cell);
@@ -159,31 +159,35 @@ fn chunks_that_break_the_invariant_are_refused() {
         ("a sequence number at the end of all", |chunk| chunk.parts[1].context = Intervals::span(1, SEQ_END)),
     ];
     assert_eq!(Chunk::decode(&sample().encode()), Ok(sample()));
-    for (what, break_it) in breaks {
+    for (what, corrupt) in corruptions {
         let mut chunk = sample();
-        break_it(&mut chunk);
+        corrupt(&mut chunk);
         assert!(Chunk::decode(&chunk.encode()).is_err(), "{what}");
     }
 }
 
 #[test]
-fn numbers_have_one_form_and_frames_one_end() {
-    let Ok(frame) = Frame::decode(&beat(&[7]), CLUSTER) else { panic!("the sample is a frame") };
-    assert_eq!((frame.era, frame.encode(CLUSTER)), (Era(7), beat(&[7])));
+fn overlong_varints_and_wrong_lengths_are_rejected() {
+    let Ok(frame) = Frame::decode(&heartbeat(&[7]), CLUSTER) else { panic!("the sample is a frame") };
+    assert_eq!((frame.era, frame.encode(CLUSTER)), (Era(7), heartbeat(&[7])));
     // The same number in longer, non-canonical varint encodings.
     for long in [&[251, 7, 0][..], &[252, 7, 0, 0, 0], &[253, 7, 0, 0, 0, 0, 0, 0, 0]] {
-        assert!(Frame::decode(&beat(long), CLUSTER).is_err(), "{long:?}");
+        assert!(Frame::decode(&heartbeat(long), CLUSTER).is_err(), "{long:?}");
     }
-    let longer = [&beat(&[7])[..], &[0]].concat();
-    assert_eq!(Frame::decode(&longer, CLUSTER), Err(Refused::Codec(CodecError::Long)));
-    for len in 0..beat(&[7]).len() {
-        assert_eq!(Frame::decode(&beat(&[7])[..len], CLUSTER), Err(Refused::Codec(CodecError::Short)), "{len} bytes");
+    let longer = [&heartbeat(&[7])[..], &[0]].concat();
+    assert_eq!(Frame::decode(&longer, CLUSTER), Err(FrameDecodeError::Codec(CodecError::TrailingBytes)));
+    for len in 0..heartbeat(&[7]).len() {
+        assert_eq!(
+            Frame::decode(&heartbeat(&[7])[..len], CLUSTER),
+            Err(FrameDecodeError::Codec(CodecError::Truncated)),
+            "{len} bytes"
+        );
     }
 }
 
 /// Returns an encoded heartbeat frame whose era field is replaced by the bytes `era`.
-fn beat(era: &[u8]) -> Vec<u8> {
-    let sender = Record {
+fn heartbeat(era: &[u8]) -> Vec<u8> {
+    let sender = MemberRecord {
         name: "n".into(),
         incarnation: 1,
         left: false,
@@ -197,8 +201,8 @@ fn beat(era: &[u8]) -> Vec<u8> {
         sender,
         complete: true,
         root: Digest::default(),
-        log: LogMark::default(),
-        body: Body::Beat,
+        log: LogGrowth::default(),
+        body: FrameBody::Heartbeat,
     };
     let mut bytes = frame.encode(CLUSTER);
     let at = 2 + CLUSTER.len();

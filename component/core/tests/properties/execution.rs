@@ -6,25 +6,25 @@ use std::collections::BTreeSet;
 use dayfly_core::chunk::Chunk;
 use dayfly_core::clock::Stamp;
 use dayfly_core::dot::{Era, WriterId};
+use dayfly_core::error::RequestError;
 use dayfly_core::intervals::DotSet;
-use dayfly_core::refusal::Refusal;
-use dayfly_core::store::{Range, Store, Write};
+use dayfly_core::store::{DotRange, Store, Write};
 use dayfly_core::types;
 use dayfly_host::Rng;
 
 use crate::contents::{Contents, whole};
-use crate::history::{Keyed, Part, REPLICAS, Step, Way};
+use crate::history::{HistoryStep, KeyedOperation, PartialTransfer, REPLICAS, SyncMethod};
 use crate::reconcile;
 
 /// Random choices derived from a seed, for orderings that proptest does not need to shrink.
-pub trait Sample {
+pub trait RngExt {
     fn index(&mut self, len: usize) -> usize;
 
     /// Returns the items in random order, with about a third of them duplicated.
     fn shuffled<T: Clone>(&mut self, items: impl IntoIterator<Item = T>) -> Vec<T>;
 }
 
-impl Sample for Rng {
+impl RngExt for Rng {
     fn index(&mut self, len: usize) -> usize {
         (self.next_u64() % len as u64) as usize
     }
@@ -44,7 +44,7 @@ impl Sample for Rng {
 }
 
 /// A simulated replica: a store and its current writer id.
-pub struct Peer {
+pub struct PeerStore {
     pub store: Store,
     pub writer: WriterId,
     /// The writes that this peer has received, as indices into [`Execution::deltas`].
@@ -53,7 +53,7 @@ pub struct Peer {
 
 /// The state of all peers after running a history.
 pub struct Execution {
-    pub peers: Vec<Peer>,
+    pub peers: Vec<PeerStore>,
     /// The delta of each write, extracted right after it was applied.
     pub deltas: Vec<Chunk>,
     rng: Rng,
@@ -65,33 +65,33 @@ pub const NO_LIMIT: usize = usize::MAX / 2;
 impl Execution {
     pub fn new() -> Self {
         let mut rng = Rng::new(1);
-        let peer = |_| Peer { store: Store::new(), writer: fresh_writer(&mut rng), known: BTreeSet::new() };
+        let peer = |_| PeerStore { store: Store::new(), writer: fresh_writer(&mut rng), known: BTreeSet::new() };
         Self { peers: (0..REPLICAS).map(peer).collect(), deltas: Vec::new(), rng }
     }
 
     /// Runs `history` on empty stores.
-    pub fn of(history: &[Step]) -> Self {
+    pub fn of(history: &[HistoryStep]) -> Self {
         let mut execution = Self::new();
-        execution.live(history);
+        execution.run(history);
         execution
     }
 
     /// Runs further steps on the current state.
-    pub fn live(&mut self, history: &[Step]) {
+    pub fn run(&mut self, history: &[HistoryStep]) {
         history.iter().for_each(|step| self.step(step));
     }
 
-    fn step(&mut self, step: &Step) {
+    fn step(&mut self, step: &HistoryStep) {
         match step {
-            Step::Write { replica, fresh, stamp, operations } => {
+            HistoryStep::Write { replica, fresh, stamp, operations } => {
                 if *fresh {
                     self.renew_writer(*replica);
                 }
                 // A rejected write is a valid step of a history, so the error is ignored.
                 let _ = self.write(*replica, *stamp, operations);
             }
-            Step::Sync { from, to, way } => self.sync(*from, *to, way),
-            Step::Leak { from, to, part } => self.leak(*from, *to, part),
+            HistoryStep::Sync { from, to, method } => self.sync(*from, *to, method),
+            HistoryStep::PartialSync { from, to, part } => self.sync_partially(*from, *to, part),
         }
     }
 
@@ -101,9 +101,14 @@ impl Execution {
 
     /// Applies one write on a peer. Returns the index of its delta, or `None` if it changed
     /// nothing.
-    pub fn write(&mut self, replica: usize, stamp: u64, operations: &[Keyed]) -> Result<Option<usize>, Refusal> {
-        let Peer { store, writer, known } = &mut self.peers[replica];
-        let Written { dots, wire_bytes } = write(store, *writer, stamp, operations)?;
+    pub fn write(
+        &mut self,
+        replica: usize,
+        stamp: u64,
+        operations: &[KeyedOperation],
+    ) -> Result<Option<usize>, RequestError> {
+        let PeerStore { store, writer, known } = &mut self.peers[replica];
+        let CommittedWrite { dots, wire_bytes } = write(store, *writer, stamp, operations)?;
         if dots.is_empty() {
             return Ok(None);
         }
@@ -116,46 +121,48 @@ impl Execution {
     }
 
     /// Transfers everything that peer `from` knows to peer `to`, using the given sync method.
-    pub fn sync(&mut self, from: usize, to: usize, way: &Way) {
+    pub fn sync(&mut self, from: usize, to: usize, method: &SyncMethod) {
         if from == to {
             return;
         }
         let [sender, receiver] = self.peers.get_disjoint_mut([from, to]).expect("two peers");
-        match way {
-            Way::Whole => {
+        match method {
+            SyncMethod::Whole => {
                 receiver.store.join(&whole(&sender.store));
             }
-            Way::Pieces { fill_bytes, order } => {
-                let pieces = sender.store.walk_down(Range::ALL, None, *fill_bytes);
+            SyncMethod::Pieces { fill_bytes, order } => {
+                let pieces = sender.store.walk_down(DotRange::ALL, None, *fill_bytes);
                 for piece in Rng::new(*order).shuffled(pieces) {
                     receiver.store.join(&piece.chunk);
                 }
             }
-            Way::Deltas { order } => {
-                let news: Vec<usize> = sender.known.difference(&receiver.known).copied().collect();
-                for delta in Rng::new(*order).shuffled(news) {
+            SyncMethod::Deltas { order } => {
+                let missing: Vec<usize> = sender.known.difference(&receiver.known).copied().collect();
+                for delta in Rng::new(*order).shuffled(missing) {
                     receiver.store.join(&self.deltas[delta]);
                 }
             }
-            Way::Sketch => reconcile::by_sketch(&mut receiver.store, &sender.store),
-            Way::Description { weight } => reconcile::by_description(&mut receiver.store, &sender.store, *weight),
+            SyncMethod::Sketch => reconcile::by_sketch(&mut receiver.store, &sender.store),
+            SyncMethod::Description { weight } => {
+                reconcile::by_description(&mut receiver.store, &sender.store, *weight)
+            }
         }
         receiver.known.extend(&sender.known);
     }
 
     /// Transfers an arbitrary part of the state of peer `from` to peer `to`.
-    fn leak(&mut self, from: usize, to: usize, part: &Part) {
+    fn sync_partially(&mut self, from: usize, to: usize, part: &PartialTransfer) {
         let chunks = match part {
-            Part::Delta { which } => {
+            PartialTransfer::Delta { which } => {
                 let known: Vec<&usize> = self.peers[from].known.iter().collect();
                 if known.is_empty() { vec![] } else { vec![self.deltas[**which.get(&known)].clone()] }
             }
-            Part::Pieces { fill_bytes, keep } => {
-                let pieces = self.peers[from].store.walk_down(Range::ALL, None, *fill_bytes);
+            PartialTransfer::Pieces { fill_bytes, keep } => {
+                let pieces = self.peers[from].store.walk_down(DotRange::ALL, None, *fill_bytes);
                 let mut rng = Rng::new(*keep);
                 pieces.map(|piece| piece.chunk).filter(|_| rng.index(2) == 0).collect()
             }
-            Part::Dots { keep } => vec![some_dots(&self.peers[from].store, *keep)],
+            PartialTransfer::Dots { keep } => vec![some_dots(&self.peers[from].store, *keep)],
         };
         chunks.iter().for_each(|chunk| {
             self.peers[to].store.join(chunk);
@@ -169,7 +176,7 @@ impl Execution {
         for (index, peer) in self.peers.iter().enumerate() {
             chunks.push(whole(&peer.store));
             chunks.push(some_dots(&peer.store, index as u64));
-            chunks.extend(peer.store.walk_down(Range::ALL, None, 60).map(|piece| piece.chunk));
+            chunks.extend(peer.store.walk_down(DotRange::ALL, None, 60).map(|piece| piece.chunk));
         }
         let mut rng = Rng::new(chunks.len() as u64);
         for _ in 0..4 {
@@ -184,31 +191,36 @@ impl Execution {
 }
 
 /// The result of a committed write.
-pub struct Written {
+pub struct CommittedWrite {
     pub dots: DotSet,
     /// The write's own upper bound on the encoded size of its delta.
     pub wire_bytes: usize,
 }
 
 /// Applies `operations` to `store` as one atomic write.
-pub fn write(store: &mut Store, writer: WriterId, stamp: u64, operations: &[Keyed]) -> Result<Written, Refusal> {
+pub fn write(
+    store: &mut Store,
+    writer: WriterId,
+    stamp: u64,
+    operations: &[KeyedOperation],
+) -> Result<CommittedWrite, RequestError> {
     let mut write = Write::begin(store, writer, NO_LIMIT);
     for (name, data_type, operation) in operations {
         types::apply(&mut write, name, *data_type, operation, Stamp(stamp))?;
     }
     let wire_bytes = write.wire_bytes();
-    Ok(Written { dots: write.commit(), wire_bytes })
+    Ok(CommittedWrite { dots: write.commit(), wire_bytes })
 }
 
 fn fresh_writer(rng: &mut Rng) -> WriterId {
     // Pick a random era, so that writer ids do not sort in creation order.
     let era = Era(rng.index(3) as u32);
-    WriterId::fresh(era.start(), &mut || rng.next_u64())
+    WriterId::generate(era.start(), &mut || rng.next_u64())
 }
 
 /// Returns a chunk with a random half of the dots that `store` has seen. `seed` selects them.
-pub fn some_dots(store: &Store, keep: u64) -> Chunk {
-    let mut rng = Rng::new(keep);
+pub fn some_dots(store: &Store, seed: u64) -> Chunk {
+    let mut rng = Rng::new(seed);
     let mut dots = DotSet::default();
     Contents::of(store).dots().filter(|_| rng.index(2) == 0).for_each(|dot| {
         dots.insert(dot);

@@ -4,7 +4,7 @@
 use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::{RANK_END, WriterId};
-use dayfly_core::payload::fold::{Fold, Progress, Proposal, Sum, Tails};
+use dayfly_core::payload::fold::{CounterSum, CutoffProposal, Fold, GcProgress, Tails};
 use dayfly_core::time::Timestamp;
 use proptest::prelude::*;
 
@@ -18,9 +18,20 @@ fn entry() -> impl Strategy<Value = Fold> {
         |(kind, until, spans, [totals, deducted], (id, number, seen))| {
             let ranks = spans.iter().copied().map(|(one, other)| (one.min(other), one.max(other))).collect();
             match kind {
-                0 => Fold::Sum(Sum { leaf: DataType::PnCounter, anchor: WriterId(id), from: until, totals, deducted }),
-                1 => Fold::Proposal(Proposal { at: Timestamp(number), until, seen: Digest(seen), empty: ranks }),
-                2 => Fold::Progress(Progress { until, retired: number, seen: Digest(seen) }),
+                0 => Fold::CounterSum(CounterSum {
+                    leaf: DataType::PnCounter,
+                    anchor: WriterId(id),
+                    from: until,
+                    totals,
+                    deducted,
+                }),
+                1 => Fold::CutoffProposal(CutoffProposal {
+                    at: Timestamp(number),
+                    until,
+                    seen: Digest(seen),
+                    empty: ranks,
+                }),
+                2 => Fold::GcProgress(GcProgress { until, retired: number, seen: Digest(seen) }),
                 3 => Fold::Tails(Tails { from: until / 2, until, last: spans.into_iter().collect() }),
                 _ => Fold::Retired { origin: until, ranks },
             }
@@ -30,12 +41,12 @@ fn entry() -> impl Strategy<Value = Fold> {
 
 proptest! {
     #[test]
-    fn entries_come_back_from_their_bytes(entry in entry()) {
+    fn fold_entries_round_trip(entry in entry()) {
         prop_assert_eq!(Fold::parse(&entry.payload()), Ok(entry));
     }
 
     #[test]
-    fn damaged_entries_are_refused_or_canonical(entry in entry(), damage in mutations()) {
+    fn mutated_entries_are_rejected_or_canonical(entry in entry(), damage in mutations()) {
         let mut bytes = entry.payload();
         mutate(&mut bytes, &damage);
         if let Ok(other) = Fold::parse(&bytes) {

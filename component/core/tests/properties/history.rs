@@ -3,7 +3,7 @@
 
 use dayfly_core::cell::DataType;
 use dayfly_core::time::Timestamp;
-use dayfly_core::types::expiry::Lasting;
+use dayfly_core::types::expiry::TtlSpec;
 use dayfly_core::types::operation::Operation;
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -12,23 +12,23 @@ use proptest::sample::select;
 pub const REPLICAS: usize = 4;
 
 /// A key name, its data type and an operation on it.
-pub type Keyed = (String, DataType, Operation);
+pub type KeyedOperation = (String, DataType, Operation);
 
 /// One step of a history.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum HistoryStep {
     /// A replica applies `operations` atomically at clock value `stamp`. If `fresh` is set, it
     /// first switches to a new writer id.
-    Write { replica: usize, fresh: bool, stamp: u64, operations: Vec<Keyed> },
+    Write { replica: usize, fresh: bool, stamp: u64, operations: Vec<KeyedOperation> },
     /// Replica `to` receives the entire state of replica `from`.
-    Sync { from: usize, to: usize, way: Way },
+    Sync { from: usize, to: usize, method: SyncMethod },
     /// Replica `to` receives only a part of the state of replica `from`.
-    Leak { from: usize, to: usize, part: Part },
+    PartialSync { from: usize, to: usize, part: PartialTransfer },
 }
 
 /// The method by which a full state is transferred.
 #[derive(Clone, Debug)]
-pub enum Way {
+pub enum SyncMethod {
     /// Sends the whole state as one chunk.
     Whole,
     /// Sends the state in pieces, shuffled and with duplicates.
@@ -43,7 +43,7 @@ pub enum Way {
 
 /// Selects the part of a state that a partial sync transfers.
 #[derive(Clone, Debug)]
-pub enum Part {
+pub enum PartialTransfer {
     /// The delta of one write that the sender has seen.
     Delta { which: prop::sample::Index },
     /// A random subset of the state's pieces, selected by the seed `keep`.
@@ -65,80 +65,80 @@ const MIXED: [DataType; 20] = {
 };
 
 /// Generates histories with only full syncs, so that every replica's state is causally closed.
-pub fn causal_history() -> impl Strategy<Value = Vec<Step>> {
+pub fn causal_history() -> impl Strategy<Value = Vec<HistoryStep>> {
     causal_history_of(&MIXED)
 }
 
 /// Generates causally closed histories on keys of only `types`, which makes conflicts more likely.
-pub fn causal_history_of(types: &'static [DataType]) -> impl Strategy<Value = Vec<Step>> {
+pub fn causal_history_of(types: &'static [DataType]) -> impl Strategy<Value = Vec<HistoryStep>> {
     prop::collection::vec(prop_oneof![3 => write_step(types), 2 => sync_step()], 0..24)
 }
 
 /// Generates histories that also contain TTLs and partial syncs, so states can have causal gaps.
-pub fn any_history() -> impl Strategy<Value = Vec<Step>> {
-    let write = (write_step(&MIXED), ends()).prop_map(|(step, ends)| match step {
-        Step::Write { replica, fresh, stamp, operations } => {
-            Step::Write { replica, fresh, stamp, operations: with_ends(operations, ends) }
+pub fn any_history() -> impl Strategy<Value = Vec<HistoryStep>> {
+    let write = (write_step(&MIXED), ttls()).prop_map(|(step, ttls)| match step {
+        HistoryStep::Write { replica, fresh, stamp, operations } => {
+            HistoryStep::Write { replica, fresh, stamp, operations: with_ttls(operations, ttls) }
         }
         other => other,
     });
-    prop::collection::vec(prop_oneof![4 => write, 1 => sync_step(), 2 => leak_step()], 0..24)
+    prop::collection::vec(prop_oneof![4 => write, 1 => sync_step(), 2 => partial_sync_step()], 0..24)
 }
 
 /// Generates a bit mask that selects the operations that get a TTL, and their deadline.
-fn ends() -> impl Strategy<Value = (u8, u64)> {
+fn ttls() -> impl Strategy<Value = (u8, u64)> {
     (any::<u8>(), 1..100_u64)
 }
 
 /// Adds a deadline to the selected operations. The clock never advances in these tests, so expiry
 /// entries are created but nothing expires.
-fn with_ends(operations: Vec<Keyed>, (which, at): (u8, u64)) -> Vec<Keyed> {
-    let with_end = |(index, (name, data_type, operation)): (usize, Keyed)| {
-        let stays = !matches!(operation, Operation::Remove(_) | Operation::RemoveFields(_) | Operation::Delete);
-        let operation = match stays && which >> (index % 8) & 1 == 1 {
-            true => Operation::Lasting(Box::new(operation), Lasting::Until(Timestamp(at))),
+fn with_ttls(operations: Vec<KeyedOperation>, (which, at): (u8, u64)) -> Vec<KeyedOperation> {
+    let with_ttl = |(index, (name, data_type, operation)): (usize, KeyedOperation)| {
+        let can_expire = !matches!(operation, Operation::Remove(_) | Operation::RemoveFields(_) | Operation::Delete);
+        let operation = match can_expire && which >> (index % 8) & 1 == 1 {
+            true => Operation::WithTtl(Box::new(operation), TtlSpec::At(Timestamp(at))),
             false => operation,
         };
         (name, data_type, operation)
     };
-    operations.into_iter().enumerate().map(with_end).collect()
+    operations.into_iter().enumerate().map(with_ttl).collect()
 }
 
-fn write_step(types: &'static [DataType]) -> impl Strategy<Value = Step> {
+fn write_step(types: &'static [DataType]) -> impl Strategy<Value = HistoryStep> {
     (0..REPLICAS, prop::bool::weighted(0.1), 0..4_u64, batch(types))
-        .prop_map(|(replica, fresh, stamp, operations)| Step::Write { replica, fresh, stamp, operations })
+        .prop_map(|(replica, fresh, stamp, operations)| HistoryStep::Write { replica, fresh, stamp, operations })
 }
 
 /// Generates the operations of one write, on keys of `types`.
-pub fn batch(types: &'static [DataType]) -> impl Strategy<Value = Vec<Keyed>> {
+pub fn batch(types: &'static [DataType]) -> impl Strategy<Value = Vec<KeyedOperation>> {
     prop::collection::vec(operation(types), 1..4)
 }
 
 /// Generates the operations of one write on keys of any type, some with a TTL.
-pub fn any_batch() -> impl Strategy<Value = Vec<Keyed>> {
-    (batch(&MIXED), ends()).prop_map(|(operations, ends)| with_ends(operations, ends))
+pub fn any_batch() -> impl Strategy<Value = Vec<KeyedOperation>> {
+    (batch(&MIXED), ttls()).prop_map(|(operations, ttls)| with_ttls(operations, ttls))
 }
 
-fn sync_step() -> impl Strategy<Value = Step> {
-    (0..REPLICAS, 0..REPLICAS, way()).prop_map(|(from, to, way)| Step::Sync { from, to, way })
+fn sync_step() -> impl Strategy<Value = HistoryStep> {
+    (0..REPLICAS, 0..REPLICAS, method()).prop_map(|(from, to, method)| HistoryStep::Sync { from, to, method })
 }
 
-fn leak_step() -> impl Strategy<Value = Step> {
+fn partial_sync_step() -> impl Strategy<Value = HistoryStep> {
     let part = prop_oneof![
-        2 => any::<prop::sample::Index>().prop_map(|which| Part::Delta { which }),
-        1 => (fill_bytes(), any::<u64>()).prop_map(|(fill_bytes, keep)| Part::Pieces { fill_bytes, keep }),
-        1 => any::<u64>().prop_map(|keep| Part::Dots { keep }),
+        2 => any::<prop::sample::Index>().prop_map(|which| PartialTransfer::Delta { which }),
+        1 => (fill_bytes(), any::<u64>()).prop_map(|(fill_bytes, keep)| PartialTransfer::Pieces { fill_bytes, keep }),
+        1 => any::<u64>().prop_map(|keep| PartialTransfer::Dots { keep }),
     ];
-    (0..REPLICAS, 0..REPLICAS, part).prop_map(|(from, to, part)| Step::Leak { from, to, part })
+    (0..REPLICAS, 0..REPLICAS, part).prop_map(|(from, to, part)| HistoryStep::PartialSync { from, to, part })
 }
 
-fn way() -> impl Strategy<Value = Way> {
+fn method() -> impl Strategy<Value = SyncMethod> {
     prop_oneof![
-        Just(Way::Whole),
-        (fill_bytes(), any::<u64>()).prop_map(|(fill_bytes, order)| Way::Pieces { fill_bytes, order }),
-        any::<u64>().prop_map(|order| Way::Deltas { order }),
-        Just(Way::Sketch),
-        (1..40_usize).prop_map(|weight| Way::Description { weight }),
+        Just(SyncMethod::Whole),
+        (fill_bytes(), any::<u64>()).prop_map(|(fill_bytes, order)| SyncMethod::Pieces { fill_bytes, order }),
+        any::<u64>().prop_map(|order| SyncMethod::Deltas { order }),
+        Just(SyncMethod::Sketch),
+        (1..40_usize).prop_map(|weight| SyncMethod::Description { weight }),
     ]
 }
 
@@ -148,7 +148,7 @@ pub fn fill_bytes() -> impl Strategy<Value = usize> {
 }
 
 /// Generates an operation on one of three key names, so that writes often conflict.
-fn operation(types: &'static [DataType]) -> impl Strategy<Value = Keyed> {
+fn operation(types: &'static [DataType]) -> impl Strategy<Value = KeyedOperation> {
     (select(&["k", "kk", "l"][..]), select(types)).prop_flat_map(|(name, data_type)| {
         let operation = prop_oneof![12 => on_type(data_type, 3), 1 => Just(Operation::Delete)];
         operation.prop_map(move |operation| (name.to_owned(), data_type, operation))

@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 use crate::contents::{Contents, store_of, whole};
-use crate::execution::{Execution, Sample};
+use crate::execution::{Execution, RngExt};
 use crate::history::any_history;
 
 proptest! {
@@ -53,7 +53,7 @@ proptest! {
 
     /// The counts that `join` returns match the actual changes to the store.
     #[test]
-    fn a_join_tells_what_it_changed(history in any_history(), order in any::<u64>()) {
+    fn join_reports_its_changes(history in any_history(), order in any::<u64>()) {
         let chunks = Execution::of(&history).chunks();
         let mut store = Store::new();
         for chunk in Rng::new(order).shuffled(chunks) {
@@ -69,7 +69,7 @@ proptest! {
 
     /// Two stores have equal state digests if and only if their contents are equal.
     #[test]
-    fn roots_are_equal_exactly_if_states_are(history in any_history(), pick in any::<[Index; 3]>()) {
+    fn digests_are_equal_iff_states_are(history in any_history(), pick in any::<[Index; 3]>()) {
         let chunks = Execution::of(&history).chunks();
         let [a, b, c] = pick.map(|index| index.get(&chunks));
         let (left, right) = (store_of([a, b]), store_of([a, c]));
@@ -81,7 +81,7 @@ proptest! {
 /// it), and the second after a deletion. None of them records the removal of the first dot, so
 /// every join order must leave exactly that entry.
 #[test]
-fn a_counter_has_no_order_either() {
+fn counter_pieces_join_in_any_order() {
     let mut execution = Execution::new();
     let increment = [("k".to_owned(), DataType::GCounter, Operation::Increment(1))];
     let writer = execution.peers[0].writer;

@@ -8,14 +8,14 @@ use dayfly_core::cell::DataType;
 use dayfly_core::types::operation::Operation;
 use serde_json::{Value, json};
 
-use crate::history::{Keyed, NUMBERS};
+use crate::history::{KeyedOperation, NUMBERS};
 
 /// The indices of the events that a replica has seen. The set is causally closed.
-pub type View = BTreeSet<usize>;
+pub type SeenEvents = BTreeSet<usize>;
 
 /// The target of an event: a non-map key, or a leaf field of a map.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
+struct ModelTarget {
     name: String,
     key_type: DataType,
     path: Vec<String>,
@@ -23,7 +23,7 @@ struct Place {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum What {
+enum HistoryEventKind {
     Count(i128),
     Add(String),
     Remove(String),
@@ -34,11 +34,11 @@ enum What {
 }
 
 #[derive(Clone, Debug)]
-struct Act {
-    place: Place,
-    what: What,
+struct HistoryEvent {
+    target: ModelTarget,
+    kind: HistoryEventKind,
     author: Author,
-    seen: View,
+    seen: SeenEvents,
 }
 
 /// The writer of an event and its clock value.
@@ -52,31 +52,42 @@ pub struct Author {
 /// The model rejects a write, because a counter would overflow or an `ivar` already has another
 /// value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Refused;
+pub struct RejectedByModel;
 
 /// The events of all replicas, in the order in which they occurred.
 #[derive(Clone, Debug, Default)]
-pub struct Model {
-    acts: Vec<Act>,
+pub struct ReferenceModel {
+    events: Vec<HistoryEvent>,
 }
 
-impl Model {
+impl ReferenceModel {
     /// Applies a write at a replica that has seen `view`, and adds its events to `view`. Returns
     /// whether it created any event.
-    pub fn write(&mut self, view: &mut View, author: Author, operations: &[Keyed]) -> Result<bool, Refused> {
-        let before = (self.acts.len(), view.clone());
+    pub fn write(
+        &mut self,
+        view: &mut SeenEvents,
+        author: Author,
+        operations: &[KeyedOperation],
+    ) -> Result<bool, RejectedByModel> {
+        let before = (self.events.len(), view.clone());
         for (name, data_type, operation) in operations {
-            let place = Place { name: name.clone(), key_type: *data_type, path: Vec::new(), leaf: *data_type };
-            if let Err(refused) = self.apply(view, author, &place, operation) {
-                self.acts.truncate(before.0);
+            let target = ModelTarget { name: name.clone(), key_type: *data_type, path: Vec::new(), leaf: *data_type };
+            if let Err(rejection) = self.apply(view, author, &target, operation) {
+                self.events.truncate(before.0);
                 *view = before.1;
-                return Err(refused);
+                return Err(rejection);
             }
         }
-        Ok(self.acts.len() > before.0)
+        Ok(self.events.len() > before.0)
     }
 
-    fn apply(&mut self, view: &mut View, author: Author, at: &Place, operation: &Operation) -> Result<(), Refused> {
+    fn apply(
+        &mut self,
+        view: &mut SeenEvents,
+        author: Author,
+        at: &ModelTarget,
+        operation: &Operation,
+    ) -> Result<(), RejectedByModel> {
         match operation {
             Operation::Increment(by) => self.count(view, author, at, i128::from(*by))?,
             Operation::Decrement(by) => self.count(view, author, at, -i128::from(*by))?,
@@ -85,10 +96,10 @@ impl Model {
                     // Adding an existing element to a grow-only set is a no-op.
                     let is_there = at.leaf == DataType::GSet && self.elements(view, at).contains(&**element);
                     // Adding a removed element to a two-phase set is a no-op.
-                    let is_removal = |act: &&Act| act.what == What::Remove(element.clone());
-                    let is_out = at.leaf == DataType::TwoPSet && self.standing(view, at).iter().any(is_removal);
+                    let is_removal = |event: &&HistoryEvent| event.kind == HistoryEventKind::Remove(element.clone());
+                    let is_out = at.leaf == DataType::TwoPSet && self.live_events(view, at).iter().any(is_removal);
                     if !is_there && !is_out {
-                        self.act(view, author, at, What::Add(element.clone()));
+                        self.event(view, author, at, HistoryEventKind::Add(element.clone()));
                     }
                 }
             }
@@ -97,25 +108,25 @@ impl Model {
                     // Remove-wins and two-phase sets record a removal even if the element is
                     // absent.
                     if at.leaf.keeps_removals() || self.elements(view, at).contains(&**element) {
-                        self.act(view, author, at, What::Remove(element.clone()));
+                        self.event(view, author, at, HistoryEventKind::Remove(element.clone()));
                     }
                 }
             }
             Operation::Set(value) if at.leaf == DataType::IVar => match self.value(view, at) {
-                None => self.act(view, author, at, What::Set(value.clone())),
+                None => self.event(view, author, at, HistoryEventKind::Set(value.clone())),
                 Some(first) if first == *value => {}
-                Some(_) => return Err(Refused),
+                Some(_) => return Err(RejectedByModel),
             },
             Operation::Set(value) => {
                 if self.extreme(view, at).is_none_or(|best| beats(at.leaf, value, best)) {
-                    self.act(view, author, at, What::Set(value.clone()));
+                    self.event(view, author, at, HistoryEventKind::Set(value.clone()));
                 }
             }
-            Operation::Flag(on) => self.act(view, author, at, What::Flag(*on)),
+            Operation::Flag(on) => self.event(view, author, at, HistoryEventKind::Flag(*on)),
             Operation::Update(fields) => {
                 for (field, leaf, operation) in fields {
                     let path = at.path.iter().chain([field]).cloned().collect();
-                    self.apply(view, author, &Place { path, leaf: *leaf, ..at.clone() }, operation)?;
+                    self.apply(view, author, &ModelTarget { path, leaf: *leaf, ..at.clone() }, operation)?;
                 }
             }
             Operation::RemoveFields(fields) => {
@@ -125,7 +136,7 @@ impl Model {
                 }
             }
             Operation::Delete => self.drop_under(view, author, at, &[]),
-            Operation::Lasting(..) => unreachable!("time stands still in these histories"),
+            Operation::WithTtl(..) => unreachable!("time stands still in these histories"),
             Operation::Spend(..) | Operation::Unlock | Operation::Record(..) => {
                 unreachable!("these need a full replica")
             }
@@ -133,13 +144,19 @@ impl Model {
         Ok(())
     }
 
-    fn act(&mut self, view: &mut View, author: Author, place: &Place, what: What) {
+    fn event(&mut self, view: &mut SeenEvents, author: Author, target: &ModelTarget, kind: HistoryEventKind) {
         let seen = view.clone();
-        view.insert(self.acts.len());
-        self.acts.push(Act { place: place.clone(), what, author, seen });
+        view.insert(self.events.len());
+        self.events.push(HistoryEvent { target: target.clone(), kind, author, seen });
     }
 
-    fn count(&mut self, view: &mut View, author: Author, at: &Place, by: i128) -> Result<(), Refused> {
+    fn count(
+        &mut self,
+        view: &mut SeenEvents,
+        author: Author,
+        at: &ModelTarget,
+        by: i128,
+    ) -> Result<(), RejectedByModel> {
         if by == 0 {
             return Ok(());
         }
@@ -150,50 +167,52 @@ impl Model {
             _ => i128::from(i64::MIN)..=i128::from(i64::MAX),
         };
         if !bounds.contains(&own) || !bounds.contains(&all) {
-            return Err(Refused);
+            return Err(RejectedByModel);
         }
-        self.act(view, author, at, What::Count(by));
+        self.event(view, author, at, HistoryEventKind::Count(by));
         Ok(())
     }
 
     /// Records a `Drop` event for each existing leaf of the key whose path starts with `path`.
-    fn drop_under(&mut self, view: &mut View, author: Author, at: &Place, path: &[String]) {
-        for place in self.places(view, &at.name, at.key_type) {
-            if place.path.starts_with(path) && self.value(view, &place).is_some() {
-                self.act(view, author, &place, What::Drop);
+    fn drop_under(&mut self, view: &mut SeenEvents, author: Author, at: &ModelTarget, path: &[String]) {
+        for target in self.targets(view, &at.name, at.key_type) {
+            if target.path.starts_with(path) && self.value(view, &target).is_some() {
+                self.event(view, author, &target, HistoryEventKind::Drop);
             }
         }
     }
 
     /// Returns a key's value as the API would render it, or `None` if the key does not exist.
-    pub fn read(&self, view: &View, name: &str, key_type: DataType) -> Option<String> {
-        let values = self.places(view, name, key_type).into_iter().filter_map(|place| {
-            let value = self.value(view, &place)?;
-            Some((place, value))
+    pub fn read(&self, view: &SeenEvents, name: &str, key_type: DataType) -> Option<String> {
+        let values = self.targets(view, name, key_type).into_iter().filter_map(|target| {
+            let value = self.value(view, &target)?;
+            Some((target, value))
         });
         if !key_type.has_fields() {
             return values.map(|(_, value)| value).next();
         }
         let mut map = json!({});
-        for (place, value) in values {
-            let (last, way) = place.path.split_last().expect("a leaf has a path");
-            let inner = way.iter().fold(&mut map, |map, field| &mut map[field]["map"]);
-            inner[last][place.leaf.name()] = serde_json::from_str::<Value>(&value).expect("values are JSON");
+        for (target, value) in values {
+            let (last, parents) = target.path.split_last().expect("a leaf has a path");
+            let inner = parents.iter().fold(&mut map, |map, field| &mut map[field]["map"]);
+            inner[last][target.leaf.name()] = serde_json::from_str::<Value>(&value).expect("values are JSON");
         }
         (map != json!({})).then(|| map.to_string())
     }
 
     /// Returns all keys that the events in `view` have written to.
-    pub fn keys(&self, view: &View) -> BTreeSet<(String, DataType)> {
-        view.iter().map(|act| (self.acts[*act].place.name.clone(), self.acts[*act].place.key_type)).collect()
+    pub fn keys(&self, view: &SeenEvents) -> BTreeSet<(String, DataType)> {
+        view.iter()
+            .map(|event| (self.events[*event].target.name.clone(), self.events[*event].target.key_type))
+            .collect()
     }
 
-    fn places(&self, view: &View, name: &str, key_type: DataType) -> BTreeSet<Place> {
-        let places = view.iter().map(|act| &self.acts[*act].place);
-        places.filter(|place| place.name == name && place.key_type == key_type).cloned().collect()
+    fn targets(&self, view: &SeenEvents, name: &str, key_type: DataType) -> BTreeSet<ModelTarget> {
+        let targets = view.iter().map(|event| &self.events[*event].target);
+        targets.filter(|target| target.name == name && target.key_type == key_type).cloned().collect()
     }
 
-    fn value(&self, view: &View, at: &Place) -> Option<String> {
+    fn value(&self, view: &SeenEvents, at: &ModelTarget) -> Option<String> {
         let array = |values: BTreeSet<&str>| format!("[{}]", Vec::from_iter(values).join(","));
         match at.leaf {
             DataType::GCounter | DataType::PnCounter | DataType::BCounter | DataType::LexCounter => {
@@ -205,28 +224,31 @@ impl Model {
                 (!elements.is_empty()).then(|| array(elements))
             }
             DataType::RwSet | DataType::TwoPSet => {
-                let statements = self.standing(view, at);
-                let said = |act: &&Act| matches!(act.what, What::Add(_) | What::Remove(_));
-                statements.iter().any(said).then(|| array(self.elements(view, at)))
+                let live = self.live_events(view, at);
+                let is_written = |event: &&HistoryEvent| {
+                    matches!(event.kind, HistoryEventKind::Add(_) | HistoryEventKind::Remove(_))
+                };
+                live.iter().any(is_written).then(|| array(self.elements(view, at)))
             }
             DataType::LwwRegister => {
-                let standing = self.standing(view, at);
-                let last = standing.iter().max_by_key(|act| (act.author.stamp, act.author.writer))?;
+                let live_events = self.live_events(view, at);
+                let last = live_events.iter().max_by_key(|event| (event.author.stamp, event.author.writer))?;
                 set_value(last).map(str::to_owned)
             }
             DataType::IVar => {
-                let standing = self.standing(view, at);
-                let first = standing.iter().min_by_key(|act| (act.author.stamp, act.author.writer))?;
+                let live_events = self.live_events(view, at);
+                let first = live_events.iter().min_by_key(|event| (event.author.stamp, event.author.writer))?;
                 set_value(first).map(str::to_owned)
             }
             DataType::MvRegister => {
-                let values: BTreeSet<&str> = self.standing(view, at).into_iter().filter_map(set_value).collect();
+                let values: BTreeSet<&str> = self.live_events(view, at).into_iter().filter_map(set_value).collect();
                 (!values.is_empty()).then(|| array(values))
             }
             DataType::EwFlag | DataType::DwFlag => {
-                let said = |on| self.standing(view, at).iter().any(|act| act.what == What::Flag(on));
-                let value = if at.leaf == DataType::EwFlag { said(true) } else { !said(false) };
-                (said(true) || said(false)).then(|| value.to_string())
+                let is_written =
+                    |on| self.live_events(view, at).iter().any(|event| event.kind == HistoryEventKind::Flag(on));
+                let value = if at.leaf == DataType::EwFlag { is_written(true) } else { !is_written(false) };
+                (is_written(true) || is_written(false)).then(|| value.to_string())
             }
             DataType::MaxRegister | DataType::MinRegister => self.extreme(view, at).map(str::to_owned),
             DataType::Map
@@ -243,68 +265,77 @@ impl Model {
 
     /// Returns each writer's total since the last deletion that it had seen. Writers whose latest
     /// update was deleted are omitted.
-    fn totals(&self, view: &View, at: &Place) -> BTreeMap<u128, i128> {
+    fn totals(&self, view: &SeenEvents, at: &ModelTarget) -> BTreeMap<u128, i128> {
         let mut totals = BTreeMap::new();
         let mut last: BTreeMap<u128, usize> = BTreeMap::new();
-        for id in view.iter().filter(|id| self.acts[**id].place == *at) {
-            let act = &self.acts[*id];
-            let What::Count(by) = act.what else { continue };
-            let dropped = last.get(&act.author.writer).is_some_and(|last| self.is_dropped(*last, at, &act.seen));
-            let total = totals.entry(act.author.writer).or_insert(0);
+        for id in view.iter().filter(|id| self.events[**id].target == *at) {
+            let event = &self.events[*id];
+            let HistoryEventKind::Count(by) = event.kind else { continue };
+            let dropped = last.get(&event.author.writer).is_some_and(|last| self.is_dropped(*last, at, &event.seen));
+            let total = totals.entry(event.author.writer).or_insert(0);
             *total = if dropped { by } else { *total + by };
-            last.insert(act.author.writer, *id);
+            last.insert(event.author.writer, *id);
         }
         totals.retain(|writer, _| !self.is_dropped(last[writer], at, view));
         totals
     }
 
     /// Returns whether `view` contains a deletion of `at` that had seen the event `id`.
-    fn is_dropped(&self, id: usize, at: &Place, view: &View) -> bool {
-        let drops =
-            view.iter().map(|other| &self.acts[*other]).filter(|act| act.what == What::Drop && act.place == *at);
-        drops.into_iter().any(|act| act.seen.contains(&id))
+    fn is_dropped(&self, id: usize, at: &ModelTarget, view: &SeenEvents) -> bool {
+        let drops = view
+            .iter()
+            .map(|other| &self.events[*other])
+            .filter(|event| event.kind == HistoryEventKind::Drop && event.target == *at);
+        drops.into_iter().any(|event| event.seen.contains(&id))
     }
 
     /// Returns the events at `at` that no causally later event in `view` has overwritten or
     /// removed. In a set, an event overwrites only events for the same element.
-    fn standing(&self, view: &View, at: &Place) -> Vec<&Act> {
-        let here = || view.iter().filter(|id| self.acts[**id].place == *at);
-        let element = |act: &Act| match &act.what {
-            What::Add(element) | What::Remove(element) => Some(element.clone()),
-            What::Count(_) | What::Set(_) | What::Flag(_) | What::Drop => None,
+    fn live_events(&self, view: &SeenEvents, at: &ModelTarget) -> Vec<&HistoryEvent> {
+        let here = || view.iter().filter(|id| self.events[**id].target == *at);
+        let element = |event: &HistoryEvent| match &event.kind {
+            HistoryEventKind::Add(element) | HistoryEventKind::Remove(element) => Some(element.clone()),
+            HistoryEventKind::Count(_)
+            | HistoryEventKind::Set(_)
+            | HistoryEventKind::Flag(_)
+            | HistoryEventKind::Drop => None,
         };
-        let overrules = |later: &Act, id: &usize| {
-            let of_same = later.what == What::Drop || element(later) == element(&self.acts[*id]);
+        let overrules = |later: &HistoryEvent, id: &usize| {
+            let of_same = later.kind == HistoryEventKind::Drop || element(later) == element(&self.events[*id]);
             of_same && later.seen.contains(id)
         };
         here()
-            .filter(|id| !here().any(|later| overrules(&self.acts[*later], id)))
-            .map(|id| &self.acts[*id])
-            .filter(|act| act.what != What::Drop)
+            .filter(|id| !here().any(|later| overrules(&self.events[*later], id)))
+            .map(|id| &self.events[*id])
+            .filter(|event| event.kind != HistoryEventKind::Drop)
             .collect()
     }
 
     /// Returns the elements of a set. If an add and a remove are concurrent, the add wins, except
     /// in sets that keep removals.
-    fn elements(&self, view: &View, at: &Place) -> BTreeSet<&str> {
+    fn elements(&self, view: &SeenEvents, at: &ModelTarget) -> BTreeSet<&str> {
         let (mut added, mut removed) = (BTreeSet::new(), BTreeSet::new());
         for id in view {
-            let act = &self.acts[*id];
+            let event = &self.events[*id];
             // An event stays in effect until a causally later event cancels it.
-            let stands = |is_over: &dyn Fn(&Act) -> bool| {
-                let later = view.iter().map(|later| &self.acts[*later]).filter(|later| later.place == *at);
-                !later.filter(|later| later.seen.contains(id)).any(is_over)
+            let survives = |cancels: &dyn Fn(&HistoryEvent) -> bool| {
+                let later = view.iter().map(|later| &self.events[*later]).filter(|later| later.target == *at);
+                !later.filter(|later| later.seen.contains(id)).any(cancels)
             };
-            match &act.what {
-                What::Add(element) if act.place == *at => {
-                    let is_over = |later: &Act| later.what == What::Drop || later.what == What::Remove(element.clone());
-                    if stands(&is_over) {
+            match &event.kind {
+                HistoryEventKind::Add(element) if event.target == *at => {
+                    let cancels = |later: &HistoryEvent| {
+                        later.kind == HistoryEventKind::Drop || later.kind == HistoryEventKind::Remove(element.clone())
+                    };
+                    if survives(&cancels) {
                         added.insert(&**element);
                     }
                 }
-                What::Remove(element) if act.place == *at && at.leaf.keeps_removals() => {
-                    let is_over = |later: &Act| later.what == What::Drop || later.what == What::Add(element.clone());
-                    if stands(&is_over) {
+                HistoryEventKind::Remove(element) if event.target == *at && at.leaf.keeps_removals() => {
+                    let cancels = |later: &HistoryEvent| {
+                        later.kind == HistoryEventKind::Drop || later.kind == HistoryEventKind::Add(element.clone())
+                    };
+                    if survives(&cancels) {
                         removed.insert(&**element);
                     }
                 }
@@ -315,20 +346,24 @@ impl Model {
     }
 
     /// Returns the winning number of a max or min register, among those that were not deleted.
-    fn extreme(&self, view: &View, at: &Place) -> Option<&str> {
+    fn extreme(&self, view: &SeenEvents, at: &ModelTarget) -> Option<&str> {
         if !matches!(at.leaf, DataType::MaxRegister | DataType::MinRegister) {
             return None;
         }
-        let numbers = view.iter().filter(|id| self.acts[**id].place == *at && !self.is_dropped(**id, at, view));
-        let numbers = numbers.filter_map(|id| set_value(&self.acts[*id]));
+        let numbers = view.iter().filter(|id| self.events[**id].target == *at && !self.is_dropped(**id, at, view));
+        let numbers = numbers.filter_map(|id| set_value(&self.events[*id]));
         numbers.reduce(|best, number| if beats(at.leaf, number, best) { number } else { best })
     }
 }
 
-fn set_value(act: &Act) -> Option<&str> {
-    match &act.what {
-        What::Set(value) => Some(value),
-        What::Count(_) | What::Add(_) | What::Remove(_) | What::Flag(_) | What::Drop => None,
+fn set_value(event: &HistoryEvent) -> Option<&str> {
+    match &event.kind {
+        HistoryEventKind::Set(value) => Some(value),
+        HistoryEventKind::Count(_)
+        | HistoryEventKind::Add(_)
+        | HistoryEventKind::Remove(_)
+        | HistoryEventKind::Flag(_)
+        | HistoryEventKind::Drop => None,
     }
 }
 

@@ -5,7 +5,7 @@ use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::Dot;
 use dayfly_core::intervals::DotSet;
-use dayfly_core::store::{Difference, Lack, Range, Store};
+use dayfly_core::store::{DotRange, PeerMissing, StateDifference, Store};
 use dayfly_core::types::operation::Operation;
 use proptest::prelude::*;
 
@@ -15,65 +15,69 @@ use crate::history::{REPLICAS, any_history};
 
 /// Returns the dots that `requester` lacks compared to `responder`, doubling the sketch size until
 /// it decodes.
-fn lack_by_sketch(asker: &Store, teller: &Store) -> Lack {
-    let gaps = asker.gaps();
+fn lack_by_sketch(requester: &Store, responder: &Store) -> PeerMissing {
+    let gaps = requester.gaps();
     (0..16)
-        .find_map(|doubling| teller.lack_by_sketch(&asker.sketch(8 << doubling, &gaps), &gaps))
+        .find_map(|doubling| responder.missing_by_sketch(&requester.sketch(8 << doubling, &gaps), &gaps))
         .expect("the largest sketch decodes any difference in these tests")
 }
 
 /// Updates `requester` from `responder` using a sketch, and checks the computed difference.
-pub fn by_sketch(asker: &mut Store, teller: &Store) {
-    let lack = lack_by_sketch(asker, teller);
-    check_unshared(asker, teller, &lack.dots);
-    let before = Contents::of(asker);
+pub fn by_sketch(requester: &mut Store, responder: &Store) {
+    let lack = lack_by_sketch(requester, responder);
+    check_unshared(requester, responder, &lack.dots);
+    let before = Contents::of(requester);
     let mut all = Store::new();
-    all.join(&whole(teller));
-    let more = all.join(&whole(asker)).changed();
-    assert_eq!(lack.knows_more, more, "whether the requester knows more");
-    let joined = asker.join(&teller.extract(&lack.dots));
-    assert_eq!(joined.changed(), Contents::of(asker) != before);
+    all.join(&whole(responder));
+    let more = all.join(&whole(requester)).changed();
+    assert_eq!(lack.peer_has_more, more, "whether the requester knows more");
+    let joined = requester.join(&responder.extract(&lack.dots));
+    assert_eq!(joined.changed(), Contents::of(requester) != before);
 }
 
 /// Updates `requester` from `responder` using descriptions of dot ranges, each of size `weight`.
-pub fn by_description(asker: &mut Store, teller: &Store, weight: usize) {
-    let ranges = asker.cut(Range::ALL, weight);
-    check_tiling(&ranges, Range::ALL);
+pub fn by_description(requester: &mut Store, responder: &Store, weight: usize) {
+    let ranges = requester.split_range(DotRange::ALL, weight);
+    check_tiling(&ranges, DotRange::ALL);
     for range in ranges {
-        let lack = teller.lack_by_description(range, &asker.describe(range));
-        check_unshared(asker, teller, &lack.dots);
+        let lack = responder.missing_by_description(range, &requester.describe(range));
+        check_unshared(requester, responder, &lack.dots);
         let mut merged = Store::new();
-        merged.join(&walk(teller, range, None));
-        let more = merged.join(&walk(asker, range, None)).changed();
-        assert_eq!(lack.knows_more, more, "whether the requester knows more");
-        asker.join(&walk(teller, range, Some(&lack.dots)));
-        merged.join(&walk(asker, range, None));
-        assert_eq!(Contents::of(&merged).entries, in_range(asker, range), "the range is fully reconciled");
+        merged.join(&walk(responder, range, None));
+        let more = merged.join(&walk(requester, range, None)).changed();
+        assert_eq!(lack.peer_has_more, more, "whether the requester knows more");
+        requester.join(&walk(responder, range, Some(&lack.dots)));
+        merged.join(&walk(requester, range, None));
+        assert_eq!(Contents::of(&merged).entries, in_range(requester, range), "the range is fully reconciled");
     }
 }
 
-fn walk(store: &Store, range: Range, only: Option<&DotSet>) -> dayfly_core::chunk::Chunk {
+fn walk(store: &Store, range: DotRange, only: Option<&DotSet>) -> dayfly_core::chunk::Chunk {
     store.walk_down(range, only, usize::MAX).next().expect("a walk yields at least one piece").chunk
 }
 
-fn in_range(store: &Store, range: Range) -> std::collections::BTreeMap<Dot, (dayfly_core::cell::Cell, Vec<u8>)> {
+fn in_range(store: &Store, range: DotRange) -> std::collections::BTreeMap<Dot, (dayfly_core::cell::Cell, Vec<u8>)> {
     let within = |dot: &Dot| range.low <= *dot && *dot < range.high;
     Contents::of(store).entries.into_iter().filter(|(dot, _)| within(dot)).collect()
 }
 
 /// Asserts that `sent` contains no dot on which both stores already agree.
-fn check_unshared(asker: &Store, teller: &Store, told: &DotSet) {
-    let (asker, teller) = (Contents::of(asker), Contents::of(teller));
-    for dot in told.iter().flat_map(|(writer, seqs)| dots_of(writer, seqs)) {
+fn check_unshared(requester: &Store, responder: &Store, sent: &DotSet) {
+    let (requester, responder) = (Contents::of(requester), Contents::of(responder));
+    for dot in sent.iter().flat_map(|(writer, seqs)| dots_of(writer, seqs)) {
         // Skip dots that the responder has not seen, since its chunks cannot contain them.
-        if teller.context.get(&dot.writer).is_some_and(|seen| seen.contains(dot.seq.0)) {
-            assert_ne!(asker.status(dot), teller.status(dot), "{dot:?} was sent although both stores agree on it");
+        if responder.context.get(&dot.writer).is_some_and(|seen| seen.contains(dot.seq.0)) {
+            assert_ne!(
+                requester.status(dot),
+                responder.status(dot),
+                "{dot:?} was sent although both stores agree on it"
+            );
         }
     }
 }
 
 /// Asserts that `ranges` are non-empty, contiguous and cover exactly `whole`.
-pub fn check_tiling(ranges: &[Range], whole: Range) {
+pub fn check_tiling(ranges: &[DotRange], whole: DotRange) {
     assert_eq!(ranges.first().map(|range| range.low), Some(whole.low));
     assert_eq!(ranges.last().map(|range| range.high), Some(whole.high));
     assert!(ranges.iter().all(|range| !range.is_empty()), "a range is empty: {ranges:?}");
@@ -100,7 +104,7 @@ proptest! {
         by_sketch(&mut b.store, &a.store);
         prop_assert_eq!(&Contents::of(&b.store), &expected);
         let rest = lack_by_sketch(&a.store, &b.store);
-        prop_assert!(!rest.knows_more && b.store.extract(&rest.dots).is_empty(), "{:?}", rest);
+        prop_assert!(!rest.peer_has_more && b.store.extract(&rest.dots).is_empty(), "{:?}", rest);
     }
 
     #[test]
@@ -115,47 +119,47 @@ proptest! {
         prop_assert_eq!(&Contents::of(&a.store), &expected);
         by_description(&mut b.store, &a.store, weight);
         prop_assert_eq!(&Contents::of(&b.store), &expected);
-        let rest = a.store.lack_by_description(Range::ALL, &b.store.describe(Range::ALL));
-        prop_assert_eq!(rest, Lack::default());
+        let rest = a.store.missing_by_description(DotRange::ALL, &b.store.describe(DotRange::ALL));
+        prop_assert_eq!(rest, PeerMissing::default());
     }
 
     /// A compact sketch that passes the state digest check yields the exact difference, and a large
     /// enough sketch always decodes.
     #[test]
-    fn a_brief_sketch_tells_exactly_how_states_differ(
+    fn compact_sketch_finds_exact_difference(
         history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS, symbols in 0..300_usize,
     ) {
         prop_assume!(a != b);
         let mut execution = Execution::of(&history);
         let [a, b] = execution.peers.get_disjoint_mut([a, b]).expect("two peers");
         prop_assume!(a.store.gaps().is_empty());
-        let (layout, sketch) = a.store.brief_sketch(symbols);
-        let told = b.store.differ_by_sketch(layout, &sketch, a.store.root());
+        let (layout, sketch) = a.store.compact_sketch(symbols);
+        let found = b.store.differ_by_sketch(layout, &sketch, a.store.root());
         let knows_all_writers = a.store.context().all(|(writer, _)| b.store.seen(writer).is_some());
         let has_room = b.store.context().all(|(_, seen)| layout.has_room_for(seen.max()));
-        prop_assert!(told.is_some() || !knows_all_writers || !has_room || symbols < 200, "the difference was not found");
-        prop_assert!(told.is_none_or(|told| told == difference(&b.store, &a.store)));
+        prop_assert!(found.is_some() || !knows_all_writers || !has_room || symbols < 200, "the difference was not found");
+        prop_assert!(found.is_none_or(|found| found == difference(&b.store, &a.store)));
         prop_assert_eq!(b.store.differ_by_sketch(layout, &sketch, Digest([1, 2])), None, "of another state");
     }
 
     #[test]
-    fn gaps_tell_exactly_how_states_differ(history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS) {
+    fn gaps_find_exact_difference(history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS) {
         prop_assume!(a != b);
         let mut execution = Execution::of(&history);
         let [a, b] = execution.peers.get_disjoint_mut([a, b]).expect("two peers");
         let gaps = a.store.gaps();
-        let told = b.store.differ_by_gaps(&gaps, a.store.root());
+        let found = b.store.differ_by_gaps(&gaps, a.store.root());
         let exact = difference(&b.store, &a.store);
-        let is_all = !exact.knows_more && exact.gone_here.is_empty() && exact.gone_there.is_empty()
+        let is_all = !exact.peer_has_more && exact.removed_here.is_empty() && exact.removed_there.is_empty()
             && exact.unseen_there.dots().all(|dot| gaps.contains(dot));
-        prop_assert!(told.is_some() || !is_all, "the difference was not found");
-        prop_assert!(told.is_none_or(|told| told == exact));
+        prop_assert!(found.is_some() || !is_all, "the difference was not found");
+        prop_assert!(found.is_none_or(|found| found == exact));
     }
 
     /// A sketch that is too small either fails to decode or yields the exact difference, never a
     /// partial one.
     #[test]
-    fn a_small_sketch_tells_all_or_nothing(
+    fn small_sketch_is_exact_or_fails(
         history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS, symbols in 0..24_usize,
     ) {
         prop_assume!(a != b);
@@ -163,14 +167,14 @@ proptest! {
         let [a, b] = execution.peers.get_disjoint_mut([a, b]).expect("two peers");
         let gaps = a.store.gaps();
         let exact = lack_by_sketch(&a.store, &b.store);
-        let told = b.store.lack_by_sketch(&a.store.sketch(symbols, &gaps), &gaps);
-        prop_assert!(told.is_none_or(|told| told == exact));
+        let found = b.store.missing_by_sketch(&a.store.sketch(symbols, &gaps), &gaps);
+        prop_assert!(found.is_none_or(|found| found == exact));
     }
 }
 
 /// Computes the difference between two stores naively, dot by dot.
-fn difference(here: &Store, there: &Store) -> Difference {
-    let mut difference = Difference::default();
+fn difference(here: &Store, there: &Store) -> StateDifference {
+    let mut difference = StateDifference::default();
     let contents = [here, there].map(Contents::of);
     let dots = |store: &Contents| -> Vec<Dot> {
         store.context.iter().flat_map(|(writer, seqs)| dots_of(*writer, seqs)).collect()
@@ -178,11 +182,11 @@ fn difference(here: &Store, there: &Store) -> Difference {
     for dot in dots(&contents[0]).into_iter().chain(dots(&contents[1])) {
         let [seen_here, seen_there] = [here, there].map(|store| store.has_seen(dot));
         let [live_here, live_there] = [0, 1].map(|side| contents[side].entries.contains_key(&dot));
-        difference.knows_more |= !seen_here;
+        difference.peer_has_more |= !seen_here;
         match (seen_here && seen_there, live_here, live_there) {
             (false, ..) if seen_here => drop(difference.unseen_there.insert(dot)),
-            (true, true, false) => drop(difference.gone_there.insert(dot)),
-            (true, false, true) => drop(difference.gone_here.insert(dot)),
+            (true, true, false) => drop(difference.removed_there.insert(dot)),
+            (true, false, true) => drop(difference.removed_here.insert(dot)),
             _ => {}
         }
     }
@@ -192,7 +196,7 @@ fn difference(here: &Store, there: &Store) -> Difference {
 /// If the only difference is a removal that the responder missed, it must still learn that it is
 /// behind. Otherwise it would never request a repair.
 #[test]
-fn a_sketch_tells_of_a_removal_that_the_teller_missed() {
+fn sketch_detects_removal_missed_by_responder() {
     let mut execution = Execution::new();
     let write = |execution: &mut Execution, operation: Operation| {
         execution.write(0, 0, &[("k".to_owned(), DataType::OrSet, operation)]).unwrap();
@@ -201,19 +205,19 @@ fn a_sketch_tells_of_a_removal_that_the_teller_missed() {
     let added = execution.deltas[0].clone();
     write(&mut execution, Operation::Remove(vec!["1".to_owned()]));
     let writer = execution.peers[0].writer;
-    let asker = &execution.peers[0].store;
-    let mut teller = Store::new();
-    teller.join(&added);
+    let requester = &execution.peers[0].store;
+    let mut responder = Store::new();
+    responder.join(&added);
     // The responder receives the removal's own dot, but not the removal of the added entry.
-    teller.join(&asker.extract(&[(writer, [(2, 2)].into_iter().collect())].into_iter().collect()));
-    assert!(lack_by_sketch(asker, &teller).knows_more);
-    assert!(!lack_by_sketch(&teller, asker).dots.is_empty());
+    responder.join(&requester.extract(&[(writer, [(2, 2)].into_iter().collect())].into_iter().collect()));
+    assert!(lack_by_sketch(requester, &responder).peer_has_more);
+    assert!(!lack_by_sketch(&responder, requester).dots.is_empty());
 }
 
 /// The requester has seen removed dots that the responder has not, while live entries and the
 /// newest dots are equal on both sides.
 #[test]
-fn a_sketch_tells_of_what_the_teller_has_not_seen_and_is_gone() {
+fn sketch_detects_removed_dots_unseen_by_responder() {
     let mut execution = Execution::new();
     for name in ["first", "second", "third"] {
         execution.write(0, 0, &[(name.to_owned(), DataType::GSet, Operation::Add(vec!["1".to_owned()]))]).unwrap();
@@ -222,12 +226,12 @@ fn a_sketch_tells_of_what_the_teller_has_not_seen_and_is_gone() {
     execution.write(0, 0, &[("gone".to_owned(), DataType::OrSet, Operation::Remove(vec!["1".to_owned()]))]).unwrap();
     execution.write(0, 0, &[("last".to_owned(), DataType::GSet, Operation::Add(vec!["1".to_owned()]))]).unwrap();
     let writer = execution.peers[0].writer;
-    let asker = &execution.peers[0].store;
-    let mut teller = Store::new();
+    let requester = &execution.peers[0].store;
+    let mut responder = Store::new();
     // The responder receives everything except dots 4 and 5, the addition and removal of `gone`.
     let known = [(writer, [(1, 3), (6, 6)].into_iter().collect())].into_iter().collect();
-    teller.join(&asker.extract(&known));
-    assert!(!teller.gaps().is_empty() && asker.gaps().is_empty());
-    assert!(lack_by_sketch(asker, &teller).knows_more);
-    assert!(!lack_by_sketch(&teller, asker).dots.is_empty());
+    responder.join(&requester.extract(&known));
+    assert!(!responder.gaps().is_empty() && requester.gaps().is_empty());
+    assert!(lack_by_sketch(requester, &responder).peer_has_more);
+    assert!(!lack_by_sketch(&responder, requester).dots.is_empty());
 }

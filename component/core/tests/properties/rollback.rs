@@ -45,7 +45,7 @@ proptest! {
 
     /// When a full store rejects a write, the write's earlier operations are rolled back.
     #[test]
-    fn a_full_store_refuses_and_undoes(history in any_history(), replica in 0..REPLICAS, batch in any_batch()) {
+    fn full_store_rejects_and_rolls_back(history in any_history(), replica in 0..REPLICAS, batch in any_batch()) {
         let mut execution = Execution::of(&history);
         let peer = &mut execution.peers[replica];
         let before = Contents::of(&peer.store);

@@ -12,17 +12,17 @@ use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::Contents;
-use crate::execution::{Execution, Sample};
-use crate::history::{REPLICAS, Step, any_history};
+use crate::execution::{Execution, RngExt};
+use crate::history::{HistoryStep, REPLICAS, any_history};
 
 /// A host's checkpoint storage: the newest part for each writer and block of dots.
 #[derive(Default)]
-struct Shelf {
+struct CheckpointParts {
     parts: BTreeMap<(WriterId, u64), Chunk>,
     version: u64,
 }
 
-impl Shelf {
+impl CheckpointParts {
     fn save(&mut self, store: &mut Store) {
         for (block, range) in store.changed_since(self.version) {
             for piece in store.walk_down(range, None, usize::MAX) {
@@ -44,8 +44,8 @@ impl Shelf {
 
 /// Returns a writer's dots `low..=high` as they are at `time`. `seed` determines when each entry is
 /// removed.
-fn chunk_at(writer: WriterId, (low, high): (u64, u64), time: u64, chance_of: u64) -> Chunk {
-    let lived_until = |seq: u64| Rng::new(seq ^ chance_of).next_u64() % 2_000;
+fn chunk_at(writer: WriterId, (low, high): (u64, u64), time: u64, seed: u64) -> Chunk {
+    let lived_until = |seq: u64| Rng::new(seq ^ seed).next_u64() % 2_000;
     // Only a few dots have a live entry at first, and those are removed as `time` advances.
     let entries = (low..=high).filter(|seq| lived_until(*seq) < 12 && time <= lived_until(*seq));
     let entries: ChunkEntries =
@@ -58,10 +58,10 @@ proptest! {
     /// Saving only the changed parts, at arbitrary points in a history, restores the state at the
     /// last save.
     #[test]
-    fn saved_parts_make_the_state_again(history in any_history(), replica in 0..REPLICAS, seed in any::<u64>()) {
+    fn incremental_saves_restore_state(history in any_history(), replica in 0..REPLICAS, seed in any::<u64>()) {
         let mut rng = Rng::new(seed);
-        let mut shelf = Shelf::default();
-        let mut steps: Vec<&[Step]> = vec![&history];
+        let mut checkpoint = CheckpointParts::default();
+        let mut steps: Vec<&[HistoryStep]> = vec![&history];
         while let Some(longest) = steps.last().filter(|part| part.len() > 1 && rng.index(3) > 0).copied() {
             let (one, other) = longest.split_at(1 + rng.index(longest.len() - 1));
             steps.pop();
@@ -69,31 +69,31 @@ proptest! {
         }
         let mut execution = Execution::new();
         for part in steps {
-            execution.live(part);
-            shelf.save(&mut execution.peers[replica].store);
+            execution.run(part);
+            checkpoint.save(&mut execution.peers[replica].store);
         }
         let store = &mut execution.peers[replica].store;
-        prop_assert_eq!(Contents::of(&shelf.load(&mut rng)), Contents::of(store));
-        prop_assert_eq!(store.changed_since(shelf.version).count(), 0, "nothing has changed since");
+        prop_assert_eq!(Contents::of(&checkpoint.load(&mut rng)), Contents::of(store));
+        prop_assert_eq!(store.changed_since(checkpoint.version).count(), 0, "nothing has changed since");
     }
 
     /// Incremental saves also restore the state when a writer's dots span several blocks and arrive
     /// in any order.
     #[test]
-    fn blocks_that_change_alone_are_saved_alone(
+    fn incremental_saves_span_several_blocks(
         spans in prop::collection::vec((0..2_u128, 1..5 * SAVE_BLOCK, prop_oneof![0..40_u64, 0..9000_u64], any::<bool>()), 1..12),
         seed in any::<u64>(),
     ) {
         let mut rng = Rng::new(seed);
-        let (mut store, mut shelf) = (Store::new(), Shelf::default());
+        let (mut store, mut checkpoint) = (Store::new(), CheckpointParts::default());
         for (time, (writer, low, more, saved)) in spans.into_iter().enumerate() {
             store.join(&chunk_at(WriterId(writer), (low, low + more), time as u64, seed));
             if saved {
-                shelf.save(&mut store);
-                prop_assert_eq!(shelf.load(&mut rng).root(), store.root());
+                checkpoint.save(&mut store);
+                prop_assert_eq!(checkpoint.load(&mut rng).root(), store.root());
             }
         }
-        shelf.save(&mut store);
-        prop_assert_eq!(shelf.load(&mut rng).root(), store.root());
+        checkpoint.save(&mut store);
+        prop_assert_eq!(checkpoint.load(&mut rng).root(), store.root());
     }
 }

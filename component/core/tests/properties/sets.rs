@@ -1,10 +1,10 @@
-//! Checks `Intervals`, `DotSet` and `Ranges` against `BTreeSet` as a reference model.
+//! Checks `Intervals`, `DotSet` and `DotRanges` against `BTreeSet` as a reference model.
 
 use std::collections::BTreeSet;
 
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::intervals::{DotSet, Intervals};
-use dayfly_core::store::{Range, Ranges};
+use dayfly_core::store::{DotRange, DotRanges};
 use proptest::prelude::*;
 
 /// Generates the offset of the small test universe, including both ends of the `u64` range to catch
@@ -16,16 +16,17 @@ fn origin() -> impl Strategy<Value = u64> {
 const UNIVERSE: u64 = 40;
 
 #[derive(Clone, Debug)]
-enum Change {
+enum IntervalChange {
     Insert(u64, u64),
     Remove(u64, u64),
 }
 
 /// Generates insertions and removals of inclusive `(low, high)` spans within the universe.
-fn changes() -> impl Strategy<Value = Vec<Change>> {
+fn changes() -> impl Strategy<Value = Vec<IntervalChange>> {
     let span = (0..UNIVERSE, 0..8_u64).prop_map(|(low, more)| (low, (low + more).min(UNIVERSE - 1)));
-    let change = (span, prop::bool::weighted(0.7))
-        .prop_map(|((low, high), insert)| if insert { Change::Insert(low, high) } else { Change::Remove(low, high) });
+    let change = (span, prop::bool::weighted(0.7)).prop_map(|((low, high), insert)| {
+        if insert { IntervalChange::Insert(low, high) } else { IntervalChange::Remove(low, high) }
+    });
     prop::collection::vec(change, 0..16)
 }
 
@@ -41,16 +42,16 @@ fn check_form(set: &Intervals, model: &BTreeSet<u64>) {
     assert_eq!(set.max(), model.last().copied().unwrap_or(0));
 }
 
-fn build(origin: u64, changes: &[Change]) -> (Intervals, BTreeSet<u64>) {
+fn build(origin: u64, changes: &[IntervalChange]) -> (Intervals, BTreeSet<u64>) {
     let (mut set, mut model) = (Intervals::default(), BTreeSet::new());
     for change in changes {
         match change {
-            Change::Insert(low, high) => {
+            IntervalChange::Insert(low, high) => {
                 let before = model.len();
                 model.extend(origin + low..=origin + high);
                 assert_eq!(set.insert_span(origin + low, origin + high), model.len() > before);
             }
-            Change::Remove(low, high) => {
+            IntervalChange::Remove(low, high) => {
                 model.retain(|n| !(origin + low..=origin + high).contains(n));
                 set = set.subtract(&Intervals::span(origin + low, origin + high));
             }
@@ -124,10 +125,10 @@ proptest! {
     }
 
     #[test]
-    fn ranges_are_sets(changes in prop::collection::vec((0..PLACES, 0..PLACES, prop::bool::weighted(0.7)), 0..16)) {
-        let (mut ranges, mut model) = (Ranges::default(), BTreeSet::new());
+    fn ranges_are_sets(changes in prop::collection::vec((0..POSITIONS, 0..POSITIONS, prop::bool::weighted(0.7)), 0..16)) {
+        let (mut ranges, mut model) = (DotRanges::default(), BTreeSet::new());
         for (low, high, insert) in changes {
-            let range = Range { low: place(low), high: place(high) };
+            let range = DotRange { low: dot_at(low), high: dot_at(high) };
             prop_assert_eq!(range.is_empty(), low >= high);
             if insert {
                 ranges.insert(range);
@@ -136,30 +137,30 @@ proptest! {
                 ranges.remove(range);
                 model.retain(|at| !(low..high).contains(at));
             }
-            let list: Vec<Range> = ranges.iter().collect();
-            let within = |at: usize| list.iter().any(|range| range.low <= place(at) && place(at) < range.high);
-            prop_assert!((0..PLACES).filter(|at| within(*at)).eq(model.iter().copied()), "{:?} is not {:?}", list, model);
+            let list: Vec<DotRange> = ranges.iter().collect();
+            let within = |at: usize| list.iter().any(|range| range.low <= dot_at(at) && dot_at(at) < range.high);
+            prop_assert!((0..POSITIONS).filter(|at| within(*at)).eq(model.iter().copied()), "{:?} is not {:?}", list, model);
             prop_assert!(list.iter().all(|range| !range.is_empty()));
             prop_assert!(list.windows(2).all(|pair| pair[0].high < pair[1].low), "{:?}", list);
             prop_assert_eq!(ranges.len(), list.len());
             prop_assert_eq!(ranges.is_empty(), model.is_empty());
-            prop_assert_eq!(list.into_iter().rev().collect::<Ranges>(), ranges.clone());
+            prop_assert_eq!(list.into_iter().rev().collect::<DotRanges>(), ranges.clone());
         }
-        ranges.remove(Range::ALL);
-        prop_assert_eq!(&ranges, &Ranges::default());
-        ranges.insert(Range::ALL);
-        prop_assert_eq!(ranges, Ranges::all());
+        ranges.remove(DotRange::ALL);
+        prop_assert_eq!(&ranges, &DotRanges::default());
+        ranges.insert(DotRange::ALL);
+        prop_assert_eq!(ranges, DotRanges::all());
     }
 }
 
-const PLACES: usize = 24;
+const POSITIONS: usize = 24;
 
 /// Maps an index to a dot, preserving order. The first and last indices map to the bounds of the
 /// dot space.
-fn place(at: usize) -> Dot {
+fn dot_at(at: usize) -> Dot {
     match at {
-        0 => Range::ALL.low,
-        at if at == PLACES - 1 => Range::ALL.high,
+        0 => DotRange::ALL.low,
+        at if at == POSITIONS - 1 => DotRange::ALL.high,
         at => Dot { writer: WriterId(at as u128 / 5), seq: Seq(at as u64 % 5) },
     }
 }

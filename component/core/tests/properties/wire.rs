@@ -2,18 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use dayfly_core::brief::Brief;
+use dayfly_core::compact::CompactDelta;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::{Dot, Era, Seq, WriterId};
-use dayfly_core::frame::{Answer, Ask, Body, Claim, Combined, Frame, Handover, Near, OverlayDelta, Said, Want};
+use dayfly_core::frame::{
+    Combined, FastRepair, FastRepairResult, Frame, FrameBody, Handover, OverlayDelta, RepairQuery, RepairRequest,
+    RepairResponse, TreePosition,
+};
 use dayfly_core::intervals::{DotSet, Intervals};
-use dayfly_core::member::{Record, Roster};
+use dayfly_core::member::{MemberRecord, Roster};
+use dayfly_core::packed::PackedCounters;
+use dayfly_core::short_dots::{ShortDotLayout, ShortDots};
 use dayfly_core::sketch::Sketch;
-use dayfly_core::snapshot::LogMark;
-use dayfly_core::store::{Description, Range, Ranges, Store};
-use dayfly_core::tally::Tally;
+use dayfly_core::snapshot::LogGrowth;
+use dayfly_core::store::{Description, DotRange, DotRanges, Store};
 use dayfly_core::time::Timestamp;
-use dayfly_core::words::{Layout, Words};
 use proptest::prelude::*;
 use proptest::sample::Index;
 
@@ -25,7 +28,7 @@ pub const CLUSTER: &str = "a-cluster";
 
 /// Generates a frame of any kind. Its chunks come from a random execution.
 pub fn frame() -> impl Strategy<Value = Frame> {
-    let mark = (number(), number()).prop_map(|(snapshot, bytes)| LogMark { snapshot, bytes });
+    let mark = (number(), number()).prop_map(|(snapshot, bytes)| LogGrowth { snapshot, bytes });
     let head = (any::<u32>(), record(), any::<bool>(), any::<[u64; 2]>(), mark);
     (head, body()).prop_map(|((era, sender, complete, root, log), body)| Frame {
         era: Era(era),
@@ -37,55 +40,56 @@ pub fn frame() -> impl Strategy<Value = Frame> {
     })
 }
 
-fn body() -> impl Strategy<Value = Body> {
+fn body() -> impl Strategy<Value = FrameBody> {
     prop_oneof![
-        1 => Just(Body::Beat),
-        1 => Just(Body::Wake),
-        3 => chunk().prop_map(Body::Delta),
-        4 => ask().prop_map(Body::Ask),
-        2 => answer().prop_map(Body::Answer),
-        1 => members().prop_map(Body::Members),
-        1 => chunk().prop_map(Body::Share),
-        1 => combined().prop_map(Body::Combined),
-        1 => Just(Body::SnapshotDue),
-        1 => chunk().prop_map(Body::Lease),
-        1 => (".{0,8}", any::<u64>()).prop_map(|(name, id)| Body::Fire(name, id)),
-        1 => any::<u64>().prop_map(Body::Probe),
+        1 => Just(FrameBody::Heartbeat),
+        1 => Just(FrameBody::Wake),
+        3 => chunk().prop_map(FrameBody::Delta),
+        4 => repair_request().prop_map(FrameBody::RepairRequest),
+        2 => repair_response().prop_map(FrameBody::RepairResponse),
+        1 => members().prop_map(FrameBody::Members),
+        1 => chunk().prop_map(FrameBody::Share),
+        1 => combined().prop_map(FrameBody::Combined),
+        1 => Just(FrameBody::SnapshotDue),
+        1 => chunk().prop_map(FrameBody::Lease),
+        1 => (".{0,8}", any::<u64>()).prop_map(|(name, id)| FrameBody::Fire(name, id)),
+        1 => any::<u64>().prop_map(FrameBody::Probe),
         1 => (any::<(u64, u64, u128, u64)>(), any::<BTreeSet<u32>>()).prop_map(|((to, number, id, seq), counters)| {
-            Body::Handover(Handover { to, number, last: Dot { writer: WriterId(id), seq: Seq(seq) }, counters })
+            FrameBody::Handover(Handover { to, number, last: Dot { writer: WriterId(id), seq: Seq(seq) }, counters })
         }),
-        3 => link().prop_map(Body::Link),
-        3 => near().prop_map(Body::Near),
+        3 => overlay_delta().prop_map(FrameBody::Link),
+        3 => fast_repair().prop_map(FrameBody::FastRepair),
     ]
 }
 
-fn near() -> impl Strategy<Value = Near> {
-    let said = prop_oneof![
-        Just(Said::Unclear),
-        link().prop_map(|link| Said::Missed(link.chunk)),
-        (words(), link()).prop_map(|(gone, link)| Said::Lacking { gone, chunk: link.chunk }),
+fn fast_repair() -> impl Strategy<Value = FastRepair> {
+    let outcome = prop_oneof![
+        Just(FastRepairResult::Inconclusive),
+        overlay_delta().prop_map(|overlay_delta| FastRepairResult::Missed(overlay_delta.chunk)),
+        (short_dots(), overlay_delta())
+            .prop_map(|(gone, overlay_delta)| FastRepairResult::Lacking { gone, chunk: overlay_delta.chunk }),
     ];
-    (number(), said).prop_map(|(session, said)| Near { session, said })
+    (number(), outcome).prop_map(|(session, outcome)| FastRepair { session, result: outcome })
 }
 
-fn words() -> impl Strategy<Value = Words> {
+fn short_dots() -> impl Strategy<Value = ShortDots> {
     prop::collection::vec((any::<u128>(), 1..1_u64 << 36), 0..9).prop_map(|dots| {
         let dots: Vec<Dot> =
             dots.into_iter().map(|(writer, seq)| Dot { writer: WriterId(writer), seq: Seq(seq) }).collect();
-        Words::of(Layout::for_seqs_to(dots.iter().map(|dot| dot.seq.0).max().unwrap_or(1)), &dots)
+        ShortDots::of(ShortDotLayout::for_seqs_to(dots.iter().map(|dot| dot.seq.0).max().unwrap_or(1)), &dots)
     })
 }
 
-fn link() -> impl Strategy<Value = OverlayDelta> {
+fn overlay_delta() -> impl Strategy<Value = OverlayDelta> {
     let claim = ("[a-z0-9_.-]{1,64}", number(), any::<u32>(), any::<bool>())
-        .prop_map(|(root, beat, distance, is_child)| Claim { root, beat, distance, is_child });
+        .prop_map(|(root, beat, distance, is_child)| TreePosition { root, heartbeat: beat, distance, is_child });
     (number(), prop::option::of(claim), chunk(), any::<u64>()).prop_map(|(number, claim, chunk, known)| {
         let mut nth = 0;
-        let chunk = Brief::of(chunk, |_| {
+        let chunk = CompactDelta::of(chunk, |_| {
             nth += 1;
             known >> (nth % 64) & 1 == 1
         });
-        OverlayDelta { number, claim, chunk }
+        OverlayDelta { number, position: claim, chunk }
     })
 }
 
@@ -93,8 +97,8 @@ fn combined() -> impl Strategy<Value = Combined> {
     (members(), chunk()).prop_map(|(members, mut chunk)| {
         let mut known = Store::new();
         known.join(&chunk);
-        let tally = Tally::take(&mut chunk, |writer| Some(known.head_bits(writer)));
-        Combined { members, tally, chunk }
+        let packed = PackedCounters::take(&mut chunk, |writer| Some(known.head_bits(writer)));
+        Combined { members, packed, chunk }
     })
 }
 
@@ -123,10 +127,10 @@ fn number() -> impl Strategy<Value = u64> {
     ]
 }
 
-fn record() -> impl Strategy<Value = Record> {
+fn record() -> impl Strategy<Value = MemberRecord> {
     let texts = ("[a-z0-9_.-]{1,64}", "\\PC{0,8}", "\\PC{0,8}", "[a-z]{0,32}");
     (texts, number(), any::<bool>(), number()).prop_map(
-        |((name, host, region, zone), incarnation, left, awake_until)| Record {
+        |((name, host, region, zone), incarnation, left, awake_until)| MemberRecord {
             name,
             incarnation,
             left,
@@ -143,10 +147,10 @@ fn dot() -> impl Strategy<Value = Dot> {
     (writer, number()).prop_map(|(writer, seq)| Dot { writer: WriterId(writer), seq: Seq(seq) })
 }
 
-fn range() -> impl Strategy<Value = Range> {
+fn range() -> impl Strategy<Value = DotRange> {
     (dot(), dot()).prop_map(|(one, other)| {
-        let range = Range { low: one.min(other), high: one.max(other) };
-        if range.is_empty() { Range::ALL } else { range }
+        let range = DotRange { low: one.min(other), high: one.max(other) };
+        if range.is_empty() { DotRange::ALL } else { range }
     })
 }
 
@@ -158,32 +162,33 @@ fn dot_set() -> impl Strategy<Value = DotSet> {
         .prop_map(|writers| writers.into_iter().collect())
 }
 
-fn ask() -> impl Strategy<Value = Ask> {
+fn repair_request() -> impl Strategy<Value = RepairRequest> {
     let want = prop_oneof![
         (prop::collection::vec(range(), 0..4), any::<bool>())
-            .prop_map(|(ranges, members)| Want::All { ranges: Ranges::from_iter(ranges), members }),
-        (prop::collection::vec(any::<u64>(), 0..9), 0..60_usize, dot_set())
-            .prop_map(|(items, symbols, gaps)| Want::Sketched { sketch: Sketch::of(items.into_iter(), symbols), gaps }),
+            .prop_map(|(ranges, members)| RepairQuery::All { ranges: DotRanges::from_iter(ranges), members }),
+        (prop::collection::vec(any::<u64>(), 0..9), 0..60_usize, dot_set()).prop_map(|(items, symbols, gaps)| {
+            RepairQuery::Sketched { sketch: Sketch::of(items.into_iter(), symbols), gaps }
+        }),
         (range(), dot_set(), dot_set())
-            .prop_map(|(range, seen, live)| Want::Described { range, description: Description { seen, live } }),
-        words().prop_map(Want::Missed),
+            .prop_map(|(range, seen, live)| RepairQuery::Described { range, description: Description { seen, live } }),
+        short_dots().prop_map(RepairQuery::Missed),
         (prop::collection::vec(any::<u32>(), 0..9), 0..60_usize, 1..200_u64).prop_map(|(items, symbols, greatest)| {
-            let layout = Layout::for_seqs_to(greatest);
+            let layout = ShortDotLayout::for_seqs_to(greatest);
             let items = items.into_iter().map(|item| u64::from(item) % (1 << (8 * layout.word_bytes())));
-            Want::Near { layout, sketch: Sketch::of(items, symbols) }
+            RepairQuery::FastRepair { layout, sketch: Sketch::of(items, symbols) }
         }),
     ];
-    (number(), any::<u32>(), number(), want).prop_map(|(session, budget_bytes, until_ms, want)| Ask {
+    (number(), any::<u32>(), number(), want).prop_map(|(session, budget_bytes, until_ms, want)| RepairRequest {
         session,
         budget_bytes,
         until_ms,
-        want,
+        query: want,
     })
 }
 
-fn answer() -> impl Strategy<Value = Answer> {
+fn repair_response() -> impl Strategy<Value = RepairResponse> {
     ([number(), number()], range(), any::<[bool; 2]>(), prop::collection::vec(dot(), 0..5), chunk()).prop_map(
-        |([session, entries], covers, [last, undecoded], outline, chunk)| Answer {
+        |([session, entries], covers, [last, undecoded], outline, chunk)| RepairResponse {
             session,
             covers,
             last,
@@ -197,38 +202,38 @@ fn answer() -> impl Strategy<Value = Answer> {
 
 /// A corruption of encoded bytes, as a faulty network or a malicious sender might cause.
 #[derive(Clone, Debug)]
-pub enum Mutation {
+pub enum ByteMutation {
     Flip(Index, u8),
-    Cut(Index),
+    Truncate(Index),
     Insert(Index, u8),
     Remove(Index),
     Repeat(Index, Index),
 }
 
 /// Generates one to three mutations.
-pub fn mutations() -> impl Strategy<Value = Vec<Mutation>> {
+pub fn mutations() -> impl Strategy<Value = Vec<ByteMutation>> {
     let byte = prop_oneof![any::<u8>(), (0..8_u32).prop_map(|bit| 1 << bit), Just(0xff)];
     let one = prop_oneof![
-        6 => (any::<Index>(), byte.clone()).prop_map(|(at, mask)| Mutation::Flip(at, mask)),
-        1 => any::<Index>().prop_map(Mutation::Cut),
-        2 => (any::<Index>(), byte).prop_map(|(at, byte)| Mutation::Insert(at, byte)),
-        2 => any::<Index>().prop_map(Mutation::Remove),
-        1 => (any::<Index>(), any::<Index>()).prop_map(|(from, to)| Mutation::Repeat(from, to)),
+        6 => (any::<Index>(), byte.clone()).prop_map(|(at, mask)| ByteMutation::Flip(at, mask)),
+        1 => any::<Index>().prop_map(ByteMutation::Truncate),
+        2 => (any::<Index>(), byte).prop_map(|(at, byte)| ByteMutation::Insert(at, byte)),
+        2 => any::<Index>().prop_map(ByteMutation::Remove),
+        1 => (any::<Index>(), any::<Index>()).prop_map(|(from, to)| ByteMutation::Repeat(from, to)),
     ];
     prop::collection::vec(one, 1..4)
 }
 
 /// Applies `mutations` to `bytes` in order.
-pub fn mutate(bytes: &mut Vec<u8>, mutations: &[Mutation]) {
+pub fn mutate(bytes: &mut Vec<u8>, mutations: &[ByteMutation]) {
     for mutation in mutations {
         let len = bytes.len();
         match mutation {
             _ if len == 0 => {}
-            Mutation::Flip(at, mask) => bytes[at.index(len)] ^= *mask,
-            Mutation::Cut(at) => bytes.truncate(at.index(len)),
-            Mutation::Insert(at, byte) => bytes.insert(at.index(len), *byte),
-            Mutation::Remove(at) => drop(bytes.remove(at.index(len))),
-            Mutation::Repeat(from, to) => {
+            ByteMutation::Flip(at, mask) => bytes[at.index(len)] ^= *mask,
+            ByteMutation::Truncate(at) => bytes.truncate(at.index(len)),
+            ByteMutation::Insert(at, byte) => bytes.insert(at.index(len), *byte),
+            ByteMutation::Remove(at) => drop(bytes.remove(at.index(len))),
+            ByteMutation::Repeat(from, to) => {
                 let (from, to) = (from.index(len), to.index(len));
                 bytes.extend_from_within(from.min(to)..from.max(to));
             }

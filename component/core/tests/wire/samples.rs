@@ -1,31 +1,34 @@
 //! The sample values from which new golden vectors are generated. Once a vector is committed, it is
 //! authoritative: changing its sample has no effect, and new content needs a new name.
 
-use dayfly_core::api::Token;
-use dayfly_core::brief::Brief;
-use dayfly_core::catalog::Catalog;
+use dayfly_core::api::SessionToken;
+use dayfly_core::catalog::SystemCatalog;
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::{Chunk, ChunkEntry, ChunkPart, SEQ_END};
 use dayfly_core::clock::Stamp;
+use dayfly_core::compact::CompactDelta;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::{Dot, Era, Seq, WriterId};
-use dayfly_core::frame::{Answer, Ask, Body, Claim, Combined, Frame, Handover, Near, OverlayDelta, Said, Want};
+use dayfly_core::frame::{
+    Combined, FastRepair, FastRepairResult, Frame, FrameBody, Handover, OverlayDelta, RepairQuery, RepairRequest,
+    RepairResponse, TreePosition,
+};
 use dayfly_core::intervals::{DotSet, Intervals};
 use dayfly_core::json::{self, Json};
-use dayfly_core::member::{Record, Roster};
-use dayfly_core::payload::fold::{self, Fold, Progress, Proposal, Sum, Tails};
-use dayfly_core::snapshot::LogMark;
-use dayfly_core::store::{Range, Ranges, Store, Write};
-use dayfly_core::tally::Tally;
+use dayfly_core::member::{MemberRecord, Roster};
+use dayfly_core::packed::PackedCounters;
+use dayfly_core::payload::fold::{self, CounterSum, CutoffProposal, Fold, GcProgress, Tails};
+use dayfly_core::short_dots::{ShortDotLayout, ShortDots};
+use dayfly_core::snapshot::LogGrowth;
+use dayfly_core::store::{DotRange, DotRanges, Store, Write};
 use dayfly_core::time::Timestamp;
 use dayfly_core::types;
-use dayfly_core::types::expiry::Lasting;
+use dayfly_core::types::expiry::TtlSpec;
 use dayfly_core::types::operation::Operation;
-use dayfly_core::words::{Layout, Words};
 use serde_json::{Value, json};
 
-use crate::folder::to_hex;
-use crate::shown;
+use crate::render;
+use crate::vectors::to_hex;
 
 const CLUSTER: &str = "a-cluster";
 /// Fixed writer ids: two from the same era, and one from the next.
@@ -56,21 +59,21 @@ fn of_chunk(chunk: &Chunk) -> Value {
     let mut store = Store::new();
     store.join(chunk);
     json!({
-        "kind": "chunk", "bytes": to_hex(&chunk.encode()), "chunk": shown::chunk(chunk),
-        "root": shown::root(store.root()), "values": shown::values(&store),
+        "kind": "chunk", "bytes": to_hex(&chunk.encode()), "chunk": render::chunk(chunk),
+        "root": render::root(store.root()), "values": render::values(&store),
     })
 }
 
 fn of_frame(frame: &Frame) -> Value {
     json!({
-        "kind": "frame", "cluster": CLUSTER, "bytes": to_hex(&frame.encode(CLUSTER)), "frame": shown::frame(frame),
+        "kind": "frame", "cluster": CLUSTER, "bytes": to_hex(&frame.encode(CLUSTER)), "frame": render::frame(frame),
     })
 }
 
 fn of_token(dots: &[(WriterId, u64)]) -> Value {
-    let mut token = Token::default();
+    let mut token = SessionToken::default();
     dots.iter().for_each(|(writer, seq)| token.insert(*writer, Seq(*seq)));
-    json!({ "kind": "token", "bytes": token.to_text(), "token": shown::token(&token) })
+    json!({ "kind": "token", "bytes": token.to_text(), "token": render::token(&token) })
 }
 
 /// Returns the vector for a sketch of one state, with the dots that this state lacks compared to a
@@ -80,10 +83,10 @@ fn of_sketch() -> Value {
     write(&mut mine, THIRD, DataType::GSet, "later", json!({ "add": [1, 2] }));
     write(&mut mine, FIRST, DataType::OrSet, "tags", json!({ "remove": ["red"] }));
     let sketch = theirs.sketch(32, &DotSet::default());
-    let lack = mine.lack_by_sketch(&sketch, &DotSet::default()).expect("the difference is small");
+    let lack = mine.missing_by_sketch(&sketch, &DotSet::default()).expect("the difference is small");
     json!({
         "kind": "sketch", "state": to_hex(&whole(&theirs).encode()), "bytes": to_hex(&sketch.to_bytes()),
-        "compared_with": to_hex(&whole(&mine).encode()), "lacks": shown::dots(lack.dots.iter()),
+        "compared_with": to_hex(&whole(&mine).encode()), "lacks": render::dots(lack.dots.iter()),
     })
 }
 
@@ -99,16 +102,20 @@ fn write(store: &mut Store, writer: WriterId, data_type: DataType, key: &str, op
 }
 
 fn whole(store: &Store) -> Chunk {
-    store.walk_down(Range::ALL, None, usize::MAX).next().map(|piece| piece.chunk).unwrap_or_default()
+    store.walk_down(DotRange::ALL, None, usize::MAX).next().map(|piece| piece.chunk).unwrap_or_default()
 }
 
 /// Builds an overlay delta for a receiver that already knows the writers in `known`.
-fn link(number: u64, claim: Option<Claim>, chunk: &Chunk, known: &[WriterId]) -> Body {
-    Body::Link(OverlayDelta { number, claim, chunk: Brief::of(chunk.clone(), |writer| known.contains(&writer)) })
+fn overlay_delta(number: u64, claim: Option<TreePosition>, chunk: &Chunk, known: &[WriterId]) -> FrameBody {
+    FrameBody::Link(OverlayDelta {
+        number,
+        position: claim,
+        chunk: CompactDelta::of(chunk.clone(), |writer| known.contains(&writer)),
+    })
 }
 
-fn claim(is_child: bool) -> Claim {
-    Claim { root: "replica-0".to_owned(), beat: 1_795_000_000_007, distance: 3, is_child }
+fn claim(is_child: bool) -> TreePosition {
+    TreePosition { root: "replica-0".to_owned(), heartbeat: 1_795_000_000_007, distance: 3, is_child }
 }
 
 /// Returns a chunk with sibling map fields, one of which has been overwritten.
@@ -185,8 +192,8 @@ fn concurrent() -> Store {
 
 /// Returns a combined frame whose writers cover different packing cases: one counter, many
 /// increments, a decrement, two counters, a large total, and a register write.
-fn tally() -> Combined {
-    let (mut known, mut told) = (Store::new(), DotSet::default());
+fn packed_counters() -> Combined {
+    let (mut known, mut included) = (Store::new(), DotSet::default());
     for number in 0..24_u128 {
         let writer = WriterId((if number < 20 { FIRST } else { THIRD }).0 ^ (number * 0x9e37_79b9_7f4a_7c15_f39c_0f2b));
         let count = |store: &mut Store, key: &str, by: u64| {
@@ -206,11 +213,11 @@ fn tally() -> Combined {
         }
         // Include all dots of the first 12 writers, and only the last dot of the others.
         let last = known.seen(writer).expect("it wrote").max();
-        told.insert_span(writer, if number < 12 { 1 } else { last }, last);
+        included.insert_span(writer, if number < 12 { 1 } else { last }, last);
     }
-    let mut chunk = known.extract(&told);
-    let tally = Tally::take(&mut chunk, |writer| Some(known.head_bits(writer)));
-    Combined { members: Roster::default(), tally, chunk }
+    let mut chunk = known.extract(&included);
+    let packed_counters = PackedCounters::take(&mut chunk, |writer| Some(known.head_bits(writer)));
+    Combined { members: Roster::default(), packed: packed_counters, chunk }
 }
 
 /// Returns a chunk with a causal context but no live entries.
@@ -260,8 +267,8 @@ fn long() -> Chunk {
     }
 }
 
-fn record(name: &str) -> Record {
-    Record {
+fn record(name: &str) -> MemberRecord {
+    MemberRecord {
         name: name.to_owned(),
         incarnation: 1_795_000_000_123,
         left: false,
@@ -273,14 +280,17 @@ fn record(name: &str) -> Record {
 }
 
 fn members() -> Roster {
-    let bare = Record { host: "".into(), region: "".into(), zone: "".into(), incarnation: 0, ..record("x") };
-    let later =
-        Record { incarnation: 1_795_000_000_100, awake_until: Timestamp(1_795_000_180_000), ..record("replica-3") };
+    let bare = MemberRecord { host: "".into(), region: "".into(), zone: "".into(), incarnation: 0, ..record("x") };
+    let later = MemberRecord {
+        incarnation: 1_795_000_000_100,
+        awake_until: Timestamp(1_795_000_180_000),
+        ..record("replica-3")
+    };
     Roster::of(&[
         (record("replica-1"), true),
-        (Record { left: true, host: "lambda".into(), ..record("replica.2_b") }, false),
+        (MemberRecord { left: true, host: "lambda".into(), ..record("replica.2_b") }, false),
         (later, true),
-        (Record { awake_until: Timestamp(0), ..bare }, true),
+        (MemberRecord { awake_until: Timestamp(0), ..bare }, true),
     ])
 }
 
@@ -288,14 +298,19 @@ fn dot(writer: WriterId, seq: u64) -> Dot {
     Dot { writer, seq: Seq(seq) }
 }
 
-fn ranges() -> Ranges {
-    [Range { low: dot(FIRST, 1), high: dot(FIRST, 300) }, Range { low: dot(SECOND, 5), high: dot(THIRD, 70_000) }]
+fn ranges() -> DotRanges {
+    [DotRange { low: dot(FIRST, 1), high: dot(FIRST, 300) }, DotRange { low: dot(SECOND, 5), high: dot(THIRD, 70_000) }]
         .into_iter()
         .collect()
 }
 
-fn ask(want: Want) -> Body {
-    Body::Ask(Ask { session: 0xfedc_ba98_7654_3210, budget_bytes: 262_144, until_ms: 1_795_000_002_000, want })
+fn repair_request(want: RepairQuery) -> FrameBody {
+    FrameBody::RepairRequest(RepairRequest {
+        session: 0xfedc_ba98_7654_3210,
+        budget_bytes: 262_144,
+        until_ms: 1_795_000_002_000,
+        query: want,
+    })
 }
 
 fn frames() -> Vec<(&'static str, Frame)> {
@@ -304,7 +319,7 @@ fn frames() -> Vec<(&'static str, Frame)> {
         sender: record("replica-1"),
         complete: true,
         root: Digest([0x0123_4567_89ab_cdef, 0xfeed_f00d_0000_0001]),
-        log: LogMark::default(),
+        log: LogGrowth::default(),
         body,
     };
     let state = concurrent();
@@ -312,76 +327,105 @@ fn frames() -> Vec<(&'static str, Frame)> {
     for (writer, low, high) in [(FIRST, 2, 4), (FIRST, 9, 9), (THIRD, 1, 251)] {
         gaps.insert_span(writer, low, high);
     }
-    let within = Range { low: dot(FIRST, 2), high: dot(SECOND, 4) };
-    let answer = |last, undecoded, outline, chunk| {
-        Body::Answer(Answer { session: 251, covers: within, last, undecoded, entries: 65_536, outline, chunk })
+    let within = DotRange { low: dot(FIRST, 2), high: dot(SECOND, 4) };
+    let repair_response = |last, undecoded, outline, chunk| {
+        FrameBody::RepairResponse(RepairResponse {
+            session: 251,
+            covers: within,
+            last,
+            undecoded,
+            entries: 65_536,
+            outline,
+            chunk,
+        })
     };
-    let mut farewell = frame(Body::Beat);
-    farewell.sender.left = true;
-    let mut logged = frame(Body::Beat);
-    logged.log = LogMark { snapshot: 1_794_999_000_000, bytes: 5_000_000 };
-    let (layout, sketch) = state.brief_sketch(5);
-    let near = |said| Body::Near(Near { session: 251, said });
-    let brief = |chunk: &Chunk| Brief::of(chunk.clone(), |writer| writer == FIRST);
-    let words = |dots: &[Dot]| Words::of(Layout::for_seqs_to(251), dots);
-    let mut newcomer = frame(Body::Wake);
-    newcomer.complete = false;
-    newcomer.root = Digest::default();
+    let mut leaving = frame(FrameBody::Heartbeat);
+    leaving.sender.left = true;
+    let mut logged = frame(FrameBody::Heartbeat);
+    logged.log = LogGrowth { snapshot: 1_794_999_000_000, bytes: 5_000_000 };
+    let (layout, sketch) = state.compact_sketch(5);
+    let fast_repair = |outcome| FrameBody::FastRepair(FastRepair { session: 251, result: outcome });
+    let compact = |chunk: &Chunk| CompactDelta::of(chunk.clone(), |writer| writer == FIRST);
+    let short_dots = |dots: &[Dot]| ShortDots::of(ShortDotLayout::for_seqs_to(251), dots);
+    let mut joiner = frame(FrameBody::Wake);
+    joiner.complete = false;
+    joiner.root = Digest::default();
     vec![
-        ("beat", frame(Body::Beat)),
-        ("beat-farewell", farewell),
+        ("beat", frame(FrameBody::Heartbeat)),
+        ("beat-farewell", leaving),
         ("beat-with-log", logged),
-        ("wake-of-a-newcomer", newcomer),
-        ("delta", frame(Body::Delta(every_type()))),
-        ("delta-removals", frame(Body::Delta(removals()))),
-        ("ask-for-all", frame(ask(Want::All { ranges: Ranges::all(), members: true }))),
-        ("ask-for-ranges", frame(ask(Want::All { ranges: ranges(), members: false }))),
-        ("ask-by-sketch", frame(ask(Want::Sketched { sketch: state.sketch(12, &gaps), gaps: gaps.clone() }))),
-        ("ask-by-empty-sketch", frame(ask(Want::Sketched { sketch: state.sketch(0, &gaps), gaps: DotSet::default() }))),
-        ("ask-by-description", frame(ask(Want::Described { range: within, description: state.describe(within) }))),
-        ("answer", frame(answer(false, false, vec![dot(FIRST, 4), dot(SECOND, 1)], whole(&state)))),
-        ("answer-last-and-empty", frame(answer(true, false, Vec::new(), Chunk::default()))),
-        ("answer-undecoded", frame(answer(true, true, Vec::new(), Chunk::default()))),
-        ("members", frame(Body::Members(members()))),
-        ("members-none", frame(Body::Members(Roster::default()))),
-        ("share", frame(Body::Share(self::gaps()))),
-        ("share-of-nothing", frame(Body::Share(Chunk::default()))),
+        ("wake-of-a-newcomer", joiner),
+        ("delta", frame(FrameBody::Delta(every_type()))),
+        ("delta-removals", frame(FrameBody::Delta(removals()))),
+        ("ask-for-all", frame(repair_request(RepairQuery::All { ranges: DotRanges::all(), members: true }))),
+        ("ask-for-ranges", frame(repair_request(RepairQuery::All { ranges: ranges(), members: false }))),
+        (
+            "ask-by-sketch",
+            frame(repair_request(RepairQuery::Sketched { sketch: state.sketch(12, &gaps), gaps: gaps.clone() })),
+        ),
+        (
+            "ask-by-empty-sketch",
+            frame(repair_request(RepairQuery::Sketched { sketch: state.sketch(0, &gaps), gaps: DotSet::default() })),
+        ),
+        (
+            "ask-by-description",
+            frame(repair_request(RepairQuery::Described { range: within, description: state.describe(within) })),
+        ),
+        ("answer", frame(repair_response(false, false, vec![dot(FIRST, 4), dot(SECOND, 1)], whole(&state)))),
+        ("answer-last-and-empty", frame(repair_response(true, false, Vec::new(), Chunk::default()))),
+        ("answer-undecoded", frame(repair_response(true, true, Vec::new(), Chunk::default()))),
+        ("members", frame(FrameBody::Members(members()))),
+        ("members-none", frame(FrameBody::Members(Roster::default()))),
+        ("share", frame(FrameBody::Share(self::gaps()))),
+        ("share-of-nothing", frame(FrameBody::Share(Chunk::default()))),
         (
             "combined",
-            frame(Body::Combined(Combined { members: members(), chunk: whole(&state), ..Combined::default() })),
+            frame(FrameBody::Combined(Combined { members: members(), chunk: whole(&state), ..Combined::default() })),
         ),
-        ("combined-members-alone", frame(Body::Combined(Combined { members: members(), ..Combined::default() }))),
-        ("combined-tally", frame(Body::Combined(tally()))),
-        ("probe", frame(Body::Probe(251))),
+        ("combined-members-alone", frame(FrameBody::Combined(Combined { members: members(), ..Combined::default() }))),
+        ("combined-tally", frame(FrameBody::Combined(packed_counters()))),
+        ("probe", frame(FrameBody::Probe(251))),
         (
             "handover",
-            frame(Body::Handover(Handover {
+            frame(FrameBody::Handover(Handover {
                 to: 7,
                 number: 1 << 40,
                 last: dot(FIRST, 9),
                 counters: [3, 1 << 31].into(),
             })),
         ),
-        ("delta-folding", frame(Body::Delta(folding()))),
-        ("delta-programs", frame(Body::Delta(programs()))),
-        ("link-programs", frame(link(11, None, &programs(), &[]))),
-        ("delta-generations", frame(Body::Delta(generations()))),
-        ("link-generations", frame(link(12, None, &generations(), &[]))),
-        ("lease", frame(Body::Lease(lease()))),
-        ("fire", frame(Body::Fire("ad/1".to_owned(), 1 << 60))),
-        ("snapshot-due", frame(Body::SnapshotDue)),
-        ("link", frame(link(7, Some(claim(true)), &whole(&state), &[FIRST]))),
-        ("link-every-type", frame(link(251, None, &every_type(), &[]))),
-        ("link-gaps", frame(link(8, None, &self::gaps(), &[FIRST, SECOND, THIRD]))),
-        ("link-removals", frame(link(9, None, &removals(), &[SECOND]))),
-        ("link-fields", frame(link(10, None, &fields(), &[FIRST]))),
-        ("link-of-nothing", frame(link(0, Some(claim(false)), &Chunk::default(), &[]))),
-        ("ask-for-missed", frame(ask(Want::Missed(words(&[dot(FIRST, 2), dot(FIRST, 9), dot(THIRD, 251)]))))),
-        ("ask-by-brief-sketch", frame(ask(Want::Near { layout, sketch }))),
-        ("near-unclear", frame(near(Said::Unclear))),
-        ("near-missed", frame(near(Said::Missed(brief(&self::gaps()))))),
-        ("near-lacking", frame(near(Said::Lacking { gone: words(&[dot(SECOND, 3)]), chunk: brief(&whole(&state)) }))),
-        ("near-lacking-nothing", frame(near(Said::Lacking { gone: words(&[]), chunk: Brief::default() }))),
+        ("delta-folding", frame(FrameBody::Delta(folding()))),
+        ("delta-programs", frame(FrameBody::Delta(programs()))),
+        ("link-programs", frame(overlay_delta(11, None, &programs(), &[]))),
+        ("delta-generations", frame(FrameBody::Delta(generations()))),
+        ("link-generations", frame(overlay_delta(12, None, &generations(), &[]))),
+        ("lease", frame(FrameBody::Lease(lease()))),
+        ("fire", frame(FrameBody::Fire("ad/1".to_owned(), 1 << 60))),
+        ("snapshot-due", frame(FrameBody::SnapshotDue)),
+        ("link", frame(overlay_delta(7, Some(claim(true)), &whole(&state), &[FIRST]))),
+        ("link-every-type", frame(overlay_delta(251, None, &every_type(), &[]))),
+        ("link-gaps", frame(overlay_delta(8, None, &self::gaps(), &[FIRST, SECOND, THIRD]))),
+        ("link-removals", frame(overlay_delta(9, None, &removals(), &[SECOND]))),
+        ("link-fields", frame(overlay_delta(10, None, &fields(), &[FIRST]))),
+        ("link-of-nothing", frame(overlay_delta(0, Some(claim(false)), &Chunk::default(), &[]))),
+        (
+            "ask-for-missed",
+            frame(repair_request(RepairQuery::Missed(short_dots(&[dot(FIRST, 2), dot(FIRST, 9), dot(THIRD, 251)])))),
+        ),
+        ("ask-by-brief-sketch", frame(repair_request(RepairQuery::FastRepair { layout, sketch }))),
+        ("near-unclear", frame(fast_repair(FastRepairResult::Inconclusive))),
+        ("near-missed", frame(fast_repair(FastRepairResult::Missed(compact(&self::gaps()))))),
+        (
+            "near-lacking",
+            frame(fast_repair(FastRepairResult::Lacking {
+                gone: short_dots(&[dot(SECOND, 3)]),
+                chunk: compact(&whole(&state)),
+            })),
+        ),
+        (
+            "near-lacking-nothing",
+            frame(fast_repair(FastRepairResult::Lacking { gone: short_dots(&[]), chunk: CompactDelta::default() })),
+        ),
     ]
 }
 
@@ -389,15 +433,18 @@ fn frames() -> Vec<(&'static str, Frame)> {
 fn folding() -> Chunk {
     let (until, seen, leaf) = (SECOND.rank(), Digest([1, u64::MAX]), DataType::PnCounter);
     let ranks = || [(1, 7), (9, FIRST.rank())].into_iter().collect();
-    let sum = Sum { leaf, anchor: SECOND, from: FIRST.rank(), totals: -(1 << 70), deducted: 3 };
+    let sum = CounterSum { leaf, anchor: SECOND, from: FIRST.rank(), totals: -(1 << 70), deducted: 3 };
     let mut store = Store::new();
     let mut write = Write::begin(&mut store, THIRD, usize::MAX);
     for (cell, entry) in [
-        (Cell::of_key("stock", leaf).sums(), Fold::Sum(sum)),
-        (fold::ledger(), Fold::Proposal(Proposal { at: Timestamp(1 << 40), until, seen, empty: ranks() })),
-        (fold::ledger(), Fold::Progress(Progress { until, retired: 300, seen })),
-        (fold::ledger(), Fold::Tails(Tails { from: 0, until, last: [(7, 1), (FIRST.rank(), 251)].into() })),
-        (fold::ledger(), Fold::Retired { origin: 1, ranks: ranks() }),
+        (Cell::of_key("stock", leaf).sums(), Fold::CounterSum(sum)),
+        (
+            fold::state_cell(),
+            Fold::CutoffProposal(CutoffProposal { at: Timestamp(1 << 40), until, seen, empty: ranks() }),
+        ),
+        (fold::state_cell(), Fold::GcProgress(GcProgress { until, retired: 300, seen })),
+        (fold::state_cell(), Fold::Tails(Tails { from: 0, until, last: [(7, 1), (FIRST.rank(), 251)].into() })),
+        (fold::state_cell(), Fold::Retired { origin: 1, ranks: ranks() }),
     ] {
         write.put(&cell, &entry.payload()).expect("there is room");
     }
@@ -407,7 +454,7 @@ fn folding() -> Chunk {
 
 /// Returns a chunk with the data types taken from Lasp, and a view, a trigger and a run record.
 fn programs() -> Chunk {
-    let record = |within, text: &str| (DataType::Catalog, Operation::Record(within, Some(text.to_owned())));
+    let record = |catalog, text: &str| (DataType::Catalog, Operation::Record(catalog, Some(text.to_owned())));
     let in_pair = vec![("fst".to_owned(), DataType::LexCounter, Operation::Decrement(2))];
     let mut store = Store::new();
     let mut write = Write::begin(&mut store, FIRST, usize::MAX);
@@ -416,9 +463,9 @@ fn programs() -> Chunk {
         (DataType::LexCounter, Operation::Decrement(300)),
         (DataType::TwoPSet, Operation::Remove(vec!["1".to_owned()])),
         (DataType::Pair, Operation::Update(in_pair)),
-        record(Catalog::Views, r#"{"from":{"prefix":""}}"#),
-        record(Catalog::Triggers, r#"{"call":{"url":"http://a/"},"when":{"until":[],"view":"it"}}"#),
-        record(Catalog::Runs, r#"{"is_done":true,"attempts":1,"error":null,"at":7,"id":9}"#),
+        record(SystemCatalog::Views, r#"{"from":{"prefix":""}}"#),
+        record(SystemCatalog::Triggers, r#"{"call":{"url":"http://a/"},"when":{"until":[],"view":"it"}}"#),
+        record(SystemCatalog::Runs, r#"{"is_done":true,"attempts":1,"error":null,"at":7,"id":9}"#),
     ] {
         types::apply(&mut write, "it", data_type, &operation, Stamp(1 << 40)).expect("the operation is valid");
     }
@@ -429,7 +476,7 @@ fn programs() -> Chunk {
 /// Returns a chunk with the features of member format 6: generation cells, expiry entries with
 /// spans, and a cover.
 fn generations() -> Chunk {
-    let expiring = |operation| Operation::Lasting(Box::new(operation), Lasting::For(1_000));
+    let expiring = |operation| Operation::WithTtl(Box::new(operation), TtlSpec::In(1_000));
     let field = |name: &str| (name.to_owned(), DataType::PnCounter, Operation::Decrement(2));
     let mut store = Store::new();
     for (writer, ms, data_type, operation) in [

@@ -9,7 +9,7 @@ use crate::{has_bare_separator, masked};
 /// Omitted parts default to `guest`, `guest`, `localhost`, 5672 and `/`. The user, password and
 /// vhost are percent-encoded in the URL.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Address {
+pub struct BrokerAddress {
     /// The host name or IP address. IPv6 addresses have no brackets.
     pub host: String,
     /// The TCP port.
@@ -30,7 +30,7 @@ pub struct Address {
 /// The maximum length of an AMQP short string.
 const VHOST_BYTES_MAX: usize = 255;
 
-impl Address {
+impl BrokerAddress {
     /// Parses a broker URL.
     ///
     /// # Errors
@@ -38,7 +38,7 @@ impl Address {
     /// does not contain the password.
     pub fn read(url: &str) -> Result<Self, String> {
         let url = url.trim();
-        let refuse = |reason: &str| {
+        let invalid = |reason: &str| {
             let shown = masked(url);
             format!(
                 "the variable `broker` ({shown}) is not a valid broker URL such as \
@@ -46,22 +46,22 @@ impl Address {
             )
         };
         let Some((scheme, rest)) = url.split_once("://") else {
-            return Err(refuse("it does not begin with `amqp://`"));
+            return Err(invalid("it does not begin with `amqp://`"));
         };
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "amqp" => false,
             "amqps" => true,
-            _ => return Err(refuse("it does not begin with `amqp://` or `amqps://`")),
+            _ => return Err(invalid("it does not begin with `amqp://` or `amqps://`")),
         };
         if has_bare_separator(url) {
-            return Err(refuse("the password seems to contain an unescaped /; write it as %2F"));
+            return Err(invalid("the password seems to contain an unescaped /; write it as %2F"));
         }
         let (rest, query) = rest.split_once('?').map_or((rest, None), |(rest, query)| (rest, Some(query)));
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let (user_info, place) =
-            authority.rsplit_once('@').map_or((None, authority), |(user, place)| (Some(user), place));
+        let (user_info, host_port) =
+            authority.rsplit_once('@').map_or((None, authority), |(user, host_port)| (Some(user), host_port));
         let decode = |text: &str, what: &str| {
-            decoded(text).ok_or_else(|| refuse(&format!("{what} has invalid percent-encoding")))
+            decoded(text).ok_or_else(|| invalid(&format!("{what} has invalid percent-encoding")))
         };
         let (user, password) = match user_info {
             None => ("guest".to_owned(), "guest".to_owned()),
@@ -70,38 +70,38 @@ impl Address {
                 (decode(user, "the user")?, decode(password, "the password")?)
             }
         };
-        let (host, port) = match place.strip_prefix('[') {
+        let (host, port) = match host_port.strip_prefix('[') {
             Some(literal) => {
                 let (host, port) =
-                    literal.split_once(']').ok_or_else(|| refuse("the IPv6 address has no closing bracket"))?;
+                    literal.split_once(']').ok_or_else(|| invalid("the IPv6 address has no closing bracket"))?;
                 let after = "only a port may follow the IPv6 address";
                 let port = match port {
                     "" => None,
-                    port => Some(port.strip_prefix(':').ok_or_else(|| refuse(after))?),
+                    port => Some(port.strip_prefix(':').ok_or_else(|| invalid(after))?),
                 };
                 (host, port)
             }
-            None => place.split_once(':').map_or((place, None), |(host, port)| (host, Some(port))),
+            None => host_port.split_once(':').map_or((host_port, None), |(host, port)| (host, Some(port))),
         };
         let port = match port {
             None if is_tls => 5671,
             None => 5672,
-            Some(port) => port.parse().map_err(|_| refuse("the port is not a number from 0 to 65535"))?,
+            Some(port) => port.parse().map_err(|_| invalid("the port is not a number from 0 to 65535"))?,
         };
         let host = if host.is_empty() { "localhost" } else { host }.to_owned();
         let vhost = if path.is_empty() { "/".to_owned() } else { decode(path, "the vhost")? };
         if vhost.len() > VHOST_BYTES_MAX {
-            return Err(refuse("the vhost is longer than 255 bytes"));
+            return Err(invalid("the vhost is longer than 255 bytes"));
         }
         // SASL PLAIN uses NUL as its field separator.
         if user.contains('\0') || password.contains('\0') {
-            return Err(refuse("the user or password contains a NUL byte"));
+            return Err(invalid("the user or password contains a NUL byte"));
         }
         let heartbeat_s = match query {
             None | Some("") => None,
             Some(query) => {
                 let seconds = query.strip_prefix("heartbeat=").and_then(|seconds| seconds.parse().ok());
-                Some(seconds.ok_or_else(|| refuse("the only supported query is `?heartbeat=SECONDS`"))?)
+                Some(seconds.ok_or_else(|| invalid("the only supported query is `?heartbeat=SECONDS`"))?)
             }
         };
         Ok(Self { host, port, is_tls, user, password, vhost, heartbeat_s })
@@ -109,7 +109,7 @@ impl Address {
 }
 
 /// Formats the address as `host:port`, without credentials.
-impl fmt::Display for Address {
+impl fmt::Display for BrokerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.host.contains(':') {
             write!(f, "[{}]:{}", self.host, self.port)
@@ -120,7 +120,7 @@ impl fmt::Display for Address {
 }
 
 // Implemented manually to omit the password.
-impl fmt::Debug for Address {
+impl fmt::Debug for BrokerAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Address")
             .field("host", &self.host)
@@ -142,14 +142,14 @@ fn decoded(text: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::Address;
+    use super::BrokerAddress;
 
-    fn read(url: &str) -> Address {
-        Address::read(url).expect("it is a URL")
+    fn read(url: &str) -> BrokerAddress {
+        BrokerAddress::read(url).expect("it is a URL")
     }
 
     #[test]
-    fn what_is_left_out_is_the_usual() {
+    fn omitted_parts_use_defaults() {
         let address = read("amqp://");
         assert_eq!((address.host.as_str(), address.port), ("localhost", 5672));
         assert_eq!((address.user.as_str(), address.password.as_str()), ("guest", "guest"));
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_url_is_refused_without_telling_the_password() {
+    fn invalid_urls_are_rejected_without_leaking_password() {
         for url in [
             "h:5672",
             "u:s3cret@h:5672",
@@ -189,7 +189,7 @@ mod tests {
             "amqp://u:s3cret@h/v?frame_max=1",
             &format!("amqp://u:s3cret@h/{}", "v".repeat(256)),
         ] {
-            let reason = Address::read(url).err().unwrap_or_else(|| panic!("{url} was accepted"));
+            let reason = BrokerAddress::read(url).err().unwrap_or_else(|| panic!("{url} was accepted"));
             assert!(reason.contains("`broker`") && reason.contains("is not a valid broker URL"), "{reason}");
             assert!(!reason.contains("s3cret"), "{reason}");
         }

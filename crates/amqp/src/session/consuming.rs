@@ -4,24 +4,24 @@ use crate::{ANYONE_PREFETCH, Ack, PREFETCH, Refusal, Source, TAKE_OVER};
 use amq_protocol::protocol::{AMQPClass, basic};
 use amq_protocol::types::FieldTable;
 
+use super::handshake::SessionPhase;
 use super::header::Header;
-use super::opening::Phase;
-use super::reader::Fault;
-use super::request::{ANYONE_TAG, COMBINER_TAG, INBOX_TAG, Request, queue_of};
-use super::{CONSUME, Delivery, Session, SessionEvent};
+use super::reader::AmqpProtocolError;
+use super::request::{ANYONE_TAG, AmqpRequest, COMBINER_TAG, INBOX_TAG, queue_of};
+use super::{AmqpSession, CONSUME, SessionDelivery, SessionEvent};
 
 /// The state of the consumer on the `anyone` queue. `wanted` is the host's latest request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Anyone {
+pub(super) enum AnyoneConsumer {
     Idle { wanted: bool },
     Starting { wanted: bool },
     Serving,
-    Ending { wanted: bool },
+    Cancelling { wanted: bool },
 }
 
 /// The longest time for which an acknowledgement is deferred, in milliseconds. If the instance dies
 /// meanwhile, the broker redelivers the messages.
-const ACK_PAUSE_MS: u64 = 1_000;
+const ACK_DELAY_MS: u64 = 1_000;
 /// The maximum number of deferred acknowledgements, chosen so that the prefetch window never fills.
 const ACKS_MAX: u16 = PREFETCH / 8;
 
@@ -30,30 +30,36 @@ pub(super) fn method(ack: Ack) -> AMQPClass {
     AMQPClass::Basic(basic::AMQPMethod::Ack(basic::Ack { delivery_tag: ack.tag, multiple: ack.multiple }))
 }
 
-impl Session {
+impl AmqpSession {
     pub(super) fn want_anyone(&mut self, serve: bool) {
         match &mut self.anyone {
-            Anyone::Idle { wanted } | Anyone::Starting { wanted } | Anyone::Ending { wanted } => *wanted = serve,
-            Anyone::Serving if serve => {}
-            Anyone::Serving => self.end_anyone(),
+            AnyoneConsumer::Idle { wanted }
+            | AnyoneConsumer::Starting { wanted }
+            | AnyoneConsumer::Cancelling { wanted } => *wanted = serve,
+            AnyoneConsumer::Serving if serve => {}
+            AnyoneConsumer::Serving => self.cancel_anyone(),
         }
     }
 
-    pub(super) fn go_on_with_anyone(&mut self) {
-        if matches!(self.anyone, Anyone::Idle { wanted: true }) {
-            self.anyone = Anyone::Starting { wanted: true };
-            let queue = self.opening.names.anyone.clone();
-            self.ask_to_consume(CONSUME, ANYONE_TAG, &queue, ANYONE_PREFETCH, FieldTable::default());
+    pub(super) fn advance_anyone(&mut self) {
+        if matches!(self.anyone, AnyoneConsumer::Idle { wanted: true }) {
+            self.anyone = AnyoneConsumer::Starting { wanted: true };
+            let queue = self.options.names.anyone.clone();
+            self.start_consumer(CONSUME, ANYONE_TAG, &queue, ANYONE_PREFETCH, FieldTable::default());
         }
     }
 
-    fn end_anyone(&mut self) {
-        self.anyone = Anyone::Ending { wanted: false };
-        if !matches!(self.phase, Phase::Ready) {
+    fn cancel_anyone(&mut self) {
+        self.anyone = AnyoneConsumer::Cancelling { wanted: false };
+        if !matches!(self.phase, SessionPhase::Ready) {
             return;
         }
         let cancel = basic::Cancel { consumer_tag: ANYONE_TAG.into(), nowait: false };
-        self.ask(CONSUME, Request::Cancel(ANYONE_TAG), AMQPClass::Basic(basic::AMQPMethod::Cancel(cancel)));
+        self.send_request(
+            CONSUME,
+            AmqpRequest::Cancel(ANYONE_TAG),
+            AMQPClass::Basic(basic::AMQPMethod::Cancel(cancel)),
+        );
         // Requeue the deliveries that the host has not taken, so that other replicas can serve
         // them.
         let mut tags = Vec::new();
@@ -65,7 +71,7 @@ impl Session {
             _ => true,
         });
         for tag in tags {
-            self.give_back(tag);
+            self.requeue(tag);
         }
     }
 
@@ -74,28 +80,28 @@ impl Session {
             return;
         }
         match self.anyone {
-            Anyone::Starting { wanted: true } => self.anyone = Anyone::Serving,
-            Anyone::Starting { wanted: false } => self.end_anyone(),
-            Anyone::Idle { .. } | Anyone::Serving | Anyone::Ending { .. } => {}
+            AnyoneConsumer::Starting { wanted: true } => self.anyone = AnyoneConsumer::Serving,
+            AnyoneConsumer::Starting { wanted: false } => self.cancel_anyone(),
+            AnyoneConsumer::Idle { .. } | AnyoneConsumer::Serving | AnyoneConsumer::Cancelling { .. } => {}
         }
     }
 
     pub(super) fn on_cancel_ok(&mut self, tag: &str) {
-        if let (ANYONE_TAG, Anyone::Ending { wanted }) = (tag, self.anyone) {
-            self.anyone = Anyone::Idle { wanted };
+        if let (ANYONE_TAG, AnyoneConsumer::Cancelling { wanted }) = (tag, self.anyone) {
+            self.anyone = AnyoneConsumer::Idle { wanted };
         }
     }
 
     /// Handles a `basic.cancel` from the broker, failing the session unless it was expected.
     pub(super) fn on_cancelled(&mut self, tag: &str) {
         let expected = match tag {
-            INBOX_TAG => self.retiring,
+            INBOX_TAG => self.deleting_inbox,
             // We are cancelling this consumer ourselves.
-            ANYONE_TAG => matches!(self.anyone, Anyone::Ending { .. }),
+            ANYONE_TAG => matches!(self.anyone, AnyoneConsumer::Cancelling { .. }),
             _ => false,
         };
-        if !expected && !matches!(self.phase, Phase::Closing) {
-            let queue = queue_of(tag, &self.opening.names, &self.inbox);
+        if !expected && !matches!(self.phase, SessionPhase::Closing) {
+            let queue = queue_of(tag, &self.options.names, &self.inbox);
             self.fail(Refusal::deleted(queue));
         }
     }
@@ -105,35 +111,35 @@ impl Session {
         deliver: &basic::Deliver,
         header: Header,
         body: Vec<u8>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), AmqpProtocolError> {
         let tag = deliver.delivery_tag;
         if tag != self.last_tag + 1 {
-            return Err(Fault("delivery tags are not consecutive"));
+            return Err(AmqpProtocolError("delivery tags are not consecutive"));
         }
         self.last_tag = tag;
-        if matches!(self.phase, Phase::Closing) {
+        if matches!(self.phase, SessionPhase::Closing) {
             return Ok(());
         }
         let source = match deliver.consumer_tag.as_str() {
             INBOX_TAG => Source::Inbox,
             COMBINER_TAG => Source::Combiner,
             ANYONE_TAG => Source::Anyone,
-            _ => return Err(Fault("received a delivery for an unknown consumer")),
+            _ => return Err(AmqpProtocolError("received a delivery for an unknown consumer")),
         };
         if source == Source::Inbox && header.kind.as_deref() == Some(TAKE_OVER) {
             self.acknowledge(&[tag]);
-            if self.opening.birth.must_yield_to(header.id.as_deref()) {
-                self.say_goodbye();
+            if self.options.birth.must_yield_to(header.id.as_deref()) {
+                self.send_close();
                 self.end(SessionEvent::TakenOver);
             }
             return Ok(());
         }
         // Deliveries can arrive until the broker confirms the cancellation. Requeue them.
-        if source == Source::Anyone && matches!(self.anyone, Anyone::Ending { .. }) {
-            self.give_back(tag);
+        if source == Source::Anyone && matches!(self.anyone, AnyoneConsumer::Cancelling { .. }) {
+            self.requeue(tag);
             return Ok(());
         }
-        self.events.push_back(SessionEvent::Delivered(Delivery {
+        self.events.push_back(SessionEvent::Delivered(SessionDelivery {
             tag,
             source,
             body,
@@ -147,19 +153,19 @@ impl Session {
     /// WASI sockets have no `TCP_NODELAY`. After a small standalone ack, Nagle's algorithm would
     /// hold back the next frame, possibly a write that a client is waiting for, by about 40 ms.
     pub(super) fn send_ack(&mut self, ack: Ack) {
-        if self.writer.patient_method(CONSUME, method(ack)) {
-            self.acks += 1;
-            self.ack_ms.get_or_insert(self.now_ms.saturating_add(ACK_PAUSE_MS));
-            if self.acks >= ACKS_MAX {
+        if self.writer.deferred_method(CONSUME, method(ack)) {
+            self.deferred_acks += 1;
+            self.ack_deadline_ms.get_or_insert(self.now_ms.saturating_add(ACK_DELAY_MS));
+            if self.deferred_acks >= ACKS_MAX {
                 self.writer.release();
             }
         }
     }
 
     /// Rejects a delivery and requeues it for another consumer.
-    fn give_back(&mut self, tag: u64) {
+    fn requeue(&mut self, tag: u64) {
         // The nack below settles this tag, so no ack is sent for it.
-        let _ = self.ledger.answer([tag]);
+        let _ = self.ack_tracker.answer([tag]);
         let nack = basic::Nack { delivery_tag: tag, multiple: false, requeue: true };
         self.writer.method(CONSUME, AMQPClass::Basic(basic::AMQPMethod::Nack(nack)));
     }

@@ -3,7 +3,7 @@
 use amq_protocol::protocol::basic::Deliver;
 
 use super::header::Header;
-use super::reader::Fault;
+use super::reader::AmqpProtocolError;
 
 /// The maximum body size. Larger bodies are delivered as empty, which the component counts as
 /// malformed. No Dayfly frame is this large, and foreign messages must not exhaust memory.
@@ -11,69 +11,69 @@ pub(super) const BODY_BYTES_MAX: u64 = 2 << 20;
 
 /// The reassembly state of one channel's incoming message.
 #[derive(Debug, Default)]
-pub(super) enum Content {
+pub(super) enum MessageAssembly {
     #[default]
     None,
     /// The method has arrived, and the header frame comes next.
-    Begun(Whence),
+    AwaitingHeader(MessageCause),
     /// The header has arrived. The number is the count of body bytes still missing.
-    Partly(Message, u64),
+    AwaitingBody(AmqpMessage, u64),
 }
 
 /// The method that introduced a message: `basic.deliver` or `basic.return`.
 #[derive(Debug, PartialEq)]
-pub(super) enum Whence {
+pub(super) enum MessageCause {
     Delivered(Deliver),
     Returned,
 }
 
 /// A message received from the broker.
 #[derive(Debug, PartialEq)]
-pub(super) struct Message {
-    pub(super) whence: Whence,
+pub(super) struct AmqpMessage {
+    pub(super) cause: MessageCause,
     pub(super) header: Header,
     pub(super) body: Vec<u8>,
 }
 
-const OUT_OF_ORDER: Fault = Fault("the frames of a message arrived out of order");
+const OUT_OF_ORDER: AmqpProtocolError = AmqpProtocolError("the frames of a message arrived out of order");
 
-impl Content {
+impl MessageAssembly {
     /// Returns whether no message is being reassembled, so that a method frame may follow.
     pub(super) fn is_none(&self) -> bool {
         matches!(self, Self::None)
     }
 
-    pub(super) fn begin(&mut self, whence: Whence) -> Result<(), Fault> {
+    pub(super) fn begin(&mut self, cause: MessageCause) -> Result<(), AmqpProtocolError> {
         if !self.is_none() {
             return Err(OUT_OF_ORDER);
         }
-        *self = Self::Begun(whence);
+        *self = Self::AwaitingHeader(cause);
         Ok(())
     }
 
     /// Adds the header frame. Returns the message if its body is empty, since no body frames
     /// follow.
-    pub(super) fn take_header(&mut self, header: Header) -> Result<Option<Message>, Fault> {
-        let Self::Begun(whence) = std::mem::take(self) else { return Err(OUT_OF_ORDER) };
+    pub(super) fn push_header(&mut self, header: Header) -> Result<Option<AmqpMessage>, AmqpProtocolError> {
+        let Self::AwaitingHeader(cause) = std::mem::take(self) else { return Err(OUT_OF_ORDER) };
         let missing = header.size;
-        *self = Self::Partly(Message { whence, header, body: Vec::new() }, missing);
-        Ok(self.whole())
+        *self = Self::AwaitingBody(AmqpMessage { cause, header, body: Vec::new() }, missing);
+        Ok(self.take_if_complete())
     }
 
     /// Adds a body frame. Returns the message once it is complete.
-    pub(super) fn take_piece(&mut self, piece: &[u8]) -> Result<Option<Message>, Fault> {
-        let Self::Partly(message, missing) = self else { return Err(OUT_OF_ORDER) };
+    pub(super) fn push_body(&mut self, piece: &[u8]) -> Result<Option<AmqpMessage>, AmqpProtocolError> {
+        let Self::AwaitingBody(message, missing) = self else { return Err(OUT_OF_ORDER) };
         let left = missing.checked_sub(piece.len() as u64);
-        *missing = left.ok_or(Fault("a message body is longer than its declared size"))?;
+        *missing = left.ok_or(AmqpProtocolError("a message body is longer than its declared size"))?;
         if message.header.size <= BODY_BYTES_MAX {
             message.body.extend_from_slice(piece);
         }
-        Ok(self.whole())
+        Ok(self.take_if_complete())
     }
 
-    fn whole(&mut self) -> Option<Message> {
+    fn take_if_complete(&mut self) -> Option<AmqpMessage> {
         match std::mem::take(self) {
-            Self::Partly(message, 0) => Some(message),
+            Self::AwaitingBody(message, 0) => Some(message),
             other => {
                 *self = other;
                 None
@@ -91,17 +91,17 @@ mod tests {
     }
 
     #[test]
-    fn a_body_comes_in_pieces_or_not_at_all() {
-        let mut content = Content::default();
-        content.begin(Whence::Returned).expect("no message is in progress");
-        assert_eq!(content.take_header(header(5)), Ok(None));
-        assert_eq!(content.take_piece(b"abc"), Ok(None));
-        let message = content.take_piece(b"de").expect("the frame is in order").expect("the message is complete");
+    fn split_and_empty_bodies_are_reassembled() {
+        let mut content = MessageAssembly::default();
+        content.begin(MessageCause::Returned).expect("no message is in progress");
+        assert_eq!(content.push_header(header(5)), Ok(None));
+        assert_eq!(content.push_body(b"abc"), Ok(None));
+        let message = content.push_body(b"de").expect("the frame is in order").expect("the message is complete");
         assert_eq!(message.body, b"abcde");
-        content.begin(Whence::Returned).expect("no message is in progress");
+        content.begin(MessageCause::Returned).expect("no message is in progress");
         assert!(
             content
-                .take_header(header(0))
+                .push_header(header(0))
                 .expect("the frame is in order")
                 .is_some_and(|message| message.body.is_empty())
         );
@@ -109,26 +109,26 @@ mod tests {
     }
 
     #[test]
-    fn a_body_too_large_comes_empty() {
-        let mut content = Content::default();
-        content.begin(Whence::Returned).expect("no message is in progress");
+    fn oversized_body_is_delivered_empty() {
+        let mut content = MessageAssembly::default();
+        content.begin(MessageCause::Returned).expect("no message is in progress");
         let piece = vec![0; 1 << 20];
-        assert_eq!(content.take_header(header((2 << 20) + 1)), Ok(None));
-        assert_eq!(content.take_piece(&piece), Ok(None));
-        assert_eq!(content.take_piece(&piece), Ok(None));
-        let message = content.take_piece(&piece[..1]).expect("the frame is in order").expect("the message is complete");
+        assert_eq!(content.push_header(header((2 << 20) + 1)), Ok(None));
+        assert_eq!(content.push_body(&piece), Ok(None));
+        assert_eq!(content.push_body(&piece), Ok(None));
+        let message = content.push_body(&piece[..1]).expect("the frame is in order").expect("the message is complete");
         assert!(message.body.is_empty());
     }
 
     #[test]
-    fn what_is_out_of_order_is_a_fault() {
-        assert!(Content::default().take_piece(b"a").is_err());
-        assert!(Content::default().take_header(header(1)).is_err());
-        let mut content = Content::Begun(Whence::Returned);
-        assert!(content.begin(Whence::Returned).is_err());
-        assert!(content.take_piece(b"a").is_err());
-        let mut content = Content::Begun(Whence::Returned);
-        content.take_header(header(1)).expect("the frame is in order");
-        assert!(content.take_piece(b"ab").is_err());
+    fn out_of_order_frames_are_errors() {
+        assert!(MessageAssembly::default().push_body(b"a").is_err());
+        assert!(MessageAssembly::default().push_header(header(1)).is_err());
+        let mut content = MessageAssembly::AwaitingHeader(MessageCause::Returned);
+        assert!(content.begin(MessageCause::Returned).is_err());
+        assert!(content.push_body(b"a").is_err());
+        let mut content = MessageAssembly::AwaitingHeader(MessageCause::Returned);
+        content.push_header(header(1)).expect("the frame is in order");
+        assert!(content.push_body(b"ab").is_err());
     }
 }

@@ -1,15 +1,15 @@
 //! The options, frames and events that a host exchanges with an AMQP session.
 
-pub use crate::Verdict;
+pub use crate::BrokerOutcome;
 use crate::{Birth, Bounds, Names, Route, Source};
 
-use super::Address;
+use super::BrokerAddress;
 
 /// The options for opening a session.
 #[derive(Clone, Debug)]
-pub struct Opening {
+pub struct SessionOptions {
     /// The broker's address and the credentials.
-    pub address: Address,
+    pub address: BrokerAddress,
     /// The names of the cluster's exchange and queues.
     pub names: Names,
     /// The size limits and type of the queues.
@@ -31,7 +31,7 @@ pub struct Opening {
 
 /// A frame to publish.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Frame<'a> {
+pub struct SessionFrame<'a> {
     /// Identifies the frame in [`SessionEvent::Settled`].
     pub id: u64,
     /// The frame's destination.
@@ -44,7 +44,7 @@ pub struct Frame<'a> {
 
 /// A message that the broker delivered from a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delivery {
+pub struct SessionDelivery {
     /// The delivery tag to pass to [`super::Session::acknowledge`]. Only valid in this session.
     pub tag: u64,
     /// The queue that the message came from.
@@ -68,9 +68,9 @@ pub enum SessionEvent {
         servers: u32,
     },
     /// Publish outcomes by frame id. Each frame is reported once, in publish order.
-    Settled(Vec<(u64, Verdict)>),
+    Settled(Vec<(u64, BrokerOutcome)>),
     /// A message arrived from a queue.
-    Delivered(Delivery),
+    Delivered(SessionDelivery),
     /// The next messages of the broker log, oldest first. A batch has at most
     /// [`LOG_BATCH_MESSAGES_MAX`] messages and, unless it has only one, [`LOG_BATCH_BYTES_MAX`]
     /// bytes.

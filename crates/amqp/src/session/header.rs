@@ -5,16 +5,16 @@ use crate::DeliveryLimit;
 
 /// The relevant fields of the broker's `connection.start` method.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Start {
+pub(super) struct ConnectionStart {
     /// The major and minor protocol version, expected to be (0, 9).
     pub(super) version: (u8, u8),
     /// Whether the broker offers SASL PLAIN authentication.
-    pub(super) takes_plain: bool,
+    pub(super) offers_plain: bool,
     /// The delivery limit that means "unlimited" on this broker.
     pub(super) unlimited: DeliveryLimit,
 }
 
-impl Start {
+impl ConnectionStart {
     pub(super) fn read(arguments: &[u8]) -> Option<Self> {
         let mut fields = Fields(arguments);
         let version = (fields.byte()?, fields.byte()?);
@@ -23,8 +23,8 @@ impl Start {
         let unlimited = DeliveryLimit::unlimited_on(property("product"), property("version"));
         let mechanisms = fields.long()?;
         fields.long()?;
-        let takes_plain = mechanisms.split(|byte| *byte == b' ').any(|mechanism| mechanism == b"PLAIN");
-        Some(Self { version, takes_plain, unlimited })
+        let offers_plain = mechanisms.split(|byte| *byte == b' ').any(|mechanism| mechanism == b"PLAIN");
+        Some(Self { version, offers_plain, unlimited })
     }
 }
 
@@ -82,8 +82,8 @@ impl Header {
     fn properties(mut fields: Fields<'_>) -> Option<(Option<String>, Option<String>)> {
         let flags = u16::from_be_bytes(*fields.take(2)?.first_chunk()?);
         let (mut kind, mut id) = (None, None);
-        for (place, property) in PROPERTIES.iter().enumerate() {
-            if flags & (1 << (15 - place)) == 0 {
+        for (position, property) in PROPERTIES.iter().enumerate() {
+            if flags & (1 << (15 - position)) == 0 {
                 continue;
             }
             match property {

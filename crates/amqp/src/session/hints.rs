@@ -2,7 +2,7 @@
 
 use crate::{Hints, Refusal};
 
-use super::Address;
+use super::BrokerAddress;
 
 /// Error advice that refers to the Spin application's variables.
 pub const HINTS: Hints = Hints {
@@ -14,7 +14,7 @@ pub const HINTS: Hints = Hints {
 };
 
 /// Builds the error for a connection that Spin's outbound host policy denied.
-pub fn outbound_denied(address: &Address) -> Refusal {
+pub fn outbound_denied(address: &BrokerAddress) -> Refusal {
     Refusal::Refused(format!(
         "Spin does not allow this component to connect to {address}; set the variable `broker_address` to that \
          address (IP:PORT), which spin.toml uses in `allowed_outbound_hosts`"

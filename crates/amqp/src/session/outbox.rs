@@ -5,17 +5,17 @@ use std::collections::{BTreeSet, VecDeque};
 use crate::{Birth, Names, Publication, Route, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_TTL_MS};
 use amq_protocol::protocol::basic::{AMQPProperties, Publish};
 
-use super::writer::Writer;
-use super::{Frame, PUBLISH, Verdict};
+use super::writer::AmqpFrameWriter;
+use super::{BrokerOutcome, PUBLISH, SessionFrame};
 
 /// The frames of a session that are queued or awaiting a confirm. Outcomes are reported in publish
 /// order.
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(super) struct SessionOutbox {
     /// Frames not written yet, because the session is not ready or the broker blocks publishing.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedPublish>,
     /// Frames awaiting an outcome, ordered by sequence number.
-    under_way: VecDeque<UnderWay>,
+    in_flight: VecDeque<InFlightPublish>,
     /// The sequence number of the last message written. In confirm mode, the broker numbers a
     /// channel's messages from 1.
     last: u64,
@@ -24,7 +24,7 @@ pub(super) struct Outbox {
 }
 
 #[derive(Debug)]
-struct Waiting {
+struct QueuedPublish {
     id: u64,
     /// `None` if the destination cannot exist, which makes the frame unroutable.
     publication: Option<Publication>,
@@ -32,40 +32,40 @@ struct Waiting {
 }
 
 #[derive(Debug)]
-struct UnderWay {
+struct InFlightPublish {
     /// The host's frame id, or `None` for an internal takeover message.
     id: Option<u64>,
     /// The confirm sequence number. A frame that was never written reuses its predecessor's number.
     number: u64,
-    verdict: Option<Verdict>,
+    outcome: Option<BrokerOutcome>,
 }
 
 /// The maximum length of an AMQP queue name. Valid replica names are much shorter.
 const NAME_BYTES_MAX: usize = 255;
 
-impl Outbox {
+impl SessionOutbox {
     pub(super) fn new() -> Self {
-        Self { waiting: VecDeque::new(), under_way: VecDeque::new(), last: 0, returned: BTreeSet::new() }
+        Self { waiting: VecDeque::new(), in_flight: VecDeque::new(), last: 0, returned: BTreeSet::new() }
     }
 
-    /// Queues a frame for [`Outbox::write`].
-    pub(super) fn push(&mut self, frame: Frame<'_>, names: &Names, logged: bool) {
+    /// Queues a frame for [`SessionOutbox::write`].
+    pub(super) fn push(&mut self, frame: SessionFrame<'_>, names: &Names, logged: bool) {
         let publication = match frame.route {
             Route::One(name) if names.inbox(name).len() > NAME_BYTES_MAX => None,
             route => Publication::new(route, frame.ttl_ms, names, logged),
         };
-        self.waiting.push_back(Waiting { id: frame.id, publication, body: frame.body });
+        self.waiting.push_back(QueuedPublish { id: frame.id, publication, body: frame.body });
     }
 
     /// Encodes all queued frames into `writer`.
-    pub(super) fn write(&mut self, writer: &mut Writer) {
-        while let Some(Waiting { id, publication, body }) = self.waiting.pop_front() {
+    pub(super) fn write(&mut self, writer: &mut AmqpFrameWriter) {
+        while let Some(QueuedPublish { id, publication, body }) = self.waiting.pop_front() {
             let Some(publication) = publication else {
-                let verdict = Some(Verdict::Unroutable);
-                self.under_way.push_back(UnderWay { id: Some(id), number: self.last, verdict });
+                let outcome = Some(BrokerOutcome::Unroutable);
+                self.in_flight.push_back(InFlightPublish { id: Some(id), number: self.last, outcome });
                 continue;
             };
-            let number = self.follow(Some(id));
+            let number = self.track(Some(id));
             let mut properties = AMQPProperties::default().with_delivery_mode(publication.delivery_mode());
             if let Some(ms) = publication.expiration_ms {
                 properties = properties.with_expiration(ms.to_string().into());
@@ -85,65 +85,65 @@ impl Outbox {
     }
 
     /// Publishes a takeover message that asks an older session to release the inbox.
-    pub(super) fn take_over(&mut self, inbox: &str, birth: &Birth, writer: &mut Writer) {
+    pub(super) fn take_over(&mut self, inbox: &str, birth: &Birth, writer: &mut AmqpFrameWriter) {
         let properties = AMQPProperties::default()
             .with_type(TAKE_OVER.into())
             .with_message_id(birth.to_string().into())
             .with_expiration(TAKE_OVER_TTL_MS.to_string().into());
         let publish = Publish { routing_key: inbox.into(), ..Publish::default() };
         writer.message(PUBLISH, publish, properties, TAKE_OVER_BODY);
-        self.follow(None);
+        self.track(None);
     }
 
-    fn follow(&mut self, id: Option<u64>) -> u64 {
+    fn track(&mut self, id: Option<u64>) -> u64 {
         self.last += 1;
-        self.under_way.push_back(UnderWay { id, number: self.last, verdict: None });
+        self.in_flight.push_back(InFlightPublish { id, number: self.last, outcome: None });
         self.last
     }
 
     /// Records the broker's ack or nack for `number`, or for all numbers up to it if `multiple` is
     /// set. Number 0 with `multiple` covers all frames.
-    pub(super) fn confirm(&mut self, number: u64, multiple: bool, verdict: Verdict) {
+    pub(super) fn confirm(&mut self, number: u64, multiple: bool, outcome: BrokerOutcome) {
         let upto = if number == 0 && multiple { self.last } else { number };
-        let from = if multiple { 0 } else { self.under_way.partition_point(|frame| frame.number < upto) };
-        for frame in self.under_way.range_mut(from..) {
+        let from = if multiple { 0 } else { self.in_flight.partition_point(|frame| frame.number < upto) };
+        for frame in self.in_flight.range_mut(from..) {
             if frame.number > upto {
                 break;
             }
-            frame.verdict = frame.verdict.or(Some(verdict));
+            frame.outcome = frame.outcome.or(Some(outcome));
         }
     }
 
     /// Records that the broker returned the message with this `message-id`. Its confirm follows.
     pub(super) fn note_returned(&mut self, id: Option<&str>) {
         let number = id.and_then(|id| id.parse().ok());
-        let oldest = self.under_way.front().map_or(self.last + 1, |frame| frame.number);
+        let oldest = self.in_flight.front().map_or(self.last + 1, |frame| frame.number);
         self.returned.extend(number.filter(|number| (oldest..=self.last).contains(number)));
     }
 
     /// Takes the known outcomes in publish order, stopping at the first frame without one.
-    pub(super) fn settled(&mut self) -> Vec<(u64, Verdict)> {
+    pub(super) fn settled(&mut self) -> Vec<(u64, BrokerOutcome)> {
         let mut settled = Vec::new();
-        while let Some(UnderWay { id, number, verdict: Some(verdict) }) = self.under_way.front() {
+        while let Some(InFlightPublish { id, number, outcome: Some(outcome) }) = self.in_flight.front() {
             // An unwritten frame shares its predecessor's number, but the predecessor has already
             // removed that number from `returned`.
-            let verdict = if self.returned.remove(number) { Verdict::Unroutable } else { *verdict };
-            settled.extend(id.map(|id| (id, verdict)));
-            self.under_way.pop_front();
+            let outcome = if self.returned.remove(number) { BrokerOutcome::Unroutable } else { *outcome };
+            settled.extend(id.map(|id| (id, outcome)));
+            self.in_flight.pop_front();
         }
         settled
     }
 
     /// Returns the number of the host's frames whose outcome has not been reported.
     pub(super) fn len(&self) -> usize {
-        self.waiting.len() + self.under_way.iter().filter(|frame| frame.id.is_some()).count()
+        self.waiting.len() + self.in_flight.iter().filter(|frame| frame.id.is_some()).count()
     }
 
     /// Removes all unsettled frames and returns their ids.
-    pub(super) fn give_up(&mut self) -> Vec<u64> {
+    pub(super) fn take_unsettled(&mut self) -> Vec<u64> {
         self.returned.clear();
-        let under_way = self.under_way.drain(..).filter_map(|frame| frame.id);
-        under_way.chain(self.waiting.drain(..).map(|frame| frame.id)).collect()
+        let in_flight = self.in_flight.drain(..).filter_map(|frame| frame.id);
+        in_flight.chain(self.waiting.drain(..).map(|frame| frame.id)).collect()
     }
 }
 
@@ -153,64 +153,65 @@ mod tests {
 
     /// Returns an outbox that has written one frame per route, with ids from 10. The log is
     /// disabled, so `Route::Log` is unroutable.
-    fn outbox(routes: &[Route<&str>]) -> Outbox {
+    fn outbox(routes: &[Route<&str>]) -> SessionOutbox {
         let names = Names::new("c").expect("it is a name");
-        let mut outbox = Outbox::new();
+        let mut outbox = SessionOutbox::new();
         for (id, route) in (10..).zip(routes) {
-            outbox.push(Frame { id, route: *route, body: vec![1], ttl_ms: None }, &names, false);
+            outbox.push(SessionFrame { id, route: *route, body: vec![1], ttl_ms: None }, &names, false);
         }
-        outbox.write(&mut Writer::new(4_096));
+        outbox.write(&mut AmqpFrameWriter::new(4_096));
         outbox
     }
 
     #[test]
-    fn outcomes_are_told_in_the_order_of_the_frames() {
+    fn outcomes_are_reported_in_publish_order() {
         let mut outbox = outbox(&[Route::Anyone; 4]);
-        outbox.confirm(2, false, Verdict::Failed);
-        outbox.confirm(4, false, Verdict::Confirmed);
+        outbox.confirm(2, false, BrokerOutcome::Failed);
+        outbox.confirm(4, false, BrokerOutcome::Confirmed);
         assert_eq!(outbox.settled(), []);
-        outbox.confirm(1, false, Verdict::Confirmed);
-        assert_eq!(outbox.settled(), [(10, Verdict::Confirmed), (11, Verdict::Failed)]);
-        outbox.confirm(3, false, Verdict::Confirmed);
-        assert_eq!(outbox.settled(), [(12, Verdict::Confirmed), (13, Verdict::Confirmed)]);
+        outbox.confirm(1, false, BrokerOutcome::Confirmed);
+        assert_eq!(outbox.settled(), [(10, BrokerOutcome::Confirmed), (11, BrokerOutcome::Failed)]);
+        outbox.confirm(3, false, BrokerOutcome::Confirmed);
+        assert_eq!(outbox.settled(), [(12, BrokerOutcome::Confirmed), (13, BrokerOutcome::Confirmed)]);
         assert_eq!(outbox.len(), 0);
     }
 
     #[test]
-    fn one_confirmation_may_be_for_many() {
+    fn cumulative_confirm_settles_many_frames() {
         let mut outbox = outbox(&[Route::Anyone; 5]);
-        outbox.confirm(1, false, Verdict::Failed);
-        outbox.confirm(3, true, Verdict::Confirmed);
-        let told = [(10, Verdict::Failed), (11, Verdict::Confirmed), (12, Verdict::Confirmed)];
-        assert_eq!(outbox.settled(), told);
-        outbox.confirm(0, true, Verdict::Failed);
-        assert_eq!(outbox.settled(), [(13, Verdict::Failed), (14, Verdict::Failed)]);
+        outbox.confirm(1, false, BrokerOutcome::Failed);
+        outbox.confirm(3, true, BrokerOutcome::Confirmed);
+        let expected = [(10, BrokerOutcome::Failed), (11, BrokerOutcome::Confirmed), (12, BrokerOutcome::Confirmed)];
+        assert_eq!(outbox.settled(), expected);
+        outbox.confirm(0, true, BrokerOutcome::Failed);
+        assert_eq!(outbox.settled(), [(13, BrokerOutcome::Failed), (14, BrokerOutcome::Failed)]);
         // Confirms for numbers that were never sent have no effect.
-        outbox.confirm(99, true, Verdict::Confirmed);
-        outbox.confirm(99, false, Verdict::Confirmed);
+        outbox.confirm(99, true, BrokerOutcome::Confirmed);
+        outbox.confirm(99, false, BrokerOutcome::Confirmed);
         assert_eq!(outbox.settled(), []);
     }
 
     #[test]
-    fn what_came_back_is_unroutable() {
+    fn returned_frame_is_unroutable() {
         let mut outbox = outbox(&[Route::Anyone; 2]);
         for id in [None, Some("x"), Some("0"), Some("3"), Some("2")] {
             outbox.note_returned(id);
         }
-        outbox.confirm(2, true, Verdict::Confirmed);
-        assert_eq!(outbox.settled(), [(10, Verdict::Confirmed), (11, Verdict::Unroutable)]);
+        outbox.confirm(2, true, BrokerOutcome::Confirmed);
+        assert_eq!(outbox.settled(), [(10, BrokerOutcome::Confirmed), (11, BrokerOutcome::Unroutable)]);
         outbox.note_returned(Some("2"));
         assert!(outbox.returned.is_empty());
     }
 
     #[test]
-    fn what_has_no_place_is_unroutable_in_its_turn() {
+    fn frame_without_destination_settles_in_order() {
         let long = "n".repeat(300);
         let mut outbox = outbox(&[Route::Log, Route::Anyone, Route::Log, Route::One(&long), Route::Anyone]);
-        assert_eq!(outbox.settled(), [(10, Verdict::Unroutable)]);
-        outbox.confirm(1, false, Verdict::Confirmed);
-        let told = [(11, Verdict::Confirmed), (12, Verdict::Unroutable), (13, Verdict::Unroutable)];
-        assert_eq!(outbox.settled(), told);
-        assert_eq!(outbox.give_up(), [14]);
+        assert_eq!(outbox.settled(), [(10, BrokerOutcome::Unroutable)]);
+        outbox.confirm(1, false, BrokerOutcome::Confirmed);
+        let expected =
+            [(11, BrokerOutcome::Confirmed), (12, BrokerOutcome::Unroutable), (13, BrokerOutcome::Unroutable)];
+        assert_eq!(outbox.settled(), expected);
+        assert_eq!(outbox.take_unsettled(), [14]);
     }
 }

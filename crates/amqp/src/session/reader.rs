@@ -3,13 +3,13 @@
 
 use amq_protocol::protocol::{AMQPClass, parse_class};
 
-use super::header::{Header, Start};
+use super::header::{ConnectionStart, Header};
 
 /// An AMQP frame received from the broker. The `u16` is the channel number.
 #[derive(Debug, PartialEq)]
 pub(super) enum Incoming {
     /// The `connection.start` method.
-    Start(Start),
+    Start(ConnectionStart),
     /// Any other method.
     Method(u16, AMQPClass),
     /// The content header of a message.
@@ -21,13 +21,13 @@ pub(super) enum Incoming {
 
 /// A protocol violation or an unsupported frame. The stream cannot be read any further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Fault(pub(super) &'static str);
+pub(super) struct AmqpProtocolError(pub(super) &'static str);
 
 /// The size of a frame header (type, channel and payload size). A frame-end byte follows the
 /// payload.
-const BEFORE: usize = 7;
-pub(super) const AROUND: usize = BEFORE + 1;
-pub(super) const END: u8 = 0xCE;
+const FRAME_HEADER_BYTES: usize = 7;
+pub(super) const FRAME_OVERHEAD: usize = FRAME_HEADER_BYTES + 1;
+pub(super) const FRAME_END: u8 = 0xCE;
 
 const METHOD: u8 = 1;
 const HEADER: u8 = 2;
@@ -67,36 +67,36 @@ const METHODS: [(u16, u16); 23] = [
 
 /// An incremental decoder of AMQP frames.
 #[derive(Debug)]
-pub(super) struct Reader {
-    /// Received bytes. After [`Reader::next`] returns `None`, less than one frame is unread.
-    heard: Vec<u8>,
+pub(super) struct AmqpFrameReader {
+    /// Received bytes. After [`AmqpFrameReader::next`] returns `None`, less than one frame is unread.
+    buffer: Vec<u8>,
     /// The offset of the next frame in `buffer`.
     at: usize,
     frame_max: usize,
 }
 
-impl Reader {
+impl AmqpFrameReader {
     /// Creates a decoder that rejects frames larger than `frame_max` bytes, including framing.
     pub(super) fn new(frame_max: usize) -> Self {
-        Self { heard: Vec::new(), at: 0, frame_max }
+        Self { buffer: Vec::new(), at: 0, frame_max }
     }
 
     pub(super) fn set_frame_max(&mut self, frame_max: usize) {
         self.frame_max = frame_max;
     }
 
-    /// Appends received bytes. Call [`Reader::next`] afterwards until it returns `None`.
-    pub(super) fn take_in(&mut self, bytes: &[u8]) {
-        self.heard.drain(..self.at);
+    /// Appends received bytes. Call [`AmqpFrameReader::next`] afterwards until it returns `None`.
+    pub(super) fn push(&mut self, bytes: &[u8]) {
+        self.buffer.drain(..self.at);
         self.at = 0;
-        self.heard.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
     }
 
     /// Decodes the next frame. Returns `None` if more bytes are needed.
-    pub(super) fn next(&mut self) -> Result<Option<Incoming>, Fault> {
-        let rest = &self.heard[self.at..];
-        let [kind, channel @ .., s0, s1, s2, s3] = match rest.first_chunk::<BEFORE>() {
-            Some(before) => *before,
+    pub(super) fn next(&mut self) -> Result<Option<Incoming>, AmqpProtocolError> {
+        let rest = &self.buffer[self.at..];
+        let [kind, channel @ .., s0, s1, s2, s3] = match rest.first_chunk::<FRAME_HEADER_BYTES>() {
+            Some(header) => *header,
             // Check the first byte early, because a non-AMQP server may never send a full header.
             None => match rest.first() {
                 Some(&kind) if !matches!(kind, METHOD | HEADER | BODY | HEARTBEAT) => return Err(NO_FRAME),
@@ -107,39 +107,45 @@ impl Reader {
             return Err(NO_FRAME);
         }
         let size = u32::from_be_bytes([s0, s1, s2, s3]) as usize;
-        if size > self.frame_max - AROUND {
-            return Err(Fault("a frame exceeds the negotiated maximum size"));
+        if size > self.frame_max - FRAME_OVERHEAD {
+            return Err(AmqpProtocolError("a frame exceeds the negotiated maximum size"));
         }
-        let Some(frame) = rest.get(..size + AROUND) else { return Ok(None) };
-        if frame[size + BEFORE] != END {
-            return Err(Fault("a frame has no valid frame-end byte"));
+        let Some(frame) = rest.get(..size + FRAME_OVERHEAD) else { return Ok(None) };
+        if frame[size + FRAME_HEADER_BYTES] != FRAME_END {
+            return Err(AmqpProtocolError("a frame has no valid frame-end byte"));
         }
-        let payload = &frame[BEFORE..size + BEFORE];
+        let payload = &frame[FRAME_HEADER_BYTES..size + FRAME_HEADER_BYTES];
         let channel = u16::from_be_bytes(channel);
         let incoming = match kind {
             METHOD => method(channel, payload)?,
-            HEADER => Incoming::Header(channel, Header::read(payload).ok_or(Fault("malformed message header"))?),
+            HEADER => {
+                Incoming::Header(channel, Header::read(payload).ok_or(AmqpProtocolError("malformed message header"))?)
+            }
             BODY => Incoming::Body(channel, payload.to_vec()),
             _ => Incoming::Heartbeat,
         };
-        self.at += size + AROUND;
+        self.at += size + FRAME_OVERHEAD;
         Ok(Some(incoming))
     }
 }
 
-const NO_FRAME: Fault = Fault("received data that is not an AMQP frame");
+const NO_FRAME: AmqpProtocolError = AmqpProtocolError("received data that is not an AMQP frame");
 
-fn method(channel: u16, payload: &[u8]) -> Result<Incoming, Fault> {
-    let Some(&[c0, c1, m0, m1]) = payload.first_chunk::<4>() else { return Err(Fault("truncated method frame")) };
+fn method(channel: u16, payload: &[u8]) -> Result<Incoming, AmqpProtocolError> {
+    let Some(&[c0, c1, m0, m1]) = payload.first_chunk::<4>() else {
+        return Err(AmqpProtocolError("truncated method frame"));
+    };
     let id = (u16::from_be_bytes([c0, c1]), u16::from_be_bytes([m0, m1]));
     if id == START {
-        return Start::read(&payload[4..]).map(Incoming::Start).ok_or(Fault("malformed connection.start method"));
+        return ConnectionStart::read(&payload[4..])
+            .map(Incoming::Start)
+            .ok_or(AmqpProtocolError("malformed connection.start method"));
     }
     if !METHODS.contains(&id) {
-        return Err(Fault("received an unsupported method"));
+        return Err(AmqpProtocolError("received an unsupported method"));
     }
     match parse_class(payload) {
         Ok(([], class)) => Ok(Incoming::Method(channel, class)),
-        Ok(_) | Err(_) => Err(Fault("malformed method frame")),
+        Ok(_) | Err(_) => Err(AmqpProtocolError("malformed method frame")),
     }
 }

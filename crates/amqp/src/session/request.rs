@@ -14,7 +14,7 @@ pub(super) const LOG_TAG: &str = "log";
 /// The broker processes a channel's requests in order, but replies that involve a queue process,
 /// such as `consume-ok`, may arrive after later replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Request {
+pub(super) enum AmqpRequest {
     OpenChannel,
     DeclareExchange,
     /// Declares the named queue.
@@ -26,7 +26,7 @@ pub(super) enum Request {
     /// Checks whether the broker log exists.
     FindLog,
     /// Polls the inbox's consumer count during a takeover.
-    Look,
+    PollInbox,
     /// Starts the consumer with this tag.
     Consume(&'static str),
     Cancel(&'static str),
@@ -34,9 +34,9 @@ pub(super) enum Request {
     CloseChannel,
 }
 
-impl Request {
+impl AmqpRequest {
     /// Describes the request for an error message, such as "declaring the queue x".
-    pub(super) fn doing(&self, names: &Names, inbox: &str) -> String {
+    pub(super) fn describe(&self, names: &Names, inbox: &str) -> String {
         match self {
             Self::OpenChannel => "opening a channel".to_owned(),
             Self::DeclareExchange => format!("declaring the exchange {}", names.everyone),
@@ -45,7 +45,7 @@ impl Request {
             Self::Confirms => "enabling publisher confirms".to_owned(),
             Self::Prefetch => "setting the prefetch count".to_owned(),
             Self::FindLog => format!("looking up the queue {}", names.log),
-            Self::Look => format!("taking over {inbox}"),
+            Self::PollInbox => format!("taking over {inbox}"),
             Self::Consume(tag) | Self::Cancel(tag) => format!("consuming {}", queue_of(tag, names, inbox)),
             Self::DeleteInbox => format!("deleting {inbox}"),
             Self::CloseChannel => "closing a channel".to_owned(),
@@ -53,14 +53,14 @@ impl Request {
     }
 
     /// Returns whether `reply` is the reply to this request.
-    pub(super) fn is_answered_by(&self, reply: &AMQPClass) -> bool {
+    pub(super) fn matches_reply(&self, reply: &AMQPClass) -> bool {
         match (self, reply) {
             (Self::OpenChannel, AMQPClass::Channel(channel::AMQPMethod::OpenOk(_)))
             | (Self::DeclareExchange, AMQPClass::Exchange(exchange::AMQPMethod::DeclareOk(_)))
             | (Self::Bind(_), AMQPClass::Queue(queue::AMQPMethod::BindOk(_)))
             | (Self::Confirms, AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(_)))
             | (Self::Prefetch, AMQPClass::Basic(basic::AMQPMethod::QosOk(_)))
-            | (Self::Look | Self::FindLog, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)))
+            | (Self::PollInbox | Self::FindLog, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)))
             | (Self::DeleteInbox, AMQPClass::Queue(queue::AMQPMethod::DeleteOk(_)))
             | (Self::CloseChannel, AMQPClass::Channel(channel::AMQPMethod::CloseOk(_))) => true,
             (Self::Declare(queue), AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok))) => ok.queue.as_str() == queue,

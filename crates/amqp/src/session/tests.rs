@@ -9,14 +9,14 @@ use amq_protocol::protocol::connection::AMQPMethod as Connecting;
 use amq_protocol::protocol::{AMQPClass, basic, channel, connection, queue};
 
 use self::frames::*;
-use super::reader::AROUND;
+use super::reader::FRAME_OVERHEAD;
 use super::*;
 
 const LOG_RANDOM: u64 = 7;
 
-fn opening() -> Opening {
-    Opening {
-        address: Address::read("amqp://u:s3cret@h/v").expect("it is a URL"),
+fn options() -> SessionOptions {
+    SessionOptions {
+        address: BrokerAddress::read("amqp://u:s3cret@h/v").expect("it is a URL"),
         names: Names::new("c").expect("it is a name"),
         bounds: Bounds { log_bytes: 32 << 20, ..Bounds::default() },
         name: "a".to_owned(),
@@ -27,20 +27,20 @@ fn opening() -> Opening {
     }
 }
 
-fn events(session: &mut Session) -> Vec<SessionEvent> {
+fn events(session: &mut AmqpSession) -> Vec<SessionEvent> {
     std::iter::from_fn(|| session.next_event()).collect()
 }
 
-fn ready() -> Session {
-    let mut session = Session::new(opening(), 0);
-    session.take_in(&until_ready(), 0);
+fn ready() -> AmqpSession {
+    let mut session = AmqpSession::new(options(), 0);
+    session.receive(&until_ready(), 0);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 3, servers: 2 }]);
     session.outgoing();
     session
 }
 
 /// Takes the session's outgoing bytes and decodes them into frames.
-fn sent(session: &mut Session) -> Vec<AMQPFrame> {
+fn sent(session: &mut AmqpSession) -> Vec<AMQPFrame> {
     let bytes = session.outgoing();
     let (mut rest, mut frames) = (bytes.as_slice(), Vec::new());
     while !rest.is_empty() {
@@ -51,13 +51,13 @@ fn sent(session: &mut Session) -> Vec<AMQPFrame> {
     frames
 }
 
-fn frame(id: u64, route: Route<&str>, body: &[u8]) -> Frame<'static> {
+fn frame(id: u64, route: Route<&str>, body: &[u8]) -> SessionFrame<'static> {
     let route = match route {
         Route::Anyone => Route::Anyone,
         Route::Log => Route::Log,
         _ => Route::Everyone,
     };
-    Frame { id, route, body: body.to_vec(), ttl_ms: None }
+    SessionFrame { id, route, body: body.to_vec(), ttl_ms: None }
 }
 
 /// Returns broker output that exercises most frame types, and the non-delivery events that it
@@ -67,7 +67,7 @@ fn conversation() -> (Vec<u8>, Vec<SessionEvent>) {
     let bytes = [
         until_ready(),
         plain("inbox", 1, b"one"),
-        written(&AMQPFrame::Heartbeat(0)),
+        encode(&AMQPFrame::Heartbeat(0)),
         plain("combiner", 2, &long),
         returned("2"),
         acked(PUBLISH, 3, true),
@@ -75,7 +75,7 @@ fn conversation() -> (Vec<u8>, Vec<SessionEvent>) {
         connection_close(320, "CONNECTION_FORCED"),
     ]
     .concat();
-    let settled = vec![(1, Verdict::Confirmed), (2, Verdict::Unroutable), (3, Verdict::Confirmed)];
+    let settled = vec![(1, BrokerOutcome::Confirmed), (2, BrokerOutcome::Unroutable), (3, BrokerOutcome::Confirmed)];
     let broken = "consuming: CONNECTION_FORCED".to_owned();
     let events = vec![
         SessionEvent::Ready { backlog: 3, servers: 2 },
@@ -87,45 +87,45 @@ fn conversation() -> (Vec<u8>, Vec<SessionEvent>) {
 
 /// Feeds `pieces` to a new session and returns its events. Deliveries are returned separately,
 /// because the session discards those not taken before it ends.
-fn play(pieces: &[&[u8]]) -> (Vec<SessionEvent>, Vec<Delivery>) {
-    let mut session = Session::new(opening(), 0);
+fn run_session(pieces: &[&[u8]]) -> (Vec<SessionEvent>, Vec<SessionDelivery>) {
+    let mut session = AmqpSession::new(options(), 0);
     for id in 1..=3 {
         session.publish(frame(id, Route::Anyone, b"x"));
     }
-    let (mut told, mut delivered) = (Vec::new(), Vec::new());
+    let (mut actual, mut delivered) = (Vec::new(), Vec::new());
     for piece in pieces {
-        session.take_in(piece, 1);
+        session.receive(piece, 1);
         for event in events(&mut session) {
             match event {
                 SessionEvent::Delivered(delivery) => delivered.push(delivery),
-                event => told.push(event),
+                event => actual.push(event),
             }
         }
     }
-    (told, delivered)
+    (actual, delivered)
 }
 
 #[test]
-fn every_cut_of_a_conversation_is_understood_alike() {
+fn events_do_not_depend_on_chunk_boundaries() {
     let (bytes, expected) = conversation();
     let before_the_end = bytes.len() - connection_close(320, "CONNECTION_FORCED").len();
-    let (told, all) = play(&[&bytes[..before_the_end], &bytes[before_the_end..]]);
-    assert_eq!(told, expected);
+    let (actual, all) = run_session(&[&bytes[..before_the_end], &bytes[before_the_end..]]);
+    assert_eq!(actual, expected);
     let shape: Vec<_> = all.iter().map(|it| (it.tag, it.source, it.body.len(), it.redelivered)).collect();
     let expected_shape =
         [(1, Source::Inbox, 3, false), (2, Source::Combiner, 2_500, true), (3, Source::Inbox, 0, false)];
     assert_eq!(shape, expected_shape);
     for cut in 1..before_the_end {
-        let (told, delivered) = play(&[&bytes[..cut], &bytes[cut..before_the_end], &bytes[before_the_end..]]);
-        assert_eq!(told, expected, "cut at {cut}");
+        let (actual, delivered) = run_session(&[&bytes[..cut], &bytes[cut..before_the_end], &bytes[before_the_end..]]);
+        assert_eq!(actual, expected, "cut at {cut}");
         assert_eq!(delivered, all, "cut at {cut}");
     }
     let bytewise: Vec<&[u8]> = bytes.chunks(1).collect();
-    assert_eq!(play(&bytewise), (expected, all));
+    assert_eq!(run_session(&bytewise), (expected, all));
 }
 
 #[test]
-fn no_bytes_panic() {
+fn corrupt_input_does_not_panic() {
     let (bytes, _) = conversation();
     // A fixed-seed xorshift generator is enough for fuzzing.
     let mut state = 0x2545_F491_4F6C_DD1D_u64;
@@ -142,12 +142,12 @@ fn no_bytes_panic() {
             bytes[at] = random().to_le_bytes()[0];
         }
         let cut = usize::try_from(random()).unwrap_or(0) % bytes.len();
-        play(&[&bytes[..cut], &bytes[cut..]]);
+        run_session(&[&bytes[..cut], &bytes[cut..]]);
     }
     for length in 0..200 {
         let noise: Vec<u8> = (0..length).map(|_| random().to_le_bytes()[0]).collect();
-        play(&[&noise]);
-        play(&[&until_ready(), &noise]);
+        run_session(&[&noise]);
+        run_session(&[&until_ready(), &noise]);
     }
 }
 
@@ -173,7 +173,7 @@ fn raw(kind: u8, channel: u16, payload: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn tables_in_tables_do_not_exhaust_the_stack() {
+fn nested_tables_do_not_overflow_the_stack() {
     let table = nested(15_000);
     let length = u32::try_from(table.len()).expect("the length fits in u32").to_be_bytes();
     let mut payload = vec![0, 10, 0, 10, 0, 9];
@@ -182,10 +182,10 @@ fn tables_in_tables_do_not_exhaust_the_stack() {
     payload.extend([0, 0, 0, 5]);
     payload.extend(b"PLAIN");
     payload.extend([0, 0, 0, 0]);
-    let mut session = Session::new(opening(), 0);
+    let mut session = AmqpSession::new(options(), 0);
     session.outgoing();
-    session.take_in(&raw(1, 0, &payload), 0);
-    session.take_in(&[tune(128 << 10, 0), open_ok(), declared(0, 0, 0), both_consuming()].concat(), 0);
+    session.receive(&raw(1, 0, &payload), 0);
+    session.receive(&[tune(128 << 10, 0), open_ok(), declared(0, 0, 0), both_consuming()].concat(), 0);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 0, servers: 0 }]);
 
     // Put the nested table in a message's `headers`, which precede the `message-id` that we parse.
@@ -196,57 +196,57 @@ fn tables_in_tables_do_not_exhaust_the_stack() {
     payload.extend(&table);
     payload.extend([1, b'i']);
     let deliver = basic::Deliver { consumer_tag: "inbox".into(), delivery_tag: 1, ..Default::default() };
-    session.take_in(&method(CONSUME, AMQPClass::Basic(Basic::Deliver(deliver))), 0);
-    session.take_in(&raw(2, CONSUME, &payload), 0);
-    session.take_in(&raw(3, CONSUME, b"b"), 0);
-    let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Delivered(delivery)] if delivery.body == b"b"), "{told:?}");
+    session.receive(&method(CONSUME, AMQPClass::Basic(Basic::Deliver(deliver))), 0);
+    session.receive(&raw(2, CONSUME, &payload), 0);
+    session.receive(&raw(3, CONSUME, b"b"), 0);
+    let actual = events(&mut session);
+    assert!(matches!(actual.as_slice(), [SessionEvent::Delivered(delivery)] if delivery.body == b"b"), "{actual:?}");
 }
 
 #[test]
-fn what_is_larger_than_agreed_is_a_fault_before_it_has_come() {
+fn oversized_frame_is_rejected_from_its_header() {
     let mut session = ready();
-    session.take_in(&[3, 0, 2, 0xFF, 0xFF, 0xFF, 0xFF], 0);
-    let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Broken(reason)] if reason.contains("exceeds")), "{told:?}");
+    session.receive(&[3, 0, 2, 0xFF, 0xFF, 0xFF, 0xFF], 0);
+    let actual = events(&mut session);
+    assert!(matches!(actual.as_slice(), [SessionEvent::Broken(reason)] if reason.contains("exceeds")), "{actual:?}");
 
     // A header may declare any body size, because no memory is reserved for it.
     let mut session = ready();
     let deliver = basic::Deliver { consumer_tag: "inbox".into(), delivery_tag: 1, ..Default::default() };
-    session.take_in(&method(CONSUME, AMQPClass::Basic(Basic::Deliver(deliver))), 0);
+    session.receive(&method(CONSUME, AMQPClass::Basic(Basic::Deliver(deliver))), 0);
     let mut payload = vec![0, 60, 0, 0];
     payload.extend(u64::MAX.to_be_bytes());
     payload.extend([0, 0]);
-    session.take_in(&raw(2, CONSUME, &payload), 0);
-    session.take_in(&raw(3, CONSUME, b"b"), 0);
+    session.receive(&raw(2, CONSUME, &payload), 0);
+    session.receive(&raw(3, CONSUME, b"b"), 0);
     assert_eq!(events(&mut session), []);
 }
 
 #[test]
-fn what_speaks_something_else_is_told_apart() {
+fn non_amqp_server_is_detected() {
     for bytes in [&b"HTTP/1.1 400 Bad Request\r\n"[..], b"AMQP\0\0\x09\x01", b"\x15\x03\x03\0\x02\x02", b"H"] {
-        let mut session = Session::new(opening(), 0);
-        session.take_in(bytes, 0);
-        let told = events(&mut session);
+        let mut session = AmqpSession::new(options(), 0);
+        session.receive(bytes, 0);
+        let actual = events(&mut session);
         assert!(
-            matches!(told.as_slice(), [SessionEvent::Refused(it)] if it.contains("does not speak AMQP")),
-            "{told:?}"
+            matches!(actual.as_slice(), [SessionEvent::Refused(it)] if it.contains("does not speak AMQP")),
+            "{actual:?}"
         );
     }
-    let mut session = Session::new(opening(), 0);
+    let mut session = AmqpSession::new(options(), 0);
     session.socket_ended("reset");
-    let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Broken(it)] if it.contains("TLS")), "{told:?}");
+    let actual = events(&mut session);
+    assert!(matches!(actual.as_slice(), [SessionEvent::Broken(it)] if it.contains("TLS")), "{actual:?}");
 }
 
 #[test]
-fn what_waits_is_published_when_ready_and_cut_to_the_broker_s_frames() {
-    let mut session = Session::new(opening(), 0);
+fn queued_frames_are_split_and_published_when_ready() {
+    let mut session = AmqpSession::new(options(), 0);
     let body: Vec<u8> = (0..10_000_u32).map(|number| number.to_be_bytes()[3]).collect();
     session.publish(frame(1, Route::Everyone, &body));
     session.publish(frame(2, Route::Anyone, b""));
     assert_eq!(session.outgoing(), b"AMQP\0\0\x09\x01");
-    session.take_in(&until_ready(), 0);
+    session.receive(&until_ready(), 0);
     let frames = sent(&mut session);
     let at = frames.iter().position(|it| matches!(it, AMQPFrame::Header(PUBLISH, ..))).expect("it is published");
     let AMQPFrame::Header(_, _, header) = &frames[at] else { panic!("expected a header frame") };
@@ -257,76 +257,76 @@ fn what_waits_is_published_when_ready_and_cut_to_the_broker_s_frames() {
         .map_while(|it| if let AMQPFrame::Body(PUBLISH, piece) = it { Some(piece) } else { None })
         .collect();
     assert_eq!(pieces.len(), 3);
-    assert!(pieces.iter().all(|piece| piece.len() <= 4_096 - AROUND));
+    assert!(pieces.iter().all(|piece| piece.len() <= 4_096 - FRAME_OVERHEAD));
     assert_eq!(pieces.into_iter().flatten().copied().collect::<Vec<u8>>(), body);
     // An empty message has no body frames. It is mandatory, so its id is its sequence number.
     let Some(AMQPFrame::Header(_, _, last)) = frames.last() else { panic!("expected a header frame last") };
     assert_eq!(last.properties.message_id().as_ref().map(|id| id.as_str()), Some("2"));
     assert_eq!(session.in_flight(), 2);
-    session.take_in(&acked(PUBLISH, 2, true), 0);
-    let told = vec![(1, Verdict::Confirmed), (2, Verdict::Confirmed)];
-    assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 3, servers: 2 }, SessionEvent::Settled(told)]);
+    session.receive(&acked(PUBLISH, 2, true), 0);
+    let actual = vec![(1, BrokerOutcome::Confirmed), (2, BrokerOutcome::Confirmed)];
+    assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 3, servers: 2 }, SessionEvent::Settled(actual)]);
     assert_eq!(session.in_flight(), 0);
 }
 
 #[test]
-fn a_broker_that_is_full_is_not_published_to() {
+fn publishing_pauses_while_blocked() {
     let mut session = ready();
-    session.take_in(&connecting(Connecting::Blocked(connection::Blocked { reason: "low on disk".into() })), 0);
+    session.receive(&connecting(Connecting::Blocked(connection::Blocked { reason: "low on disk".into() })), 0);
     assert_eq!(session.blocked(), Some("low on disk"));
     session.publish(frame(1, Route::Everyone, b"x"));
     assert_eq!(session.outgoing(), b"");
     assert_eq!(session.in_flight(), 1);
-    session.take_in(&connecting(Connecting::Unblocked(connection::Unblocked {})), 0);
+    session.receive(&connecting(Connecting::Unblocked(connection::Unblocked {})), 0);
     assert_eq!(session.blocked(), None);
     assert_eq!(sent(&mut session).len(), 3);
 }
 
 #[test]
-fn the_password_is_told_to_nobody_but_the_broker() {
-    let mut session = Session::new(opening(), 0);
+fn password_is_only_sent_to_the_broker() {
+    let mut session = AmqpSession::new(options(), 0);
     assert!(!format!("{session:?}").contains("s3cret"));
     session.outgoing();
-    session.take_in(&start(), 0);
-    let told = session.outgoing();
-    assert!(told.windows(9).any(|window| window == b"\0u\0s3cret"));
-    session.take_in(&connection_close(403, "ACCESS_REFUSED"), 0);
-    let told = events(&mut session);
-    let [SessionEvent::Refused(reason)] = told.as_slice() else { panic!("{told:?}") };
+    session.receive(&start(), 0);
+    let actual = session.outgoing();
+    assert!(actual.windows(9).any(|window| window == b"\0u\0s3cret"));
+    session.receive(&connection_close(403, "ACCESS_REFUSED"), 0);
+    let actual = events(&mut session);
+    let [SessionEvent::Refused(reason)] = actual.as_slice() else { panic!("{actual:?}") };
     assert!(reason.contains("`broker`") && reason.contains("user u") && !reason.contains("s3cret"), "{reason}");
     assert_eq!(sent(&mut session).len(), 1, "close-ok is sent");
 }
 
 #[test]
-fn a_refusal_names_the_request_and_the_setting() {
+fn error_names_request_and_setting() {
     let upto = [start(), tune(0, 0), open_ok()].concat();
     let bind_ok = method(CONSUME, AMQPClass::Queue(queue::AMQPMethod::BindOk(queue::BindOk {})));
     let all = declared(0, 0, 0);
     let before_inbox = all.len() - declare_ok("dayfly.c.node.a", 0, 0).len() - bind_ok.len();
-    let mut session = Session::new(opening(), 0);
-    session.take_in(&upto, 0);
-    session.take_in(&all[..before_inbox], 0);
-    session.take_in(&channel_close(CONSUME, 406, "inequivalent arg 'x-expires'"), 0);
-    let told = events(&mut session);
-    let [SessionEvent::Refused(reason)] = told.as_slice() else { panic!("{told:?}") };
+    let mut session = AmqpSession::new(options(), 0);
+    session.receive(&upto, 0);
+    session.receive(&all[..before_inbox], 0);
+    session.receive(&channel_close(CONSUME, 406, "inequivalent arg 'x-expires'"), 0);
+    let actual = events(&mut session);
+    let [SessionEvent::Refused(reason)] = actual.as_slice() else { panic!("{actual:?}") };
     assert!(reason.contains("declaring the queue dayfly.c.node.a") && reason.contains("`inbox_mib`"), "{reason}");
 
     let mut session = ready();
     session.publish(frame(4, Route::Everyone, b"x"));
-    session.take_in(&channel_close(PUBLISH, 404, "no exchange"), 0);
+    session.receive(&channel_close(PUBLISH, 404, "no exchange"), 0);
     assert_eq!(events(&mut session), [SessionEvent::Broken("publishing: no exchange".to_owned())]);
-    assert_eq!(session.give_up(), [4]);
+    assert_eq!(session.take_unsettled(), [4]);
 }
 
 #[test]
-fn a_queue_that_exists_as_another_type_keeps_it() {
-    let mut session = Session::new(opening(), 0);
-    session.take_in(&[start(), tune(0, 0), open_ok()].concat(), 0);
+fn existing_queue_keeps_its_type() {
+    let mut session = AmqpSession::new(options(), 0);
+    session.receive(&[start(), tune(0, 0), open_ok()].concat(), 0);
     let bind_ok = method(CONSUME, AMQPClass::Queue(queue::AMQPMethod::BindOk(queue::BindOk {})));
     let all = declared(0, 0, 0);
-    session.take_in(&all[..all.len() - declare_ok("dayfly.c.node.a", 0, 0).len() - bind_ok.len()], 0);
-    let said = "PRECONDITION_FAILED - inequivalent arg 'x-queue-type' for queue 'dayfly.c.node.a' in vhost 'v'";
-    let types = |session: &mut Session| -> Vec<(String, bool)> {
+    session.receive(&all[..all.len() - declare_ok("dayfly.c.node.a", 0, 0).len() - bind_ok.len()], 0);
+    let reply_text = "PRECONDITION_FAILED - inequivalent arg 'x-queue-type' for queue 'dayfly.c.node.a' in vhost 'v'";
+    let types = |session: &mut AmqpSession| -> Vec<(String, bool)> {
         let declared = sent(session).into_iter().filter_map(|frame| match frame {
             AMQPFrame::Method(CONSUME, AMQPClass::Queue(queue::AMQPMethod::Declare(declare))) => Some(declare),
             _ => None,
@@ -341,27 +341,27 @@ fn a_queue_that_exists_as_another_type_keeps_it() {
             .map(|(name, has_type)| (format!("dayfly.c.{name}"), has_type))
     };
     assert_eq!(types(&mut session), named(true));
-    session.take_in(&channel_close(CONSUME, 406, said), 0);
+    session.receive(&channel_close(CONSUME, 406, reply_text), 0);
     assert_eq!(types(&mut session), named(false));
-    session.take_in(&[channel_open_ok(CONSUME), all_declared(3, 0, 2), both_consuming()].concat(), 0);
+    session.receive(&[channel_open_ok(CONSUME), all_declared(3, 0, 2), both_consuming()].concat(), 0);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 3, servers: 2 }]);
 }
 
 #[test]
-fn a_log_that_is_absent_is_made_and_told_once() {
+fn missing_log_is_created_and_reported_once() {
     assert!(!ready().take_absent_log());
-    let mut session = Session::new(opening(), 0);
-    session.take_in(&[start(), tune(0, 0), open_ok(), channels_open()].concat(), 0);
-    session.take_in(&channel_close(CONSUME, 404, "NOT_FOUND - no queue 'dayfly.c.log' in vhost 'v'"), 0);
-    session.take_in(&[channel_open_ok(CONSUME), all_declared(3, 0, 2), both_consuming()].concat(), 0);
+    let mut session = AmqpSession::new(options(), 0);
+    session.receive(&[start(), tune(0, 0), open_ok(), channels_open()].concat(), 0);
+    session.receive(&channel_close(CONSUME, 404, "NOT_FOUND - no queue 'dayfly.c.log' in vhost 'v'"), 0);
+    session.receive(&[channel_open_ok(CONSUME), all_declared(3, 0, 2), both_consuming()].concat(), 0);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 3, servers: 2 }]);
     assert!(session.take_absent_log() && !session.take_absent_log());
 }
 
 #[test]
-fn a_consumer_may_deliver_while_another_is_made() {
-    let mut session = Session::new(opening(), 0);
-    session.take_in(&[start(), tune(0, 0), open_ok(), declared(3, 0, 2)].concat(), 0);
+fn ready_precedes_early_deliveries() {
+    let mut session = AmqpSession::new(options(), 0);
+    session.receive(&[start(), tune(0, 0), open_ok(), declared(3, 0, 2)].concat(), 0);
     // The broker sends `consume-ok` once the queue has registered the consumer, so replies can be
     // reordered.
     let qos_ok = || method(CONSUME, AMQPClass::Basic(Basic::QosOk(basic::QosOk {})));
@@ -370,19 +370,19 @@ fn a_consumer_may_deliver_while_another_is_made() {
         method(CONSUME, AMQPClass::Basic(Basic::ConsumeOk(ok)))
     };
     let early = [qos_ok(), qos_ok(), consume_ok("combiner"), plain("combiner", 1, b"x")].concat();
-    session.take_in(&early, 0);
+    session.receive(&early, 0);
     assert_eq!(events(&mut session), []);
-    session.take_in(&consume_ok("inbox"), 0);
-    let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Ready { .. }, SessionEvent::Delivered(_)]), "{told:?}");
+    session.receive(&consume_ok("inbox"), 0);
+    let actual = events(&mut session);
+    assert!(matches!(actual.as_slice(), [SessionEvent::Ready { .. }, SessionEvent::Delivered(_)]), "{actual:?}");
 }
 
 #[test]
-fn a_later_session_takes_the_inbox_over() {
-    let mut session = Session::new(opening(), 0);
-    session.take_in(&[start(), tune(0, 0), open_ok()].concat(), 0);
+fn newer_session_takes_over_inbox() {
+    let mut session = AmqpSession::new(options(), 0);
+    session.receive(&[start(), tune(0, 0), open_ok()].concat(), 0);
     session.outgoing();
-    session.take_in(&declared(1, 1, 0), 100);
+    session.receive(&declared(1, 1, 0), 100);
     let frames = sent(&mut session);
     let id = frames.iter().find_map(|it| match it {
         AMQPFrame::Header(PUBLISH, _, header) => header.properties.message_id().as_ref().map(|id| id.to_string()),
@@ -391,7 +391,7 @@ fn a_later_session_takes_the_inbox_over() {
     assert_eq!(id.as_deref(), Some("1000-5"));
     // The session polls the consumer count repeatedly until the takeover timeout.
     let mut now_ms = 100;
-    let mut looks = 0;
+    let mut polls = 0;
     loop {
         now_ms = session.next_tick_ms().expect("a timer is pending").max(now_ms);
         session.tick(now_ms);
@@ -399,35 +399,35 @@ fn a_later_session_takes_the_inbox_over() {
         if !frames.iter().any(|it| matches!(it, AMQPFrame::Method(_, AMQPClass::Queue(_)))) {
             break;
         }
-        looks += 1;
-        session.take_in(&declare_ok("dayfly.c.node.a", 7, 1), now_ms);
+        polls += 1;
+        session.receive(&declare_ok("dayfly.c.node.a", 7, 1), now_ms);
     }
-    assert!(now_ms >= 1_100 && looks > 10, "{looks} polls until {now_ms} ms");
-    session.take_in(&both_consuming(), now_ms);
+    assert!(now_ms >= 1_100 && polls > 10, "{polls} polls until {now_ms} ms");
+    session.receive(&both_consuming(), now_ms);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 7, servers: 0 }]);
 
     // The session ignores a takeover from an older session, but yields to a newer one.
-    let told = |id: &str| AMQPProperties::default().with_type("dayfly.take-over".into()).with_message_id(id.into());
-    session.take_in(&delivery(CONSUME, "inbox", 1, told("1000-4"), b"x"), now_ms);
+    let actual = |id: &str| AMQPProperties::default().with_type("dayfly.take-over".into()).with_message_id(id.into());
+    session.receive(&delivery(CONSUME, "inbox", 1, actual("1000-4"), b"x"), now_ms);
     assert_eq!(events(&mut session), []);
-    session.take_in(&delivery(CONSUME, "inbox", 2, told("1000-6"), b"x"), now_ms);
+    session.receive(&delivery(CONSUME, "inbox", 2, actual("1000-6"), b"x"), now_ms);
     assert_eq!(events(&mut session), [SessionEvent::TakenOver]);
 }
 
 #[test]
-fn what_was_not_passed_on_of_anyone_goes_back() {
+fn untaken_anyone_deliveries_are_requeued() {
     let mut session = ready();
     session.serve_anyone(true);
     assert_eq!(sent(&mut session).len(), 2);
-    session.take_in(&consuming(CONSUME, "anyone"), 0);
-    session.take_in(&[plain("anyone", 1, b"a"), plain("inbox", 2, b"b"), plain("anyone", 3, b"c")].concat(), 0);
+    session.receive(&consuming(CONSUME, "anyone"), 0);
+    session.receive(&[plain("anyone", 1, b"a"), plain("inbox", 2, b"b"), plain("anyone", 3, b"c")].concat(), 0);
     let first = session.next_event();
     assert!(
-        matches!(first, Some(SessionEvent::Delivered(Delivery { tag: 1, source: Source::Anyone, .. }))),
+        matches!(first, Some(SessionEvent::Delivered(SessionDelivery { tag: 1, source: Source::Anyone, .. }))),
         "{first:?}"
     );
     session.serve_anyone(false);
-    session.take_in(&plain("anyone", 4, b"d"), 0);
+    session.receive(&plain("anyone", 4, b"d"), 0);
     let nacked: Vec<u64> = sent(&mut session)
         .iter()
         .filter_map(|it| match it {
@@ -437,7 +437,7 @@ fn what_was_not_passed_on_of_anyone_goes_back() {
         .collect();
     assert_eq!(nacked, [3, 4]);
     let rest = events(&mut session);
-    assert!(matches!(rest.as_slice(), [SessionEvent::Delivered(Delivery { tag: 2, .. })]), "{rest:?}");
+    assert!(matches!(rest.as_slice(), [SessionEvent::Delivered(SessionDelivery { tag: 2, .. })]), "{rest:?}");
     // Unknown tags are ignored, since acknowledging one would make the broker close the channel.
     session.acknowledge(&[1, 2, 99]);
     let ack = basic::Ack { delivery_tag: 2, multiple: true };
@@ -449,28 +449,28 @@ fn what_was_not_passed_on_of_anyone_goes_back() {
     session.serve_anyone(true);
     assert_eq!(session.outgoing(), b"");
     let ok = basic::CancelOk { consumer_tag: "anyone".into() };
-    session.take_in(&method(CONSUME, AMQPClass::Basic(Basic::CancelOk(ok))), 0);
+    session.receive(&method(CONSUME, AMQPClass::Basic(Basic::CancelOk(ok))), 0);
     assert_eq!(sent(&mut session).len(), 2);
 }
 
 #[test]
-fn a_consumer_that_the_broker_ends_breaks_the_session() {
+fn unexpected_cancel_breaks_session() {
     let cancel = |tag: &str| {
         let cancel = basic::Cancel { consumer_tag: tag.into(), nowait: true };
         method(CONSUME, AMQPClass::Basic(Basic::Cancel(cancel)))
     };
     let mut session = ready();
-    session.take_in(&cancel("combiner"), 0);
-    let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Broken(it)] if it.contains("dayfly.c.combiner")), "{told:?}");
+    session.receive(&cancel("combiner"), 0);
+    let actual = events(&mut session);
+    assert!(matches!(actual.as_slice(), [SessionEvent::Broken(it)] if it.contains("dayfly.c.combiner")), "{actual:?}");
     let mut session = ready();
     session.delete_inbox();
-    session.take_in(&cancel("inbox"), 0);
+    session.receive(&cancel("inbox"), 0);
     assert_eq!(events(&mut session), []);
 }
 
 #[test]
-fn signs_of_life_are_given_and_missed() {
+fn heartbeats_are_sent_and_time_out() {
     let mut session = ready();
     assert_eq!(session.next_tick_ms(), Some(5_000));
     session.tick(4_999);
@@ -478,41 +478,44 @@ fn signs_of_life_are_given_and_missed() {
     session.tick(5_000);
     assert_eq!(sent(&mut session), [AMQPFrame::Heartbeat(0)]);
     assert_eq!(session.next_tick_ms(), Some(10_000));
-    session.take_in(&written(&AMQPFrame::Heartbeat(0)), 9_000);
+    session.receive(&encode(&AMQPFrame::Heartbeat(0)), 9_000);
     session.tick(28_999);
     assert_eq!(events(&mut session), []);
     session.tick(29_000);
-    let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Broken(it)] if it.contains("missed its heartbeats")), "{told:?}");
+    let actual = events(&mut session);
+    assert!(
+        matches!(actual.as_slice(), [SessionEvent::Broken(it)] if it.contains("missed its heartbeats")),
+        "{actual:?}"
+    );
     assert_eq!(session.next_tick_ms(), None);
 }
 
 #[test]
-fn a_broker_that_does_not_answer_is_given_up() {
-    let mut session = Session::new(opening(), 1_000);
-    session.take_in(&start(), 2_000);
+fn handshake_times_out() {
+    let mut session = AmqpSession::new(options(), 1_000);
+    session.receive(&start(), 2_000);
     assert_eq!(session.next_tick_ms(), Some(6_000));
     session.tick(6_000);
-    let told = events(&mut session);
-    assert!(matches!(told.as_slice(), [SessionEvent::Broken(it)] if it.contains("5000 ms")), "{told:?}");
+    let actual = events(&mut session);
+    assert!(matches!(actual.as_slice(), [SessionEvent::Broken(it)] if it.contains("5000 ms")), "{actual:?}");
 }
 
 #[test]
-fn the_log_is_read_in_batches_to_its_mark() {
+fn log_is_read_in_batches_up_to_marker() {
     let mut session = ready();
     session.read_log(LOG_RANDOM);
     assert_eq!(sent(&mut session).len(), 5);
-    session.take_in(&[channel_open_ok(LOG), select_ok(LOG), acked(LOG, 1, false)].concat(), 0);
+    session.receive(&[channel_open_ok(LOG), select_ok(LOG), acked(LOG, 1, false)].concat(), 0);
     assert_eq!(sent(&mut session).len(), 2);
-    session.take_in(&consuming(LOG, "log"), 0);
+    session.receive(&consuming(LOG, "log"), 0);
     let mark = |random: u64| {
         AMQPProperties::default().with_type("dayfly.log-end".into()).with_message_id(format!("{random:016x}").into())
     };
-    session.take_in(&delivery(LOG, "log", 1, mark(6), b"end"), 0);
+    session.receive(&delivery(LOG, "log", 1, mark(6), b"end"), 0);
     assert_eq!(sent(&mut session).len(), 1, "a foreign mark is acknowledged");
     let none = AMQPProperties::default;
     for tag in 2..=300 {
-        session.take_in(&delivery(LOG, "log", tag, none(), b"m"), 0);
+        session.receive(&delivery(LOG, "log", tag, none(), b"m"), 0);
     }
     assert_eq!(session.outgoing(), b"", "nothing has been taken");
     let batch = session.next_event();
@@ -524,38 +527,38 @@ fn the_log_is_read_in_batches_to_its_mark() {
     );
     let ack = basic::Ack { delivery_tag: 300, multiple: true };
     assert_eq!(sent(&mut session), [AMQPFrame::Method(LOG, AMQPClass::Basic(Basic::Ack(ack)))]);
-    session.take_in(&delivery(LOG, "log", 301, mark(LOG_RANDOM), b"end"), 0);
-    session.take_in(&delivery(LOG, "log", 302, none(), b"later"), 0);
+    session.receive(&delivery(LOG, "log", 301, mark(LOG_RANDOM), b"end"), 0);
+    session.receive(&delivery(LOG, "log", 302, none(), b"later"), 0);
     assert_eq!(events(&mut session), [SessionEvent::LogEnd]);
     // A second read starts as soon as the first read's channel has closed.
     session.outgoing();
     session.read_log(LOG_RANDOM);
     assert_eq!(session.outgoing(), b"");
     let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
-    session.take_in(&method(LOG, AMQPClass::Channel(ok)), 0);
+    session.receive(&method(LOG, AMQPClass::Channel(ok)), 0);
     assert_eq!(sent(&mut session).len(), 5);
 }
 
 #[test]
-fn an_end_in_good_order() {
+fn graceful_close_discards_deliveries() {
     let mut session = ready();
-    session.take_in(&plain("inbox", 1, b"late"), 0);
+    session.receive(&plain("inbox", 1, b"late"), 0);
     session.close();
     assert_eq!(sent(&mut session).len(), 1);
-    session.take_in(&plain("inbox", 2, b"later"), 0);
-    session.take_in(&connecting(Connecting::CloseOk(connection::CloseOk {})), 0);
+    session.receive(&plain("inbox", 2, b"later"), 0);
+    session.receive(&connecting(Connecting::CloseOk(connection::CloseOk {})), 0);
     assert_eq!(events(&mut session), [SessionEvent::Closed]);
     session.close();
     session.socket_ended("done");
-    session.take_in(&[1, 2, 3], 0);
+    session.receive(&[1, 2, 3], 0);
     assert_eq!(events(&mut session), []);
 }
 
 /// If the ack were sent alone, Nagle's algorithm would delay the frame that follows it.
 #[test]
-fn an_acknowledgement_goes_with_the_next_frame_and_before_it() {
+fn deferred_ack_precedes_next_publish() {
     let mut session = ready();
-    session.take_in(&plain("inbox", 1, b"a"), 0);
+    session.receive(&plain("inbox", 1, b"a"), 0);
     assert_eq!(events(&mut session).len(), 1);
     session.acknowledge(&[1]);
     assert_eq!(session.outgoing(), b"");

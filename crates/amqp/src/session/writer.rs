@@ -6,7 +6,7 @@ use amq_protocol::protocol::AMQPClass;
 use amq_protocol::protocol::basic::{self, AMQPProperties};
 use amq_protocol::types::{AMQPValue, FieldTable};
 
-use super::reader::{AROUND, END};
+use super::reader::{FRAME_END, FRAME_OVERHEAD};
 
 /// The AMQP class id of `basic`.
 const BASIC: u16 = 60;
@@ -14,18 +14,18 @@ const BODY: u8 = 3;
 
 /// The output buffer of encoded frames.
 #[derive(Debug)]
-pub(super) struct Writer {
+pub(super) struct AmqpFrameWriter {
     bytes: Vec<u8>,
     /// Encoded frames that are held back until another frame is written. Empty whenever `bytes` is
     /// not.
-    patient: Vec<u8>,
+    deferred: Vec<u8>,
     /// The maximum frame size in bytes, including framing.
     frame_max: usize,
 }
 
-impl Writer {
+impl AmqpFrameWriter {
     pub(super) fn new(frame_max: usize) -> Self {
-        Self { bytes: Vec::new(), patient: Vec::new(), frame_max }
+        Self { bytes: Vec::new(), deferred: Vec::new(), frame_max }
     }
 
     pub(super) fn set_frame_max(&mut self, frame_max: usize) {
@@ -44,11 +44,11 @@ impl Writer {
 
     /// Encodes a method and defers it if no other output is pending. Returns whether it was
     /// deferred.
-    pub(super) fn patient_method(&mut self, channel: u16, class: AMQPClass) -> bool {
+    pub(super) fn deferred_method(&mut self, channel: u16, class: AMQPClass) -> bool {
         let is_alone = self.bytes.is_empty();
         self.method(channel, class);
         if is_alone {
-            self.patient = std::mem::take(&mut self.bytes);
+            self.deferred = std::mem::take(&mut self.bytes);
         }
         is_alone
     }
@@ -56,12 +56,12 @@ impl Writer {
     /// Makes the deferred frames ready to be written.
     pub(super) fn release(&mut self) {
         if self.bytes.is_empty() {
-            self.bytes = std::mem::take(&mut self.patient);
+            self.bytes = std::mem::take(&mut self.deferred);
         }
     }
 
     /// Writes the protocol header that opens a connection.
-    pub(super) fn greet(&mut self) {
+    pub(super) fn protocol_header(&mut self) {
         self.frame(&AMQPFrame::ProtocolHeader(ProtocolVersion::amqp_0_9_1()));
     }
 
@@ -78,15 +78,15 @@ impl Writer {
         self.method(channel, AMQPClass::Basic(basic::AMQPMethod::Publish(publish)));
         let header = AMQPContentHeader { class_id: BASIC, body_size: body.len() as u64, properties };
         self.frame(&AMQPFrame::Header(channel, BASIC, Box::new(header)));
-        self.bytes.reserve(body.len() + AROUND);
+        self.bytes.reserve(body.len() + FRAME_OVERHEAD);
         // Encode body frames manually, because the codec would need a copy of each fragment.
-        for piece in body.chunks(self.frame_max - AROUND) {
+        for piece in body.chunks(self.frame_max - FRAME_OVERHEAD) {
             let size = u32::try_from(piece.len()).expect("a frame's size has 32 bits");
             self.bytes.push(BODY);
             self.bytes.extend(channel.to_be_bytes());
             self.bytes.extend(size.to_be_bytes());
             self.bytes.extend_from_slice(piece);
-            self.bytes.push(END);
+            self.bytes.push(FRAME_END);
         }
     }
 

@@ -38,26 +38,28 @@ impl AccessArgs {
     /// Validates the options. With `--aws-iam`, also verifies that a request to each of `urls` can
     /// be signed.
     pub fn check<'u>(&self, urls: impl IntoIterator<Item = &'u str>) -> Result<Access, Failure> {
-        let wrong = |flag: &'static str| move |why: String| Failure::Usage(format!("{flag}: {why}"));
+        let usage_error = |flag: &'static str| move |why: String| Failure::Usage(format!("{flag}: {why}"));
         let headers: Result<Vec<_>, _> = self.header.iter().map(|line| header(line.expose())).collect();
-        let mut headers = headers.map_err(wrong("--header"))?;
-        let names_authorization = headers.iter().any(|(name, _)| name == "authorization");
-        if names_authorization && self.aws_iam.is_some() {
-            return Err(wrong("--header")(
+        let mut headers = headers.map_err(usage_error("--header"))?;
+        let has_authorization = headers.iter().any(|(name, _)| name == "authorization");
+        if has_authorization && self.aws_iam.is_some() {
+            return Err(usage_error("--header")(
                 "--aws-iam sets the authorization header itself; pass the access token with --token".into(),
             ));
         }
-        if let Some(token) = self.token.as_ref().map(|token| bare(token.expose())).filter(|token| !token.is_empty()) {
-            let is_taken = names_authorization || self.aws_iam.is_some();
-            let name = if is_taken { "dayfly-authorization" } else { "authorization" };
-            headers.push(header(&format!("{name}: Bearer {token}")).map_err(wrong("--token"))?);
+        if let Some(token) =
+            self.token.as_ref().map(|token| strip_bom_and_whitespace(token.expose())).filter(|token| !token.is_empty())
+        {
+            let authorization_in_use = has_authorization || self.aws_iam.is_some();
+            let name = if authorization_in_use { "dayfly-authorization" } else { "authorization" };
+            headers.push(header(&format!("{name}: Bearer {token}")).map_err(usage_error("--token"))?);
         }
-        let roots = self.ca_file.as_deref().map_or(Ok(RootCerts::WebPki), roots).map_err(wrong("--ca-file"))?;
+        let roots = self.ca_file.as_deref().map_or(Ok(RootCerts::WebPki), roots).map_err(usage_error("--ca-file"))?;
         let tls = TlsConfig::builder().provider(TlsProvider::Rustls).root_certs(roots).build();
         let access = Access { headers, aws_iam: self.aws_iam.clone(), tls };
         if self.aws_iam.is_some() {
             for url in urls {
-                access.authorize(Request::get(url), &[]).map_err(wrong("--aws-iam"))?;
+                access.authorize(Request::get(url), &[]).map_err(usage_error("--aws-iam"))?;
             }
         }
         Ok(access)
@@ -87,14 +89,15 @@ impl Access {
 }
 
 /// Strips the byte-order mark and surrounding whitespace that text read from a file may have.
-fn bare(text: &str) -> &str {
+fn strip_bom_and_whitespace(text: &str) -> &str {
     text.trim_start_matches('\u{feff}').trim()
 }
 
 /// Parses `NAME: VALUE`. Errors never include the input, because it may contain a secret.
 fn header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     let (name, value) = line.split_once(':').ok_or("expected NAME: VALUE")?;
-    let (Ok(name), Ok(mut value)) = (bare(name).parse(), value.trim().parse::<HeaderValue>()) else {
+    let (Ok(name), Ok(mut value)) = (strip_bom_and_whitespace(name).parse(), value.trim().parse::<HeaderValue>())
+    else {
         return Err("not a valid HTTP header name or value".to_owned());
     };
     value.set_sensitive(true);
@@ -105,7 +108,7 @@ fn roots(file: &Path) -> Result<RootCerts, String> {
     let unreadable = |why: &dyn std::fmt::Display| format!("{}: {why}", file.display());
     let text = fs::read_to_string(file).map_err(|error| unreadable(&error))?;
     let mut certificates = Vec::new();
-    for item in parse_pem(bare(&text).as_bytes()) {
+    for item in parse_pem(strip_bom_and_whitespace(&text).as_bytes()) {
         if let PemItem::Certificate(certificate) = item.map_err(|error| unreadable(&error))? {
             certificates.push(certificate);
         }
@@ -136,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_function_url_tells_its_region() {
+    fn region_is_parsed_only_from_function_urls() {
         let region = |url| region_of(&Uri::from_static(url));
         assert_eq!(region("https://abc.lambda-url.eu-west-1.on.aws/v1/status").as_deref(), Some("eu-west-1"));
         assert_eq!(region("https://abc.lambda-url.eu-west-1.on.aws.example/"), None);

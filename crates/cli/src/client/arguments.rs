@@ -12,7 +12,7 @@ use super::url;
 #[command(next_help_heading = "Cluster")]
 pub struct ClusterArgs {
     /// Base URL of the cluster (http:// or https://)
-    #[arg(long, env = "DAYFLY_URL", hide_env_values = true, value_name = "URL", default_value = url::USUAL)]
+    #[arg(long, env = "DAYFLY_URL", hide_env_values = true, value_name = "URL", default_value = url::DEFAULT_URL)]
     pub url: String,
 
     /// Send requests only to this replica (`dayfly members` lists the names)
@@ -29,7 +29,7 @@ pub struct ClusterArgs {
 
 /// Connection options, plus a session token whose writes the responding replica must have seen.
 #[derive(Clone, Debug, Args)]
-pub struct AskArgs {
+pub struct RequestArgs {
     /// Require a replica that has seen the writes of this session token (from `update
     /// --show-context`)
     #[arg(long, value_name = "TOKEN", value_parser = token)]
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_is_bounded_on_both_sides() {
+    fn timeout_must_be_in_range() {
         assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
         for wrong in ["0", "-1", "0.01", "3601", "inf", "NaN", "1s", ""] {
             assert!(seconds(wrong).is_err(), "{wrong}");

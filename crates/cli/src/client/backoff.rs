@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 #[derive(Clone, Debug)]
-pub struct Backoff {
+pub struct ClientBackoff {
     next: Duration,
     longest: Duration,
     deadline: Instant,
 }
 
-impl Backoff {
+impl ClientBackoff {
     /// Creates a backoff whose delay doubles from 10 ms to 1 s, and which expires at `deadline`.
     pub fn until(deadline: Instant) -> Self {
         Self { next: Duration::from_millis(10), longest: Duration::from_secs(1), deadline }
@@ -37,9 +37,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_second_and_end_at_the_deadline() {
+    fn delay_doubles_up_to_one_second_until_deadline() {
         let start = Instant::now();
-        let mut backoff = Backoff::until(start + Duration::from_secs(60));
+        let mut backoff = ClientBackoff::until(start + Duration::from_secs(60));
         let pauses: Vec<_> = (0..9).filter_map(|_| backoff.pause(start, None)).map(|p| p.as_millis()).collect();
         assert_eq!(pauses, [10, 20, 40, 80, 160, 320, 640, 1000, 1000]);
         let late = start + Duration::from_millis(59_990);
@@ -52,9 +52,9 @@ mod tests {
     }
 
     #[test]
-    fn what_the_server_asks_for_is_heeded_within_bounds() {
+    fn retry_after_is_honored_up_to_max_delay() {
         let start = Instant::now();
-        let mut backoff = Backoff::until(start + Duration::from_secs(60));
+        let mut backoff = ClientBackoff::until(start + Duration::from_secs(60));
         assert_eq!(backoff.pause(start, Some(Duration::from_millis(300))), Some(Duration::from_millis(300)));
         assert_eq!(backoff.pause(start, Some(Duration::from_secs(3600))), Some(Duration::from_secs(1)));
     }

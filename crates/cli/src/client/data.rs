@@ -8,9 +8,9 @@ use clap::Args;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::arguments::{AskArgs, ClusterArgs, ContextArgs};
-use super::exact::Exact;
-use super::server::{Answer, Ask, Server};
+use super::arguments::{ClusterArgs, ContextArgs, RequestArgs};
+use super::exact::ExactJson;
+use super::http::{ClusterClient, ClusterRequest, ClusterResponse};
 use super::text::escaped;
 use super::{Failure, operation, paging, path};
 
@@ -110,7 +110,7 @@ pub struct ReadArgs {
     #[command(flatten)]
     print: PrintArgs,
     #[command(flatten)]
-    ask: AskArgs,
+    ask: RequestArgs,
 }
 
 /// Apply one operation to a key and print the new value
@@ -154,7 +154,7 @@ pub struct WriteArgs {
     #[command(flatten)]
     context: ContextArgs,
     #[command(flatten)]
-    ask: AskArgs,
+    ask: RequestArgs,
 }
 
 #[derive(Debug, Args)]
@@ -207,7 +207,7 @@ impl KeyArgs {
 impl WriteArgs {
     /// Sends a write whose response has no body. With `--json`, prints `done` as the result.
     pub fn change(&self, method: &'static str, path: &str, body: Option<&str>, done: &Value) -> anyhow::Result<()> {
-        let (_, context) = self.send(&Server::new(&self.ask.cluster)?, method, path, body)?;
+        let (_, context) = self.send(&ClusterClient::new(&self.ask.cluster)?, method, path, body)?;
         let mut out = io::stdout().lock();
         if self.print.json {
             writeln!(out, "{}", with_context(&done.to_string(), context.as_deref()))?;
@@ -220,19 +220,22 @@ impl WriteArgs {
     /// Sends a write and returns the response, plus its session token if `--show-context` is set.
     fn send(
         &self,
-        server: &Server,
+        server: &ClusterClient,
         method: &'static str,
         path: &str,
         body: Option<&str>,
-    ) -> Result<(Answer, Option<String>), Failure> {
+    ) -> Result<(ClusterResponse, Option<String>), Failure> {
         let (context, after) = (self.context.context.as_deref(), self.ask.after.as_deref());
-        let answer = server.ask_patiently(Ask { method, path, body, context, after, ..Ask::default() }, true)?;
-        if let (Some(_), Err(reason)) = (body, &answer.body) {
-            return Err(Failure::Unanswered(reason.clone()));
+        let response = server.execute_with_retries(
+            ClusterRequest { method, path, body, context, after, ..ClusterRequest::default() },
+            true,
+        )?;
+        if let (Some(_), Err(reason)) = (body, &response.body) {
+            return Err(Failure::ResultUnreadable(reason.clone()));
         }
-        let missing = || Failure::Unanswered("the response has no dayfly-context header".to_owned());
-        let token = self.context.show_context.then(|| answer.context.clone().ok_or_else(missing)).transpose()?;
-        Ok((answer, token))
+        let missing = || Failure::ResultUnreadable("the response has no dayfly-context header".to_owned());
+        let token = self.context.show_context.then(|| response.context.clone().ok_or_else(missing)).transpose()?;
+        Ok((response, token))
     }
 }
 
@@ -245,46 +248,49 @@ pub fn get(args: &GetArgs) -> anyhow::Result<()> {
 pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     let wait = args.wait.map(Duration::from_secs);
     let cluster = &args.ask.cluster;
-    let server = Server::new(&ClusterArgs { timeout: cluster.timeout + wait.unwrap_or_default(), ..cluster.clone() })?;
+    let server =
+        ClusterClient::new(&ClusterArgs { timeout: cluster.timeout + wait.unwrap_or_default(), ..cluster.clone() })?;
     let (target, after) = (path::with_query(path, &[("until", args.until.clone())]), args.ask.after.as_deref());
-    let ask = Ask { method: "GET", path: &target, after, wait, ..Ask::default() };
-    let outcome = match server.ask_patiently(ask, false) {
-        Err(Failure::Refused(absent)) if absent.status == 404 && wait.is_some() => {
-            match server.ask_patiently(Ask { unless: Some(ABSENT), ..ask }, false) {
+    let request = ClusterRequest { method: "GET", path: &target, after, wait, ..ClusterRequest::default() };
+    let outcome = match server.execute_with_retries(request, false) {
+        Err(Failure::Rejected(absent)) if absent.status == 404 && wait.is_some() => {
+            match server.execute_with_retries(ClusterRequest { if_none_match: Some(ABSENT), ..request }, false) {
                 // 304 Not Modified: the key was not created during the wait, so report the original
                 // 404.
-                Err(Failure::Refused(refusal)) if refusal.status == 304 => return Err(Failure::Refused(absent).into()),
+                Err(Failure::Rejected(refusal)) if refusal.status == 304 => {
+                    return Err(Failure::Rejected(absent).into());
+                }
                 outcome => outcome,
             }
         }
         outcome => outcome,
     };
-    let answer = match outcome {
-        Err(Failure::Refused(refusal)) if refusal.status == 413 && path.starts_with("/v1/data/") => {
+    let response = match outcome {
+        Err(Failure::Rejected(refusal)) if refusal.status == 413 && path.starts_with("/v1/data/") => {
             server.read(&format!("{path}?after="), after)?
         }
         outcome => outcome?,
     };
-    print(&answer, &paging::complete(&server, path, after, &answer)?, args.print.json, None)
+    print(&response, &paging::complete(&server, path, after, &response)?, args.print.json, None)
 }
 
 /// Runs `dayfly update`.
 pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
-    let server = Server::new(&args.write.ask.cluster)?;
+    let server = ClusterClient::new(&args.write.ask.cluster)?;
     let operation = operation::parse(&args.key.type_name, &args.operation, args.text).map_err(Failure::Usage)?;
     for word in operation::numbers_as_text(&args.key.type_name, &args.operation, args.text) {
         eprintln!("dayfly: note: {word} is sent as a string, because as a number it would not read back as typed");
     }
     let operation = match &args.expires_in {
-        Some(seconds) => with_member(&operation, "expires_in", seconds),
+        Some(seconds) => with_field(&operation, "expires_in", seconds),
         None => operation,
     };
-    let (answer, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;
+    let (response, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;
     // The write has been applied. If fetching the remaining pages fails, the error must not suggest
     // a retry.
-    let body = paging::complete(&server, &args.key.path(), answer.context.as_deref(), &answer);
-    let body = body.map_err(|failure| Failure::Unanswered(failure.to_string()))?;
-    print(&answer, &body, args.write.print.json, token.as_deref())
+    let body = paging::complete(&server, &args.key.path(), response.context.as_deref(), &response);
+    let body = body.map_err(|failure| Failure::ResultUnreadable(failure.to_string()))?;
+    print(&response, &body, args.write.print.json, token.as_deref())
 }
 
 /// Runs `dayfly delete`.
@@ -294,59 +300,60 @@ pub fn delete(args: &DeleteArgs) -> anyhow::Result<()> {
 }
 
 #[derive(Deserialize)]
-struct Keyed<'a> {
+struct KeyResponse<'a> {
     /// The key's data type. Empty for a view.
     #[serde(rename = "type", borrow, default)]
     type_name: Cow<'a, str>,
     #[serde(borrow)]
-    value: Exact<'a>,
+    value: ExactJson<'a>,
     /// For a `bcounter`, the amount that is leased to dead or stalled replicas.
     locked: Option<u64>,
 }
 
-fn print(answer: &Answer, body: &str, json: bool, context: Option<&str>) -> anyhow::Result<()> {
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body has no value", answer.status));
-    let keyed: Keyed<'_> = serde_json::from_str(body).map_err(foreign)?;
+fn print(response: &ClusterResponse, body: &str, json: bool, context: Option<&str>) -> anyhow::Result<()> {
+    let invalid_response =
+        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body has no value", response.status));
+    let parsed: KeyResponse<'_> = serde_json::from_str(body).map_err(invalid_response)?;
     let mut out = io::stdout().lock();
     if json {
         writeln!(out, "{}", escaped(&with_context(body, context)))?;
     } else {
-        print_value(&mut out, &keyed)?;
+        print_value(&mut out, &parsed)?;
         if let Some(context) = context {
             writeln!(out, "dayfly-context: {context}")?;
         }
     }
-    if let Some(locked) = keyed.locked {
+    if let Some(locked) = parsed.locked {
         eprintln!(
             "dayfly: note: {locked} of this value cannot be decremented: that amount is leased to a dead or \
              stalled replica"
         );
     }
-    answer.note_incomplete();
+    response.warn_if_incomplete();
     Ok(())
 }
 
 /// Prints a value in human-readable form: one element per line for sets, `mvregister`s and view
 /// rows, indented JSON for maps and pairs, and a single line for other types.
-fn print_value(out: &mut impl Write, keyed: &Keyed<'_>) -> io::Result<()> {
-    match (&*keyed.type_name, keyed.value.elements()) {
+fn print_value(out: &mut impl Write, parsed: &KeyResponse<'_>) -> io::Result<()> {
+    match (&*parsed.type_name, parsed.value.elements()) {
         ("gset" | "orset" | "rwset" | "twopset" | "mvregister" | "", Some(elements)) => {
             elements.iter().try_for_each(|element| writeln!(out, "{}", element.plain()))
         }
-        ("map" | "pair", _) => writeln!(out, "{}", escaped(&serde_json::to_string_pretty(&keyed.value)?)),
-        _ => writeln!(out, "{}", keyed.value.plain()),
+        ("map" | "pair", _) => writeln!(out, "{}", escaped(&serde_json::to_string_pretty(&parsed.value)?)),
+        _ => writeln!(out, "{}", parsed.value.plain()),
     }
 }
 
 /// Appends a field to a JSON object. Edits the text directly, because parsing could round numbers.
-fn with_member(object: &str, name: &str, json: &str) -> String {
+fn with_field(object: &str, name: &str, json: &str) -> String {
     let open = object.trim_end().strip_suffix('}');
     open.map_or_else(|| object.to_owned(), |open| format!("{open},\"{name}\":{json}}}"))
 }
 
 fn with_context(object: &str, context: Option<&str>) -> String {
     context
-        .map_or_else(|| object.to_owned(), |context| with_member(object, "context", &Value::from(context).to_string()))
+        .map_or_else(|| object.to_owned(), |context| with_field(object, "context", &Value::from(context).to_string()))
 }
 
 #[cfg(test)]
@@ -356,13 +363,13 @@ mod tests {
     fn printed(type_name: &str, json: &str) -> String {
         let mut out = Vec::new();
         let value = serde_json::from_str(json).expect("JSON");
-        print_value(&mut out, &Keyed { type_name: type_name.into(), value, locked: None })
+        print_value(&mut out, &KeyResponse { type_name: type_name.into(), value, locked: None })
             .expect("writing to a Vec cannot fail");
         String::from_utf8(out).expect("UTF-8")
     }
 
     #[test]
-    fn values_are_printed_for_people() {
+    fn values_are_printed_in_readable_form() {
         assert_eq!(printed("pncounter", "3"), "3\n");
         assert_eq!(printed("gcounter", "18446744073709551615"), "18446744073709551615\n");
         assert_eq!(printed("lwwregister", "null"), "null\n");
@@ -376,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_joins_the_json_without_touching_it() {
+    fn adding_session_token_preserves_json_text() {
         let body = r#"{"key":"k","type":"maxregister","value":1.0e0}"#;
         let expected = r#"{"key":"k","type":"maxregister","value":1.0e0,"context":"T"}"#;
         assert_eq!(with_context(body, Some("T")), expected);

@@ -6,11 +6,11 @@ use clap::Args;
 use serde_json::json;
 
 use super::data::{WriteArgs, key_name};
-use super::exact::Members;
+use super::exact::JsonFields;
 use super::{Failure, path};
 
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct NameArgs {
     /// Name, 1 to 1,024 bytes of text
     #[arg(value_parser = key_name)]
     name: String,
@@ -19,7 +19,7 @@ pub struct Named {
 #[derive(Debug, Args)]
 pub struct DefineArgs {
     #[command(flatten)]
-    named: Named,
+    named: NameArgs,
 
     /// The definition as a JSON object, or `-` to read it from standard input
     #[arg(value_name = "JSON")]
@@ -32,12 +32,12 @@ pub struct DefineArgs {
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
     #[command(flatten)]
-    named: Named,
+    named: NameArgs,
     #[command(flatten)]
     write: WriteArgs,
 }
 
-impl Named {
+impl NameArgs {
     /// Returns the API path of this view or trigger. `kind` is `"view"` or `"trigger"`.
     pub fn path(&self, kind: &str) -> String {
         format!("/v1/{kind}s/{}", path::segment(&self.name))
@@ -45,12 +45,12 @@ impl Named {
 }
 
 pub fn define(kind: &str, DefineArgs { named, definition, write }: &DefineArgs) -> anyhow::Result<()> {
-    let unread = |error| Failure::Usage(format!("cannot read standard input: {error}"));
+    let read_error = |error| Failure::Usage(format!("cannot read standard input: {error}"));
     let definition = match definition.as_str() {
-        "-" => io::read_to_string(io::stdin()).map_err(unread)?,
+        "-" => io::read_to_string(io::stdin()).map_err(read_error)?,
         given => given.to_owned(),
     };
-    if let Err(error) = serde_json::from_str::<Members<'_>>(&definition) {
+    if let Err(error) = serde_json::from_str::<JsonFields<'_>>(&definition) {
         let reason = if error.is_data() { String::new() } else { format!(": {error}") };
         return Err(Failure::Usage(format!("the definition is not a JSON object{reason}")).into());
     }

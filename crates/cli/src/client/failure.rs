@@ -1,6 +1,6 @@
 //! Errors of the `dayfly` commands, and their mapping to exit codes.
 
-use super::refusal::Refusal;
+use super::error_response::HttpErrorResponse;
 
 /// A command error with a documented exit code that scripts can rely on.
 #[expect(missing_docs, reason = "`url` and `reason` are self-explanatory")]
@@ -20,17 +20,17 @@ pub enum Failure {
     InDoubt(String),
     /// The cluster rejected the request without changing any data.
     #[error("{0}")]
-    Refused(Refusal),
+    Rejected(HttpErrorResponse),
     /// One replica applied the write, but the broker has not confirmed it yet. The replica will
     /// republish it.
     #[error("the write was applied on one replica, which will republish it to the broker; do not repeat it ({0})")]
-    Unconfirmed(Refusal),
+    Unconfirmed(HttpErrorResponse),
     /// The write was applied, but the response body or session token could not be read.
     #[error("the write was applied, so do not repeat it, but its result could not be read: {0}")]
-    Unanswered(String),
+    ResultUnreadable(String),
     /// The response does not follow the Dayfly HTTP API.
     #[error("not a valid Dayfly response: {0}")]
-    Foreign(String),
+    InvalidResponse(String),
     /// The operation is unsafe or not permitted, and was not performed. The message explains how to
     /// proceed.
     #[error("{0}")]
@@ -40,7 +40,7 @@ pub enum Failure {
     NoBroker(String),
     /// The broker rejected the connection, for example because of wrong credentials.
     #[error("{0} (run `dayfly doctor` for details)")]
-    BrokerRefused(String),
+    BrokerRejected(String),
     /// Another replica with the same name took over this replica's inbox.
     #[error("{0}")]
     TakenOver(String),
@@ -50,15 +50,15 @@ impl Failure {
     /// Returns the process exit code for this error, as listed in `dayfly --help`.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::Refused(Refusal { code: Some(code), .. })
+            Self::Rejected(HttpErrorResponse { code: Some(code), .. })
                 if matches!(code.as_str(), "no_such_key" | "no_such_view" | "no_such_trigger") =>
             {
                 4
             }
-            Self::Refused(_) | Self::Foreign(_) | Self::Denied(_) | Self::BrokerRefused(_) => 1,
+            Self::Rejected(_) | Self::InvalidResponse(_) | Self::Denied(_) | Self::BrokerRejected(_) => 1,
             Self::Usage(_) => 2,
             Self::Unreachable { .. } | Self::NoAnswer { .. } | Self::NoBroker(_) => 3,
-            Self::InDoubt(_) | Self::Unconfirmed(_) | Self::Unanswered(_) => 5,
+            Self::InDoubt(_) | Self::Unconfirmed(_) | Self::ResultUnreadable(_) => 5,
             Self::TakenOver(_) => 6,
         }
     }

@@ -9,9 +9,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::arguments::AskArgs;
-use super::server::Server;
-use super::table::Table;
+use super::arguments::RequestArgs;
+use super::http::ClusterClient;
+use super::table::TextTable;
 use super::{Failure, path, text};
 
 /// Maximum number of keys that the API returns per page.
@@ -77,7 +77,7 @@ pub struct KeysArgs {
     json: bool,
 
     #[command(flatten)]
-    ask: AskArgs,
+    ask: RequestArgs,
 }
 
 /// List the known replicas of the cluster
@@ -89,7 +89,7 @@ pub struct MembersArgs {
     json: bool,
 
     #[command(flatten)]
-    ask: AskArgs,
+    ask: RequestArgs,
 }
 
 /// Options of `view list` and `trigger list`.
@@ -100,26 +100,26 @@ pub struct ListArgs {
     json: bool,
 
     #[command(flatten)]
-    ask: AskArgs,
+    ask: RequestArgs,
 }
 
 /// One item of a listing. Field values are kept as raw JSON, so that numbers are not rounded.
-type Row = BTreeMap<String, Box<RawValue>>;
+type ListingRow = BTreeMap<String, Box<RawValue>>;
 
 /// Runs `dayfly keys`.
 pub fn keys(args: &KeysArgs) -> anyhow::Result<()> {
-    let (list, member) = if args.values { ("/v1/data", "values") } else { ("/v1/keys", "keys") };
+    let (list, field) = if args.values { ("/v1/data", "values") } else { ("/v1/keys", "keys") };
     let path = |from: Option<String>, left: u64| {
         let limit = Some(left.min(KEYS_PAGE).to_string());
         path::with_query(list, &[("prefix", args.prefix.clone()), ("after", from), ("limit", limit)])
     };
-    let most = if args.all { u64::MAX } else { args.limit };
-    let listing = Listing { ask: &args.ask, json: args.json, member, from: args.from.clone(), most };
+    let max_rows = if args.all { u64::MAX } else { args.limit };
+    let listing = PagedListing { ask: &args.ask, json: args.json, field, from: args.from.clone(), max_rows };
     // Each page is printed as a separate table, so pad to a fixed width to keep pages aligned.
-    let type_cell = |row: &Row| format!("{:TYPE_CHARS$}", cell(row, "type"));
+    let type_cell = |row: &ListingRow| format!("{:TYPE_CHARS$}", cell(row, "type"));
     let next = if args.values {
         // Print raw JSON, so that quotes distinguish strings from numbers.
-        let value = |row: &Row| text::printable(row.get("value").map_or(TOO_LARGE, |value| value.get()));
+        let value = |row: &ListingRow| text::printable(row.get("value").map_or(TOO_LARGE, |value| value.get()));
         listing.print(path, ["TYPE", "KEY", "VALUE"], |row| [type_cell(row), cell(row, "key"), value(row)])?
     } else {
         listing.print(path, ["TYPE", "KEY"], |row| [type_cell(row), cell(row, "key")])?
@@ -134,7 +134,7 @@ pub fn keys(args: &KeysArgs) -> anyhow::Result<()> {
 pub fn members(args: &MembersArgs) -> anyhow::Result<()> {
     let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
     let path = |from, _| path::with_query("/v1/members", &[("after", from)]);
-    let listing = Listing { ask: &args.ask, json: args.json, member: "members", from: None, most: u64::MAX };
+    let listing = PagedListing { ask: &args.ask, json: args.json, field: "members", from: None, max_rows: u64::MAX };
     listing.print(path, ["NAME", "STATE", "HOST", "REGION", "ZONE", "AWAKE UNTIL"], |row| {
         let awake_until = read::<u64>(row, "awake_until");
         let awake_until = awake_until.map_or_else(String::new, |until_ms| relative(until_ms, now_ms));
@@ -146,24 +146,24 @@ pub fn members(args: &MembersArgs) -> anyhow::Result<()> {
 
 /// Lists all views or triggers (`field` is `"views"` or `"triggers"`), showing the JSON fields in
 /// `columns`.
-pub fn definitions<const N: usize>(member: &'static str, columns: [&str; N], args: &ListArgs) -> anyhow::Result<()> {
-    let path = |from, _| path::with_query(&format!("/v1/{member}"), &[("after", from)]);
-    let listing = Listing { ask: &args.ask, json: args.json, member, from: None, most: u64::MAX };
+pub fn definitions<const N: usize>(field: &'static str, columns: [&str; N], args: &ListArgs) -> anyhow::Result<()> {
+    let path = |from, _| path::with_query(&format!("/v1/{field}"), &[("after", from)]);
+    let listing = PagedListing { ask: &args.ask, json: args.json, field, from: None, max_rows: u64::MAX };
     let titles = columns.map(str::to_uppercase);
     listing.print(path, titles.each_ref().map(String::as_str), |row| columns.map(|column| cell(row, column)))?;
     Ok(())
 }
 
-struct Listing<'a> {
-    ask: &'a AskArgs,
+struct PagedListing<'a> {
+    ask: &'a RequestArgs,
     json: bool,
     /// Name of the response field that contains the rows.
-    member: &'static str,
+    field: &'static str,
     from: Option<String>,
-    most: u64,
+    max_rows: u64,
 }
 
-impl Listing<'_> {
+impl PagedListing<'_> {
     /// Fetches and prints the listing one page at a time, so memory use is bounded. Returns the
     /// cursor of the next page if rows remain.
     ///
@@ -172,28 +172,28 @@ impl Listing<'_> {
         mut self,
         path: impl Fn(Option<String>, u64) -> String,
         titles: [&str; N],
-        cells: impl Fn(&Row) -> [String; N],
+        cells: impl Fn(&ListingRow) -> [String; N],
     ) -> anyhow::Result<Option<String>> {
-        let server = Server::new(&self.ask.cluster)?;
+        let server = ClusterClient::new(&self.ask.cluster)?;
         let mut count = 0;
         loop {
-            let (rows, next) = self.page(&server, &path(self.from.clone(), self.most - count))?;
+            let (rows, next) = self.page(&server, &path(self.from.clone(), self.max_rows - count))?;
             let mut out = io::stdout().lock();
             if self.json {
                 if count == 0 {
-                    write!(out, "{{\"{}\":[", self.member)?;
+                    write!(out, "{{\"{}\":[", self.field)?;
                 }
                 for (number, row) in (count..).zip(&rows) {
                     write!(out, "{}\n{}", if number == 0 { "" } else { "," }, serde_json::to_string(row)?)?;
                 }
             } else if !rows.is_empty() {
-                let mut table = if count == 0 { Table::titled(titles) } else { Table::bare() };
+                let mut table = if count == 0 { TextTable::titled(titles) } else { TextTable::bare() };
                 rows.iter().for_each(|row| table.push(cells(row)));
                 write!(out, "{table}")?;
             }
             count += rows.len() as u64;
             self.from = next;
-            if self.from.is_none() || count >= self.most {
+            if self.from.is_none() || count >= self.max_rows {
                 break;
             }
         }
@@ -208,18 +208,18 @@ impl Listing<'_> {
     ///
     /// Rejects a page that has a cursor but is empty or repeats the previous cursor, because the
     /// listing would never terminate.
-    fn page(&self, server: &Server, path: &str) -> anyhow::Result<(Vec<Row>, Option<String>)> {
-        let answer = server.read(path, self.ask.after.as_deref())?;
-        let whole: Row = serde_json::from_str(answer.text()?).unwrap_or_default();
-        let next: Option<String> = read(&whole, "next");
-        match read::<Vec<Row>>(&whole, self.member) {
+    fn page(&self, server: &ClusterClient, path: &str) -> anyhow::Result<(Vec<ListingRow>, Option<String>)> {
+        let response = server.read(path, self.ask.after.as_deref())?;
+        let body: ListingRow = serde_json::from_str(response.text()?).unwrap_or_default();
+        let next: Option<String> = read(&body, "next");
+        match read::<Vec<ListingRow>>(&body, self.field) {
             Some(rows) if next.is_none() || (!rows.is_empty() && next != self.from) => {
-                answer.note_incomplete();
+                response.warn_if_incomplete();
                 Ok((rows, next))
             }
-            _ => Err(Failure::Foreign(format!(
+            _ => Err(Failure::InvalidResponse(format!(
                 "HTTP status {}, but the body has no valid list of {}",
-                answer.status, self.member
+                response.status, self.field
             ))
             .into()),
         }
@@ -227,14 +227,14 @@ impl Listing<'_> {
 }
 
 /// Deserializes a field of `row`. Returns `None` if it is missing or has another type.
-fn read<T: DeserializeOwned>(row: &Row, member: &str) -> Option<T> {
-    serde_json::from_str(row.get(member)?.get()).ok()
+fn read<T: DeserializeOwned>(row: &ListingRow, field: &str) -> Option<T> {
+    serde_json::from_str(row.get(field)?.get()).ok()
 }
 
 /// Formats a field of `row` as a table cell, escaping control characters.
-fn cell(row: &Row, member: &str) -> String {
-    let value = row.get(member).map_or("", |value| value.get());
-    text::printable(&read::<String>(row, member).unwrap_or_else(|| value.to_owned()))
+fn cell(row: &ListingRow, field: &str) -> String {
+    let value = row.get(field).map_or("", |value| value.get());
+    text::printable(&read::<String>(row, field).unwrap_or_else(|| value.to_owned()))
 }
 
 /// Formats a timestamp relative to `now_ms`, such as `in 12 s` or `3 min ago`.
@@ -254,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_told_from_now() {
+    fn times_are_formatted_relative_to_now() {
         let now_ms = 1_800_000_000_000;
         let cases = [
             (now_ms, "in 0 s"),

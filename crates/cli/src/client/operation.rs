@@ -4,7 +4,7 @@
 use serde::de::IgnoredAny;
 use serde_json::{Number, Value};
 
-use super::exact::Members;
+use super::exact::JsonFields;
 use super::text::printable;
 
 /// Converts command-line arguments to a JSON operation, or returns a usage message. Accepts:
@@ -16,7 +16,7 @@ use super::text::printable;
 /// - a complete operation as a JSON object
 ///
 /// A value is sent as JSON if it parses as JSON and `as_text` is false, and as a string otherwise.
-/// Numbers that would not read back as typed (see [`is_respelt`]) and field names removed from a
+/// Numbers that would not read back as typed (see [`is_lossy_number`]) and field names removed from a
 /// map are always strings.
 pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String, String> {
     let (verb, rest) = words.split_first().ok_or("missing operation, such as `increment 3`")?;
@@ -34,10 +34,13 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
         let text = Value::from(word.as_str()).to_string();
         match is_json(word) && !as_text {
             // The element may have been added as a string or as a number, so remove both forms.
-            true if is_respelt(type_name, word) && verb == "remove" && serde_json::from_str::<Number>(word).is_ok() => {
+            true if is_lossy_number(type_name, word)
+                && verb == "remove"
+                && serde_json::from_str::<Number>(word).is_ok() =>
+            {
                 format!("{text},{word}")
             }
-            true if is_respelt(type_name, word) => text,
+            true if is_lossy_number(type_name, word) => text,
             // Pass the JSON through verbatim, to preserve `1.0` and large numbers.
             true => word.clone(),
             false => text,
@@ -46,7 +49,7 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
     match verb.as_str() {
         "increment" | "decrement" => match rest {
             [] => Ok(format!(r#"{{"{verb}":1}}"#)),
-            [amount] => match whole(amount) {
+            [amount] => match parse_integer(amount) {
                 Some(amount) => Ok(format!(r#"{{"{verb}":{amount}}}"#)),
                 None => {
                     Err(format!("`{verb}` takes a whole number from 0 to {}, not `{}`", u64::MAX, printable(amount)))
@@ -90,7 +93,7 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
 }
 
 /// Parses an unsigned integer. Accepts a zero fraction such as `3.0`, which spreadsheets export.
-fn whole(word: &str) -> Option<u64> {
+fn parse_integer(word: &str) -> Option<u64> {
     let (number, fraction) = word.split_once('.').unwrap_or((word, "0"));
     let is_whole = !fraction.is_empty() && fraction.bytes().all(|digit| digit == b'0');
     number.parse().ok().filter(|_| is_whole)
@@ -104,7 +107,7 @@ pub fn numbers_as_text<'w>(type_name: &str, words: &'w [String], as_text: bool) 
             numbers_as_text(type_name, words, as_text)
         }
         [verb, values @ ..] if !as_text && matches!(verb.as_str(), "add" | "set") => {
-            values.iter().map(String::as_str).filter(|word| is_json(word) && is_respelt(type_name, word)).collect()
+            values.iter().map(String::as_str).filter(|word| is_json(word) && is_lossy_number(type_name, word)).collect()
         }
         _ => Vec::new(),
     }
@@ -113,14 +116,14 @@ pub fn numbers_as_text<'w>(type_name: &str, words: &'w [String], as_text: bool) 
 /// Returns whether the JSON value `word` is a number that would not read back as typed from a key
 /// of this type. That happens if it is out of range, or if a set would normalize it (`8.10`,
 /// `1e5`).
-fn is_respelt(type_name: &str, word: &str) -> bool {
+fn is_lossy_number(type_name: &str, word: &str) -> bool {
     let is_number = word.trim_start().starts_with(|first: char| first == '-' || first.is_ascii_digit());
     if !is_number || matches!(type_name, "maxregister" | "minregister") {
         return false;
     }
     let Ok(number) = serde_json::from_str::<Number>(word) else { return true };
-    let has_forms = word.contains(['e', 'E']) || (word.contains('.') && word.ends_with('0'));
-    matches!(type_name, "gset" | "orset" | "rwset" | "twopset") && has_forms && number.to_string() != word
+    let may_be_normalized = word.contains(['e', 'E']) || (word.contains('.') && word.ends_with('0'));
+    matches!(type_name, "gset" | "orset" | "rwset" | "twopset") && may_be_normalized && number.to_string() != word
 }
 
 fn is_json(text: &str) -> bool {
@@ -130,7 +133,8 @@ fn is_json(text: &str) -> bool {
 fn raw(text: &str) -> Result<String, String> {
     // Expiry fields accompany the operation and do not count as a second one.
     let is_operation = |(name, _): &&(String, _)| !matches!(&**name, "expires_in" | "expires_at");
-    match serde_json::from_str::<Members<'_>>(text).map(|Members(members)| members.iter().filter(is_operation).count())
+    match serde_json::from_str::<JsonFields<'_>>(text)
+        .map(|JsonFields(members)| members.iter().filter(is_operation).count())
     {
         Ok(1) => Ok(text.to_owned()),
         Ok(count) => {
@@ -149,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn words_become_json() {
+    fn arguments_are_converted_to_json() {
         let cases: &[(&str, &[&str], &str)] = &[
             ("gcounter", &["increment"], r#"{"increment":1}"#),
             ("gcounter", &["increment", "18446744073709551615"], r#"{"increment":18446744073709551615}"#),
@@ -187,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_typed_is_what_is_shown() {
+    fn lossy_numbers_are_sent_as_strings() {
         for (type_name, word, json) in [
             ("lwwregister", "8.10", "8.10"),
             ("lwwregister", "12e4567", "\"12e4567\""),
@@ -215,13 +219,13 @@ mod tests {
     }
 
     #[test]
-    fn text_is_forced() {
+    fn text_flag_sends_values_as_strings() {
         assert_eq!(parsed("orset", &["add", "7", "null"], true).as_deref(), Ok(r#"{"add":["7","null"]}"#));
         assert_eq!(parsed("gcounter", &["increment", "7"], true).as_deref(), Ok(r#"{"increment":7}"#));
     }
 
     #[test]
-    fn wrong_words_are_refused_with_a_reason() {
+    fn invalid_arguments_are_rejected_with_reason() {
         let cases: &[(&[&str], &str)] = &[
             (&[], "missing"),
             (&["increment", "-1"], "0 to 18446744073709551615"),

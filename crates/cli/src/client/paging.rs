@@ -2,20 +2,25 @@
 
 use serde_json::value::RawValue;
 
-use super::exact::Members;
-use super::server::{Answer, Server};
+use super::exact::JsonFields;
+use super::http::{ClusterClient, ClusterResponse};
 use super::{Failure, path};
 
 /// Fetches the pages that follow the response `first`, and returns a single body that contains the
 /// merged value.
-pub fn complete(server: &Server, key: &str, after: Option<&str>, first: &Answer) -> Result<String, Failure> {
+pub fn complete(
+    server: &ClusterClient,
+    key: &str,
+    after: Option<&str>,
+    first: &ClusterResponse,
+) -> Result<String, Failure> {
     let mut bodies = vec![first.text()?.to_owned()];
     let mut cursor = next_of(first.text()?);
     while cursor.is_some() {
         let body = server.read(&path::with_query(key, &[("after", cursor.clone())]), after)?.text()?.to_owned();
         let next = next_of(&body);
         if next == cursor {
-            return Err(Failure::Foreign("the pagination cursor did not advance".to_owned()));
+            return Err(Failure::InvalidResponse("the pagination cursor did not advance".to_owned()));
         }
         cursor = next;
         bodies.push(body);
@@ -23,21 +28,21 @@ pub fn complete(server: &Server, key: &str, after: Option<&str>, first: &Answer)
     if bodies.len() == 1 {
         return Ok(bodies.remove(0));
     }
-    merge_bodies(&bodies).ok_or_else(|| Failure::Foreign("the pages of the value cannot be merged".to_owned()))
+    merge_bodies(&bodies).ok_or_else(|| Failure::InvalidResponse("the pages of the value cannot be merged".to_owned()))
 }
 
-fn member<'a>(body: &'a str, wanted: &str) -> Option<&'a RawValue> {
-    let Members(members) = serde_json::from_str(body).ok()?;
+fn field<'a>(body: &'a str, wanted: &str) -> Option<&'a RawValue> {
+    let JsonFields(members) = serde_json::from_str(body).ok()?;
     members.into_iter().find(|(name, _)| name == wanted).map(|(_, value)| value)
 }
 
 fn next_of(body: &str) -> Option<String> {
-    serde_json::from_str(member(body, "next")?.get()).ok()
+    serde_json::from_str(field(body, "next")?.get()).ok()
 }
 
 fn merge_bodies(bodies: &[String]) -> Option<String> {
-    let values: Option<Vec<&RawValue>> = bodies.iter().map(|body| member(body, "value")).collect();
-    let (key, type_name) = (member(&bodies[0], "key")?, member(&bodies[0], "type")?);
+    let values: Option<Vec<&RawValue>> = bodies.iter().map(|body| field(body, "value")).collect();
+    let (key, type_name) = (field(&bodies[0], "key")?, field(&bodies[0], "type")?);
     Some(format!(r#"{{"key":{key},"type":{type_name},"value":{}}}"#, merge(&values?)?))
 }
 
@@ -54,7 +59,7 @@ fn merge(values: &[&RawValue]) -> Option<String> {
         _ => {
             let mut members = Vec::new();
             for value in values {
-                members.extend(serde_json::from_str::<Members<'_>>(value.get()).ok()?.0);
+                members.extend(serde_json::from_str::<JsonFields<'_>>(value.get()).ok()?.0);
             }
             // Pages are sorted by field name, so the parts of a field that spans pages are
             // adjacent.

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use clap::Args;
 use serde_json::{Map, Value};
 
-use super::arguments::AskArgs;
-use super::server::Server;
-use super::table::Table;
+use super::arguments::RequestArgs;
+use super::http::ClusterClient;
+use super::table::TextTable;
 use super::{Failure, text};
 
 const STATUS_HELP: &str = "\
@@ -32,30 +32,31 @@ pub struct StatusArgs {
     json: bool,
 
     #[command(flatten)]
-    ask: AskArgs,
+    ask: RequestArgs,
 }
 
 /// Runs `dayfly status`.
 pub fn status(args: &StatusArgs) -> anyhow::Result<()> {
-    let server = Server::new(&args.ask.cluster)?;
-    let answer = server.read("/v1/status", args.ask.after.as_deref())?;
-    let body = answer.text()?;
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body is not a JSON object", answer.status));
-    let status = serde_json::from_str(body).map_err(foreign)?;
+    let server = ClusterClient::new(&args.ask.cluster)?;
+    let response = server.read("/v1/status", args.ask.after.as_deref())?;
+    let body = response.text()?;
+    let invalid_response =
+        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body is not a JSON object", response.status));
+    let status = serde_json::from_str(body).map_err(invalid_response)?;
     let mut out = io::stdout().lock();
     if args.json {
         writeln!(out, "{body}")?;
     } else {
-        let mut table = Table::bare();
+        let mut table = TextTable::bare();
         rows(&status, "", &mut table);
         write!(out, "{table}")?;
     }
-    answer.note_incomplete();
+    response.warn_if_incomplete();
     Ok(())
 }
 
 /// Adds a table row for each field of `object`, flattening nested objects to `outer.inner`.
-fn rows(object: &Map<String, Value>, prefix: &str, table: &mut Table<2>) {
+fn rows(object: &Map<String, Value>, prefix: &str, table: &mut TextTable<2>) {
     for (name, value) in object {
         let name = format!("{prefix}{}", text::printable(name));
         match value {

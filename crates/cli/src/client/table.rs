@@ -3,11 +3,11 @@
 use std::fmt;
 
 /// A text table with `N` columns, each padded to its widest cell. Lines have no trailing spaces.
-pub struct Table<const N: usize> {
+pub struct TextTable<const N: usize> {
     rows: Vec<[String; N]>,
 }
 
-impl<const N: usize> Table<N> {
+impl<const N: usize> TextTable<N> {
     /// Creates a table with a header row.
     pub fn titled(titles: [&str; N]) -> Self {
         Self { rows: vec![titles.map(str::to_owned)] }
@@ -24,7 +24,7 @@ impl<const N: usize> Table<N> {
     }
 }
 
-impl<const N: usize> fmt::Display for Table<N> {
+impl<const N: usize> fmt::Display for TextTable<N> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let width = |column: usize| self.rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
         let widths: [usize; N] = std::array::from_fn(width);
@@ -41,8 +41,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn columns_stand_below_each_other() {
-        let mut table = Table::titled(["NAME", "AT"]);
+    fn columns_are_aligned() {
+        let mut table = TextTable::titled(["NAME", "AT"]);
         table.push(["é".to_owned(), "here".to_owned()]);
         table.push(["longer".to_owned(), String::new()]);
         assert_eq!(table.to_string(), "NAME    AT\né       here\nlonger\n");

@@ -45,8 +45,8 @@ pub fn grouped(number: u64) -> String {
 }
 
 /// Formats a count with a pluralized noun, such as `1 bad line` or `1,200 bad lines`.
-pub fn counted(number: u64, what: &str) -> String {
-    format!("{} {what}{}", grouped(number), if number == 1 { "" } else { "s" })
+pub fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn control_characters_do_not_reach_the_terminal() {
+    fn control_characters_are_escaped() {
         assert_eq!(printable("café \"x\""), "café \"x\"");
         assert_eq!(printable("a\nb"), r#""a\nb""#);
         assert_eq!(printable("\u{1b}[2J"), r#""\u001b[2J""#);
@@ -62,13 +62,13 @@ mod tests {
     }
 
     #[test]
-    fn an_excerpt_is_cut_between_characters() {
+    fn excerpt_truncates_at_char_boundary() {
         assert_eq!(excerpt("éé", 2), "éé");
         assert_eq!(excerpt("ééé", 2), "éé…");
     }
 
     #[test]
-    fn thousands_stand_apart() {
+    fn thousands_are_separated() {
         let cases = [(0, "0"), (999, "999"), (1000, "1,000"), (1_234_567, "1,234,567")];
         for (number, text) in cases {
             assert_eq!(grouped(number), text);

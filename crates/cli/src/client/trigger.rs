@@ -5,12 +5,12 @@ use std::io::{self, Write};
 use clap::{Args, Subcommand};
 
 use super::Failure;
-use super::arguments::AskArgs;
-use super::definition::{self, DefineArgs, Named, RemoveArgs};
-use super::exact::{Exact, Members};
+use super::arguments::RequestArgs;
+use super::definition::{self, DefineArgs, NameArgs, RemoveArgs};
+use super::exact::{ExactJson, JsonFields};
+use super::http::ClusterClient;
 use super::listing::{self, ListArgs};
-use super::server::Server;
-use super::table::Table;
+use super::table::TextTable;
 use super::text::{escaped, printable};
 
 const HELP: &str = r#"A definition has "when": {"type", "key", "until"} or {"view", "until"}, and one action:
@@ -36,23 +36,23 @@ const KIND: &str = "trigger";
 #[command(after_help = HELP)]
 pub struct TriggerArgs {
     #[command(subcommand)]
-    command: Command,
+    command: TriggerCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum TriggerCommand {
     /// Define a trigger, or replace its definition
     #[command(after_help = HELP)]
     Define(DefineArgs),
     /// Print a trigger's definition and state: waiting, running, retrying or done
     Get {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         /// Print JSON
         #[arg(long)]
         json: bool,
         #[command(flatten)]
-        ask: AskArgs,
+        ask: RequestArgs,
     },
     /// List the triggers and their states
     List(ListArgs),
@@ -63,25 +63,26 @@ enum Command {
 /// Runs `dayfly trigger`.
 pub fn run(args: &TriggerArgs) -> anyhow::Result<()> {
     match &args.command {
-        Command::Define(args) => definition::define(KIND, args),
-        Command::Get { named, json, ask } => get(named, *json, ask),
-        Command::List(args) => listing::definitions("triggers", [KIND, "state", "attempts", "error"], args),
-        Command::Delete(args) => definition::delete(KIND, args),
+        TriggerCommand::Define(args) => definition::define(KIND, args),
+        TriggerCommand::Get { named, json, ask } => get(named, *json, ask),
+        TriggerCommand::List(args) => listing::definitions("triggers", [KIND, "state", "attempts", "error"], args),
+        TriggerCommand::Delete(args) => definition::delete(KIND, args),
     }
 }
 
-fn get(named: &Named, json: bool, ask: &AskArgs) -> anyhow::Result<()> {
-    let answer = Server::new(&ask.cluster)?.read(&named.path(KIND), ask.after.as_deref())?;
-    let body = answer.text()?;
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body is not a trigger", answer.status));
-    let Members(members) = serde_json::from_str(body).map_err(foreign)?;
+fn get(named: &NameArgs, json: bool, args: &RequestArgs) -> anyhow::Result<()> {
+    let response = ClusterClient::new(&args.cluster)?.read(&named.path(KIND), args.after.as_deref())?;
+    let body = response.text()?;
+    let invalid_response =
+        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body is not a trigger", response.status));
+    let JsonFields(members) = serde_json::from_str(body).map_err(invalid_response)?;
     if json {
         writeln!(io::stdout().lock(), "{}", escaped(body))?;
     } else {
-        let mut table = Table::bare();
-        members.into_iter().for_each(|(name, value)| table.push([printable(&name), Exact(value).plain()]));
+        let mut table = TextTable::bare();
+        members.into_iter().for_each(|(name, value)| table.push([printable(&name), ExactJson(value).plain()]));
         write!(io::stdout().lock(), "{table}")?;
     }
-    answer.note_incomplete();
+    response.warn_if_incomplete();
     Ok(())
 }

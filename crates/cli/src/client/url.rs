@@ -3,14 +3,14 @@
 use ureq::http::Uri;
 
 /// The default cluster URL, where `dayfly up` listens.
-pub const USUAL: &str = "http://127.0.0.1:8080";
+pub const DEFAULT_URL: &str = "http://127.0.0.1:8080";
 
 /// Validates a cluster's base URL, and returns it parsed and as text without trailing slashes.
 ///
 /// An empty string selects the default URL, because container files often set a variable to the
 /// empty string instead of leaving it unset.
 pub fn parse(text: &str) -> Result<(Uri, String), &'static str> {
-    let text = if text.is_empty() { USUAL } else { text.trim_end_matches('/') };
+    let text = if text.is_empty() { DEFAULT_URL } else { text.trim_end_matches('/') };
     let uri: Uri = text.parse().map_err(|_| "expected a URL such as http://127.0.0.1:8080")?;
     if !matches!(uri.scheme_str(), Some("http" | "https")) {
         return Err("expected a URL that begins with http:// or https://");
@@ -34,11 +34,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_address_of_a_cluster_is_refused_with_its_fault() {
+    fn invalid_urls_are_rejected_with_reason() {
         for url in ["http://a", "http://a:80/b/", "https://u:p%40@[::1]:8080", "http://[::1]", "http://a:"] {
             assert_eq!(parse(url).map(|(_, base)| base), Ok(url.trim_end_matches('/').to_owned()));
         }
-        assert_eq!(parse("").map(|(_, base)| base), Ok(USUAL.to_owned()));
+        assert_eq!(parse("").map(|(_, base)| base), Ok(DEFAULT_URL.to_owned()));
         for (url, part) in [
             ("127.0.0.1:8080", "http://"),
             ("ftp://a", "http://"),

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use clap::Args;
 use serde::Deserialize;
 
-use super::arguments::AskArgs;
-use super::server::Server;
-use super::table::Table;
+use super::arguments::RequestArgs;
+use super::http::ClusterClient;
+use super::table::TextTable;
 use super::{Failure, path, text};
 
 const USAGE_HELP: &str = "\
@@ -37,17 +37,17 @@ pub struct UsageArgs {
     json: bool,
 
     #[command(flatten)]
-    ask: AskArgs,
+    ask: RequestArgs,
 }
 
 #[derive(Deserialize)]
-struct Usage {
-    keys: Vec<KeyUsage>,
-    prefixes: Vec<PrefixUsage>,
+struct UsageListing {
+    keys: Vec<KeyUsageRow>,
+    prefixes: Vec<PrefixUsageRow>,
 }
 
 #[derive(Deserialize)]
-struct KeyUsage {
+struct KeyUsageRow {
     key: String,
     #[serde(rename = "type")]
     data_type: String,
@@ -55,7 +55,7 @@ struct KeyUsage {
 }
 
 #[derive(Deserialize)]
-struct PrefixUsage {
+struct PrefixUsageRow {
     prefix: String,
     keys: u64,
     bytes: u64,
@@ -64,25 +64,26 @@ struct PrefixUsage {
 /// Runs `dayfly usage`.
 pub fn usage(args: &UsageArgs) -> anyhow::Result<()> {
     let query = [("prefix", args.prefix.clone()), ("limit", Some(args.limit.to_string()))];
-    let server = Server::new(&args.ask.cluster)?;
+    let server = ClusterClient::new(&args.ask.cluster)?;
     let response = server.read(&path::with_query("/v1/usage", &query), args.ask.after.as_deref())?;
     let body = response.text()?;
-    let foreign = |_| Failure::Foreign(format!("HTTP status {}, but the body has no list of keys", response.status));
-    let usage: Usage = serde_json::from_str(body).map_err(foreign)?;
+    let invalid_response =
+        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body has no list of keys", response.status));
+    let usage: UsageListing = serde_json::from_str(body).map_err(invalid_response)?;
     let mut out = io::stdout().lock();
     if args.json {
         writeln!(out, "{body}")?;
     } else {
-        let mut keys = Table::titled(["BYTES", "TYPE", "KEY"]);
-        for KeyUsage { key, data_type, bytes } in &usage.keys {
+        let mut keys = TextTable::titled(["BYTES", "TYPE", "KEY"]);
+        for KeyUsageRow { key, data_type, bytes } in &usage.keys {
             keys.push([bytes.to_string(), text::printable(data_type), text::printable(key)]);
         }
-        let mut prefixes = Table::titled(["BYTES", "KEYS", "PREFIX"]);
-        for PrefixUsage { prefix, keys, bytes } in &usage.prefixes {
+        let mut prefixes = TextTable::titled(["BYTES", "KEYS", "PREFIX"]);
+        for PrefixUsageRow { prefix, keys, bytes } in &usage.prefixes {
             prefixes.push([bytes.to_string(), keys.to_string(), text::printable(prefix)]);
         }
         write!(out, "{keys}\n{prefixes}")?;
     }
-    response.note_incomplete();
+    response.warn_if_incomplete();
     Ok(())
 }

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::data::{self, ReadArgs};
-use super::definition::{self, DefineArgs, Named, RemoveArgs};
+use super::definition::{self, DefineArgs, NameArgs, RemoveArgs};
 use super::listing::{self, ListArgs};
 use super::watch::{self, FollowArgs};
 
@@ -27,25 +27,25 @@ const KIND: &str = "view";
 #[command(after_help = HELP)]
 pub struct ViewArgs {
     #[command(subcommand)]
-    command: Command,
+    command: ViewCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum ViewCommand {
     /// Define a view, or replace its definition
     #[command(after_help = HELP)]
     Define(DefineArgs),
     /// Print the value of a view: a number, or one row per line
     Get {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         #[command(flatten)]
         read: ReadArgs,
     },
     /// Print the value of a view whenever it changes, one line per change
     Watch {
         #[command(flatten)]
-        named: Named,
+        named: NameArgs,
         #[command(flatten)]
         follow: FollowArgs,
     },
@@ -58,10 +58,10 @@ enum Command {
 /// Runs `dayfly view`.
 pub fn run(args: &ViewArgs) -> anyhow::Result<()> {
     match &args.command {
-        Command::Define(args) => definition::define(KIND, args),
-        Command::Get { named, read } => data::read(&named.path(KIND), read),
-        Command::Watch { named, follow } => watch::follow(&named.path(KIND), follow),
-        Command::List(args) => listing::definitions("views", [KIND, "bytes", "definition"], args),
-        Command::Delete(args) => definition::delete(KIND, args),
+        ViewCommand::Define(args) => definition::define(KIND, args),
+        ViewCommand::Get { named, read } => data::read(&named.path(KIND), read),
+        ViewCommand::Watch { named, follow } => watch::follow(&named.path(KIND), follow),
+        ViewCommand::List(args) => listing::definitions("views", [KIND, "bytes", "definition"], args),
+        ViewCommand::Delete(args) => definition::delete(KIND, args),
     }
 }

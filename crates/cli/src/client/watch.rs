@@ -8,8 +8,8 @@ use clap::Args;
 use serde::Deserialize;
 
 use super::arguments::ClusterArgs;
-use super::exact::Exact;
-use super::server::Server;
+use super::exact::ExactJson;
+use super::http::ClusterClient;
 use super::text::escaped;
 use super::{Failure, path};
 
@@ -61,16 +61,16 @@ pub struct FollowArgs {
 }
 
 /// How long to keep reconnecting after an established watch fails, as a multiple of `--timeout`.
-const TIMEOUTS: u32 = 6;
+const OUTAGE_TIMEOUT_FACTOR: u32 = 6;
 /// Delay before reconnecting after a stream ends or a connection attempt fails.
-const PAUSE: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
 /// The event data for a single key or view. Events of a prefix watch have no `value` field and are
 /// printed in full.
 #[derive(Deserialize)]
-struct Keyed<'a> {
+struct WatchedValue<'a> {
     #[serde(borrow)]
-    value: Exact<'a>,
+    value: ExactJson<'a>,
 }
 
 /// Runs `dayfly watch`.
@@ -84,30 +84,32 @@ pub fn watch(args: &WatchArgs) -> anyhow::Result<()> {
 
 /// Watches `path` and prints its value on every change, reconnecting if the stream ends.
 pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
-    let server = Server::new(&args.cluster)?;
+    let server = ClusterClient::new(&args.cluster)?;
     let mut left = args.count.unwrap_or(u64::MAX);
-    let (mut last, mut away_since) = (None, None);
+    let (mut last, mut unavailable_since) = (None, None);
     loop {
         let stream = match server.follow(path, last.as_deref()) {
             Ok(stream) => stream,
             // The watch has delivered events before, so treat this as a temporary outage.
-            Err(failure) if last.is_some() && passes(&failure) => {
-                if away_since.is_none() {
+            Err(failure) if last.is_some() && is_transient(&failure) => {
+                if unavailable_since.is_none() {
                     eprintln!("dayfly: note: no replica is responding; retrying");
                 }
-                if away_since.get_or_insert_with(Instant::now).elapsed() >= args.cluster.timeout * TIMEOUTS {
+                if unavailable_since.get_or_insert_with(Instant::now).elapsed()
+                    >= args.cluster.timeout * OUTAGE_TIMEOUT_FACTOR
+                {
                     return Err(failure.into());
                 }
-                thread::sleep(PAUSE);
+                thread::sleep(RECONNECT_DELAY);
                 continue;
             }
             Err(failure) => return Err(failure.into()),
         };
-        away_since = None;
+        unavailable_since = None;
         let mut events = StreamEvent::default();
         // A read error ends this loop, and the outer loop reconnects.
         for line in stream.lines().map_while(Result::ok) {
-            let Some(event) = events.take(&line) else { continue };
+            let Some(event) = events.push_line(&line) else { continue };
             print(&event.data, args.json)?;
             last = event.id;
             left -= 1;
@@ -115,24 +117,24 @@ pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
                 return Ok(());
             }
         }
-        thread::sleep(PAUSE);
+        thread::sleep(RECONNECT_DELAY);
     }
 }
 
 /// Returns whether the failure is temporary, so that reconnecting may succeed.
-fn passes(failure: &Failure) -> bool {
+fn is_transient(failure: &Failure) -> bool {
     match failure {
         Failure::Unreachable { .. } | Failure::NoAnswer { .. } => true,
-        Failure::Refused(refusal) => refusal.status == 503,
+        Failure::Rejected(refusal) => refusal.status == 503,
         _ => false,
     }
 }
 
-fn print(answer: &str, json: bool) -> anyhow::Result<()> {
+fn print(response: &str, json: bool) -> anyhow::Result<()> {
     let mut out = io::stdout().lock();
-    match serde_json::from_str::<Keyed<'_>>(answer) {
+    match serde_json::from_str::<WatchedValue<'_>>(response) {
         Ok(keyed) if !json => writeln!(out, "{}", keyed.value.plain())?,
-        _ => writeln!(out, "{}", escaped(answer))?,
+        _ => writeln!(out, "{}", escaped(response))?,
     }
     Ok(out.flush()?)
 }
@@ -147,7 +149,7 @@ struct StreamEvent {
 impl StreamEvent {
     /// Parses one line of the stream, ignoring fields other than `id` and `data`. Returns the event
     /// when a blank line completes it.
-    fn take(&mut self, line: &str) -> Option<Self> {
+    fn push_line(&mut self, line: &str) -> Option<Self> {
         if line.is_empty() {
             let event = Self { id: self.id.clone(), data: std::mem::take(&mut self.data) };
             return (!event.data.is_empty()).then_some(event);
@@ -171,7 +173,7 @@ mod tests {
     fn events_are_read_from_their_lines() {
         let mut events = StreamEvent::default();
         let lines = "retry: 1000\n\n:\n\nid: a1\ndata: {\"value\":1}\n\ndata:{\"value\":2}\n\n";
-        let read: Vec<StreamEvent> = lines.lines().filter_map(|line| events.take(line)).collect();
+        let read: Vec<StreamEvent> = lines.lines().filter_map(|line| events.push_line(line)).collect();
         let event = |data: &str| StreamEvent { id: Some("a1".to_owned()), data: data.to_owned() };
         assert_eq!(read, [event("{\"value\":1}"), event("{\"value\":2}")]);
     }

@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use crate::client::Failure;
 use crate::client::access::Access;
-use crate::keep::answer::Outcome;
-use crate::keep::call::Caller;
-use crate::keep::target::Target;
+use crate::keep::call::WakeClient;
+use crate::keep::response::WakeEvent;
+use crate::keep::target::WakeTarget;
 
 const SECONDS: u64 = 30;
 const OVERLAP: Duration = Duration::from_secs(5);
@@ -19,39 +19,40 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Wakes one replica on each target and keeps it awake until the process exits. Returns once the
 /// first wake requests have succeeded.
-pub fn keep_awake(targets: &[Target], access: Access) -> Result<(), Failure> {
-    let caller = Caller::new(SECONDS, None, access);
-    let (tell, told) = mpsc::channel();
+pub fn keep_awake(targets: &[WakeTarget], access: Access) -> Result<(), Failure> {
+    let caller = WakeClient::new(SECONDS, None, access);
+    let (results, receiver) = mpsc::channel();
     for target in targets {
-        let (caller, target, tell) = (caller.clone(), target.clone(), tell.clone());
-        thread::spawn(move || wake_on_and_on(&caller, &target, &tell));
+        let (caller, target, results) = (caller.clone(), target.clone(), results.clone());
+        thread::spawn(move || wake_repeatedly(&caller, &target, &results));
     }
-    drop(tell);
+    drop(results);
     for _ in targets {
         // Wait for the result of each thread's first wake request. The threads keep running.
-        let first = told.recv().unwrap_or_else(|_| Err(Failure::Foreign("no replica was woken".to_owned())));
+        let first =
+            receiver.recv().unwrap_or_else(|_| Err(Failure::InvalidResponse("no replica was woken".to_owned())));
         first?;
     }
     Ok(())
 }
 
-fn wake_on_and_on(caller: &Caller, target: &Target, tell: &Sender<Result<(), Failure>>) {
-    let lingers = Arc::new(AtomicBool::new(false));
+fn wake_repeatedly(caller: &WakeClient, target: &WakeTarget, results: &Sender<Result<(), Failure>>) {
+    let uses_linger = Arc::new(AtomicBool::new(false));
     loop {
         let begun = Instant::now();
         let mut failed = false;
-        caller.wake(target, &lingers, |outcome| {
+        caller.wake(target, &uses_linger, |outcome| {
             let first = match outcome {
-                Outcome::Answered(_) => Ok(()),
-                Outcome::Failed(trouble) => {
+                WakeEvent::Responded(_) => Ok(()),
+                WakeEvent::Failed(error) => {
                     failed = true;
-                    Err(Failure::NoAnswer { url: target.to_string(), reason: trouble.message })
+                    Err(Failure::NoAnswer { url: target.to_string(), reason: error.message })
                 }
-                Outcome::Ended => return,
+                WakeEvent::Ended => return,
             };
             // The receiver is dropped after the first results. Later wake failures show up as
             // failed scenarios.
-            tell.send(first).unwrap_or_default();
+            results.send(first).unwrap_or_default();
         });
         let until = if failed { PAUSE } else { Duration::from_secs(SECONDS) - OVERLAP };
         thread::sleep(until.saturating_sub(begun.elapsed()));

@@ -6,18 +6,19 @@ use std::io::Cursor;
 use quick_xml::Writer;
 use quick_xml::events::BytesText;
 
-use super::report::{Case, Outcome, Report};
+use super::report::{ConformanceReport, ScenarioOutcome, ScenarioResult};
 
-pub fn document(report: &Report) -> std::io::Result<Vec<u8>> {
+pub fn document(report: &ConformanceReport) -> std::io::Result<Vec<u8>> {
     let mut writer = Writer::new_with_indent(Cursor::new(Vec::new()), b' ', 2);
-    let count =
-        |cases: &[&Case], word: &str| cases.iter().filter(|case| case.outcome.word() == word).count().to_string();
+    let count = |cases: &[&ScenarioResult], word: &str| {
+        cases.iter().filter(|case| case.outcome.label() == word).count().to_string()
+    };
     let mut files: Vec<&str> = report.cases.iter().map(|case| case.file.as_str()).collect();
     files.dedup();
     writer.create_element("testsuites").with_attribute(("name", "dayfly conformance")).write_inner_content(
         |writer| {
             for file in files {
-                let cases: Vec<&Case> = report.cases.iter().filter(|case| case.file == file).collect();
+                let cases: Vec<&ScenarioResult> = report.cases.iter().filter(|case| case.file == file).collect();
                 let seconds: f64 = cases.iter().map(|case| case.took.as_secs_f64()).sum();
                 writer
                     .create_element("testsuite")
@@ -36,7 +37,7 @@ pub fn document(report: &Report) -> std::io::Result<Vec<u8>> {
     Ok(writer.into_inner().into_inner())
 }
 
-fn write_case(writer: &mut Writer<Cursor<Vec<u8>>>, case: &Case) -> std::io::Result<()> {
+fn write_case(writer: &mut Writer<Cursor<Vec<u8>>>, case: &ScenarioResult) -> std::io::Result<()> {
     let time = format!("{:.3}", case.took.as_secs_f64());
     let element = writer
         .create_element("testcase")
@@ -44,10 +45,10 @@ fn write_case(writer: &mut Writer<Cursor<Vec<u8>>>, case: &Case) -> std::io::Res
         .with_attribute(("classname", case.file.trim_end_matches(".toml")))
         .with_attribute(("time", time.as_str()));
     let kind = match case.outcome {
-        Outcome::Passed => return element.write_empty().map(|_| ()),
-        Outcome::Failed(_) => "failure",
-        Outcome::Unanswered(_) => "error",
-        Outcome::NotPlayable(_) => "skipped",
+        ScenarioOutcome::Passed => return element.write_empty().map(|_| ()),
+        ScenarioOutcome::Failed(_) => "failure",
+        ScenarioOutcome::NoResponse(_) => "error",
+        ScenarioOutcome::Skipped(_) => "skipped",
     };
     let reason = printable(case.outcome.reason().unwrap_or_default());
     element.write_inner_content(|writer| {
@@ -76,18 +77,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_was_answered_the_document_is_well_formed() {
-        let mut report = Report::begin("http://127.0.0.1:1/", &json!({}), true);
+    fn xml_is_well_formed_for_any_message() {
+        let mut report = ConformanceReport::begin("http://127.0.0.1:1/", &json!({}), true);
         let odd = "<a href=\"x\">&\u{0}\u{b}\u{ffff}]]>\nsecond line";
         let outcomes = [
-            Outcome::Passed,
-            Outcome::Failed(odd.to_owned()),
-            Outcome::Unanswered("timeout".to_owned()),
-            Outcome::NotPlayable("no hold".to_owned()),
+            ScenarioOutcome::Passed,
+            ScenarioOutcome::Failed(odd.to_owned()),
+            ScenarioOutcome::NoResponse("timeout".to_owned()),
+            ScenarioOutcome::Skipped("no hold".to_owned()),
         ];
         for (number, outcome) in outcomes.into_iter().enumerate() {
             let (name, file) = (format!("case_{number}"), "sets.toml".to_owned());
-            let case = Case { name, file, checks: "a < b".to_owned(), outcome, took: Duration::from_millis(5) };
+            let case =
+                ScenarioResult { name, file, checks: "a < b".to_owned(), outcome, took: Duration::from_millis(5) };
             report.add(case).expect("nothing is printed");
         }
         let document = document(&report).expect("writing to memory cannot fail");

@@ -7,7 +7,7 @@
 mod awake;
 mod deployment;
 mod junit;
-mod own_keys;
+mod namespace;
 mod report;
 
 use std::fs;
@@ -21,19 +21,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use clap::Args;
 use dayfly_amqp::masked;
-use dayfly_conformance::http::Request;
-use dayfly_conformance::player::play;
-use dayfly_conformance::scenario::Scenario;
-use dayfly_conformance::shipped::scenarios;
-use dayfly_conformance::stage::Runner;
+use dayfly_conformance::backend::Runner;
+use dayfly_conformance::embedded::scenarios;
+use dayfly_conformance::executor::run_scenario;
+use dayfly_conformance::http::TestRequest;
+use dayfly_conformance::scenario::ConformanceScenario;
 use serde_json::Value;
 
 use self::awake::keep_awake;
-use self::deployment::{Deployment, DeploymentRunner};
-use self::report::{Case, Outcome, Report};
-use crate::client::server::Silence;
+use self::deployment::{DeploymentRunner, TestedDeployment};
+use self::report::{ConformanceReport, ScenarioOutcome, ScenarioResult};
+use crate::client::http::TransportError;
 use crate::client::{Failure, url};
-use crate::keep::target::Target;
+use crate::keep::target::WakeTarget;
 
 const HELP: &str = "\
 Runs the project's conformance scenarios over HTTP. Scenarios that need control over the replicas or
@@ -67,13 +67,13 @@ Exit codes:
 #[command(after_help = HELP)]
 pub struct ConformanceArgs {
     /// Base URL of the deployment, without `/v1/`
-    #[arg(long, env = "DAYFLY_URL", hide_env_values = true, value_name = "URL", default_value = url::USUAL)]
+    #[arg(long, env = "DAYFLY_URL", hide_env_values = true, value_name = "URL", default_value = url::DEFAULT_URL)]
     url: String,
 
     /// Keep a replica of this target awake during the run: `lambda:FUNCTION@REGION`, `http://…` or
     /// `https://…`, as for `dayfly keep`; repeatable
     #[arg(long, value_name = "TARGET")]
-    wake: Vec<Target>,
+    wake: Vec<WakeTarget>,
 
     /// Run only scenarios whose name contains this text
     #[arg(long, value_name = "TEXT")]
@@ -104,12 +104,12 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
     if let Some(filter) = &args.filter {
         chosen.retain(|scenario| scenario.name.contains(filter));
     }
-    let known =
+    let no_match =
         || Failure::Usage("--filter: no scenario name matches; run without --filter to see all scenarios".to_owned());
-    ensure!(!chosen.is_empty(), known());
-    let own = format!("conformance-{:08x}-", getrandom::u64().expect("the system provides randomness") >> 32);
+    ensure!(!chosen.is_empty(), no_match());
+    let run_prefix = format!("conformance-{:08x}-", getrandom::u64().expect("the system provides randomness") >> 32);
     let stop = Arc::new(AtomicBool::new(false));
-    let (raised, prefix) = (Arc::clone(&stop), own.clone());
+    let (raised, prefix) = (Arc::clone(&stop), run_prefix.clone());
     let on_signal = move || {
         if raised.swap(true, Ordering::Relaxed) {
             eprintln!("dayfly: keys that begin with {prefix} may be left over; delete them manually");
@@ -118,17 +118,17 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
         eprintln!("dayfly: finishing the current scenario; send another signal to exit immediately");
     };
     ctrlc::set_handler(on_signal).context("cannot install the signal handler")?;
-    let access = args.access.check(args.wake.iter().filter_map(Target::url).chain([&*base]))?;
-    let deployment = Arc::new(Deployment::new(&base, access.clone(), args.timeout, own));
+    let access = args.access.check(args.wake.iter().filter_map(WakeTarget::url).chain([&*base]))?;
+    let deployment = Arc::new(TestedDeployment::new(&base, access.clone(), args.timeout, run_prefix));
     keep_awake(&args.wake, access)?;
-    let status = introduce(&deployment)?;
-    let mut report = Report::begin(&shown, &status, args.json);
+    let status = fetch_status(&deployment)?;
+    let mut report = ConformanceReport::begin(&shown, &status, args.json);
     let runner = DeploymentRunner::on(Arc::clone(&deployment));
     for scenario in &chosen {
         if stop.load(Ordering::Relaxed) {
             break;
         }
-        report.add(case(&runner, scenario))?;
+        report.add(run_and_clean_up(&runner, scenario))?;
     }
     // Also retries the cleanup, in case an earlier one failed during a temporary outage.
     report.end(&deployment, stop.load(Ordering::Relaxed));
@@ -136,37 +136,39 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
         fs::write(file, junit::document(&report)?).with_context(|| format!("cannot write {}", file.display()))?;
     }
     stdout().write_all(report.tail().as_bytes())?;
-    Ok(match (stop.load(Ordering::Relaxed), report.is_good()) {
+    Ok(match (stop.load(Ordering::Relaxed), report.is_success()) {
         (true, _) => ExitCode::from(130),
         (false, true) => ExitCode::SUCCESS,
         (false, false) => ExitCode::FAILURE,
     })
 }
 
-fn introduce(deployment: &Deployment) -> Result<Value, Failure> {
-    let status = Request { method: "GET".into(), path: "/v1/status".into(), ..Request::default() };
-    let answer = deployment.ask(&status).map_err(|silence| silence.failure(&deployment.base, false))?;
-    let told = answer.json().ok().filter(|status| answer.status == 200 && status["name"].is_string());
-    told.ok_or_else(|| {
-        let body: String = String::from_utf8_lossy(&answer.body).chars().take(200).collect();
-        Failure::Foreign(format!("GET /v1/status: {} {body}", answer.status))
+fn fetch_status(deployment: &TestedDeployment) -> Result<Value, Failure> {
+    let status = TestRequest { method: "GET".into(), path: "/v1/status".into(), ..TestRequest::default() };
+    let response = deployment.execute(&status).map_err(|error| error.failure(&deployment.base, false))?;
+    let reported = response.json().ok().filter(|status| response.status == 200 && status["name"].is_string());
+    reported.ok_or_else(|| {
+        let body: String = String::from_utf8_lossy(&response.body).chars().take(200).collect();
+        Failure::InvalidResponse(format!("GET /v1/status: {} {body}", response.status))
     })
 }
 
-fn case(runner: &DeploymentRunner, scenario: &Scenario) -> Case {
+fn run_and_clean_up(runner: &DeploymentRunner, scenario: &ConformanceScenario) -> ScenarioResult {
     let begun = Instant::now();
-    let outcome = match runner.refuses(scenario) {
-        Some(reason) => Outcome::NotPlayable(reason),
+    let outcome = match runner.skip_reason(scenario) {
+        Some(reason) => ScenarioOutcome::Skipped(reason),
         None => {
-            let played = play(runner, scenario);
+            let result = run_scenario(runner, scenario);
             let cleared = runner.clear().context("cannot delete the scenario's test data");
-            match played.and(cleared) {
-                Ok(_) => Outcome::Passed,
-                Err(error) if error.downcast_ref::<Silence>().is_some() => Outcome::Unanswered(format!("{error:#}")),
-                Err(error) => Outcome::Failed(format!("{error:#}")),
+            match result.and(cleared) {
+                Ok(_) => ScenarioOutcome::Passed,
+                Err(error) if error.downcast_ref::<TransportError>().is_some() => {
+                    ScenarioOutcome::NoResponse(format!("{error:#}"))
+                }
+                Err(error) => ScenarioOutcome::Failed(format!("{error:#}")),
             }
         }
     };
     let (name, file, checks) = (scenario.name.clone(), scenario.file.clone(), scenario.checks.clone());
-    Case { name, file, checks, outcome, took: begun.elapsed() }
+    ScenarioResult { name, file, checks, outcome, took: begun.elapsed() }
 }

@@ -8,56 +8,56 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::deployment::Deployment;
+use super::deployment::TestedDeployment;
 
-pub struct Case {
+pub struct ScenarioResult {
     pub name: String,
     /// The file in `crates/conformance/scenarios` that defines the scenario.
     pub file: String,
     /// One-line description of the guarantee that the scenario checks.
     pub checks: String,
-    pub outcome: Outcome,
+    pub outcome: ScenarioOutcome,
     pub took: Duration,
 }
 
-pub enum Outcome {
+pub enum ScenarioOutcome {
     Passed,
     Failed(String),
     /// A request got no response, so the result is inconclusive.
-    Unanswered(String),
+    NoResponse(String),
     /// The scenario cannot run through the HTTP API alone, for the given reason.
-    NotPlayable(String),
+    Skipped(String),
 }
 
-impl Outcome {
-    pub fn word(&self) -> &'static str {
+impl ScenarioOutcome {
+    pub fn label(&self) -> &'static str {
         match self {
             Self::Passed => "passed",
             Self::Failed(_) => "failed",
-            Self::Unanswered(_) => "no answer",
-            Self::NotPlayable(_) => "not playable",
+            Self::NoResponse(_) => "no answer",
+            Self::Skipped(_) => "not playable",
         }
     }
 
     pub fn reason(&self) -> Option<&str> {
         match self {
             Self::Passed => None,
-            Self::Failed(reason) | Self::Unanswered(reason) | Self::NotPlayable(reason) => Some(reason),
+            Self::Failed(reason) | Self::NoResponse(reason) | Self::Skipped(reason) => Some(reason),
         }
     }
 }
 
-pub struct Report {
+pub struct ConformanceReport {
     pub url: String,
-    pub cases: Vec<Case>,
+    pub cases: Vec<ScenarioResult>,
     component: String,
     is_json: bool,
     interrupted: bool,
     /// A warning with the key prefix and the error, if the final cleanup failed.
-    left: Option<String>,
+    cleanup_warning: Option<String>,
 }
 
-impl Report {
+impl ConformanceReport {
     /// Starts a report for the deployment at `url`, given a replica's `/v1/status` response. Unless
     /// `is_json` is set, results are printed as they are added.
     pub fn begin(url: &str, status: &Value, is_json: bool) -> Self {
@@ -67,17 +67,17 @@ impl Report {
             println!("{url}: replica {name} on {host}, of cluster {cluster}, component {}", text("component"));
         }
         let component = text("component");
-        Self { url: url.to_owned(), cases: Vec::new(), component, is_json, interrupted: false, left: None }
+        Self { url: url.to_owned(), cases: Vec::new(), component, is_json, interrupted: false, cleanup_warning: None }
     }
 
-    pub fn add(&mut self, case: Case) -> anyhow::Result<()> {
-        let is_played = !matches!(case.outcome, Outcome::NotPlayable(_));
-        if !self.is_json && is_played {
+    pub fn add(&mut self, case: ScenarioResult) -> anyhow::Result<()> {
+        let was_run = !matches!(case.outcome, ScenarioOutcome::Skipped(_));
+        if !self.is_json && was_run {
             let mut out = stdout().lock();
             writeln!(
                 out,
                 "{:9}  {:>6.2} s  {:44}  {}",
-                case.outcome.word(),
+                case.outcome.label(),
                 case.took.as_secs_f64(),
                 case.name,
                 case.checks
@@ -91,22 +91,24 @@ impl Report {
     }
 
     /// Finishes the run, and deletes any remaining test data from the deployment.
-    pub fn end(&mut self, deployment: &Deployment, interrupted: bool) {
+    pub fn end(&mut self, deployment: &TestedDeployment, interrupted: bool) {
         self.interrupted = interrupted;
         if let Err(error) = deployment.delete_keys(&deployment.run, None) {
-            self.left = Some(format!(
+            self.cleanup_warning = Some(format!(
                 "keys that begin with {} may be left over; delete them manually: {error:#}",
                 &deployment.run
             ));
         }
     }
 
-    pub fn count(&self, word: &str) -> usize {
-        self.cases.iter().filter(|case| case.outcome.word() == word).count()
+    pub fn count(&self, label: &str) -> usize {
+        self.cases.iter().filter(|case| case.outcome.label() == label).count()
     }
 
-    pub fn is_good(&self) -> bool {
-        self.left.is_none() && self.count("passed") > 0 && self.count("failed") + self.count("no answer") == 0
+    pub fn is_success(&self) -> bool {
+        self.cleanup_warning.is_none()
+            && self.count("passed") > 0
+            && self.count("failed") + self.count("no answer") == 0
     }
 
     pub fn tail(&self) -> String {
@@ -114,35 +116,35 @@ impl Report {
     }
 
     fn json(&self) -> Value {
-        let case = |case: &Case| {
+        let case = |case: &ScenarioResult| {
             json!({
-                "name": case.name, "file": case.file, "checks": case.checks, "outcome": case.outcome.word(),
+                "name": case.name, "file": case.file, "checks": case.checks, "outcome": case.outcome.label(),
                 "reason": case.outcome.reason(), "seconds": case.took.as_secs_f64(),
             })
         };
         json!({
             "url": self.url, "component": self.component, "passed": self.count("passed"), "failed": self.count("failed"),
             "no_answer": self.count("no answer"), "not_playable": self.count("not playable"),
-            "interrupted": self.interrupted, "left": self.left, "scenarios": self.cases.iter().map(case).collect::<Vec<_>>(),
+            "interrupted": self.interrupted, "left": self.cleanup_warning, "scenarios": self.cases.iter().map(case).collect::<Vec<_>>(),
         })
     }
 
     fn summary(&self) -> String {
         let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
         for case in &self.cases {
-            if let Outcome::NotPlayable(reason) = &case.outcome {
+            if let ScenarioOutcome::Skipped(reason) = &case.outcome {
                 *reasons.entry(reason).or_default() += 1;
             }
         }
         let mut text = String::new();
         let [passed, failed, silent, rest] =
-            ["passed", "failed", "no answer", "not playable"].map(|word| self.count(word));
+            ["passed", "failed", "no answer", "not playable"].map(|label| self.count(label));
         writeln!(text, "{passed} passed, {failed} failed, {silent} without answer, {rest} not playable from outside")
             .unwrap_or_default();
         for (reason, count) in reasons {
             writeln!(text, "  {count:3} not playable: {reason}").unwrap_or_default();
         }
-        let notes = [self.interrupted.then_some("interrupted"), self.left.as_deref()];
+        let notes = [self.interrupted.then_some("interrupted"), self.cleanup_warning.as_deref()];
         for note in notes.into_iter().flatten() {
             writeln!(text, "{note}").unwrap_or_default();
         }

@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use super::answer::Outcome;
-use super::target::Target;
+use super::response::WakeEvent;
+use super::target::WakeTarget;
 use super::{lambda, url};
 use crate::client::access::Access;
-use crate::client::server::Agents;
+use crate::client::http::Agents;
 
 /// Extra time to wait for a response beyond the requested awake period, to allow for cold starts
 /// and slow networks.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const RESPONSE_MAX: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
-pub struct Caller {
+pub struct WakeClient {
     agents: Agents,
     /// URL of a Lambda emulator to use instead of AWS.
     endpoint: Option<String>,
@@ -24,11 +24,11 @@ pub struct Caller {
     access: Access,
 }
 
-impl Caller {
+impl WakeClient {
     /// Creates a client that requests awake periods of `seconds`. `endpoint` is the URL of a Lambda
     /// emulator, without a trailing slash.
     pub fn new(seconds: u64, endpoint: Option<String>, access: Access) -> Self {
-        let agents = Agents::patient(Duration::from_secs(seconds) + ANSWER_MAX, CONNECT_MAX, &access);
+        let agents = Agents::with_timeouts(Duration::from_secs(seconds) + RESPONSE_MAX, CONNECT_MAX, &access);
         Self { agents, endpoint, seconds, access }
     }
 
@@ -37,20 +37,20 @@ impl Caller {
     ///
     /// `uses_linger` is per-target state that records whether the target supports only
     /// `/v1/linger`.
-    pub fn wake(&self, target: &Target, lingers: &Arc<AtomicBool>, mut tell: impl FnMut(Outcome)) {
+    pub fn wake(&self, target: &WakeTarget, uses_linger: &Arc<AtomicBool>, mut on_event: impl FnMut(WakeEvent)) {
         match target {
-            Target::Lambda { function, region } => {
+            WakeTarget::Lambda { function, region } => {
                 let endpoint = self.endpoint.as_deref();
                 let agent = self.agents.of(endpoint.unwrap_or("https"));
-                tell(match lambda::invoke(agent, endpoint, function, region, self.seconds) {
-                    Ok(answer) => Outcome::Answered(answer),
-                    Err(trouble) => Outcome::Failed(trouble),
+                on_event(match lambda::invoke(agent, endpoint, function, region, self.seconds) {
+                    Ok(response) => WakeEvent::Responded(response),
+                    Err(error) => WakeEvent::Failed(error),
                 });
             }
-            Target::Url(base) => {
+            WakeTarget::Url(base) => {
                 let agent = self.agents.of(base);
-                if let Err(trouble) = url::wake(agent, base, &self.access, self.seconds, lingers, &mut tell) {
-                    tell(Outcome::Failed(trouble));
+                if let Err(error) = url::wake(agent, base, &self.access, self.seconds, uses_linger, &mut on_event) {
+                    on_event(WakeEvent::Failed(error));
                 }
             }
         }

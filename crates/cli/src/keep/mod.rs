@@ -7,15 +7,15 @@
 //! - `keeper` is the event loop that connects these parts.
 //! - `status` and `reporter` print progress and cost, and `schedule` implements `--dry-run`.
 
-pub mod answer;
+mod backoff;
 pub mod call;
 mod keeper;
 mod lambda;
-mod pause;
 mod planner;
 mod reporter;
+pub mod response;
 mod schedule;
-mod standing;
+mod status;
 pub mod target;
 mod url;
 
@@ -30,13 +30,13 @@ use serde_json::json;
 use crate::client::Failure;
 use crate::client::access::AccessArgs;
 use crate::client::arguments::duration;
-use crate::pricing::{Architecture, Prices};
-use call::Caller;
-use keeper::{Keeper, KeeperEvent, Orders};
-use planner::Policy;
-use reporter::Reporter;
-use schedule::Schedule;
-use target::{REPLICAS_MAX, Wish};
+use crate::pricing::{LambdaArchitecture, Prices};
+use call::WakeClient;
+use keeper::{KeeperEvent, KeeperOptions, RemoteKeeper};
+use planner::WakePolicy;
+use reporter::KeeperReporter;
+use schedule::DryRunSchedule;
+use target::{REPLICAS_MAX, TargetSpec};
 
 const AFTER_HELP: &str = "\
 Targets (N is the number of replicas to keep awake):
@@ -105,7 +105,7 @@ Exit codes:
 pub struct KeepArgs {
     /// A target and the number of replicas to keep awake there (see below)
     #[arg(value_name = "TARGET=N", required = true)]
-    targets: Vec<Wish>,
+    targets: Vec<TargetSpec>,
 
     /// Length of each awake period in seconds (5 to 840); the function's timeout must be longer
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u64).range(5..=840))]
@@ -129,7 +129,7 @@ pub struct KeepArgs {
 
     /// CPU architecture of the functions, for the cost estimate
     #[arg(long, value_name = "NAME", default_value = "x86-64")]
-    arch: Architecture,
+    arch: LambdaArchitecture,
 
     /// Price of a GB-second in USD, overriding the list price
     #[arg(long, value_name = "USD", value_parser = price)]
@@ -159,53 +159,57 @@ pub struct KeepArgs {
 /// Runs `dayfly keep`.
 pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
     check(args)?;
-    let policy = Policy { awake: Duration::from_secs(args.seconds), overlap_min: args.overlap };
+    let policy = WakePolicy { awake: Duration::from_secs(args.seconds), overlap_min: args.overlap };
     let prices = Prices::new(args.arch, args.price_gb_s, args.price_requests);
     if args.dry_run {
-        let schedule = Schedule::new(policy, &args.targets, args.memory_mb, prices);
+        let schedule = DryRunSchedule::new(policy, &args.targets, args.memory_mb, prices);
         let text = if args.json { schedule.to_json().to_string() } else { schedule.to_text() };
         return Ok(writeln!(io::stdout().lock(), "{text}")?);
     }
-    let access = args.access.check(args.targets.iter().filter_map(|wish| wish.target.url()))?;
-    let (tell, told) = mpsc::channel();
+    let access = args.access.check(args.targets.iter().filter_map(|spec| spec.target.url()))?;
+    let (sender, events) = mpsc::channel();
     ctrlc::set_handler({
-        let tell = tell.clone();
+        let sender = sender.clone();
         // Sending fails only if the keeper has already stopped.
-        move || drop(tell.send(KeeperEvent::Signal))
+        move || drop(sender.send(KeeperEvent::Signal))
     })?;
-    let reporter = Reporter::new(args.json, args.every);
+    let reporter = KeeperReporter::new(args.json, args.every);
     let text = format!("dayfly: keeping {}; Ctrl-C ends it", listed(&args.targets));
     let targets: Vec<_> =
-        args.targets.iter().map(|wish| json!({ "target": wish.target.to_string(), "wanted": wish.wanted })).collect();
-    reporter.say(false, Some(&text), &json!({ "event": "keeping", "seconds": args.seconds, "targets": targets }))?;
-    let orders = Orders {
+        args.targets.iter().map(|spec| json!({ "target": spec.target.to_string(), "wanted": spec.wanted })).collect();
+    reporter.report_event(
+        false,
+        Some(&text),
+        &json!({ "event": "keeping", "seconds": args.seconds, "targets": targets }),
+    )?;
+    let options = KeeperOptions {
         policy,
         memory_mib: args.memory_mb,
         prices,
-        lasts: args.lasts,
+        run_duration: args.lasts,
         seed: getrandom::u64().expect("the system provides randomness"),
     };
-    let caller = Caller::new(args.seconds, args.endpoint_url.clone(), access);
-    let keeper = Keeper::new(orders, caller, args.targets.clone(), reporter);
-    keeper::listen(tell.clone())?;
-    keeper.keep(&tell, &told)
+    let caller = WakeClient::new(args.seconds, args.endpoint_url.clone(), access);
+    let keeper = RemoteKeeper::new(options, caller, args.targets.clone(), reporter);
+    keeper::spawn_stdin_reader(sender.clone())?;
+    keeper.keep(&sender, &events)
 }
 
 fn check(args: &KeepArgs) -> anyhow::Result<()> {
     let is_short = args.overlap <= Duration::from_secs(args.seconds) / 2;
     ensure!(is_short, Failure::Usage("--overlap must be at most half of --seconds".to_owned()));
-    for (place, Wish { target, .. }) in args.targets.iter().enumerate() {
-        let is_new = args.targets[..place].iter().all(|other| other.target != *target);
+    for (index, TargetSpec { target, .. }) in args.targets.iter().enumerate() {
+        let is_new = args.targets[..index].iter().all(|other| other.target != *target);
         ensure!(is_new, Failure::Usage(format!("{target} is given twice")));
     }
-    let wanted: usize = args.targets.iter().map(|wish| wish.wanted).sum();
-    let told = || format!("the total number of replicas cannot exceed {REPLICAS_MAX}, but is {wanted}");
-    ensure!(wanted <= REPLICAS_MAX, Failure::Usage(told()));
+    let wanted: usize = args.targets.iter().map(|spec| spec.wanted).sum();
+    let message = || format!("the total number of replicas cannot exceed {REPLICAS_MAX}, but is {wanted}");
+    ensure!(wanted <= REPLICAS_MAX, Failure::Usage(message()));
     Ok(())
 }
 
-fn listed(wishes: &[Wish]) -> String {
-    let texts: Vec<String> = wishes.iter().map(|wish| format!("{} of {}", wish.wanted, wish.target)).collect();
+fn listed(specs: &[TargetSpec]) -> String {
+    let texts: Vec<String> = specs.iter().map(|spec| format!("{} of {}", spec.wanted, spec.target)).collect();
     texts.join(", ")
 }
 
@@ -219,7 +223,7 @@ fn price(text: &str) -> Result<f64, String> {
 /// Parses the URL of a Lambda emulator, removing any trailing slash.
 fn endpoint(text: &str) -> Result<String, String> {
     match text.parse() {
-        Ok(target::Target::Url(url)) => Ok(url),
+        Ok(target::WakeTarget::Url(url)) => Ok(url),
         _ => Err("expected a URL such as http://127.0.0.1:9001".to_owned()),
     }
 }
@@ -229,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_units() {
+    fn durations_accept_units() {
         for (text, seconds) in [("90", 90), ("90s", 90), ("1.5m", 90), ("2h", 7_200)] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)));
         }

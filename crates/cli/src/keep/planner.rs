@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use dayfly_host::Rng;
 
-use super::pause::Pause;
+use super::backoff::WakeBackoff;
 
 const BOOTSTRAPS: usize = 32;
 const MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct WakePolicy {
     /// Length of each awake period. Must not be zero.
     pub awake: Duration,
     pub overlap_min: Duration,
@@ -36,47 +36,47 @@ pub struct Wake {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Awake {
+pub struct AwakeReport {
     pub until: Duration,
     pub complete: bool,
     /// The bootstrap duration, if known. Used if it exceeds the time from wake request to response.
-    pub filled: Option<Duration>,
+    pub bootstrap_time: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct View {
+pub struct TargetCounts {
     pub wanted: usize,
     /// Number of awake replicas. During an overlap, both predecessor and successor count.
     pub awake: usize,
     pub waking: usize,
     /// Number of successors that finished bootstrapping while their predecessor was still awake.
-    pub handed_on: u64,
+    pub handed_over: u64,
     pub paused_until: Option<Duration>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Planner {
-    policy: Policy,
-    targets: Vec<Kept>,
+    policy: WakePolicy,
+    targets: Vec<TargetPlan>,
     bootstraps: VecDeque<Duration>,
-    chance: Rng,
+    rng: Rng,
     id: u64,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Kept {
+struct TargetPlan {
     /// The first `wanted` chains are renewed. Any others are left to expire.
-    chains: Vec<Chain>,
+    chains: Vec<PeriodChain>,
     wanted: usize,
-    pause: Pause,
-    handed_on: u64,
+    backoff: WakeBackoff,
+    handed_over: u64,
 }
 
 /// A sequence of overlapping awake periods that keeps one replica slot filled.
 #[derive(Clone, Debug, Default)]
-struct Chain {
+struct PeriodChain {
     /// The id and start time of the wake request in flight, if any.
-    flight: Option<(u64, Duration)>,
+    in_flight: Option<(u64, Duration)>,
     /// Awake periods that have not been pruned as expired yet.
     periods: Vec<Period>,
 }
@@ -89,57 +89,57 @@ struct Period {
     complete: bool,
 }
 
-impl Chain {
+impl PeriodChain {
     fn end(&self) -> Option<Duration> {
         self.periods.iter().map(|period| period.until).max()
     }
 }
 
 impl Planner {
-    pub fn new(policy: Policy, seed: u64) -> Self {
-        Self { policy, targets: Vec::new(), bootstraps: VecDeque::new(), chance: Rng::new(seed), id: 0 }
+    pub fn new(policy: WakePolicy, seed: u64) -> Self {
+        Self { policy, targets: Vec::new(), bootstraps: VecDeque::new(), rng: Rng::new(seed), id: 0 }
     }
 
     pub fn add(&mut self, wanted: usize) -> usize {
-        self.targets.push(Kept::default());
-        self.want(self.targets.len() - 1, wanted);
+        self.targets.push(TargetPlan::default());
+        self.set_wanted(self.targets.len() - 1, wanted);
         self.targets.len() - 1
     }
 
     /// Sets the number of replicas to keep awake on a target. Surplus replicas are not renewed.
-    pub fn want(&mut self, target: usize, wanted: usize) {
-        let kept = &mut self.targets[target];
-        kept.wanted = wanted;
-        if kept.chains.len() < wanted {
-            kept.chains.resize_with(wanted, Chain::default);
+    pub fn set_wanted(&mut self, target: usize, wanted: usize) {
+        let plan = &mut self.targets[target];
+        plan.wanted = wanted;
+        if plan.chains.len() < wanted {
+            plan.chains.resize_with(wanted, PeriodChain::default);
         }
     }
 
     pub fn overlap(&self) -> Duration {
-        let most = self.policy.awake / 2;
+        let max_overlap = self.policy.awake / 2;
         let seen = self.bootstraps.iter().max();
-        seen.map_or(most, |longest| (*longest * 2 + MARGIN).max(self.policy.overlap_min).min(most))
+        seen.map_or(max_overlap, |longest| (*longest * 2 + MARGIN).max(self.policy.overlap_min).min(max_overlap))
     }
 
     pub fn due(&mut self, now: Duration) -> Vec<Wake> {
-        for kept in &mut self.targets {
-            for chain in &mut kept.chains {
+        for plan in &mut self.targets {
+            for chain in &mut plan.chains {
                 chain.periods.retain(|period| period.until > now);
             }
-            let gone = |chain: &Chain| chain.periods.is_empty() && chain.flight.is_none();
-            while kept.chains.len() > kept.wanted && kept.chains.last().is_some_and(gone) {
-                kept.chains.pop();
+            let gone = |chain: &PeriodChain| chain.periods.is_empty() && chain.in_flight.is_none();
+            while plan.chains.len() > plan.wanted && plan.chains.last().is_some_and(gone) {
+                plan.chains.pop();
             }
         }
         let mut wakes = Vec::new();
         for (target, chain, at) in self.schedule() {
-            let kept = &mut self.targets[target];
-            if at > now || kept.pause.until() > now {
+            let plan = &mut self.targets[target];
+            if at > now || plan.backoff.until() > now {
                 continue;
             }
-            kept.pause.begun(now);
+            plan.backoff.begun(now);
             self.id += 1;
-            kept.chains[chain].flight = Some((self.id, now));
+            plan.chains[chain].in_flight = Some((self.id, now));
             wakes.push(Wake { id: self.id, target });
         }
         wakes
@@ -148,7 +148,7 @@ impl Planner {
     /// Returns the next time at which a wake request is due or an awake period ends, or `None` if
     /// neither is scheduled.
     pub fn next(&self, now: Duration) -> Option<Duration> {
-        let wakes = self.schedule().into_iter().map(|(target, _, at)| at.max(self.targets[target].pause.until()));
+        let wakes = self.schedule().into_iter().map(|(target, _, at)| at.max(self.targets[target].backoff.until()));
         let ends = self.chains().flat_map(|chain| chain.periods.iter().map(|period| period.until));
         wakes.chain(ends.filter(|end| *end > now)).min()
     }
@@ -159,64 +159,66 @@ impl Planner {
         let overlap = self.overlap();
         let round = self.policy.awake - overlap;
         let wanted = || {
-            let kept = self.targets.iter().enumerate();
-            kept.flat_map(|(target, kept)| (0..kept.wanted).map(move |place| (target, place, &kept.chains[place])))
+            let plan = self.targets.iter().enumerate();
+            plan.flat_map(|(target, plan)| (0..plan.wanted).map(move |index| (target, index, &plan.chains[index])))
         };
         let number = wanted().count() as u32;
         // The first chain's renewal is the reference point. The others are evenly offset from it.
-        let pace = wanted().next().and_then(|(_, _, first)| match first.flight {
+        let pace = wanted().next().and_then(|(_, _, first)| match first.in_flight {
             Some((_, begun)) => Some(begun + round),
             None => first.end().map(|end| end.saturating_sub(overlap)),
         });
         let mut schedule = Vec::new();
-        for (place_of_all, (target, place, chain)) in wanted().enumerate() {
-            if chain.flight.is_some() {
+        for (global_index, (target, index, chain)) in wanted().enumerate() {
+            if chain.in_flight.is_some() {
                 continue;
             }
             let Some(end) = chain.end() else {
-                schedule.push((target, place, Duration::ZERO));
+                schedule.push((target, index, Duration::ZERO));
                 continue;
             };
             let at = end.saturating_sub(overlap);
-            let wished = pace.map(|pace| pace + round * place_of_all as u32 / number);
+            let ideal = pace.map(|pace| pace + round * global_index as u32 / number);
             schedule.push((
                 target,
-                place,
-                at.saturating_sub(wished.map_or(Duration::ZERO, |wished| earlier(at, wished, round, round / number))),
+                index,
+                at.saturating_sub(
+                    ideal.map_or(Duration::ZERO, |ideal| renewal_shift(at, ideal, round, round / number)),
+                ),
             ));
         }
         schedule
     }
 
-    fn chains(&self) -> impl Iterator<Item = &Chain> {
-        self.targets.iter().flat_map(|kept| &kept.chains)
+    fn chains(&self) -> impl Iterator<Item = &PeriodChain> {
+        self.targets.iter().flat_map(|plan| &plan.chains)
     }
 
     /// Records a wake response and the bootstrap time that it implies. Returns whether this was a
     /// successful handover: the replica is complete, and a complete predecessor is still awake.
-    pub fn answered(&mut self, id: u64, now: Duration, awake: Awake) -> bool {
-        let Some((target, place, begun)) = self.land(id) else { return false };
-        let bootstrap = (now - begun).max(awake.filled.unwrap_or_default());
+    pub fn responded(&mut self, id: u64, now: Duration, awake: AwakeReport) -> bool {
+        let Some((target, index, begun)) = self.finish_request(id) else { return false };
+        let bootstrap = (now - begun).max(awake.bootstrap_time.unwrap_or_default());
         if self.bootstraps.len() == BOOTSTRAPS {
             self.bootstraps.pop_front();
         }
         self.bootstraps.push_back(bootstrap);
-        let kept = &mut self.targets[target];
-        kept.pause.succeeded();
-        let chain = &mut kept.chains[place];
-        let handed_on = awake.complete && chain.periods.iter().any(|period| period.complete && period.until > now);
+        let plan = &mut self.targets[target];
+        plan.backoff.succeeded();
+        let chain = &mut plan.chains[index];
+        let handed_over = awake.complete && chain.periods.iter().any(|period| period.complete && period.until > now);
         chain.periods.push(Period { id, begun, until: awake.until, complete: awake.complete });
-        kept.handed_on += u64::from(handed_on);
-        handed_on
+        plan.handed_over += u64::from(handed_over);
+        handed_over
     }
 
     /// Records a failed wake request, with the target's `retry-after` value if it sent one. Returns
     /// the earliest time for a retry.
-    pub fn failed(&mut self, id: u64, now: Duration, asked: Option<Duration>) -> Duration {
-        let Some((target, _, begun)) = self.land(id) else { return now };
-        let pause = &mut self.targets[target].pause;
-        pause.failed(now, begun, asked, &mut self.chance);
-        pause.until()
+    pub fn failed(&mut self, id: u64, now: Duration, retry_after: Option<Duration>) -> Duration {
+        let Some((target, _, begun)) = self.finish_request(id) else { return now };
+        let backoff = &mut self.targets[target].backoff;
+        backoff.failed(now, begun, retry_after, &mut self.rng);
+        backoff.until()
     }
 
     /// Records that an awake period has ended, possibly earlier than announced. A period shorter
@@ -224,49 +226,49 @@ impl Planner {
     /// retry loop.
     pub fn ended(&mut self, id: u64, now: Duration) {
         let short = self.policy.awake / 4;
-        for kept in &mut self.targets {
-            for period in kept.chains.iter_mut().flat_map(|chain| &mut chain.periods).filter(|period| period.id == id) {
+        for plan in &mut self.targets {
+            for period in plan.chains.iter_mut().flat_map(|chain| &mut chain.periods).filter(|period| period.id == id) {
                 period.until = period.until.min(now);
                 if now.saturating_sub(period.begun) < short {
-                    kept.pause.failed(now, period.begun, None, &mut self.chance);
+                    plan.backoff.failed(now, period.begun, None, &mut self.rng);
                 }
             }
         }
     }
 
     /// Marks the wake request `id` as finished, and returns its target, chain index and start time.
-    fn land(&mut self, id: u64) -> Option<(usize, usize, Duration)> {
-        for (target, kept) in self.targets.iter_mut().enumerate() {
-            for (place, chain) in kept.chains.iter_mut().enumerate() {
-                if let Some((_, begun)) = chain.flight.take_if(|(flight, _)| *flight == id) {
-                    return Some((target, place, begun));
+    fn finish_request(&mut self, id: u64) -> Option<(usize, usize, Duration)> {
+        for (target, plan) in self.targets.iter_mut().enumerate() {
+            for (index, chain) in plan.chains.iter_mut().enumerate() {
+                if let Some((_, begun)) = chain.in_flight.take_if(|(in_flight, _)| *in_flight == id) {
+                    return Some((target, index, begun));
                 }
             }
         }
         None
     }
 
-    pub fn holds(&self, now: Duration) -> bool {
+    pub fn has_complete_replica(&self, now: Duration) -> bool {
         self.chains().flat_map(|chain| &chain.periods).any(|period| period.complete && period.until > now)
     }
 
     pub fn waking(&self) -> usize {
-        self.chains().filter(|chain| chain.flight.is_some()).count()
+        self.chains().filter(|chain| chain.in_flight.is_some()).count()
     }
 
     pub fn wanted(&self) -> usize {
-        self.targets.iter().map(|kept| kept.wanted).sum()
+        self.targets.iter().map(|plan| plan.wanted).sum()
     }
 
-    pub fn view(&self, target: usize, now: Duration) -> View {
-        let kept = &self.targets[target];
-        let periods = kept.chains.iter().flat_map(|chain| &chain.periods);
-        View {
-            wanted: kept.wanted,
+    pub fn view(&self, target: usize, now: Duration) -> TargetCounts {
+        let plan = &self.targets[target];
+        let periods = plan.chains.iter().flat_map(|chain| &chain.periods);
+        TargetCounts {
+            wanted: plan.wanted,
             awake: periods.filter(|period| period.until > now).count(),
-            waking: kept.chains.iter().filter(|chain| chain.flight.is_some()).count(),
-            handed_on: kept.handed_on,
-            paused_until: Some(kept.pause.until()).filter(|until| *until > now),
+            waking: plan.chains.iter().filter(|chain| chain.in_flight.is_some()).count(),
+            handed_over: plan.handed_over,
+            paused_until: Some(plan.backoff.until()).filter(|until| *until > now),
         }
     }
 }
@@ -278,10 +280,10 @@ impl Planner {
 /// zero if `at` is at most an eighth of `distance`, the gap between renewals, after the ideal time.
 /// It is also zero up to half of `distance` before the ideal time, where a correction would cost
 /// nearly a full round.
-fn earlier(at: Duration, wished: Duration, round: Duration, distance: Duration) -> Duration {
-    let (at, wished, round_ns) = (at.as_nanos(), wished.as_nanos(), round.as_nanos());
+fn renewal_shift(at: Duration, ideal: Duration, round: Duration, distance: Duration) -> Duration {
+    let (at, ideal, round_ns) = (at.as_nanos(), ideal.as_nanos(), round.as_nanos());
     // Compute `(at - ideal) mod round` without unsigned underflow.
-    let beyond = (at % round_ns + round_ns - wished % round_ns) % round_ns;
+    let beyond = (at % round_ns + round_ns - ideal % round_ns) % round_ns;
     let distance = distance.as_nanos();
     if beyond <= distance / 8 || beyond >= round_ns - distance / 2 {
         return Duration::ZERO;

@@ -6,52 +6,52 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde_json::Value;
 
-use super::standing::Standing;
+use super::status::KeeperStatus;
 
 const REDRAW: Duration = Duration::from_secs(1);
 
-pub struct Reporter {
-    shown: Shown,
+pub struct KeeperReporter {
+    output: KeeperOutput,
     every: Duration,
     next: Duration,
 }
 
-enum Shown {
+enum KeeperOutput {
     Json,
     Lines,
     Table(ProgressBar),
 }
 
-impl Reporter {
+impl KeeperReporter {
     /// Creates a reporter that prints the status at intervals of `every`. A live table is redrawn
     /// every second instead.
     pub fn new(json: bool, every: Duration) -> Self {
-        let shown = if json {
-            Shown::Json
+        let output = if json {
+            KeeperOutput::Json
         } else if io::stdout().is_terminal() {
             let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout());
             bar.set_style(ProgressStyle::with_template("{msg}").expect("the template is well formed"));
-            Shown::Table(bar)
+            KeeperOutput::Table(bar)
         } else {
-            Shown::Lines
+            KeeperOutput::Lines
         };
-        let every = if matches!(shown, Shown::Table(_)) { REDRAW } else { every };
-        Self { shown, every, next: Duration::ZERO }
+        let every = if matches!(output, KeeperOutput::Table(_)) { REDRAW } else { every };
+        Self { output, every, next: Duration::ZERO }
     }
 
     /// Reports an event: prints `object` in JSON mode, and otherwise `text`, if any. Warnings are
     /// printed to stderr.
-    pub fn say(&self, loud: bool, text: Option<&str>, object: &Value) -> io::Result<()> {
-        match (&self.shown, text) {
-            (Shown::Json, _) => write(&object.to_string()),
+    pub fn report_event(&self, is_warning: bool, text: Option<&str>, object: &Value) -> io::Result<()> {
+        match (&self.output, text) {
+            (KeeperOutput::Json, _) => write(&object.to_string()),
             (_, None) => Ok(()),
-            (Shown::Lines, Some(text)) if loud => {
+            (KeeperOutput::Lines, Some(text)) if is_warning => {
                 eprintln!("dayfly: {text}");
                 Ok(())
             }
-            (Shown::Lines, Some(text)) => write(text),
-            (Shown::Table(bar), Some(text)) => {
-                bar.suspend(|| if loud { eprintln!("dayfly: {text}") } else { println!("{text}") });
+            (KeeperOutput::Lines, Some(text)) => write(text),
+            (KeeperOutput::Table(bar), Some(text)) => {
+                bar.suspend(|| if is_warning { eprintln!("dayfly: {text}") } else { println!("{text}") });
                 Ok(())
             }
         }
@@ -63,17 +63,17 @@ impl Reporter {
 
     /// Prints the status of all targets. With `is_last`, the live table is replaced by a permanent
     /// copy.
-    pub fn show(&mut self, now: Duration, standing: &Standing, is_last: bool) -> io::Result<()> {
+    pub fn show(&mut self, now: Duration, status: &KeeperStatus, is_last: bool) -> io::Result<()> {
         self.next = now + self.every;
-        match &self.shown {
-            Shown::Json => write(&standing.to_json().to_string()),
-            Shown::Lines => write(&standing.to_lines()),
-            Shown::Table(bar) if is_last => {
+        match &self.output {
+            KeeperOutput::Json => write(&status.to_json().to_string()),
+            KeeperOutput::Lines => write(&status.to_lines()),
+            KeeperOutput::Table(bar) if is_last => {
                 bar.finish_and_clear();
-                write(&standing.to_table())
+                write(&status.to_table())
             }
-            Shown::Table(bar) => {
-                bar.set_message(standing.to_table());
+            KeeperOutput::Table(bar) => {
+                bar.set_message(status.to_table());
                 bar.tick();
                 Ok(())
             }

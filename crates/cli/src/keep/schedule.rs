@@ -4,49 +4,49 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::planner::{Awake, Planner, Policy};
-use super::standing::{decimals, month_text};
-use super::target::Wish;
-use crate::client::table::Table;
-use crate::pricing::{MONTH_S, Prices, Use};
+use super::planner::{AwakeReport, Planner, WakePolicy};
+use super::status::{decimals, month_text};
+use super::target::TargetSpec;
+use crate::client::table::TextTable;
+use crate::pricing::{BillableUsage, MONTH_S, Prices};
 
 const BOOTSTRAP: Duration = Duration::from_millis(500);
 const LISTED_MAX: usize = 12;
 const MONTH_DAYS: f64 = MONTH_S / 86_400.0;
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Schedule {
-    policy: Policy,
+pub struct DryRunSchedule {
+    policy: WakePolicy,
     overlap: Duration,
     prices: Prices,
-    rows: Vec<Row>,
+    rows: Vec<ScheduleRow>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-struct Row {
-    wish: Wish,
+struct ScheduleRow {
+    spec: TargetSpec,
     wakes: Vec<Duration>,
-    month: Use,
+    month: BillableUsage,
 }
 
-impl Schedule {
+impl DryRunSchedule {
     /// Simulates the planner on a virtual clock, assuming that each bootstrap takes half a second
     /// and no request fails.
-    pub fn new(policy: Policy, wishes: &[Wish], memory_mib: u32, prices: Prices) -> Self {
+    pub fn new(policy: WakePolicy, specs: &[TargetSpec], memory_mib: u32, prices: Prices) -> Self {
         let mut planner = Planner::new(policy, 0);
-        for wish in wishes {
-            planner.add(wish.wanted);
+        for spec in specs {
+            planner.add(spec.wanted);
         }
-        let mut wakes = vec![Vec::new(); wishes.len()];
+        let mut wakes = vec![Vec::new(); specs.len()];
         let mut now = Duration::ZERO;
         while now <= policy.awake {
             let due = planner.due(now);
             for wake in &due {
                 wakes[wake.target].push(now);
             }
-            let awake = Awake { until: now + policy.awake, complete: true, filled: Some(BOOTSTRAP) };
+            let awake = AwakeReport { until: now + policy.awake, complete: true, bootstrap_time: Some(BOOTSTRAP) };
             for wake in due {
-                planner.answered(wake.id, now, awake);
+                planner.responded(wake.id, now, awake);
             }
             // The schedule is empty if every target has a replica count of zero.
             let Some(next) = planner.next(now) else { break };
@@ -54,16 +54,16 @@ impl Schedule {
         }
         let overlap = planner.overlap();
         let round_s = (policy.awake - overlap).as_secs_f64();
-        let rows = wishes.iter().zip(wakes).map(|(wish, wakes)| {
-            let requests = if wish.target.is_billed() { wish.wanted as f64 * MONTH_S / round_s } else { 0.0 };
+        let rows = specs.iter().zip(wakes).map(|(spec, wakes)| {
+            let requests = if spec.target.is_billed() { spec.wanted as f64 * MONTH_S / round_s } else { 0.0 };
             let gb_s = requests * policy.awake.as_secs_f64() * f64::from(memory_mib) / 1_024.0;
-            Row { wish: wish.clone(), wakes, month: Use { gb_s, requests } }
+            ScheduleRow { spec: spec.clone(), wakes, month: BillableUsage { gb_s, requests } }
         });
         Self { policy, overlap, prices, rows: rows.collect() }
     }
 
-    fn month(&self) -> Use {
-        self.rows.iter().fold(Use::default(), |all, row| all.plus(row.month))
+    fn month(&self) -> BillableUsage {
+        self.rows.iter().fold(BillableUsage::default(), |all, row| all.plus(row.month))
     }
 
     pub fn to_text(&self) -> String {
@@ -80,17 +80,18 @@ impl Schedule {
             let listed = listed.collect::<Vec<_>>().join(" ");
             let more = row.wakes.len().saturating_sub(LISTED_MAX);
             let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            text += &format!("  {}={}: {listed}{more}\n", row.wish.target, row.wish.wanted);
+            text += &format!("  {}={}: {listed}{more}\n", row.spec.target, row.spec.wanted);
         }
-        let mut table = Table::titled(["TARGET", "WANTED", "GB-S A DAY", "REQUESTS A DAY", "USD A DAY", "USD A MONTH"]);
+        let mut table =
+            TextTable::titled(["TARGET", "WANTED", "GB-S A DAY", "REQUESTS A DAY", "USD A DAY", "USD A MONTH"]);
         for row in &self.rows {
             let day = row.month.times(1.0 / MONTH_DAYS);
-            let cost = |use_: Use, digits| {
-                if row.wish.target.is_billed() { decimals(self.prices.cost(use_), digits) } else { "-".to_owned() }
+            let cost = |usage: BillableUsage, digits| {
+                if row.spec.target.is_billed() { decimals(self.prices.cost(usage), digits) } else { "-".to_owned() }
             };
             table.push([
-                row.wish.target.to_string(),
-                row.wish.wanted.to_string(),
+                row.spec.target.to_string(),
+                row.spec.wanted.to_string(),
                 decimals(day.gb_s, 0),
                 decimals(day.requests, 0),
                 cost(day, 4),
@@ -101,10 +102,10 @@ impl Schedule {
     }
 
     pub fn to_json(&self) -> Value {
-        let row = |row: &Row| {
+        let row = |row: &ScheduleRow| {
             json!({
-                "target": row.wish.target.to_string(),
-                "wanted": row.wish.wanted,
+                "target": row.spec.target.to_string(),
+                "wanted": row.spec.wanted,
                 "wakes_s": row.wakes.iter().map(Duration::as_secs_f64).collect::<Vec<_>>(),
                 "day_usd": self.prices.cost(row.month) / MONTH_DAYS,
                 "month_gb_s": row.month.gb_s,

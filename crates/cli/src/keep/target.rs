@@ -13,7 +13,7 @@ pub const REPLICAS_MAX: usize = 1_000;
 const FUNCTION_BYTES_MAX: usize = 170;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum WakeTarget {
     Lambda {
         /// The function's ARN, or its name with an optional `:VERSION` or `:ALIAS`.
         function: String,
@@ -24,12 +24,12 @@ pub enum Target {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wish {
-    pub target: Target,
+pub struct TargetSpec {
+    pub target: WakeTarget,
     pub wanted: usize,
 }
 
-impl Target {
+impl WakeTarget {
     pub fn url(&self) -> Option<&str> {
         if let Self::Url(url) = self { Some(url) } else { None }
     }
@@ -51,7 +51,7 @@ fn host_of(url: &str) -> &str {
     url.split_once("://").map_or("", |(_, rest)| rest.split('/').next().unwrap_or_default())
 }
 
-impl fmt::Display for Target {
+impl fmt::Display for WakeTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lambda { function, region } => write!(f, "lambda:{function}@{region}"),
@@ -60,12 +60,12 @@ impl fmt::Display for Target {
     }
 }
 
-impl FromStr for Target {
+impl FromStr for WakeTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if let Some(place) = text.strip_prefix("lambda:") {
-            let (function, region) = place.rsplit_once('@').ok_or("the region is missing: lambda:FUNCTION@REGION=N")?;
+        if let Some(rest) = text.strip_prefix("lambda:") {
+            let (function, region) = rest.rsplit_once('@').ok_or("the region is missing: lambda:FUNCTION@REGION=N")?;
             let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | ':' | '$');
             if function.is_empty() || function.len() > FUNCTION_BYTES_MAX || !function.chars().all(fits) {
                 return Err("expected a function's name or ARN: letters, digits, - and _".to_owned());
@@ -87,7 +87,7 @@ impl FromStr for Target {
     }
 }
 
-impl FromStr for Wish {
+impl FromStr for TargetSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
@@ -104,24 +104,24 @@ impl FromStr for Wish {
 mod tests {
     use super::*;
 
-    fn target(text: &str) -> Result<Target, String> {
+    fn target(text: &str) -> Result<WakeTarget, String> {
         text.parse()
     }
 
     #[test]
-    fn a_wish_names_a_function_or_a_url_and_a_number() {
-        let wish: Wish = "lambda:dayfly@eu-west-1=8".parse().expect("a function");
-        let lambda = Target::Lambda { function: "dayfly".to_owned(), region: "eu-west-1".to_owned() };
-        assert_eq!(wish, Wish { target: lambda, wanted: 8 });
-        let wish: Wish = "https://example.com:81/a=b/=2".parse().expect("a URL");
-        assert_eq!(wish, Wish { target: Target::Url("https://example.com:81/a=b".to_owned()), wanted: 2 });
+    fn spec_parses_target_and_count() {
+        let spec: TargetSpec = "lambda:dayfly@eu-west-1=8".parse().expect("a function");
+        let lambda = WakeTarget::Lambda { function: "dayfly".to_owned(), region: "eu-west-1".to_owned() };
+        assert_eq!(spec, TargetSpec { target: lambda, wanted: 8 });
+        let spec: TargetSpec = "https://example.com:81/a=b/=2".parse().expect("a URL");
+        assert_eq!(spec, TargetSpec { target: WakeTarget::Url("https://example.com:81/a=b".to_owned()), wanted: 2 });
         for text in ["lambda:f:live@eu-west-1", "lambda:arn:aws:lambda:eu-west-1:123456789012:function:f@eu-west-1"] {
             assert_eq!(target(text).expect(text).to_string(), text);
         }
     }
 
     #[test]
-    fn what_is_wrong_with_it_is_told() {
+    fn invalid_specs_are_rejected_with_reason() {
         let cases = [
             ("lambda:f@eu-west-1", "the number is missing"),
             ("lambda:f=1", "the region is missing"),
@@ -136,13 +136,13 @@ mod tests {
             ("ftp://host=1", "expected lambda:"),
         ];
         for (text, part) in cases {
-            let error = text.parse::<Wish>().expect_err(text);
+            let error = text.parse::<TargetSpec>().expect_err(text);
             assert!(error.contains(part), "{text}: {error}");
         }
     }
 
     #[test]
-    fn what_aws_does_not_run_it_does_not_bill() {
+    fn only_aws_targets_are_billed() {
         let billed = |text: &str| target(text).expect(text).is_billed();
         assert!(billed("lambda:f@eu-west-1"));
         assert!(billed("https://abc.lambda-url.eu-west-1.on.aws"));

@@ -11,9 +11,9 @@ use ureq::http::request::Builder;
 use ureq::http::{self, Request, Response};
 use ureq::{Agent, AsSendBody, Body};
 
-use super::answer::{Answer, Kind, Outcome, Trouble, header, read_body, retry_after};
+use super::response::{WakeEvent, WakeFailure, WakeFailureKind, WakeResult, header, read_body, retry_after};
 use crate::client::access::Access;
-use crate::client::refusal::Refusal;
+use crate::client::error_response::HttpErrorResponse;
 
 const LINE_BYTES_MAX: u64 = 64 * 1_024;
 
@@ -25,41 +25,44 @@ pub fn wake(
     base: &str,
     access: &Access,
     seconds: u64,
-    lingers: &AtomicBool,
-    tell: &mut impl FnMut(Outcome),
-) -> Result<(), Trouble> {
-    if !lingers.load(Ordering::Relaxed) {
+    uses_linger: &AtomicBool,
+    on_event: &mut impl FnMut(WakeEvent),
+) -> Result<(), WakeFailure> {
+    if !uses_linger.load(Ordering::Relaxed) {
         let body = json!({ "seconds": seconds }).to_string();
         let request = Request::post(format!("{base}/v1/wake")).header("content-type", "application/json");
         let request = request.header("accept", format!("application/json, {STREAM_TYPE}"));
         let begun = Instant::now();
         let mut response = send(agent, authorized(request, body.as_bytes(), access)?.body(body))?;
         if response.status() == 200 && header(&response, "content-type").is_some_and(|it| it == STREAM_TYPE) {
-            return follow(response, base, begun + Duration::from_secs(seconds) / 2, tell);
+            return follow(response, base, begun + Duration::from_secs(seconds) / 2, on_event);
         }
         if !matches!(response.status().as_u16(), 404 | 405) {
             let body = read_body(&mut response)?;
             if response.status().as_u16() != 200 {
-                return Err(refusal(base, &response, &body));
+                return Err(classify_error(base, &response, &body));
             }
-            let answer: Answer = serde_json::from_str(&body).map_err(|_| {
-                let status = Refusal::read(200, &body, false).reason();
-                Trouble::new(Kind::Foreign, format!("{base}/v1/wake did not return a valid Dayfly response: {status}"))
+            let response: WakeResult = serde_json::from_str(&body).map_err(|_| {
+                let status = HttpErrorResponse::read(200, &body, false).reason();
+                WakeFailure::new(
+                    WakeFailureKind::InvalidResponse,
+                    format!("{base}/v1/wake did not return a valid Dayfly response: {status}"),
+                )
             })?;
-            tell(Outcome::Answered(answer));
+            on_event(WakeEvent::Responded(response));
             return Ok(());
         }
     }
-    linger(agent, base, access, seconds, lingers, tell)
+    linger(agent, base, access, seconds, uses_linger, on_event)
 }
 
-fn authorized(request: Builder, body: &[u8], access: &Access) -> Result<Builder, Trouble> {
-    access.authorize(request, body).map_err(|why| Trouble::new(Kind::Refused, why))
+fn authorized(request: Builder, body: &[u8], access: &Access) -> Result<Builder, WakeFailure> {
+    access.authorize(request, body).map_err(|why| WakeFailure::new(WakeFailureKind::Rejected, why))
 }
 
-fn send(agent: &Agent, request: http::Result<Request<impl AsSendBody>>) -> Result<Response<Body>, Trouble> {
+fn send(agent: &Agent, request: http::Result<Request<impl AsSendBody>>) -> Result<Response<Body>, WakeFailure> {
     let sent = request.map_err(ureq::Error::from).and_then(|request| agent.run(request));
-    sent.map_err(|error| Trouble::of_transport(&error))
+    sent.map_err(|error| WakeFailure::from_transport(&error))
 }
 
 /// Keeps a replica awake with `GET /v1/linger`, the only such route in older Spin applications.
@@ -68,24 +71,24 @@ fn linger(
     base: &str,
     access: &Access,
     seconds: u64,
-    lingers: &AtomicBool,
-    tell: &mut impl FnMut(Outcome),
-) -> Result<(), Trouble> {
+    uses_linger: &AtomicBool,
+    on_event: &mut impl FnMut(WakeEvent),
+) -> Result<(), WakeFailure> {
     let begun = Instant::now();
     let request = Request::get(format!("{base}/v1/linger?seconds={seconds}"));
     let mut response = send(agent, authorized(request, &[], access)?.body(()))?;
     match response.status().as_u16() {
-        200 => lingers.store(true, Ordering::Relaxed),
+        200 => uses_linger.store(true, Ordering::Relaxed),
         404 | 405 => {
             let message = format!("{base} serves neither POST /v1/wake nor GET /v1/linger");
-            return Err(Trouble::new(Kind::Refused, message));
+            return Err(WakeFailure::new(WakeFailureKind::Rejected, message));
         }
         _ => {
             let body = read_body(&mut response)?;
-            return Err(refusal(base, &response, &body));
+            return Err(classify_error(base, &response, &body));
         }
     }
-    follow(response, base, begun + Duration::from_secs(seconds) / 2, tell)
+    follow(response, base, begun + Duration::from_secs(seconds) / 2, on_event)
 }
 
 /// Reads a stream of status lines until it ends. The wake response is the first line that reports a
@@ -94,12 +97,12 @@ fn follow(
     mut response: Response<Body>,
     base: &str,
     deadline: Instant,
-    tell: &mut impl FnMut(Outcome),
-) -> Result<(), Trouble> {
-    let of_header = header(&response, "dayfly-complete").is_none_or(|value| value != "false");
+    on_event: &mut impl FnMut(WakeEvent),
+) -> Result<(), WakeFailure> {
+    let complete_in_header = header(&response, "dayfly-complete").is_none_or(|value| value != "false");
     let name = header(&response, "dayfly-replica").unwrap_or_default();
     let mut lines = BufReader::new(response.body_mut().as_reader());
-    let mut answered = false;
+    let mut responded = false;
     loop {
         let mut line = Vec::new();
         // Treat a read error like the end of the stream: either way, the replica is no longer kept
@@ -109,28 +112,28 @@ fn follow(
             break;
         }
         let late = Instant::now() >= deadline;
-        let answer = status(&line, &name, of_header);
-        if !answered && (answer.complete || late) {
-            answered = true;
-            tell(Outcome::Answered(answer));
+        let response = status(&line, &name, complete_in_header);
+        if !responded && (response.complete || late) {
+            responded = true;
+            on_event(WakeEvent::Responded(response));
         }
     }
-    if !answered {
-        return Err(Trouble::new(
-            Kind::Silent,
+    if !responded {
+        return Err(WakeFailure::new(
+            WakeFailureKind::NoResponse,
             format!("the stream from {base} ended before the replica finished bootstrapping"),
         ));
     }
-    tell(Outcome::Ended);
+    on_event(WakeEvent::Ended);
     Ok(())
 }
 
 /// Parses a streamed status line as a wake response. `name` and `complete` come from the response
 /// headers and are the defaults for missing fields.
-fn status(line: &[u8], name: &str, complete: bool) -> Answer {
+fn status(line: &[u8], name: &str, complete: bool) -> WakeResult {
     let status: Value = serde_json::from_slice(line).unwrap_or_default();
-    let text = |member: &str| status[member].as_str().map(str::to_owned);
-    Answer {
+    let text = |field: &str| status[field].as_str().map(str::to_owned);
+    WakeResult {
         replica: text("replica").or_else(|| text("name")).unwrap_or_else(|| name.to_owned()),
         complete: status["complete"].as_bool().unwrap_or(complete),
         awake_until: status["awake_until"].as_u64(),
@@ -139,15 +142,15 @@ fn status(line: &[u8], name: &str, complete: bool) -> Answer {
     }
 }
 
-fn refusal(base: &str, response: &Response<Body>, body: &str) -> Trouble {
+fn classify_error(base: &str, response: &Response<Body>, body: &str) -> WakeFailure {
     let status = response.status().as_u16();
     let retry_after = retry_after(response);
     let kind = match status {
-        429 => Kind::Throttled,
-        500..=599 => Kind::Unreachable,
-        _ => Kind::Refused,
+        429 => WakeFailureKind::Throttled,
+        500..=599 => WakeFailureKind::Unreachable,
+        _ => WakeFailureKind::Rejected,
     };
-    let reason = Refusal::read(status, body, retry_after.is_some()).reason();
+    let reason = HttpErrorResponse::read(status, body, retry_after.is_some()).reason();
     let hint = match status {
         401 | 403 if reason.contains("token") => "; pass --token with an access token that has the `admin` right",
         401 | 403 => {
@@ -155,7 +158,7 @@ fn refusal(base: &str, response: &Response<Body>, body: &str) -> Trouble {
         }
         _ => "",
     };
-    Trouble { kind, message: format!("{base} returned an error: {reason}{hint}"), retry_after }
+    WakeFailure { kind, message: format!("{base} returned an error: {reason}{hint}"), retry_after }
 }
 
 #[cfg(test)]
@@ -163,12 +166,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_line_is_read_for_what_it_says() {
+    fn status_line_falls_back_to_headers() {
         let status = |line: &str, complete| status(line.as_bytes(), "header", complete);
-        let told = status(r#"{"name":"r1","complete":false,"root":"00ff"}"#, true);
-        assert_eq!((told.replica.as_str(), told.complete, told.root.as_deref()), ("r1", false, Some("00ff")));
-        let told = status("awake\n", true);
-        assert_eq!((told.replica.as_str(), told.complete, told.root), ("header", true, None));
+        let parsed = status(r#"{"name":"r1","complete":false,"root":"00ff"}"#, true);
+        assert_eq!((parsed.replica.as_str(), parsed.complete, parsed.root.as_deref()), ("r1", false, Some("00ff")));
+        let parsed = status("awake\n", true);
+        assert_eq!((parsed.replica.as_str(), parsed.complete, parsed.root), ("header", true, None));
         assert!(!status("awake\n", false).complete);
     }
 }

@@ -1,10 +1,10 @@
 //! Groups consecutive input lines into batches, each sent as one `POST /v1/batch` request.
 
-use super::item::Item;
-use super::ledger::Range;
+use super::item::LoadOperation;
+use super::tracker::LineRange;
 
 /// Maximum number of operations that the API accepts in one batch.
-pub const MOST_OPERATIONS: i64 = 10_000;
+pub const MAX_OPERATIONS: i64 = 10_000;
 
 /// Initial size limit of a batch, in bytes of JSON.
 ///
@@ -17,11 +17,11 @@ pub const BATCH_BYTES: usize = 56 * 1024;
 /// once the batch is done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    pub range: Range,
+    pub range: LineRange,
     pub bytes: u64,
-    pub items: Vec<Item>,
+    pub items: Vec<LoadOperation>,
     /// Whether an earlier attempt had an unknown outcome, so the batch may already be applied.
-    pub doubtful: bool,
+    pub in_doubt: bool,
 }
 
 impl Batch {
@@ -47,44 +47,44 @@ impl Batch {
         let front_bytes = self.items.iter().map(|item| item.json.len() as u64 + 1).sum::<u64>().min(self.bytes);
         let bytes = self.bytes - front_bytes;
         let back =
-            Self { range: Range { first: cut + 1, last: self.range.last }, bytes, items, doubtful: self.doubtful };
+            Self { range: LineRange { first: cut + 1, last: self.range.last }, bytes, items, in_doubt: self.in_doubt };
         self.range.last = cut;
         self.bytes = front_bytes;
         (self, back)
     }
 
     /// Returns whether the batch is idempotent, and so safe to resend after an unknown outcome.
-    pub fn repeatable(&self) -> bool {
-        self.items.iter().all(|item| item.repeatable)
+    pub fn is_idempotent(&self) -> bool {
+        self.items.iter().all(|item| item.idempotent)
     }
 }
 
 /// Accumulates consecutive input lines into batches of bounded size.
 #[derive(Debug)]
-pub struct Cutter {
-    most_items: usize,
+pub struct Batcher {
+    max_items: usize,
     open: Option<Batch>,
     json_bytes: usize,
 }
 
-impl Cutter {
-    pub fn new(most_items: usize) -> Self {
-        Self { most_items: most_items.max(1), open: None, json_bytes: 0 }
+impl Batcher {
+    pub fn new(max_items: usize) -> Self {
+        Self { max_items: max_items.max(1), open: None, json_bytes: 0 }
     }
 
     /// Adds the next line and its operation, if it has one.
     ///
     /// If the operation would exceed the operation limit or `max_bytes` of JSON, returns the
     /// current batch and starts a new one. An operation larger than `max_bytes` is sent alone.
-    pub fn push(&mut self, number: u64, bytes: u64, item: Option<Item>, most_bytes: usize) -> Option<Batch> {
+    pub fn push(&mut self, number: u64, bytes: u64, item: Option<LoadOperation>, max_bytes: usize) -> Option<Batch> {
         let length = item.as_ref().map_or(0, |item| item.json.len() + 1);
         let full = item.is_some()
             && self.open.as_ref().is_some_and(|open| {
-                open.items.len() >= self.most_items || (!open.items.is_empty() && self.json_bytes + length > most_bytes)
+                open.items.len() >= self.max_items || (!open.items.is_empty() && self.json_bytes + length > max_bytes)
             });
         let finished = if full { self.flush() } else { None };
-        let range = Range { first: number, last: number };
-        let empty = || Batch { range, bytes: 0, items: Vec::new(), doubtful: false };
+        let range = LineRange { first: number, last: number };
+        let empty = || Batch { range, bytes: 0, items: Vec::new(), in_doubt: false };
         let open = self.open.get_or_insert_with(empty);
         open.range.last = number;
         open.bytes += bytes;
@@ -103,24 +103,24 @@ impl Cutter {
 mod tests {
     use super::*;
 
-    fn item(line: u64, length: usize) -> Item {
-        Item { line, json: "j".repeat(length), repeatable: true }
+    fn item(line: u64, length: usize) -> LoadOperation {
+        LoadOperation { line, json: "j".repeat(length), idempotent: true }
     }
 
     /// Batches `lines` and returns the first line, last line and operation count of each batch.
-    fn cut(lines: &[Option<usize>], most_items: usize, most_bytes: usize) -> Vec<(u64, u64, usize)> {
-        let mut cutter = Cutter::new(most_items);
+    fn cut(lines: &[Option<usize>], max_items: usize, max_bytes: usize) -> Vec<(u64, u64, usize)> {
+        let mut batcher = Batcher::new(max_items);
         let mut batches = Vec::new();
         for (number, length) in (1..).zip(lines) {
-            batches.extend(cutter.push(number, 1, length.map(|length| item(number, length)), most_bytes));
+            batches.extend(batcher.push(number, 1, length.map(|length| item(number, length)), max_bytes));
         }
-        batches.extend(cutter.flush());
+        batches.extend(batcher.flush());
         assert_eq!(batches.iter().map(|batch| batch.bytes).sum::<u64>(), lines.len() as u64);
         batches.into_iter().map(|batch| (batch.range.first, batch.range.last, batch.items.len())).collect()
     }
 
     #[test]
-    fn batches_hold_so_many_operations_and_bytes() {
+    fn batches_respect_count_and_size_limits() {
         assert_eq!(cut(&[], 2, 100), []);
         assert_eq!(cut(&[Some(9); 5], 2, 100), [(1, 2, 2), (3, 4, 2), (5, 5, 1)]);
         assert_eq!(cut(&[Some(9); 5], 100, 30), [(1, 3, 3), (4, 5, 2)]);
@@ -128,26 +128,27 @@ mod tests {
     }
 
     #[test]
-    fn lines_without_operation_belong_to_a_batch_and_do_not_fill_it() {
+    fn blank_lines_do_not_count_towards_limits() {
         assert_eq!(cut(&[None, Some(9), None, Some(9), None, None], 1, 100), [(1, 3, 1), (4, 6, 1)]);
         assert_eq!(cut(&[None, None], 1, 100), [(1, 2, 0)]);
     }
 
     #[test]
-    fn the_parts_of_a_batch_speak_of_the_same_lines() {
+    fn split_halves_cover_the_original_range() {
         let items = vec![item(2, 9), item(5, 9), item(9, 9)];
-        let whole = Batch { range: Range { first: 1, last: 12 }, bytes: 50, items, doubtful: true };
+        let whole = Batch { range: LineRange { first: 1, last: 12 }, bytes: 50, items, in_doubt: true };
         let (front, back) = whole.split(2);
         assert_eq!((front.range.first, front.range.last, front.items.len()), (1, 8, 2));
         assert_eq!((back.range.first, back.range.last, back.items.len()), (9, 12, 1));
         assert_eq!(front.bytes + back.bytes, 50);
-        assert!(front.doubtful && back.doubtful);
+        assert!(front.in_doubt && back.in_doubt);
     }
 
     #[test]
     fn the_body_is_a_json_array_of_the_lines() {
-        let items = ["{\"a\":1.0}", "{}"].map(|json| Item { line: 1, json: json.to_owned(), repeatable: true });
-        let batch = Batch { range: Range { first: 1, last: 1 }, bytes: 0, items: items.to_vec(), doubtful: false };
+        let items =
+            ["{\"a\":1.0}", "{}"].map(|json| LoadOperation { line: 1, json: json.to_owned(), idempotent: true });
+        let batch = Batch { range: LineRange { first: 1, last: 1 }, bytes: 0, items: items.to_vec(), in_doubt: false };
         assert_eq!(batch.body(None), "[{\"a\":1.0},{}]");
         assert_eq!(batch.body(Some("{\"m\":1}")), "[{\"a\":1.0},{},{\"m\":1}]");
     }

@@ -1,12 +1,12 @@
 //! Parses one input line into an operation, with the validation that is possible without a server.
 
-use crate::client::exact::Members;
+use crate::client::exact::JsonFields;
 use crate::client::text;
 
 const KEY_BYTES: usize = 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Item {
+pub struct LoadOperation {
     pub line: u64,
     pub json: String,
     /// Whether the operation is safe to send twice, regardless of later operations of its type.
@@ -15,12 +15,12 @@ pub struct Item {
     /// line can undo (`orset`, `rwset`, `mvregister`, flags): the later line may remove only the
     /// second copy, and a delayed first copy then restores the value. The same race with a later
     /// deletion of the whole key is accepted, and is documented in the help text.
-    pub repeatable: bool,
+    pub idempotent: bool,
 }
 
 /// Parses a line of JSON. Returns `None` for a blank line or a `#` comment, and a user-facing
 /// message on error.
-pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
+pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<LoadOperation>, String> {
     let text = String::from_utf8(bytes)
         .map_err(|error| format!("invalid UTF-8 after {} bytes", error.utf8_error().valid_up_to()))?;
     // Concatenated files can have a byte-order mark at the start of any line.
@@ -29,15 +29,16 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
         return Ok(None);
     }
     // Drop the position from serde's message: it always says line 1, not the line in the file.
-    let told = |error: &serde_json::Error| error.to_string().split(" at line ").next().unwrap_or_default().to_owned();
-    let Members(members) = serde_json::from_str(json).map_err(|error| match error.is_data() {
-        true => told(&error),
+    let describe =
+        |error: &serde_json::Error| error.to_string().split(" at line ").next().unwrap_or_default().to_owned();
+    let JsonFields(members) = serde_json::from_str(json).map_err(|error| match error.is_data() {
+        true => describe(&error),
         false if is_header(json) => "not a JSON object: use --csv for CSV input".to_owned(),
-        false => format!("not a JSON object: {}, at byte {}", told(&error), error.column()),
+        false => format!("not a JSON object: {}, at byte {}", describe(&error), error.column()),
     })?;
     let (mut type_name, mut key, mut operation) = (None, None, None);
     for (name, value) in members {
-        let member: &mut Option<String> = match name.as_str() {
+        let field: &mut Option<String> = match name.as_str() {
             "type" => &mut type_name,
             "key" => &mut key,
             // Expiry fields accompany the operation and do not count as a second one.
@@ -51,7 +52,7 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
                 continue;
             }
         };
-        if member.replace(serde_json::from_str(value.get()).map_err(|error| told(&error))?).is_some() {
+        if field.replace(serde_json::from_str(value.get()).map_err(|error| describe(&error))?).is_some() {
             return Err(format!("the field \"{name}\" appears twice"));
         }
     }
@@ -61,9 +62,9 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<Item>, String> {
     if !(1..=KEY_BYTES).contains(&key.len()) {
         return Err(format!("a key must have 1 to {KEY_BYTES} bytes, but this has {}", key.len()));
     }
-    let repeatable = repeatable(&type_name, &operation);
+    let idempotent = idempotent(&type_name, &operation);
     let json = if json.len() == text.len() { text } else { json.to_owned() };
-    Ok(Some(Item { line, json, repeatable }))
+    Ok(Some(LoadOperation { line, json, idempotent }))
 }
 
 /// Returns whether a line looks like a CSV header.
@@ -72,8 +73,8 @@ fn is_header(line: &str) -> bool {
     ["type", "key", "operation"].iter().all(|column| line.contains(column))
 }
 
-/// Computes [`Item::repeatable`]. Unknown types and operations are assumed not to be idempotent.
-fn repeatable(type_name: &str, operation: &str) -> bool {
+/// Computes [`LoadOperation::idempotent`]. Unknown types and operations are assumed not to be idempotent.
+fn idempotent(type_name: &str, operation: &str) -> bool {
     matches!(
         (type_name, operation),
         ("gset", "add")
@@ -88,26 +89,26 @@ fn repeatable(type_name: &str, operation: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn parsed(line: &str) -> Result<Option<Item>, String> {
+    fn parsed(line: &str) -> Result<Option<LoadOperation>, String> {
         parse(7, line.as_bytes().to_vec())
     }
 
     #[test]
-    fn a_good_line_is_kept_as_it_is() {
+    fn valid_line_is_kept_verbatim() {
         let json = r#"{"key":"k","type":"maxregister", "set":1.0e0}"#;
         let item = parsed(&format!("  \u{feff}{json}\r")).expect("good").expect("an operation");
-        assert_eq!(item, Item { line: 7, json: json.to_owned(), repeatable: true });
+        assert_eq!(item, LoadOperation { line: 7, json: json.to_owned(), idempotent: true });
     }
 
     #[test]
-    fn blank_lines_and_comments_are_no_operations() {
+    fn blank_lines_and_comments_are_skipped() {
         for line in ["", "  \t\r", "# a comment", "  # another"] {
             assert_eq!(parsed(line), Ok(None), "{line:?}");
         }
     }
 
     #[test]
-    fn a_bad_line_is_refused_with_its_reason() {
+    fn invalid_line_is_rejected_with_reason() {
         let long_key = format!(r#"{{"type":"gset","key":"{}","add":[1]}}"#, "k".repeat(1025));
         let cases = [
             ("{\"type\":\"gset\"", "not a JSON object"),
@@ -132,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn deep_nesting_is_left_to_the_server_and_does_no_harm_here() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let deep =
             format!(r#"{{"type":"lwwregister","key":"k","set":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
         assert!(parsed(&deep).expect("well formed").is_some());
     }
 
     #[test]
-    fn only_what_no_later_line_can_take_back_is_repeatable() {
+    fn operations_are_classified_by_idempotence() {
         let cases = [
             (r#"{"type":"gset","key":"k","add":[1]}"#, true),
             (r#"{"type":"gset","key":"k","expires_in":60,"add":[1]}"#, true),
@@ -157,7 +158,7 @@ mod tests {
             (r#"{"type":"unheard-of","key":"k","add":[1]}"#, false),
         ];
         for (line, expected) in cases {
-            assert_eq!(parsed(line).expect("good").expect("an operation").repeatable, expected, "{line}");
+            assert_eq!(parsed(line).expect("good").expect("an operation").idempotent, expected, "{line}");
         }
     }
 }

@@ -10,7 +10,7 @@ const BUFFER_BYTES: usize = 64 * 1024;
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct Line {
+pub struct InputLine {
     pub number: u64,
     /// The line's size in the file, including the newline.
     pub bytes: u64,
@@ -19,7 +19,7 @@ pub struct Line {
 }
 
 /// Rejects input whose first bytes indicate UTF-16 or gzip instead of UTF-8 text.
-pub fn refuse_other_text(begin: &[u8]) -> io::Result<()> {
+pub fn check_encoding(begin: &[u8]) -> io::Result<()> {
     match begin {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [0, ..] | [_, 0, ..] => {
             Err(io::Error::other("the file is UTF-16: save it as UTF-8"))
@@ -30,12 +30,12 @@ pub fn refuse_other_text(begin: &[u8]) -> io::Result<()> {
 }
 
 /// A buffered line reader. The last line does not need a trailing newline.
-pub struct Lines<R> {
+pub struct LineReader<R> {
     input: BufReader<R>,
     number: u64,
 }
 
-impl<R: Read> Lines<R> {
+impl<R: Read> LineReader<R> {
     pub fn new(input: R) -> Self {
         Self { input: BufReader::with_capacity(BUFFER_BYTES, input), number: 0 }
     }
@@ -47,7 +47,7 @@ impl<R: Read> Lines<R> {
 
     /// Returns the next line, or `None` at the end of the input. Fails on the first line if the
     /// input is UTF-16, gzip or a JSON array.
-    pub fn next(&mut self) -> io::Result<Option<Line>> {
+    pub fn next(&mut self) -> io::Result<Option<InputLine>> {
         let mut text = Vec::new();
         let mut bytes = self.input.by_ref().take(LINE_BYTES as u64 + 1).read_until(b'\n', &mut text)?;
         if bytes == 0 {
@@ -60,19 +60,19 @@ impl<R: Read> Lines<R> {
         }
         self.number += 1;
         if self.number == 1 {
-            refuse_other_text(&text)?;
+            check_encoding(&text)?;
             if text.starts_with(BYTE_ORDER_MARK) {
                 text.drain(..BYTE_ORDER_MARK.len());
             }
             if text.trim_ascii_start().starts_with(b"[") {
-                let way_out = "use `jq -c '.[]' FILE | dayfly load -`";
+                let hint = "use `jq -c '.[]' FILE | dayfly load -`";
                 return Err(io::Error::other(format!(
-                    "the file is a JSON array instead of one operation per line: {way_out}"
+                    "the file is a JSON array instead of one operation per line: {hint}"
                 )));
             }
         }
         let text = if is_too_long { Err(format!("longer than {LINE_BYTES} bytes")) } else { Ok(text) };
-        Ok(Some(Line { number: self.number, bytes: bytes as u64, text }))
+        Ok(Some(InputLine { number: self.number, bytes: bytes as u64, text }))
     }
 }
 
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     fn read(input: &[u8]) -> Vec<(u64, u64, Option<usize>)> {
-        let mut lines = Lines::new(input);
+        let mut lines = LineReader::new(input);
         let mut read = Vec::new();
         while let Some(line) = lines.next().expect("a slice can be read") {
             read.push((line.number, line.bytes, line.text.ok().map(|text| text.len())));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_in_utf_8_is_named() {
+    fn unsupported_formats_are_detected() {
         for (input, part) in [
             (&b"\xff\xfe{\0\"\0"[..], "UTF-16"),
             (b"\xfe\xff\0{", "UTF-16"),
@@ -107,13 +107,13 @@ mod tests {
             (b"\x1f\x8b\x08", "compressed"),
             (b" [{\"type\":", "jq -c"),
         ] {
-            let error = Lines::new(input).next().expect_err("it is refused");
+            let error = LineReader::new(input).next().expect_err("it is refused");
             assert!(error.to_string().contains(part), "{input:?}: {error}");
         }
     }
 
     #[test]
-    fn a_line_that_is_too_long_is_passed_over_and_those_after_it_are_read() {
+    fn reading_continues_after_an_overlong_line() {
         let mut input = vec![b'x'; LINE_BYTES];
         input.push(b'\n');
         input.extend(vec![b'y'; LINE_BYTES + 1]);
@@ -123,8 +123,8 @@ mod tests {
     }
 
     #[test]
-    fn it_is_known_whether_reading_may_block() {
-        let mut lines = Lines::new(&b"a\nb\nc"[..]);
+    fn ready_requires_a_complete_buffered_line() {
+        let mut lines = LineReader::new(&b"a\nb\nc"[..]);
         assert!(!lines.ready(), "nothing is read yet");
         lines.next().expect("a slice can be read");
         assert!(lines.ready());

@@ -9,20 +9,20 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use super::stop::Flag;
-use crate::client::backoff::Backoff;
+use super::stop::StopFlag;
+use crate::client::backoff::ClientBackoff;
+use crate::client::error_response::FailedWriteOutcome;
+use crate::client::http::{ClusterClient, ClusterRequest};
 use crate::client::path;
-use crate::client::refusal::Outcome;
-use crate::client::server::{Ask, Server};
 use crate::client::text;
 
 /// How long after the settle time to warn that the mark cannot be read.
-const PATIENCE: Duration = Duration::from_secs(2);
+const WARN_AFTER: Duration = Duration::from_secs(2);
 
 const TYPE: &str = "maxregister";
 
 #[derive(Clone, Debug)]
-pub struct Mark {
+pub struct ProgressMark {
     key: String,
     path: String,
     settle: Duration,
@@ -30,15 +30,15 @@ pub struct Mark {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unread {
+pub enum MarkError {
     Interrupted,
     /// No complete replica responded in time. Contains the reason.
     NoAnswer(String),
     /// The read was rejected, or the value is not a line number. Contains the reason.
-    Foreign(String),
+    Invalid(String),
 }
 
-impl Mark {
+impl ProgressMark {
     /// Creates a handle for the mark stored at `key`.
     ///
     /// `settle` is the time allowed for in-flight batches to arrive before the value is trusted.
@@ -60,67 +60,70 @@ impl Mark {
     /// A value is accepted only from a complete replica that has seen the session token `after`,
     /// and only if it is at least `known`, the highest value seen so far. `warn` is called once if
     /// the mark stays unreadable.
-    pub fn watch(
+    pub fn poll(
         &self,
-        server: &Server,
-        flag: &Flag,
-        tell: impl Fn(&str),
+        server: &ClusterClient,
+        flag: &StopFlag,
+        warn: impl Fn(&str),
         after: Option<&str>,
         mut known: u64,
         goal: u64,
-    ) -> Result<u64, Unread> {
+    ) -> Result<u64, MarkError> {
         let settled = Instant::now() + self.settle;
-        let mut backoff = Backoff::until(settled + self.retry);
-        let mut told = false;
+        let mut backoff = ClientBackoff::until(settled + self.retry);
+        let mut warned = false;
         loop {
-            let asked = Instant::now();
+            let requested_at = Instant::now();
             let problem = match self.read(server, after) {
                 Ok(line) if line >= goal => return Ok(line),
                 // Only a read that started after the settle time is conclusive. An earlier one
                 // could have missed a batch in flight.
-                Ok(line) if line >= known && asked >= settled => return Ok(line),
+                Ok(line) if line >= known && requested_at >= settled => return Ok(line),
                 Ok(line) if line >= known => {
                     known = line;
                     String::new()
                 }
                 Ok(line) => format!("the mark went back from line {known} to line {line}"),
-                Err(Unread::NoAnswer(reason)) => reason,
-                Err(unread) => return Err(unread),
+                Err(MarkError::NoAnswer(reason)) => reason,
+                Err(error) => return Err(error),
             };
             let now = Instant::now();
-            let Some(pause) = backoff.pause(now, None) else { return Err(Unread::NoAnswer(problem)) };
-            if !told && now >= settled + PATIENCE {
-                told = true;
-                tell(&format!("the mark cannot be read yet: {problem}"));
+            let Some(pause) = backoff.pause(now, None) else { return Err(MarkError::NoAnswer(problem)) };
+            if !warned && now >= settled + WARN_AFTER {
+                warned = true;
+                warn(&format!("the mark cannot be read yet: {problem}"));
             }
             let left = settled.saturating_duration_since(now);
             if flag.pause(if left.is_zero() { pause } else { pause.min(left) }) {
-                return Err(Unread::Interrupted);
+                return Err(MarkError::Interrupted);
             }
         }
     }
 
     /// Reads the mark once. Returns 0 if the key does not exist.
-    fn read(&self, server: &Server, after: Option<&str>) -> Result<u64, Unread> {
-        let answer = server.ask(Ask { method: "GET", path: &self.path, after, ..Ask::default() });
-        let answer = answer.map_err(|silence| Unread::NoAnswer(silence.to_string()))?;
-        if answer.incomplete {
-            return Err(Unread::NoAnswer("the responding replica is still bootstrapping".to_owned()));
+    fn read(&self, server: &ClusterClient, after: Option<&str>) -> Result<u64, MarkError> {
+        let response =
+            server.execute(ClusterRequest { method: "GET", path: &self.path, after, ..ClusterRequest::default() });
+        let response = response.map_err(|error| MarkError::NoAnswer(error.to_string()))?;
+        if response.incomplete {
+            return Err(MarkError::NoAnswer("the responding replica is still bootstrapping".to_owned()));
         }
-        match answer.refusal() {
-            Some(refusal) if refusal.code.as_deref() == Some("no_such_key") => Ok(0),
-            Some(refusal) if refusal.outcome() == Outcome::Refused => Err(Unread::Foreign(refusal.to_string())),
-            Some(refusal) => Err(Unread::NoAnswer(refusal.reason())),
-            None => line(&answer.body.map_err(Unread::NoAnswer)?),
+        match response.error_response() {
+            Some(error) if error.code.as_deref() == Some("no_such_key") => Ok(0),
+            Some(error) if error.outcome() == FailedWriteOutcome::Rejected => {
+                Err(MarkError::Invalid(error.to_string()))
+            }
+            Some(error) => Err(MarkError::NoAnswer(error.reason())),
+            None => line(&response.body.map_err(MarkError::NoAnswer)?),
         }
     }
 }
 
-fn line(body: &str) -> Result<u64, Unread> {
-    let whole: Value = serde_json::from_str(body).unwrap_or_default();
-    let value = whole.get("value").ok_or_else(|| Unread::Foreign("the response has no value".to_owned()))?;
+fn line(body: &str) -> Result<u64, MarkError> {
+    let parsed: Value = serde_json::from_str(body).unwrap_or_default();
+    let value = parsed.get("value").ok_or_else(|| MarkError::Invalid("the response has no value".to_owned()))?;
     let line = value.as_u64().filter(|line| *line < u64::MAX);
-    line.ok_or_else(|| Unread::Foreign(format!("its value {value} is not a line number")))
+    line.ok_or_else(|| MarkError::Invalid(format!("its value {value} is not a line number")))
 }
 
 #[cfg(test)]
@@ -128,19 +131,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_operation_is_json_whatever_the_key() {
-        let mark = Mark::new("a \"b\"/c", Duration::ZERO, Duration::ZERO);
+    fn key_is_escaped_in_operation_and_path() {
+        let mark = ProgressMark::new("a \"b\"/c", Duration::ZERO, Duration::ZERO);
         assert_eq!(mark.operation(7), r#"{"key":"a \"b\"/c","set":7,"type":"maxregister"}"#);
         assert_eq!(mark.path, "/v1/data/maxregister/a%20%22b%22%2Fc");
     }
 
     #[test]
-    fn a_value_that_is_no_line_is_none_of_this_file() {
+    fn value_must_be_a_line_number() {
         assert!(matches!(line(r#"{"value":7}"#), Ok(7)));
         for value in ["1.5", "-1", "18446744073709551615", "1e30"] {
-            let told = line(&format!("{{\"value\":{value}}}"));
-            assert!(matches!(told, Err(Unread::Foreign(what)) if what.contains("not a line number")), "{value}");
+            let result = line(&format!("{{\"value\":{value}}}"));
+            assert!(matches!(result, Err(MarkError::Invalid(what)) if what.contains("not a line number")), "{value}");
         }
-        assert!(matches!(line("<html>"), Err(Unread::Foreign(_))));
+        assert!(matches!(line("<html>"), Err(MarkError::Invalid(_))));
     }
 }

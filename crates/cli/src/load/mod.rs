@@ -2,24 +2,24 @@
 //!
 //! A file is validated in full before any of it is applied ([`check`]). Then one thread reads lines
 //! ([`reader`]), the main thread groups them into batches ([`batch`]), and one thread per
-//! connection sends the batches ([`sender`]). Finished lines are recorded ([`ledger`]), so that an
+//! connection sends the batches ([`sender`]). Finished lines are recorded ([`tracker`]), so that an
 //! interrupted load can report where to resume. Finally, the loader verifies that a complete
-//! replica has all the writes ([`Run::uncertain`]).
+//! replica has all the writes ([`LoadState::verify_writes`]).
 
 mod batch;
 mod check;
+mod csv_input;
 mod help;
 mod item;
-mod ledger;
 mod line;
 mod mark;
+mod outcome;
 mod quotes;
 mod reader;
 mod sender;
-mod sheet;
 mod stop;
 mod summary;
-mod verdict;
+mod tracker;
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -31,22 +31,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::Progress;
+use crate::ProgressReporter;
 use anyhow::{bail, ensure};
 use clap::Args;
 
 use crate::client::Failure;
 use crate::client::arguments::{ClusterArgs, seconds};
 use crate::client::data::key_name;
-use crate::client::refusal::Outcome;
-use crate::client::server::{Ask, Server, Silence};
-use batch::{Batch, Cutter};
-use ledger::Ledger;
-use mark::{Mark, Unread};
-use reader::Message;
-use sender::{Run, Sender};
-use stop::{Flag, Stop};
-use summary::{Counts, Summary};
+use crate::client::error_response::FailedWriteOutcome;
+use crate::client::http::{ClusterClient, ClusterRequest, TransportError};
+use batch::{Batch, Batcher};
+use mark::{MarkError, ProgressMark};
+use reader::ReaderMessage;
+use sender::{BatchSender, LoadState};
+use stop::{LoadStopReason, StopFlag};
+use summary::{LoadCounts, LoadSummary};
+use tracker::LineTracker;
 
 const LINGER: Duration = Duration::from_millis(50);
 
@@ -77,7 +77,7 @@ pub struct LoadArgs {
     /// Maximum operations per batch (1 to 10,000). Batches are also limited to 56 KiB of JSON, to
     /// fit in one frame
     #[arg(long, value_name = "N", default_value_t = 1000,
-          value_parser = clap::value_parser!(u16).range(1..=batch::MOST_OPERATIONS))]
+          value_parser = clap::value_parser!(u16).range(1..=batch::MAX_OPERATIONS))]
     batch: u16,
 
     /// Number of batches in flight at once (1 to 64). With more than one, batches may be applied
@@ -129,10 +129,10 @@ pub struct LoadArgs {
 }
 
 impl LoadArgs {
-    fn is_table(&self) -> bool {
-        let is_table =
+    fn is_csv(&self) -> bool {
+        let is_csv =
             |extension: &std::ffi::OsStr| ["csv", "tsv"].iter().any(|table| extension.eq_ignore_ascii_case(table));
-        self.csv || self.file.extension().is_some_and(is_table)
+        self.csv || self.file.extension().is_some_and(is_csv)
     }
 
     /// Returns whether an invalid line stops the load.
@@ -152,43 +152,43 @@ pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
     ensure!(is_range, Failure::Usage("--to-line is before --from-line".to_owned()));
     let reason = "--mark requires one connection, because batches must be applied in order";
     ensure!(args.mark.is_none() || args.connections == 1, Failure::Usage(reason.to_owned()));
-    let server = Server::new(&args.cluster)?;
+    let server = ClusterClient::new(&args.cluster)?;
     let (input, bytes) = open(&args.file)?;
-    knock(&server)?;
-    let mark = args.mark.as_ref().map(|key| Mark::new(key, args.settle, args.retry));
-    let marked = mark.as_ref().map_or(Ok(0), |mark| find(mark, &server))?;
+    check_reachable(&server)?;
+    let mark = args.mark.as_ref().map(|key| ProgressMark::new(key, args.settle, args.retry));
+    let marked = mark.as_ref().map_or(Ok(0), |mark| read_initial_mark(mark, &server))?;
     let first_line = args.from_line.max(marked.saturating_add(1));
-    let run = Arc::new(Run {
+    let run = Arc::new(LoadState {
         args: args.clone(),
         server,
-        books: Mutex::new((Ledger::starting_at(first_line), Counts::default())),
+        tracking: Mutex::new((LineTracker::starting_at(first_line), LoadCounts::default())),
         mark,
         first_line,
         written: Mutex::default(),
-        flag: Flag::default(),
+        flag: StopFlag::default(),
         begun: Instant::now(),
-        progress: Progress::begin(args.quiet, bytes, if bytes.is_some() { BAR } else { SPINNER }),
+        progress: ProgressReporter::begin(args.quiet, bytes, if bytes.is_some() { BAR } else { SPINNER }),
         batch_bytes: AtomicUsize::new(batch::BATCH_BYTES),
     });
     let for_signals = Arc::clone(&run);
     let mut is_first = true;
     ctrlc::set_handler(move || {
         if std::mem::take(&mut is_first) {
-            for_signals.flag.raise(Stop::Interrupted);
+            for_signals.flag.raise(LoadStopReason::Interrupted);
             for_signals
                 .progress
-                .say("interrupted: waiting for pending responses; press Ctrl-C again to exit immediately");
+                .print_line("interrupted: waiting for pending responses; press Ctrl-C again to exit immediately");
         } else {
             // Exiting without cleanup is safe: the report lists the batches in flight as in doubt.
-            std::process::exit(i32::from(report(&for_signals, Some(Stop::Interrupted))));
+            std::process::exit(i32::from(report(&for_signals, Some(LoadStopReason::Interrupted))));
         }
     })?;
     let checked = if bytes.is_some() && !args.skip_bad { check::check(&input, &run) } else { Ok(()) };
     let stop = match checked {
-        Ok(()) => transfer(&run, input)?.or_else(|| run.uncertain()),
+        Ok(()) => transfer(&run, input)?.or_else(|| run.verify_writes()),
         Err(stop) => Some(stop),
     };
-    if let (Some(mark), Some(stop @ Stop::ForeignMark { .. })) = (&run.mark, &stop) {
+    if let (Some(mark), Some(stop @ LoadStopReason::MarkPastEnd { .. })) = (&run.mark, &stop) {
         run.progress.end();
         bail!(Failure::Usage(format!("--mark {}: {stop}", mark.name())));
     }
@@ -219,36 +219,34 @@ fn standard_input() -> io::Result<File> {
 
 /// Requests `/v1/status` to detect a wrong URL or replica name before loading starts. Temporary
 /// errors are ignored, because batches are retried.
-fn knock(server: &Server) -> Result<(), Failure> {
-    let answer = server.ask(Ask { method: "GET", path: "/v1/status", ..Ask::default() });
-    match answer.map_err(|silence| silence.failure(&server.base, false))?.refusal() {
-        Some(refusal) if refusal.outcome() == Outcome::Refused => Err(Failure::Refused(refusal)),
+fn check_reachable(server: &ClusterClient) -> Result<(), Failure> {
+    let response = server.execute(ClusterRequest { method: "GET", path: "/v1/status", ..ClusterRequest::default() });
+    match response.map_err(|error| error.failure(&server.base, false))?.error_response() {
+        Some(error) if error.outcome() == FailedWriteOutcome::Rejected => Err(Failure::Rejected(error)),
         Some(_) | None => Ok(()),
     }
 }
 
 /// Returns the line at which an earlier load left the mark, or 0 if the mark does not exist.
-fn find(mark: &Mark, server: &Server) -> Result<u64, Failure> {
-    let tell = |problem: &str| eprintln!("dayfly: {problem}");
-    match mark.watch(server, &Flag::default(), tell, None, 0, u64::MAX) {
+fn read_initial_mark(mark: &ProgressMark, server: &ClusterClient) -> Result<u64, Failure> {
+    let warn = |problem: &str| eprintln!("dayfly: {problem}");
+    match mark.poll(server, &StopFlag::default(), warn, None, 0, u64::MAX) {
         Ok(0) => Ok(0),
         Ok(line) => {
             eprintln!("dayfly: mark {}: lines up to {line} are done, resuming after them", mark.name());
             Ok(line)
         }
-        Err(Unread::Foreign(what)) => Err(Failure::Usage(format!("--mark {}: {what}", mark.name()))),
-        Err(Unread::NoAnswer(reason)) => Err(Silence::NoAnswer(reason).failure(&server.base, false)),
-        Err(Unread::Interrupted) => unreachable!("the stop flag cannot be raised before the load starts"),
+        Err(MarkError::Invalid(what)) => Err(Failure::Usage(format!("--mark {}: {what}", mark.name()))),
+        Err(MarkError::NoAnswer(reason)) => Err(TransportError::NoAnswer(reason).failure(&server.base, false)),
+        Err(MarkError::Interrupted) => unreachable!("the stop flag cannot be raised before the load starts"),
     }
 }
 
-fn transfer(run: &Run, input: File) -> io::Result<Option<Stop>> {
-    let (messages, told) = sync_channel(reader::GROUPS_AHEAD);
-    let (is_table, from, to) = (run.args.is_table(), run.first_line, run.args.to_line);
+fn transfer(run: &LoadState, input: File) -> io::Result<Option<LoadStopReason>> {
+    let (messages, receiver) = sync_channel(reader::GROUPS_AHEAD);
+    let (is_csv, from, to) = (run.args.is_csv(), run.first_line, run.args.to_line);
     // The reader thread is never joined, because it may block forever on a pipe.
-    thread::Builder::new()
-        .name("reader".to_owned())
-        .spawn(move || reader::read(input, is_table, from, to, &messages))?;
+    thread::Builder::new().name("reader".to_owned()).spawn(move || reader::read(input, is_csv, from, to, &messages))?;
     let connections = usize::from(run.args.connections);
     let stop = thread::scope(|scope| {
         let (batches, queue) = sync_channel::<Batch>(connections);
@@ -258,9 +256,9 @@ fn transfer(run: &Run, input: File) -> io::Result<Option<Stop>> {
             scope.spawn(move || send_all(run, &queue));
         }
         drop(queue);
-        let mut cutter = Cutter::new(usize::from(run.args.batch));
-        let stop = cut_all(run, &told, &mut cutter, &batches);
-        if let Some(rest) = cutter.flush() {
+        let mut batcher = Batcher::new(usize::from(run.args.batch));
+        let stop = batch_all(run, &receiver, &mut batcher, &batches);
+        if let Some(rest) = batcher.flush() {
             // Sending fails only if the stop flag has already ended all sender threads.
             let _ = batches.send(rest);
         }
@@ -274,24 +272,29 @@ fn transfer(run: &Run, input: File) -> io::Result<Option<Stop>> {
 ///
 /// Returns a stop reason if the input is bad. The stop flag is not raised in that case, so that the
 /// preceding lines are still sent.
-fn cut_all(run: &Run, told: &Receiver<Message>, cutter: &mut Cutter, batches: &SyncSender<Batch>) -> Option<Stop> {
+fn batch_all(
+    run: &LoadState,
+    receiver: &Receiver<ReaderMessage>,
+    batcher: &mut Batcher,
+    batches: &SyncSender<Batch>,
+) -> Option<LoadStopReason> {
     while !run.flag.is_raised() {
-        let finished = match told.recv_timeout(LINGER) {
-            Ok(Message::Lines(entries)) => {
+        let finished = match receiver.recv_timeout(LINGER) {
+            Ok(ReaderMessage::Lines(entries)) => {
                 for entry in entries {
                     let item = match entry.content {
                         Ok(item) => item,
                         Err(reason) if run.args.is_strict() => {
-                            run.with_books(|_, counts| counts.bad += 1);
-                            return Some(Stop::BadLine { line: entry.number, reason });
+                            run.with_tracking(|_, counts| counts.bad += 1);
+                            return Some(LoadStopReason::BadLine { line: entry.number, reason });
                         }
                         Err(reason) => {
                             run.bad_line(entry.number, &reason);
                             None
                         }
                     };
-                    let most_bytes = run.batch_bytes.load(Ordering::Relaxed);
-                    if let Some(batch) = cutter.push(entry.number, entry.bytes, item, most_bytes)
+                    let max_bytes = run.batch_bytes.load(Ordering::Relaxed);
+                    if let Some(batch) = batcher.push(entry.number, entry.bytes, item, max_bytes)
                         && batches.send(batch).is_err()
                     {
                         return None;
@@ -299,26 +302,26 @@ fn cut_all(run: &Run, told: &Receiver<Message>, cutter: &mut Cutter, batches: &S
                 }
                 None
             }
-            Ok(Message::Passed(bytes)) => {
-                run.with_books(|ledger, _| ledger.bytes += bytes);
+            Ok(ReaderMessage::Skipped(bytes)) => {
+                run.with_tracking(|tracker, _| tracker.bytes += bytes);
                 None
             }
-            Ok(Message::End(lines)) => {
+            Ok(ReaderMessage::End(lines)) => {
                 // If reading stopped at `--to-line`, `lines` is not the length of the file and
                 // cannot be compared with the mark.
-                let whole = run.args.to_line.is_none_or(|to_line| lines < to_line);
-                if run.mark.is_some() && whole && lines + 1 < run.first_line {
-                    return Some(Stop::ForeignMark { line: run.first_line - 1, lines });
+                let read_to_end = run.args.to_line.is_none_or(|to_line| lines < to_line);
+                if run.mark.is_some() && read_to_end && lines + 1 < run.first_line {
+                    return Some(LoadStopReason::MarkPastEnd { line: run.first_line - 1, lines });
                 }
                 if run.mark.is_none() && lines + 1 < run.first_line {
-                    run.progress.say(&format!("the input has only {lines} lines"));
+                    run.progress.print_line(&format!("the input has only {lines} lines"));
                 }
                 return None;
             }
-            Ok(Message::Failed(reason)) => return Some(Stop::Input(reason)),
-            Err(RecvTimeoutError::Timeout) => cutter.flush(),
+            Ok(ReaderMessage::Failed(reason)) => return Some(LoadStopReason::Input(reason)),
+            Err(RecvTimeoutError::Timeout) => batcher.flush(),
             Err(RecvTimeoutError::Disconnected) => {
-                return Some(Stop::Input("the reader thread stopped unexpectedly".to_owned()));
+                return Some(LoadStopReason::Input("the reader thread stopped unexpectedly".to_owned()));
             }
         };
         if let Some(batch) = finished
@@ -330,8 +333,8 @@ fn cut_all(run: &Run, told: &Receiver<Message>, cutter: &mut Cutter, batches: &S
     None
 }
 
-fn send_all(run: &Run, queue: &Mutex<Receiver<Batch>>) {
-    let mut sender = Sender::new(run);
+fn send_all(run: &LoadState, queue: &Mutex<Receiver<Batch>>) {
+    let mut sender = BatchSender::new(run);
     while !run.flag.is_raised() {
         let next = queue.lock().unwrap_or_else(PoisonError::into_inner).recv();
         match next {
@@ -342,20 +345,30 @@ fn send_all(run: &Run, queue: &Mutex<Receiver<Batch>>) {
     sender.end();
 }
 
-fn report(run: &Run, stop: Option<Stop>) -> u8 {
+fn report(run: &LoadState, stop: Option<LoadStopReason>) -> u8 {
     run.progress.end();
     let elapsed = run.begun.elapsed();
-    let summary =
-        run.with_books(|ledger, counts| Summary { counts: counts.clone(), elapsed, rest: ledger.rest(), stop });
-    let told = if run.args.json { summary.json().to_string() } else { summary.text() };
+    let summary = run.with_tracking(|tracker, counts| LoadSummary {
+        counts: counts.clone(),
+        elapsed,
+        remaining: tracker.remaining(),
+        stop,
+    });
+    let output = if run.args.json { summary.json().to_string() } else { summary.text() };
     // Ignore a closed stdout. The exit code still reports the result.
-    let _ = writeln!(io::stdout().lock(), "{told}");
+    let _ = writeln!(io::stdout().lock(), "{output}");
     match &summary.stop {
         None => {}
-        Some(stop @ (Stop::BadFile { .. } | Stop::Uncertain { .. })) => run.progress.say(&stop.to_string()),
+        Some(stop @ (LoadStopReason::BadFile { .. } | LoadStopReason::Unverified { .. })) => {
+            run.progress.print_line(&stop.to_string())
+        }
         Some(stop) => {
-            run.progress.say(&format!("the load stopped early: {stop}"));
-            summary.rest.advice(run.mark.is_some()).iter().for_each(|line| run.progress.say(&format!("  {line}")));
+            run.progress.print_line(&format!("the load stopped early: {stop}"));
+            summary
+                .remaining
+                .advice(run.mark.is_some())
+                .iter()
+                .for_each(|line| run.progress.print_line(&format!("  {line}")));
         }
     }
     summary.exit_code()

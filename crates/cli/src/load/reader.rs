@@ -4,9 +4,9 @@
 use std::io::{self, Read};
 use std::sync::mpsc::SyncSender;
 
-use super::item::{self, Item};
-use super::line::{Line, Lines};
-use super::sheet::Sheet;
+use super::csv_input::CsvReader;
+use super::item::{self, LoadOperation};
+use super::line::{InputLine, LineReader};
 
 /// A group of lines is passed on once it reaches this many input bytes.
 const GROUP_BYTES: u64 = 64 * 1024;
@@ -14,49 +14,49 @@ const GROUP_BYTES: u64 = 64 * 1024;
 pub const GROUPS_AHEAD: usize = 4;
 
 /// The input of a load: JSON Lines, or CSV in which each row counts as one line.
-pub enum Source<R> {
-    Lines(Lines<R>),
-    Sheet(Box<Sheet<R>>),
+pub enum LoadInput<R> {
+    Lines(LineReader<R>),
+    Csv(Box<CsvReader<R>>),
 }
 
-impl<R: Read> Source<R> {
-    pub fn new(input: R, is_table: bool) -> io::Result<Self> {
-        Ok(if is_table { Self::Sheet(Box::new(Sheet::new(input)?)) } else { Self::Lines(Lines::new(input)) })
+impl<R: Read> LoadInput<R> {
+    pub fn new(input: R, is_csv: bool) -> io::Result<Self> {
+        Ok(if is_csv { Self::Csv(Box::new(CsvReader::new(input)?)) } else { Self::Lines(LineReader::new(input)) })
     }
 
     /// Returns whether the next line is known to be buffered, so that reading it will not block.
     pub fn ready(&self) -> bool {
         match self {
             Self::Lines(lines) => lines.ready(),
-            Self::Sheet(_) => false,
+            Self::Csv(_) => false,
         }
     }
 
-    pub fn next(&mut self) -> io::Result<Option<Line>> {
+    pub fn next(&mut self) -> io::Result<Option<InputLine>> {
         match self {
             Self::Lines(lines) => lines.next(),
-            Self::Sheet(sheet) => sheet.next(),
+            Self::Csv(rows) => rows.next(),
         }
     }
 }
 
 #[derive(Debug)]
-pub struct Entry {
+pub struct ParsedLine {
     pub number: u64,
     pub bytes: u64,
-    pub content: Result<Option<Item>, String>,
+    pub content: Result<Option<LoadOperation>, String>,
 }
 
 /// Parses a line into its operation. Returns `None` for a blank line or a comment.
-pub fn content(line: Line) -> Result<Option<Item>, String> {
+pub fn content(line: InputLine) -> Result<Option<LoadOperation>, String> {
     item::parse(line.number, line.text?)
 }
 
 #[derive(Debug)]
-pub enum Message {
+pub enum ReaderMessage {
     /// The number of bytes skipped before the first line to load.
-    Passed(u64),
-    Lines(Vec<Entry>),
+    Skipped(u64),
+    Lines(Vec<ParsedLine>),
     /// The reader reached `--to-line` or the end of the input. Contains the number of lines read.
     End(u64),
     Failed(String),
@@ -64,45 +64,45 @@ pub enum Message {
 
 /// Reads the lines `from..=to` and sends them to `messages`. Stops early if the receiver is
 /// dropped.
-pub fn read(input: impl Read, is_table: bool, from: u64, to: Option<u64>, messages: &SyncSender<Message>) {
-    let mut lines = match Source::new(input, is_table) {
+pub fn read(input: impl Read, is_csv: bool, from: u64, to: Option<u64>, messages: &SyncSender<ReaderMessage>) {
+    let mut lines = match LoadInput::new(input, is_csv) {
         Ok(lines) => lines,
         // A send error means that the load has already stopped, so it can be ignored.
-        Err(error) => return drop(messages.send(Message::Failed(error.to_string()))),
+        Err(error) => return drop(messages.send(ReaderMessage::Failed(error.to_string()))),
     };
-    let mut passed = 0;
+    let mut skipped = 0;
     let mut count = 0;
     let mut group = Vec::new();
     let mut group_bytes = 0;
     let end = loop {
         if to.is_some_and(|to| count >= to) {
-            break Message::End(count);
+            break ReaderMessage::End(count);
         }
         let line = match lines.next() {
             Ok(Some(line)) => line,
-            Ok(None) => break Message::End(count),
-            Err(error) => break Message::Failed(error.to_string()),
+            Ok(None) => break ReaderMessage::End(count),
+            Err(error) => break ReaderMessage::Failed(error.to_string()),
         };
         count = line.number;
         if line.number < from {
-            passed += line.bytes;
+            skipped += line.bytes;
             continue;
         }
-        if line.number == from && passed > 0 && messages.send(Message::Passed(passed)).is_err() {
+        if line.number == from && skipped > 0 && messages.send(ReaderMessage::Skipped(skipped)).is_err() {
             return;
         }
         group_bytes += line.bytes;
-        group.push(Entry { number: line.number, bytes: line.bytes, content: content(line) });
+        group.push(ParsedLine { number: line.number, bytes: line.bytes, content: content(line) });
         // Flush before a read that may block, so that slow input does not delay the buffered lines.
         if group_bytes >= GROUP_BYTES || !lines.ready() {
             group_bytes = 0;
-            if messages.send(Message::Lines(std::mem::take(&mut group))).is_err() {
+            if messages.send(ReaderMessage::Lines(std::mem::take(&mut group))).is_err() {
                 return;
             }
         }
     };
     // Flush the last group. Send errors are ignored, because the load has then already stopped.
-    if group.is_empty() || messages.send(Message::Lines(group)).is_ok() {
+    if group.is_empty() || messages.send(ReaderMessage::Lines(group)).is_ok() {
         let _ = messages.send(end);
     }
 }
@@ -114,16 +114,16 @@ mod tests {
 
     /// Runs the reader, and returns the line numbers it sent, the bytes it skipped and its final
     /// line count.
-    fn told(input: &'static [u8], from: u64, to: Option<u64>) -> (Vec<u64>, u64, Option<u64>) {
+    fn read_all(input: &'static [u8], from: u64, to: Option<u64>) -> (Vec<u64>, u64, Option<u64>) {
         let (sender, messages) = sync_channel(GROUPS_AHEAD);
         let reader = std::thread::spawn(move || read(input, false, from, to, &sender));
         let (mut numbers, mut bytes, mut end) = (Vec::new(), 0, None);
         for message in messages {
             match message {
-                Message::Passed(passed) => bytes += passed,
-                Message::Lines(entries) => numbers.extend(entries.iter().map(|entry| entry.number)),
-                Message::End(count) => end = Some(count),
-                Message::Failed(reason) => panic!("a slice can be read: {reason}"),
+                ReaderMessage::Skipped(skipped) => bytes += skipped,
+                ReaderMessage::Lines(entries) => numbers.extend(entries.iter().map(|entry| entry.number)),
+                ReaderMessage::End(count) => end = Some(count),
+                ReaderMessage::Failed(reason) => panic!("a slice can be read: {reason}"),
             }
         }
         reader.join().expect("the reader ends");
@@ -133,10 +133,10 @@ mod tests {
     #[test]
     fn a_range_of_lines_is_read() {
         let input = b"#1\n#2\n#3\n#4\n#5";
-        assert_eq!(told(input, 1, None), (vec![1, 2, 3, 4, 5], 0, Some(5)));
-        assert_eq!(told(input, 3, None), (vec![3, 4, 5], 6, Some(5)));
-        assert_eq!(told(input, 2, Some(3)), (vec![2, 3], 3, Some(3)));
-        assert_eq!(told(input, 5, Some(99)), (vec![5], 12, Some(5)));
-        assert_eq!(told(input, 9, None), (vec![], 0, Some(5)));
+        assert_eq!(read_all(input, 1, None), (vec![1, 2, 3, 4, 5], 0, Some(5)));
+        assert_eq!(read_all(input, 3, None), (vec![3, 4, 5], 6, Some(5)));
+        assert_eq!(read_all(input, 2, Some(3)), (vec![2, 3], 3, Some(3)));
+        assert_eq!(read_all(input, 5, Some(99)), (vec![5], 12, Some(5)));
+        assert_eq!(read_all(input, 9, None), (vec![], 0, Some(5)));
     }
 }

@@ -4,53 +4,53 @@ use std::fmt;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::ledger::Range;
+use super::tracker::LineRange;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
+pub enum LoadStopReason {
     /// The process received Ctrl-C or a termination signal.
     Interrupted,
     /// An invalid line was found. All earlier lines are done.
     BadLine { line: u64, reason: String },
     /// A batch was rejected for a reason unrelated to its operations, or kept failing for longer
     /// than `--retry`. It was not applied.
-    Refused { range: Range, reason: String },
+    Rejected { range: LineRange, reason: String },
     /// A batch was sent, and may or may not have been applied.
-    InDoubt { range: Range, reason: String },
+    InDoubt { range: LineRange, reason: String },
     /// The cluster was unreachable for longer than `--retry`.
     Unreachable(String),
     /// The progress mark points past the end of the file. No batch was sent.
-    ForeignMark { line: u64, lines: u64 },
+    MarkPastEnd { line: u64, lines: u64 },
     /// Validation found invalid lines, so no batch was applied. `more` is set if validation stopped
     /// at its error limit.
     BadFile { more: bool },
     /// The lines were applied, but no complete replica confirmed that it has all of their writes.
-    Uncertain { range: Range, reason: String },
+    Unverified { range: LineRange, reason: String },
     /// Reading the input failed.
     Input(String),
 }
 
-impl Stop {
+impl LoadStopReason {
     pub fn exit_code(&self) -> u8 {
         match self {
-            Self::BadFile { .. } | Self::BadLine { .. } | Self::Refused { .. } | Self::Input(_) => 1,
-            Self::ForeignMark { .. } => 2,
+            Self::BadFile { .. } | Self::BadLine { .. } | Self::Rejected { .. } | Self::Input(_) => 1,
+            Self::MarkPastEnd { .. } => 2,
             Self::Unreachable(_) => 3,
-            Self::InDoubt { .. } | Self::Uncertain { .. } => 5,
+            Self::InDoubt { .. } | Self::Unverified { .. } => 5,
             Self::Interrupted => 130,
         }
     }
 }
 
-impl fmt::Display for Stop {
+impl fmt::Display for LoadStopReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Interrupted => f.write_str("interrupted"),
             Self::BadLine { line, reason } => write!(f, "line {line}: {reason}"),
-            Self::Refused { range, reason } => write!(f, "{range} rejected: {reason}"),
+            Self::Rejected { range, reason } => write!(f, "{range} rejected: {reason}"),
             Self::InDoubt { range, reason } => write!(f, "{range} sent, but the outcome is unknown: {reason}"),
             Self::Unreachable(reason) => write!(f, "the cluster is no longer reachable: {reason}"),
-            Self::ForeignMark { line, lines } => write!(
+            Self::MarkPastEnd { line, lines } => write!(
                 f,
                 "the mark is at line {line}, but the input has only {lines} lines: the mark belongs to \
                  another file, or this file was truncated; use another key, or delete this one"
@@ -61,7 +61,7 @@ impl fmt::Display for Stop {
                  --skip-bad to load the other lines",
                 if *more { ", perhaps more than these" } else { "" }
             ),
-            Self::Uncertain { range, reason } => write!(
+            Self::Unverified { range, reason } => write!(
                 f,
                 "{range} applied, but no complete replica confirmed that it has all of these writes: \
                  {reason}. Some may be lost: check the data before you load anything again"
@@ -73,19 +73,19 @@ impl fmt::Display for Stop {
 
 /// A one-shot cancellation flag. Raising it wakes all threads that are sleeping on it.
 #[derive(Debug, Default)]
-pub struct Flag {
-    raised: Mutex<Option<Stop>>,
+pub struct StopFlag {
+    raised: Mutex<Option<LoadStopReason>>,
     changed: Condvar,
 }
 
-impl Flag {
+impl StopFlag {
     /// Raises the flag. If it is already raised, the original reason is kept.
-    pub fn raise(&self, stop: Stop) {
+    pub fn raise(&self, stop: LoadStopReason) {
         self.raised.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(stop);
         self.changed.notify_all();
     }
 
-    pub fn reason(&self) -> Option<Stop> {
+    pub fn reason(&self) -> Option<LoadStopReason> {
         self.raised.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -106,15 +106,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_reason_stands_and_ends_every_pause() {
-        let flag = Flag::default();
+    fn first_reason_wins_and_wakes_sleepers() {
+        let flag = StopFlag::default();
         assert!(!flag.pause(Duration::from_millis(1)));
         std::thread::scope(|scope| {
             let waiting = scope.spawn(|| flag.pause(Duration::from_secs(600)));
-            flag.raise(Stop::Interrupted);
-            flag.raise(Stop::Input("later".to_owned()));
+            flag.raise(LoadStopReason::Interrupted);
+            flag.raise(LoadStopReason::Input("later".to_owned()));
             assert!(waiting.join().expect("the pause ends"));
         });
-        assert_eq!(flag.reason(), Some(Stop::Interrupted));
+        assert_eq!(flag.reason(), Some(LoadStopReason::Interrupted));
     }
 }

@@ -6,12 +6,12 @@ use std::time::Duration;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::ledger::{Range, Rest};
-use super::stop::Stop;
+use super::stop::LoadStopReason;
+use super::tracker::{LineRange, RemainingLines};
 use crate::client::text::grouped;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Counts {
+pub struct LoadCounts {
     /// Number of finished lines, including invalid lines, blank lines and comments.
     pub lines: u64,
     /// Number of applied operations, including unconfirmed ones.
@@ -31,26 +31,26 @@ pub struct Counts {
     pub doubts_lost: u64,
 }
 
-impl Counts {
+impl LoadCounts {
     pub fn rate(&self, elapsed: Duration) -> u64 {
         (self.applied as f64 / elapsed.as_secs_f64().max(0.001)) as u64
     }
 
-    pub fn told(&self, elapsed: Duration) -> String {
+    pub fn progress_text(&self, elapsed: Duration) -> String {
         let bad = if self.bad == 0 { String::new() } else { format!(", {} bad", grouped(self.bad)) };
         format!("{} operations, {}/s{bad}", grouped(self.applied), grouped(self.rate(elapsed)))
     }
 }
 
 #[derive(Clone, Debug)]
-pub struct Summary {
-    pub counts: Counts,
+pub struct LoadSummary {
+    pub counts: LoadCounts,
     pub elapsed: Duration,
-    pub rest: Rest,
-    pub stop: Option<Stop>,
+    pub remaining: RemainingLines,
+    pub stop: Option<LoadStopReason>,
 }
 
-impl Summary {
+impl LoadSummary {
     pub fn exit_code(&self) -> u8 {
         match &self.stop {
             Some(stop) => stop.exit_code(),
@@ -61,7 +61,8 @@ impl Summary {
     }
 
     pub fn text(&self) -> String {
-        let Counts { lines, applied, bad, unconfirmed, retries, batches, doubts_applied, doubts_lost } = &self.counts;
+        let LoadCounts { lines, applied, bad, unconfirmed, retries, batches, doubts_applied, doubts_lost } =
+            &self.counts;
         let mut text = format!(
             "{} operations applied from {} lines in {:.1} s ({}/s, {} batches)",
             grouped(*applied),
@@ -84,14 +85,14 @@ impl Summary {
     }
 
     pub fn json(&self) -> Value {
-        let Rest { gaps, from, in_doubt } = &self.rest;
+        let RemainingLines { gaps, from, in_doubt } = &self.remaining;
         let mut summary = json!(self.counts);
         summary["seconds"] = json!((self.elapsed.as_secs_f64() * 1000.0).round() / 1000.0);
         summary["operations_per_second"] = json!(self.counts.rate(self.elapsed));
         summary["complete"] = json!(self.stop.is_none());
-        summary["stopped"] = json!(self.stop.as_ref().map(Stop::to_string));
+        summary["stopped"] = json!(self.stop.as_ref().map(LoadStopReason::to_string));
         summary["next_line"] = json!(from);
-        let pairs = |ranges: &[Range]| ranges.iter().map(|range| [range.first, range.last]).collect();
+        let pairs = |ranges: &[LineRange]| ranges.iter().map(|range| [range.first, range.last]).collect();
         summary["gaps"] = pairs(gaps);
         summary["in_doubt"] = pairs(in_doubt);
         summary

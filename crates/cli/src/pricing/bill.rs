@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::price::Use;
+use super::price::BillableUsage;
 
 /// The accumulated Lambda usage of one target. Times are relative to the keeper's start.
 ///
@@ -11,7 +11,7 @@ use super::price::Use;
 /// millisecond. This includes the init phase of a cold start. Invocations rejected before they ran
 /// are free. Those without a response are billed until the client gave up.
 #[derive(Clone, Debug, Default)]
-pub struct Bill {
+pub struct LambdaBill {
     /// Total number of invocations, including rejected ones.
     pub invocations: u64,
     /// Number of invocations that were throttled.
@@ -27,7 +27,7 @@ pub struct Bill {
     running: BTreeMap<u64, (Duration, Option<Duration>)>,
 }
 
-impl Bill {
+impl LambdaBill {
     /// Records the start of invocation `id`.
     pub fn begun(&mut self, id: u64, now: Duration) {
         self.invocations += 1;
@@ -35,7 +35,7 @@ impl Bill {
     }
 
     /// Records that invocation `id` has responded and will keep running until `until`.
-    pub fn answered(&mut self, id: u64, until: Duration) {
+    pub fn responded(&mut self, id: u64, until: Duration) {
         if let Some((_, end)) = self.running.get_mut(&id) {
             *end = Some(until);
         }
@@ -45,12 +45,12 @@ impl Bill {
     pub fn ended(&mut self, id: u64, now: Duration) {
         if let Some((begun, end)) = self.running.remove(&id) {
             self.billed += 1;
-            self.billed_ms += whole_ms(end.map_or(now, |end| end.min(now)).saturating_sub(begun));
+            self.billed_ms += ceil_ms(end.map_or(now, |end| end.min(now)).saturating_sub(begun));
         }
     }
 
     /// Discards invocation `id`, which was rejected before it ran and is not billed.
-    pub fn refused(&mut self, id: u64) {
+    pub fn rejected(&mut self, id: u64) {
         self.running.remove(&id);
     }
 
@@ -66,11 +66,11 @@ impl Bill {
 
     /// Returns the usage up to `now`, including running invocations, for a function with
     /// `memory_mib` of memory.
-    pub fn used(&self, now: Duration, memory_mib: u32) -> Use {
+    pub fn used(&self, now: Duration, memory_mib: u32) -> BillableUsage {
         let running = self.running.values();
         let running_ms: u64 =
-            running.map(|(begun, end)| whole_ms(end.map_or(now, |end| end.min(now)).saturating_sub(*begun))).sum();
-        Use {
+            running.map(|(begun, end)| ceil_ms(end.map_or(now, |end| end.min(now)).saturating_sub(*begun))).sum();
+        BillableUsage {
             gb_s: (self.billed_ms + running_ms) as f64 / 1_000.0 * f64::from(memory_mib) / 1_024.0,
             requests: (self.billed + self.running.len() as u64) as f64,
         }
@@ -78,7 +78,7 @@ impl Bill {
 }
 
 /// Converts `time` to milliseconds, rounding up.
-fn whole_ms(time: Duration) -> u64 {
+fn ceil_ms(time: Duration) -> u64 {
     time.as_nanos().div_ceil(1_000_000) as u64
 }
 
@@ -91,21 +91,21 @@ mod tests {
     }
 
     #[test]
-    fn an_environment_is_billed_from_its_invocation_to_the_end_of_its_linger() {
-        let mut bill = Bill::default();
+    fn invocation_is_billed_until_awake_period_ends() {
+        let mut bill = LambdaBill::default();
         bill.begun(1, ms(1_000));
-        assert_eq!(bill.used(ms(1_500), 1_024), Use { gb_s: 0.5, requests: 1.0 });
-        bill.answered(1, ms(31_000));
-        assert_eq!(bill.used(ms(11_000), 512), Use { gb_s: 5.0, requests: 1.0 });
+        assert_eq!(bill.used(ms(1_500), 1_024), BillableUsage { gb_s: 0.5, requests: 1.0 });
+        bill.responded(1, ms(31_000));
+        assert_eq!(bill.used(ms(11_000), 512), BillableUsage { gb_s: 5.0, requests: 1.0 });
         bill.settle(ms(40_000));
-        assert_eq!(bill.used(ms(50_000), 128), Use { gb_s: 3.75, requests: 1.0 });
+        assert_eq!(bill.used(ms(50_000), 128), BillableUsage { gb_s: 3.75, requests: 1.0 });
         // A rejected invocation is free. A failed one is billed for its duration, rounded up to 1
         // ms.
         bill.begun(2, ms(50_000));
-        bill.refused(2);
+        bill.rejected(2);
         bill.begun(3, ms(50_000));
         bill.ended(3, ms(50_099) + Duration::from_nanos(1));
-        assert_eq!(bill.used(ms(60_000), 1_024), Use { gb_s: 30.1, requests: 2.0 });
+        assert_eq!(bill.used(ms(60_000), 1_024), BillableUsage { gb_s: 30.1, requests: 2.0 });
         assert_eq!(bill.invocations, 3);
     }
 }

@@ -21,7 +21,7 @@ pub const MONTH_S: f64 = 30.0 * 86_400.0;
 
 /// The CPU architecture of a Lambda function, which determines its price.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Architecture {
+pub enum LambdaArchitecture {
     /// x86-64.
     #[value(name = "x86-64")]
     X86,
@@ -41,36 +41,39 @@ pub struct Prices {
 
 impl Prices {
     /// Returns the list prices for `architecture`, with optional overrides.
-    pub fn new(architecture: Architecture, gb_s: Option<f64>, million_requests: Option<f64>) -> Self {
+    pub fn new(architecture: LambdaArchitecture, gb_s: Option<f64>, million_requests: Option<f64>) -> Self {
         let listed = match architecture {
-            Architecture::X86 => X86_64_GB_S,
-            Architecture::Arm => ARM64_GB_S,
+            LambdaArchitecture::X86 => X86_64_GB_S,
+            LambdaArchitecture::Arm => ARM64_GB_S,
         };
         Self { gb_s: gb_s.unwrap_or(listed), million_requests: million_requests.unwrap_or(MILLION_REQUESTS) }
     }
 
     /// Returns the cost of `usage` in USD, ignoring the free tier.
-    pub fn cost(&self, use_: Use) -> f64 {
-        use_.gb_s * self.gb_s + use_.requests / 1e6 * self.million_requests
+    pub fn cost(&self, usage: BillableUsage) -> f64 {
+        usage.gb_s * self.gb_s + usage.requests / 1e6 * self.million_requests
     }
 
     /// Returns the cost of one month's `usage` in USD, after subtracting the free tier.
-    pub fn cost_beyond_free(&self, use_: Use) -> f64 {
-        let beyond = Use { gb_s: (use_.gb_s - FREE_GB_S).max(0.0), requests: (use_.requests - FREE_REQUESTS).max(0.0) };
+    pub fn cost_beyond_free(&self, usage: BillableUsage) -> f64 {
+        let beyond = BillableUsage {
+            gb_s: (usage.gb_s - FREE_GB_S).max(0.0),
+            requests: (usage.requests - FREE_REQUESTS).max(0.0),
+        };
         self.cost(beyond)
     }
 }
 
 /// An amount of billable Lambda usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct Use {
+pub struct BillableUsage {
     /// Compute usage in GB-seconds: memory in GiB multiplied by duration.
     pub gb_s: f64,
     /// Number of invocations.
     pub requests: f64,
 }
 
-impl Use {
+impl BillableUsage {
     /// Returns the usage scaled by `factor`.
     pub fn times(self, factor: f64) -> Self {
         Self { gb_s: self.gb_s * factor, requests: self.requests * factor }
@@ -87,17 +90,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_known_month_costs_what_the_list_says() {
+    fn monthly_cost_matches_price_list() {
         // One function with 128 MiB that runs continuously and is invoked every 30 s.
-        let month = Use { gb_s: MONTH_S / 8.0, requests: MONTH_S / 30.0 };
-        let prices = Prices::new(Architecture::X86, None, None);
-        assert_eq!(month, Use { gb_s: 324_000.0, requests: 86_400.0 });
+        let month = BillableUsage { gb_s: MONTH_S / 8.0, requests: MONTH_S / 30.0 };
+        let prices = Prices::new(LambdaArchitecture::X86, None, None);
+        assert_eq!(month, BillableUsage { gb_s: 324_000.0, requests: 86_400.0 });
         assert_eq!(format!("{:.4}", prices.cost(month)), "5.4173");
         assert_eq!(prices.cost_beyond_free(month), 0.0);
         // Four such functions exceed the free tier by 896,000 GB-s, but stay within its request
         // limit.
         assert_eq!(format!("{:.4}", prices.cost_beyond_free(month.times(4.0))), "14.9334");
-        let own = Prices::new(Architecture::Arm, None, Some(1.0));
+        let own = Prices::new(LambdaArchitecture::Arm, None, Some(1.0));
         assert_eq!(own, Prices { gb_s: 0.000_013_333_4, million_requests: 1.0 });
     }
 }

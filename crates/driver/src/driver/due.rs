@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{CatchUp, Driver, LinkState, Phase};
+use super::{CatchUp, ConnectionPhase, Driver, DriverPhase};
 use crate::host::{Host, Now};
 use crate::policy::Lease;
 
@@ -10,25 +10,27 @@ impl<H: Host> Driver<H> {
     /// Returns the time on the monotonic clock at which the host must call `next` again, or `None`
     /// if only an event can create more work.
     pub fn due(&self, now: Now) -> Option<Duration> {
-        if self.has_something(now) {
+        if self.has_immediate_work(now) {
             return Some(now.steady);
         }
         let retry = match self.link {
-            LinkState::Down(retry_at) => Some(retry_at),
-            LinkState::Asked | LinkState::Up => None,
+            ConnectionPhase::Down(retry_at) => Some(retry_at),
+            ConnectionPhase::Connecting | ConnectionPhase::Up => None,
         };
         match &self.phase {
-            Phase::Frozen | Phase::Gone => None,
-            Phase::Waking { patience, .. } => earliest([Some(*patience), retry]),
-            Phase::Parting(parting) => earliest([parting.ends(), retry, self.tick_at(now), self.answers.next()]),
-            Phase::Awake if self.renewing.is_some() => earliest([self.renewing, retry]),
-            Phase::Awake => earliest([
+            DriverPhase::Frozen | DriverPhase::Gone => None,
+            DriverPhase::Waking { timeout, .. } => earliest([Some(*timeout), retry]),
+            DriverPhase::Draining(parting) => {
+                earliest([parting.deadline(), retry, self.tick_at(now), self.responses.next()])
+            }
+            DriverPhase::Awake if self.reload_deadline.is_some() => earliest([self.reload_deadline, retry]),
+            DriverPhase::Awake => earliest([
                 self.catch_up.as_ref().map(|catch_up| self.caught_up_at(catch_up)),
                 retry,
                 self.tick_at(now),
-                self.answers.next(),
+                self.responses.next(),
                 self.parked.next().map(|at| at.max(now.steady)),
-                self.gathering.expects_until(now.steady).filter(|_| self.policy.prompt && self.answers.len() > 0),
+                self.group_commit.expects_until(now.steady).filter(|_| self.policy.prompt && self.responses.len() > 0),
                 self.saves.next(),
                 self.period_end(now),
             ]),
@@ -36,35 +38,36 @@ impl<H: Host> Driver<H> {
     }
 
     /// Returns whether any work can be done immediately.
-    fn has_something(&self, now: Now) -> bool {
-        let has_news =
-            !self.receipts.is_empty() || !self.looks.is_empty() || (self.is_linked() && self.frames.has_stale());
+    fn has_immediate_work(&self, now: Now) -> bool {
+        let has_input = !self.receipts.is_empty()
+            || !self.passive_requests.is_empty()
+            || (self.is_linked() && self.frames.has_stale());
         match &self.phase {
-            Phase::Frozen | Phase::Gone => self.is_attached || !self.requests.is_empty(),
-            Phase::Waking { .. } => self.is_linked(),
-            Phase::Parting(parting) => {
+            DriverPhase::Frozen | DriverPhase::Gone => self.is_attached || !self.requests.is_empty(),
+            DriverPhase::Waking { .. } => self.is_linked(),
+            DriverPhase::Draining(parting) => {
                 let is_over = parting.is_over(self.is_linked(), self.frames.are_settled(), now.steady);
-                has_news || !parting.is_told || parting.stuck_since.is_none() || is_over
+                has_input || !parting.is_notified || parting.stuck_since.is_none() || is_over
             }
-            Phase::Awake if self.is_anew => true,
-            Phase::Awake if self.renewing.is_some() => self.is_linked(),
-            Phase::Awake => {
-                has_news
+            DriverPhase::Awake if self.has_restarted => true,
+            DriverPhase::Awake if self.reload_deadline.is_some() => self.is_linked(),
+            DriverPhase::Awake => {
+                has_input
                     || self.messages.have_arrived()
                     || !self.log.is_empty()
-                    || self.prolonged.is_some()
+                    || self.extend_until.is_some()
                     || (!self.requests.is_empty() && self.has_caught_up(now))
             }
         }
     }
 
     fn caught_up_at(&self, catch_up: &CatchUp) -> Duration {
-        catch_up.until.min(catch_up.pause)
+        catch_up.until.min(catch_up.idle_deadline)
     }
 
     pub(super) fn has_caught_up(&self, now: Now) -> bool {
         let is_over = |catch_up| self.caught_up_at(catch_up) <= now.steady;
-        self.catch_up.as_ref().is_none_or(|catch_up| catch_up.left == 0 || is_over(catch_up))
+        self.catch_up.as_ref().is_none_or(|catch_up| catch_up.remaining == 0 || is_over(catch_up))
     }
 
     /// Returns the time of the next tick, or `None` if the component has not requested one.
@@ -80,18 +83,18 @@ impl<H: Host> Driver<H> {
             Lease::Standing { lease_ms } => at(until.saturating_sub(Duration::from_millis(lease_ms) / 2)),
             lease @ (Lease::Invoked { .. } | Lease::Granted { .. }) => {
                 let end = at(until.saturating_sub(lease.freeze_margin()));
-                self.quiet_at(now).map_or(end, |quiet_at| end.min(quiet_at))
+                self.idle_deadline(now).map_or(end, |idle_deadline| end.min(idle_deadline))
             }
         })
     }
 
     /// Returns the time at which the idle timeout ends the awake period, or `None` if the replica
     /// is busy or has no idle timeout.
-    fn quiet_at(&self, now: Now) -> Option<Duration> {
+    fn idle_deadline(&self, now: Now) -> Option<Duration> {
         let quiet = match self.policy.lease {
             Lease::Standing { .. } => None,
             Lease::Invoked { quiet_ms, .. } => quiet_ms.map(Duration::from_millis),
-            Lease::Granted { .. } => self.quiet,
+            Lease::Granted { .. } => self.idle_timeout,
         };
         let at = self.idle_since + quiet?;
         let is_idle = self.is_quiet

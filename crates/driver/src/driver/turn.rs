@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use super::{BROKER_WAIT, Driver, LinkState, Phase, millis};
-use crate::host::{Host, Now, Verdict};
+use super::{BROKER_WAIT, ConnectionPhase, Driver, DriverPhase, millis};
+use crate::host::{BrokerOutcome, Host, Now};
 use crate::policy::Lease;
 use crate::task::{Action, Task};
 
@@ -12,7 +12,7 @@ use crate::task::{Action, Task};
 const AWAKE_MAX: Duration = Duration::from_secs(3_600);
 
 /// The result of one step of a turn.
-enum Outcome<H: Host> {
+enum StepOutcome<H: Host> {
     /// Proceed to the next step.
     Next,
     /// Run the task, then repeat this step.
@@ -22,14 +22,14 @@ enum Outcome<H: Host> {
     /// Run the task, then end the turn.
     Last(Task<H>),
     /// End the turn.
-    Over,
+    EndTurn,
     /// Restart the turn from the first step.
-    Anew,
+    Restart,
 }
 
-use Outcome::{Anew, Last, More, Next, Once, Over};
+use StepOutcome::{EndTurn, Last, More, Next, Once, Restart};
 
-type Step<H> = fn(&mut Driver<H>, Now) -> Outcome<H>;
+type Step<H> = fn(&mut Driver<H>, Now) -> StepOutcome<H>;
 
 impl<H: Host> Driver<H> {
     const STEPS: [Step<H>; 22] = [
@@ -37,7 +37,7 @@ impl<H: Host> Driver<H> {
         Self::thaw,
         Self::connect,
         Self::wake_up,
-        Self::start_anew,
+        Self::reload_after_restart,
         Self::announce,
         Self::report_reconnection,
         Self::report_lost_log,
@@ -45,13 +45,13 @@ impl<H: Host> Driver<H> {
         Self::suspend_or_leave,
         Self::receive,
         Self::replay,
-        Self::ask_parked,
-        Self::answer,
+        Self::retry_parked,
+        Self::serve_requests,
         Self::tick,
-        Self::ask_parked,
-        Self::give_up_waiting,
-        Self::show,
-        Self::send_burst,
+        Self::retry_parked,
+        Self::expire_responses,
+        Self::serve_passive_requests,
+        Self::send_write_batch,
         Self::read_log,
         Self::save,
         Self::renew_or_end,
@@ -72,8 +72,8 @@ impl<H: Host> Driver<H> {
                     self.step = Self::STEPS.len();
                     return Some(task);
                 }
-                Over => break,
-                Anew => self.step = 0,
+                EndTurn => break,
+                Restart => self.step = 0,
             }
         }
         self.step = 0;
@@ -81,41 +81,41 @@ impl<H: Host> Driver<H> {
     }
 
     /// Closes the broker connection of a replica that has frozen or left.
-    fn disconnect(&mut self, now: Now) -> Outcome<H> {
+    fn disconnect(&mut self, now: Now) -> StepOutcome<H> {
         if !self.is_frozen() || !std::mem::take(&mut self.is_attached) {
             return Next;
         }
         self.forget_link(now.steady);
         self.stop_reading();
-        Last(if matches!(self.phase, Phase::Gone) { Task::Retire } else { Task::Disconnect })
+        Last(if matches!(self.phase, DriverPhase::Gone) { Task::Retire } else { Task::Disconnect })
     }
 
     /// Wakes a frozen replica if a request is queued.
-    fn thaw(&mut self, now: Now) -> Outcome<H> {
+    fn thaw(&mut self, now: Now) -> StepOutcome<H> {
         if self.is_frozen() && !self.requests.is_empty() {
             self.wake(None, now);
         }
-        if self.is_frozen() { Over } else { Next }
+        if self.is_frozen() { EndTurn } else { Next }
     }
 
-    fn connect(&mut self, now: Now) -> Outcome<H> {
-        let wants_link = !self.is_anew;
+    fn connect(&mut self, now: Now) -> StepOutcome<H> {
+        let wants_link = !self.has_restarted;
         match self.link {
-            LinkState::Down(retry_at) if retry_at <= now.steady && wants_link => {
-                (self.link, self.is_attached) = (LinkState::Asked, true);
+            ConnectionPhase::Down(retry_at) if retry_at <= now.steady && wants_link => {
+                (self.link, self.is_attached) = (ConnectionPhase::Connecting, true);
                 Once(Task::Connect)
             }
-            LinkState::Down(_) | LinkState::Asked | LinkState::Up => Next,
+            ConnectionPhase::Down(_) | ConnectionPhase::Connecting | ConnectionPhase::Up => Next,
         }
     }
 
     /// Starts an awake period once the broker is connected or the wait for it has timed out.
-    fn wake_up(&mut self, now: Now) -> Outcome<H> {
-        let Phase::Waking { until, patience } = self.phase else { return Next };
-        if !self.is_linked() && now.steady < patience {
-            return Over;
+    fn wake_up(&mut self, now: Now) -> StepOutcome<H> {
+        let DriverPhase::Waking { until, timeout } = self.phase else { return Next };
+        if !self.is_linked() && now.steady < timeout {
+            return EndTurn;
         }
-        self.phase = Phase::Awake;
+        self.phase = DriverPhase::Awake;
         self.wakes += 1;
         self.idle_since = now.steady;
         let span = self.policy.lease.span().unwrap_or_default();
@@ -132,31 +132,31 @@ impl<H: Host> Driver<H> {
 
     /// Reconnects and reloads the checkpoint after the component has restarted with empty state.
     /// This happens after a freeze longer than the retention, when the inbox may have expired too.
-    fn start_anew(&mut self, now: Now) -> Outcome<H> {
-        if std::mem::take(&mut self.is_anew) {
-            self.renewing = Some(now.steady + BROKER_WAIT);
+    fn reload_after_restart(&mut self, now: Now) -> StepOutcome<H> {
+        if std::mem::take(&mut self.has_restarted) {
+            self.reload_deadline = Some(now.steady + BROKER_WAIT);
             self.forget_link(now.steady);
             self.stop_reading();
             // The replica is a new incarnation, which peers may not know about yet.
             self.is_unannounced = true;
             return Last(Task::Disconnect);
         }
-        let Some(patience) = self.renewing else { return Next };
-        if !self.is_linked() && now.steady < patience {
-            return Over;
+        let Some(timeout) = self.reload_deadline else { return Next };
+        if !self.is_linked() && now.steady < timeout {
+            return EndTurn;
         }
-        self.renewing = None;
+        self.reload_deadline = None;
         Once(Task::Load)
     }
 
     /// Announces the awake period if the host extended it, or if it began while disconnected.
-    fn announce(&mut self, now: Now) -> Outcome<H> {
+    fn announce(&mut self, now: Now) -> StepOutcome<H> {
         if !self.is_awake() {
             return Next;
         }
         let span = self.policy.lease.span().map(|span| now.wall + span);
-        let unheard = span.or(self.awake_until).filter(|_| self.is_unannounced && self.is_linked());
-        match self.prolonged.take().or(unheard) {
+        let unannounced_until = span.or(self.awake_until).filter(|_| self.is_unannounced && self.is_linked());
+        match self.extend_until.take().or(unannounced_until) {
             Some(until) => Once(self.awake_until(until, now)),
             None => Next,
         }
@@ -164,16 +164,16 @@ impl<H: Host> Driver<H> {
 
     /// Notifies the component of a reconnection. Runs before any message from the new connection is
     /// delivered.
-    fn report_reconnection(&mut self, _: Now) -> Outcome<H> {
+    fn report_reconnection(&mut self, _: Now) -> StepOutcome<H> {
         if self.is_linked() && std::mem::take(&mut self.has_lost_link) { Once(Task::Reconnected) } else { Next }
     }
 
-    fn report_lost_log(&mut self, _: Now) -> Outcome<H> {
+    fn report_lost_log(&mut self, _: Now) -> StepOutcome<H> {
         let can_check = self.is_awake() && self.is_linked();
-        if can_check && std::mem::take(&mut self.doubts_log) { Once(Task::DoubtLog) } else { Next }
+        if can_check && std::mem::take(&mut self.log_may_be_lost) { Once(Task::DoubtLog) } else { Next }
     }
 
-    fn settle(&mut self, now: Now) -> Outcome<H> {
+    fn settle(&mut self, now: Now) -> StepOutcome<H> {
         if self.is_linked() {
             self.receipts.extend(self.frames.fail_stale());
         }
@@ -183,13 +183,18 @@ impl<H: Host> Driver<H> {
         let receipts = std::mem::take(&mut self.receipts);
         for receipt in &receipts {
             match receipt.verdict {
-                Verdict::Confirmed => {
-                    let answers = self.answers.take(receipt.id);
-                    self.gathering.note_answered(answers.len(), self.answers.len(), &self.frames, now.steady);
-                    self.actions.extend(answers.map(Action::Answer));
+                BrokerOutcome::Confirmed => {
+                    let responses = self.responses.take(receipt.id);
+                    self.group_commit.note_acknowledged(
+                        responses.len(),
+                        self.responses.len(),
+                        &self.frames,
+                        now.steady,
+                    );
+                    self.actions.extend(responses.map(Action::Answer));
                 }
-                Verdict::Failed | Verdict::Unroutable => {
-                    self.actions.extend(self.answers.take(receipt.id).map(Action::Unconfirmed));
+                BrokerOutcome::Failed | BrokerOutcome::Unroutable => {
+                    self.actions.extend(self.responses.take(receipt.id).map(Action::Unconfirmed));
                 }
             }
         }
@@ -197,41 +202,41 @@ impl<H: Host> Driver<H> {
         Once(Task::Settle(receipts))
     }
 
-    fn suspend_or_leave(&mut self, _: Now) -> Outcome<H> {
-        let Phase::Parting(parting) = &mut self.phase else { return Next };
-        match std::mem::replace(&mut parting.is_told, true) {
+    fn suspend_or_leave(&mut self, _: Now) -> StepOutcome<H> {
+        let DriverPhase::Draining(parting) = &mut self.phase else { return Next };
+        match std::mem::replace(&mut parting.is_notified, true) {
             true => Next,
             false if parting.leaves => Once(Task::Leave),
             false => Once(Task::Suspend),
         }
     }
 
-    fn receive(&mut self, _: Now) -> Outcome<H> {
+    fn receive(&mut self, _: Now) -> StepOutcome<H> {
         if !self.is_awake() || !self.messages.have_arrived() {
             return Next;
         }
         let (bodies, from_inbox) = self.messages.batch();
         if let Some(catch_up) = &mut self.catch_up {
-            catch_up.left = catch_up.left.saturating_sub(from_inbox);
+            catch_up.remaining = catch_up.remaining.saturating_sub(from_inbox);
         }
         self.parked.note_change();
         More(Task::Receive(bodies))
     }
 
-    fn replay(&mut self, _: Now) -> Outcome<H> {
+    fn replay(&mut self, _: Now) -> StepOutcome<H> {
         let is_awake = self.is_awake();
         let Some((bodies, end)) = self.log.pop_front_if(|_| is_awake) else { return Next };
         self.is_reading_log = !end;
         More(Task::Replay(bodies, end))
     }
 
-    fn ask_parked(&mut self, now: Now) -> Outcome<H> {
+    fn retry_parked(&mut self, now: Now) -> StepOutcome<H> {
         let Some(request) = self.parked.take(now.steady) else { return Next };
         self.idle_since = now.steady;
         More(Task::Invoke(request))
     }
 
-    fn answer(&mut self, now: Now) -> Outcome<H> {
+    fn serve_requests(&mut self, now: Now) -> StepOutcome<H> {
         if !self.is_awake() || !self.has_caught_up(now) {
             return Next;
         }
@@ -253,7 +258,7 @@ impl<H: Host> Driver<H> {
         self.requests.pop_front().map_or(Next, |request| More(Task::Invoke(request)))
     }
 
-    fn tick(&mut self, now: Now) -> Outcome<H> {
+    fn tick(&mut self, now: Now) -> StepOutcome<H> {
         let is_due = self.next_tick.is_some_and(|at| at <= now.wall) && self.tick_after <= now.steady;
         if !is_due {
             return Next;
@@ -264,21 +269,21 @@ impl<H: Host> Driver<H> {
         Once(Task::Tick)
     }
 
-    fn give_up_waiting(&mut self, now: Now) -> Outcome<H> {
-        self.actions.extend(self.answers.take_late(now.steady).into_iter().map(Action::Unconfirmed));
+    fn expire_responses(&mut self, now: Now) -> StepOutcome<H> {
+        self.actions.extend(self.responses.take_expired(now.steady).into_iter().map(Action::Unconfirmed));
         Next
     }
 
-    fn show(&mut self, _: Now) -> Outcome<H> {
-        self.looks.pop_front().map_or(Next, |request| More(Task::Invoke(request)))
+    fn serve_passive_requests(&mut self, _: Now) -> StepOutcome<H> {
+        self.passive_requests.pop_front().map_or(Next, |request| More(Task::Invoke(request)))
     }
 
-    fn send_burst(&mut self, now: Now) -> Outcome<H> {
-        let is_due = self.policy.prompt && self.gathering.is_due(&self.answers, &self.frames, now.steady);
+    fn send_write_batch(&mut self, now: Now) -> StepOutcome<H> {
+        let is_due = self.policy.prompt && self.group_commit.is_due(&self.responses, &self.frames, now.steady);
         if is_due && !self.is_parting() { Once(Task::SendBurst) } else { Next }
     }
 
-    fn read_log(&mut self, _: Now) -> Outcome<H> {
+    fn read_log(&mut self, _: Now) -> StepOutcome<H> {
         if !self.wants_log {
             // The component no longer needs the log, for example because a peer has bootstrapped
             // it.
@@ -292,7 +297,7 @@ impl<H: Host> Driver<H> {
         Once(Task::ReadLog)
     }
 
-    fn save(&mut self, now: Now) -> Outcome<H> {
+    fn save(&mut self, now: Now) -> StepOutcome<H> {
         if self.is_parting() || self.saves.next().is_none_or(|at| at > now.steady) {
             return Next;
         }
@@ -301,10 +306,10 @@ impl<H: Host> Driver<H> {
     }
 
     /// Renews or ends the awake period when it is due, and advances a suspension in progress.
-    fn renew_or_end(&mut self, now: Now) -> Outcome<H> {
+    fn renew_or_end(&mut self, now: Now) -> StepOutcome<H> {
         match &mut self.phase {
-            Phase::Frozen | Phase::Gone | Phase::Waking { .. } => Next,
-            Phase::Awake => {
+            DriverPhase::Frozen | DriverPhase::Gone | DriverPhase::Waking { .. } => Next,
+            DriverPhase::Awake => {
                 if self.period_end(now).is_none_or(|at| at > now.steady) {
                     return Next;
                 }
@@ -316,51 +321,51 @@ impl<H: Host> Driver<H> {
                 {
                     return Last(self.awake_until(now.wall + Duration::from_millis(awake_ms), now));
                 }
-                self.part(false, self.policy.lease.freeze_patience(), now);
-                if let Phase::Parting(parting) = &mut self.phase {
-                    parting.is_told = true;
+                self.begin_drain(false, self.policy.lease.freeze_patience(), now);
+                if let DriverPhase::Draining(parting) = &mut self.phase {
+                    parting.is_notified = true;
                 }
                 Last(Task::Suspend)
             }
-            Phase::Parting(parting) => {
+            DriverPhase::Draining(parting) => {
                 if !std::mem::replace(&mut parting.is_counted, true) {
                     return More(Task::CountUnsent);
                 }
-                if !parting.is_secured && parting.unsent.is_some_and(|unsent| unsent > 0) {
-                    parting.is_secured = true;
+                if !parting.has_early_checkpoint && parting.unsent.is_some_and(|unsent| unsent > 0) {
+                    parting.has_early_checkpoint = true;
                     return More(Task::SaveAll);
                 }
                 parting.stuck_since.get_or_insert(now.steady);
-                if !parting.is_over(self.link == LinkState::Up, self.frames.are_settled(), now.steady) {
+                if !parting.is_over(self.link == ConnectionPhase::Up, self.frames.are_settled(), now.steady) {
                     // The next event may change the number of unconfirmed writes, so count again
                     // next turn.
                     parting.is_counted = false;
-                    return Over;
+                    return EndTurn;
                 }
-                if !std::mem::replace(&mut parting.is_stored, true) {
+                if !std::mem::replace(&mut parting.has_final_checkpoint, true) {
                     return More(Task::SaveAll);
                 }
-                self.phase = if parting.leaves { Phase::Gone } else { Phase::Frozen };
-                self.let_go();
-                Anew
+                self.phase = if parting.leaves { DriverPhase::Gone } else { DriverPhase::Frozen };
+                self.end_awake_period();
+                Restart
             }
         }
     }
 
     /// Resets the state that belongs to the awake period that has just ended.
-    fn let_go(&mut self) {
+    fn end_awake_period(&mut self) {
         self.awake_until = None;
         self.held_until = Duration::ZERO;
-        self.prolonged = None;
+        self.extend_until = None;
         self.next_tick = None;
-        let unanswered = self.answers.take_all();
+        let pending = self.responses.take_all();
         // A replica that has left never resends its writes. Dropping their responses signals to the
         // clients that the outcome is unknown.
-        if matches!(self.phase, Phase::Frozen) {
-            self.actions.extend(unanswered.map(Action::Unconfirmed));
+        if matches!(self.phase, DriverPhase::Frozen) {
+            self.actions.extend(pending.map(Action::Unconfirmed));
         }
         self.messages.clear();
-        self.looks.clear();
+        self.passive_requests.clear();
         if self.policy.lease.span().is_none() {
             self.requests.clear();
         }

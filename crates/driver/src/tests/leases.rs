@@ -4,13 +4,13 @@
 use dayfly_amqp::Source;
 
 use super::{EPOCH_MS, Rig, STANDING};
-use crate::{Grant, Lease, Verdict, awaits_lease, forget_lease};
+use crate::{BrokerOutcome, Grant, Lease, awaits_lease, forget_lease};
 
 const INVOKED: Lease = Lease::Invoked { awake_ms: 1_000, quiet_ms: Some(100) };
 
 impl Rig {
     fn park(&mut self, request: &'static str) {
-        self.leasing.push(request);
+        self.awaiting_lease.push(request);
         self.driver.ask(request);
         assert_eq!(self.turn().last(), Some(&format!("park {request}")));
     }
@@ -23,7 +23,7 @@ impl Rig {
 }
 
 #[test]
-fn a_request_names_only_the_lease_of_its_last_answer() {
+fn request_carries_only_the_latest_lease_header() {
     let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let mut request = vec![header("prefer", "x"), header("Dayfly-Lease", "1")];
     assert!(!awaits_lease(&[header("etag", "2")], &mut request));
@@ -34,38 +34,38 @@ fn a_request_names_only_the_lease_of_its_last_answer() {
 }
 
 #[test]
-fn parked_requests_are_asked_again_in_order_after_each_settle_receive_and_tick_and_before_new_ones() {
-    let mut rig = Rig::begun(STANDING);
+fn parked_requests_are_retried_in_order_before_new_ones() {
+    let mut rig = Rig::started(STANDING);
     rig.write("write", 1);
     rig.park("one");
     rig.park("two");
-    assert_eq!(rig.settle(1, Verdict::Confirmed), ["answer write", "settle 1", "park one", "park two"]);
+    assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["answer write", "settle 1", "park one", "park two"]);
     rig.effects.next_tick = Some(EPOCH_MS + 20);
     rig.driver.ask("read");
     rig.driver.delivered(Source::Inbox, 1, "probe", rig.now());
     assert_eq!(rig.turn(), ["receive 1", "acknowledge [1]", "park one", "park two", "invoke"]);
-    assert!(rig.later(19).is_empty());
-    (rig.effects.next_tick, rig.leasing) = (None, vec!["two"]);
-    assert_eq!(rig.later(1), ["tick", "invoke", "park two"]);
+    assert!(rig.advance(19).is_empty());
+    (rig.effects.next_tick, rig.awaiting_lease) = (None, vec!["two"]);
+    assert_eq!(rig.advance(1), ["tick", "invoke", "park two"]);
     assert_eq!(rig.driver.unanswered(), 1);
 }
 
 #[test]
-fn nobody_is_parked_for_ever() {
-    let mut rig = Rig::begun(Lease::Standing { lease_ms: 60_000 });
+fn parked_requests_time_out() {
+    let mut rig = Rig::started(Lease::Standing { lease_ms: 60_000 });
     rig.park("one");
     for _ in 0..9 {
-        assert_eq!(rig.later(1_000), ["park one"]);
+        assert_eq!(rig.advance(1_000), ["park one"]);
     }
     rig.park("two");
-    assert_eq!(rig.later(1_000), ["park one", "park two"]);
-    assert_eq!(rig.later(1_000), ["park two"]);
+    assert_eq!(rig.advance(1_000), ["park one", "park two"]);
+    assert_eq!(rig.advance(1_000), ["park two"]);
 }
 
 #[test]
-fn a_parked_request_or_a_call_keeps_an_invoked_replica_awake() {
+fn parked_request_or_webhook_keeps_replica_awake() {
     for parks in [true, false] {
-        let mut rig = Rig::begun(INVOKED);
+        let mut rig = Rig::started(INVOKED);
         rig.effects.quiet = true;
         rig.driver.wake(None, rig.now());
         rig.link();
@@ -74,23 +74,23 @@ fn a_parked_request_or_a_call_keeps_an_invoked_replica_awake() {
         } else {
             rig.driver.calling(true)
         }
-        assert!(rig.later(949).iter().all(|task| task == "park one"));
-        assert_eq!(rig.later(1), ["wake 1001950"]);
-        rig.leasing.clear();
+        assert!(rig.advance(949).iter().all(|task| task == "park one"));
+        assert_eq!(rig.advance(1), ["wake 1001950"]);
+        rig.awaiting_lease.clear();
         rig.driver.calling(false);
-        rig.later(250);
-        rig.later(100);
+        rig.advance(250);
+        rig.advance(100);
         assert!(rig.driver.is_frozen());
     }
 }
 
 #[test]
-fn the_end_of_an_awake_period_drops_parked_requests() {
+fn end_of_awake_period_drops_parked_requests() {
     let first = Grant { until_ms: EPOCH_MS + 500, quiet_ms: None };
-    let mut granted = Rig::begun(Lease::Granted { first, margin_ms: 100 });
+    let mut granted = Rig::started(Lease::Granted { first, margin_ms: 100 });
     granted.park("one");
-    assert_eq!(granted.later(400)[..2], ["park one", "suspend"]);
-    let mut leaving = Rig::begun(STANDING);
+    assert_eq!(granted.advance(400)[..2], ["park one", "suspend"]);
+    let mut leaving = Rig::started(STANDING);
     leaving.park("one");
     leaving.driver.leave(std::time::Duration::ZERO, leaving.now());
     assert_eq!(leaving.turn()[0], "leave");
@@ -98,24 +98,24 @@ fn the_end_of_an_awake_period_drops_parked_requests() {
         assert_eq!(rig.driver.unanswered(), 0);
         rig.driver.wake(Some(EPOCH_MS + 60_000), rig.now());
         rig.link();
-        assert!(rig.later(1_000).is_empty());
+        assert!(rig.advance(1_000).is_empty());
     }
 }
 
 #[test]
-fn a_lost_link_is_reported_once_and_before_what_the_next_one_brings() {
-    let mut rig = Rig::begun(STANDING);
+fn reconnect_is_reported_once_before_new_messages() {
+    let mut rig = Rig::started(STANDING);
     rig.driver.unlinked(0.0, rig.now());
-    assert_eq!(rig.later(1_000), ["connect"]);
+    assert_eq!(rig.advance(1_000), ["connect"]);
     rig.driver.delivered(Source::Inbox, 1, "frame", rig.now());
     assert_eq!(rig.link()[..2], ["reconnected", "receive 1"]);
-    assert!(rig.later(1).is_empty());
+    assert!(rig.advance(1).is_empty());
 }
 
 #[test]
-fn a_thaw_is_a_reconnection_only_if_the_link_before_it_was_lost() {
+fn thaw_reports_reconnect_only_after_lost_connection() {
     let is_reported = |before: fn(&mut Rig), after: fn(&mut Rig)| {
-        let mut rig = Rig::begun(STANDING);
+        let mut rig = Rig::started(STANDING);
         before(&mut rig);
         rig.driver.suspend(std::time::Duration::ZERO, rig.now());
         rig.turn();

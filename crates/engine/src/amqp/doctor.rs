@@ -16,10 +16,10 @@ use tokio::time::timeout;
 
 use super::AmqpConfig;
 use super::endpoint::Endpoint;
+use super::error::{BrokerContext, describe, existing_number, is_node_down, is_type_mismatch};
 use super::greeting;
-use super::pool::{Alarm, until_blocked};
-use super::refusal::{Refused, existing_number, is_of_node_down, is_of_other_type, plain};
-use super::topology::{ask_for, bind, declare, look_at, table};
+use super::pool::{BlockedMonitor, until_blocked};
+use super::topology::{bind, declare, declare_passive, table, try_declare};
 use crate::broker::BrokerError;
 
 /// Timeout for closing a connection.
@@ -117,15 +117,15 @@ pub async fn inspect_with_inboxes(
     // ones.
     close(endpoint.connect().await?).await;
     let names = endpoint.names();
-    let look = async {
+    let check = async {
         let mut found = vec![exchange(&connection, &names.everyone).await?];
         for queue in [&names.anyone, &names.combiner, &names.log] {
-            found.push(queue_as_found(&connection, queue).await?);
+            found.push(inspect_queue(&connection, queue).await?);
         }
         let mut queues = Queue::shared(names, &config.bounds());
         for replica in replicas {
             let inbox = Queue::inbox(names, replica, &config.bounds(), TEMPORARY_MS);
-            found.push(queue_as_found(&connection, &inbox.name).await?);
+            found.push(inspect_queue(&connection, &inbox.name).await?);
             queues.push(inbox);
         }
         let (finite, mut limits) = (greeting.unlimited().other(), FiniteLimits::new());
@@ -145,18 +145,18 @@ pub async fn inspect_with_inboxes(
         }
         Ok((found, permissions, limits))
     };
-    let mut alarm = Alarm::of(&connection);
+    let mut alarm = BlockedMonitor::of(&connection);
     let (found, permissions, limits) = tokio::select! {
-        outcome = in_time(&endpoint, look) => outcome?,
+        outcome = with_timeout(&endpoint, check) => outcome?,
         reason = until_blocked(|| alarm.reason(&connection)) => return Err(Refusal::blocked(&reason).into()),
     };
-    let agreed = connection.configuration();
+    let negotiated = connection.configuration();
     let inspection = Inspection {
         product: greeting.product,
         version: greeting.version,
-        frame_max: agreed.frame_max(),
-        channel_max: agreed.channel_max(),
-        heartbeat_s: agreed.heartbeat(),
+        frame_max: negotiated.frame_max(),
+        channel_max: negotiated.channel_max(),
+        heartbeat_s: negotiated.heartbeat(),
         found,
         permissions,
     };
@@ -176,22 +176,22 @@ pub async fn purge(config: &AmqpConfig, inboxes: &[String]) -> Result<Purged, Br
     let names = endpoint.names();
     let mut purged = Purged::default();
     // Delete the exchange first, so that no more broadcasts reach the queues.
-    let removed = in_time(&endpoint, remove_exchange(&connection, &names.everyone)).await?;
+    let removed = with_timeout(&endpoint, remove_exchange(&connection, &names.everyone)).await?;
     purged.removed.extend(removed);
     let inboxes = inboxes.iter().map(|name| names.inbox(name));
     for queue in inboxes.chain([names.anyone.clone(), names.combiner.clone(), names.log.clone()]) {
-        purged.removed.extend(in_time(&endpoint, remove_queue(&connection, &queue)).await?);
+        purged.removed.extend(with_timeout(&endpoint, remove_queue(&connection, &queue)).await?);
     }
     close(connection).await;
     Ok(purged)
 }
 
 /// Runs a broker operation with the endpoint's timeout.
-async fn in_time<T>(
+async fn with_timeout<T>(
     endpoint: &Endpoint,
-    doing: impl Future<Output = Result<T, BrokerError>>,
+    operation: impl Future<Output = Result<T, BrokerError>>,
 ) -> Result<T, BrokerError> {
-    timeout(endpoint.limit(), doing).await.unwrap_or_else(|_| Err(endpoint.too_slow()))
+    timeout(endpoint.limit(), operation).await.unwrap_or_else(|_| Err(endpoint.timeout_error()))
 }
 
 /// Deletes an exchange and returns its previous state, or `None` if it did not exist.
@@ -201,25 +201,25 @@ async fn remove_exchange(connection: &Connection, name: &str) -> Result<Option<F
         return Ok(None);
     }
     let delete = async |channel: &Channel| channel.exchange_delete(name.into(), ExchangeDeleteOptions::default()).await;
-    over(connection, delete).await?.refused(|| format!("deleting {name}"))?;
+    with_channel(connection, delete).await?.broker_context(|| format!("deleting {name}"))?;
     Ok(Some(found))
 }
 
 /// Deletes a queue and returns its previous state, or `None` if it did not exist.
 async fn remove_queue(connection: &Connection, name: &str) -> Result<Option<Found>, BrokerError> {
-    let found = queue_as_found(connection, name).await?;
+    let found = inspect_queue(connection, name).await?;
     if !found.exists {
         return Ok(None);
     }
     let delete = async |channel: &Channel| channel.queue_delete(name.into(), QueueDeleteOptions::default()).await;
-    over(connection, delete).await?.refused(|| format!("deleting {name}"))?;
+    with_channel(connection, delete).await?.broker_context(|| format!("deleting {name}"))?;
     Ok(Some(found))
 }
 
 /// Runs `work` on a fresh channel, since any broker error closes the channel. The channel is closed
 /// afterwards, because the user's channel limit may be low.
-async fn over<T>(connection: &Connection, work: impl AsyncFnOnce(&Channel) -> T) -> Result<T, BrokerError> {
-    let channel = connection.create_channel().await.refused(|| "opening a channel".to_owned())?;
+async fn with_channel<T>(connection: &Connection, work: impl AsyncFnOnce(&Channel) -> T) -> Result<T, BrokerError> {
+    let channel = connection.create_channel().await.broker_context(|| "opening a channel".to_owned())?;
     let outcome = work(&channel).await;
     // Closing fails harmlessly if a broker error has already closed the channel.
     let _ = channel.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into()).await;
@@ -233,10 +233,10 @@ async fn close(connection: Connection) {
 
 async fn exchange(connection: &Connection, name: &str) -> Result<Found, BrokerError> {
     let passive = ExchangeDeclareOptions { passive: true, durable: true, ..ExchangeDeclareOptions::default() };
-    let look = async |channel: &Channel| {
+    let check = async |channel: &Channel| {
         channel.exchange_declare(name.into(), ExchangeKind::Fanout, passive, FieldTable::default()).await
     };
-    let exists = or_absent(over(connection, look).await?, name)?.is_some();
+    let exists = or_absent(with_channel(connection, check).await?, name)?.is_some();
     Ok(Found { name: name.to_owned(), exists, messages: None, consumers: None, flaw: None })
 }
 
@@ -254,7 +254,7 @@ async fn flaw_of(
 ) -> Result<Option<Flaw>, BrokerError> {
     let declared = redeclare(connection, &queue.name, queue.ways(unlimited).swap_remove(0)).await?;
     // Missing permissions are reported separately, and other mismatches by the replica that starts.
-    Ok(declared.is_err_and(|error| is_of_other_type(&error)).then_some(Flaw::OtherType))
+    Ok(declared.is_err_and(|error| is_type_mismatch(&error)).then_some(Flaw::OtherType))
 }
 
 /// Redeclares a queue, adopting its existing size and expiry. The broker reports only the first
@@ -266,8 +266,8 @@ async fn redeclare(
 ) -> Result<Result<(), lapin::Error>, BrokerError> {
     let mut adoptions_left = arguments.len();
     loop {
-        let declare = async |channel: &Channel| ask_for(channel, name, table(&arguments)).await.map(drop);
-        let declared = over(connection, declare).await?;
+        let declare = async |channel: &Channel| try_declare(channel, name, table(&arguments)).await.map(drop);
+        let declared = with_channel(connection, declare).await?;
         let mismatch = declared
             .as_ref()
             .err()
@@ -281,10 +281,10 @@ async fn redeclare(
     }
 }
 
-async fn queue_as_found(connection: &Connection, name: &str) -> Result<Found, BrokerError> {
-    let looked = over(connection, async |channel: &Channel| look_at(channel, name).await).await?;
-    let down = looked.as_ref().err().filter(|error| is_of_node_down(error)).map(plain);
-    let queue = or_absent(looked, name)?;
+async fn inspect_queue(connection: &Connection, name: &str) -> Result<Found, BrokerError> {
+    let result = with_channel(connection, async |channel: &Channel| declare_passive(channel, name).await).await?;
+    let down = result.as_ref().err().filter(|error| is_node_down(error)).map(describe);
+    let queue = or_absent(result, name)?;
     Ok(Found {
         name: name.to_owned(),
         exists: queue.is_some() || down.is_some(),
@@ -294,15 +294,17 @@ async fn queue_as_found(connection: &Connection, name: &str) -> Result<Found, Br
     })
 }
 
-fn or_absent<T>(looked: Result<T, lapin::Error>, name: &str) -> Result<Option<T>, BrokerError> {
+fn or_absent<T>(result: Result<T, lapin::Error>, name: &str) -> Result<Option<T>, BrokerError> {
     use lapin::protocol::{AMQPErrorKind, AMQPSoftError};
-    match looked {
-        Ok(there) => Ok(Some(there)),
+    match result {
+        Ok(value) => Ok(Some(value)),
         Err(error) => match error.kind() {
-            lapin::ErrorKind::ProtocolError(said) if *said.kind() == AMQPErrorKind::Soft(AMQPSoftError::NOTFOUND) => {
+            lapin::ErrorKind::ProtocolError(protocol_error)
+                if *protocol_error.kind() == AMQPErrorKind::Soft(AMQPSoftError::NOTFOUND) =>
+            {
                 Ok(None)
             }
-            _ => Err(error).refused(|| format!("inspecting {name}")),
+            _ => Err(error).broker_context(|| format!("inspecting {name}")),
         },
     }
 }
@@ -325,32 +327,34 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
         tried.push(Permission { what, refused });
     };
     let expires = [("x-expires", Argument::Number(TEMPORARY_MS))];
-    let made = over(connection, async |channel: &Channel| declare(channel, &name, table(&expires)).await.map(drop));
-    note("declare a queue", made.await?);
-    let bound = over(connection, async |channel: &Channel| fan_out(channel, &name).await);
+    let declared =
+        with_channel(connection, async |channel: &Channel| declare(channel, &name, table(&expires)).await.map(drop));
+    note("declare a queue", declared.await?);
+    let bound = with_channel(connection, async |channel: &Channel| fan_out(channel, &name).await);
     note("declare an exchange and bind a queue to it", bound.await?);
-    let came = over(connection, async |channel: &Channel| round_trip(channel, &name).await);
-    note("broadcast with publisher confirms, and consume", came.await?);
-    let sent = over(connection, async |channel: &Channel| publish(channel, "", &name).await);
+    let consumed = with_channel(connection, async |channel: &Channel| round_trip(channel, &name).await);
+    note("broadcast with publisher confirms, and consume", consumed.await?);
+    let sent = with_channel(connection, async |channel: &Channel| publish(channel, "", &name).await);
     note("publish to a queue", sent.await?);
     let stream = format!("{name}.stream");
     if logs {
         let options = [("x-queue-type", Argument::Word("stream")), ("x-max-age", Argument::Word("1m"))];
-        let made =
-            over(connection, async |channel: &Channel| declare(channel, &stream, table(&options)).await.map(drop));
-        note("declare a stream for the broker log", made.await?);
+        let declared = with_channel(connection, async |channel: &Channel| {
+            declare(channel, &stream, table(&options)).await.map(drop)
+        });
+        note("declare a stream for the broker log", declared.await?);
     }
     // Deleting a missing queue succeeds, so the stream need not have been created.
     for queue in [&stream, &name] {
         let delete =
             async |channel: &Channel| channel.queue_delete(queue.as_str().into(), QueueDeleteOptions::default()).await;
-        let deleted = over(connection, delete).await?;
-        note("delete a queue", deleted.map(drop).refused(|| format!("deleting {queue}")));
+        let deleted = with_channel(connection, delete).await?;
+        note("delete a queue", deleted.map(drop).broker_context(|| format!("deleting {queue}")));
     }
     let delete =
         async |channel: &Channel| channel.exchange_delete(name.as_str().into(), ExchangeDeleteOptions::default()).await;
-    let deleted = over(connection, delete).await?;
-    note("delete an exchange", deleted.refused(|| format!("deleting {name}")));
+    let deleted = with_channel(connection, delete).await?;
+    note("delete an exchange", deleted.broker_context(|| format!("deleting {name}")));
     tried.dedup();
     Ok(tried)
 }
@@ -368,7 +372,7 @@ async fn overflow(connection: &Connection, names: &Names, limit: DeliveryLimit) 
     let inbox = Queue::inbox(names, &format!("doctor-{random:016x}"), &bounds, TEMPORARY_MS);
     let name = inbox.name.as_str();
     let is_rejected = async |channel: &Channel| {
-        ask_for(channel, name, table(&inbox.quorum_arguments(limit))).await?;
+        try_declare(channel, name, table(&inbox.quorum_arguments(limit))).await?;
         channel.confirm_select(ConfirmSelectOptions::default()).await?;
         let mut is_rejected = false;
         for _ in 0..OVERFLOW_MESSAGES {
@@ -379,12 +383,12 @@ async fn overflow(connection: &Connection, names: &Names, limit: DeliveryLimit) 
         channel.queue_delete(name.into(), QueueDeleteOptions::default()).await?;
         Ok::<_, lapin::Error>(is_rejected)
     };
-    let refused = match over(connection, is_rejected).await? {
+    let refused = match with_channel(connection, is_rejected).await? {
         Ok(false) => None,
         Ok(true) => {
             Some("a policy sets overflow: reject-publish, so a dead replica's full inbox blocks all writes".to_owned())
         }
-        Err(error) => Some(plain(&error)),
+        Err(error) => Some(describe(&error)),
     };
     Ok(Permission { what: "overfill an inbox", refused })
 }
@@ -392,26 +396,26 @@ async fn overflow(connection: &Connection, names: &Names, limit: DeliveryLimit) 
 async fn fan_out(channel: &Channel, name: &str) -> Result<(), BrokerError> {
     let options = ExchangeDeclareOptions { auto_delete: true, ..ExchangeDeclareOptions::default() };
     let declared = channel.exchange_declare(name.into(), ExchangeKind::Fanout, options, FieldTable::default()).await;
-    declared.refused(|| format!("declaring the exchange {name}"))?;
+    declared.broker_context(|| format!("declaring the exchange {name}"))?;
     bind(channel, name, name).await
 }
 
 async fn publish(channel: &Channel, exchange: &str, key: &str) -> Result<(), BrokerError> {
-    let doing =
+    let operation =
         || if exchange.is_empty() { format!("publishing to {key}") } else { format!("publishing to {exchange}") };
-    channel.confirm_select(ConfirmSelectOptions::default()).await.refused(doing)?;
+    channel.confirm_select(ConfirmSelectOptions::default()).await.broker_context(operation)?;
     let (options, properties) = (BasicPublishOptions::default(), BasicProperties::default());
     let sent = channel.basic_publish(exchange.into(), key.into(), options, b"doctor", properties).await;
-    sent.refused(doing)?.await.refused(doing).map(drop)
+    sent.broker_context(operation)?.await.broker_context(operation).map(drop)
 }
 
 async fn round_trip(channel: &Channel, name: &str) -> Result<(), BrokerError> {
     publish(channel, name, "").await?;
-    let doing = || format!("consuming {name}");
+    let operation = || format!("consuming {name}");
     let options = BasicConsumeOptions { no_ack: true, ..BasicConsumeOptions::default() };
     let consumer = channel.basic_consume(name.into(), "".into(), options, FieldTable::default()).await;
-    match consumer.refused(doing)?.next().await {
-        Some(delivery) => delivery.refused(doing).map(drop),
-        None => Err(BrokerError::Unreachable(format!("{}: the broker cancelled the consumer", doing()))),
+    match consumer.broker_context(operation)?.next().await {
+        Some(delivery) => delivery.broker_context(operation).map(drop),
+        None => Err(BrokerError::Unreachable(format!("{}: the broker cancelled the consumer", operation()))),
     }
 }

@@ -10,7 +10,7 @@ use lapin::{Connection, ConnectionProperties};
 use tokio::time::timeout;
 
 use super::AmqpConfig;
-use super::refusal;
+use super::error;
 use crate::broker::BrokerError;
 
 /// A validated broker address with its credentials and TLS settings.
@@ -87,7 +87,7 @@ impl Endpoint {
         OwnedTLSConfig { identity: None, cert_chain: self.certificates.clone() }
     }
 
-    pub(super) fn too_slow(&self) -> BrokerError {
+    pub(super) fn timeout_error(&self) -> BrokerError {
         let ms = self.limit.as_millis();
         Refusal::too_slow(&self.address, ms).into()
     }
@@ -98,16 +98,16 @@ impl Endpoint {
             .with_client_property("version".into(), env!("CARGO_PKG_VERSION").into())
             .with_connection_name(format!("dayfly {}", self.cluster).into());
         let runtime = lapin::runtime::default_runtime().map_err(|error| {
-            BrokerError::Refused(format!("no async runtime is available: {}", refusal::plain(&error)))
+            BrokerError::Refused(format!("no async runtime is available: {}", error::describe(&error)))
         })?;
         let attempt = Connection::connect_uri_with_config(self.uri.clone(), properties, self.tls(), runtime);
         match timeout(self.limit, attempt).await {
             Ok(Ok(connection)) => Ok(connection),
             Ok(Err(error)) => {
                 let user = &self.uri.authority.userinfo.username;
-                Err(refusal::of_connecting(&error, &self.address, user, &self.uri.vhost, self.is_tls()))
+                Err(error::connect_error(&error, &self.address, user, &self.uri.vhost, self.is_tls()))
             }
-            Err(_) => Err(self.too_slow()),
+            Err(_) => Err(self.timeout_error()),
         }
     }
 }
@@ -123,23 +123,21 @@ fn literal_v6(url: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::world::Chance;
+    use crate::world::Rng;
 
     #[test]
-    fn a_configuration_is_shown_without_its_password() {
+    fn debug_output_hides_password() {
         let config = AmqpConfig::new("amqp://u:secret@h:1/v", "c");
         assert!(!format!("{config:?}").contains("secret"));
     }
 
     /// Checks masking with random passwords, using the same URL parser as real connections.
     #[test]
-    fn of_a_url_all_but_the_password_is_shown() {
-        let mut chance = Chance::new(19);
+    fn masking_changes_only_the_password() {
+        let mut rng = Rng::new(19);
         for _ in 0..2_000 {
-            let password: String = (0..1 + chance.below(12))
-                .map(|_| {
-                    char::from_u32(1 + chance.below(0x2ff) as u32).expect("code point is below the surrogate range")
-                })
+            let password: String = (0..1 + rng.below(12))
+                .map(|_| char::from_u32(1 + rng.below(0x2ff) as u32).expect("code point is below the surrogate range"))
                 .collect();
             let encoded: String = password.bytes().map(|byte| format!("%{byte:02X}")).collect();
             let url = format!("amqp://me:{encoded}@h:1/v");
@@ -153,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_what_the_url_says() {
+    fn address_and_vhost_are_parsed_from_url() {
         let endpoint = |url: &str| Endpoint::new(&AmqpConfig::new(url, "c")).expect("the URL is valid");
         assert_eq!(endpoint("amqp://[::1]:1234/%2f").uri.authority.host, "::1");
         assert_eq!(endpoint("amqp://u:p@127.0.0.1").address, "127.0.0.1:5672");
@@ -163,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_configuration_is_refused_without_telling_the_password() {
+    fn invalid_config_is_rejected_without_leaking_password() {
         let refused = |config: AmqpConfig| match Endpoint::new(&config) {
             Err(BrokerError::Refused(reason)) => reason,
             Err(other) => panic!("{other}"),

@@ -12,7 +12,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use tokio::time::timeout;
 
 use super::endpoint::Endpoint;
-use super::refusal;
+use super::error;
 use crate::broker::BrokerError;
 
 /// Maximum number of bytes to read while waiting for `connection.start`.
@@ -32,16 +32,16 @@ impl Greeting {
 }
 
 pub(super) async fn read(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
-    match timeout(endpoint.limit(), converse(endpoint)).await {
+    match timeout(endpoint.limit(), handshake(endpoint)).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(endpoint.too_slow()),
+        Err(_) => Err(endpoint.timeout_error()),
     }
 }
 
-async fn converse(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
-    let on_socket = |error| refusal::of_socket(&error, &endpoint.address, endpoint.is_tls());
+async fn handshake(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
+    let on_socket = |error| error::socket_error(&error, &endpoint.address, endpoint.is_tls());
     let runtime = lapin::runtime::default_runtime()
-        .map_err(|error| BrokerError::Refused(format!("no async runtime is available: {}", refusal::plain(&error))))?;
+        .map_err(|error| BrokerError::Refused(format!("no async runtime is available: {}", error::describe(&error))))?;
     let tls = endpoint.tls();
     let stream = endpoint.uri().connect_with_config_async(tls.as_ref(), &runtime).await;
     let mut stream = stream.map_err(on_socket)?;
@@ -52,15 +52,15 @@ async fn converse(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
     stream.write_all(&hello).await.map_err(on_socket)?;
     stream.flush().await.map_err(on_socket)?;
 
-    let mut heard = Vec::new();
-    let mut piece = [0; 4096];
-    while heard.len() < GREETING_BYTES_MAX {
-        let length = stream.read(&mut piece).await.map_err(on_socket)?;
+    let mut received = Vec::new();
+    let mut buffer = [0; 4096];
+    while received.len() < GREETING_BYTES_MAX {
+        let length = stream.read(&mut buffer).await.map_err(on_socket)?;
         if length == 0 {
             return Err(on_socket(io::ErrorKind::UnexpectedEof.into()));
         }
-        heard.extend_from_slice(&piece[..length]);
-        match parse_frame(heard.as_slice()) {
+        received.extend_from_slice(&buffer[..length]);
+        match parse_frame(received.as_slice()) {
             Ok((_, AMQPFrame::Method(0, AMQPClass::Connection(connection::AMQPMethod::Start(start))))) => {
                 let text = |key: &str| text_of(&start.server_properties, key);
                 return Ok(Greeting { product: text("product"), version: text("version") });
@@ -69,7 +69,7 @@ async fn converse(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
             Ok(_) | Err(_) => break,
         }
     }
-    Err(refusal::no_amqp(&endpoint.address))
+    Err(error::no_amqp(&endpoint.address))
 }
 
 fn text_of(properties: &FieldTable, key: &str) -> String {

@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, OnceCell};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::endpoint::Endpoint;
-use super::refusal::Refused;
+use super::error::BrokerContext;
 use super::{LINKS_MAX, greeting};
 use crate::broker::{BrokerError, PROBE_MAX};
 
@@ -20,36 +20,36 @@ use crate::broker::{BrokerError, PROBE_MAX};
 pub(super) struct Pool {
     endpoint: Arc<Endpoint>,
     /// Locked while connecting, so that concurrent callers share one new connection.
-    connections: Mutex<Connections>,
+    connections: Mutex<PoolState>,
 }
 
 #[derive(Default)]
-struct Connections {
-    live: Vec<Arc<Shared>>,
+struct PoolState {
+    live: Vec<Arc<PooledConnection>>,
     /// The time and error of the last failed attempt. Callers that were waiting for it get the same
     /// error.
     failed: Option<(Instant, BrokerError)>,
 }
 
-struct Shared {
+struct PooledConnection {
     connection: Connection,
     /// Whether the cluster's shared queues were declared on this connection and have not been found
     /// missing since.
     declared: AtomicBool,
     /// Whether a request on this connection has timed out.
-    distrusted: AtomicBool,
-    alarm: std::sync::Mutex<Alarm>,
+    timed_out: AtomicBool,
+    alarm: std::sync::Mutex<BlockedMonitor>,
     /// Cached per connection, because the broker may be upgraded between two connections.
     unlimited: OnceCell<DeliveryLimit>,
 }
 
 /// Tracks why the broker is blocking a connection, such as for a memory or disk alarm.
-pub(super) struct Alarm {
+pub(super) struct BlockedMonitor {
     events: Pin<Box<dyn Stream<Item = lapin::Event> + Send>>,
     reason: String,
 }
 
-impl Alarm {
+impl BlockedMonitor {
     pub(super) fn of(connection: &Connection) -> Self {
         Self { events: Box::pin(connection.events_listener()), reason: String::new() }
     }
@@ -70,12 +70,12 @@ impl Alarm {
 
 /// A handle that reserves a slot on a pooled connection.
 #[derive(Clone)]
-pub(super) struct Seat {
-    shared: Arc<Shared>,
+pub(super) struct ConnectionHandle {
+    shared: Arc<PooledConnection>,
 }
 
 /// Polling interval for a connection's blocked or closed status.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Polls `reason` until it reports that the broker is blocking the connection, and returns that
 /// reason.
@@ -84,7 +84,7 @@ pub(super) async fn until_blocked(mut reason: impl FnMut() -> Option<String>) ->
         if let Some(reason) = reason() {
             return reason;
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -103,46 +103,46 @@ impl Pool {
 
     /// Returns a handle to a live connection. An existing connection may have died during a freeze,
     /// so it is probed first and replaced if it does not respond.
-    pub(super) async fn take(&self) -> Result<Seat, BrokerError> {
+    pub(super) async fn take(&self) -> Result<ConnectionHandle, BrokerError> {
         loop {
-            let (seat, fresh) = self.take_any().await?;
-            if fresh || matches!(timeout(PROBE_MAX, seat.probe()).await, Ok(Ok(()))) {
-                return Ok(seat);
+            let (handle, fresh) = self.take_any().await?;
+            if fresh || matches!(timeout(PROBE_MAX, handle.probe()).await, Ok(Ok(()))) {
+                return Ok(handle);
             }
-            if seat.blocked().is_none() {
-                seat.distrust();
+            if handle.blocked().is_none() {
+                handle.mark_dead();
             }
         }
     }
 
     /// Returns a handle to a connection, and whether the connection is new. Blocked connections are
     /// skipped, because the broker reads no requests from them.
-    async fn take_any(&self) -> Result<(Seat, bool), BrokerError> {
-        let asked = Instant::now();
+    async fn take_any(&self) -> Result<(ConnectionHandle, bool), BrokerError> {
+        let requested_at = Instant::now();
         let mut connections = self.connections.lock().await;
         // Drop unused blocked connections. Otherwise every attempt during an alarm would leak one.
-        let is_used = |shared: &Arc<Shared>| Arc::strong_count(shared) > 1;
-        connections.live.retain(|shared| shared.is_trusted() && (shared.blocked().is_none() || is_used(shared)));
+        let is_used = |shared: &Arc<PooledConnection>| Arc::strong_count(shared) > 1;
+        connections.live.retain(|shared| shared.is_usable() && (shared.blocked().is_none() || is_used(shared)));
         // The reference count is the number of handles, plus one for this list.
-        let has_room = |shared: &&Arc<Shared>| {
+        let has_room = |shared: &&Arc<PooledConnection>| {
             shared.blocked().is_none() && Arc::strong_count(shared) <= links_max(&shared.connection)
         };
         if let Some(shared) = connections.live.iter().find(has_room) {
-            return Ok((Seat { shared: Arc::clone(shared) }, false));
+            return Ok((ConnectionHandle { shared: Arc::clone(shared) }, false));
         }
         if let Some((at, error)) = &connections.failed
-            && *at > asked
+            && *at > requested_at
         {
             return Err(error.clone());
         }
         match self.endpoint.connect().await {
             Ok(connection) => {
-                let (declared, distrusted) = (AtomicBool::new(false), AtomicBool::new(false));
-                let (alarm, unlimited) = (Alarm::of(&connection).into(), OnceCell::new());
-                let shared = Arc::new(Shared { connection, declared, distrusted, alarm, unlimited });
+                let (declared, timed_out) = (AtomicBool::new(false), AtomicBool::new(false));
+                let (alarm, unlimited) = (BlockedMonitor::of(&connection).into(), OnceCell::new());
+                let shared = Arc::new(PooledConnection { connection, declared, timed_out, alarm, unlimited });
                 connections.live.push(Arc::clone(&shared));
                 connections.failed = None;
-                Ok((Seat { shared }, true))
+                Ok((ConnectionHandle { shared }, true))
             }
             Err(error) => {
                 connections.failed = Some((Instant::now(), error.clone()));
@@ -160,9 +160,9 @@ fn links_max(connection: &Connection) -> usize {
     }
 }
 
-impl Shared {
-    fn is_trusted(&self) -> bool {
-        self.connection.status().connected() && !self.distrusted.load(Ordering::Relaxed)
+impl PooledConnection {
+    fn is_usable(&self) -> bool {
+        self.connection.status().connected() && !self.timed_out.load(Ordering::Relaxed)
     }
 
     fn blocked(&self) -> Option<String> {
@@ -170,9 +170,9 @@ impl Shared {
     }
 }
 
-impl Seat {
+impl ConnectionHandle {
     pub(super) async fn channel(&self) -> Result<Channel, BrokerError> {
-        self.shared.connection.create_channel().await.refused(|| "opening a channel".to_owned())
+        self.shared.connection.create_channel().await.broker_context(|| "opening a channel".to_owned())
     }
 
     /// Returns the delivery limit that means "unlimited" on this broker. The first call opens a
@@ -192,7 +192,7 @@ impl Seat {
         // A request that is made while lapin closes a broken connection may never complete.
         let closed = async {
             while self.shared.connection.status().connected() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
             Err(BrokerError::Unreachable("the connection was closed".to_owned()))
         };
@@ -215,8 +215,8 @@ impl Seat {
     }
 
     /// Marks the connection as dead, so that the pool no longer hands it out.
-    pub(super) fn distrust(&self) {
-        self.shared.distrusted.store(true, Ordering::Relaxed);
+    pub(super) fn mark_dead(&self) {
+        self.shared.timed_out.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the cluster's shared queues must still be declared on this connection.

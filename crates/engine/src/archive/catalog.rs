@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dayfly_host::storage::Part;
+use dayfly_host::storage::BundlePart;
 use dayfly_host::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers};
 
-use super::object::{self, Name};
-use crate::checkpoint::VaultError;
+use super::object::{self, ObjectName};
+use crate::checkpoint::CheckpointError;
 
 /// How long a claim stops other replicas from compacting, in milliseconds. It expires because its
 /// owner may have crashed.
@@ -16,23 +16,23 @@ const CLAIM_MS: u64 = 30_000;
 /// The keys of an object store, classified by kind. Unrecognized keys are ignored and never
 /// deleted.
 #[derive(Debug, Default)]
-pub(super) struct Listing {
+pub(super) struct ObjectListing {
     /// The newest object of each chain with its size, oldest chain first.
-    heads: Vec<(Name, usize)>,
-    superseded: Vec<Name>,
+    heads: Vec<(ObjectName, usize)>,
+    superseded: Vec<ObjectName>,
     /// Unexpired compaction claims, oldest first.
     pub(super) claims: Vec<String>,
     stale_claims: Vec<String>,
 }
 
-impl Listing {
+impl ObjectListing {
     pub(super) fn of(objects: BTreeMap<String, usize>, now_ms: u64) -> Self {
         let (mut listing, mut named) = (Self::default(), BTreeMap::new());
         for (key, bytes) in objects {
             match object::claimed_at(&key) {
                 Some(ms) if ms.abs_diff(now_ms) < CLAIM_MS => listing.claims.push(key),
                 Some(_) => listing.stale_claims.push(key),
-                None => named.extend(Name::parse(&key).map(|name| (name, bytes))),
+                None => named.extend(ObjectName::parse(&key).map(|name| (name, bytes))),
             }
         }
         for (name, bytes) in named {
@@ -43,29 +43,29 @@ impl Listing {
         listing
     }
 
-    fn names(&self) -> impl Iterator<Item = &Name> {
+    fn names(&self) -> impl Iterator<Item = &ObjectName> {
         self.superseded.iter().chain(self.heads.iter().map(|(name, _)| name))
     }
 
     /// Returns the keys of all objects in the given chains.
     pub(super) fn keys_of(&self, chains: &BTreeSet<(u64, u64)>) -> Vec<String> {
-        self.names().filter(|name| chains.contains(&name.chain)).map(Name::to_string).collect()
+        self.names().filter(|name| chains.contains(&name.chain)).map(ObjectName::to_string).collect()
     }
 
-    fn bytes(&self, counts: impl Fn(&Name) -> bool) -> usize {
+    fn bytes(&self, counts: impl Fn(&ObjectName) -> bool) -> usize {
         self.heads.iter().filter(|(name, _)| counts(name)).map(|(_, bytes)| bytes).sum()
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Catalog {
+pub(super) struct ObjectCatalog {
     /// Objects already joined into the replica's state, with the writers that each mentions.
     /// Compaction replaces only these.
-    contained: BTreeMap<Name, Writers>,
+    contained: BTreeMap<ObjectName, Writers>,
     /// Objects that could not be loaded, with the reason.
-    pub(super) unread: BTreeMap<Name, String>,
+    pub(super) unread: BTreeMap<ObjectName, String>,
     /// The objects seen in the most recent listing.
-    listed: BTreeSet<Name>,
+    listed: BTreeSet<ObjectName>,
     /// Size of each part in bytes, used to estimate the size of the state without encoding it.
     lengths: BTreeMap<String, usize>,
     is_loaded: bool,
@@ -74,46 +74,48 @@ pub(super) struct Catalog {
     pub(super) added_bytes: usize,
 }
 
-impl Catalog {
+impl ObjectCatalog {
     /// Records the sizes of parts of the current state. Deltas count as waste until compaction
     /// rewrites them.
-    pub(super) fn note_parts(&mut self, parts: &[Part]) {
+    pub(super) fn note_parts(&mut self, parts: &[BundlePart]) {
         let whole = parts.iter().filter(|part| !part.is_delta());
         self.lengths.extend(whole.map(|part| (part.key.clone(), part.stored_bytes())));
     }
 
     /// Records the sizes of downloaded parts, but only during the initial load. After that, the
     /// replica's own saves are more recent.
-    pub(super) fn note_read(&mut self, parts: &[Part]) {
+    pub(super) fn note_read(&mut self, parts: &[BundlePart]) {
         if !self.is_loaded {
             self.note_parts(parts);
         }
     }
 
     /// Replaces all recorded sizes with those of a full snapshot.
-    pub(super) fn note_state(&mut self, parts: &[Part]) {
+    pub(super) fn note_state(&mut self, parts: &[BundlePart]) {
         self.lengths.clear();
         self.note_parts(parts);
     }
 
-    pub(super) fn note_contained(&mut self, name: Name, writers: Writers) {
+    pub(super) fn note_contained(&mut self, name: ObjectName, writers: Writers) {
         self.contained.insert(name, writers);
     }
 
     /// Finishes the initial load. Fails if at least half of the stored bytes were unreadable, so
     /// that the remainder is not mistaken for the whole database.
-    pub(super) fn end_load(&mut self, listing: &Listing) -> Result<(), VaultError> {
+    pub(super) fn end_load(&mut self, listing: &ObjectListing) -> Result<(), CheckpointError> {
         self.is_loaded = true;
         self.note_listing(listing);
         let is_most = 2 * listing.bytes(|name| self.unread.contains_key(name)) >= listing.bytes(|_| true);
         match self.unread.values().next().filter(|_| is_most) {
-            Some(problem) => Err(VaultError(format!("{problem}; to start without this object, move it elsewhere"))),
+            Some(problem) => {
+                Err(CheckpointError(format!("{problem}; to start without this object, move it elsewhere")))
+            }
             None => Ok(()),
         }
     }
 
     /// Returns the objects that still need to be downloaded, with their sizes.
-    pub(super) fn unknown(&self, listing: &Listing) -> Vec<(Name, usize)> {
+    pub(super) fn unknown(&self, listing: &ObjectListing) -> Vec<(ObjectName, usize)> {
         let is_known = |name| self.contained.contains_key(name) || self.unread.contains_key(name);
         listing.heads.iter().filter(|(name, _)| !is_known(name)).copied().collect()
     }
@@ -123,13 +125,13 @@ impl Catalog {
     ///
     /// A superseded object seen for the first time is left for its owner to delete, because a
     /// bootstrapping replica may be about to read it.
-    pub(super) fn garbage(&mut self, listing: &Listing) -> (Vec<String>, bool) {
-        let of_use = |name: &Name| self.unread.keys().any(|unread| unread.chain == name.chain);
-        let superseded = listing.superseded.iter().filter(|name| !of_use(name));
-        let (old, new): (Vec<&Name>, Vec<&Name>) =
+    pub(super) fn garbage(&mut self, listing: &ObjectListing) -> (Vec<String>, bool) {
+        let is_needed = |name: &ObjectName| self.unread.keys().any(|unread| unread.chain == name.chain);
+        let superseded = listing.superseded.iter().filter(|name| !is_needed(name));
+        let (old, new): (Vec<&ObjectName>, Vec<&ObjectName>) =
             superseded.partition(|name| self.listed.contains(name) || self.contained.contains_key(name));
         self.note_listing(listing);
-        (old.into_iter().map(Name::to_string).chain(listing.stale_claims.clone()).collect(), new.is_empty())
+        (old.into_iter().map(ObjectName::to_string).chain(listing.stale_claims.clone()).collect(), new.is_empty())
     }
 
     /// Forgets the loaded objects that a later object in their chain supersedes, and returns their
@@ -140,7 +142,7 @@ impl Catalog {
         superseded.inspect(|name| drop(self.contained.remove(name))).map(|name| name.to_string()).collect()
     }
 
-    fn note_listing(&mut self, listing: &Listing) {
+    fn note_listing(&mut self, listing: &ObjectListing) {
         self.listed = listing.names().copied().collect();
         self.contained.retain(|name, _| self.listed.contains(name));
         self.unread.retain(|name, _| self.listed.contains(name));
@@ -152,7 +154,7 @@ impl Catalog {
     }
 
     /// Returns the compaction that is due, if any.
-    pub(super) fn due(&self, listing: &Listing, retired: &Writers) -> Option<Compaction<Name>> {
+    pub(super) fn due(&self, listing: &ObjectListing, retired: &Writers) -> Option<Compaction<ObjectName>> {
         let stored = listing.bytes(|name| !self.unread.contains_key(name));
         // The store is much smaller than the state: objects were deleted externally, or writers
         // were retired since the sizes were recorded.
@@ -165,11 +167,11 @@ impl Catalog {
     }
 
     /// Returns the keys that a rewrite makes redundant.
-    pub(super) fn replaced(&self, listing: &Listing, rewrite: &Rewrite) -> Vec<String> {
+    pub(super) fn replaced(&self, listing: &ObjectListing, rewrite: &Rewrite) -> Vec<String> {
         listing.keys_of(&rewrite.replaces(self.blobs(listing)).map(|name| name.chain).collect())
     }
 
-    fn blobs(&self, listing: &Listing) -> Vec<Blob<'_, Name>> {
+    fn blobs(&self, listing: &ObjectListing) -> Vec<Blob<'_, ObjectName>> {
         let readable = listing.heads.iter().filter(|(name, _)| !self.unread.contains_key(name));
         readable.map(|&(key, bytes)| Blob { key, bytes, writers: self.contained.get(&key) }).collect()
     }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use dayfly_host::storage::Part;
+use dayfly_host::storage::BundlePart;
 
-use super::object::Name;
+use super::object::ObjectName;
 
 /// Maximum number of bytes that a save repeats from earlier saves. Beyond this, it starts a new
 /// chain.
@@ -15,21 +15,22 @@ const REPEATED_BYTES_MAX: usize = 16 << 10;
 
 /// The name and contents of the last object that this replica tried to upload.
 #[derive(Debug, Default)]
-pub(super) struct Chain {
-    last: Option<Name>,
+pub(super) struct SaveChain {
+    last: Option<ObjectName>,
     /// The keys of the object's parts, with their chunks if the object is small enough to repeat.
     parts: Vec<(String, Option<Vec<u8>>)>,
 }
 
-impl Chain {
+impl SaveChain {
     /// Returns the name and the parts of the object that stores these changes.
-    pub(super) fn extend(&mut self, changes: Vec<Part>) -> (Name, Vec<Part>) {
+    pub(super) fn extend(&mut self, changes: Vec<BundlePart>) -> (ObjectName, Vec<BundlePart>) {
         let replaced: BTreeSet<&str> = changes.iter().filter(|it| !it.is_delta()).map(|it| &*it.key).collect();
         let kept = std::mem::take(&mut self.parts).into_iter().filter(|(key, _)| !replaced.contains(&**key));
-        let repeated: Option<Vec<Part>> = kept.map(|(key, chunk)| Some(Part { key, chunk: chunk? })).collect();
+        let repeated: Option<Vec<BundlePart>> =
+            kept.map(|(key, chunk)| Some(BundlePart { key, chunk: chunk? })).collect();
         let (name, mut parts) = match (self.last, repeated) {
             (Some(last), Some(parts)) => (last.next(), parts),
-            _ => (Name::fresh(), Vec::new()),
+            _ => (ObjectName::fresh(), Vec::new()),
         };
         parts.extend(changes);
         let is_small = stored_bytes(&parts) <= REPEATED_BYTES_MAX;
@@ -39,21 +40,21 @@ impl Chain {
     }
 }
 
-pub(super) fn stored_bytes(parts: &[Part]) -> usize {
-    parts.iter().map(Part::stored_bytes).sum()
+pub(super) fn stored_bytes(parts: &[BundlePart]) -> usize {
+    parts.iter().map(BundlePart::stored_bytes).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn part(key: &str, length: usize) -> Part {
-        Part { key: key.to_owned(), chunk: vec![1; length] }
+    fn part(key: &str, length: usize) -> BundlePart {
+        BundlePart { key: key.to_owned(), chunk: vec![1; length] }
     }
 
     #[test]
-    fn a_save_repeats_earlier_deltas_and_replaces_earlier_parts_with_its_keys() {
-        let mut chain = Chain::default();
+    fn save_repeats_deltas_and_replaces_same_key_parts() {
+        let mut chain = SaveChain::default();
         let (first, _) = chain.extend(vec![part("a-delta", 1), part("b-0", 2), part("c-0", 3)]);
         let (second, parts) = chain.extend(vec![part("a-delta", 4), part("b-0", 5)]);
         assert_eq!(second, first.next());
@@ -61,8 +62,8 @@ mod tests {
     }
 
     #[test]
-    fn a_large_object_is_superseded_only_by_a_save_that_replaces_all_of_it() {
-        let mut chain = Chain::default();
+    fn large_object_is_superseded_only_if_fully_replaced() {
+        let mut chain = SaveChain::default();
         let (first, _) = chain.extend(vec![part("a-0", REPEATED_BYTES_MAX)]);
         let (second, _) = chain.extend(vec![part("a-0", REPEATED_BYTES_MAX)]);
         assert_eq!(second, first.next());

@@ -8,7 +8,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use dayfly_host::storage::{Part, bundle};
+use dayfly_host::storage::{BundlePart, bundle};
 use sha2::{Digest, Sha256};
 
 use crate::world::{SystemWorld, World, system_now_ms};
@@ -19,13 +19,13 @@ const HASH_LEN: usize = 32;
 /// The key of a state object. An object supersedes all lower-numbered objects of its chain, so
 /// readers skip those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name {
+pub(super) struct ObjectName {
     /// The chain id: its start time in milliseconds since the Unix epoch, and a random number.
     pub(super) chain: (u64, u64),
     number: u64,
 }
 
-impl Name {
+impl ObjectName {
     /// Returns the name of the first object of a new chain.
     pub(super) fn fresh() -> Self {
         Self { chain: (system_now_ms(), SystemWorld.random_u64()), number: 0 }
@@ -42,7 +42,7 @@ impl Name {
     }
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for ObjectName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "state-{:012x}-{:016x}-{:08x}", self.chain.0, self.chain.1, self.number)
     }
@@ -67,7 +67,7 @@ fn numbers<const N: usize>(text: &str) -> Option<[u64; N]> {
     numbers?.try_into().ok()
 }
 
-pub(super) fn encode(parts: Vec<Part>) -> Bytes {
+pub(super) fn encode(parts: Vec<BundlePart>) -> Bytes {
     let mut bytes = [MAGIC, &[0; HASH_LEN]].concat();
     bundle::encode_whole(&mut bytes, parts);
     let (hash, rest) = bytes[MAGIC.len()..].split_at_mut(HASH_LEN);
@@ -76,7 +76,7 @@ pub(super) fn encode(parts: Vec<Part>) -> Bytes {
 }
 
 /// Decodes an object. Returns `None` if it is corrupt or has an unknown format.
-pub(super) fn decode(bytes: Bytes) -> Option<Vec<Part>> {
+pub(super) fn decode(bytes: Bytes) -> Option<Vec<BundlePart>> {
     let (hash, rest) = bytes.strip_prefix(MAGIC)?.split_at_checked(HASH_LEN)?;
     (Sha256::digest(rest)[..] == *hash).then(|| bundle::decode(rest))?
 }

@@ -46,7 +46,7 @@ fn s3(bucket: &str, listing_timeout: ListingTimeout) -> Opened {
     let builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)
         .with_region(region)
-        .with_credentials(Arc::new(FoundCredentials))
+        .with_credentials(Arc::new(ReloadingCredentials))
         // Not every S3-compatible store supports bulk deletion.
         .with_disable_bulk_delete(true)
         .with_retry(no_retries())
@@ -101,20 +101,20 @@ fn endpoint(name: &str) -> Result<Option<String>, String> {
 /// Looks up AWS credentials for every request, so that a credentials file can be rotated at run
 /// time.
 #[derive(Debug)]
-struct FoundCredentials;
+struct ReloadingCredentials;
 
 #[async_trait]
-impl CredentialProvider for FoundCredentials {
+impl CredentialProvider for ReloadingCredentials {
     type Credential = AwsCredential;
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
-        let unfit = |reason: String| object_store::Error::Generic { store: "S3", source: reason.into() };
+        let invalid = |reason: String| object_store::Error::Generic { store: "S3", source: reason.into() };
         let Credentials { access_key_id: key_id, secret_access_key: secret_key, session_token: token } =
-            Credentials::find().map_err(unfit)?;
+            Credentials::find().map_err(invalid)?;
         // The key ID and session token are sent in HTTP headers, so they must be valid header
         // values.
         if token.iter().chain([&key_id]).any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(unfit("the access key ID or session token contains a space or a line break".to_owned()));
+            return Err(invalid("the access key ID or session token contains a space or a line break".to_owned()));
         }
         Ok(Arc::new(AwsCredential { key_id, secret_key, token }))
     }

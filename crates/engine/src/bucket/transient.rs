@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_contains_an_error_document_is_not_an_error() {
+    fn embedded_error_document_is_not_an_error() {
         assert!(!is_retried(200, &format!("dayfly-object-1\n{}", error("SlowDown"))));
     }
 }

@@ -22,7 +22,7 @@ use crate::bucket::transient::{Transient, is_transient};
 /// Base timeout of a request. It grows by one second for every `BYTES_PER_SECOND_MIN` bytes
 /// transferred.
 const REQUEST_MAX: Duration = Duration::from_secs(5);
-const BYTES_A_SECOND_MIN: usize = 256 << 10;
+const BYTES_PER_SECOND_MIN: usize = 256 << 10;
 /// How many bytes a response may exceed its expected size by. One page of a listing fits within
 /// this.
 const UNEXPECTED_BYTES_MAX: usize = 16 << 20;
@@ -82,7 +82,7 @@ impl Transport {
         let expected = expected.unwrap_or(0);
         let limit = match is_listing {
             true => self.listing_timeout.get(),
-            false => REQUEST_MAX + Duration::from_secs(((sent_bytes + expected) / BYTES_A_SECOND_MIN) as u64),
+            false => REQUEST_MAX + Duration::from_secs(((sent_bytes + expected) / BYTES_PER_SECOND_MIN) as u64),
         };
         let (head, mut body) =
             agent.run(agent.configure_request(request).timeout_global(Some(limit)).build())?.into_parts();

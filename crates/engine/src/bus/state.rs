@@ -6,71 +6,71 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dayfly_host::memory_broker::{Message, Route, Source};
+use dayfly_host::memory_broker::{QueuedMessage, Route, Source};
 use tokio::sync::Notify;
 
 use super::{BusConfig, BusStats, Faults};
 use crate::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BrokerError, Delivery, LinkEvent};
 use crate::contract::{Frame, Receipt, Verdict};
-use crate::world::{Chance, VirtualClock};
+use crate::world::{Rng, VirtualClock};
 
 type Name = Arc<str>;
 /// The in-memory broker's queues, keyed by replica name.
-pub(super) type Queues = dayfly_host::memory_broker::Broker<Name, Bytes>;
+pub(super) type Queues = dayfly_host::memory_broker::MemoryBroker<Name, Bytes>;
 
 /// Identifies a connection. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LinkId(u64);
 
 /// The connection that currently owns an inbox.
-struct LinkState {
+struct BusConnection {
     id: LinkId,
     wake: Arc<Notify>,
     /// Publish outcomes not yet returned to the replica.
     receipts: Vec<Receipt>,
 }
 
-pub(super) enum Clock {
+pub(super) enum BusClock {
     /// Monotonic time since the bus was created, so that a wall clock jump cannot expire inboxes.
     Monotonic(Instant),
     Virtual(VirtualClock),
 }
 
-pub(super) struct State {
-    clock: Clock,
+pub(super) struct BusState {
+    clock: BusClock,
     broker: Queues,
     faults: Faults,
-    chance: Chance,
-    links: BTreeMap<Name, LinkState>,
+    rng: Rng,
+    links: BTreeMap<Name, BusConnection>,
     /// Errors of closed connections, kept until each has been reported to its replica.
     ended: BTreeMap<LinkId, BrokerError>,
     next_link: u64,
     /// Delayed messages, keyed by due time and then by publish order.
-    delayed: BTreeMap<(Duration, u64), (Route<Name>, Message<Bytes>)>,
-    next_departure: u64,
+    delayed: BTreeMap<(Duration, u64), (Route<Name>, QueuedMessage<Bytes>)>,
+    next_sequence: u64,
     stats: BusStats,
 }
 
-impl State {
-    pub(super) fn new(clock: Clock, config: BusConfig) -> Self {
+impl BusState {
+    pub(super) fn new(clock: BusClock, config: BusConfig) -> Self {
         Self {
             clock,
             broker: Queues::new(config),
             faults: Faults::default(),
-            chance: Chance::new(0),
+            rng: Rng::new(0),
             links: BTreeMap::new(),
             ended: BTreeMap::new(),
             next_link: 0,
             delayed: BTreeMap::new(),
-            next_departure: 0,
+            next_sequence: 0,
             stats: BusStats::default(),
         }
     }
 
     fn now(&self) -> Duration {
         match &self.clock {
-            Clock::Monotonic(since) => since.elapsed(),
-            Clock::Virtual(clock) => Duration::from_millis(clock.now_ms()),
+            BusClock::Monotonic(since) => since.elapsed(),
+            BusClock::Virtual(clock) => Duration::from_millis(clock.now_ms()),
         }
     }
 
@@ -100,14 +100,14 @@ impl State {
     }
 
     pub(super) fn set_faults(&mut self, faults: Faults) {
-        self.chance = Chance::new(faults.seed);
+        self.rng = Rng::new(faults.seed);
         self.faults = faults;
     }
 
     pub(super) fn inbox_load(&mut self, name: &str) -> Option<(usize, usize)> {
         self.broker.expire(self.now());
         let name = Name::from(name);
-        let sizes = self.broker.inbox(&name)?.map(Message::size);
+        let sizes = self.broker.inbox(&name)?.map(QueuedMessage::size);
         Some(sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size)))
     }
 
@@ -120,7 +120,7 @@ impl State {
         self.broker.serve(name, Source::Combiner, true, now);
         let id = LinkId(self.next_link);
         self.next_link += 1;
-        self.links.insert(Arc::clone(name), LinkState { id, wake, receipts: Vec::new() });
+        self.links.insert(Arc::clone(name), BusConnection { id, wake, receipts: Vec::new() });
         (id, backlog)
     }
 
@@ -191,32 +191,32 @@ impl State {
     }
 
     fn publish_one(&mut self, frame: Frame) -> Verdict {
-        let fails = self.chance.happens(self.faults.fail);
-        if fails && !self.chance.happens(0.5) {
+        let fails = self.rng.happens(self.faults.fail);
+        if fails && !self.rng.happens(0.5) {
             return Verdict::Failed;
         }
         let now = self.now();
         let route = Route::from(&frame.route).map(Name::from);
         let expires = frame.ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms.into()));
-        let message = Message::new(Bytes::from(frame.body), expires);
-        let verdict = self.broker.publish(&route, &message, now, |inbox| {
+        let message = QueuedMessage::new(Bytes::from(frame.body), expires);
+        let outcome = self.broker.publish(&route, &message, now, |inbox| {
             let Faults { drop, duplicate, delay, delay_ms_max, .. } = self.faults;
-            if self.chance.happens(drop) {
+            if self.rng.happens(drop) {
                 return 0;
             }
-            let copies = if self.chance.happens(duplicate) { 2 } else { 1 };
-            if delay_ms_max == 0 || !self.chance.happens(delay) {
+            let copies = if self.rng.happens(duplicate) { 2 } else { 1 };
+            if delay_ms_max == 0 || !self.rng.happens(delay) {
                 return copies;
             }
-            let due = now + Duration::from_millis(1 + self.chance.below(delay_ms_max));
+            let due = now + Duration::from_millis(1 + self.rng.below(delay_ms_max));
             for _ in 0..copies {
                 let to = inbox.map_or_else(|| route.clone(), |name| Route::One(Arc::clone(name)));
-                self.delayed.insert((due, self.next_departure), (to, message.clone()));
-                self.next_departure += 1;
+                self.delayed.insert((due, self.next_sequence), (to, message.clone()));
+                self.next_sequence += 1;
             }
             0
         });
-        if fails { Verdict::Failed } else { verdict.into() }
+        if fails { Verdict::Failed } else { outcome.into() }
     }
 
     /// Returns the time at which the next delayed message is due.
@@ -227,7 +227,7 @@ impl State {
     /// Returns the time until the next delayed message is due. Returns `None` if there is none, or
     /// if the clock is virtual and the caller polls explicitly.
     pub(super) fn until_due(&self) -> Option<Duration> {
-        let due = self.next_due().filter(|_| matches!(self.clock, Clock::Monotonic(_)));
+        let due = self.next_due().filter(|_| matches!(self.clock, BusClock::Monotonic(_)));
         due.map(|due| due.saturating_sub(self.now()))
     }
 
@@ -260,7 +260,7 @@ impl State {
             // The first message of a batch is exempt from the size limit.
             let bytes_max = if deliveries.is_empty() { usize::MAX } else { BATCH_BYTES_MAX.saturating_sub(bytes) };
             let Some(delivery) = self.broker.take(name, bytes_max, now) else { break };
-            let dayfly_host::memory_broker::Delivery { tag, source, message } = delivery;
+            let dayfly_host::memory_broker::MemoryDelivery { tag, source, message } = delivery;
             bytes += message.body.len();
             deliveries.push(Delivery { tag, source, body: message.body, redelivered: message.redelivered });
         }

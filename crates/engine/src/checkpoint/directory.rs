@@ -13,9 +13,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::file::{self, Hash, Name, PART, TORN};
-use super::lock::{FolderLock, LOCK};
-use super::{Loaded, Vault, VaultError, failed};
+use super::file::{self, Hash, PART, PartFileName, TEMPORARY};
+use super::lock::{DirectoryLock, LOCK};
+use super::{CheckpointError, CheckpointStore, Loaded, failed};
 use crate::broker::BoxFuture;
 use crate::contract::Part;
 
@@ -27,43 +27,43 @@ const COMMIT: &str = "commit";
 /// A checkpoint store in a local directory. A lock prevents opening it twice, even from different
 /// processes. Clones share the same store.
 #[derive(Clone, Debug)]
-pub struct DirectoryVault(Arc<Directory>);
+pub struct DirectoryStore(Arc<PartDirectory>);
 
 #[derive(Debug)]
-struct Directory {
-    lock: FolderLock,
+struct PartDirectory {
+    lock: DirectoryLock,
     /// The files that the replica's state covers and that may therefore be replaced or removed,
     /// each with its part's hash (`None` if it may not be on disk). The lock is held during all
     /// file I/O, because a save keeps running if its future is cancelled.
     contained: Mutex<Files>,
 }
 
-type Files = BTreeMap<Name, Option<Hash>>;
+type Files = BTreeMap<PartFileName, Option<Hash>>;
 
-impl DirectoryVault {
+impl DirectoryStore {
     /// Opens a directory, creating it if needed. This call blocks on disk I/O.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or read, or if it is already open. In that case the
     /// message names the process that holds it.
-    pub fn open(path: impl Into<PathBuf>) -> Result<Self, VaultError> {
-        Self::locked(FolderLock::take(path)?)
+    pub fn open(path: impl Into<PathBuf>) -> Result<Self, CheckpointError> {
+        Self::locked(DirectoryLock::take(path)?)
     }
 
-    /// Like [`DirectoryVault::open`], but returns `None` if the directory is already open.
+    /// Like [`DirectoryStore::open`], but returns `None` if the directory is already open.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or read.
-    pub fn try_open(path: &Path) -> Result<Option<Self>, VaultError> {
-        FolderLock::try_take(path)?.map(Self::locked).transpose()
+    pub fn try_open(path: &Path) -> Result<Option<Self>, CheckpointError> {
+        DirectoryLock::try_take(path)?.map(Self::locked).transpose()
     }
 
-    fn locked(lock: FolderLock) -> Result<Self, VaultError> {
-        let directory = Directory { lock, contained: Mutex::default() };
+    fn locked(lock: DirectoryLock) -> Result<Self, CheckpointError> {
+        let directory = PartDirectory { lock, contained: Mutex::default() };
         finish(directory.path()).map_err(|error| failed(directory.path(), "cannot be written", &error))?;
-        for torn in directory.files(TORN)? {
+        for temporary in directory.files(TEMPORARY)? {
             // Ignore errors: a leftover temporary file is overwritten when its part is next stored.
-            let _ = fs::remove_file(torn);
+            let _ = fs::remove_file(temporary);
         }
         Ok(Self(Arc::new(directory)))
     }
@@ -72,17 +72,18 @@ impl DirectoryVault {
     /// lock file with parts or no other data, or valid parts that were copied without the lock
     /// file.
     pub fn is_at(path: &Path) -> bool {
-        let is_left = |path: PathBuf| {
-            path.ends_with(LOCK) || path.ends_with(COMMIT) || path.extension().is_some_and(|found| found == TORN)
+        let is_metadata = |path: PathBuf| {
+            path.ends_with(LOCK) || path.ends_with(COMMIT) || path.extension().is_some_and(|found| found == TEMPORARY)
         };
         let is_empty =
-            || fs::read_dir(path).is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(|it| is_left(it.path()))));
-        path.join(LOCK).is_file() && (Self::has_parts(path) || is_empty()) || holds_sound(path)
+            || fs::read_dir(path).is_ok_and(|mut all| all.all(|entry| entry.is_ok_and(|it| is_metadata(it.path()))));
+        path.join(LOCK).is_file() && (Self::has_parts(path) || is_empty()) || has_valid_part(path)
     }
 
     /// Returns whether a directory contains any part files.
     pub fn has_parts(path: &Path) -> bool {
-        let is_part = |path: PathBuf| path.extension().is_some_and(|found| found == PART) && Name::of(&path).is_some();
+        let is_part =
+            |path: PathBuf| path.extension().is_some_and(|found| found == PART) && PartFileName::of(&path).is_some();
         fs::read_dir(path).is_ok_and(|all| all.filter_map(Result::ok).any(|entry| is_part(entry.path())))
     }
 
@@ -96,7 +97,7 @@ impl DirectoryVault {
     ///
     /// # Errors
     /// Fails with the path and the reason if the directory is not writable.
-    pub fn try_writing(&self) -> Result<(), VaultError> {
+    pub fn try_writing(&self) -> Result<(), CheckpointError> {
         self.0.lock.try_writing()
     }
 
@@ -108,8 +109,12 @@ impl DirectoryVault {
     /// again.
     ///
     /// # Errors
-    /// Fails like [`Vault::store`], in which case nothing has been removed.
-    pub async fn store_all(&self, parts: Vec<Part>, others: Vec<Self>) -> Result<Vec<VaultError>, VaultError> {
+    /// Fails like [`CheckpointStore::store`], in which case nothing has been removed.
+    pub async fn store_all(
+        &self,
+        parts: Vec<Part>,
+        others: Vec<Self>,
+    ) -> Result<Vec<CheckpointError>, CheckpointError> {
         self.blocking(move |directory| {
             directory.store(&parts, &others)?;
             Ok(others.iter().filter_map(|other| other.0.clear().err()).collect())
@@ -129,20 +134,20 @@ impl DirectoryVault {
     /// Runs file I/O on tokio's blocking thread pool.
     async fn blocking<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Directory) -> Result<T, VaultError> + Send + 'static,
-    ) -> Result<T, VaultError> {
+        work: impl FnOnce(&PartDirectory) -> Result<T, CheckpointError> + Send + 'static,
+    ) -> Result<T, CheckpointError> {
         let directory = Arc::clone(&self.0);
         let done = tokio::task::spawn_blocking(move || work(&directory)).await;
-        done.unwrap_or_else(|_| Err(VaultError("the process is shutting down".to_owned())))
+        done.unwrap_or_else(|_| Err(CheckpointError("the process is shutting down".to_owned())))
     }
 }
 
-impl Vault for DirectoryVault {
-    fn load(&self) -> BoxFuture<'_, Result<Loaded, VaultError>> {
-        Box::pin(self.blocking(Directory::load))
+impl CheckpointStore for DirectoryStore {
+    fn load(&self) -> BoxFuture<'_, Result<Loaded, CheckpointError>> {
+        Box::pin(self.blocking(PartDirectory::load))
     }
 
-    fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(self.blocking(move |directory| directory.store(&parts, &[])))
     }
 
@@ -150,17 +155,17 @@ impl Vault for DirectoryVault {
         self.0.contained().keys().map(|name| name.key.clone()).collect()
     }
 
-    fn remove(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), VaultError>> {
+    fn remove(&self, keys: Vec<String>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(self.blocking(move |directory| directory.remove(&keys)))
     }
 
-    fn refused(&self, part: &Part, reason: &str) -> VaultError {
+    fn refused(&self, part: &Part, reason: &str) -> CheckpointError {
         let path = self.keep(part).unwrap_or_else(|| self.path().to_owned());
-        VaultError::left(format_args!("{} cannot be used: {reason}", path.display()))
+        CheckpointError::left(format_args!("{} cannot be used: {reason}", path.display()))
     }
 }
 
-impl Directory {
+impl PartDirectory {
     fn path(&self) -> &Path {
         self.lock.path()
     }
@@ -172,7 +177,7 @@ impl Directory {
     }
 
     /// Returns the files with the given extension, sorted by name.
-    fn files(&self, extension: &str) -> Result<Vec<PathBuf>, VaultError> {
+    fn files(&self, extension: &str) -> Result<Vec<PathBuf>, CheckpointError> {
         let unreadable = |error| failed(self.path(), "cannot be read", &error);
         let mut files = Vec::new();
         for entry in fs::read_dir(self.path()).map_err(unreadable)? {
@@ -185,13 +190,13 @@ impl Directory {
         Ok(files)
     }
 
-    fn load(&self) -> Result<Loaded, VaultError> {
+    fn load(&self) -> Result<Loaded, CheckpointError> {
         let mut contained = self.contained();
         // The caller starts from an empty state, which covers no file yet.
         contained.clear();
         let mut loaded = Loaded::default();
         for path in self.files(PART)? {
-            let problem = match (Name::of(&path), fs::read(&path)) {
+            let problem = match (PartFileName::of(&path), fs::read(&path)) {
                 (None, _) => "is not a valid name for a checkpoint part".to_owned(),
                 (Some(_), Err(error)) => format!("cannot be read: {error}"),
                 (Some(name), Ok(bytes)) => match file::parse(&name, &bytes) {
@@ -203,15 +208,15 @@ impl Directory {
                     None => "is corrupt: its contents have changed since it was written".to_owned(),
                 },
             };
-            loaded.broken.push(VaultError::left(format_args!("{} {problem}", path.display())));
+            loaded.broken.push(CheckpointError::left(format_args!("{} {problem}", path.display())));
         }
         Ok(loaded)
     }
 
     /// Stores parts atomically, skipping those that are already on disk with the same contents.
-    fn store(&self, parts: &[Part], others: &[DirectoryVault]) -> Result<(), VaultError> {
+    fn store(&self, parts: &[Part], others: &[DirectoryStore]) -> Result<(), CheckpointError> {
         if let Some(part) = parts.iter().find(|part| !file::is_key(&part.key)) {
-            return Err(VaultError(format!("{:?} is not a valid key for a checkpoint part", part.key)));
+            return Err(CheckpointError(format!("{:?} is not a valid key for a checkpoint part", part.key)));
         }
         let mut contained = self.contained();
         let hashed = parts.iter().map(|part| (part, file::hash(&part.chunk)));
@@ -224,18 +229,19 @@ impl Directory {
     }
 
     fn has(&self, contained: &Files, part: &Part, hash: &Hash) -> bool {
-        find(contained, &part.key, hash).is_some_and(|name| file::is_there(&name.within(self.path(), PART), part))
+        find(contained, &part.key, hash)
+            .is_some_and(|name| file::exists_with_size(&name.within(self.path(), PART), part))
     }
 
     /// Writes and syncs all parts as temporary files, and only then renames them into place.
-    fn put(&self, contained: &mut Files, parts: &[(&Part, Hash)], others: &[DirectoryVault]) -> io::Result<()> {
+    fn put(&self, contained: &mut Files, parts: &[(&Part, Hash)], others: &[DirectoryStore]) -> io::Result<()> {
         let (mut names, mut files) = (Vec::with_capacity(parts.len()), Vec::new());
         let mut prepare = || {
             for (part, hash) in parts {
                 let name = self.place(contained, &part.key)?;
-                let torn = name.within(self.path(), TORN);
-                if !others.iter().any(|other| other.0.lend(part, hash, &torn)) {
-                    files.push((torn, *part, *hash));
+                let temporary = name.within(self.path(), TEMPORARY);
+                if !others.iter().any(|other| other.0.link_part(part, hash, &temporary)) {
+                    files.push((temporary, *part, *hash));
                 }
                 names.push((name, *hash));
             }
@@ -245,7 +251,7 @@ impl Directory {
             for (name, _) in &names {
                 // Free the space, since the disk may be full. If this fails, the next start removes
                 // the file.
-                let _ = fs::remove_file(name.within(self.path(), TORN));
+                let _ = fs::remove_file(name.within(self.path(), TEMPORARY));
             }
             return Err(error);
         }
@@ -256,8 +262,8 @@ impl Directory {
         for (name, hash) in names {
             // Remove other loaded files with this key. Duplicates arise when a part was stored
             // while its original file was unreadable.
-            let beside: Vec<Name> = of_key(contained, &name.key).map(|(other, _)| other.clone()).collect();
-            for other in beside.into_iter().filter(|other| *other != name) {
+            let duplicates: Vec<PartFileName> = of_key(contained, &name.key).map(|(other, _)| other.clone()).collect();
+            for other in duplicates.into_iter().filter(|other| *other != name) {
                 if fs::remove_file(other.within(self.path(), PART)).is_ok() {
                     contained.remove(&other);
                 }
@@ -268,8 +274,8 @@ impl Directory {
     }
 
     /// Chooses the file name for a key, skipping existing files that the replica has not loaded.
-    fn place(&self, contained: &Files, key: &str) -> io::Result<Name> {
-        let mut name = Name { key: key.to_owned(), number: 0 };
+    fn place(&self, contained: &Files, key: &str) -> io::Result<PartFileName> {
+        let mut name = PartFileName { key: key.to_owned(), number: 0 };
         while !contained.contains_key(&name) {
             match fs::symlink_metadata(name.within(self.path(), PART)) {
                 Ok(_) => name.number += 1,
@@ -281,17 +287,17 @@ impl Directory {
     }
 
     /// Hard-links this directory's copy of a part to `place`. Returns whether that succeeded.
-    fn lend(&self, part: &Part, hash: &Hash, place: &Path) -> bool {
+    fn link_part(&self, part: &Part, hash: &Hash, place: &Path) -> bool {
         let contained = self.contained();
         let Some(name) = find(&contained, &part.key, hash) else { return false };
         let path = name.within(self.path(), PART);
-        file::is_there(&path, part) && fs::hard_link(path, place).is_ok()
+        file::exists_with_size(&path, part) && fs::hard_link(path, place).is_ok()
     }
 
     /// Removes the files of these keys, except those that could not be read.
-    fn remove(&self, keys: &[String]) -> Result<(), VaultError> {
+    fn remove(&self, keys: &[String]) -> Result<(), CheckpointError> {
         let mut contained = self.contained();
-        let names: Vec<Name> =
+        let names: Vec<PartFileName> =
             keys.iter().flat_map(|key| of_key(&contained, key)).map(|(name, _)| name.clone()).collect();
         for name in names {
             let path = name.within(self.path(), PART);
@@ -307,7 +313,7 @@ impl Directory {
 
     /// Removes the files whose parts are now stored elsewhere, and then the directory if it is
     /// empty.
-    fn clear(&self) -> Result<(), VaultError> {
+    fn clear(&self) -> Result<(), CheckpointError> {
         let mut contained = self.contained();
         while let Some((name, _)) = contained.pop_first() {
             let path = name.within(self.path(), PART);
@@ -326,34 +332,36 @@ impl Directory {
 
 /// Returns whether a directory contains a part file with the right magic bytes. Other programs use
 /// the `.part` extension too.
-fn holds_sound(folder: &Path) -> bool {
-    let is_sound = |path: PathBuf| Name::of(&path).is_some() && file::begins_as_part(&path);
-    fs::read_dir(folder).is_ok_and(|all| all.filter_map(Result::ok).any(|entry| is_sound(entry.path())))
+fn has_valid_part(directory: &Path) -> bool {
+    let is_valid = |path: PathBuf| PartFileName::of(&path).is_some() && file::has_part_magic(&path);
+    fs::read_dir(directory).is_ok_and(|all| all.filter_map(Result::ok).any(|entry| is_valid(entry.path())))
 }
 
 /// Completes a committed save by renaming its temporary files into place.
-fn finish(folder: &Path) -> io::Result<()> {
-    let commit = folder.join(COMMIT);
+fn finish(directory: &Path) -> io::Result<()> {
+    let commit = directory.join(COMMIT);
     if !commit.exists() {
         return Ok(());
     }
-    for entry in fs::read_dir(folder)? {
-        let torn = entry?.path();
-        if let Some(name) = Name::of(&torn).filter(|_| torn.extension().is_some_and(|found| found == TORN)) {
-            fs::rename(&torn, name.within(folder, PART))?;
+    for entry in fs::read_dir(directory)? {
+        let temporary = entry?.path();
+        if let Some(name) =
+            PartFileName::of(&temporary).filter(|_| temporary.extension().is_some_and(|found| found == TEMPORARY))
+        {
+            fs::rename(&temporary, name.within(directory, PART))?;
         }
     }
-    File::open(folder)?.sync_all()?;
+    File::open(directory)?.sync_all()?;
     fs::remove_file(commit)
 }
 
 /// Returns all files that belong to a key.
-fn of_key<'a>(files: &'a Files, key: &'a str) -> impl Iterator<Item = (&'a Name, &'a Option<Hash>)> {
-    let first = Name { key: key.to_owned(), number: 0 };
+fn of_key<'a>(files: &'a Files, key: &'a str) -> impl Iterator<Item = (&'a PartFileName, &'a Option<Hash>)> {
+    let first = PartFileName { key: key.to_owned(), number: 0 };
     files.range(first..).take_while(move |(name, _)| name.key == key)
 }
 
 /// Returns the name of the file that holds the part with this key and hash.
-fn find(files: &Files, key: &str, hash: &Hash) -> Option<Name> {
+fn find(files: &Files, key: &str, hash: &Hash) -> Option<PartFileName> {
     of_key(files, key).find(|(_, held)| held.as_ref() == Some(hash)).map(|(name, _)| name.clone())
 }

@@ -15,7 +15,7 @@ const HASH_LEN: usize = 32;
 pub(super) const PART: &str = "part";
 /// File extension of a part that is still being written. Any such file found on opening was left by
 /// a crash.
-pub(super) const TORN: &str = "torn";
+pub(super) const TEMPORARY: &str = "torn";
 /// Maximum length of a part key, as specified in `wit/`.
 const KEY_LEN_MAX: usize = 64;
 /// Above this number of files, the whole file system is synced once instead of each file
@@ -36,12 +36,12 @@ const NUMBERED: &str = "--";
 /// The name of a part file: `KEY.part`, or `KEY--N.part` if the lower-numbered names are taken by
 /// unreadable files.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Name {
+pub(super) struct PartFileName {
     pub key: String,
     pub number: u32,
 }
 
-impl Name {
+impl PartFileName {
     /// Parses a file name, or returns `None` if it is not a valid name for a part.
     pub fn of(path: &Path) -> Option<Self> {
         let stem = path.file_stem()?.to_str()?;
@@ -54,9 +54,9 @@ impl Name {
     }
 
     /// Returns the path of the file with this name and `extension` in a directory.
-    pub fn within(&self, folder: &Path, extension: &str) -> PathBuf {
+    pub fn within(&self, directory: &Path, extension: &str) -> PathBuf {
         let Self { key, number } = self;
-        folder.join(match number {
+        directory.join(match number {
             0 => format!("{key}.{extension}"),
             number => format!("{key}{NUMBERED}{number}.{extension}"),
         })
@@ -71,14 +71,14 @@ pub(super) fn is_key(key: &str) -> bool {
 }
 
 /// Parses a part file and returns the part with its hash, or `None` if the file is corrupt.
-pub(super) fn parse(name: &Name, bytes: &[u8]) -> Option<(Part, Hash)> {
+pub(super) fn parse(name: &PartFileName, bytes: &[u8]) -> Option<(Part, Hash)> {
     let (written, chunk) = bytes.strip_prefix(MAGIC)?.split_at_checked(HASH_LEN)?;
     let hash = hash(chunk);
     (hash.as_slice() == written).then(|| (Part { key: name.key.clone(), chunk: chunk.to_vec() }, hash))
 }
 
 /// Returns whether a file has the extension and the magic bytes of a part file.
-pub(super) fn begins_as_part(path: &Path) -> bool {
+pub(super) fn has_part_magic(path: &Path) -> bool {
     let mut begin = [0; MAGIC.len()];
     let is_file =
         path.extension().is_some_and(|found| found == PART) && fs::metadata(path).is_ok_and(|found| found.is_file());
@@ -86,17 +86,17 @@ pub(super) fn begins_as_part(path: &Path) -> bool {
 }
 
 /// Returns whether a file exists at `path` with the size expected for this part.
-pub(super) fn is_there(path: &Path, part: &Part) -> bool {
+pub(super) fn exists_with_size(path: &Path, part: &Part) -> bool {
     let length = (MAGIC.len() + HASH_LEN + part.chunk.len()) as u64;
     fs::metadata(path).is_ok_and(|found| found.is_file() && found.len() == length)
 }
 
 /// Writes part files and syncs them to disk. After an error, some of the files may exist.
-pub(super) fn write_all(folder: &Path, files: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
+pub(super) fn write_all(directory: &Path, files: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
     let together = files.len() > FLUSHED_SINGLY_MAX;
     // Open the directory first, because `syncfs` only reports write errors that occur after the
     // open.
-    let opened = File::open(folder)?;
+    let opened = File::open(directory)?;
     files.iter().try_for_each(|(path, part, hash)| write(path, part, hash, !together))?;
     if together { flush_together(&opened, files) } else { Ok(()) }
 }
@@ -112,8 +112,8 @@ fn write(path: &Path, part: &Part, hash: &Hash, flush: bool) -> io::Result<()> {
 
 /// Syncs the whole file system that contains the directory.
 #[cfg(target_os = "linux")]
-fn flush_together(folder: &File, _: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
-    Ok(rustix::fs::syncfs(folder)?)
+fn flush_together(directory: &File, _: &[(PathBuf, &Part, Hash)]) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(directory)?)
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -5,52 +5,52 @@ use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use super::{VaultError, failed};
+use super::{CheckpointError, failed};
 
 /// Name of the lock file. It contains the PID of the last holder and the directory's original name,
 /// which distinguishes a copied directory from the original.
 pub(super) const LOCK: &str = "lock";
 /// Name of the temporary file used to check that a directory is writable.
-const TRIAL: &str = "trial.torn";
+const WRITE_TEST: &str = "trial.torn";
 /// Size of the test file, equal to the largest value. With less free space, the directory is
 /// unusable in practice.
-const TRIAL_BYTES: usize = 64 * 1024;
+const WRITE_TEST_BYTES: usize = 64 * 1024;
 
 /// An exclusive lock on a directory. The operating system releases it when the process exits, even
 /// after a crash.
 #[derive(Debug)]
-pub struct FolderLock {
+pub struct DirectoryLock {
     path: PathBuf,
     _file: File,
 }
 
-impl FolderLock {
+impl DirectoryLock {
     /// Locks a directory, creating it if needed.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or written, or if it is in use. In that case the
     /// message names the process that holds it.
-    pub fn take(path: impl Into<PathBuf>) -> Result<Self, VaultError> {
+    pub fn take(path: impl Into<PathBuf>) -> Result<Self, CheckpointError> {
         let path = path.into();
         Self::try_take(&path)?
-            .ok_or_else(|| VaultError(format!("{} is in use by {}", path.display(), holder(&path.join(LOCK)))))
+            .ok_or_else(|| CheckpointError(format!("{} is in use by {}", path.display(), holder(&path.join(LOCK)))))
     }
 
-    /// Like [`FolderLock::take`], but returns `None` if the directory is in use.
+    /// Like [`DirectoryLock::take`], but returns `None` if the directory is in use.
     ///
     /// # Errors
     /// Fails if the directory cannot be created or written, or if an unrelated file has the lock
     /// file's name.
-    pub fn try_take(path: &Path) -> Result<Option<Self>, VaultError> {
-        limits_are_errors();
+    pub fn try_take(path: &Path) -> Result<Option<Self>, CheckpointError> {
+        ignore_sigxfsz();
         fs::create_dir_all(path).map_err(|error| failed(path, "cannot be created", &error))?;
         let lock_path = path.join(LOCK);
-        let written = match fs::read(&lock_path) {
-            Ok(bytes) => Written::parse(&bytes).ok_or_else(|| {
-                VaultError(format!("{} is not a Dayfly lock file: use a different directory", lock_path.display()))
+        let contents = match fs::read(&lock_path) {
+            Ok(bytes) => LockFileContents::parse(&bytes).ok_or_else(|| {
+                CheckpointError(format!("{} is not a Dayfly lock file: use a different directory", lock_path.display()))
             })?,
             // The lock file is new, or else opening it below reports the problem.
-            Err(_) => Written { pid: None, name: name_of(path) },
+            Err(_) => LockFileContents { pid: None, name: name_of(path) },
         };
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&lock_path);
         let mut file = file.map_err(|error| failed(&lock_path, "cannot be opened", &error))?;
@@ -61,7 +61,7 @@ impl FolderLock {
         }
         // Ignore write errors: the contents are informational, and the lock works even on a full
         // disk.
-        let _ = file.set_len(0).and_then(|()| writeln!(file, "{} {}", std::process::id(), written.name));
+        let _ = file.set_len(0).and_then(|()| writeln!(file, "{} {}", std::process::id(), contents.name));
         Ok(Some(Self { path: path.to_owned(), _file: file }))
     }
 
@@ -74,10 +74,10 @@ impl FolderLock {
     ///
     /// # Errors
     /// Fails with the path and the reason if the directory is not writable.
-    pub fn try_writing(&self) -> Result<(), VaultError> {
-        let trial = self.path.join(TRIAL);
+    pub fn try_writing(&self) -> Result<(), CheckpointError> {
+        let trial = self.path.join(WRITE_TEST);
         let written = File::create(&trial).and_then(|mut file| {
-            file.write_all(&[0; TRIAL_BYTES])?;
+            file.write_all(&[0; WRITE_TEST_BYTES])?;
             file.sync_all()
         });
         let removed = fs::remove_file(&trial);
@@ -88,7 +88,9 @@ impl FolderLock {
 /// Returns the name that a data directory had when it was created. Returns `None` if it is not a
 /// Dayfly directory, or if an older version created it without recording the name.
 pub fn first_name(path: &Path) -> Option<String> {
-    Written::parse(&fs::read(path.join(LOCK)).ok()?).map(|written| written.name).filter(|name| !name.is_empty())
+    LockFileContents::parse(&fs::read(path.join(LOCK)).ok()?)
+        .map(|written| written.name)
+        .filter(|name| !name.is_empty())
 }
 
 fn name_of(path: &Path) -> String {
@@ -97,13 +99,13 @@ fn name_of(path: &Path) -> String {
 
 /// The parsed contents of a lock file.
 #[derive(Debug, Default, PartialEq)]
-struct Written {
+struct LockFileContents {
     /// PID of the last holder, or `None` if the file is empty.
     pid: Option<u32>,
     name: String,
 }
 
-impl Written {
+impl LockFileContents {
     /// Parses a lock file, or returns `None` if no Dayfly version could have written it.
     fn parse(bytes: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(bytes).ok()?.trim_end_matches('\n');
@@ -117,7 +119,7 @@ impl Written {
 
 /// Ignores `SIGXFSZ`, so that exceeding the file size limit (`ulimit -f`) fails the write instead
 /// of killing the process.
-fn limits_are_errors() {
+fn ignore_sigxfsz() {
     #[cfg(unix)]
     // SAFETY: `SIG_IGN` installs no handler, so no code runs in signal context.
     unsafe {
@@ -127,11 +129,11 @@ fn limits_are_errors() {
 
 /// Describes the process that holds a lock, using `/proc/locks` or else the PID in the lock file.
 fn holder(lock: &Path) -> String {
-    let written = fs::read(lock).ok().and_then(|bytes| Written::parse(&bytes)?.pid);
+    let recorded_pid = fs::read(lock).ok().and_then(|bytes| LockFileContents::parse(&bytes)?.pid);
     // `/proc/locks` lists only processes that are visible in this PID namespace.
     let listed = fs::read_to_string("/proc/locks").ok().map(|locks| owners(&locks, lock));
-    let seen = listed.as_ref().and_then(|pids| pids.iter().find(|pid| Some(**pid) == written).or(pids.first()));
-    match (seen, written) {
+    let seen = listed.as_ref().and_then(|pids| pids.iter().find(|pid| Some(**pid) == recorded_pid).or(pids.first()));
+    match (seen, recorded_pid) {
         (Some(pid), _) => match command(*pid) {
             Some(command) => format!("process {pid} ({command})"),
             None => format!("process {pid}"),

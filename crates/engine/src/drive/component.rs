@@ -4,26 +4,26 @@
 use dayfly_driver::{Disclosure, Driver};
 use serde_json::Value;
 
-use super::End;
-use super::connection::Connection;
-use super::native::{Clock, Native};
-use super::responses::nothing;
+use super::LoopExit;
+use super::connection::ConnectionManager;
+use super::native::{DriverClock, Native};
+use super::responses::no_effects;
 use crate::contract::{Effects, Request, Response};
 use crate::instance::Instance;
 use crate::options::{Confirm, ReplicaOptions};
 
-pub(super) struct Component {
+pub(super) struct DrivenInstance {
     pub(super) instance: Instance,
     pub(super) driver: Driver<Native>,
-    pub(super) connection: Connection,
+    pub(super) connection: ConnectionManager,
     pub(super) options: ReplicaOptions,
-    pub(super) clock: Clock,
+    pub(super) clock: DriverClock,
     /// Number of times the replica has discarded its state after a freeze longer than the
     /// retention.
     pub(super) epoch: u64,
 }
 
-impl Component {
+impl DrivenInstance {
     /// Applies the effects of a component call.
     pub(super) fn take(&mut self, effects: Effects) {
         self.take_after(effects, |_| {});
@@ -35,23 +35,23 @@ impl Component {
         self.epoch += u64::from(effects.started_anew);
         prepare(self);
         self.driver.take(effects.into(), self.clock.now());
-        self.act();
+        self.run_actions();
     }
 
-    pub(super) fn act(&mut self) -> bool {
-        self.connection.act(&mut self.driver)
+    pub(super) fn run_actions(&mut self) -> bool {
+        self.connection.run_actions(&mut self.driver)
     }
 
     /// Runs a read request on behalf of the host and applies its effects.
-    pub(super) fn query(&mut self, request: &Request) -> Result<Response, End> {
+    pub(super) fn query(&mut self, request: &Request) -> Result<Response, LoopExit> {
         let mut response = self.instance.invoke(request)?;
-        let effects = std::mem::replace(&mut response.effects, nothing());
+        let effects = std::mem::replace(&mut response.effects, no_effects());
         self.take(effects);
         Ok(response)
     }
 
     /// Returns the component's `/v1/status` response as JSON.
-    pub(super) fn status(&mut self) -> Result<Value, End> {
+    pub(super) fn status(&mut self) -> Result<Value, LoopExit> {
         let request = Request {
             method: "GET".to_owned(),
             path: "/v1/status".to_owned(),
@@ -73,7 +73,7 @@ impl Component {
 }
 
 /// A value that is reset whenever the replica discards its state. Any component call can cause
-/// that, so every access must pass the current [`Component::epoch`].
+/// that, so every access must pass the current [`DrivenInstance::epoch`].
 #[derive(Default)]
 pub(super) struct PerEpoch<T> {
     epoch: u64,

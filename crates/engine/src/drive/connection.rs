@@ -8,24 +8,24 @@ use dayfly_driver::{Action, Driver, Watch};
 use dayfly_host::http::durability;
 use tokio::time::timeout;
 
-use super::End;
+use super::LoopExit;
 use super::counters::Counters;
-use super::native::{Clock, Native, Waiting};
+use super::native::{ConfirmWaiter, DriverClock, Native};
 use super::responses::unconfirmed;
 use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LinkEvent, PROBE_MAX};
 use crate::contract::Response;
 use crate::report::{Ended, Report};
-use crate::world::Chance;
+use crate::world::Rng;
 
 /// A connection attempt in progress.
-type Attaching = BoxFuture<'static, Attempt>;
+type Attaching = BoxFuture<'static, AttachOutcome>;
 
 /// The result of a connection attempt.
-pub(super) struct Attempt {
+pub(super) struct AttachOutcome {
     link: Result<Box<dyn Link>, BrokerError>,
     /// Whether the broker log may have been lost. This is reported even if the attempt failed,
     /// since it may have recreated the queues and hidden the loss from the next attempt.
-    doubts_log: bool,
+    log_may_be_lost: bool,
 }
 
 /// Timeout of a connection attempt, in case the broker accepts the socket but never responds.
@@ -33,10 +33,10 @@ const ATTACH_MAX: Duration = Duration::from_secs(20);
 
 pub(super) enum ConnectionEvent {
     Link(LinkEvent),
-    Attached(Attempt),
+    Attached(AttachOutcome),
 }
 
-pub(super) struct Connection {
+pub(super) struct ConnectionManager {
     broker: Arc<dyn Broker>,
     attachment: Attachment,
     /// The open connection, or `None` while the replica is frozen or the broker is unreachable.
@@ -44,24 +44,24 @@ pub(super) struct Connection {
     /// The connection attempt in progress, if any.
     attaching: Option<Attaching>,
     /// The error from the last broken connection or failed attempt, cleared on reconnecting.
-    unlinked: Option<String>,
+    last_error: Option<String>,
     /// Whether the last connection broke, as opposed to being closed for a freeze.
     broke: bool,
-    watch: Watch,
+    stall_detector: Watch,
     /// Number of process pauses detected, and the longest one in milliseconds.
-    gaps: (u64, u64),
-    clock: Clock,
-    rng: Chance,
+    stalls: (u64, u64),
+    clock: DriverClock,
+    rng: Rng,
     counters: Counters,
 }
 
-impl Connection {
+impl ConnectionManager {
     pub(super) fn new(
         broker: Arc<dyn Broker>,
         attachment: Attachment,
         link: Box<dyn Link>,
-        clock: Clock,
-        rng: Chance,
+        clock: DriverClock,
+        rng: Rng,
         counters: Counters,
     ) -> Self {
         counters.attached(link.backlog(), false);
@@ -70,10 +70,10 @@ impl Connection {
             attachment,
             link: Some(link),
             attaching: None,
-            unlinked: None,
+            last_error: None,
             broke: false,
-            watch: Watch::new(clock.now()),
-            gaps: (0, 0),
+            stall_detector: Watch::new(clock.now()),
+            stalls: (0, 0),
             clock,
             rng,
             counters,
@@ -87,9 +87,9 @@ impl Connection {
 
     pub(super) fn describe(&self, report: &mut Report) {
         report.connected = self.link.is_some();
-        report.unlinked.clone_from(&self.unlinked);
+        report.unlinked.clone_from(&self.last_error);
         report.blocked = self.link.as_ref().and_then(|link| link.blocked());
-        (report.freeze_gaps, report.freeze_gap_ms_max) = self.gaps;
+        (report.freeze_gaps, report.freeze_gap_ms_max) = self.stalls;
     }
 
     /// Waits for a broker event or for the connection attempt to finish. This method is cancel
@@ -102,10 +102,10 @@ impl Connection {
         }
     }
 
-    pub(super) fn handle(&mut self, driver: &mut Driver<Native>, event: ConnectionEvent) -> Result<(), End> {
+    pub(super) fn handle(&mut self, driver: &mut Driver<Native>, event: ConnectionEvent) -> Result<(), LoopExit> {
         match event {
-            ConnectionEvent::Link(event) => self.hear(driver, event),
-            ConnectionEvent::Attached(attempt) => self.adopt(driver, attempt),
+            ConnectionEvent::Link(event) => self.handle_link_event(driver, event),
+            ConnectionEvent::Attached(attempt) => self.finish_attaching(driver, attempt),
         }
     }
 
@@ -116,10 +116,10 @@ impl Connection {
     }
 
     /// Performs the driver's actions that do not block. Returns whether a response was sent.
-    pub(super) fn act(&mut self, driver: &mut Driver<Native>) -> bool {
-        let mut has_answered = false;
+    pub(super) fn run_actions(&mut self, driver: &mut Driver<Native>) -> bool {
+        let mut has_responded = false;
         while let Some(action) = driver.next_action() {
-            has_answered |= matches!(action, Action::Answer(_));
+            has_responded |= matches!(action, Action::Answer(_));
             match (action, &mut self.link) {
                 (Action::ServeAnyone(serve), Some(link)) => link.serve_anyone(serve),
                 (Action::Publish(frames), Some(link)) => {
@@ -130,13 +130,17 @@ impl Connection {
                 (Action::ServeAnyone(_) | Action::Publish(_) | Action::Acknowledge(_), None) => {}
                 // Send errors are ignored here and below, because the caller may have dropped its
                 // receiver.
-                (Action::Answer(Waiting::Client { answer, response }), _) => drop(answer.send(response)),
-                (Action::Answer(Waiting::Bringer(done)), _) => drop(done.send(())),
-                (Action::Unconfirmed(Waiting::Client { answer, .. }), _) => drop(answer.send(self.unconfirmed())),
-                (Action::Unconfirmed(Waiting::Bringer(_)), _) => {}
+                (Action::Answer(ConfirmWaiter::Client { reply: responder, response }), _) => {
+                    drop(responder.send(response))
+                }
+                (Action::Answer(ConfirmWaiter::Delivery(done)), _) => drop(done.send(())),
+                (Action::Unconfirmed(ConfirmWaiter::Client { reply: responder, .. }), _) => {
+                    drop(responder.send(self.unconfirmed()))
+                }
+                (Action::Unconfirmed(ConfirmWaiter::Delivery(_)), _) => {}
             }
         }
-        has_answered
+        has_responded
     }
 
     /// Builds the 503 response for a write that the broker did not confirm.
@@ -148,23 +152,27 @@ impl Connection {
     pub(super) fn begin_attaching(&mut self) {
         let (broker, attachment) = (Arc::clone(&self.broker), self.attachment.clone());
         self.attaching = Some(Box::pin(async move {
-            let mut doubts_log = false;
+            let mut log_may_be_lost = false;
             let attach = async {
-                doubts_log = broker.may_have_lost_log(Some(&attachment.name)).await?;
+                log_may_be_lost = broker.may_have_lost_log(Some(&attachment.name)).await?;
                 broker.attach(attachment).await
             };
             let link = match timeout(ATTACH_MAX, attach).await {
                 Ok(link) => link,
                 Err(_) => Err(BrokerError::Unreachable(format!("no response within {} s", ATTACH_MAX.as_secs()))),
             };
-            Attempt { link, doubts_log }
+            AttachOutcome { link, log_may_be_lost }
         }));
     }
 
     /// Handles the result of a connection attempt.
-    fn adopt(&mut self, driver: &mut Driver<Native>, Attempt { link, doubts_log }: Attempt) -> Result<(), End> {
+    fn finish_attaching(
+        &mut self,
+        driver: &mut Driver<Native>,
+        AttachOutcome { link, log_may_be_lost }: AttachOutcome,
+    ) -> Result<(), LoopExit> {
         self.attaching = None;
-        if doubts_log {
+        if log_may_be_lost {
             driver.doubt_log();
         }
         match link {
@@ -174,16 +182,16 @@ impl Connection {
                 // been serving requests all along.
                 let backlog = if driver.is_waking() { link.backlog() } else { 0 };
                 self.link = Some(link);
-                self.unlinked = None;
+                self.last_error = None;
                 driver.linked(backlog, self.clock.now());
-                self.act(driver);
+                self.run_actions(driver);
                 Ok(())
             }
             Err(error) => self.note_unlinked(driver, error),
         }
     }
 
-    fn hear(&mut self, driver: &mut Driver<Native>, event: LinkEvent) -> Result<(), End> {
+    fn handle_link_event(&mut self, driver: &mut Driver<Native>, event: LinkEvent) -> Result<(), LoopExit> {
         let now = self.clock.now();
         match event {
             LinkEvent::Settled(receipts) => {
@@ -205,11 +213,11 @@ impl Connection {
         Ok(())
     }
 
-    fn note_unlinked(&mut self, driver: &mut Driver<Native>, error: BrokerError) -> Result<(), End> {
+    fn note_unlinked(&mut self, driver: &mut Driver<Native>, error: BrokerError) -> Result<(), LoopExit> {
         self.link = None;
         match error {
-            BrokerError::TakenOver => return Err(End(Ended::Refused(error))),
-            BrokerError::Unreachable(reason) | BrokerError::Refused(reason) => self.unlinked = Some(reason),
+            BrokerError::TakenOver => return Err(LoopExit(Ended::Refused(error))),
+            BrokerError::Unreachable(reason) | BrokerError::Refused(reason) => self.last_error = Some(reason),
         }
         driver.unlinked(self.rng.next_f64(), self.clock.now());
         Ok(())
@@ -217,10 +225,10 @@ impl Connection {
 
     /// Checks whether the process was paused, and if so probes the broker connection. A failed
     /// probe makes the connection report itself as broken.
-    pub(super) async fn notice_gap(&mut self, driver: &mut Driver<Native>) {
-        if let Some(gap) = self.watch.gap(self.clock.now()) {
-            self.gaps.0 += 1;
-            self.gaps.1 = self.gaps.1.max(u64::try_from(gap.as_millis()).unwrap_or(u64::MAX));
+    pub(super) async fn check_for_stall(&mut self, driver: &mut Driver<Native>) {
+        if let Some(gap) = self.stall_detector.gap(self.clock.now()) {
+            self.stalls.0 += 1;
+            self.stalls.1 = self.stalls.1.max(u64::try_from(gap.as_millis()).unwrap_or(u64::MAX));
             if let Some(link) = &mut self.link
                 && timeout(2 * PROBE_MAX, link.probe()).await.is_err()
             {
@@ -230,11 +238,11 @@ impl Connection {
                 driver.unlinked(self.rng.next_f64(), self.clock.now());
             }
         }
-        self.expect(Duration::ZERO);
+        self.expect_wait(Duration::ZERO);
     }
 
     /// Declares that the loop may now block for up to `within` without this counting as a stall.
-    pub(super) fn expect(&mut self, within: Duration) {
-        self.watch.expect(within, self.clock.now());
+    pub(super) fn expect_wait(&mut self, within: Duration) {
+        self.stall_detector.expect(within, self.clock.now());
     }
 }

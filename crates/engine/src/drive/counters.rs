@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_driver::{Receipt, Verdict};
+use dayfly_driver::{BrokerOutcome, Receipt};
 
 use crate::broker::{Delivery, Source};
 use crate::contract::{Frame, Route};
@@ -147,9 +147,9 @@ impl Counters {
         let mut traffic = self.lock();
         for receipt in receipts {
             match receipt.verdict {
-                Verdict::Confirmed => receipt.took.into_iter().for_each(|took| traffic.confirmed.add(took)),
-                Verdict::Unroutable => traffic.unroutable += 1,
-                Verdict::Failed => traffic.failed += 1,
+                BrokerOutcome::Confirmed => receipt.took.into_iter().for_each(|took| traffic.confirmed.add(took)),
+                BrokerOutcome::Unroutable => traffic.unroutable += 1,
+                BrokerOutcome::Failed => traffic.failed += 1,
             }
         }
     }
@@ -171,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_are_counted_where_they_belong() {
+    fn latencies_fall_into_the_right_buckets() {
         let mut latency = Latency::default();
         for micros in [0, 1_000, 1_001, 5_000_000, 5_000_001] {
             latency.add(Duration::from_micros(micros));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_amqp::Route;
-use dayfly_driver::{Effects, FrameId, Host, Now, Receipt, Verdict};
+use dayfly_driver::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -19,16 +19,16 @@ use crate::world::system_now;
 pub(super) struct Native;
 
 /// A client request that is waiting to be passed to the component.
-pub(super) struct Asked {
+pub(super) struct QueuedInvocation {
     pub(super) request: Request,
-    pub(super) reply: Reply,
+    pub(super) reply: ResponseChannel,
     /// Set to `true` when the component receives the request. `None` for peeks and watches, which
     /// never wait for a confirm.
     pub(super) taken: Option<Arc<AtomicBool>>,
 }
 
 /// The channel on which the result of a request is sent.
-pub(super) enum Reply {
+pub(super) enum ResponseChannel {
     /// A single response to an ordinary request.
     Once(oneshot::Sender<Response>),
     /// A subscription to the responses of a watched read.
@@ -36,18 +36,18 @@ pub(super) enum Reply {
 }
 
 /// A caller that is waiting for a broker confirm.
-pub(super) enum Waiting {
+pub(super) enum ConfirmWaiter {
     /// A client whose response is held until its write is confirmed.
-    Client { answer: oneshot::Sender<Response>, response: Response },
+    Client { reply: oneshot::Sender<Response>, response: Response },
     /// A caller of `Replica::deliver`, waiting for its messages to be processed.
-    Bringer(oneshot::Sender<()>),
+    Delivery(oneshot::Sender<()>),
 }
 
-impl Waiting {
-    pub(super) fn is_there(&self) -> bool {
+impl ConfirmWaiter {
+    pub(super) fn is_connected(&self) -> bool {
         match self {
-            Self::Client { answer, .. } => !answer.is_closed(),
-            Self::Bringer(done) => !done.is_closed(),
+            Self::Client { reply, .. } => !reply.is_closed(),
+            Self::Delivery(done) => !done.is_closed(),
         }
     }
 }
@@ -55,8 +55,8 @@ impl Waiting {
 impl Host for Native {
     type Frame = Frame;
     type Body = Bytes;
-    type Request = Asked;
-    type Answer = Waiting;
+    type Request = QueuedInvocation;
+    type Answer = ConfirmWaiter;
 
     fn frame_id(frame: &Frame) -> FrameId {
         frame.id
@@ -86,9 +86,9 @@ impl<'a> From<&'a contract::Route> for Route<&'a str> {
     }
 }
 
-impl From<contract::Verdict> for Verdict {
-    fn from(verdict: contract::Verdict) -> Self {
-        match verdict {
+impl From<contract::Verdict> for BrokerOutcome {
+    fn from(outcome: contract::Verdict) -> Self {
+        match outcome {
             contract::Verdict::Confirmed => Self::Confirmed,
             contract::Verdict::Unroutable => Self::Unroutable,
             contract::Verdict::Failed => Self::Failed,
@@ -96,12 +96,12 @@ impl From<contract::Verdict> for Verdict {
     }
 }
 
-impl From<Verdict> for contract::Verdict {
-    fn from(verdict: Verdict) -> Self {
-        match verdict {
-            Verdict::Confirmed => Self::Confirmed,
-            Verdict::Unroutable => Self::Unroutable,
-            Verdict::Failed => Self::Failed,
+impl From<BrokerOutcome> for contract::Verdict {
+    fn from(outcome: BrokerOutcome) -> Self {
+        match outcome {
+            BrokerOutcome::Confirmed => Self::Confirmed,
+            BrokerOutcome::Unroutable => Self::Unroutable,
+            BrokerOutcome::Failed => Self::Failed,
         }
     }
 }
@@ -114,9 +114,9 @@ impl From<Receipt> for contract::Receipt {
 
 /// Supplies the driver's time. Holds the instant at which its monotonic clock reads zero.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Clock(Instant);
+pub(super) struct DriverClock(Instant);
 
-impl Clock {
+impl DriverClock {
     pub(super) fn new() -> Self {
         Self(Instant::now())
     }

@@ -7,27 +7,27 @@ use bytes::Bytes;
 use dayfly_driver::Backoff;
 use tokio::time::sleep;
 
-use super::component::Component;
+use super::component::DrivenInstance;
 use super::counters::Counters;
 use crate::broker::{BoxFuture, Broker, BrokerError, LogReader};
-use crate::world::Chance;
+use crate::world::Rng;
 
 /// A read from the broker log that is in progress.
-type Reading = BoxFuture<'static, Read>;
+type Reading = BoxFuture<'static, LogReadResult>;
 
 /// The result of one read from the broker log.
-pub(super) enum Read {
+pub(super) enum LogReadResult {
     Batch(Box<dyn LogReader>, Vec<Bytes>),
     End,
     Failed(BrokerError),
 }
 
 /// Minimum storage overhead per message in a RabbitMQ stream, in bytes.
-const MESSAGE_BYTES: usize = 170;
+const MESSAGE_OVERHEAD_BYTES: usize = 170;
 
 /// Statistics of the current pass over the broker log.
 #[derive(Debug, Default)]
-struct LogRead {
+struct LogPassStats {
     /// Number of messages that the broker had trimmed before the first one read.
     dropped: u64,
     bytes: u64,
@@ -39,38 +39,38 @@ fn open(broker: Arc<dyn Broker>, pause: Duration) -> Reading {
         sleep(pause).await;
         match broker.read_log().await {
             Ok(reader) => read(reader).await,
-            Err(error) => Read::Failed(error),
+            Err(error) => LogReadResult::Failed(error),
         }
     })
 }
 
-async fn read(mut reader: Box<dyn LogReader>) -> Read {
+async fn read(mut reader: Box<dyn LogReader>) -> LogReadResult {
     match reader.next().await {
-        Ok(Some(bodies)) => Read::Batch(reader, bodies),
-        Ok(None) => Read::End,
-        Err(error) => Read::Failed(error),
+        Ok(Some(bodies)) => LogReadResult::Batch(reader, bodies),
+        Ok(None) => LogReadResult::End,
+        Err(error) => LogReadResult::Failed(error),
     }
 }
 
-pub(super) struct Replay {
+pub(super) struct LogReplayer {
     broker: Arc<dyn Broker>,
     reading: Option<Reading>,
-    log_read: LogRead,
+    log_read: LogPassStats,
     /// Size of the log in bytes, if the broker trimmed it to less than half of its configured size.
     log_cut_at: Option<u64>,
     backoff: Backoff,
     /// Delay before the next pass over the log.
     pause: Duration,
-    rng: Chance,
+    rng: Rng,
     counters: Counters,
 }
 
-impl Replay {
-    pub(super) fn new(broker: Arc<dyn Broker>, rng: Chance, counters: Counters) -> Self {
+impl LogReplayer {
+    pub(super) fn new(broker: Arc<dyn Broker>, rng: Rng, counters: Counters) -> Self {
         Self {
             broker,
             reading: None,
-            log_read: LogRead::default(),
+            log_read: LogPassStats::default(),
             log_cut_at: None,
             backoff: Backoff::default(),
             pause: Duration::ZERO,
@@ -92,7 +92,7 @@ impl Replay {
     }
 
     /// Waits for the read in progress. This method is cancel safe.
-    pub(super) async fn next(&mut self) -> Read {
+    pub(super) async fn next(&mut self) -> LogReadResult {
         match &mut self.reading {
             Some(reading) => reading.await,
             None => std::future::pending().await,
@@ -108,28 +108,29 @@ impl Replay {
 
     /// Passes a batch to the driver and starts the next read. After an error, reading restarts from
     /// the oldest message, because replaying a message twice is harmless but skipping one is not.
-    pub(super) fn handle(&mut self, component: &mut Component, read_just_now: Read) {
+    pub(super) fn handle(&mut self, component: &mut DrivenInstance, result: LogReadResult) {
         self.reading = None;
-        match read_just_now {
-            Read::Batch(reader, bodies) => {
+        match result {
+            LogReadResult::Batch(reader, bodies) => {
                 self.backoff.reset();
                 self.log_read.dropped = reader.dropped();
-                self.log_read.bytes += bodies.iter().map(|body| (body.len() + MESSAGE_BYTES) as u64).sum::<u64>();
+                self.log_read.bytes +=
+                    bodies.iter().map(|body| (body.len() + MESSAGE_OVERHEAD_BYTES) as u64).sum::<u64>();
                 self.counters.replayed(&bodies);
                 component.driver.log(bodies, false);
                 self.reading = Some(Box::pin(read(reader)));
             }
             // Treat a cluster without a broker log like an empty log.
-            Read::End | Read::Failed(BrokerError::Refused(_)) => {
-                let LogRead { dropped, bytes } = std::mem::take(&mut self.log_read);
+            LogReadResult::End | LogReadResult::Failed(BrokerError::Refused(_)) => {
+                let LogPassStats { dropped, bytes } = std::mem::take(&mut self.log_read);
                 // A full log loses only its oldest sixteenth, so a much smaller log was trimmed by
                 // something else.
                 self.log_cut_at = (dropped > 0 && bytes < component.options.config.log_bytes / 2).then_some(bytes);
                 self.pause = self.backoff.pause(self.rng.next_f64());
                 component.driver.log(Vec::new(), true);
             }
-            Read::Failed(BrokerError::Unreachable(_) | BrokerError::TakenOver) => {
-                self.log_read = LogRead::default();
+            LogReadResult::Failed(BrokerError::Unreachable(_) | BrokerError::TakenOver) => {
+                self.log_read = LogPassStats::default();
                 self.pause = self.backoff.pause(self.rng.next_f64());
                 self.start();
             }

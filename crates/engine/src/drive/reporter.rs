@@ -6,39 +6,40 @@ use crate::report::{Ended, Phase, Report};
 
 /// Publishes status reports. On drop it reports why the replica stopped, which also covers a
 /// cancelled task.
-pub(super) struct Reporter {
+pub(super) struct StatusPublisher {
     pub(super) report: watch::Sender<Report>,
     /// Carries the same reports as `report`, but does not wake subscribers for the progress of each
     /// write.
-    pub(super) news: watch::Sender<Report>,
+    pub(super) major_changes: watch::Sender<Report>,
     pub(super) ended: Ended,
 }
 
-impl Reporter {
+impl StatusPublisher {
     pub(super) fn new() -> Self {
-        Self { report: watch::Sender::default(), news: watch::Sender::default(), ended: Ended::Killed }
+        Self { report: watch::Sender::default(), major_changes: watch::Sender::default(), ended: Ended::Killed }
     }
 
     pub(super) fn publish(&self, report: Report) {
         let is_modified = *self.report.borrow() != report;
         if is_modified {
-            self.news.send_if_modified(|told| {
+            self.major_changes.send_if_modified(|published| {
                 // These fields change twice per write, so exclude them from the comparison.
-                (told.quiet, told.unsettled, told.invocations) = (report.quiet, report.unsettled, report.invocations);
-                let is_news = *told != report;
-                if is_news {
-                    told.clone_from(&report);
+                (published.quiet, published.unsettled, published.invocations) =
+                    (report.quiet, report.unsettled, report.invocations);
+                let has_changed = *published != report;
+                if has_changed {
+                    published.clone_from(&report);
                 }
-                is_news
+                has_changed
             });
             self.report.send_replace(report);
         }
     }
 }
 
-impl Drop for Reporter {
+impl Drop for StatusPublisher {
     fn drop(&mut self) {
-        for sender in [&self.report, &self.news] {
+        for sender in [&self.report, &self.major_changes] {
             sender.send_modify(|report| report.phase = Phase::Ended(self.ended.clone()));
         }
     }

@@ -35,11 +35,11 @@ fn unavailable(replica: &str, code: &str, message: &str) -> Response {
         ],
         body: body.to_string().into_bytes(),
         after: None,
-        effects: nothing(),
+        effects: no_effects(),
     }
 }
 
-pub(super) fn nothing() -> Effects {
+pub(super) fn no_effects() -> Effects {
     Effects {
         frames: Vec::new(),
         next_tick: None,

@@ -54,13 +54,13 @@ impl Drop for Watched {
 
 /// Publishes the responses of one read to its subscribers. Evaluations are numbered from 1.
 #[derive(Default)]
-pub(super) struct Publisher {
+pub(super) struct WatchPublisher {
     latest: watch::Sender<Latest>,
     /// The `first_evaluation` of the newest subscriber.
     awaited: u64,
 }
 
-impl Publisher {
+impl WatchPublisher {
     pub(super) fn subscribe(
         &mut self,
         read: ReadId,

@@ -10,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dayfly_driver::Disclosure;
-use dayfly_host::http::wait::Waits;
+use dayfly_host::http::wait::WaitOptions;
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
 
-use self::schedule::Schedule;
-use super::End;
-use super::component::Component;
+use self::schedule::WatchSchedule;
+use super::LoopExit;
+use super::component::DrivenInstance;
 use super::responses::not_stored;
-use super::stored::{SaveOutcome, Storage};
-use super::subscription::{Publisher, ReadId, Watched};
-use crate::checkpoint::VaultError;
+use super::storage::{Checkpointer, SaveOutcome};
+use super::subscription::{ReadId, WatchPublisher, Watched};
+use crate::checkpoint::CheckpointError;
 use crate::contract::{Request, Response};
 use crate::instance::Instance;
 use crate::lost::Lost;
@@ -37,12 +37,12 @@ const PACE: Duration = Duration::from_micros(30);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const SESSION_HEADER: &str = "dayfly-after";
 
-struct Read {
+struct WatchedRead {
     request: Request,
     key: SharingKey,
     /// The component's watch id for this read, or `None` if the component does not report changes.
     watch: Option<u64>,
-    publisher: Publisher,
+    publisher: WatchPublisher,
     subscribers: u32,
     evaluations: u64,
     /// Whether the result may have changed since the last evaluation. A stale read is either
@@ -63,19 +63,19 @@ struct SharingKey {
 }
 
 /// A response that must not be published before the state that it shows is stored.
-struct Held {
+struct HeldWatchResponse {
     response: Response,
     stored: SaveOutcome,
 }
 
-pub(super) struct Watches {
-    reads: BTreeMap<ReadId, Read>,
+pub(super) struct WatchedReads {
+    reads: BTreeMap<ReadId, WatchedRead>,
     last_id: ReadId,
     by_key: BTreeMap<SharingKey, ReadId>,
     by_watch: BTreeMap<u64, ReadId>,
-    schedule: Schedule,
+    schedule: WatchSchedule,
     /// Responses waiting for a save. Their reads are not evaluated again until it has finished.
-    held: BTreeMap<ReadId, Held>,
+    held: BTreeMap<ReadId, HeldWatchResponse>,
     /// Watch ids of removed reads, still to be unregistered from the component.
     unused: BTreeSet<u64>,
     /// Channel that receives a message whenever a [`Watched`] is dropped. It is created on first
@@ -86,14 +86,14 @@ pub(super) struct Watches {
     epoch: u64,
 }
 
-impl Watches {
+impl WatchedReads {
     pub(super) fn new() -> Self {
         Self {
             reads: BTreeMap::new(),
             last_id: ReadId(0),
             by_key: BTreeMap::new(),
             by_watch: BTreeMap::new(),
-            schedule: Schedule::default(),
+            schedule: WatchSchedule::default(),
             held: BTreeMap::new(),
             unused: BTreeSet::new(),
             unsubscribed: None,
@@ -119,12 +119,12 @@ impl Watches {
     pub(super) fn release(&mut self, replica: &str) {
         let finished = self.held.iter_mut().filter_map(|(id, held)| match held.stored.try_recv() {
             Err(TryRecvError::Empty) => None,
-            Err(TryRecvError::Closed) => Some((*id, Err(VaultError("the replica dropped its state".to_owned())))),
+            Err(TryRecvError::Closed) => Some((*id, Err(CheckpointError("the replica dropped its state".to_owned())))),
             Ok(outcome) => Some((*id, outcome)),
         });
         for (id, outcome) in finished.collect::<Vec<_>>() {
             let Some((mut held, read)) = self.held.remove(&id).zip(self.reads.get_mut(&id)) else { continue };
-            if let Err(VaultError(reason)) = outcome {
+            if let Err(CheckpointError(reason)) = outcome {
                 held.response = not_stored(replica, Disclosure::Observation, &reason);
                 (read.is_stale, read.not_before) = (true, Instant::now() + RETRY_AFTER);
             }
@@ -157,11 +157,11 @@ impl Watches {
         self.last_id.0 += 1;
         self.by_key.insert(key.clone(), self.last_id);
         self.by_watch.extend(watch.zip(Some(self.last_id)));
-        let read = Read {
+        let read = WatchedRead {
             request,
             key,
             watch,
-            publisher: Publisher::default(),
+            publisher: WatchPublisher::default(),
             subscribers: 0,
             evaluations: 0,
             is_stale: true,
@@ -192,7 +192,7 @@ impl Watches {
     }
 
     /// Frees the reads without subscribers, and schedules those that have changed.
-    fn update(&mut self, Component { instance, epoch, .. }: &mut Component) -> Result<(), Lost> {
+    fn update(&mut self, DrivenInstance { instance, epoch, .. }: &mut DrivenInstance) -> Result<(), Lost> {
         self.reset_sessions(*epoch);
         while let Some(id) = self.unsubscribed.as_mut().and_then(|(_, receiver)| receiver.try_recv().ok()) {
             match self.reads.get_mut(&id) {
@@ -233,17 +233,17 @@ impl Watches {
         self.select(|_| true).into_iter().for_each(|id| self.invalidate(id));
     }
 
-    fn select(&self, is_wanted: impl Fn(&Read) -> bool) -> Vec<ReadId> {
+    fn select(&self, is_wanted: impl Fn(&WatchedRead) -> bool) -> Vec<ReadId> {
         self.reads.iter().filter(|(_, read)| is_wanted(read)).map(|(id, _)| *id).collect()
     }
 
     /// Subscribes one more client to a read.
     pub(super) fn watch(
         &mut self,
-        component: &mut Component,
-        storage: &mut Storage,
+        component: &mut DrivenInstance,
+        storage: &mut Checkpointer,
         request: Request,
-    ) -> Result<Watched, End> {
+    ) -> Result<Watched, LoopExit> {
         let key = sharing_key(component, &request)?;
         self.update(component)?;
         if let Some(id) = self.by_key.get(&key) {
@@ -258,7 +258,11 @@ impl Watches {
     }
 
     /// Evaluates the reads that have changed, as far as their time budget allows.
-    pub(super) fn notify(&mut self, component: &mut Component, storage: &mut Storage) -> Result<(), End> {
+    pub(super) fn notify(
+        &mut self,
+        component: &mut DrivenInstance,
+        storage: &mut Checkpointer,
+    ) -> Result<(), LoopExit> {
         self.update(component)?;
         if self.reads.is_empty() {
             return Ok(());
@@ -274,7 +278,12 @@ impl Watches {
 
     /// Evaluates a read and returns how long that took. A changed response is published, or held
     /// until its state is stored.
-    fn evaluate(&mut self, component: &mut Component, storage: &mut Storage, id: ReadId) -> Result<Duration, End> {
+    fn evaluate(
+        &mut self,
+        component: &mut DrivenInstance,
+        storage: &mut Checkpointer,
+        id: ReadId,
+    ) -> Result<Duration, LoopExit> {
         let request = self.reads[&id].request.clone();
         let began = Instant::now();
         let response = component.query(&request)?;
@@ -291,7 +300,7 @@ impl Watches {
         read.not_before += PACE * read.subscribers;
         if must_store {
             let stored = storage.request_save(component);
-            self.held.insert(id, Held { response, stored });
+            self.held.insert(id, HeldWatchResponse { response, stored });
         } else {
             read.publisher.publish(read.evaluations, response);
         }
@@ -304,10 +313,10 @@ impl Watches {
 /// Each client has a different session token, but stream events do not depend on a token that is
 /// already satisfied, so it is left out. Other responses extend the token, so their keys include
 /// it.
-fn sharing_key(component: &mut Component, request: &Request) -> Result<SharingKey, End> {
+fn sharing_key(component: &mut DrivenInstance, request: &Request) -> Result<SharingKey, LoopExit> {
     let Request { method, path, query, headers, body } = request;
     let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);
-    let is_stream = Waits::of(method, headers.iter().map(|(name, value)| (&**name, &**value))).stream;
+    let is_stream = WaitOptions::of(method, headers.iter().map(|(name, value)| (&**name, &**value))).stream;
     let omits_token = is_stream && !tokens.is_empty() && is_satisfied(component, tokens)?;
     let headers = if omits_token { &others } else { headers };
     Ok(SharingKey { request: format!("{method} {path}?{query} {headers:?} {body:?}"), omits_token })
@@ -315,7 +324,7 @@ fn sharing_key(component: &mut Component, request: &Request) -> Result<SharingKe
 
 /// Returns whether the replica has caught up with the session tokens in `headers`, by trying a
 /// cheap read.
-fn is_satisfied(component: &mut Component, headers: Vec<(String, String)>) -> Result<bool, End> {
+fn is_satisfied(component: &mut DrivenInstance, headers: Vec<(String, String)>) -> Result<bool, LoopExit> {
     let (method, path) = ("GET".to_owned(), "/v1/data/ewflag/any".to_owned());
     let response = component.query(&Request { method, path, query: String::new(), headers, body: Vec::new() })?;
     Ok(matches!(response.status, 200 | 404))

@@ -7,12 +7,12 @@ use dayfly_engine::BrokerError;
 use dayfly_engine::contract::{Route, Verdict};
 use tokio::time::sleep;
 
-use crate::rig::{Cluster, PATIENCE, one};
+use crate::rig::{AmqpTestCluster, TIMEOUT, one};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn an_inbox_keeps_what_comes_while_nobody_is_attached() {
-    let cluster = Cluster::new("detach").await;
+async fn inbox_buffers_messages_while_detached() {
+    let cluster = AmqpTestCluster::new("detach").await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
     b.link.detach().await;
     assert_eq!(a.publish(Route::Everyone, b"1").await, Verdict::Confirmed);
@@ -27,8 +27,8 @@ async fn an_inbox_keeps_what_comes_while_nobody_is_attached() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn what_was_handed_over_before_the_end_of_a_link_is_sent() {
-    let cluster = Cluster::new("flush").await;
+async fn detach_flushes_pending_frames() {
+    let cluster = AmqpTestCluster::new("flush").await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
     let mut b = b.link;
     let frame = |id| dayfly_engine::contract::Frame { id, route: one("a"), body: vec![id as u8], ttl_ms: None };
@@ -40,15 +40,15 @@ async fn what_was_handed_over_before_the_end_of_a_link_is_sent() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn what_a_dropped_link_had_not_acknowledged_comes_again() {
-    let cluster = Cluster::new("drop").await;
+async fn unacknowledged_messages_are_redelivered() {
+    let cluster = AmqpTestCluster::new("drop").await;
     let (mut a, mut b) = (cluster.attach("a").await, cluster.attach("b").await);
     for body in [b"1", b"2", b"3"] {
         assert_eq!(a.publish(one("b"), body).await, Verdict::Confirmed);
     }
     let deliveries = b.take(3).await;
     b.acknowledge(&deliveries[..1]);
-    b.rest().await;
+    b.drain_deliveries().await;
     drop(b);
     let mut b = cluster.attach("b").await;
     let again = b.take(2).await;
@@ -59,8 +59,8 @@ async fn what_a_dropped_link_had_not_acknowledged_comes_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn who_retires_takes_its_inbox_with_it() {
-    let cluster = Cluster::new("retire").await;
+async fn retire_deletes_inbox() {
+    let cluster = AmqpTestCluster::new("retire").await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
     assert_eq!(a.publish(one("b"), b"here").await, Verdict::Confirmed);
     b.link.retire().await;
@@ -70,8 +70,8 @@ async fn who_retires_takes_its_inbox_with_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn a_full_inbox_drops_its_oldest_and_confirms() {
-    let cluster = Cluster::with("overflow", |config| config.inbox_bytes = 1_000).await;
+async fn full_inbox_drops_oldest_message_and_confirms() {
+    let cluster = AmqpTestCluster::with("overflow", |config| config.inbox_bytes = 1_000).await;
     let (mut a, b) = (cluster.attach("a").await, cluster.attach("b").await);
     b.link.detach().await;
     for number in 0..5 {
@@ -85,36 +85,36 @@ async fn a_full_inbox_drops_its_oldest_and_confirms() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn an_inbox_vanishes_when_unused_for_the_retention() {
-    let cluster = Cluster::new("expiry").await;
+async fn unused_inbox_expires_after_retention() {
+    let cluster = AmqpTestCluster::new("expiry").await;
     let mut a = cluster.attach("a").await;
-    let b = cluster.attach_for("b", 1_000).await;
+    let b = cluster.attach_with_retention("b", 1_000).await;
     // An inbox with a consumer does not expire, even after twice the retention.
     sleep(Duration::from_millis(2_000)).await;
     assert_eq!(a.publish(one("b"), b"here").await, Verdict::Confirmed);
     b.link.detach().await;
     let began = Instant::now();
     while a.publish(one("b"), b"?").await != Verdict::Unroutable {
-        assert!(began.elapsed() < PATIENCE, "the inbox did not expire");
+        assert!(began.elapsed() < TIMEOUT, "the inbox did not expire");
         sleep(Duration::from_millis(100)).await;
     }
     assert!(began.elapsed() >= Duration::from_millis(900), "{:?}", began.elapsed());
-    let b = cluster.attach_for("b", 1_000).await;
+    let b = cluster.attach_with_retention("b", 1_000).await;
     assert_eq!(b.link.backlog(), 0);
     cluster.purge(&["a", "b"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn the_later_of_two_links_has_the_inbox() {
-    let cluster = Cluster::new("take-over").await;
+async fn later_connection_takes_over_inbox() {
+    let cluster = AmqpTestCluster::new("take-over").await;
     let mut a = cluster.attach("a").await;
     let mut earlier = cluster.attach("b").await;
     // The first connection leaves a message unacknowledged, which must be redelivered to the
     // second.
     assert_eq!(a.publish(one("b"), b"held").await, Verdict::Confirmed);
     assert_eq!(earlier.take(1).await.len(), 1);
-    let taking = tokio::spawn({
+    let takeover = tokio::spawn({
         let other = dayfly_engine::AmqpBroker::new(cluster.config.clone()).expect("the configuration is valid");
         async move {
             let attachment = dayfly_engine::Attachment { name: "b".to_owned(), retention_ms: crate::rig::RETENTION_MS };
@@ -122,18 +122,18 @@ async fn the_later_of_two_links_has_the_inbox() {
         }
     });
     assert_eq!(earlier.broken().await, BrokerError::TakenOver);
-    let mut later = crate::rig::Peer::new(taking.await.expect("it ends").expect("it attaches"));
+    let mut later = crate::rig::AmqpTestPeer::new(takeover.await.expect("it ends").expect("it attaches"));
     assert_eq!(later.bodies(1).await, [b"held"]);
     assert_eq!(a.publish(one("b"), b"for the later").await, Verdict::Confirmed);
     assert_eq!(later.bodies(1).await, [b"for the later"]);
-    assert!(earlier.rest().await.is_empty());
+    assert!(earlier.drain_deliveries().await.is_empty());
     cluster.purge(&["a", "b"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn an_earlier_link_that_does_not_listen_gets_nothing_more() {
-    let cluster = Cluster::new("deaf").await;
+async fn frozen_connection_receives_nothing_after_takeover() {
+    let cluster = AmqpTestCluster::new("deaf").await;
     let mut a = cluster.attach("a").await;
     let mut frozen = cluster.attach("b").await;
     let mut later = cluster.attach("b").await;
@@ -149,7 +149,7 @@ async fn an_earlier_link_that_does_not_listen_gets_nothing_more() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn many_links_share_few_connections() {
-    let cluster = Cluster::new("many").await;
+    let cluster = AmqpTestCluster::new("many").await;
     let mut peers = Vec::new();
     for number in 0..250 {
         peers.push(cluster.attach(&format!("n{number}")).await);

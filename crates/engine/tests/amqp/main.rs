@@ -4,14 +4,14 @@
 //! those variables, the tests fail with a message that explains this.
 
 mod alarms;
+mod broker_log;
+mod dead_connections;
+mod errors;
 #[path = "../guest/mod.rs"]
 mod guest;
 mod inboxes;
-mod journal;
 mod nodes;
 mod quorum;
-mod refusals;
 mod replicas;
 mod rig;
 mod routes;
-mod silence;

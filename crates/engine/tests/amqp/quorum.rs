@@ -9,7 +9,7 @@ use lapin::types::{AMQPValue, FieldTable};
 use lapin::uri::AMQPUri;
 use lapin::{Connection, ConnectionProperties};
 
-use crate::rig::{Cluster, control, url};
+use crate::rig::{AmqpTestCluster, rabbitmqctl, url};
 
 /// A realistic retention, which differs from the inbox expiry that `dayfly doctor` assumes.
 const RETENTION_MS: u64 = 7_200_000;
@@ -39,7 +39,7 @@ async fn messages_are_redelivered_without_limit() {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn the_previous_release_can_redeclare_new_queues() {
     let cluster = quorum_cluster().await;
-    cluster.attach_for("a", RETENTION_MS).await.link.detach().await;
+    cluster.attach_with_retention("a", RETENTION_MS).await.link.detach().await;
     let connection = connect().await;
     for queue in released_queues(&cluster) {
         // The previous release declares a quorum queue with one of these two delivery limits.
@@ -52,7 +52,7 @@ async fn the_previous_release_can_redeclare_new_queues() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_are_deleted() {
+async fn old_queues_attach_and_doctor_flags_finite_limit() {
     let connection = connect().await;
     for limit in [DeliveryLimit::MinusOne, DeliveryLimit::Unset] {
         let cluster = quorum_cluster().await;
@@ -65,7 +65,7 @@ async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_a
         let expected = vec![limit; if is_finite { queues.len() } else { 0 }];
         assert_eq!(finite_limits(&cluster).await, expected, "{limit:?}");
 
-        let mut peer = cluster.attach_for("a", RETENTION_MS).await;
+        let mut peer = cluster.attach_with_retention("a", RETENTION_MS).await;
         assert_eq!(peer.publish(Route::Everyone, b"1").await, Verdict::Confirmed);
         assert_eq!(peer.bodies(1).await, [b"1"]);
 
@@ -74,7 +74,7 @@ async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_a
             channel.queue_delete(name.as_str().into(), QueueDeleteOptions::default()).await.expect("it is deleted");
         }
         peer.broken().await;
-        cluster.attach_for("a", RETENTION_MS).await.link.detach().await;
+        cluster.attach_with_retention("a", RETENTION_MS).await.link.detach().await;
         assert_eq!(finite_limits(&cluster).await, [], "{limit:?}");
         cluster.purge(&["a"]).await;
     }
@@ -82,16 +82,17 @@ async fn existing_queues_attach_and_the_doctor_flags_a_finite_limit_until_they_a
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn a_policy_that_rejects_publishes_is_reported_by_the_doctor_and_the_link() {
-    let cluster =
-        Cluster::with("overflow", |config| (config.queue_type, config.inbox_bytes) = (QueueType::Quorum, 1 << 20))
-            .await;
-    let objections = async || {
+async fn reject_publish_policy_is_reported() {
+    let cluster = AmqpTestCluster::with("overflow", |config| {
+        (config.queue_type, config.inbox_bytes) = (QueueType::Quorum, 1 << 20)
+    })
+    .await;
+    let permission_errors = async || {
         let permissions = amqp::inspect(&cluster.config).await.expect("it connects").permissions;
         permissions.into_iter().filter_map(|permission| permission.refused).collect::<Vec<_>>()
     };
-    assert_eq!(objections().await, [""; 0]);
-    control(&[
+    assert_eq!(permission_errors().await, [""; 0]);
+    rabbitmqctl(&[
         "set_policy",
         "overflow",
         r"^dayfly\.overflow-",
@@ -100,10 +101,10 @@ async fn a_policy_that_rejects_publishes_is_reported_by_the_doctor_and_the_link(
         "queues",
     ])
     .await;
-    assert!(matches!(&objections().await[..], [reason] if reason.contains("overflow: reject-publish")));
+    assert!(matches!(&permission_errors().await[..], [reason] if reason.contains("overflow: reject-publish")));
 
-    cluster.attach_for("dead", RETENTION_MS).await.link.detach().await;
-    let mut peer = cluster.attach_for("a", RETENTION_MS).await;
+    cluster.attach_with_retention("dead", RETENTION_MS).await.link.detach().await;
+    let mut peer = cluster.attach_with_retention("a", RETENTION_MS).await;
     assert_eq!(peer.link.blocked(), None);
     let mut published = 0;
     while peer.publish(Route::Everyone, &vec![0; 60_000]).await == Verdict::Confirmed {
@@ -111,15 +112,15 @@ async fn a_policy_that_rejects_publishes_is_reported_by_the_doctor_and_the_link(
         assert!(published < 100, "the full inbox rejects nothing");
     }
     assert!(peer.link.blocked().is_some_and(|reason| reason.contains("reject-publish")));
-    control(&["clear_policy", "overflow"]).await;
+    rabbitmqctl(&["clear_policy", "overflow"]).await;
     cluster.purge(&["a", "dead"]).await;
 }
 
-async fn quorum_cluster() -> Cluster {
-    Cluster::with("quorum", |config| config.queue_type = QueueType::Quorum).await
+async fn quorum_cluster() -> AmqpTestCluster {
+    AmqpTestCluster::with("quorum", |config| config.queue_type = QueueType::Quorum).await
 }
 
-async fn finite_limits(cluster: &Cluster) -> Vec<DeliveryLimit> {
+async fn finite_limits(cluster: &AmqpTestCluster) -> Vec<DeliveryLimit> {
     let (inspection, limits) =
         amqp::inspect_with_inboxes(&cluster.config, &["a".to_owned()]).await.expect("it connects");
     assert!(inspection.found.iter().all(|found| found.flaw.is_none()), "{inspection:?}");
@@ -132,7 +133,7 @@ async fn connect() -> Connection {
 }
 
 /// Returns the names and arguments of the queues that release 1660ea6 declares for replica `a`.
-fn released_queues(cluster: &Cluster) -> [(String, FieldTable); 3] {
+fn released_queues(cluster: &AmqpTestCluster) -> [(String, FieldTable); 3] {
     let names = Names::new(&cluster.config.cluster).expect("the name is valid");
     let bounded = |mib: i64, overflow: &str| {
         let mut arguments = FieldTable::default();

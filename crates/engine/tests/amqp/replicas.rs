@@ -8,7 +8,7 @@ use dayfly_engine::contract::{Config, Request, Response};
 use dayfly_engine::{AmqpBroker, Broker, Limits, Replica, ReplicaOptions, Runtime, SystemWorld};
 
 use crate::guest;
-use crate::rig::{BROKER, PATIENCE, cluster_name, control, url};
+use crate::rig::{BROKER, TIMEOUT, cluster_name, rabbitmqctl, url};
 
 const VISITS: &str = "/v1/data/pncounter/visits";
 
@@ -47,7 +47,7 @@ fn text(response: &Response) -> String {
     String::from_utf8_lossy(&response.body).into_owned()
 }
 
-async fn shows(replica: &Replica, path: &str, wanted: &str) {
+async fn wait_for_body(replica: &Replica, path: &str, wanted: &str) {
     let began = Instant::now();
     loop {
         let response = call(replica, "GET", path, "").await;
@@ -55,30 +55,30 @@ async fn shows(replica: &Replica, path: &str, wanted: &str) {
             return;
         }
         let name = replica.name();
-        assert!(began.elapsed() < 2 * PATIENCE, "{name}: {path} has no {wanted}: {}", text(&response));
+        assert!(began.elapsed() < 2 * TIMEOUT, "{name}: {path} has no {wanted}: {}", text(&response));
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
-    let _alone = BROKER.write().await;
+async fn replicas_converge_across_broker_restart() {
+    let _exclusive = BROKER.write().await;
     let config = AmqpConfig::new(url(), cluster_name("replicas"));
     let (a, b) = (start(&config, "a").await, start(&config, "b").await);
-    shows(&b, "/v1/status", r#""complete":true"#).await;
+    wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     let response = increment(&a).await;
     assert_eq!(response.status, 200, "{}", text(&response));
-    shows(&b, VISITS, r#""value":1"#).await;
+    wait_for_body(&b, VISITS, r#""value":1"#).await;
     assert_eq!(increment(&b).await.status, 200);
-    shows(&a, VISITS, r#""value":2"#).await;
+    wait_for_body(&a, VISITS, r#""value":2"#).await;
 
     // Both replicas keep writing while the broker restarts.
     let writes = |replica: Replica| {
         tokio::spawn(async move {
             let mut confirmed = 0;
             let began = Instant::now();
-            while began.elapsed() < Duration::from_secs(12) || (confirmed <= 50 && began.elapsed() < 2 * PATIENCE) {
+            while began.elapsed() < Duration::from_secs(12) || (confirmed <= 50 && began.elapsed() < 2 * TIMEOUT) {
                 let response = increment(&replica).await;
                 confirmed += u32::from(response.status == 200);
                 assert!(response.status == 200 || text(&response).contains("unconfirmed"), "{}", text(&response));
@@ -89,8 +89,8 @@ async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
     };
     let writers = [writes(a.clone()), writes(b.clone())];
     tokio::time::sleep(Duration::from_secs(1)).await;
-    control(&["stop_app"]).await;
-    control(&["start_app"]).await;
+    rabbitmqctl(&["stop_app"]).await;
+    rabbitmqctl(&["start_app"]).await;
     let mut confirmed = 0;
     for writer in writers {
         confirmed += writer.await.expect("the writer task does not panic");
@@ -101,11 +101,11 @@ async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
     // confirmed.
     let began = Instant::now();
     let mut last = increment(&a).await;
-    while text(&last).contains("unconfirmed") && began.elapsed() < PATIENCE {
+    while text(&last).contains("unconfirmed") && began.elapsed() < TIMEOUT {
         last = increment(&a).await;
     }
     assert_eq!(last.status, 200, "{}", text(&last));
-    assert!(a.quiet(PATIENCE).await && b.quiet(PATIENCE).await);
+    assert!(a.quiet(TIMEOUT).await && b.quiet(TIMEOUT).await);
     let value = |response: Response| {
         let body = text(&response);
         let digits = body.rsplit_once(r#""value":"#).expect("it has a value").1.trim_end_matches('}').to_owned();
@@ -113,7 +113,7 @@ async fn replicas_share_their_writes_and_survive_a_restart_of_the_broker() {
     };
     let sum = value(call(&a, "GET", VISITS, "").await);
     assert!(sum >= confirmed + 3, "{sum} of {confirmed}");
-    shows(&b, VISITS, &format!(r#""value":{sum}"#)).await;
+    wait_for_body(&b, VISITS, &format!(r#""value":{sum}"#)).await;
     for replica in [&a, &b] {
         assert!(replica.leave().await);
     }

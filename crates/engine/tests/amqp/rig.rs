@@ -11,9 +11,9 @@ use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::time::timeout;
 
 /// Timeout for expected events, generous enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait before concluding that no further event will arrive.
-pub const A_WHILE: Duration = Duration::from_millis(400);
+pub const QUIET_PERIOD: Duration = Duration::from_millis(400);
 pub const RETENTION_MS: u64 = 60_000;
 
 /// Tests that restart or block the broker take the write lock. All other tests take the read lock.
@@ -21,14 +21,14 @@ pub static BROKER: RwLock<()> = RwLock::const_new(());
 
 /// Returns the value of an environment variable that `cargo xtask test` sets, and panics if it is
 /// missing.
-pub fn told(variable: &str) -> String {
+pub fn required_env(variable: &str) -> String {
     std::env::var(variable).unwrap_or_else(|_| {
         panic!("{variable} is not set: these tests need a dedicated RabbitMQ, which `cargo xtask test` starts")
     })
 }
 
 pub fn url() -> String {
-    told("DAYFLY_TEST_BROKER")
+    required_env("DAYFLY_TEST_BROKER")
 }
 
 /// Returns a cluster name with a random suffix, so that tests and earlier runs do not share queues.
@@ -36,35 +36,35 @@ pub fn cluster_name(test: &str) -> String {
     format!("{test}-{:08x}", getrandom::u32().expect("there is randomness"))
 }
 
-pub struct Cluster {
+pub struct AmqpTestCluster {
     pub config: AmqpConfig,
     pub broker: AmqpBroker,
-    _calm: Option<RwLockReadGuard<'static, ()>>,
+    _broker_guard: Option<RwLockReadGuard<'static, ()>>,
 }
 
-impl Cluster {
+impl AmqpTestCluster {
     pub async fn new(test: &str) -> Self {
         Self::with(test, |_| {}).await
     }
 
     pub async fn with(test: &str, change: impl FnOnce(&mut AmqpConfig)) -> Self {
-        Self { _calm: Some(BROKER.read().await), ..Self::amid_storms(test, change) }
+        Self { _broker_guard: Some(BROKER.read().await), ..Self::without_lock(test, change) }
     }
 
     /// Creates a cluster without locking `BROKER`, for tests that already hold the lock.
-    pub fn amid_storms(test: &str, change: impl FnOnce(&mut AmqpConfig)) -> Self {
+    pub fn without_lock(test: &str, change: impl FnOnce(&mut AmqpConfig)) -> Self {
         let mut config = AmqpConfig::new(url(), cluster_name(test));
         change(&mut config);
         let broker = AmqpBroker::new(config.clone()).expect("the configuration is valid");
-        Self { config, broker, _calm: None }
+        Self { config, broker, _broker_guard: None }
     }
 
-    pub async fn attach(&self, name: &str) -> Peer {
-        self.attach_for(name, RETENTION_MS).await
+    pub async fn attach(&self, name: &str) -> AmqpTestPeer {
+        self.attach_with_retention(name, RETENTION_MS).await
     }
 
-    pub async fn attach_for(&self, name: &str, retention_ms: u64) -> Peer {
-        Peer::new(self.try_attach(name, retention_ms).await.expect("it attaches"))
+    pub async fn attach_with_retention(&self, name: &str, retention_ms: u64) -> AmqpTestPeer {
+        AmqpTestPeer::new(self.try_attach(name, retention_ms).await.expect("it attaches"))
     }
 
     pub async fn try_attach(&self, name: &str, retention_ms: u64) -> Result<Box<dyn Link>, BrokerError> {
@@ -79,7 +79,7 @@ impl Cluster {
 }
 
 /// A broker connection, with buffers for the events that the test has not consumed yet.
-pub struct Peer {
+pub struct AmqpTestPeer {
     pub link: Box<dyn Link>,
     settled: Vec<Receipt>,
     delivered: Vec<Delivery>,
@@ -87,13 +87,13 @@ pub struct Peer {
     next_id: u64,
 }
 
-impl Peer {
+impl AmqpTestPeer {
     pub fn new(link: Box<dyn Link>) -> Self {
         Self { link, settled: Vec::new(), delivered: Vec::new(), broken: None, next_id: 1 }
     }
 
     /// Waits for the next event and buffers it. Returns `false` on timeout.
-    async fn hear(&mut self, within: Duration) -> bool {
+    async fn buffer_next_event(&mut self, within: Duration) -> bool {
         match timeout(within, self.link.next()).await {
             Err(_) => return false,
             Ok(LinkEvent::Settled(receipts)) => self.settled.extend(receipts),
@@ -125,26 +125,26 @@ impl Peer {
     /// Waits until at least `count` frames are settled, and returns all buffered receipts.
     pub async fn receipts(&mut self, count: usize) -> Vec<Receipt> {
         while self.settled.len() < count {
-            assert!(self.hear(PATIENCE).await, "{} of {count} are settled", self.settled.len());
+            assert!(self.buffer_next_event(TIMEOUT).await, "{} of {count} are settled", self.settled.len());
             assert_eq!(self.broken, None);
         }
         std::mem::take(&mut self.settled)
     }
 
     pub async fn publish(&mut self, route: Route, body: &[u8]) -> Verdict {
-        self.publish_for(route, body, None).await
+        self.publish_with_ttl(route, body, None).await
     }
 
-    pub async fn publish_for(&mut self, route: Route, body: &[u8], ttl_ms: Option<u32>) -> Verdict {
+    pub async fn publish_with_ttl(&mut self, route: Route, body: &[u8], ttl_ms: Option<u32>) -> Verdict {
         self.publish_all(vec![(route, body.to_vec(), ttl_ms)]).await[0]
     }
 
     /// Waits for `count` messages and returns them without acknowledging them.
     pub async fn take(&mut self, count: usize) -> Vec<Delivery> {
         while self.delivered.len() < count {
-            let heard = self.hear(PATIENCE).await;
+            let received = self.buffer_next_event(TIMEOUT).await;
             let found = self.delivered.len();
-            assert!(heard && self.broken.is_none(), "{found} messages instead of {count}: {:?}", self.broken);
+            assert!(received && self.broken.is_none(), "{found} messages instead of {count}: {:?}", self.broken);
         }
         self.delivered.drain(..count).collect()
     }
@@ -161,14 +161,14 @@ impl Peer {
     }
 
     /// Returns all unconsumed deliveries, once no event has arrived for `QUIET_PERIOD`.
-    pub async fn rest(&mut self) -> Vec<Delivery> {
-        while self.hear(A_WHILE).await {}
+    pub async fn drain_deliveries(&mut self) -> Vec<Delivery> {
+        while self.buffer_next_event(QUIET_PERIOD).await {}
         std::mem::take(&mut self.delivered)
     }
 
     pub async fn broken(&mut self) -> BrokerError {
         while self.broken.is_none() {
-            assert!(self.hear(PATIENCE).await, "the connection did not break");
+            assert!(self.buffer_next_event(TIMEOUT).await, "the connection did not break");
         }
         self.broken.take().expect("the loop ends only once it is set")
     }
@@ -183,16 +183,16 @@ pub fn sources(deliveries: &[Delivery]) -> Vec<Source> {
 }
 
 /// Runs `rabbitmqctl` against the test broker, and panics if it fails.
-pub async fn control(arguments: &'static [&'static str]) {
-    control_of(Path::new(&told("DAYFLY_TEST_RABBITMQ")), arguments).await;
+pub async fn rabbitmqctl(arguments: &'static [&'static str]) {
+    rabbitmqctl_at(Path::new(&required_env("DAYFLY_TEST_RABBITMQ")), arguments).await;
 }
 
 /// Runs the `rabbitmqctl` wrapper at `program`, which selects the broker node, and panics if it
 /// fails.
-pub async fn control_of(program: &Path, arguments: &'static [&'static str]) {
+pub async fn rabbitmqctl_at(program: &Path, arguments: &'static [&'static str]) {
     let program = program.to_owned();
     let run = move || std::process::Command::new(program).args(arguments).output();
     let output = tokio::task::spawn_blocking(run).await.expect("it ends").expect("it can be run");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "rabbitmqctl {arguments:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "rabbitmqctl {arguments:?}: {stderr}");
 }

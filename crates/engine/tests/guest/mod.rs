@@ -22,7 +22,7 @@ pub fn hostile_component() -> Vec<u8> {
 }
 
 /// Builds the component for `scribe.wat`, which counts the broker log messages that it receives.
-pub fn scribe_component() -> Vec<u8> {
+pub fn log_counter_component() -> Vec<u8> {
     component(include_str!("scribe.wat"))
 }
 
@@ -48,5 +48,5 @@ pub fn replica_component() -> Vec<u8> {
 
 /// Returns the default configuration for replica `name` in `cluster`.
 pub fn config(cluster: &str, name: &str) -> Config {
-    Config { name: Some(name.to_owned()), ..dayfly_engine::usual_config(cluster) }
+    Config { name: Some(name.to_owned()), ..dayfly_engine::default_config(cluster) }
 }

@@ -1,10 +1,10 @@
 //! Tests replicas during broker outages, lost confirms, process pauses, broker log replay and
 //! combiner failover.
 
-mod farewell;
+mod faulty_broker;
 #[path = "../guest/mod.rs"]
 mod guest;
-mod moody;
+mod shutdown;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,39 +17,41 @@ use dayfly_engine::{
 };
 use dayfly_test_support::poll::eventually;
 
-use moody::{Cluster, Mood, PATIENCE, VISITS, call, frame, increment, report, shows, text};
+use faulty_broker::{
+    BrokerFaultSwitches, OutageCluster, TIMEOUT, VISITS, call, frame, increment, text, wait_for_body, wait_for_report,
+};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_awake_replica_lives_on_while_the_broker_is_away() {
-    let mut cluster = Cluster::new();
+async fn replica_keeps_serving_during_broker_outage() {
+    let mut cluster = OutageCluster::new();
     cluster.options.confirm_ms = 300;
     cluster.options.lease = Lease::Standing { lease_ms: 1_000 };
-    let (a, b) = (cluster.start("a").await, cluster.start_well("b").await);
-    shows(&b, "/v1/status", r#""complete":true"#).await;
+    let (a, b) = (cluster.start("a").await, cluster.start_without_faults("b").await);
+    wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     assert_eq!(increment(&a).await.status, 200);
-    assert!(report(&a, |report| report.complete).await.connected);
+    assert!(wait_for_report(&a, |report| report.complete).await.connected);
 
-    cluster.go_away("a");
-    let parted = report(&a, |report| !report.connected).await;
+    cluster.start_outage("a");
+    let disconnected = wait_for_report(&a, |report| !report.connected).await;
     let response = call(&a, "GET", VISITS, "").await;
     assert!(response.status == 200 && text(&response).contains(r#""value":1"#), "{}", text(&response));
     let began = Instant::now();
     let response = increment(&a).await;
     assert!(response.status == 503 && text(&response).contains("unconfirmed"), "{}", text(&response));
     assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
-    shows(&a, VISITS, r#""value":2"#).await;
+    wait_for_body(&a, VISITS, r#""value":2"#).await;
     // Timers still fire during the outage: wait for the awake period to be renewed twice.
-    let mut phase = parted.phase;
+    let mut phase = disconnected.phase;
     for _ in 0..2 {
-        phase = report(&a, |report| report.phase != phase).await.phase;
+        phase = wait_for_report(&a, |report| report.phase != phase).await.phase;
         assert!(matches!(phase, Phase::Awake { .. }), "{phase:?}");
     }
     assert!(text(&call(&b, "GET", VISITS, "").await).contains(r#""value":1"#));
 
-    Mood::set(&cluster.mood().away, false);
-    report(&a, |report| report.connected).await;
-    shows(&b, VISITS, r#""value":2"#).await;
-    assert!(a.quiet(PATIENCE).await);
+    BrokerFaultSwitches::set(&cluster.faults().unreachable, false);
+    wait_for_report(&a, |report| report.connected).await;
+    wait_for_body(&b, VISITS, r#""value":2"#).await;
+    assert!(a.quiet(TIMEOUT).await);
     let traffic = a.traffic();
     assert!(traffic.reconnections == 1 && traffic.failed >= 1, "{traffic:?}");
     assert!(traffic.sent.everyone.frames >= 3 && traffic.received.inbox.bytes > 0, "{traffic:?}");
@@ -58,38 +60,38 @@ async fn an_awake_replica_lives_on_while_the_broker_is_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_are_obeyed_while_the_broker_is_away() {
-    let cluster = Cluster::new();
+async fn suspend_and_leave_work_during_broker_outage() {
+    let cluster = OutageCluster::new();
     let a = cluster.start("a").await;
-    cluster.go_away("a");
-    report(&a, |report| !report.connected).await;
-    assert!(tokio::time::timeout(PATIENCE, a.suspend()).await.expect("in time"));
+    cluster.start_outage("a");
+    wait_for_report(&a, |report| !report.connected).await;
+    assert!(tokio::time::timeout(TIMEOUT, a.suspend()).await.expect("in time"));
     assert_eq!(a.report().phase, Phase::Frozen);
     // A request wakes the replica, which responds from its local state.
     assert_eq!(call(&a, "GET", "/v1/status", "").await.status, 200);
     assert!(matches!(a.report(), Report { phase: Phase::Awake { .. }, connected: false, .. }));
-    assert!(tokio::time::timeout(PATIENCE, a.leave()).await.expect("in time"));
+    assert!(tokio::time::timeout(TIMEOUT, a.leave()).await.expect("in time"));
     assert_eq!(a.ended().await, Ended::Left);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_frozen_replica_is_woken_without_a_broker_and_finds_it_later() {
-    let mut cluster = Cluster::new();
+async fn replica_wakes_during_outage_and_reconnects() {
+    let mut cluster = OutageCluster::new();
     cluster.options.confirm_ms = 100;
     cluster.options.lease = Lease::Invoked { awake_ms: 20_000, quiet_ms: None };
-    let (a, b) = (cluster.start("a").await, cluster.start_well("b").await);
+    let (a, b) = (cluster.start("a").await, cluster.start_without_faults("b").await);
     assert_eq!(increment(&a).await.status, 200);
-    shows(&b, VISITS, r#""value":1"#).await;
+    wait_for_body(&b, VISITS, r#""value":1"#).await;
     assert!(a.suspend().await);
     // Sleep past the stall detector's threshold. An announced freeze must not count as a stall.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
 
-    Mood::set(&cluster.mood().away, true);
+    BrokerFaultSwitches::set(&cluster.faults().unreachable, true);
     assert!(text(&call(&a, "GET", VISITS, "").await).contains(r#""value":1"#));
     assert_eq!(increment(&a).await.status, 503);
     assert!(!a.report().connected && a.report().freeze_gaps == 0, "{:?}", a.report());
-    Mood::set(&cluster.mood().away, false);
-    shows(&b, VISITS, r#""value":2"#).await;
+    BrokerFaultSwitches::set(&cluster.faults().unreachable, false);
+    wait_for_body(&b, VISITS, r#""value":2"#).await;
     // After reconnecting, `a` must announce its awake period again, since it was disconnected when
     // it woke.
     let began = Instant::now();
@@ -98,7 +100,7 @@ async fn a_frozen_replica_is_woken_without_a_broker_and_finds_it_later() {
         if !members.contains("dormant") && members.contains(r#""name":"a""#) {
             break;
         }
-        assert!(began.elapsed() < PATIENCE, "{members}");
+        assert!(began.elapsed() < TIMEOUT, "{members}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
@@ -106,74 +108,76 @@ async fn a_frozen_replica_is_woken_without_a_broker_and_finds_it_later() {
 /// Uses a single-threaded runtime, so that blocking the test also blocks the replica, as SIGSTOP
 /// would.
 #[tokio::test(flavor = "current_thread")]
-async fn a_process_that_was_stopped_does_not_trust_its_link() {
+async fn connection_is_checked_after_process_pause() {
     const STOP: Duration = Duration::from_secs(5);
-    let cluster = Cluster::new();
+    let cluster = OutageCluster::new();
     let a = cluster.start("a").await;
     assert_eq!(increment(&a).await.status, 200);
-    assert_eq!((a.report().freeze_gaps, cluster.mood().probes.load(Ordering::SeqCst)), (0, 0));
+    assert_eq!((a.report().freeze_gaps, cluster.faults().probes.load(Ordering::SeqCst)), (0, 0));
 
     std::thread::sleep(STOP);
-    let stopped = report(&a, |report| report.freeze_gaps == 1).await;
+    let stopped = wait_for_report(&a, |report| report.freeze_gaps == 1).await;
     assert!(stopped.freeze_gap_ms_max >= 2_000, "{stopped:?}");
-    assert_eq!(cluster.mood().probes.load(Ordering::SeqCst), 1);
+    assert_eq!(cluster.faults().probes.load(Ordering::SeqCst), 1);
     assert_eq!(a.traffic().reconnections, 0);
 
-    Mood::set(&cluster.mood().lifeless, true);
+    BrokerFaultSwitches::set(&cluster.faults().fail_probe, true);
     std::thread::sleep(STOP);
-    report(&a, |report| report.freeze_gaps == 2).await;
-    Mood::set(&cluster.mood().lifeless, false);
+    wait_for_report(&a, |report| report.freeze_gaps == 2).await;
+    BrokerFaultSwitches::set(&cluster.faults().fail_probe, false);
     eventually("it makes another link", async || a.traffic().reconnections == 1).await;
     assert_eq!(increment(&a).await.status, 200);
 }
 
-fn scribe() -> Runtime {
+fn log_counter_runtime() -> Runtime {
     let limits = Limits { instances: 4, memory_bytes: 16 << 20, call_ms: 1_000 };
-    Runtime::new(&guest::scribe_component(), limits).expect("it compiles")
+    Runtime::new(&guest::log_counter_component(), limits).expect("it compiles")
 }
 
 /// Waits until the `scribe.wat` guest has reached the end of the broker log, and returns the number
 /// of messages that it received.
-async fn told(replica: &Replica) -> u16 {
+async fn replayed_count(replica: &Replica) -> u16 {
     let began = Instant::now();
     loop {
         let status = call(replica, "GET", "/v1/status", "").await.status;
         if status >= 2_200 {
             return status - 2_200;
         }
-        assert!(began.elapsed() < PATIENCE, "{status}");
+        assert!(began.elapsed() < TIMEOUT, "{status}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_log_is_handed_in_from_its_beginning_to_its_end() {
-    let cluster = Cluster::new();
-    let mut stranger = cluster.stranger();
-    stranger.publish((0..600).map(|id| frame(id, Route::Log, b"entry")).collect());
+async fn log_replay_restarts_after_failure() {
+    let cluster = OutageCluster::new();
+    let mut raw_link = cluster.raw_link();
+    raw_link.publish((0..600).map(|id| frame(id, Route::Log, b"entry")).collect());
     let broker = Arc::new(cluster.broker.clone());
-    let replica = Replica::start(&scribe(), broker, SystemWorld, cluster.options.clone()).await.expect("it starts");
+    let replica =
+        Replica::start(&log_counter_runtime(), broker, SystemWorld, cluster.options.clone()).await.expect("it starts");
     // The first read fails, the second breaks after one batch of 256, and the third returns all 600
     // messages.
-    assert_eq!(told(&replica).await, 256 + 600);
-    assert_eq!(cluster.mood().opened.load(Ordering::SeqCst), 3);
+    assert_eq!(replayed_count(&replica).await, 256 + 600);
+    assert_eq!(cluster.faults().log_opens.load(Ordering::SeqCst), 3);
     let replayed = replica.traffic().replayed;
     assert_eq!((replayed.frames, replayed.bytes), (856, 5 * 856));
     // A later wake must not replay the log again.
     assert!(replica.wake(dayfly_engine::world::system_now_ms() + 10_000).await);
-    assert_eq!(told(&replica).await, 256 + 600);
+    assert_eq!(replayed_count(&replica).await, 256 + 600);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_that_there_is_not_holds_nothing() {
-    let cluster = Cluster::new();
+async fn missing_log_replays_as_empty() {
+    let cluster = OutageCluster::new();
     let bus = Arc::new(Bus::new(BusConfig::default()));
-    let replica = Replica::start(&scribe(), bus, SystemWorld, cluster.options.clone()).await.expect("it starts");
-    assert_eq!(told(&replica).await, 0);
+    let replica =
+        Replica::start(&log_counter_runtime(), bus, SystemWorld, cluster.options.clone()).await.expect("it starts");
+    assert_eq!(replayed_count(&replica).await, 0);
 }
 
 #[tokio::test]
-async fn a_bus_keeps_of_its_log_what_fits() {
+async fn bus_log_keeps_newest_messages_within_limit() {
     let bus = Bus::new(BusConfig { log_bytes: 10 * (1_000 + 210), ..BusConfig::default() });
     let mut link = bus.connect(&Attachment { name: "a".to_owned(), retention_ms: 60_000 });
     for id in 0..20 {
@@ -200,48 +204,48 @@ async fn a_bus_keeps_of_its_log_what_fits() {
 
 /// Starts replicas `a` and `b`, and lets `a` receive a write from `b` as the combiner. Only `a` is
 /// affected by broker faults.
-async fn combine(cluster: &mut Cluster) -> (Replica, Replica) {
+async fn combine(cluster: &mut OutageCluster) -> (Replica, Replica) {
     cluster.options.config.combine_above = 0;
     cluster.options.config.combine_ms = 100;
     // The first replica to attach becomes the active combiner.
     let a = cluster.start("a").await;
-    let b = cluster.start_well("b").await;
-    shows(&b, "/v1/status", r#""complete":true"#).await;
+    let b = cluster.start_without_faults("b").await;
+    wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
     let before = a.traffic().received.combiner.frames;
     assert_eq!(increment(&b).await.status, 200);
     eventually("the combiner takes the message", async || a.traffic().received.combiner.frames > before).await;
-    shows(&a, VISITS, r#""value":1"#).await;
+    wait_for_body(&a, VISITS, r#""value":1"#).await;
     tokio::time::sleep(Duration::from_millis(1_000)).await;
     (a, b)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_combiner_took_and_did_not_pass_on_comes_to_the_next() {
-    let mut cluster = Cluster::new();
-    Mood::set(&cluster.mood().mute, true);
+async fn unconfirmed_shares_are_redelivered_to_next_combiner() {
+    let mut cluster = OutageCluster::new();
+    BrokerFaultSwitches::set(&cluster.faults().drop_confirms, true);
     let (a, b) = combine(&mut cluster).await;
     assert_eq!(b.traffic().received.combiner.frames, 0);
     a.kill();
     eventually("the next combiner is given it", async || b.traffic().received.combiner.frames > 0).await;
     assert!(b.traffic().received.redelivered > 0, "{:?}", b.traffic());
-    let c = cluster.start_well("c").await;
-    shows(&c, VISITS, r#""value":1"#).await;
+    let c = cluster.start_without_faults("c").await;
+    wait_for_body(&c, VISITS, r#""value":1"#).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_combiner_passed_on_is_forgotten() {
-    let mut cluster = Cluster::new();
+async fn published_shares_are_not_redelivered() {
+    let mut cluster = OutageCluster::new();
     let (a, b) = combine(&mut cluster).await;
     b.kill();
-    assert!(a.quiet(PATIENCE).await, "the combiner publishes all shares");
+    assert!(a.quiet(TIMEOUT).await, "the combiner publishes all shares");
     a.kill();
     a.ended().await;
     // A new connection becomes the combiner, and would receive any delta that `a` had not
     // acknowledged.
-    let mut stranger = cluster.stranger();
+    let mut raw_link = cluster.raw_link();
     let quiet = Instant::now();
     while quiet.elapsed() < Duration::from_millis(500) {
-        if let Some(LinkEvent::Delivered(deliveries)) = stranger.try_next() {
+        if let Some(LinkEvent::Delivered(deliveries)) = raw_link.try_next() {
             assert!(deliveries.iter().all(|delivery| delivery.source != Source::Combiner), "{deliveries:?}");
         }
         tokio::time::sleep(Duration::from_millis(10)).await;

@@ -1,23 +1,23 @@
 //! Expands the placeholders `{client}`, `{n}` and `{below:N}` in request templates.
 
-use dayfly_engine::Chance;
+use dayfly_engine::Rng;
 use serde_json::{Map, Value};
 
-pub struct Filling<'a> {
+pub struct TemplateExpander<'a> {
     /// The client's index within its group.
     pub client: u64,
-    pub deed: u64,
-    pub chance: &'a mut Chance,
+    pub action: u64,
+    pub rng: &'a mut Rng,
 }
 
-impl Filling<'_> {
+impl TemplateExpander<'_> {
     /// Replaces the placeholders in `template`. Other text in braces is left unchanged.
     pub fn text(&mut self, template: &str) -> String {
         let mut filled = String::with_capacity(template.len());
         let mut rest = template;
         while let Some((before, after)) = rest.split_once('{') {
             filled.push_str(before);
-            match after.split_once('}').and_then(|(hole, after)| Some((self.hole(hole)?, after))) {
+            match after.split_once('}').and_then(|(placeholder, after)| Some((self.placeholder(placeholder)?, after))) {
                 Some((number, after)) => {
                     filled.push_str(&number.to_string());
                     rest = after;
@@ -32,13 +32,13 @@ impl Filling<'_> {
         filled
     }
 
-    fn hole(&mut self, hole: &str) -> Option<u64> {
-        match hole {
+    fn placeholder(&mut self, placeholder: &str) -> Option<u64> {
+        match placeholder {
             "client" => Some(self.client),
-            "n" => Some(self.deed),
+            "n" => Some(self.action),
             _ => {
-                let bound = hole.strip_prefix("below:")?.parse().ok().filter(|bound| *bound > 0)?;
-                Some(self.chance.below(bound))
+                let bound = placeholder.strip_prefix("below:")?.parse().ok().filter(|bound| *bound > 0)?;
+                Some(self.rng.below(bound))
             }
         }
     }
@@ -64,14 +64,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holes_are_filled_and_other_braces_stay() {
-        let mut chance = Chance::new(1);
-        let mut filling = Filling { client: 7, deed: 3, chance: &mut chance };
-        assert_eq!(filling.text("c{client}-{n}"), "c7-3");
-        assert_eq!(filling.text("{what} {below:0} {below:x} {n"), "{what} {below:0} {below:x} {n");
-        let number: u64 = filling.text("{below:10}").parse().expect("a number");
+    fn only_known_placeholders_are_expanded() {
+        let mut rng = Rng::new(1);
+        let mut expander = TemplateExpander { client: 7, action: 3, rng: &mut rng };
+        assert_eq!(expander.text("c{client}-{n}"), "c7-3");
+        assert_eq!(expander.text("{what} {below:0} {below:x} {n"), "{what} {below:0} {below:x} {n");
+        let number: u64 = expander.text("{below:10}").parse().expect("a number");
         assert!(number < 10);
         let template: toml::Value = toml::from_str::<toml::Table>("add = ['{client}', 2]").expect("TOML").into();
-        assert_eq!(filling.value(&template).to_string(), r#"{"add":["7",2]}"#);
+        assert_eq!(expander.value(&template).to_string(), r#"{"add":["7",2]}"#);
     }
 }

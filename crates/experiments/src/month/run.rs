@@ -6,42 +6,42 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use dayfly_engine::Runtime;
 
-use super::cluster::{Cluster, Seat};
-use super::storage::Storage;
+use super::cluster::{MonthCluster, MonthSlot};
+use super::storage::MonthStorage;
 use super::workload::{POPULAR_PATH, Workload};
-use super::{FIGURES, Month};
+use super::{METRICS, Month};
 
 /// Lifetime of a replica. Every replica is replaced once per round of this length.
-const LIFE_MS: u64 = 600_000;
-const ROUNDS_AN_HOUR: u64 = 3_600_000 / LIFE_MS;
+const LIFETIME_MS: u64 = 600_000;
+const ROUNDS_AN_HOUR: u64 = 3_600_000 / LIFETIME_MS;
 /// Long enough for a new replica to bootstrap or for a snapshot to be written.
 const PAUSE_MS: u64 = 5_000;
 /// The slot whose replicas load and save checkpoints.
-const STORING: Seat = 0;
+const CHECKPOINT_SLOT: MonthSlot = 0;
 /// The slot whose replicas are measured. They start empty and bootstrap from peers.
-const MEASURED: Seat = 1;
+const MEASURED_SLOT: MonthSlot = 1;
 /// Number of reads per sample. The fastest one is reported as the read time.
 const READS: usize = 20;
 
-/// One value for each metric in [`FIGURES`], in the same order.
-type Sample = [f64; FIGURES.len()];
+/// One value for each metric in [`METRICS`], in the same order.
+type MonthSample = [f64; METRICS.len()];
 
-pub struct Run<'a> {
+pub struct MonthRun<'a> {
     month: &'a Month,
     folds: bool,
-    cluster: Cluster,
+    cluster: MonthCluster,
     workload: Workload,
-    storage: Storage,
-    next_birth_ms: u64,
+    storage: MonthStorage,
+    next_start_ms: u64,
 }
 
-impl<'a> Run<'a> {
+impl<'a> MonthRun<'a> {
     pub fn new(month: &'a Month, runtime: &Runtime, folds: bool) -> Self {
-        let cluster = Cluster::new(runtime.clone(), !month.seed);
+        let cluster = MonthCluster::new(runtime.clone(), !month.seed);
         // Each replica writes two batches, one after it starts and one before it stops.
         let batches_an_hour = 2.0 * f64::from(month.replicas) * ROUNDS_AN_HOUR as f64;
         let workload = Workload::new(month.seed, 1.0 / (batches_an_hour * month.rewrite_hours));
-        Self { month, folds, next_birth_ms: cluster.now_ms(), cluster, workload, storage: Storage::new() }
+        Self { month, folds, next_start_ms: cluster.now_ms(), cluster, workload, storage: MonthStorage::new() }
     }
 
     pub fn increments(&self) -> u64 {
@@ -50,18 +50,18 @@ impl<'a> Run<'a> {
 
     /// Simulates one hour and returns its samples. With folding, sizes follow a sawtooth, so every
     /// round is sampled. Without folding, only the middle round is.
-    pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<Sample>> {
+    pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<MonthSample>> {
         // Bootstrapping dominates the run time. Without folding, bootstrapping every replica would
         // make the run time quadratic in the simulated duration.
         let all_are_new = self.folds && (is_measured || self.month.all_newcomers || self.month.orderly);
         let mut samples = Vec::new();
         for round in 0..ROUNDS_AN_HOUR {
             let is_sampled = is_measured && (self.folds || round == ROUNDS_AN_HOUR / 2);
-            for seat in 0..self.month.replicas {
-                self.replace(seat, all_are_new || (is_sampled && seat == MEASURED))?;
+            for slot in 0..self.month.replicas {
+                self.replace(slot, all_are_new || (is_sampled && slot == MEASURED_SLOT))?;
             }
             if self.folds || is_sampled {
-                self.storage.save(self.cluster.instance(STORING))?;
+                self.storage.save(self.cluster.instance(CHECKPOINT_SLOT))?;
             }
             if is_sampled {
                 samples.push(self.sample()?);
@@ -72,49 +72,49 @@ impl<'a> Run<'a> {
 
     /// Replaces the replica in a slot, either with a new one that must bootstrap or with a new
     /// incarnation (and writer) that keeps the state.
-    fn replace(&mut self, seat: Seat, by_newcomer: bool) -> anyhow::Result<()> {
-        self.cluster.run_until(self.next_birth_ms)?;
-        let lease_ms = self.next_birth_ms + LIFE_MS + PAUSE_MS;
-        self.next_birth_ms += LIFE_MS / u64::from(self.month.replicas);
-        if self.cluster.is_taken(seat) {
-            self.workload.write(&mut self.cluster, seat)?;
-            if by_newcomer {
-                self.cluster.end(seat, self.folds && self.month.orderly)?;
+    fn replace(&mut self, slot: MonthSlot, bootstraps: bool) -> anyhow::Result<()> {
+        self.cluster.run_until(self.next_start_ms)?;
+        let lease_ms = self.next_start_ms + LIFETIME_MS + PAUSE_MS;
+        self.next_start_ms += LIFETIME_MS / u64::from(self.month.replicas);
+        if self.cluster.is_occupied(slot) {
+            self.workload.write(&mut self.cluster, slot)?;
+            if bootstraps {
+                self.cluster.stop(slot, self.folds && self.month.orderly)?;
             } else {
                 // Discard the leave message, so that peers see this as a crash.
-                self.cluster.instance(seat).leave()?;
+                self.cluster.instance(slot).leave()?;
             }
         }
-        if !self.cluster.is_taken(seat) {
-            self.cluster.start(seat, self.folds)?;
-            if seat == STORING {
-                self.storage.load(&mut self.cluster, seat)?;
+        if !self.cluster.is_occupied(slot) {
+            self.cluster.start(slot, self.folds)?;
+            if slot == CHECKPOINT_SLOT {
+                self.storage.load(&mut self.cluster, slot)?;
             }
         }
-        self.cluster.call(seat, |instance| instance.wake(lease_ms))?;
+        self.cluster.call(slot, |instance| instance.wake(lease_ms))?;
         self.pause()?;
-        self.workload.write(&mut self.cluster, seat)?;
+        self.workload.write(&mut self.cluster, slot)?;
         self.pause()
     }
 
-    fn sample(&mut self) -> anyhow::Result<Sample> {
-        (0..self.month.replicas).try_for_each(|seat| self.workload.check(&mut self.cluster, seat))?;
+    fn sample(&mut self) -> anyhow::Result<MonthSample> {
+        (0..self.month.replicas).try_for_each(|slot| self.workload.check(&mut self.cluster, slot))?;
 
         let before = self.cluster.snapshot_bytes;
-        self.cluster.request(MEASURED, "POST", "/v1/snapshot", "")?;
+        self.cluster.request(MEASURED_SLOT, "POST", "/v1/snapshot", "")?;
         self.pause()?;
         ensure!(self.cluster.snapshot_bytes > before, "no snapshot was written");
 
         let (mut read_bytes, mut read_time) = (0, Duration::MAX);
         for _ in 0..READS {
             let began = Instant::now();
-            let answer = self.cluster.request(MEASURED, "GET", POPULAR_PATH, "")?;
+            let response = self.cluster.request(MEASURED_SLOT, "GET", POPULAR_PATH, "")?;
             read_time = read_time.min(began.elapsed());
-            let context = answer.headers.iter().find(|(name, _)| name == "dayfly-context");
-            read_bytes = answer.body.len() + context.map_or(0, |(_, token)| token.len());
+            let context = response.headers.iter().find(|(name, _)| name == "dayfly-context");
+            read_bytes = response.body.len() + context.map_or(0, |(_, token)| token.len());
         }
 
-        let status = self.cluster.get(MEASURED, "/v1/status")?;
+        let status = self.cluster.get(MEASURED_SLOT, "/v1/status")?;
         let number =
             |path| status.pointer(path).and_then(|it| it.as_f64()).with_context(|| format!("no {path} in {status}"));
         Ok([

@@ -6,33 +6,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use dayfly_engine::{Instance, contract};
-use dayfly_host::storage::{Part, Saved, Shelf, Values};
+use dayfly_host::storage::{BundlePart, KeyValueBackend, KeyValueCheckpoints, SavedParts};
 use futures_util::FutureExt;
 
-use super::cluster::{Cluster, Seat};
+use super::cluster::{MonthCluster, MonthSlot};
 
-pub struct Storage {
+pub struct MonthStorage {
     values: MemoryValues,
     /// The checkpoint store of the replica that loaded most recently.
-    shelf: Shelf<MemoryValues>,
+    store: KeyValueCheckpoints<MemoryValues>,
     /// Keys of the checkpoint parts that have been saved and not retired.
     parts: BTreeSet<String>,
 }
 
-impl Storage {
+impl MonthStorage {
     pub fn new() -> Self {
         let values = MemoryValues::default();
-        Self { shelf: values.shelf(0), values, parts: BTreeSet::new() }
+        Self { store: values.store(0), values, parts: BTreeSet::new() }
     }
 
     /// Loads the checkpoint into a newly started replica.
-    pub fn load(&mut self, cluster: &mut Cluster, seat: Seat) -> anyhow::Result<()> {
-        self.shelf = self.values.shelf(cluster.now_ms());
-        for (key, chunk) in at_once(self.shelf.load()).parts {
-            let effects = cluster.instance(seat).load(&contract::Part { key, chunk })?;
-            cluster.perform(seat, effects)?;
+    pub fn load(&mut self, cluster: &mut MonthCluster, slot: MonthSlot) -> anyhow::Result<()> {
+        self.store = self.values.store(cluster.now_ms());
+        for (key, chunk) in expect_ready(self.store.load()).parts {
+            let effects = cluster.instance(slot).load(&contract::Part { key, chunk })?;
+            cluster.perform(slot, effects)?;
         }
-        self.shelf.note_version(cluster.instance(seat).save(u64::MAX)?.version);
+        self.store.note_version(cluster.instance(slot).save(u64::MAX)?.version);
         Ok(())
     }
 
@@ -45,9 +45,12 @@ impl Storage {
             let saved = instance.borrow_mut().save(since);
             let (version, parts) = saved.map(|saved| (saved.version, saved.parts)).unwrap_or_default();
             self.parts.extend(parts.iter().map(|part| part.key.clone()));
-            Saved { version, parts: parts.into_iter().map(|part| Part { key: part.key, chunk: part.chunk }).collect() }
+            SavedParts {
+                version,
+                parts: parts.into_iter().map(|part| BundlePart { key: part.key, chunk: part.chunk }).collect(),
+            }
         };
-        at_once(self.shelf.bundle(save, retired));
+        expect_ready(self.store.bundle(save, retired));
         for key in retired(&Vec::from_iter(self.parts.clone())) {
             self.parts.remove(&key);
         }
@@ -63,7 +66,7 @@ impl Storage {
     }
 }
 
-fn at_once<T>(work: impl Future<Output = Result<T, String>>) -> T {
+fn expect_ready<T>(work: impl Future<Output = Result<T, String>>) -> T {
     work.now_or_never().and_then(Result::ok).expect("a map in memory neither waits nor fails")
 }
 
@@ -71,12 +74,12 @@ fn at_once<T>(work: impl Future<Output = Result<T, String>>) -> T {
 struct MemoryValues(Rc<RefCell<BTreeMap<String, Vec<u8>>>>);
 
 impl MemoryValues {
-    fn shelf(&self, started_ms: u64) -> Shelf<Self> {
-        Shelf::new(self.clone(), "month", &started_ms.to_string())
+    fn store(&self, started_ms: u64) -> KeyValueCheckpoints<Self> {
+        KeyValueCheckpoints::new(self.clone(), "month", &started_ms.to_string())
     }
 }
 
-impl Values for MemoryValues {
+impl KeyValueBackend for MemoryValues {
     async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, String> {
         Ok(self.0.borrow().get(key).cloned())
     }

@@ -8,20 +8,20 @@ use dayfly_engine::contract::Config;
 use dayfly_engine::{Instance, Runtime, VirtualClock, VirtualWorld};
 
 #[derive(Clone)]
-pub struct Counter {
+pub struct FrameElementCounter {
     runtime: Runtime,
     config: Config,
     /// Pool of unused instances. It grows to the largest number of concurrent `count` calls.
     idle: Arc<Mutex<Vec<Instance>>>,
 }
 
-impl fmt::Debug for Counter {
+impl fmt::Debug for FrameElementCounter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Counter").finish_non_exhaustive()
     }
 }
 
-impl Counter {
+impl FrameElementCounter {
     pub fn new(runtime: Runtime, config: &Config) -> Self {
         let config = Config { name: Some("counter".to_owned()), bootstrap_ms: 0, ..config.clone() };
         Self { runtime, config, idle: Arc::default() }

@@ -5,33 +5,33 @@ use std::sync::Arc;
 use dayfly_driver::{Effects, FrameId, Host};
 use dayfly_engine::contract;
 
-use crate::message::{Answer, Body, Frame, Invocation};
+use crate::message::{ModelFrame, ModelFrameBody, ModelInvocation, ModelResponse};
 
-pub(super) struct Model;
+pub(super) struct ModelHostTypes;
 
-pub(super) enum Asked {
-    Invocation(Box<Invocation>),
+pub(super) enum ModelRequest {
+    Invocation(Box<ModelInvocation>),
     /// Checks which tracked writes the replica has seen.
-    Look,
+    CheckWatches,
 }
 
-impl Host for Model {
-    type Frame = Frame;
-    type Body = Arc<Body>;
-    type Request = Asked;
-    type Answer = Answer;
+impl Host for ModelHostTypes {
+    type Frame = ModelFrame;
+    type Body = Arc<ModelFrameBody>;
+    type Request = ModelRequest;
+    type Answer = ModelResponse;
 
-    fn frame_id(frame: &Frame) -> FrameId {
+    fn frame_id(frame: &ModelFrame) -> FrameId {
         frame.id
     }
 
-    fn body_bytes(body: &Arc<Body>) -> usize {
+    fn body_bytes(body: &Arc<ModelFrameBody>) -> usize {
         body.bytes.len()
     }
 }
 
 /// Converts the component's effects to the driver's type, replacing their frames with `frames`.
-pub(super) fn modelled(effects: contract::Effects, frames: Vec<Frame>) -> Effects<Frame> {
+pub(super) fn to_driver_effects(effects: contract::Effects, frames: Vec<ModelFrame>) -> Effects<ModelFrame> {
     let contract::Effects { frames: _, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
     Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with }
 }

@@ -35,17 +35,17 @@ const PALETTE: [RGBColor; 8] = [
 ];
 const WIDTH: u32 = 720;
 const HEIGHT: u32 = 340;
-const ROW: u32 = 26;
+const ROW_HEIGHT: u32 = 26;
 /// Width in pixels reserved for the row labels of a bar chart.
-const NAMES: u32 = 270;
-const VALUES: u32 = 120;
-const TEXT: u32 = 18;
+const LABEL_WIDTH: u32 = 270;
+const VALUE_WIDTH: u32 = 120;
+const FONT_SIZE: u32 = 18;
 /// An axis is logarithmic if all values are positive and the largest is at least this many times
 /// the smallest.
-const WIDE: f64 = 30.0;
+const LOG_SCALE_RATIO: f64 = 30.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mark {
+pub enum SeriesStyle {
     Line,
     /// A line with a dot at each point, for series in which each point is a separate run.
     Dotted,
@@ -57,7 +57,7 @@ pub enum Mark {
 pub struct Series {
     pub name: String,
     pub points: Vec<(f64, f64)>,
-    pub mark: Mark,
+    pub style: SeriesStyle,
 }
 
 pub struct Curves {
@@ -112,7 +112,7 @@ impl Scale {
             least = least.min(value);
             most = most.max(value);
         }
-        if least > 0.0 && most / least >= WIDE {
+        if least > 0.0 && most / least >= LOG_SCALE_RATIO {
             return Self::Log(decades(least, most));
         }
         Self::Linear(0.0..if most > 0.0 { most * 1.05 } else { 1.0 })
@@ -129,7 +129,7 @@ fn decades(least: f64, most: f64) -> Range<f64> {
 }
 
 fn text(color: RGBColor) -> TextStyle<'static> {
-    ("sans-serif", TEXT).into_font().color(&color)
+    ("sans-serif", FONT_SIZE).into_font().color(&color)
 }
 
 fn color(number: usize) -> RGBColor {
@@ -163,12 +163,12 @@ pub fn panels(plots: &[Curves]) -> anyhow::Result<String> {
     let rows = plots.len().div_ceil(COLUMNS);
     let mut svg = String::new();
     {
-        let size = (PANEL.0 * COLUMNS as u32, PANEL.1 * rows as u32 + 2 * ROW);
+        let size = (PANEL.0 * COLUMNS as u32, PANEL.1 * rows as u32 + 2 * ROW_HEIGHT);
         let root = SVGBackend::with_string(&mut svg, size).into_drawing_area();
         root.fill(&WHITE)?;
-        let (legend, grid) = root.split_vertically(2 * ROW);
+        let (legend, grid) = root.split_vertically(2 * ROW_HEIGHT);
         for (number, series) in plots.iter().take(1).flat_map(|plot| &plot.series).enumerate() {
-            let (x, y) = (PANEL.0 as i32 + 200 * number as i32, ROW as i32);
+            let (x, y) = (PANEL.0 as i32 + 200 * number as i32, ROW_HEIGHT as i32);
             legend.draw(&Rectangle::new([(x, y - 2), (x + 30, y + 2)], color(number).filled()))?;
             legend.draw_text(&series.name, &text(INK).pos(Pos::new(HPos::Left, VPos::Center)), (x + 40, y))?;
         }
@@ -192,7 +192,7 @@ impl Curves {
             root.present()?;
         }
         let entries = self.series.iter().enumerate();
-        let entries = entries.map(|(number, one)| (one.name.clone(), number, one.mark == Mark::Reference));
+        let entries = entries.map(|(number, one)| (one.name.clone(), number, one.style == SeriesStyle::Reference));
         Ok(Some(figure(&self.title, &svg, &legend(entries), &self.note)))
     }
 
@@ -227,8 +227,8 @@ impl Curves {
             .label_style(text(INK))
             .x_labels(7)
             .y_labels(7)
-            .x_label_formatter(&|value| self.x.1.told(*value))
-            .y_label_formatter(&|value| self.y.told(*value))
+            .x_label_formatter(&|value| self.x.1.format(*value))
+            .y_label_formatter(&|value| self.y.format(*value))
             .x_desc(self.x.0)
             .draw()?;
         for (number, series) in self.series.iter().enumerate() {
@@ -247,15 +247,15 @@ impl Series {
         Y: Ranged<ValueType = f64>,
     {
         let points = || self.points.iter().copied();
-        match self.mark {
-            Mark::Line => {
+        match self.style {
+            SeriesStyle::Line => {
                 chart.draw_series(LineSeries::new(points(), color.stroke_width(2)))?;
             }
-            Mark::Dotted => {
+            SeriesStyle::Dotted => {
                 chart.draw_series(LineSeries::new(points(), color.stroke_width(2)))?;
                 chart.draw_series(points().map(|point| Circle::new(point, 5, color.filled())))?;
             }
-            Mark::Reference => {
+            SeriesStyle::Reference => {
                 chart.draw_series(DashedLineSeries::new(points(), 7, 5, color.stroke_width(2)))?;
                 chart.draw_series(points().map(|point| Circle::new(point, 4, color.stroke_width(2))))?;
             }
@@ -271,7 +271,7 @@ impl Bars {
         }
         let mut svg = String::new();
         {
-            let height = ROW * self.rows.len() as u32 + 64;
+            let height = ROW_HEIGHT * self.rows.len() as u32 + 64;
             let root = SVGBackend::with_string(&mut svg, (WIDTH, height)).into_drawing_area();
             match Scale::of(self.rows.iter().map(|row| row.value)) {
                 Scale::Linear(x) => self.draw(&root, x, 0.0),
@@ -292,9 +292,9 @@ impl Bars {
         let last = self.rows.len() as f64 - 0.5;
         let mut chart = ChartBuilder::on(root)
             .margin(8)
-            .margin_right(VALUES)
+            .margin_right(VALUE_WIDTH)
             .x_label_area_size(40)
-            .y_label_area_size(NAMES)
+            .y_label_area_size(LABEL_WIDTH)
             .build_cartesian_2d(x, last..-0.5)?;
         chart
             .configure_mesh()
@@ -305,7 +305,7 @@ impl Bars {
             .disable_y_mesh()
             .x_labels(6)
             .y_labels(0)
-            .x_label_formatter(&|value| self.unit.told(*value))
+            .x_label_formatter(&|value| self.unit.format(*value))
             .draw()?;
         let has_references = self.rows.iter().any(|row| row.is_reference);
         for (index, row) in self.rows.iter().enumerate() {
@@ -326,7 +326,7 @@ impl Bars {
             let before = text(INK).pos(Pos::new(HPos::Right, VPos::Center));
             let after = text(INK).pos(Pos::new(HPos::Left, VPos::Center));
             root.draw(&Text::new(row.name.as_str(), (start - 8, y_of_text), before))?;
-            root.draw(&Text::new(self.unit.told(row.value), (end + 9, y_of_text), after))?;
+            root.draw(&Text::new(self.unit.format(row.value), (end + 9, y_of_text), after))?;
         }
         Ok(())
     }
@@ -337,7 +337,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_axis_is_logarithmic_where_values_differ_much() {
+    fn wide_value_range_uses_log_scale() {
         let scale = |values: &[f64]| Scale::of(values.iter().copied());
         assert!(matches!(scale(&[1.0, 20.0]), Scale::Linear(range) if range == (0.0..21.0)));
         assert!(matches!(scale(&[0.0, 2_000.0]), Scale::Linear(_)));
@@ -347,12 +347,12 @@ mod tests {
     }
 
     #[test]
-    fn a_plot_has_its_texts_escaped_and_nothing_where_there_are_no_points() {
+    fn plots_escape_text_and_are_omitted_when_empty() {
         let curves = |points: Vec<(f64, f64)>| Curves {
             title: "a < b".to_owned(),
             x: ("replicas", Unit::Count),
             y: Unit::Bytes,
-            series: vec![Series { name: "<them>".to_owned(), points, mark: Mark::Reference }],
+            series: vec![Series { name: "<them>".to_owned(), points, style: SeriesStyle::Reference }],
             note: "\"Them\" & us".to_owned(),
         };
         assert_eq!(curves(Vec::new()).html().expect("it is drawn"), None);

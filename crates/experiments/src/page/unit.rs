@@ -15,18 +15,18 @@ pub enum Unit {
 }
 
 impl Unit {
-    pub fn of(figure: &str) -> Self {
-        match figure {
-            _ if figure.contains("_bytes") => Self::Bytes,
-            _ if figure.ends_with("_ms") => Self::Milliseconds,
-            _ if figure.contains("_usd") => Self::Dollars,
-            _ if figure.contains("_percent") => Self::Percent,
+    pub fn of(metric: &str) -> Self {
+        match metric {
+            _ if metric.contains("_bytes") => Self::Bytes,
+            _ if metric.ends_with("_ms") => Self::Milliseconds,
+            _ if metric.contains("_usd") => Self::Dollars,
+            _ if metric.contains("_percent") => Self::Percent,
             _ => Self::Count,
         }
     }
 
     /// Formats `value` with this unit, usually to three significant digits.
-    pub fn told(self, value: f64) -> String {
+    pub fn format(self, value: f64) -> String {
         match self {
             Self::Bytes => scaled(value, &["B", "kB", "MB", "GB", "TB"]),
             Self::BytesPerSecond => scaled(value, &["B/s", "kB/s", "MB/s", "GB/s", "TB/s"]),
@@ -69,8 +69,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn three_digits_of_each_unit_count() {
-        for (unit, value, told) in [
+    fn values_have_three_significant_digits() {
+        for (unit, value, expected) in [
             (Unit::Bytes, 0.0, "0 B"),
             (Unit::Bytes, 999.0, "999 B"),
             (Unit::Bytes, 999.9, "1 kB"),
@@ -84,7 +84,7 @@ mod tests {
             (Unit::Percent, 100.0, "100 %"),
             (Unit::Dollars, 0.001_234, "$0.00123"),
         ] {
-            assert_eq!(unit.told(value), told, "{unit:?} {value}");
+            assert_eq!(unit.format(value), expected, "{unit:?} {value}");
         }
         assert_eq!(Unit::of("replica_memory_bytes_max"), Unit::Bytes);
         assert_eq!(Unit::of("convergence_p99_ms"), Unit::Milliseconds);

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use dayfly_cli::pricing::{Architecture, Bill, FREE_GB_S, FREE_REQUESTS, MONTH_S, Prices, Use};
+use dayfly_cli::pricing::{BillableUsage, FREE_GB_S, FREE_REQUESTS, LambdaArchitecture, LambdaBill, MONTH_S, Prices};
 use serde::Serialize;
 
-use crate::message::NodeId;
-use crate::moment::Moment;
-use crate::scenario::{Platform, PlatformKind, Processor};
+use crate::message::ModelNodeId;
+use crate::scenario::{CpuArchitecture, Platform, PlatformKind};
+use crate::virtual_time::VirtualMicros;
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub struct Cost {
+pub struct ModelCost {
     pub requests: f64,
     pub gb_s: f64,
     pub usd: f64,
@@ -25,41 +25,41 @@ pub struct Cost {
 /// Tracks billable usage. Only platforms of kind `functions` are billed.
 #[derive(Clone, Debug)]
 pub struct Account {
-    bill: Bill,
+    bill: LambdaBill,
     memory_mib: u32,
     prices: Prices,
-    is_open: bool,
+    is_billed: bool,
     /// The id of each running environment's open billing period.
-    periods: BTreeMap<NodeId, u64>,
+    periods: BTreeMap<ModelNodeId, u64>,
     next: u64,
     /// The time at which measurement began, and the usage up to then.
-    since: (Moment, Use),
+    since: (VirtualMicros, BillableUsage),
 }
 
 impl Account {
     pub fn new(platform: &Platform) -> Self {
         let architecture = match platform.processor {
-            Processor::Arm64 => Architecture::Arm,
-            Processor::X86 => Architecture::X86,
+            CpuArchitecture::Arm64 => LambdaArchitecture::Arm,
+            CpuArchitecture::X86 => LambdaArchitecture::X86,
         };
         Self {
-            bill: Bill::default(),
+            bill: LambdaBill::default(),
             memory_mib: platform.memory_mib,
             prices: Prices::new(architecture, None, None),
-            is_open: platform.kind == PlatformKind::Functions,
+            is_billed: platform.kind == PlatformKind::Functions,
             periods: BTreeMap::new(),
             next: 0,
-            since: (Moment::ZERO, Use::default()),
+            since: (VirtualMicros::ZERO, BillableUsage::default()),
         }
     }
 
-    pub fn begin(&mut self, now: Moment) {
+    pub fn begin(&mut self, now: VirtualMicros) {
         self.since = (now, self.used(now));
     }
 
     /// Records an invocation. The first invocation of an awake period is billed for the time until
     /// the freeze. Further invocations are billed only as requests.
-    pub fn invoked(&mut self, id: NodeId, is_first: bool, now: Moment) {
+    pub fn invoked(&mut self, id: ModelNodeId, is_first: bool, now: VirtualMicros) {
         self.next += 1;
         self.bill.begun(self.next, now.into());
         if is_first && !self.periods.contains_key(&id) {
@@ -69,19 +69,19 @@ impl Account {
         }
     }
 
-    pub fn frozen(&mut self, id: NodeId, at: Moment) {
+    pub fn frozen(&mut self, id: ModelNodeId, at: VirtualMicros) {
         if let Some(period) = self.periods.remove(&id) {
             self.bill.ended(period, at.into());
         }
     }
 
     /// Returns the cost since measurement began, or `None` if the platform is not billed.
-    pub fn cost(&self, now: Moment) -> Option<Cost> {
+    pub fn cost(&self, now: VirtualMicros) -> Option<ModelCost> {
         let (since, before) = self.since;
         let used = self.used(now).plus(before.times(-1.0));
         let span = now - since;
-        let month = used.times(if span == Moment::ZERO { 0.0 } else { MONTH_S / span.as_s() });
-        self.is_open.then(|| Cost {
+        let month = used.times(if span == VirtualMicros::ZERO { 0.0 } else { MONTH_S / span.as_s() });
+        self.is_billed.then(|| ModelCost {
             requests: used.requests,
             gb_s: used.gb_s,
             usd: self.prices.cost(used),
@@ -92,7 +92,7 @@ impl Account {
         })
     }
 
-    fn used(&self, now: Moment) -> Use {
+    fn used(&self, now: VirtualMicros) -> BillableUsage {
         self.bill.used(now.into(), self.memory_mib)
     }
 }
@@ -106,23 +106,23 @@ mod tests {
         let platform = Platform {
             kind: PlatformKind::Functions,
             memory_mib: 1_024,
-            processor: Processor::X86,
+            processor: CpuArchitecture::X86,
             ..Platform::default()
         };
         let mut account = Account::new(&platform);
-        let id = NodeId(0);
-        account.invoked(id, true, Moment::from_s(1.0));
-        account.invoked(id, false, Moment::from_s(2.0));
-        account.frozen(id, Moment::from_s(31.0));
-        account.frozen(id, Moment::from_s(32.0));
-        let cost = account.cost(Moment::from_s(60.0)).expect("functions are billed");
+        let id = ModelNodeId(0);
+        account.invoked(id, true, VirtualMicros::from_s(1.0));
+        account.invoked(id, false, VirtualMicros::from_s(2.0));
+        account.frozen(id, VirtualMicros::from_s(31.0));
+        account.frozen(id, VirtualMicros::from_s(32.0));
+        let cost = account.cost(VirtualMicros::from_s(60.0)).expect("functions are billed");
         assert_eq!((cost.requests, cost.gb_s), (2.0, 30.0));
         // A month has 43,200 minutes, so usage is 1,296,000 GB-s and 86,400 requests. The free tier
         // covers all of the requests and all but 896,000 GB-s.
         assert_eq!(format!("{:.3} {:.3}", cost.usd_a_month, cost.usd_a_month_beyond_free), "21.617 14.933");
         // `begin` excludes all earlier usage.
-        account.begin(Moment::from_s(60.0));
-        assert_eq!(account.cost(Moment::from_s(120.0)).map(|cost| cost.usd_a_month), Some(0.0));
-        assert_eq!(Account::new(&Platform::default()).cost(Moment::ZERO), None);
+        account.begin(VirtualMicros::from_s(60.0));
+        assert_eq!(account.cost(VirtualMicros::from_s(120.0)).map(|cost| cost.usd_a_month), Some(0.0));
+        assert_eq!(Account::new(&Platform::default()).cost(VirtualMicros::ZERO), None);
     }
 }

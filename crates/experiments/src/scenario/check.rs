@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Campaign, Clients, Does, LATENCY_MS, Scenario};
+use super::{Campaign, ClientGroup, ClientWorkload, ExperimentScenario, LATENCY_MS};
 use crate::published;
 
 /// Maximum number of replicas in a scenario. Each needs address space and memory.
@@ -39,18 +39,18 @@ pub fn within(key: &str, value: impl Number, range: RangeInclusive<f64>) -> Resu
     }
 }
 
-fn named(key: &str, text: &str) -> Result<(), String> {
-    let well = (1..=32).contains(&text.len())
+fn check_name(key: &str, text: &str) -> Result<(), String> {
+    let is_valid = (1..=32).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
-    well.then_some(()).ok_or_else(|| format!("{key} is {text:?}; it must be 1 to 32 characters of a-z, 0-9, -"))
+    is_valid.then_some(()).ok_or_else(|| format!("{key} is {text:?}; it must be 1 to 32 characters of a-z, 0-9, -"))
 }
 
-fn check_campaign(deed: &str, campaign: &Campaign) -> Result<(), String> {
-    within(&format!("does.{deed}: advertisements"), campaign.advertisements, 1.0..=1_000.0)?;
-    within(&format!("does.{deed}: shown_per_replica"), campaign.shown_per_replica, 0.001..=1e9)
+fn check_campaign(workload: &str, campaign: &Campaign) -> Result<(), String> {
+    within(&format!("does.{workload}: advertisements"), campaign.advertisements, 1.0..=1_000.0)?;
+    within(&format!("does.{workload}: shown_per_replica"), campaign.shown_per_replica, 0.001..=1e9)
 }
 
-impl Scenario {
+impl ExperimentScenario {
     pub(super) fn check(&self) -> Result<(), String> {
         within("the length of title", self.title.chars().count(), 1.0..=120.0)?;
         within("warmup_s", self.warmup_s, 0.0..=86_400.0)?;
@@ -82,8 +82,8 @@ impl Scenario {
     fn check_places(&self) -> Result<(), String> {
         within("the number of places", self.places.len(), 1.0..=64.0)?;
         for place in &self.places {
-            named("places: region", &place.region)?;
-            named("places: zone", &place.zone)?;
+            check_name("places: region", &place.region)?;
+            check_name("places: zone", &place.zone)?;
             within("places: mbit", place.mbit, 0.001..=1_000_000.0)?;
             within("places: start_s", place.start_s, 0.0..=self.total_s())?;
             within("places: spread_s", place.spread_s, 0.0..=self.total_s())?;
@@ -111,7 +111,7 @@ impl Scenario {
 
     fn check_overlays(&self) -> Result<(), String> {
         for (name, overlay) in &self.overlays {
-            named("overlays", name)?;
+            check_name("overlays", name)?;
             within("overlays: the length of title", overlay.title.chars().count(), 1.0..=120.0)?;
             within("overlays: interval_ms", overlay.interval_ms, 10.0..=60_000.0)?;
             within("overlays: degree", overlay.degree, 2.0..=64.0)?;
@@ -176,7 +176,7 @@ impl Scenario {
     fn check_broker(&self) -> Result<(), String> {
         let broker = &self.broker;
         for (key, name) in [("broker.region", &broker.region), ("broker.zone", &broker.zone)] {
-            name.as_ref().map_or(Ok(()), |name| named(key, name))?;
+            name.as_ref().map_or(Ok(()), |name| check_name(key, name))?;
         }
         broker.check_bounds("broker")
     }
@@ -194,8 +194,8 @@ impl Scenario {
         Ok(())
     }
 
-    fn check_clients(&self, clients: &Clients) -> Result<(), String> {
-        named("name", &clients.name)?;
+    fn check_clients(&self, clients: &ClientGroup) -> Result<(), String> {
+        check_name("name", &clients.name)?;
         within("every_ms", clients.every_ms, 0.1..=2_678_400_000.0)?;
         within("start_s", clients.start_s, -self.warmup_s..=self.seconds)?;
         within("for_s", clients.for_s, 0.0..=self.seconds - clients.start_s)?;
@@ -203,21 +203,23 @@ impl Scenario {
             self.check_region("region", region)?;
         }
         match &clients.does {
-            Does::Requests(asks) => {
-                within("the number of does.requests", asks.len(), 1.0..=1_000.0)?;
-                asks.iter().try_for_each(|ask| within("does.requests: weight", ask.weight, 0.000_001..=1e9))
+            ClientWorkload::Requests(templates) => {
+                within("the number of does.requests", templates.len(), 1.0..=1_000.0)?;
+                templates
+                    .iter()
+                    .try_for_each(|template| within("does.requests: weight", template.weight, 0.000_001..=1e9))
             }
-            Does::Advertise { advertisements, .. } => {
+            ClientWorkload::Advertise { advertisements, .. } => {
                 within("does.advertise: advertisements", *advertisements, 1.0..=1_000.0)
             }
-            Does::TakeDown(campaign) => check_campaign("take-down", campaign),
-            Does::Contract(campaign) => check_campaign("contract", campaign),
-            Does::Stock(campaign) => check_campaign("stock", campaign),
-            Does::ChangeMap { keys, percent } => {
+            ClientWorkload::TakeDown(campaign) => check_campaign("take-down", campaign),
+            ClientWorkload::Contract(campaign) => check_campaign("contract", campaign),
+            ClientWorkload::Stock(campaign) => check_campaign("stock", campaign),
+            ClientWorkload::ChangeMap { keys, percent } => {
                 within("does.change-map: keys", *keys, 1.0..=1_000_000.0)?;
                 within("does.change-map: percent", *percent, 0.001..=100.0)
             }
-            Does::Retwis(retwis) => {
+            ClientWorkload::Retwis(retwis) => {
                 within("does.retwis: users", retwis.users, 2.0..=10_000_000.0)?;
                 within("does.retwis: zipf", retwis.zipf, 0.0..=10.0)?;
                 within("does.retwis: follow", retwis.follow, 0.0..=100.0)?;
@@ -225,7 +227,7 @@ impl Scenario {
                 within("does.retwis: post_bytes", retwis.post_bytes, 1.0..=60_000.0)?;
                 within("does.retwis: id_bytes", retwis.id_bytes, 20.0..=1_000.0)
             }
-            Does::Fill { entries, bytes, batch } => {
+            ClientWorkload::Fill { entries, bytes, batch } => {
                 within("does.fill: entries", *entries, 1.0..=10_000_000.0)?;
                 within("does.fill: bytes", *bytes, 1.0..=60_000.0)?;
                 within("does.fill: batch", *batch, 1.0..=10_000.0)
@@ -236,25 +238,25 @@ impl Scenario {
 
 #[cfg(test)]
 mod tests {
-    use crate::scenario::Scenario;
+    use crate::scenario::ExperimentScenario;
 
-    const LEAST: &str = "title = 'x'\nseconds = 10\n[[places]]\nregion = 'eu'\nreplicas = 2\n";
+    const MINIMAL: &str = "title = 'x'\nseconds = 10\n[[places]]\nregion = 'eu'\nreplicas = 2\n";
 
-    fn refusal(more: &str) -> String {
-        Scenario::read(&format!("{LEAST}{more}")).expect_err("the scenario is invalid").to_string()
+    fn error_for(more: &str) -> String {
+        ExperimentScenario::read(&format!("{MINIMAL}{more}")).expect_err("the scenario is invalid").to_string()
     }
 
     #[test]
-    fn the_least_file_has_defaults_for_the_rest() {
-        let scenario = Scenario::read(LEAST).expect("the scenario is valid");
+    fn minimal_scenario_uses_defaults() {
+        let scenario = ExperimentScenario::read(MINIMAL).expect("the scenario is valid");
         assert_eq!((scenario.replicas(), scenario.total_s(), scenario.memory_mib()), (2, 10.0, 256));
         assert_eq!(scenario.places[0].zone, "a");
         let again = toml::to_string(&scenario).expect("it is TOML");
-        assert_eq!(Scenario::read(&again).expect("the scenario is valid"), scenario);
+        assert_eq!(ExperimentScenario::read(&again).expect("the scenario is valid"), scenario);
     }
 
     #[test]
-    fn what_is_out_of_bounds_names_itself_and_the_bound() {
+    fn validation_errors_name_field_and_limit() {
         for (more, parts) in [
             ("[broker]\nloss = 1.5", &["broker.loss is 1.5", "from 0 to 1"][..]),
             ("[broker]\nlose = 0.5", &["unknown field `lose`", "line 7"]),
@@ -278,8 +280,8 @@ mod tests {
             ("[overlays.m]\ntitle = 'm'\ntopology = 'mesh'\ndegree = 3\ninterval_ms = 100", &["degree is 3", "even"]),
             ("[[published]]\nfigure = 'x'\nunit = 'y'", &["unknown field `unit`", "replicas"]),
         ] {
-            let told = refusal(more);
-            parts.iter().for_each(|part| assert!(told.contains(part), "{part:?} is missing in: {told}"));
+            let error = error_for(more);
+            parts.iter().for_each(|part| assert!(error.contains(part), "{part:?} is missing in: {error}"));
         }
         let mesh = "[overlays.m]\ntitle = 'm'\ntopology = 'mesh'\ninterval_ms = 100";
         for (more, parts) in [
@@ -287,15 +289,18 @@ mod tests {
             ("overlay = 'm'", &["degree is 4", "2 replicas"]),
             ("overlay = 'm'\nplatform.mean_life_s = 5", &["degree is 4"]),
         ] {
-            let told =
-                Scenario::read(&format!("{more}\n{LEAST}{mesh}")).expect_err("the scenario is invalid").to_string();
-            parts.iter().for_each(|part| assert!(told.contains(part), "{part:?} is missing in: {told}"));
+            let error = ExperimentScenario::read(&format!("{more}\n{MINIMAL}{mesh}"))
+                .expect_err("the scenario is invalid")
+                .to_string();
+            parts.iter().for_each(|part| assert!(error.contains(part), "{part:?} is missing in: {error}"));
         }
-        let killed = format!("overlay = 'm'\nplatform.mean_life_s = 5\n{LEAST}{mesh}\ndegree = 2");
-        let told = Scenario::read(&killed.replace("replicas = 2", "replicas = 5")).expect_err("names change");
-        assert!(told.to_string().contains("needs fixed membership"), "{told}");
-        let told = Scenario::read(&format!("published_from = ['lasp-ppdp17: gset']\n{LEAST}")).expect_err("no such");
-        assert!(told.to_string().contains("published_from: lasp-ppdp17 has no results for \"gset\""), "{told}");
-        assert!(Scenario::read("title = 'x'").expect_err("no seconds").to_string().contains("seconds"));
+        let killed = format!("overlay = 'm'\nplatform.mean_life_s = 5\n{MINIMAL}{mesh}\ndegree = 2");
+        let error =
+            ExperimentScenario::read(&killed.replace("replicas = 2", "replicas = 5")).expect_err("names change");
+        assert!(error.to_string().contains("needs fixed membership"), "{error}");
+        let error = ExperimentScenario::read(&format!("published_from = ['lasp-ppdp17: gset']\n{MINIMAL}"))
+            .expect_err("no such");
+        assert!(error.to_string().contains("published_from: lasp-ppdp17 has no results for \"gset\""), "{error}");
+        assert!(ExperimentScenario::read("title = 'x'").expect_err("no seconds").to_string().contains("seconds"));
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// Selects the replicas that each get one client of a group.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub enum At {
+pub enum ClientPlacement {
     #[default]
     Every,
     /// Only the first replica of the first location, which acts as the server in client-server
@@ -19,7 +19,7 @@ pub enum At {
 
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub enum Rhythm {
+pub enum ArrivalPattern {
     /// At fixed intervals, starting at a random offset.
     #[default]
     Steady,
@@ -29,19 +29,19 @@ pub enum Rhythm {
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Clients {
+pub struct ClientGroup {
     /// The name of the client group in the report.
     pub name: String,
     /// The replicas that each get one client. With functions, this only sets the number and
     /// location of clients, whose requests go to any replica in their region.
     #[serde(default)]
-    pub at: At,
+    pub at: ClientPlacement,
     /// Restricts the clients to this region. If unset, they run in all regions.
     pub region: Option<String>,
     /// Mean time between two actions of one client, in milliseconds.
     pub every_ms: f64,
     #[serde(default)]
-    pub rhythm: Rhythm,
+    pub rhythm: ArrivalPattern,
     /// Start time of the clients, in seconds after the warm-up. A negative value starts them during
     /// the warm-up.
     #[serde(default)]
@@ -51,20 +51,20 @@ pub struct Clients {
     pub for_s: Option<f64>,
     /// Maximum number of actions per client.
     pub deeds: Option<u64>,
-    pub does: Does,
+    pub does: ClientWorkload,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Does {
+pub enum ClientWorkload {
     /// Sends one of these requests, chosen at random by weight.
-    Requests(Vec<Ask>),
+    Requests(Vec<RequestTemplate>),
     /// Picks one of the remaining advertisements and counts an impression for it.
     Advertise {
         /// The number of advertisements. The set `advertisements` holds their indexes as strings.
         advertisements: u32,
         #[serde(default)]
-        by: Offer,
+        by: AdvertisementSource,
     },
     /// Reads the counters of the remaining advertisements and removes those that have reached their
     /// impression limit.
@@ -95,13 +95,13 @@ pub enum Does {
 /// How a client finds the remaining advertisements and counts an impression.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize, PartialEq, Eq)]
 #[serde(rename_all = "kebab-case")]
-pub enum Offer {
+pub enum AdvertisementSource {
     /// Reads an `orset` and increments a `gcounter`.
     #[default]
     Set,
-    /// Reads the view defined by [`Does::Contract`] and increments a `gcounter`.
+    /// Reads the view defined by [`ClientWorkload::Contract`] and increments a `gcounter`.
     Contracts,
-    /// Reads the view defined by [`Does::Stock`] and decrements a `bcounter`. A rejected decrement
+    /// Reads the view defined by [`ClientWorkload::Stock`] and decrements a `bcounter`. A rejected decrement
     /// does not count as an impression.
     Stocks,
 }
@@ -119,7 +119,7 @@ pub struct Campaign {
 /// A template for an HTTP request that reads or writes one key.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Ask {
+pub struct RequestTemplate {
     /// The relative probability of choosing this request.
     #[serde(default = "one_f64")]
     pub weight: f64,

@@ -17,7 +17,7 @@ pub enum Topology {
 /// A gossip topology that a scenario can use instead of broadcasting through the broker.
 #[derive(Clone, Debug, Deserialize, Serialize, PartialEq)]
 #[serde(deny_unknown_fields)]
-pub struct Overlay {
+pub struct ScenarioOverlay {
     /// Replaces the scenario's `title` when this overlay is used.
     pub title: String,
     pub topology: Topology,
@@ -36,7 +36,7 @@ fn four() -> u32 {
     4
 }
 
-impl Overlay {
+impl ScenarioOverlay {
     /// Returns the indexes of the neighbours of replica `of` in a cluster of `count` replicas.
     pub fn neighbours(&self, of: usize, count: usize) -> Vec<usize> {
         let linked: BTreeSet<usize> = match self.topology {
@@ -57,13 +57,13 @@ impl Overlay {
 mod tests {
     use super::*;
 
-    fn overlay(topology: Topology, degree: u32) -> Overlay {
-        Overlay { title: "x".to_owned(), topology, degree, interval_ms: 1_000, published_from: Vec::new() }
+    fn overlay(topology: Topology, degree: u32) -> ScenarioOverlay {
+        ScenarioOverlay { title: "x".to_owned(), topology, degree, interval_ms: 1_000, published_from: Vec::new() }
     }
 
     #[test]
-    fn links_have_two_ends_and_as_many_as_the_papers() {
-        let links = |overlay: &Overlay, count: usize| -> usize {
+    fn links_are_symmetric_and_match_the_paper() {
+        let links = |overlay: &ScenarioOverlay, count: usize| -> usize {
             let of: Vec<Vec<usize>> = (0..count).map(|of| overlay.neighbours(of, count)).collect();
             for (one, others) in of.iter().enumerate() {
                 others.iter().for_each(|other| assert!(of[*other].contains(&one), "{other} has no link back to {one}"));

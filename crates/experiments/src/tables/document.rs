@@ -6,20 +6,20 @@ use std::fmt::Write;
 use anyhow::{Context, bail, ensure};
 
 const NOT_RUN: &str = "not run";
-const MARK: &str = "<!-- Table ";
+const MARKER: &str = "<!-- Table ";
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Cell {
+pub enum MarkdownCell {
     /// Text that does not depend on a run, such as a label or a published result.
     Known(String),
     /// A measured value, or `None` if the run has no report.
-    Ours(Option<String>),
+    Measured(Option<String>),
 }
 
 /// A table row. Its first `keys` cells identify it across updates of the document.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Row {
-    pub cells: Vec<Cell>,
+pub struct MarkdownRow {
+    pub cells: Vec<MarkdownCell>,
     pub keys: usize,
 }
 
@@ -27,12 +27,12 @@ pub struct Row {
 pub struct Section {
     pub name: String,
     pub head: Vec<String>,
-    pub rows: Vec<Row>,
+    pub rows: Vec<MarkdownRow>,
 }
 
 impl Section {
     fn begin(&self) -> String {
-        format!("{MARK}{}: written by a program, not by hand. -->\n", self.name)
+        format!("{MARKER}{}: written by a program, not by hand. -->\n", self.name)
     }
 
     fn end(&self) -> String {
@@ -56,22 +56,22 @@ impl Section {
     }
 }
 
-impl Row {
+impl MarkdownRow {
     fn shown(&self, old_rows: &[Vec<&str>]) -> Vec<String> {
-        let is_key = |(cell, old): (&Cell, &&str)| matches!(cell, Cell::Known(text) if text == old);
+        let is_key = |(cell, old): (&MarkdownCell, &&str)| matches!(cell, MarkdownCell::Known(text) if text == old);
         let is_old = |old: &&Vec<&str>| {
             old.len() == self.cells.len() && std::iter::zip(&self.cells[..self.keys], *old).all(is_key)
         };
         let old = old_rows.iter().find(is_old);
         let mut is_first = true;
         let mut missing = |index: usize| {
-            let text = old.map_or(if is_first { NOT_RUN } else { super::NOTHING }, |old| old[index]);
+            let text = old.map_or(if is_first { NOT_RUN } else { super::NO_VALUE }, |old| old[index]);
             is_first = false;
             text.to_owned()
         };
-        let shown = |(index, cell): (usize, &Cell)| match cell {
-            Cell::Known(text) | Cell::Ours(Some(text)) => text.clone(),
-            Cell::Ours(None) => missing(index),
+        let shown = |(index, cell): (usize, &MarkdownCell)| match cell {
+            MarkdownCell::Known(text) | MarkdownCell::Measured(Some(text)) => text.clone(),
+            MarkdownCell::Measured(None) => missing(index),
         };
         self.cells.iter().enumerate().map(shown).collect()
     }
@@ -96,13 +96,13 @@ pub fn with_sections(document: &str, sections: &[Section]) -> anyhow::Result<Str
         };
         let (before, rest) = out.split_once(&begin).with_context(marks)?;
         let (old, after) = rest.split_once(&end).with_context(marks)?;
-        ensure!(!old.contains(MARK), "{}", marks());
+        ensure!(!old.contains(MARKER), "{}", marks());
         let mut text = String::new();
         write!(text, "{before}{begin}\n{}\n{end}{after}", section.text(old))?;
         out = text;
     }
     let known = |line: &&str| sections.iter().any(|section| section.begin().trim_end() == *line);
-    if let Some(stray) = out.lines().filter(|line| line.starts_with(MARK)).find(|line| !known(line)) {
+    if let Some(stray) = out.lines().filter(|line| line.starts_with(MARKER)).find(|line| !known(line)) {
         bail!("the list has no table for the marker {stray:?}");
     }
     Ok(out)
@@ -112,16 +112,16 @@ pub fn with_sections(document: &str, sections: &[Section]) -> anyhow::Result<Str
 mod tests {
     use super::*;
 
-    fn known(text: &str) -> Cell {
-        Cell::Known(text.to_owned())
+    fn known(text: &str) -> MarkdownCell {
+        MarkdownCell::Known(text.to_owned())
     }
 
-    fn ours(text: &str) -> Cell {
-        Cell::Ours(Some(text.to_owned()))
+    fn ours(text: &str) -> MarkdownCell {
+        MarkdownCell::Measured(Some(text.to_owned()))
     }
 
-    fn section(rows: Vec<Vec<Cell>>) -> Section {
-        let rows = rows.into_iter().map(|cells| Row { cells, keys: 1 }).collect();
+    fn section(rows: Vec<Vec<MarkdownCell>>) -> Section {
+        let rows = rows.into_iter().map(|cells| MarkdownRow { cells, keys: 1 }).collect();
         Section { name: "t".to_owned(), head: ["run", "theirs", "ours", "more"].map(str::to_owned).to_vec(), rows }
     }
 
@@ -134,14 +134,14 @@ mod tests {
     #[test]
     fn rows_without_a_report_stay_and_new_ones_are_not_run() {
         let a = vec![known("a"), known("5"), ours("4"), ours("1.25")];
-        let b = |theirs| vec![known("b"), known(theirs), Cell::Ours(None), Cell::Ours(None)];
+        let b = |theirs| vec![known("b"), known(theirs), MarkdownCell::Measured(None), MarkdownCell::Measured(None)];
         let head = "| run | theirs | ours | more |\n|---|---|---|---|\n";
         let first = with_sections(&document(""), &[section(vec![a, b("7")])]).expect("the document has markers");
         let rows = "| a | 5 | 4 | 1.25 |\n| b | 7 | not run | – |\n";
         assert_eq!(first, document(&format!("\n{head}{rows}\n")));
         // Now only `b` has a report. Row `a` keeps its measured values, while its published value
         // changes.
-        let a = vec![known("a"), known("6"), Cell::Ours(None), Cell::Ours(None)];
+        let a = vec![known("a"), known("6"), MarkdownCell::Measured(None), MarkdownCell::Measured(None)];
         let b = vec![known("b"), known("7"), ours("3"), ours("2.33")];
         let second = with_sections(&first, &[section(vec![b, a.clone()])]).expect("the document has markers");
         let rows = "| b | 7 | 3 | 2.33 |\n| a | 6 | 4 | 1.25 |\n";
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_and_tables_belong_together() {
+    fn markers_must_match_tables() {
         let error = |document: &str| with_sections(document, &[section(Vec::new())]).expect_err("refused").to_string();
         assert!(error("").contains("expected the marker lines"));
         assert!(error(&document(&document(""))).contains("expected the marker lines"));

@@ -8,10 +8,10 @@ use clap::Parser;
 use serde::Deserialize;
 
 use super::super::RunArgs;
-use super::super::scenario::Scenario;
-use super::OF_RUNS;
-use super::arithmetic::Towards;
-use crate::Wrong;
+use super::super::scenario::ExperimentScenario;
+use super::RUNS_TABLE;
+use super::extrapolation::Extrapolation;
+use crate::InvalidExperimentInput;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -25,7 +25,7 @@ struct ListedTable {
     name: String,
     figures: Vec<String>,
     runs: Vec<ListedRun>,
-    towards: Option<Towards>,
+    towards: Option<Extrapolation>,
 }
 
 #[derive(Deserialize)]
@@ -41,21 +41,21 @@ struct ListedRun {
 }
 
 #[derive(Debug)]
-pub struct List {
-    pub tables: Vec<Table>,
+pub struct TableList {
+    pub tables: Vec<ResultTable>,
 }
 
 #[derive(Debug)]
-pub struct Table {
+pub struct ResultTable {
     pub name: String,
     /// The values to show, each a metric name or a path into the report.
     pub figures: Vec<String>,
-    pub runs: Vec<Run>,
-    pub towards: Option<Towards>,
+    pub runs: Vec<TableRun>,
+    pub towards: Option<Extrapolation>,
 }
 
 #[derive(Debug)]
-pub struct Run {
+pub struct TableRun {
     /// The arguments of `dayfly experiment run`.
     pub line: String,
     /// References to published results to compare with. Only results for the same cluster size are
@@ -63,7 +63,7 @@ pub struct Run {
     pub beside: Vec<String>,
     /// Whether the run is skipped unless `--large` is passed or `--only` names it exactly.
     pub is_large: bool,
-    pub scenario: Scenario,
+    pub scenario: ExperimentScenario,
     pub replicas: u32,
     pub virtual_s: f64,
 }
@@ -71,74 +71,76 @@ pub struct Run {
 /// A run's line, read as the command's own arguments.
 #[derive(Parser)]
 #[command(no_binary_name = true, name = "dayfly experiment run")]
-struct Line {
+struct RunCommandLine {
     #[command(flatten)]
     args: RunArgs,
 }
 
-impl Run {
-    fn read(line: String, beside: &[String], is_large: bool) -> Result<Self, Wrong> {
-        let wrong = |what: &str| Wrong(format!("invalid run {line:?}: {}", what.trim_end()));
-        let args = Line::try_parse_from(line.split_whitespace()).map_err(|error| wrong(&error.to_string()))?.args;
-        let scenario = args.scenario().map_err(|error| wrong(&error.to_string()))?;
+impl TableRun {
+    fn read(line: String, beside: &[String], is_large: bool) -> Result<Self, InvalidExperimentInput> {
+        let invalid = |what: &str| InvalidExperimentInput(format!("invalid run {line:?}: {}", what.trim_end()));
+        let args =
+            RunCommandLine::try_parse_from(line.split_whitespace()).map_err(|error| invalid(&error.to_string()))?.args;
+        let scenario = args.scenario().map_err(|error| invalid(&error.to_string()))?;
         let (replicas, virtual_s) = (scenario.replicas(), scenario.total_s());
         Ok(Self { beside: beside.to_vec(), is_large, replicas, virtual_s, scenario, line })
     }
 }
 
 impl ListedTable {
-    fn table(self) -> Result<Table, Wrong> {
+    fn table(self) -> Result<ResultTable, InvalidExperimentInput> {
         let is_name = |name: &str| name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
-        if self.name == OF_RUNS || self.name.is_empty() || !is_name(&self.name) {
-            return Err(Wrong(format!(
-                "invalid table name {:?}: use only a-z, 0-9 and -, and not the reserved name {OF_RUNS:?}",
+        if self.name == RUNS_TABLE || self.name.is_empty() || !is_name(&self.name) {
+            return Err(InvalidExperimentInput(format!(
+                "invalid table name {:?}: use only a-z, 0-9 and -, and not the reserved name {RUNS_TABLE:?}",
                 self.name
             )));
         }
         let mut runs = Vec::new();
         for ListedRun { run, beside, replicas, large } in &self.runs {
             if replicas.is_empty() && large.is_empty() {
-                runs.push(Run::read(run.clone(), beside, false)?);
+                runs.push(TableRun::read(run.clone(), beside, false)?);
             }
             let sizes = replicas.iter().map(|size| (size, false)).chain(large.iter().map(|size| (size, true)));
             for (size, is_large) in sizes {
-                runs.push(Run::read(format!("{run} --replicas {size}"), beside, is_large)?);
+                runs.push(TableRun::read(format!("{run} --replicas {size}"), beside, is_large)?);
             }
         }
         if runs.is_empty() || self.figures.is_empty() {
-            return Err(Wrong(format!("table {:?} needs at least one run and one figure", self.name)));
+            return Err(InvalidExperimentInput(format!("table {:?} needs at least one run and one figure", self.name)));
         }
-        if let Some(Towards { from: [few, many], .. }) = self.towards
+        if let Some(Extrapolation { from: [few, many], .. }) = self.towards
             && !(few < many && [few, many].iter().all(|size| runs.iter().any(|run| run.replicas == *size)))
         {
-            return Err(Wrong(format!(
+            return Err(InvalidExperimentInput(format!(
                 "table {:?} cannot extrapolate from {few} and {many} replicas: `towards.from` must name two of its sizes, the smaller first",
                 self.name
             )));
         }
-        Ok(Table { name: self.name, figures: self.figures, runs, towards: self.towards })
+        Ok(ResultTable { name: self.name, figures: self.figures, runs, towards: self.towards })
     }
 }
 
-impl List {
+impl TableList {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let text = fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
-        Ok(Self::parse(&text).map_err(|Wrong(what)| Wrong(format!("{}: {what}", path.display())))?)
+        Ok(Self::parse(&text)
+            .map_err(|InvalidExperimentInput(what)| InvalidExperimentInput(format!("{}: {what}", path.display())))?)
     }
 
-    pub fn parse(text: &str) -> Result<Self, Wrong> {
-        let listed: Listed = toml::from_str(text).map_err(|error| Wrong(error.to_string()))?;
+    pub fn parse(text: &str) -> Result<Self, InvalidExperimentInput> {
+        let listed: Listed = toml::from_str(text).map_err(|error| InvalidExperimentInput(error.to_string()))?;
         let tables = listed.tables.into_iter().map(ListedTable::table).collect::<Result<Vec<_>, _>>()?;
         for (index, table) in tables.iter().enumerate() {
             if tables[..index].iter().any(|other| other.name == table.name) {
-                return Err(Wrong(format!("there are two tables named {:?}", table.name)));
+                return Err(InvalidExperimentInput(format!("there are two tables named {:?}", table.name)));
             }
         }
         Ok(Self { tables })
     }
 
-    pub fn runs(&self) -> Vec<&Run> {
-        let mut runs: Vec<&Run> = Vec::new();
+    pub fn runs(&self) -> Vec<&TableRun> {
+        let mut runs: Vec<&TableRun> = Vec::new();
         for run in self.tables.iter().flat_map(|table| &table.runs) {
             if runs.iter().all(|other| other.line != run.line) {
                 runs.push(run);
@@ -149,26 +151,26 @@ impl List {
 
     /// Returns the runs that match `only`, or all runs if `only` is empty. Large runs are included
     /// only if `large` is set or they are named exactly.
-    pub fn wanted(&self, only: &[String], large: bool) -> Result<Vec<&Run>, Wrong> {
-        let of_table = |name: &str, run: &Run| {
+    pub fn select(&self, only: &[String], large: bool) -> Result<Vec<&TableRun>, InvalidExperimentInput> {
+        let of_table = |name: &str, run: &TableRun| {
             let mut named = self.tables.iter().filter(|table| table.name == name);
             named.any(|table| table.runs.iter().any(|other| other.line == run.line))
         };
-        let is_meant = |name: &str, run: &Run| {
+        let matches_name = |name: &str, run: &TableRun| {
             run.line == name || run.line.split_whitespace().next() == Some(name) || of_table(name, run)
         };
-        if let Some(unknown) = only.iter().find(|name| !self.runs().into_iter().any(|run| is_meant(name, run))) {
+        if let Some(unknown) = only.iter().find(|name| !self.runs().into_iter().any(|run| matches_name(name, run))) {
             let tables: Vec<&str> = self.tables.iter().map(|table| table.name.as_str()).collect();
             let tables = tables.join(", ");
-            return Err(Wrong(format!(
+            return Err(InvalidExperimentInput(format!(
                 "unknown name {unknown:?}: specify a table ({tables}), a scenario, or a run as written in its table"
             )));
         }
-        let is_wanted = |run: &&Run| {
-            let is_named = only.iter().any(|name| is_meant(name, run));
+        let is_selected = |run: &&TableRun| {
+            let is_named = only.iter().any(|name| matches_name(name, run));
             let is_named_exactly = only.contains(&run.line);
             is_named_exactly || ((only.is_empty() || is_named) && (large || !run.is_large))
         };
-        Ok(self.runs().into_iter().filter(is_wanted).collect())
+        Ok(self.runs().into_iter().filter(is_selected).collect())
     }
 }

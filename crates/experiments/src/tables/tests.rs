@@ -8,14 +8,14 @@ use serde_json::json;
 
 use super::super::published;
 use super::*;
-use crate::Wrong;
+use crate::InvalidExperimentInput;
 
-fn own_list() -> List {
-    List::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tables.toml")).expect("the list is valid")
+fn own_list() -> TableList {
+    TableList::read(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tables.toml")).expect("the list is valid")
 }
 
 /// Builds a synthetic report with the given metrics.
-fn report(figures: serde_json::Value) -> Report {
+fn report(figures: serde_json::Value) -> ExperimentReport {
     let report = json!({
         "schema": 1, "component": "0123456789abcdef", "trace": "t", "scenario": {}, "figures": figures,
         "wall": { "processor_seconds": 61.5, "threads": 2, "memory_peak_bytes": 2_000_000, "note": "of yesterday" },
@@ -25,22 +25,22 @@ fn report(figures: serde_json::Value) -> Report {
 }
 
 /// Returns the text of each cell in `row`, with `?` for cells that have no report.
-fn texts(row: &Row) -> Vec<&str> {
+fn texts(row: &MarkdownRow) -> Vec<&str> {
     let text = |cell| match cell {
-        &Cell::Known(ref text) | &Cell::Ours(Some(ref text)) => text.as_str(),
-        Cell::Ours(None) => "?",
+        &MarkdownCell::Known(ref text) | &MarkdownCell::Measured(Some(ref text)) => text.as_str(),
+        MarkdownCell::Measured(None) => "?",
     };
     row.cells.iter().map(text).collect()
 }
 
 #[test]
-fn each_published_figure_stands_beside_a_run() {
+fn every_published_result_is_compared_with_a_run() {
     let mut shown = BTreeSet::new();
     for table in own_list().tables {
         for run in &table.runs {
             for reference in &run.beside {
                 let (_, rows) = published::rows(reference).unwrap_or_else(|error| panic!("{}: {error}", table.name));
-                let of_run = |row: &published::Row| {
+                let of_run = |row: &published::PublishedRow| {
                     row.replicas == run.replicas && table.figures.contains(&row.figure.to_owned())
                 };
                 let of_run: Vec<_> = rows.into_iter().filter(of_run).collect();
@@ -55,7 +55,7 @@ fn each_published_figure_stands_beside_a_run() {
 }
 
 #[test]
-fn only_what_is_named_is_run_and_large_ones_only_if_that_is_said() {
+fn only_and_large_options_select_runs() {
     let text = r#"
         [[tables]]
         name = "a"
@@ -66,10 +66,10 @@ fn only_what_is_named_is_run_and_large_ones_only_if_that_is_said() {
         figures = ["delivered_bytes"]
         runs = [{ run = "gset --seed 2" }, { run = "gcounter" }]
     "#;
-    let list = List::parse(text).expect("the list is valid");
-    let wanted = |only: &[&str], large| -> Result<Vec<String>, Wrong> {
+    let list = TableList::parse(text).expect("the list is valid");
+    let wanted = |only: &[&str], large| -> Result<Vec<String>, InvalidExperimentInput> {
         let only: Vec<String> = only.iter().map(|name| (*name).to_owned()).collect();
-        Ok(list.wanted(&only, large)?.into_iter().map(|run| run.line.clone()).collect())
+        Ok(list.select(&only, large)?.into_iter().map(|run| run.line.clone()).collect())
     };
     let [three, five, many] = ["gset --replicas 3", "gset --replicas 5", "gset --replicas 99"];
     let lines = |only: &[&str], large| wanted(only, large).unwrap_or_else(|error| panic!("{error}"));
@@ -83,7 +83,7 @@ fn only_what_is_named_is_run_and_large_ones_only_if_that_is_said() {
 }
 
 #[test]
-fn what_is_wrong_in_a_list_is_told() {
+fn invalid_lists_are_rejected() {
     let table =
         |name: &str, rest: &str| format!("[[tables]]\nname = '{name}'\nfigures = ['delivered_bytes']\n{rest}\n");
     let fine = "runs = [{ run = 'gset' }]";
@@ -99,13 +99,13 @@ fn what_is_wrong_in_a_list_is_told() {
             "cannot extrapolate from 3 and 5",
         ),
     ] {
-        let error = List::parse(&text).expect_err(part).to_string();
+        let error = TableList::parse(&text).expect_err(part).to_string();
         assert!(error.contains(part), "{part:?} is missing in: {error}");
     }
 }
 
 #[test]
-fn a_row_tells_theirs_ours_and_how_often_one_is_in_the_other() {
+fn rows_show_published_measured_and_ratio() {
     let text = r#"
         [[tables]]
         name = "a"
@@ -123,7 +123,7 @@ fn a_row_tells_theirs_ours_and_how_often_one_is_in_the_other() {
         figures = ["convergence_p99_ms", "platform.killed", "platform.hurt"]
         runs = [{ run = "churn" }]
     "#;
-    let list = List::parse(text).expect("the list is valid");
+    let list = TableList::parse(text).expect("the list is valid");
     let of =
         |figures| BTreeMap::from([("gset", report(figures)), ("churn", report(json!({ "convergence_p99_ms": 1250 })))]);
     let reports = of(json!({ "delivered_to_others_elements": 28_000 }));

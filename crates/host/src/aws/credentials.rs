@@ -28,7 +28,7 @@ impl fmt::Debug for Credentials {
 
 impl Credentials {
     /// Returns dummy credentials for emulators, which do not verify signatures.
-    pub fn of_nobody() -> Self {
+    pub fn for_emulator() -> Self {
         Self { access_key_id: "emulator".to_owned(), secret_access_key: "emulator".to_owned(), session_token: None }
     }
 
@@ -63,7 +63,7 @@ impl Credentials {
             }
             Some(Err(_)) | None => String::new(),
         };
-        match (Self::of_profile(&content, name)?, &profile) {
+        match (Self::from_profile(&content, name)?, &profile) {
             (None, Some(name)) => Err(format!(
                 "AWS_PROFILE names {name}, which has no key pair in the shared credentials file; for other kinds of \
                  profile, run eval \"$(aws configure export-credentials --format env)\" and unset AWS_PROFILE"
@@ -74,7 +74,7 @@ impl Credentials {
 
     /// Extracts a profile's key pair from the content of a credentials file. Returns `None` if the
     /// profile has no keys.
-    fn of_profile(content: &str, profile: &str) -> Result<Option<Self>, String> {
+    fn from_profile(content: &str, profile: &str) -> Result<Option<Self>, String> {
         let (mut id, mut secret, mut session_token) = (None, None, None);
         let mut within = false;
         for line in
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_comes_first() {
+    fn environment_overrides_credentials_file() {
         let file = ScratchPath::new("credentials");
         let content = "# mine\n[default]\naws_access_key_id = D\naws_secret_access_key=d=d\n\n[ other ]\n\
                        aws_access_key_id = O\naws_secret_access_key = o\naws_session_token = t\n[half]\n\
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_not_printed() {
+    fn debug_output_omits_secrets() {
         let text = format!("{:?}", pair("ID", "hidden", Some("hidden")));
         assert!(text.contains("ID") && !text.contains("hidden"), "{text}");
     }

@@ -25,7 +25,7 @@ pub struct KeyPair<'a> {
 
 /// The parts of an HTTP request that the signature covers.
 #[derive(Clone, Copy)]
-pub struct Request<'a> {
+pub struct SignableRequest<'a> {
     /// The HTTP method, in upper case.
     pub method: &'a str,
     /// The `Host` header exactly as sent.
@@ -46,7 +46,7 @@ pub struct Request<'a> {
 
 /// Returns the headers that sign a request: `x-amz-date`, `authorization` and, for temporary
 /// credentials, `x-amz-security-token`.
-pub fn sign(request: Request<'_>, credentials: KeyPair<'_>) -> Vec<(&'static str, String)> {
+pub fn sign(request: SignableRequest<'_>, credentials: KeyPair<'_>) -> Vec<(&'static str, String)> {
     let stamp = stamp(request.now_s);
     let date = &stamp[..8];
     let mut headers = vec![("host", request.host.to_owned()), ("x-amz-date", stamp.clone())];
@@ -67,9 +67,9 @@ pub fn sign(request: Request<'_>, credentials: KeyPair<'_>) -> Vec<(&'static str
     let to_sign = format!("AWS4-HMAC-SHA256\n{stamp}\n{scope}\n{:x}", Sha256::digest(canonical));
     let mut key = format!("AWS4{}", credentials.secret_access_key).into_bytes();
     for part in [date, request.region, request.service, "aws4_request"] {
-        key = authenticated(&key, part).to_vec();
+        key = hmac_sha256(&key, part).to_vec();
     }
-    let signature = authenticated(&key, &to_sign);
+    let signature = hmac_sha256(&key, &to_sign);
     headers.retain(|(name, _)| *name != "host");
     let id = credentials.access_key_id;
     let authorization =
@@ -78,7 +78,7 @@ pub fn sign(request: Request<'_>, credentials: KeyPair<'_>) -> Vec<(&'static str
     headers
 }
 
-fn authenticated(key: &[u8], text: &str) -> Output<Sha256> {
+fn hmac_sha256(key: &[u8], text: &str) -> Output<Sha256> {
     let mut mac = Hmac::<Sha256>::new_from_slice(key).expect("a key may have any length");
     mac.update(text.as_bytes());
     mac.finalize().into_bytes()
@@ -118,7 +118,7 @@ mod tests {
             secret_access_key: "wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY",
             session_token: None,
         };
-        let request = Request {
+        let request = SignableRequest {
             method,
             host: "example.amazonaws.com",
             path,
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn the_published_examples_come_out() {
+    fn signatures_match_aws_test_suite() {
         let expected = |signature: &str| {
             format!(
                 "AWS4-HMAC-SHA256 Credential=AKIDEXAMPLE/20150830/us-east-1/service/aws4_request, \
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invocation_is_signed_as_by_other_implementations() {
+    fn invoke_signature_matches_botocore() {
         // The expected signatures were computed with botocore.
         let cases = [
             (None, "host;x-amz-date", "d466e09bb5ab46fe84a59a1e2213e075f10f4ab84c39fdc6143c1aeb61e76220"),
@@ -160,7 +160,7 @@ mod tests {
         ];
         for (token, names, signature) in cases {
             let credentials = KeyPair { access_key_id: "AKID", secret_access_key: "secret/key", session_token: token };
-            let request = Request {
+            let request = SignableRequest {
                 method: "POST",
                 host: "lambda.eu-west-1.amazonaws.com",
                 path: "/2015-03-31/functions/f%3Alive/invocations",
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_those_of_the_calendar() {
+    fn timestamps_are_formatted_as_utc_dates() {
         let cases = [
             (0, "19700101T000000Z"),
             (951_782_399, "20000228T235959Z"),

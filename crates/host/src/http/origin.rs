@@ -9,18 +9,18 @@ use std::net::IpAddr;
 
 /// The `Origin` and `Host` header values that a server accepts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Strangers {
+pub struct OriginPolicy {
     /// The allowed origin patterns. `*` allows all origins.
     pub origins: Vec<String>,
     /// Additional host names under which this server may be addressed.
     pub hosts: Vec<String>,
     /// Whether to reject unknown `Host` values as DNS rebinding, as when listening on loopback.
-    pub only_by_own_names: bool,
+    pub check_host: bool,
 }
 
 /// The header value for which the origin policy rejected a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stranger {
+pub enum OriginRejection {
     /// The `Origin` is not allowed.
     Origin(String),
     /// The `Host` is not a known name of this server.
@@ -30,23 +30,23 @@ pub enum Stranger {
 /// A list of HTTP header names and values.
 pub type Headers = Vec<(&'static str, String)>;
 
-impl Strangers {
+impl OriginPolicy {
     /// Checks a request against the policy. `host_header` is the requested host, including its
     /// port.
     ///
     /// # Errors
     /// Returns the host or origin that is not allowed.
-    pub fn admit(&self, asked: Option<&str>, origin: Option<&str>) -> Result<(), Stranger> {
-        if let Some(asked) = asked.filter(|asked| self.only_by_own_names && !self.is_own(asked)) {
-            return Err(Stranger::Host(host_of(asked).to_owned()));
+    pub fn admit(&self, host_header: Option<&str>, origin: Option<&str>) -> Result<(), OriginRejection> {
+        if let Some(host_header) = host_header.filter(|host_header| self.check_host && !self.is_own(host_header)) {
+            return Err(OriginRejection::Host(host_of(host_header).to_owned()));
         }
         let Some(origin) = origin else { return Ok(()) };
         let authority = origin.split_once("://").map(|(_, authority)| authority);
-        let may = self.origins.iter().any(|known| fits(known, origin))
+        let is_allowed = self.origins.iter().any(|known| matches_origin(known, origin))
             || authority.is_some_and(is_loopback)
             // A same-origin request is allowed if the host name is known to be ours.
-            || authority.is_some_and(|authority| Some(authority) == asked && self.is_own(authority));
-        if may { Ok(()) } else { Err(Stranger::Origin(origin.to_owned())) }
+            || authority.is_some_and(|authority| Some(authority) == host_header && self.is_own(authority));
+        if is_allowed { Ok(()) } else { Err(OriginRejection::Origin(origin.to_owned())) }
     }
 
     /// Returns whether `authority` is an IP address, which cannot be rebound, or a known name of
@@ -61,7 +61,7 @@ impl Strangers {
 
 /// Returns whether `origin` matches an allowed pattern. `*` matches any origin,
 /// `https://*.shop.example` any subdomain, and `http://10.0.0.5:*` any port.
-fn fits(known: &str, origin: &str) -> bool {
+fn matches_origin(known: &str, origin: &str) -> bool {
     let (known, origin) = (known.to_ascii_lowercase(), origin.to_ascii_lowercase());
     let (Some((scheme, known_authority)), Some((other, authority))) =
         (known.split_once("://"), origin.split_once("://"))
@@ -69,8 +69,8 @@ fn fits(known: &str, origin: &str) -> bool {
         return known == "*" || known == origin;
     };
     // Browsers omit the scheme's default port.
-    let usual = if scheme == "https" { ":443" } else { ":80" };
-    let known_authority = known_authority.strip_suffix(usual).unwrap_or(known_authority);
+    let default_port = if scheme == "https" { ":443" } else { ":80" };
+    let known_authority = known_authority.strip_suffix(default_port).unwrap_or(known_authority);
     let (host, authority) = match known_authority.strip_suffix(":*") {
         Some(host) => (host, host_of(authority)),
         None => (known_authority, authority),
@@ -103,7 +103,7 @@ pub fn is_loopback(authority: &str) -> bool {
 
 /// Returns the headers of the 204 response to a CORS preflight from an allowed origin, or `None` if
 /// the request is not a preflight. `header` looks up a request header by name.
-pub fn permission<'a>(method: &str, header: impl Fn(&str) -> Option<&'a str>) -> Option<Headers> {
+pub fn preflight_headers<'a>(method: &str, header: impl Fn(&str) -> Option<&'a str>) -> Option<Headers> {
     header("access-control-request-method").filter(|_| method == "OPTIONS")?;
     let methods = ("access-control-allow-methods", "GET, HEAD, POST, PUT, DELETE".to_owned());
     // Let the browser cache the preflight for two hours, the longest that Chromium allows.
@@ -114,7 +114,7 @@ pub fn permission<'a>(method: &str, header: impl Fn(&str) -> Option<&'a str>) ->
 }
 
 /// Returns the CORS headers that let a page from this allowed origin read a response.
-pub fn shown(origin: &str) -> Headers {
+pub fn cors_headers(origin: &str) -> Headers {
     vec![
         ("access-control-allow-origin", origin.to_owned()),
         ("access-control-expose-headers", "*".to_owned()),
@@ -126,13 +126,13 @@ pub fn shown(origin: &str) -> Headers {
 mod tests {
     use super::*;
 
-    fn strangers(only_by_own_names: bool) -> Strangers {
+    fn policy(check_host: bool) -> OriginPolicy {
         let own = |text: &str| vec![text.to_owned()];
-        Strangers { origins: own("https://shop.example"), hosts: own("box.lan"), only_by_own_names }
+        OriginPolicy { origins: own("https://shop.example"), hosts: own("box.lan"), check_host }
     }
 
     #[test]
-    fn on_loopback_only_names_of_this_machine_are_answered() {
+    fn unknown_hosts_are_rejected_on_loopback() {
         let names = [
             "localhost:8080",
             "LOCALHOST",
@@ -143,19 +143,19 @@ mod tests {
             "Box.lan:8",
         ];
         for host in names {
-            assert_eq!(strangers(true).admit(Some(host), None), Ok(()), "{host}");
+            assert_eq!(policy(true).admit(Some(host), None), Ok(()), "{host}");
         }
         for host in ["evil.example:8080", "localhost.evil.example", "127.0.0.1.evil.example", "x"] {
-            let refused = strangers(true).admit(Some(host), None);
-            assert_eq!(refused, Err(Stranger::Host(host_of(host).to_owned())));
-            assert_eq!(strangers(false).admit(Some(host), None), Ok(()), "nodes are reached by their names");
+            let rejected = policy(true).admit(Some(host), None);
+            assert_eq!(rejected, Err(OriginRejection::Host(host_of(host).to_owned())));
+            assert_eq!(policy(false).admit(Some(host), None), Ok(()), "nodes are reached by their names");
         }
     }
 
     #[test]
-    fn pages_of_this_machine_and_of_origins_that_are_named_may_ask() {
-        for only_by_own_names in [true, false] {
-            let admit = |origin| strangers(only_by_own_names).admit(Some("10.0.0.5:8080"), Some(origin));
+    fn local_and_listed_origins_are_allowed() {
+        for check_host in [true, false] {
+            let admit = |origin| policy(check_host).admit(Some("10.0.0.5:8080"), Some(origin));
             for origin in [
                 "http://localhost:5173",
                 "http://127.0.0.1",
@@ -173,10 +173,10 @@ mod tests {
                 "http://localhost.evil.example",
                 "http://10.0.0.5",
             ] {
-                assert_eq!(admit(origin), Err(Stranger::Origin(origin.to_owned())));
+                assert_eq!(admit(origin), Err(OriginRejection::Origin(origin.to_owned())));
             }
         }
-        let rebound = strangers(false).admit(Some("evil.example:8080"), Some("http://evil.example:8080"));
+        let rebound = policy(false).admit(Some("evil.example:8080"), Some("http://evil.example:8080"));
         assert!(rebound.is_err(), "DNS rebinding must be rejected");
         for (known, good, bad) in [
             ("https://*.shop.example", "https://www.shop.example", "https://shop.example.evil"),
@@ -185,9 +185,9 @@ mod tests {
             ("https://*", "https://a.b", "http://a.b"),
             ("null", "null", "http://null"),
         ] {
-            assert!(fits(known, good) && !fits(known, bad), "{known}");
+            assert!(matches_origin(known, good) && !matches_origin(known, bad), "{known}");
         }
-        let all = Strangers { origins: vec!["*".to_owned()], ..Strangers::default() };
+        let all = OriginPolicy { origins: vec!["*".to_owned()], ..OriginPolicy::default() };
         assert_eq!(all.admit(Some("h"), Some("null")), Ok(()));
     }
 }

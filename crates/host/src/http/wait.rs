@@ -24,18 +24,18 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The long-poll and streaming options in a request's headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Waits {
+pub struct WaitOptions {
     /// Whether the client requested an event stream.
     pub stream: bool,
     /// The long-poll timeout from `prefer: wait`, or `None` to respond immediately.
-    pub patience: Option<Duration>,
+    pub timeout: Option<Duration>,
     /// The id of the last event that the client received, from `last-event-id`.
     pub last_event: Option<String>,
     /// The time until the client's access token expires, which also ends a stream.
     pub valid_for: Option<Duration>,
 }
 
-impl Waits {
+impl WaitOptions {
     /// Parses the options from a request's method and headers. Header names must be in lower case.
     pub fn of<'h>(method: &str, headers: impl IntoIterator<Item = (&'h str, &'h str)>) -> Self {
         let mut waits = Self::default();
@@ -43,7 +43,7 @@ impl Waits {
             match name {
                 "accept" => waits.stream |= method == "GET" && value.contains(TYPE),
                 "last-event-id" => waits.last_event = Some(value.trim().to_owned()),
-                "prefer" => waits.patience = waits.patience.or(patience(value)),
+                "prefer" => waits.timeout = waits.timeout.or(timeout(value)),
                 _ => {}
             }
         }
@@ -61,12 +61,12 @@ impl Waits {
     pub fn until(self, expiry_ms: Option<u64>, now_ms: impl FnOnce() -> u64) -> Self {
         let Some(expiry_ms) = expiry_ms else { return self };
         let left = Duration::from_millis(expiry_ms.saturating_sub(now_ms()));
-        Self { patience: self.patience.map(|patience| patience.min(left)), valid_for: Some(left), ..self }
+        Self { timeout: self.timeout.map(|timeout| timeout.min(left)), valid_for: Some(left), ..self }
     }
 }
 
 /// Parses the first `wait` preference of a `prefer` header, capped at `WAIT_MAX`.
-fn patience(preferences: &str) -> Option<Duration> {
+fn timeout(preferences: &str) -> Option<Duration> {
     let mut pairs = preferences.split(',').filter_map(|preference| preference.split(';').next()?.split_once('='));
     let (_, seconds) = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
     let seconds: u64 = seconds.trim().trim_matches('"').parse().ok()?;
@@ -119,13 +119,22 @@ pub fn event(etag: &str, body: &[u8]) -> Vec<u8> {
 ///
 /// A response without an entity tag, from an older component, always counts as changed. Responses
 /// of a bootstrapping replica are skipped, because an event cannot be marked as incomplete.
-pub fn news(status: u16, headers: &[(String, String)], body: &[u8], last: &mut Option<String>) -> Option<Vec<u8>> {
-    start_of_news(status, headers, last).map(|start| [&start, body, EVENT_END].concat())
+pub fn event_if_changed(
+    status: u16,
+    headers: &[(String, String)],
+    body: &[u8],
+    last: &mut Option<String>,
+) -> Option<Vec<u8>> {
+    event_prefix_if_changed(status, headers, last).map(|start| [&start, body, EVENT_END].concat())
 }
 
-/// Like [`news`], but returns only the prefix before the body, so that the host need not copy the
+/// Like [`event_if_changed`], but returns only the prefix before the body, so that the host need not copy the
 /// body.
-pub fn start_of_news(status: u16, headers: &[(String, String)], last: &mut Option<String>) -> Option<Vec<u8>> {
+pub fn event_prefix_if_changed(
+    status: u16,
+    headers: &[(String, String)],
+    last: &mut Option<String>,
+) -> Option<Vec<u8>> {
     let tag = tag_of(headers).unwrap_or_default();
     let id = id_of(tag);
     let is_incomplete = headers.iter().any(|(name, value)| name == "dayfly-complete" && value == "false");
@@ -140,52 +149,55 @@ pub fn start_of_news(status: u16, headers: &[(String, String)], last: &mut Optio
 mod tests {
     use super::*;
 
-    fn waits(method: &str, headers: &[(&str, &str)]) -> Waits {
-        Waits::of(method, headers.iter().copied())
+    fn waits(method: &str, headers: &[(&str, &str)]) -> WaitOptions {
+        WaitOptions::of(method, headers.iter().copied())
     }
 
     #[test]
-    fn a_request_says_how_it_waits() {
-        assert_eq!(waits("GET", &[("accept", "*/*"), ("prefer", "return=minimal")]), Waits::default());
+    fn wait_options_are_parsed_from_headers() {
+        assert_eq!(waits("GET", &[("accept", "*/*"), ("prefer", "return=minimal")]), WaitOptions::default());
         let all =
             [("accept", "text/event-stream"), ("last-event-id", " a1 "), ("prefer", "return=minimal, Wait=\"7\"")];
         assert_eq!(
             waits("GET", &all),
-            Waits {
+            WaitOptions {
                 stream: true,
-                patience: Some(Duration::from_secs(7)),
+                timeout: Some(Duration::from_secs(7)),
                 last_event: Some("a1".into()),
                 valid_for: None
             }
         );
         assert!(!waits("POST", &all).stream);
         for value in ["wait", "wait=", "wait=-1", "wait=soon", "x=1; wait=3"] {
-            assert_eq!(waits("GET", &[("prefer", value)]).patience, None, "{value}");
+            assert_eq!(waits("GET", &[("prefer", value)]).timeout, None, "{value}");
         }
-        assert_eq!(waits("GET", &[("prefer", "wait=99999999")]).patience, Some(WAIT_MAX));
+        assert_eq!(waits("GET", &[("prefer", "wait=99999999")]).timeout, Some(WAIT_MAX));
     }
 
     #[test]
-    fn an_answer_without_news_is_told_from_others() {
+    fn not_yet_responses_are_recognized() {
         assert!(is_not_yet(304, b"") && is_not_yet(503, br#"{"error":{"code":"not_yet","message":"x"}}"#));
         assert!(!is_not_yet(503, br#"{"error":{"code":"busy"}}"#) && !is_not_yet(200, br#"{"code":"not_yet"}"#));
     }
 
     #[test]
-    fn an_event_is_an_answer_with_its_tag() {
+    fn event_has_etag_as_id() {
         assert_eq!(event("W/\"a1\"", br#"{"value":1}"#), b"id: a1\ndata: {\"value\":1}\n\n");
     }
 
     #[test]
-    fn an_answer_that_the_client_has_is_no_news() {
+    fn unchanged_response_yields_no_event() {
         let tagged = |tag: &str| vec![("etag".to_owned(), tag.to_owned())];
         let mut last = Some("a1".to_owned());
-        assert_eq!(news(200, &tagged("\"a1\""), b"1", &mut last), None);
-        assert_eq!(news(503, &tagged("\"a2\""), b"1", &mut last), None);
-        assert_eq!(news(200, &tagged("\"a2\""), b"2", &mut last).as_deref(), Some(&b"id: a2\ndata: 2\n\n"[..]));
+        assert_eq!(event_if_changed(200, &tagged("\"a1\""), b"1", &mut last), None);
+        assert_eq!(event_if_changed(503, &tagged("\"a2\""), b"1", &mut last), None);
+        assert_eq!(
+            event_if_changed(200, &tagged("\"a2\""), b"2", &mut last).as_deref(),
+            Some(&b"id: a2\ndata: 2\n\n"[..])
+        );
         assert_eq!(last.as_deref(), Some("a2"));
         assert!(
-            (0..2).all(|_| news(200, &[], b"2", &mut last).is_some()),
+            (0..2).all(|_| event_if_changed(200, &[], b"2", &mut last).is_some()),
             "untagged responses always count as changed"
         );
     }

@@ -4,26 +4,26 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeBounds;
 use std::time::Duration;
 
-use dayfly_amqp::{Route, Source, Verdict};
+use dayfly_amqp::{BrokerOutcome, Route, Source};
 
-use crate::memory_broker::queue::Queue;
-use crate::memory_broker::{Bounds, Log, Message};
+use crate::memory_broker::queue::MemoryQueue;
+use crate::memory_broker::{MemoryBrokerLimits, MemoryLog, QueuedMessage};
 
 /// A message that the in-memory broker delivered to a replica.
 #[derive(Clone, Debug)]
-pub struct Delivery<B> {
+pub struct MemoryDelivery<B> {
     /// The unique tag with which the message is acknowledged.
     pub tag: u64,
     /// The queue that the message came from.
     pub source: Source,
     /// The published message.
-    pub message: Message<B>,
+    pub message: QueuedMessage<B>,
 }
 
 /// Message counters. Every enqueued copy is either still queued, delivered but unacknowledged, or
 /// counted as acknowledged, expired, dropped or vanished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct MessageCounts {
     /// Message copies that were enqueued.
     pub copies: u64,
     /// Deliveries, including redeliveries.
@@ -44,31 +44,31 @@ pub struct Counts {
 const SOURCES: [Source; 3] = [Source::Inbox, Source::Anyone, Source::Combiner];
 
 /// One replica's consumer state for one queue.
-struct Share<B> {
+struct ConsumerState<B> {
     /// Messages of a shared queue that are assigned to this replica but not delivered yet.
-    assigned: Queue<B>,
+    assigned: MemoryQueue<B>,
     /// Delivered but unacknowledged messages, by tag.
-    taken: BTreeMap<u64, Message<B>>,
+    taken: BTreeMap<u64, QueuedMessage<B>>,
     /// Whether the replica currently consumes this shared queue.
     serves: bool,
 }
 
-impl<B> Default for Share<B> {
+impl<B> Default for ConsumerState<B> {
     fn default() -> Self {
-        Self { assigned: Queue::default(), taken: BTreeMap::new(), serves: false }
+        Self { assigned: MemoryQueue::default(), taken: BTreeMap::new(), serves: false }
     }
 }
 
-struct Inbox<B> {
-    queue: Queue<B>,
+struct MemoryInbox<B> {
+    queue: MemoryQueue<B>,
     retention: Duration,
     /// The replica's consumer state for each of [`SOURCES`], or `None` while it is detached.
-    consumer: Option<[Share<B>; 3]>,
+    consumer: Option<[ConsumerState<B>; 3]>,
     /// When the replica last detached. Only meaningful while `consumer` is `None`.
     unused_since: Duration,
 }
 
-impl<B> Inbox<B> {
+impl<B> MemoryInbox<B> {
     /// Returns when the inbox expires, or `None` while it has a consumer.
     fn expires(&self) -> Option<Duration> {
         self.consumer.is_none().then(|| self.unused_since.saturating_add(self.retention))
@@ -76,40 +76,40 @@ impl<B> Inbox<B> {
 }
 
 /// A queue that several replicas consume.
-struct Shared<N, B> {
-    queue: Queue<B>,
+struct SharedQueue<N, B> {
+    queue: MemoryQueue<B>,
     /// The consumers in round-robin order. The first receives the next message.
     consumers: VecDeque<N>,
 }
 
 /// The in-memory broker of one cluster. `N` is the replica name type and `B` the body type. The
 /// `now` arguments must be monotonic, and may use any epoch.
-pub struct Broker<N, B> {
+pub struct MemoryBroker<N, B> {
     /// The limits. They may be changed at any time, and apply to later operations.
-    pub bounds: Bounds,
+    pub bounds: MemoryBrokerLimits,
     /// The broker log, which stays empty if it is disabled.
-    pub log: Log<B>,
-    inboxes: BTreeMap<N, Inbox<B>>,
+    pub log: MemoryLog<B>,
+    inboxes: BTreeMap<N, MemoryInbox<B>>,
     /// The `anyone` and `combiner` queues.
-    shared: BTreeMap<Source, Shared<N, B>>,
+    shared: BTreeMap<Source, SharedQueue<N, B>>,
     /// A lower bound on the next inbox expiry, which avoids scanning all inboxes on each call.
     next_expiry: Duration,
     ready: Vec<N>,
-    counts: Counts,
+    counts: MessageCounts,
 }
 
-impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
+impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
     /// Creates a broker without inboxes.
-    pub fn new(bounds: Bounds) -> Self {
-        let shared = || Shared { queue: Queue::default(), consumers: VecDeque::new() };
+    pub fn new(bounds: MemoryBrokerLimits) -> Self {
+        let shared = || SharedQueue { queue: MemoryQueue::default(), consumers: VecDeque::new() };
         Self {
             bounds,
-            log: Log::default(),
+            log: MemoryLog::default(),
             inboxes: BTreeMap::new(),
             shared: BTreeMap::from([(Source::Anyone, shared()), (Source::Combiner, shared())]),
             next_expiry: Duration::MAX,
             ready: Vec::new(),
-            counts: Counts::default(),
+            counts: MessageCounts::default(),
         }
     }
 
@@ -117,8 +117,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
     /// queued messages. To take over an inbox, first [detach](Self::detach) its previous consumer.
     pub fn attach(&mut self, name: &N, retention: Duration, now: Duration) -> usize {
         self.expire(now);
-        let inbox = self.inboxes.entry(name.clone()).or_insert_with(|| Inbox {
-            queue: Queue::default(),
+        let inbox = self.inboxes.entry(name.clone()).or_insert_with(|| MemoryInbox {
+            queue: MemoryQueue::default(),
             retention,
             consumer: None,
             unused_since: now,
@@ -138,7 +138,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
         let Some(consumer) = inbox.consumer.take() else { return };
         inbox.unused_since = now;
         self.next_expiry = self.next_expiry.min(now.saturating_add(inbox.retention));
-        for (source, share) in SOURCES.into_iter().zip(consumer) {
+        for (source, state) in SOURCES.into_iter().zip(consumer) {
             let queue = match self.shared.get_mut(&source) {
                 None => &mut inbox.queue,
                 Some(shared) => {
@@ -146,8 +146,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
                     &mut shared.queue
                 }
             };
-            let taken = share.taken.into_values().map(|message| Message { redelivered: true, ..message });
-            taken.chain(share.assigned.into_messages()).for_each(|message| queue.put(message));
+            let taken = state.taken.into_values().map(|message| QueuedMessage { redelivered: true, ..message });
+            taken.chain(state.assigned.into_messages()).for_each(|message| queue.put(message));
         }
         self.counts.dropped += inbox.queue.trim(self.bounds.inbox_bytes);
         self.assign(Source::Anyone, now);
@@ -166,15 +166,15 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
     pub fn serve(&mut self, name: &N, source: Source, serves: bool, now: Duration) {
         let consumer = self.inboxes.get_mut(name).and_then(|inbox| inbox.consumer.as_mut());
         let (Some(consumer), Some(shared)) = (consumer, self.shared.get_mut(&source)) else { return };
-        let share = &mut consumer[source as usize];
-        if std::mem::replace(&mut share.serves, serves) == serves {
+        let state = &mut consumer[source as usize];
+        if std::mem::replace(&mut state.serves, serves) == serves {
             return;
         }
         if serves {
             shared.consumers.push_back(name.clone());
         } else {
             shared.consumers.retain(|other| other != name);
-            let assigned = std::mem::take(&mut share.assigned);
+            let assigned = std::mem::take(&mut state.assigned);
             assigned.into_messages().for_each(|message| shared.queue.put(message));
         }
         self.assign(source, now);
@@ -189,7 +189,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
             self.counts.vanished += inbox.queue.len() as u64;
             self.counts.expired_inboxes += 1;
         }
-        self.next_expiry = self.inboxes.values().filter_map(Inbox::expires).min().unwrap_or(Duration::MAX);
+        self.next_expiry = self.inboxes.values().filter_map(MemoryInbox::expires).min().unwrap_or(Duration::MAX);
     }
 
     /// Publishes a message and returns the outcome.
@@ -200,10 +200,10 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
     pub fn publish(
         &mut self,
         route: &Route<N>,
-        message: &Message<B>,
+        message: &QueuedMessage<B>,
         now: Duration,
         mut copies: impl FnMut(Option<&N>) -> usize,
-    ) -> Verdict {
+    ) -> BrokerOutcome {
         self.expire(now);
         let is_logged = self.bounds.log_bytes > 0;
         if is_logged && matches!(route, Route::Everyone | Route::Log) {
@@ -215,16 +215,16 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
             Route::Anyone => return self.enqueue(Source::Anyone, message, now, copies(None)),
             Route::Combiner => return self.enqueue(Source::Combiner, message, now, copies(None)),
             Route::Log if is_logged => {}
-            Route::One(_) | Route::Log => return Verdict::Unroutable,
+            Route::One(_) | Route::Log => return BrokerOutcome::Unroutable,
         }
-        Verdict::Confirmed
+        BrokerOutcome::Confirmed
     }
 
     /// Enqueues copies of a message in the inboxes whose names are in the range.
     fn fan_out(
         &mut self,
         names: impl RangeBounds<N>,
-        message: &Message<B>,
+        message: &QueuedMessage<B>,
         now: Duration,
         mut copies: impl FnMut(Option<&N>) -> usize,
     ) {
@@ -232,7 +232,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
             self.counts.expired += inbox.queue.expire(now);
             for _ in 0..copies(Some(name)) {
                 self.counts.copies += 1;
-                inbox.queue.put(Message { number: self.counts.copies, ..message.clone() });
+                inbox.queue.put(QueuedMessage { number: self.counts.copies, ..message.clone() });
             }
             self.counts.dropped += inbox.queue.trim(self.bounds.inbox_bytes);
             if inbox.consumer.is_some() {
@@ -242,45 +242,47 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
     }
 
     /// Enqueues copies of a message in a shared queue, which rejects them when it is full.
-    fn enqueue(&mut self, source: Source, message: &Message<B>, now: Duration, copies: usize) -> Verdict {
+    fn enqueue(&mut self, source: Source, message: &QueuedMessage<B>, now: Duration, copies: usize) -> BrokerOutcome {
         let is_for_anyone = source == Source::Anyone;
         let bound_bytes = if is_for_anyone { self.bounds.anyone_bytes } else { self.bounds.combiner_bytes };
-        let Some(Shared { queue, consumers }) = self.shared.get_mut(&source) else { return Verdict::Unroutable };
-        let mut verdict = Verdict::Confirmed;
+        let Some(SharedQueue { queue, consumers }) = self.shared.get_mut(&source) else {
+            return BrokerOutcome::Unroutable;
+        };
+        let mut outcome = BrokerOutcome::Confirmed;
         self.counts.expired += queue.expire(now);
         for _ in 0..copies {
             if queue.bytes() + message.size() > bound_bytes {
                 let is_served = !is_for_anyone || !consumers.is_empty();
-                verdict = if is_served { Verdict::Failed } else { Verdict::Unroutable };
+                outcome = if is_served { BrokerOutcome::Failed } else { BrokerOutcome::Unroutable };
                 break;
             }
             self.counts.copies += 1;
-            queue.put(Message { number: self.counts.copies, ..message.clone() });
+            queue.put(QueuedMessage { number: self.counts.copies, ..message.clone() });
         }
         self.assign(source, now);
-        verdict
+        outcome
     }
 
     /// Assigns the queued messages of `anyone` or `combiner` to consumers with room in their
     /// prefetch window.
     fn assign(&mut self, source: Source, now: Duration) {
-        let Some(Shared { queue, consumers }) = self.shared.get_mut(&source) else { return };
+        let Some(SharedQueue { queue, consumers }) = self.shared.get_mut(&source) else { return };
         let (prefetch, active) = match source {
             Source::Anyone => (self.bounds.anyone_prefetch, consumers.len()),
             Source::Inbox | Source::Combiner => (self.bounds.prefetch, consumers.len().min(1)),
         };
-        let mut passed_over = 0;
+        let mut skipped = 0;
         self.counts.expired += queue.expire(now);
-        while passed_over < active && queue.len() > 0 {
+        while skipped < active && queue.len() > 0 {
             let consumer = self.inboxes.get_mut(&consumers[0]).and_then(|inbox| inbox.consumer.as_mut());
-            let share = &mut consumer.expect("every consumer is attached")[source as usize];
-            if share.assigned.len() + share.taken.len() >= prefetch {
-                passed_over += 1;
+            let state = &mut consumer.expect("every consumer is attached")[source as usize];
+            if state.assigned.len() + state.taken.len() >= prefetch {
+                skipped += 1;
             } else if let Some(message) = queue.take(usize::MAX) {
-                share.assigned.put(message);
+                state.assigned.put(message);
                 self.ready.push(consumers[0].clone());
                 self.counts.expired += queue.expire(now);
-                passed_over = 0;
+                skipped = 0;
             }
             if active > 1 {
                 consumers.rotate_left(1);
@@ -296,14 +298,14 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
 
     /// Delivers a replica's next message, unless its body exceeds `bytes_max` or the prefetch
     /// window is full. Messages from `anyone` and `combiner` take priority over the inbox.
-    pub fn take(&mut self, name: &N, bytes_max: usize, now: Duration) -> Option<Delivery<B>> {
+    pub fn take(&mut self, name: &N, bytes_max: usize, now: Duration) -> Option<MemoryDelivery<B>> {
         loop {
             let inbox = self.inboxes.get_mut(name)?;
             let consumer = inbox.consumer.as_mut()?;
             let assigned = SOURCES.into_iter().find(|source| consumer[*source as usize].assigned.len() > 0);
             let source = assigned.unwrap_or(Source::Inbox);
-            let share = &mut consumer[source as usize];
-            let queue = if assigned.is_some() { &mut share.assigned } else { &mut inbox.queue };
+            let state = &mut consumer[source as usize];
+            let queue = if assigned.is_some() { &mut state.assigned } else { &mut inbox.queue };
             let expired = queue.expire(now);
             self.counts.expired += expired;
             if assigned.is_some() && expired > 0 {
@@ -311,14 +313,14 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
                 self.assign(source, now);
                 continue;
             }
-            if assigned.is_none() && share.taken.len() >= self.bounds.prefetch {
+            if assigned.is_none() && state.taken.len() >= self.bounds.prefetch {
                 return None;
             }
             let message = queue.take(bytes_max)?;
             self.counts.delivered += 1;
             let tag = self.counts.delivered;
-            share.taken.insert(tag, message.clone());
-            return Some(Delivery { tag, source, message });
+            state.taken.insert(tag, message.clone());
+            return Some(MemoryDelivery { tag, source, message });
         }
     }
 
@@ -327,7 +329,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
     pub fn acknowledge(&mut self, name: &N, tags: &[u64], now: Duration) {
         let Some(inbox) = self.inboxes.get_mut(name) else { return };
         for tag in tags {
-            let is_known = inbox.consumer.iter_mut().flatten().any(|share| share.taken.remove(tag).is_some());
+            let is_known = inbox.consumer.iter_mut().flatten().any(|state| state.taken.remove(tag).is_some());
             self.counts.acknowledged += u64::from(is_known);
         }
         if inbox.queue.len() > 0 {
@@ -338,7 +340,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
     }
 
     /// Returns the message counters.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> MessageCounts {
         self.counts
     }
 
@@ -353,26 +355,29 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> Broker<N, B> {
     }
 
     /// Returns the messages queued in an inbox, or `None` if the inbox does not exist.
-    pub fn inbox(&self, name: &N) -> Option<impl Iterator<Item = &Message<B>>> {
+    pub fn inbox(&self, name: &N) -> Option<impl Iterator<Item = &QueuedMessage<B>>> {
         self.inboxes.get(name).map(|inbox| inbox.queue.iter())
     }
 
     /// Returns the undelivered messages of `anyone`, of `combiner`, or of all inboxes.
-    pub fn waiting(&self, source: Source) -> impl Iterator<Item = &Message<B>> {
+    pub fn waiting(&self, source: Source) -> impl Iterator<Item = &QueuedMessage<B>> {
         let inboxes = self.inboxes.values().filter(move |_| source == Source::Inbox).map(|inbox| &inbox.queue);
         let shared = self.shared.get(&source).map(|shared| &shared.queue);
-        let assigned = self.shares(source).map(|share| &share.assigned);
-        inboxes.chain(shared).chain(assigned).flat_map(Queue::iter)
+        let assigned = self.consumer_states(source).map(|state| &state.assigned);
+        inboxes.chain(shared).chain(assigned).flat_map(MemoryQueue::iter)
     }
 
     /// Returns the delivered but unacknowledged messages of `anyone`, of `combiner`, or of all
     /// inboxes.
-    pub fn taken(&self, source: Source) -> impl Iterator<Item = &Message<B>> {
-        self.shares(source).flat_map(|share| share.taken.values())
+    pub fn taken(&self, source: Source) -> impl Iterator<Item = &QueuedMessage<B>> {
+        self.consumer_states(source).flat_map(|state| state.taken.values())
     }
 
-    fn shares(&self, source: Source) -> impl Iterator<Item = &Share<B>> {
-        self.inboxes.values().filter_map(|inbox| inbox.consumer.as_ref()).map(move |shares| &shares[source as usize])
+    fn consumer_states(&self, source: Source) -> impl Iterator<Item = &ConsumerState<B>> {
+        self.inboxes
+            .values()
+            .filter_map(|inbox| inbox.consumer.as_ref())
+            .map(move |consumer_states| &consumer_states[source as usize])
     }
 }
 

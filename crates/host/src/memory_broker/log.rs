@@ -8,20 +8,20 @@ pub const ENTRY_OVERHEAD_BYTES: usize = 210;
 
 /// A size-limited log of message bodies, addressed by ascending offsets.
 #[derive(Debug)]
-pub struct Log<B> {
+pub struct MemoryLog<B> {
     bodies: VecDeque<B>,
     body_bytes: usize,
     /// The number of entries dropped so far, which is also the offset of the oldest entry.
     dropped: usize,
 }
 
-impl<B> Default for Log<B> {
+impl<B> Default for MemoryLog<B> {
     fn default() -> Self {
         Self { bodies: VecDeque::new(), body_bytes: 0, dropped: 0 }
     }
 }
 
-impl<B: AsRef<[u8]>> Log<B> {
+impl<B: AsRef<[u8]>> MemoryLog<B> {
     /// Appends an entry, then drops the oldest entries until the log fits in `bound_bytes`. An
     /// entry larger than the limit empties the log.
     pub fn push(&mut self, body: B, bound_bytes: usize) {

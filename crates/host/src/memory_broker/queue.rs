@@ -10,7 +10,7 @@ pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
 /// A message in the in-memory broker. The body is cloned for each copy, so `B` should be cheap to
 /// clone.
 #[derive(Clone, Debug)]
-pub struct Message<B> {
+pub struct QueuedMessage<B> {
     /// The encoded frame.
     pub body: B,
     /// The time at which the message expires, or `None` if it has no TTL.
@@ -21,7 +21,7 @@ pub struct Message<B> {
     pub(crate) number: u64,
 }
 
-impl<B: AsRef<[u8]>> Message<B> {
+impl<B: AsRef<[u8]>> QueuedMessage<B> {
     /// Creates a message for publishing.
     pub fn new(body: B, expires: Option<Duration>) -> Self {
         Self { body, expires, redelivered: false, number: 0 }
@@ -35,18 +35,18 @@ impl<B: AsRef<[u8]>> Message<B> {
 
 /// Messages ordered by sequence number. `bytes` is the sum of their sizes.
 #[derive(Debug)]
-pub(crate) struct Queue<B> {
-    messages: VecDeque<Message<B>>,
+pub(crate) struct MemoryQueue<B> {
+    messages: VecDeque<QueuedMessage<B>>,
     bytes: usize,
 }
 
-impl<B> Default for Queue<B> {
+impl<B> Default for MemoryQueue<B> {
     fn default() -> Self {
         Self { messages: VecDeque::new(), bytes: 0 }
     }
 }
 
-impl<B: AsRef<[u8]>> Queue<B> {
+impl<B: AsRef<[u8]>> MemoryQueue<B> {
     pub(crate) fn len(&self) -> usize {
         self.messages.len()
     }
@@ -55,23 +55,23 @@ impl<B: AsRef<[u8]>> Queue<B> {
         self.bytes
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Message<B>> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &QueuedMessage<B>> {
         self.messages.iter()
     }
 
-    pub(crate) fn into_messages(self) -> impl Iterator<Item = Message<B>> {
+    pub(crate) fn into_messages(self) -> impl Iterator<Item = QueuedMessage<B>> {
         self.messages.into_iter()
     }
 
     /// Inserts a message by sequence number, so that a requeued message regains its position.
-    pub(crate) fn put(&mut self, message: Message<B>) {
+    pub(crate) fn put(&mut self, message: QueuedMessage<B>) {
         self.bytes += message.size();
-        let place = self.messages.partition_point(|other| other.number < message.number);
-        self.messages.insert(place, message);
+        let position = self.messages.partition_point(|other| other.number < message.number);
+        self.messages.insert(position, message);
     }
 
     /// Removes the first message, unless its body exceeds `bytes_max`.
-    pub(crate) fn take(&mut self, bytes_max: usize) -> Option<Message<B>> {
+    pub(crate) fn take(&mut self, bytes_max: usize) -> Option<QueuedMessage<B>> {
         let message = self.messages.pop_front_if(|message| message.body.as_ref().len() <= bytes_max)?;
         self.bytes -= message.size();
         Some(message)
@@ -89,9 +89,9 @@ impl<B: AsRef<[u8]>> Queue<B> {
         self.drop_while(|bytes, _| bytes > bound_bytes)
     }
 
-    fn drop_while(&mut self, is_to_go: impl Fn(usize, &Message<B>) -> bool) -> u64 {
+    fn drop_while(&mut self, should_drop: impl Fn(usize, &QueuedMessage<B>) -> bool) -> u64 {
         let mut dropped = 0;
-        while self.messages.front().is_some_and(|head| is_to_go(self.bytes, head)) {
+        while self.messages.front().is_some_and(|head| should_drop(self.bytes, head)) {
             self.take(usize::MAX);
             dropped += 1;
         }

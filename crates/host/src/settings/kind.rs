@@ -6,7 +6,7 @@ use dayfly_amqp::Secret;
 
 /// The type and bounds of a setting.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Kind {
+pub enum SettingKind {
     /// A name made of `a-z`, `0-9`, `-`, `_` and `.`, with the given maximum length.
     Name(usize),
     /// Comma-separated names with the given maximum length, or a list in the settings file.
@@ -43,7 +43,7 @@ pub enum Kind {
 /// The parsed value of a setting.
 #[allow(missing_docs, reason = "the variants mirror `SettingKind`")]
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum SettingValue {
     Text(String),
     Secret(Secret),
     List(Vec<String>),
@@ -53,36 +53,36 @@ pub enum Value {
     Switch(bool),
 }
 
-impl Kind {
+impl SettingKind {
     /// Parses a value. On failure, returns the description from [`Self::bound`].
-    pub fn read(self, text: &str) -> Result<Value, String> {
+    pub fn read(self, text: &str) -> Result<SettingValue, String> {
         let value = match self {
-            Self::Name(max) => is_name(text, max).then(|| Value::Text(text.to_owned())),
+            Self::Name(max) => is_name(text, max).then(|| SettingValue::Text(text.to_owned())),
             Self::Names(max) => list(text, |name| is_name(name, max)),
             Self::Hosts => list(text, is_host),
             Self::Authorities => list(text, |item| !item.is_empty()),
             Self::Origins => list(text, is_origin),
-            Self::Text(max) => (text.len() <= max).then(|| Value::Text(text.to_owned())),
+            Self::Text(max) => (text.len() <= max).then(|| SettingValue::Text(text.to_owned())),
             Self::BrokerUrl => {
                 let rest = text.strip_prefix("amqp://").or_else(|| text.strip_prefix("amqps://"));
-                rest.is_some_and(|rest| !rest.is_empty()).then(|| Value::Text(text.to_owned()))
+                rest.is_some_and(|rest| !rest.is_empty()).then(|| SettingValue::Text(text.to_owned()))
             }
-            Self::Secret => Some(Value::Secret(text.to_owned().into())),
-            Self::List => Some(Value::List(
+            Self::Secret => Some(SettingValue::Secret(text.to_owned().into())),
+            Self::List => Some(SettingValue::List(
                 text.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect(),
             )),
-            Self::Path => (!text.is_empty()).then(|| Value::Text(text.to_owned())),
-            Self::Address => address(text).map(Value::Address),
+            Self::Path => (!text.is_empty()).then(|| SettingValue::Text(text.to_owned())),
+            Self::Address => address(text).map(SettingValue::Address),
             Self::Number(min, max) => {
-                text.parse().ok().filter(|number| (min..=max).contains(number)).map(Value::Number)
+                text.parse().ok().filter(|number| (min..=max).contains(number)).map(SettingValue::Number)
             }
             Self::Seconds(min, max) => {
-                text.parse().ok().filter(|seconds| (min..=max).contains(seconds)).map(Value::Seconds)
+                text.parse().ok().filter(|seconds| (min..=max).contains(seconds)).map(SettingValue::Seconds)
             }
-            Self::Choice(words) => words.contains(&text).then(|| Value::Text(text.to_owned())),
+            Self::Choice(words) => words.contains(&text).then(|| SettingValue::Text(text.to_owned())),
             Self::Switch => match text {
-                "true" | "1" | "yes" | "on" => Some(Value::Switch(true)),
-                "false" | "0" | "no" | "off" => Some(Value::Switch(false)),
+                "true" | "1" | "yes" | "on" => Some(SettingValue::Switch(true)),
+                "false" | "0" | "no" | "off" => Some(SettingValue::Switch(false)),
                 _ => None,
             },
         };
@@ -115,9 +115,9 @@ impl Kind {
     }
 }
 
-fn list(text: &str, fits: impl Fn(&str) -> bool) -> Option<Value> {
+fn list(text: &str, is_valid: impl Fn(&str) -> bool) -> Option<SettingValue> {
     let items: Vec<String> = text.split(',').map(|item| item.trim().to_owned()).collect();
-    items.iter().all(|item| fits(item)).then_some(Value::List(items))
+    items.iter().all(|item| is_valid(item)).then_some(SettingValue::List(items))
 }
 
 fn is_host(text: &str) -> bool {
@@ -127,9 +127,9 @@ fn is_host(text: &str) -> bool {
 /// Returns whether `text` looks like an `Origin` header: `scheme://authority` without a path, `*`
 /// or `null`.
 fn is_origin(text: &str) -> bool {
-    let written = |rest: &str| !rest.is_empty() && !rest.contains(|c: char| "/?#@ ".contains(c) || c.is_control());
+    let is_authority = |rest: &str| !rest.is_empty() && !rest.contains(|c: char| "/?#@ ".contains(c) || c.is_control());
     matches!(text, "*" | "null")
-        || text.split_once("://").is_some_and(|(scheme, rest)| !scheme.is_empty() && written(rest))
+        || text.split_once("://").is_some_and(|(scheme, rest)| !scheme.is_empty() && is_authority(rest))
 }
 
 /// Parses a socket address. The only accepted host name is `localhost`, so that parsing needs no
@@ -139,13 +139,13 @@ fn address(text: &str) -> Option<SocketAddr> {
     port.map_or_else(|| text.parse().ok(), |port| Some((Ipv4Addr::LOCALHOST, port.ok()?).into()))
 }
 
-/// Returns whether `text` is a valid [`Kind::Name`] of at most `max` characters.
+/// Returns whether `text` is a valid [`SettingKind::Name`] of at most `max` characters.
 pub fn is_name(text: &str, max: usize) -> bool {
     (1..=max).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.".contains(&b))
 }
 
-impl Value {
+impl SettingValue {
     /// Converts the value to JSON, with secrets masked.
     pub fn to_json(&self) -> serde_json::Value {
         match self {
@@ -160,7 +160,7 @@ impl Value {
     }
 }
 
-impl std::fmt::Display for Value {
+impl std::fmt::Display for SettingValue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Text(text) => f.write_str(text),
@@ -180,34 +180,37 @@ mod tests {
 
     #[test]
     fn values_are_read_within_their_bounds() {
-        assert_eq!(Kind::Number(1, 10).read("10"), Ok(Value::Number(10)));
-        assert_eq!(Kind::Seconds(0.1, 2.0).read("0.5"), Ok(Value::Seconds(0.5)));
-        assert_eq!(Kind::Names(4).read("eu, us"), Ok(Value::List(vec!["eu".to_owned(), "us".to_owned()])));
-        assert_eq!(Kind::Switch.read("on"), Ok(Value::Switch(true)));
-        assert_eq!(Kind::Address.read("localhost:80"), Kind::Address.read("127.0.0.1:80"));
+        assert_eq!(SettingKind::Number(1, 10).read("10"), Ok(SettingValue::Number(10)));
+        assert_eq!(SettingKind::Seconds(0.1, 2.0).read("0.5"), Ok(SettingValue::Seconds(0.5)));
+        assert_eq!(
+            SettingKind::Names(4).read("eu, us"),
+            Ok(SettingValue::List(vec!["eu".to_owned(), "us".to_owned()]))
+        );
+        assert_eq!(SettingKind::Switch.read("on"), Ok(SettingValue::Switch(true)));
+        assert_eq!(SettingKind::Address.read("localhost:80"), SettingKind::Address.read("127.0.0.1:80"));
         let origins = ["https://shop.example".to_owned(), "http://10.0.0.5:3000".to_owned(), "null".to_owned()];
-        assert_eq!(Kind::Origins.read(&origins.join(", ")), Ok(Value::List(origins.into())));
+        assert_eq!(SettingKind::Origins.read(&origins.join(", ")), Ok(SettingValue::List(origins.into())));
         for (kind, wrong) in [
-            (Kind::Number(1, 10), "11"),
-            (Kind::Number(1, 10), "-1"),
-            (Kind::Seconds(0.1, 2.0), "NaN"),
-            (Kind::Seconds(0.1, 2.0), "inf"),
-            (Kind::Name(3), "EU"),
-            (Kind::Name(3), ""),
-            (Kind::Names(3), "eu,,us"),
-            (Kind::Text(1), "é"),
-            (Kind::BrokerUrl, "http://x"),
-            (Kind::BrokerUrl, "amqp://"),
-            (Kind::Address, "localhost"),
-            (Kind::Address, "localhost:http"),
-            (Kind::Address, "box.lan:8080"),
-            (Kind::Origins, "shop.example"),
-            (Kind::Origins, "https://shop.example/"),
-            (Kind::Hosts, "box.lan:8080"),
-            (Kind::Authorities, "box.lan:8080,"),
-            (Kind::Choice(&["a", "b"]), "c"),
-            (Kind::Switch, "maybe"),
-            (Kind::Path, ""),
+            (SettingKind::Number(1, 10), "11"),
+            (SettingKind::Number(1, 10), "-1"),
+            (SettingKind::Seconds(0.1, 2.0), "NaN"),
+            (SettingKind::Seconds(0.1, 2.0), "inf"),
+            (SettingKind::Name(3), "EU"),
+            (SettingKind::Name(3), ""),
+            (SettingKind::Names(3), "eu,,us"),
+            (SettingKind::Text(1), "é"),
+            (SettingKind::BrokerUrl, "http://x"),
+            (SettingKind::BrokerUrl, "amqp://"),
+            (SettingKind::Address, "localhost"),
+            (SettingKind::Address, "localhost:http"),
+            (SettingKind::Address, "box.lan:8080"),
+            (SettingKind::Origins, "shop.example"),
+            (SettingKind::Origins, "https://shop.example/"),
+            (SettingKind::Hosts, "box.lan:8080"),
+            (SettingKind::Authorities, "box.lan:8080,"),
+            (SettingKind::Choice(&["a", "b"]), "c"),
+            (SettingKind::Switch, "maybe"),
+            (SettingKind::Path, ""),
         ] {
             assert_eq!(kind.read(wrong), Err(kind.bound()), "{kind:?} {wrong}");
         }

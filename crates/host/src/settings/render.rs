@@ -1,6 +1,6 @@
 //! Generates the settings reference page and Spin's manifest entries from the settings table.
 
-use super::{Default, Kind, SPIN, Setting, spin_variable, table};
+use super::{SPIN, Setting, SettingDefault, SettingKind, spin_variable, table};
 
 /// Renders the body of `docs/reference/settings.md`.
 pub fn manual() -> String {
@@ -14,9 +14,9 @@ pub fn manual() -> String {
 }
 
 fn row(setting: &Setting) -> String {
-    let shown = |default: Default| match default {
-        Default::Is(value) if !value.is_empty() => format!("`{value}`"),
-        Default::Is(_) | Default::Described(_) => default.text().to_owned(),
+    let shown = |default: SettingDefault| match default {
+        SettingDefault::Is(value) if !value.is_empty() => format!("`{value}`"),
+        SettingDefault::Is(_) | SettingDefault::Described(_) => default.text().to_owned(),
     };
     let others = setting.overrides.iter().filter(|(.., default)| *default != setting.default);
     let others: String = others.map(|(host, _, default)| format!("; {host}: {}", shown(*default))).collect();
@@ -37,13 +37,13 @@ pub fn spin_variables() -> String {
     for setting in table::used_by(SPIN) {
         let (kind, default) = setting.on(SPIN);
         let value = match default {
-            _ if kind == Kind::BrokerUrl => "required = true".to_owned(),
+            _ if kind == SettingKind::BrokerUrl => "required = true".to_owned(),
             // Settings with aliases get an empty default, since a default under one name would
             // shadow a value set under another.
-            Default::Is(value) if setting.names.len() == 1 => format!("default = {value:?}"),
-            Default::Is(_) | Default::Described(_) => "default = \"\"".to_owned(),
+            SettingDefault::Is(value) if setting.names.len() == 1 => format!("default = {value:?}"),
+            SettingDefault::Is(_) | SettingDefault::Described(_) => "default = \"\"".to_owned(),
         };
-        let secret = if matches!(kind, Kind::BrokerUrl | Kind::Secret) { ", secret = true" } else { "" };
+        let secret = if matches!(kind, SettingKind::BrokerUrl | SettingKind::Secret) { ", secret = true" } else { "" };
         let mut description = format!("{}. Default: {}", setting.long_help(), default.text());
         for name in setting.names.iter().map(|name| spin_variable(name)) {
             text += &format!("{name} = {{ {value}{secret}, description = {description:?} }}\n");

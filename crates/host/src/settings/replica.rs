@@ -3,7 +3,7 @@
 
 use dayfly_amqp::QueueType;
 
-use super::{NATIVE, SettingError, Values, table};
+use super::{NATIVE, SettingError, SettingValues, table};
 
 /// The minimum default size of the broker log.
 const LOG_MIB_MIN: u64 = 512;
@@ -32,7 +32,7 @@ pub struct ReplicaSettings {
 
 impl ReplicaSettings {
     /// Converts the parsed values, and checks the constraints between settings.
-    pub fn new(values: &Values) -> Result<Self, SettingError> {
+    pub fn new(values: &SettingValues) -> Result<Self, SettingError> {
         let small = |setting| u32::try_from(values.number(setting)).expect("the table bounds it");
         if small(&table::REPAIR_KIB) < small(&table::FRAME_KIB) {
             let reason =
@@ -59,7 +59,7 @@ impl ReplicaSettings {
 }
 
 /// Returns the size of the broker log in MiB, or 0 if the log is disabled.
-pub fn log_mib(values: &Values) -> u64 {
+pub fn log_mib(values: &SettingValues) -> u64 {
     let is_on = values.switch(&table::LOG);
     // On native hosts, a flag that disables the log must override a size in the settings file.
     // Other hosts have only one source of settings.

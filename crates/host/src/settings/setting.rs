@@ -1,6 +1,6 @@
 //! One row of the settings table.
 
-use super::Kind;
+use super::SettingKind;
 
 /// The Lambda host, in [`Setting::users`].
 pub const LAMBDA: &str = "lambda";
@@ -11,7 +11,7 @@ pub const NATIVE: &str = "native";
 
 /// The default of a setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Default {
+pub enum SettingDefault {
     /// A fixed default value.
     Is(&'static str),
     /// No fixed value. The text describes the default behavior for the help.
@@ -28,11 +28,11 @@ pub struct Setting {
     /// The placeholder for the value in the help.
     pub value_name: &'static str,
     /// The value's type and bounds.
-    pub kind: Kind,
+    pub kind: SettingKind,
     /// The default value, unless the host overrides it.
-    pub default: Default,
+    pub default: SettingDefault,
     /// Per-host overrides of the type and default.
-    pub overrides: &'static [(&'static str, Kind, Default)],
+    pub overrides: &'static [(&'static str, SettingKind, SettingDefault)],
     /// The help text: what the setting does and how to choose a value.
     pub help: &'static str,
     /// The help section in which the setting is listed.
@@ -43,7 +43,7 @@ pub struct Setting {
     pub needs: Option<&'static Setting>,
 }
 
-impl Default {
+impl SettingDefault {
     /// Returns the default as shown in the help.
     pub fn text(self) -> &'static str {
         match self {
@@ -65,7 +65,7 @@ impl Setting {
     }
 
     /// Returns the setting's type and default on the given host.
-    pub fn on(&self, host: &str) -> (Kind, Default) {
+    pub fn on(&self, host: &str) -> (SettingKind, SettingDefault) {
         let found = self.overrides.iter().find(|(other, ..)| *other == host);
         found.map_or((self.kind, self.default), |(_, kind, default)| (*kind, *default))
     }
@@ -73,8 +73,8 @@ impl Setting {
     /// Returns the help text, followed by the valid range for numeric settings.
     pub fn long_help(&self) -> String {
         match self.kind {
-            Kind::Number(min, max) if max < u64::MAX => format!("{}. Range: {min} to {max}", self.help),
-            Kind::Seconds(min, max) => format!("{}. Range: {min} to {max}", self.help),
+            SettingKind::Number(min, max) if max < u64::MAX => format!("{}. Range: {min} to {max}", self.help),
+            SettingKind::Seconds(min, max) => format!("{}. Range: {min} to {max}", self.help),
             _ => self.help.to_owned(),
         }
     }

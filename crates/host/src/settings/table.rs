@@ -3,8 +3,8 @@
 
 use dayfly_amqp::QueueType;
 
-use super::Default::{Described, Is};
-use super::Kind::*;
+use super::SettingDefault::{Described, Is};
+use super::SettingKind::*;
 use super::{LAMBDA, SPIN, Setting};
 
 /// The default of [`RETENTION`], except in an ephemeral cluster.

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use dayfly_amqp::Secret;
 
-use super::{Default, LAMBDA, SPIN, Setting, Value, environment_variable, spin_variable, table};
+use super::{LAMBDA, SPIN, Setting, SettingDefault, SettingValue, environment_variable, spin_variable, table};
 
 /// An invalid setting. The message names its source and the valid values, but not the value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +22,7 @@ impl From<SettingError> for String {
 
 /// The source of a setting's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum SettingOrigin {
     /// A flag of the `dayfly` binary.
     Flag(&'static str),
     /// An environment variable of the `dayfly` binary.
@@ -35,7 +35,7 @@ pub enum Origin {
     Default,
 }
 
-impl Origin {
+impl SettingOrigin {
     fn reject(&self, name: &str, reason: &str) -> SettingError {
         SettingError(match self {
             Self::Variable(variable) => format!("{variable} {reason}"),
@@ -46,7 +46,7 @@ impl Origin {
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for SettingOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Flag(name) => write!(f, "flag --{name}"),
@@ -63,22 +63,25 @@ impl fmt::Display for Origin {
 /// Accessors panic if the setting has a different type. Those that do not return an `Option` also
 /// panic if the setting is unset and has no default.
 #[derive(Clone, Debug)]
-pub struct Values {
+pub struct SettingValues {
     pub(super) host: &'static str,
-    values: BTreeMap<&'static str, (Value, Origin)>,
+    values: BTreeMap<&'static str, (SettingValue, SettingOrigin)>,
 }
 
-impl Values {
+impl SettingValues {
     /// Reads and validates a host's settings. `lookup` is called with each name of a setting until
     /// it returns a value.
-    pub fn read(host: &'static str, lookup: impl Fn(&str) -> Option<(String, Origin)>) -> Result<Self, SettingError> {
+    pub fn read(
+        host: &'static str,
+        lookup: impl Fn(&str) -> Option<(String, SettingOrigin)>,
+    ) -> Result<Self, SettingError> {
         let mut values = BTreeMap::new();
         for setting in table::used_by(host) {
             let (kind, default) = setting.on(host);
             let (text, origin) = match (setting.names.iter().find_map(|name| lookup(name)), default) {
                 (Some(given), _) => given,
-                (None, Default::Is(text)) => (text.to_owned(), Origin::Default),
-                (None, Default::Described(_)) => continue,
+                (None, SettingDefault::Is(text)) => (text.to_owned(), SettingOrigin::Default),
+                (None, SettingDefault::Described(_)) => continue,
             };
             let value = kind.read(&text).map_err(|bound| origin.reject(setting.key, &bound))?;
             values.insert(setting.key, (value, origin));
@@ -94,22 +97,22 @@ impl Values {
 
     /// Returns whether the user set this setting explicitly.
     pub fn is_given(&self, setting: &Setting) -> bool {
-        self.get(setting).is_some_and(|(_, origin)| *origin != Origin::Default)
+        self.get(setting).is_some_and(|(_, origin)| *origin != SettingOrigin::Default)
     }
 
     /// Returns a setting's value and source, or `None` if it is unset and has no default.
-    pub fn get(&self, setting: &Setting) -> Option<(&Value, &Origin)> {
+    pub fn get(&self, setting: &Setting) -> Option<(&SettingValue, &SettingOrigin)> {
         self.values.get(setting.key).map(|(value, origin)| (value, origin))
     }
 
-    fn typed<'a, T>(&'a self, setting: &Setting, read: impl FnOnce(&'a Value) -> Option<T>) -> Option<T> {
+    fn typed<'a, T>(&'a self, setting: &Setting, read: impl FnOnce(&'a SettingValue) -> Option<T>) -> Option<T> {
         let (value, _) = self.values.get(setting.key)?;
         Some(read(value).unwrap_or_else(|| panic!("{} is of another kind: {value:?}", setting.key)))
     }
 
     /// Returns an integer setting, or `None` if it has no value.
     pub fn number_given(&self, setting: &Setting) -> Option<u64> {
-        self.typed(setting, |value| if let Value::Number(number) = value { Some(*number) } else { None })
+        self.typed(setting, |value| if let SettingValue::Number(number) = value { Some(*number) } else { None })
     }
 
     /// Returns an integer setting that has a default.
@@ -119,7 +122,7 @@ impl Values {
 
     /// Returns a duration setting in seconds, or `None` if it has no value.
     pub fn seconds_given(&self, setting: &Setting) -> Option<f64> {
-        self.typed(setting, |value| if let Value::Seconds(seconds) = value { Some(*seconds) } else { None })
+        self.typed(setting, |value| if let SettingValue::Seconds(seconds) = value { Some(*seconds) } else { None })
     }
 
     /// Returns a duration setting that has a default, in seconds.
@@ -129,7 +132,7 @@ impl Values {
 
     /// Returns a string setting, or `None` if it has no value.
     pub fn text_given(&self, setting: &Setting) -> Option<&str> {
-        self.typed(setting, |value| if let Value::Text(text) = value { Some(text.as_str()) } else { None })
+        self.typed(setting, |value| if let SettingValue::Text(text) = value { Some(text.as_str()) } else { None })
     }
 
     /// Returns a string setting that has a default.
@@ -139,12 +142,12 @@ impl Values {
 
     /// Returns a secret setting, or `None` if it has no value.
     pub fn secret_given(&self, setting: &Setting) -> Option<&Secret> {
-        self.typed(setting, |value| if let Value::Secret(secret) = value { Some(secret) } else { None })
+        self.typed(setting, |value| if let SettingValue::Secret(secret) = value { Some(secret) } else { None })
     }
 
     /// Returns a list setting, or `None` if it has no value.
     pub fn list_given(&self, setting: &Setting) -> Option<&[String]> {
-        self.typed(setting, |value| if let Value::List(list) = value { Some(list.as_slice()) } else { None })
+        self.typed(setting, |value| if let SettingValue::List(list) = value { Some(list.as_slice()) } else { None })
     }
 
     /// Returns a list setting that has a default.
@@ -154,13 +157,15 @@ impl Values {
 
     /// Returns a socket address setting that has a default.
     pub fn address(&self, setting: &Setting) -> SocketAddr {
-        let address = |value: &Value| if let Value::Address(address) = value { Some(*address) } else { None };
+        let address =
+            |value: &SettingValue| if let SettingValue::Address(address) = value { Some(*address) } else { None };
         self.typed(setting, address).expect("it has a default")
     }
 
     /// Returns a boolean setting, or `false` if the command does not use it.
     pub fn switch(&self, setting: &Setting) -> bool {
-        self.typed(setting, |value| if let Value::Switch(on) = value { Some(*on) } else { None }).unwrap_or(false)
+        self.typed(setting, |value| if let SettingValue::Switch(on) = value { Some(*on) } else { None })
+            .unwrap_or(false)
     }
 
     /// Returns a mandatory string setting, or an error if it is missing.
@@ -170,7 +175,7 @@ impl Values {
     }
 
     /// Returns how long a request on Lambda or Spin waits for the bootstrap, in milliseconds.
-    pub fn fill_ms(&self) -> u64 {
+    pub fn bootstrap_wait_ms(&self) -> u64 {
         self.number_given(&table::FILL_SECONDS).map_or(self.number(&table::FILL_MS), |seconds| 1_000 * seconds)
     }
 
@@ -185,6 +190,6 @@ impl Values {
 
     /// Builds an error, naming the value's source, for a setting that fails additional validation.
     pub fn reject(&self, setting: &Setting, reason: &str) -> SettingError {
-        self.get(setting).map_or(&Origin::Default, |(_, origin)| origin).reject(&self.name(setting), reason)
+        self.get(setting).map_or(&SettingOrigin::Default, |(_, origin)| origin).reject(&self.name(setting), reason)
     }
 }

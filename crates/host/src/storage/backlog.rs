@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::bundle::{BUNDLE_BYTES_MAX, Part};
+use super::bundle::{BUNDLE_BYTES_MAX, BundlePart};
 
 /// The maximum size of the deltas kept while the store is failing. Beyond it, they are dropped and
 /// a checkpoint is required.
@@ -12,7 +12,7 @@ const BACKLOG_BYTES_MAX: usize = 4 << 20;
 #[derive(Default)]
 pub struct Backlog {
     /// The unstored deltas, oldest first. The last has the number `recorded`.
-    deltas: VecDeque<Vec<Part>>,
+    deltas: VecDeque<Vec<BundlePart>>,
     recorded: u64,
     /// All changes up to this number are stored.
     stored: u64,
@@ -42,12 +42,12 @@ impl Backlog {
     }
 
     /// Records a result of `journal.take`. `None` means that the change has no delta.
-    pub fn push(&mut self, delta: Option<Vec<Part>>) {
+    pub fn push(&mut self, delta: Option<Vec<BundlePart>>) {
         if delta.as_ref().is_some_and(Vec::is_empty) {
             return;
         }
         self.recorded += 1;
-        let is_full = self.deltas.iter().flatten().map(Part::stored_bytes).sum::<usize>() > BACKLOG_BYTES_MAX;
+        let is_full = self.deltas.iter().flatten().map(BundlePart::stored_bytes).sum::<usize>() > BACKLOG_BYTES_MAX;
         match delta.filter(|_| !is_full) {
             Some(delta) => self.deltas.push_back(delta),
             None => {
@@ -59,10 +59,10 @@ impl Backlog {
 
     /// Returns the oldest deltas that fit into one value, and the number of the last of them. A
     /// delta is never split.
-    pub fn next_value(&self) -> (Vec<Part>, u64) {
+    pub fn next_value(&self) -> (Vec<BundlePart>, u64) {
         let (mut parts, mut bytes, mut last) = (Vec::new(), 0, self.stored);
         for delta in &self.deltas {
-            bytes += delta.iter().map(Part::stored_bytes).sum::<usize>();
+            bytes += delta.iter().map(BundlePart::stored_bytes).sum::<usize>();
             if bytes >= BUNDLE_BYTES_MAX && !parts.is_empty() {
                 break;
             }

@@ -12,14 +12,14 @@ const VERSION: u8 = 1;
 
 /// A piece of a component's state (`checkpoint.part` of the WIT).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct BundlePart {
     /// The part's name: the writer id, a hyphen, and a suffix that identifies the part.
     pub key: String,
     /// The encoded chunk.
     pub chunk: Vec<u8>,
 }
 
-impl Part {
+impl BundlePart {
     /// Returns the id of the writer whose dots this part covers.
     pub fn writer(&self) -> &str {
         self.key.split('-').next().unwrap_or_default()
@@ -44,7 +44,7 @@ pub(super) struct Bundle {
 }
 
 /// Packs parts in order into bundles of at most `BUNDLE_BYTES_MAX` bytes.
-pub(super) fn encode(parts: impl Iterator<Item = Part>) -> Vec<Bundle> {
+pub(super) fn encode(parts: impl Iterator<Item = BundlePart>) -> Vec<Bundle> {
     let mut bundles: Vec<Bundle> = Vec::new();
     for part in parts {
         let fits = |bundle: &&mut Bundle| bundle.bytes.len() + part.stored_bytes() <= BUNDLE_BYTES_MAX;
@@ -62,13 +62,13 @@ pub(super) fn encode(parts: impl Iterator<Item = Part>) -> Vec<Bundle> {
 }
 
 /// Appends a single bundle with all `parts` to `bytes`, regardless of the size limit.
-pub fn encode_whole(bytes: &mut Vec<u8>, parts: Vec<Part>) {
-    bytes.reserve_exact(1 + parts.iter().map(Part::stored_bytes).sum::<usize>());
+pub fn encode_whole(bytes: &mut Vec<u8>, parts: Vec<BundlePart>) {
+    bytes.reserve_exact(1 + parts.iter().map(BundlePart::stored_bytes).sum::<usize>());
     bytes.push(VERSION);
     parts.into_iter().for_each(|part| append(bytes, &part));
 }
 
-fn append(bytes: &mut Vec<u8>, part: &Part) {
+fn append(bytes: &mut Vec<u8>, part: &BundlePart) {
     let key_length = u8::try_from(part.key.len()).expect("a name has at most 64 characters");
     let chunk_length = u32::try_from(part.chunk.len()).expect("a chunk fits in 32-bit WebAssembly memory");
     bytes.push(key_length);
@@ -78,19 +78,19 @@ fn append(bytes: &mut Vec<u8>, part: &Part) {
 }
 
 /// Decodes a bundle. Returns `None` if it is corrupt or has an unknown version.
-pub fn decode(bytes: &[u8]) -> Option<Vec<Part>> {
+pub fn decode(bytes: &[u8]) -> Option<Vec<BundlePart>> {
     let (version, mut rest) = bytes.split_first()?;
     if *version != VERSION {
         return None;
     }
     let mut parts = Vec::new();
     while !rest.is_empty() {
-        let (key_length, behind) = rest.split_first()?;
-        let (key, behind) = behind.split_at_checked(usize::from(*key_length))?;
-        let (chunk_length, behind) = behind.split_first_chunk()?;
-        let (chunk, behind) = behind.split_at_checked(u32::from_le_bytes(*chunk_length) as usize)?;
-        parts.push(Part { key: String::from_utf8(key.to_vec()).ok()?, chunk: chunk.to_vec() });
-        rest = behind;
+        let (key_length, tail) = rest.split_first()?;
+        let (key, tail) = tail.split_at_checked(usize::from(*key_length))?;
+        let (chunk_length, tail) = tail.split_first_chunk()?;
+        let (chunk, tail) = tail.split_at_checked(u32::from_le_bytes(*chunk_length) as usize)?;
+        parts.push(BundlePart { key: String::from_utf8(key.to_vec()).ok()?, chunk: chunk.to_vec() });
+        rest = tail;
     }
     Some(parts)
 }
@@ -99,12 +99,12 @@ pub fn decode(bytes: &[u8]) -> Option<Vec<Part>> {
 mod tests {
     use super::*;
 
-    fn part(key: &str, length: usize) -> Part {
-        Part { key: key.to_owned(), chunk: vec![7; length] }
+    fn part(key: &str, length: usize) -> BundlePart {
+        BundlePart { key: key.to_owned(), chunk: vec![7; length] }
     }
 
     #[test]
-    fn parts_come_back_as_they_were() {
+    fn parts_round_trip() {
         let parts = vec![part("00ff-0", 0), part("00ff-1", 300), part("abcd-0", 70_000)];
         let bundles = encode(parts.clone().into_iter());
         assert_eq!(bundles.len(), 1);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bundle_has_its_bound_and_a_long_part_one_of_its_own() {
+    fn bundles_are_split_at_the_size_limit() {
         let half = BUNDLE_BYTES_MAX / 2;
         let parts = [part("a-0", half), part("a-1", 10), part("b-0", half), part("c-0", 3 * half), part("d-0", 1)];
         let bundles = encode(parts.clone().into_iter());
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_broken_is_told_from_what_is_not() {
+    fn truncated_bundles_are_rejected() {
         let bytes = encode([part("00ff-0", 5), part("00ff-1", 9)].into_iter()).remove(0).bytes;
         let whole = [1, bytes.len() - 9 - 4 - 6 - 1, bytes.len()];
         for length in 0..=bytes.len() {

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::bundle::{BUNDLE_BYTES_MAX, Part};
+use super::bundle::{BUNDLE_BYTES_MAX, BundlePart};
 
 /// How many small blobs may accumulate. Each costs a starting replica one request.
 const SMALL_MAX: usize = 16;
@@ -20,7 +20,7 @@ const REWRITE_FACTOR_MAX: usize = 4;
 pub type Writers = BTreeSet<String>;
 
 /// Returns the writers to which these parts belong.
-pub fn writers_of(parts: &[Part]) -> Writers {
+pub fn writers_of(parts: &[BundlePart]) -> Writers {
     parts.iter().map(|part| part.writer().to_owned()).collect()
 }
 
@@ -124,7 +124,11 @@ impl<K: Clone + Ord> Compaction<K> {
 impl Rewrite {
     /// Selects the parts to store from all parts of the state. Unsaved parts are always included:
     /// another part may lack an entry whose replacement is in one of them.
-    pub fn select(&self, mut parts: Vec<Part>, unsaved_keys: impl IntoIterator<Item = String>) -> Vec<Part> {
+    pub fn select(
+        &self,
+        mut parts: Vec<BundlePart>,
+        unsaved_keys: impl IntoIterator<Item = String>,
+    ) -> Vec<BundlePart> {
         let unsaved = BTreeSet::from_iter(unsaved_keys);
         parts.retain(|part| self.has(part.writer()) || unsaved.contains(&part.key));
         parts

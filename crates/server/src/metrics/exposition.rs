@@ -12,7 +12,7 @@ pub enum Type {
 }
 
 impl Type {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Counter => "counter",
             Self::Gauge => "gauge",
@@ -34,7 +34,7 @@ impl Exposition {
     pub fn family(&mut self, name: &str, kind: Type, help: &str) {
         let help = help.replace('\\', "\\\\").replace('\n', "\\n");
         self.line(&format!("# HELP {name} {help}"));
-        self.line(&format!("# TYPE {name} {}", kind.word()));
+        self.line(&format!("# TYPE {name} {}", kind.as_str()));
     }
 
     /// Writes a sample of the current family. For a histogram, `name` must include the suffix, such
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn families_samples_and_histograms_have_their_form() {
+    fn output_follows_prometheus_text_format() {
         let mut page = Exposition::default();
         page.family("a_total", Type::Counter, "back\\slash\nand line");
         page.sample("a_total", &[("x", "say \"hi\"\n\\"), ("y", "z")], 3.0);

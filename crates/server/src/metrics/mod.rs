@@ -15,15 +15,15 @@ use dayfly_engine::contract::Request;
 use tokio::time::timeout;
 
 pub use exposition::{Exposition, Type};
-pub use observed::{ClockOff, Observed, Status, Usage, write as write_replicas};
+pub use observed::{ObservedReplica, SkewedPeer, StatusMetrics, UsageMetrics, write as write_replicas};
 
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 /// Counts of HTTP responses by status class.
 #[derive(Debug, Default)]
-pub struct Answers([AtomicU64; CLASSES.len()]);
+pub struct ResponseCounts([AtomicU64; CLASSES.len()]);
 
-impl Answers {
+impl ResponseCounts {
     /// Counts a response with this HTTP status.
     pub fn count(&self, status: u16) {
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
@@ -32,9 +32,9 @@ impl Answers {
 }
 
 /// Writes the metrics of the whole process.
-pub fn write_process(page: &mut Exposition, answers: &Answers) {
+pub fn write_process(page: &mut Exposition, counts: &ResponseCounts) {
     page.family("dayfly_requests_total", Type::Counter, "HTTP responses, by status class.");
-    for (class, count) in CLASSES.iter().zip(&answers.0) {
+    for (class, count) in CLASSES.iter().zip(&counts.0) {
         page.sample("dayfly_requests_total", &[("status", class)], count.load(Ordering::Relaxed) as f64);
     }
     if let Some(bytes) = resident_bytes() {
@@ -52,22 +52,22 @@ fn resident_bytes() -> Option<u64> {
 }
 
 /// Builds a GET request for `Replica::peek`.
-pub fn peeking(path: &str, query: &str) -> Request {
+pub fn peek_request(path: &str, query: &str) -> Request {
     let (method, path, query) = ("GET".to_owned(), path.to_owned(), query.to_owned());
     Request { method, path, query, headers: Vec::new(), body: Vec::new() }
 }
 
 /// Queries a replica's `/v1/status`. Returns `None` if it is frozen or does not respond within
 /// `limit`.
-pub async fn status_within(replica: &Replica, limit: Duration) -> Option<Status> {
-    let answer = timeout(limit, replica.peek(peeking("/v1/status", ""))).await.ok()??;
-    serde_json::from_slice(&answer.body).ok()
+pub async fn status_within(replica: &Replica, limit: Duration) -> Option<StatusMetrics> {
+    let response = timeout(limit, replica.peek(peek_request("/v1/status", ""))).await.ok()??;
+    serde_json::from_slice(&response.body).ok()
 }
 
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     #[test]
-    fn linux_tells() {
+    fn resident_memory_is_available_on_linux() {
         assert!(super::resident_bytes().expect("Linux reports VmRSS") > 100_000);
     }
 }

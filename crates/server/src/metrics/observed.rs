@@ -14,7 +14,7 @@ pub const SERIES_REPLICAS_MAX: usize = 64;
 /// The fields of `GET /v1/status` that the host uses. Frozen replicas are not queried.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
-pub struct Status {
+pub struct StatusMetrics {
     /// The state digest. Equal digests mean equal states.
     pub root: String,
     /// Whether the replica has finished bootstrapping.
@@ -24,24 +24,24 @@ pub struct Status {
     pub writers: u64,
     pub store_bytes: u64,
     /// Memory usage, or `None` if the component is too old to report it.
-    pub usage: Option<Usage>,
+    pub usage: Option<UsageMetrics>,
     pub unsettled: u64,
-    pub repair: Repair,
+    pub repair: RepairMetrics,
     pub dropped: BTreeMap<String, u64>,
     /// The peers whose clock skew from this replica exceeds the tolerance.
-    pub clocks_off: Vec<ClockOff>,
+    pub clocks_off: Vec<SkewedPeer>,
     /// Folding statistics, or `None` if the component predates folding.
-    pub folding: Option<Folding>,
+    pub folding: Option<FoldingMetrics>,
     /// View statistics. This and the next two fields are `None` if the component predates views.
-    pub views: Option<Views>,
-    pub triggers: Option<Triggers>,
-    pub leases: Option<Leases>,
+    pub views: Option<ViewMetrics>,
+    pub triggers: Option<TriggerMetrics>,
+    pub leases: Option<LeaseMetrics>,
 }
 
 /// The store's memory usage by category, and its limits, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
-pub struct Usage {
+pub struct UsageMetrics {
     pub data: u64,
     pub sequenced_keys: u64,
     pub caller_keys: u64,
@@ -51,14 +51,14 @@ pub struct Usage {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub struct Views {
+pub struct ViewMetrics {
     count: u64,
     bytes: u64,
     filling: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub struct Triggers {
+pub struct TriggerMetrics {
     waiting: u64,
     due: u64,
     fired: u64,
@@ -66,14 +66,14 @@ pub struct Triggers {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-pub struct Leases {
+pub struct LeaseMetrics {
     open: u64,
     granted: u64,
     refused: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct Folding {
+pub struct FoldingMetrics {
     folded: u64,
     until: u64,
     waits_for: Option<String>,
@@ -87,7 +87,7 @@ const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreem
 
 /// A peer whose clock differs by more than the allowed skew.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-pub struct ClockOff {
+pub struct SkewedPeer {
     /// The peer's name.
     pub name: String,
     /// How far the peer's clock is ahead, in milliseconds. Negative if it is behind.
@@ -95,7 +95,7 @@ pub struct ClockOff {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-pub struct Repair {
+pub struct RepairMetrics {
     sessions: u64,
     pending_ranges: u64,
     received_bytes: u64,
@@ -105,7 +105,7 @@ pub struct Repair {
 
 /// A snapshot of one replica, as input for its metrics.
 #[derive(Clone, Debug)]
-pub struct Observed {
+pub struct ObservedReplica {
     /// The replica's name.
     pub name: String,
     /// The engine's report on the replica.
@@ -113,28 +113,28 @@ pub struct Observed {
     /// The replica's broker traffic counters.
     pub traffic: Traffic,
     /// The component's status, or `None` if the replica is frozen or did not respond in time.
-    pub status: Option<Status>,
+    pub status: Option<StatusMetrics>,
 }
 
-impl Observed {
-    fn folding(&self) -> Option<&Folding> {
+impl ObservedReplica {
+    fn folding(&self) -> Option<&FoldingMetrics> {
         self.status.as_ref()?.folding.as_ref()
     }
 }
 
 #[derive(Clone, Copy)]
-enum Together {
+enum MetricAggregation {
     Sum,
     Greatest,
 }
 
 /// A per-replica metric: its name, aggregation, help text, and a getter that returns `None` if the
 /// value is unknown. Names ending in `_total` are counters.
-type Family = (&'static str, Together, &'static str, fn(&Observed) -> Option<f64>);
+type Family = (&'static str, MetricAggregation, &'static str, fn(&ObservedReplica) -> Option<f64>);
 
 macro_rules! families {
-    ($($name:literal $together:ident, $seen:ident => $value:expr; $help:literal;)*) => {
-        &[$(($name, Together::$together, $help, |$seen| Some($value))),*]
+    ($($name:literal $aggregation:ident, $seen:ident => $value:expr; $help:literal;)*) => {
+        &[$(($name, MetricAggregation::$aggregation, $help, |$seen| Some($value))),*]
     };
 }
 
@@ -250,20 +250,20 @@ fn volumes(traffic: &Traffic) -> [(&'static str, &'static str, Volume); 9] {
 }
 
 /// Writes the metrics of each replica.
-pub fn write(page: &mut Exposition, replicas: &[Observed]) {
+pub fn write(page: &mut Exposition, replicas: &[ObservedReplica]) {
     // Each group yields one series: a single replica, or all replicas if there are too many.
-    let groups: Vec<(Vec<Label<'_>>, &[Observed])> = if replicas.len() <= SERIES_REPLICAS_MAX {
+    let groups: Vec<(Vec<Label<'_>>, &[ObservedReplica])> = if replicas.len() <= SERIES_REPLICAS_MAX {
         replicas.iter().map(|seen| (vec![("replica", seen.name.as_str())], std::slice::from_ref(seen))).collect()
     } else {
         vec![(Vec::new(), replicas)]
     };
-    for (name, together, help, value) in FAMILIES {
+    for (name, aggregation, help, value) in FAMILIES {
         page.family(name, if name.ends_with("_total") { Type::Counter } else { Type::Gauge }, help);
         for (labels, group) in &groups {
             let values = group.iter().filter_map(value);
-            let value = match together {
-                Together::Sum => values.reduce(|sum, value| sum + value),
-                Together::Greatest => values.reduce(f64::max),
+            let value = match aggregation {
+                MetricAggregation::Sum => values.reduce(|sum, value| sum + value),
+                MetricAggregation::Greatest => values.reduce(f64::max),
             };
             if let Some(value) = value {
                 page.sample(name, labels, value);
@@ -276,7 +276,7 @@ pub fn write(page: &mut Exposition, replicas: &[Observed]) {
     for (labels, group) in groups.iter().filter(|(_, group)| group.iter().any(|seen| seen.folding().is_some())) {
         for reason in FOLDING_WAITS {
             let waiting =
-                group.iter().filter_map(Observed::folding).filter(|it| it.waits_for.as_deref() == Some(reason));
+                group.iter().filter_map(ObservedReplica::folding).filter(|it| it.waits_for.as_deref() == Some(reason));
             page.sample("dayfly_folding_waits", &[&labels[..], &[("reason", reason)]].concat(), waiting.count() as f64);
         }
     }

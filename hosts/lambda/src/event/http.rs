@@ -14,13 +14,13 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde_json::Value;
 
-const ROOT: &str = "/v1/";
+const API_PREFIX: &str = "/v1/";
 const FUNCTION_URL: &str = ".lambda-url.";
 
 /// The union of the fields of payload formats 1.0 and 2.0.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Payload {
+struct HttpEvent {
     /// Payload format version. Set by HTTP APIs and function URLs, but not by REST APIs.
     version: Option<String>,
     raw_path: Option<String>,
@@ -51,7 +51,7 @@ struct Http {
 }
 
 pub(super) fn read(event: Value) -> Result<Request, String> {
-    let payload: Payload =
+    let payload: HttpEvent =
         serde_json::from_value(event).map_err(|error| format!("malformed HTTP request event: {error}"))?;
     let missing = |name: &str| format!("the HTTP request event has no `{name}`");
     let context = payload.request_context.unwrap_or_default();
@@ -67,13 +67,13 @@ pub(super) fn read(event: Value) -> Result<Request, String> {
             let method = payload.http_method.ok_or_else(|| missing("httpMethod"))?;
             let path = payload.path.ok_or_else(|| missing("path"))?;
             let query = match payload.multi_value_query_string_parameters {
-                Some(parameters) => query_of(parameters),
-                None => query_of(single(payload.query_string_parameters)),
+                Some(parameters) => build_query(parameters),
+                None => build_query(to_multi_value(payload.query_string_parameters)),
             };
             (method, path, query)
         }
     };
-    let headers = payload.multi_value_headers.unwrap_or_else(|| single(payload.headers));
+    let headers = payload.multi_value_headers.unwrap_or_else(|| to_multi_value(payload.headers));
     let headers =
         headers.into_iter().flat_map(|(name, values)| values.into_iter().map(move |value| (name.clone(), value)));
     let body = payload.body.unwrap_or_default();
@@ -81,22 +81,22 @@ pub(super) fn read(event: Value) -> Result<Request, String> {
         true => STANDARD.decode(body).map_err(|error| format!("the body is not valid base64: {error}"))?,
         false => body.into_bytes(),
     };
-    let path = encoded(below_root(&path, context.stage.as_deref()), is_decoded);
+    let path = encoded(strip_gateway_prefix(&path, context.stage.as_deref()), is_decoded);
     Ok(Request { method, path, query, headers: headers.collect(), body })
 }
 
-fn single(values: Option<BTreeMap<String, String>>) -> BTreeMap<String, Vec<String>> {
+fn to_multi_value(values: Option<BTreeMap<String, String>>) -> BTreeMap<String, Vec<String>> {
     values.unwrap_or_default().into_iter().map(|(name, value)| (name, vec![value])).collect()
 }
 
 /// Strips the prefix that API Gateway adds to the path: the stage name, or the base path of a
 /// custom domain.
-fn below_root<'a>(path: &'a str, stage: Option<&str>) -> &'a str {
-    let below_stage = || path.strip_prefix('/')?.strip_prefix(stage?).filter(|rest| rest.starts_with(ROOT));
+fn strip_gateway_prefix<'a>(path: &'a str, stage: Option<&str>) -> &'a str {
+    let below_stage = || path.strip_prefix('/')?.strip_prefix(stage?).filter(|rest| rest.starts_with(API_PREFIX));
     if let Some(rest) = below_stage() {
         return rest;
     }
-    match path.find(ROOT) {
+    match path.find(API_PREFIX) {
         // A key may itself contain `/v1/`, so strip only up to the first occurrence.
         Some(at) => &path[at..],
         None => path,
@@ -129,7 +129,7 @@ fn encoded(path: &str, is_decoded: bool) -> String {
     utf8_percent_encode(path, if is_decoded { NOT_IN_PATHS } else { BUT_PERCENT }).to_string()
 }
 
-fn query_of(parameters: BTreeMap<String, Vec<String>>) -> String {
+fn build_query(parameters: BTreeMap<String, Vec<String>>) -> String {
     let encoded = |text: &str| utf8_percent_encode(text, RESERVED).to_string();
     let pair = |name: &String, value: &String| format!("{}={}", encoded(name), encoded(value));
     let pairs = parameters.iter().flat_map(|(name, values)| values.iter().map(move |value| pair(name, value)));
@@ -148,7 +148,7 @@ mod tests {
 
     /// Parses an event in the format that a function URL sends.
     #[test]
-    fn payload_2_gives_path_and_query_as_they_were_sent() {
+    fn payload_2_preserves_raw_path_and_query() {
         let request = read(json!({
             "version": "2.0",
             "routeKey": "$default",
@@ -189,7 +189,7 @@ mod tests {
 
     /// HTTP APIs prepend the stage or base path and decode the path. Parsing must undo both.
     #[test]
-    fn what_the_gateway_puts_before_the_path_is_taken_off_and_what_it_decoded_is_encoded() {
+    fn gateway_prefix_is_stripped_and_path_is_reencoded() {
         assert_eq!(payload_2("/prod/v1/keys", "prod"), "/v1/keys");
         assert_eq!(payload_2("/v1/v1/keys", "v1"), "/v1/keys");
         assert_eq!(payload_2("/v1/keys", "v1"), "/v1/keys");
@@ -201,7 +201,7 @@ mod tests {
 
     /// Parses an event in the format that a REST API with proxy integration sends.
     #[test]
-    fn payload_1_gives_parameters_that_are_encoded_anew() {
+    fn payload_1_query_parameters_are_reencoded() {
         let request = read(json!({
             "resource": "/{proxy+}",
             "path": "/v1/keys",
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn payload_1_does_without_what_may_be_absent() {
+    fn payload_1_accepts_missing_optional_fields() {
         let event = json!({"httpMethod": "GET", "path": "/v1/status", "queryStringParameters": {"a": "1"},
             "headers": {"h": "v"}, "multiValueHeaders": null});
         let request = read(event).expect("valid HTTP event");
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_request_says_what_is_wrong() {
+    fn malformed_event_error_names_the_problem() {
         let reason = |event| read(event).expect_err("malformed event");
         assert!(reason(json!({"requestContext": {"http": {"method": "GET"}}})).contains("rawPath"));
         assert!(reason(json!({"httpMethod": "GET"})).contains("`path`"));

@@ -8,24 +8,24 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::Messages;
+use super::MessageBatch;
 
 #[derive(Deserialize)]
 struct Queues {
     #[serde(rename = "rmqMessagesByQueue")]
-    by_queue: BTreeMap<String, Vec<Message>>,
+    by_queue: BTreeMap<String, Vec<QueueMessage>>,
 }
 
 #[derive(Deserialize)]
-struct Message {
+struct QueueMessage {
     data: String,
 }
 
 /// Decodes the message bodies. A message with invalid base64 is counted and skipped, because
 /// failing the event would make the event source redeliver it forever.
-pub(super) fn read(event: Value) -> Result<Messages, String> {
+pub(super) fn read(event: Value) -> Result<MessageBatch, String> {
     let queues: Queues = serde_json::from_value(event).map_err(|error| format!("malformed queue event: {error}"))?;
-    let mut messages = Messages { bodies: Vec::new(), broken: 0 };
+    let mut messages = MessageBatch { bodies: Vec::new(), broken: 0 };
     for message in queues.by_queue.into_values().flatten() {
         match STANDARD.decode(message.data) {
             Ok(body) => messages.bodies.push(body),
@@ -54,7 +54,7 @@ mod tests {
                 "other::/": [{"data": ""}]
             }
         });
-        assert_eq!(read(event), Ok(Messages { bodies: vec![vec![1, 2], vec![]], broken: 1 }));
+        assert_eq!(read(event), Ok(MessageBatch { bodies: vec![vec![1, 2], vec![]], broken: 1 }));
         let broken = read(json!({"rmqMessagesByQueue": {"q": [{}]}})).expect_err("no data");
         assert!(broken.contains("missing field `data`"), "{broken}");
     }

@@ -1,9 +1,9 @@
 //! `dayfly node`: runs one replica as a process, which communicates with its peers only through the
 //! broker.
 
-mod farewell;
-mod house;
+mod backend;
 mod restarts;
+mod shutdown;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,23 +12,23 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use dayfly_cli::Failure;
 use dayfly_engine::{
-    BrokerError, Cause, Confirm, DirectoryVault, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime, SystemWorld,
-    Vault,
+    BrokerError, Cause, CheckpointStore, Confirm, DirectoryStore, Ended, Gate, Lease, Replica, ReplicaOptions, Runtime,
+    SystemWorld,
 };
 use dayfly_local_cluster::replicas_in;
 use dayfly_server::signals::Signals;
-use dayfly_server::{Connections, Sender, Server, connection};
-use dayfly_server::{clocks, life};
+use dayfly_server::{ConnectionLimits, HttpServer, ResponseSender, connection};
+use dayfly_server::{clocks, lifecycle};
 use serde_json::json;
 use tokio::sync::watch;
 use tracing::level_filters::LevelFilter;
 
 use crate::settings::table::{CLUSTER, DATA, KEEP, NAME, QUEUE, REGION, ZONE};
-use crate::settings::{Given, Node, Values};
+use crate::settings::{Node, SettingValues, SettingsArgs};
 use crate::{logging, replica};
-use farewell::Farewell;
-use house::NodeHouse;
+use backend::NodeBackend;
 use restarts::Restarts;
+use shutdown::NodeShutdown;
 
 const AFTER_HELP: &str = "\
 Once it accepts requests, the node prints its name and URL to stdout (as an object with --json). Logs go
@@ -78,7 +78,7 @@ pub struct NodeArgs {
     json: bool,
 
     #[command(flatten)]
-    given: Given<Node>,
+    given: SettingsArgs<Node>,
 }
 
 /// Maximum number of HTTP threads. The single replica is the bottleneck, so more would not help.
@@ -89,9 +89,9 @@ const INSTANCES: u32 = 2;
 
 pub fn run(args: &NodeArgs) -> Result<()> {
     let values = crate::settings::load(&args.given)?;
-    replica::amqp_needed(&values)?;
+    replica::require_amqp(&values)?;
     let config = replica::config(&values)?;
-    let lease = replica::lease(&values)?;
+    let lease = replica::awake_period(&values)?;
     logging::start(&values, LevelFilter::INFO);
     let runtime = replica::runtime(&values, replica::limits(&values, INSTANCES))?;
     let mut options = replica::options(&values, config);
@@ -102,24 +102,24 @@ pub fn run(args: &NodeArgs) -> Result<()> {
         options.lease = Lease::Standing { lease_ms: lease.as_millis() as u64 };
     }
     options.objects = replica::bucket(&values)?;
-    if let Some(folder) = replica::folder(&values) {
-        let vault = DirectoryVault::open(folder)?;
-        let replicas = replicas_in(folder.as_ref()).unwrap_or_default();
-        if let (false, Some(one)) = (DirectoryVault::has_parts(folder.as_ref()), replicas.first()) {
+    if let Some(directory) = replica::directory(&values) {
+        let checkpoints = DirectoryStore::open(directory)?;
+        let replicas = replicas_in(directory.as_ref()).unwrap_or_default();
+        if let (false, Some(one)) = (DirectoryStore::has_parts(directory.as_ref()), replicas.first()) {
             let one = one.display();
             bail!(
-                "{folder} was written by `dayfly up` and has one subdirectory per replica: set --data to one of \
+                "{directory} was written by `dayfly up` and has one subdirectory per replica: set --data to one of \
                  them, such as {one}"
             );
         }
-        vault.try_writing()?;
-        options.vault = Some(Arc::new(vault) as Arc<dyn Vault>);
+        checkpoints.try_writing()?;
+        options.vault = Some(Arc::new(checkpoints) as Arc<dyn CheckpointStore>);
     }
     // The replica is single-threaded, and extra threads that share a CPU only add context switches.
     // With two CPUs, one thread reads requests and runs the replica, and the other only sends
     // responses.
     let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    let run = |behind| node(&values, args.json, runtime, options, behind, processors == 2);
+    let run = |replica_threads| node(&values, args.json, runtime, options, replica_threads, processors == 2);
     match processors {
         1 | 2 => replica::run_on_this_thread(run),
         _ => replica::run_on_threads(Some(1), Some(processors.div_ceil(2).min(HTTP_THREADS_MAX)), run),
@@ -127,31 +127,32 @@ pub fn run(args: &NodeArgs) -> Result<()> {
 }
 
 async fn node(
-    values: &Values,
+    values: &SettingValues,
     json: bool,
     runtime: Runtime,
     mut options: ReplicaOptions,
-    behind: tokio::runtime::Handle,
+    replica_threads: tokio::runtime::Handle,
     has_sender: bool,
 ) -> Result<()> {
-    let mut end = Signals::new()?;
+    let mut signals = Signals::new()?;
     let (listener, url) = replica::listen(values).await?;
-    let broker = replica::Brokerage::of(values).connect().map_err(|error| replica::broker_failure(&error))?;
-    let sender = has_sender.then(|| Sender::start(options.confirm == Confirm::Local));
+    let broker = replica::BrokerChoice::of(values).connect().map_err(|error| replica::broker_failure(&error))?;
+    let sender = has_sender.then(|| ResponseSender::start(options.confirm == Confirm::Local));
     let sender = sender.transpose().context("cannot start a thread")?;
     let gate = Gate::of(&runtime);
     let start = async |options: ReplicaOptions| {
         let (runtime, broker) = (runtime.clone(), Arc::clone(&broker));
-        let starting = behind.spawn(async move { Replica::start(&runtime, broker, SystemWorld, options).await });
+        let starting =
+            replica_threads.spawn(async move { Replica::start(&runtime, broker, SystemWorld, options).await });
         // A join error is not expected: the task does not panic, and is cancelled only when its
         // runtime shuts down.
         let replica = starting.await.context("the replica could not be started")?.map_err(replica::start_failure)?;
-        behind.spawn(life::follow(replica.clone(), |_| {}));
+        replica_threads.spawn(lifecycle::follow(replica.clone(), |_| {}));
         anyhow::Ok(replica)
     };
     let mut replica = tokio::select! {
         started = start(options.clone()) => started?,
-        () = end.first() => return Ok(()),
+        () = signals.first() => return Ok(()),
     };
     let cluster = values.text(&CLUSTER);
     let name = replica.name().to_owned();
@@ -167,19 +168,19 @@ async fn node(
         println!("dayfly: replica {name} of cluster {cluster} at {url}; Ctrl-C ends it");
     }
 
-    let (tell_over, over) = watch::channel(false);
-    let house = NodeHouse::new(replica.clone(), values.number(&QUEUE) as usize);
+    let (shutdown_sender, shutdown_receiver) = watch::channel(false);
+    let backend = NodeBackend::new(replica.clone(), values.number(&QUEUE) as usize);
     tokio::spawn(clocks::follow({
-        let house = house.clone();
-        async move || house.status().await.into_iter().collect()
+        let backend = backend.clone();
+        async move || backend.status().await.into_iter().collect()
     }));
-    let connections = Connections::of(values);
-    let server = Server::new(house.clone(), replica::strangers(values, &listener)?, gate);
-    let serving = tokio::spawn(connection::serve(listener, server, connections, sender, over));
+    let connections = ConnectionLimits::of(values);
+    let server = HttpServer::new(backend.clone(), replica::origin_policy(values, &listener)?, gate);
+    let serving = tokio::spawn(connection::serve(listener, server, connections, sender, shutdown_receiver));
     let mut restarts = Restarts::default();
     loop {
         tokio::select! {
-            () = end.first() => break,
+            () = signals.first() => break,
             ended = replica.ended() => match ended {
                 Ended::Lost(lost) if lost.cause != Cause::NotStarted && restarts.admit(Instant::now()) => {
                     tracing::warn!(replica = name, "starting a fresh instance from peers and stored state");
@@ -189,24 +190,24 @@ async fn node(
         }
         replica = tokio::select! {
             started = start(options.clone()) => started?,
-            () = end.first() => bail!("the replica {name} crashed, and a signal arrived before it had restarted"),
+            () = signals.first() => bail!("the replica {name} crashed, and a signal arrived before it had restarted"),
         };
-        house.replace(replica.clone());
+        backend.replace(replica.clone());
     }
 
-    let kind = if replica::folder(values).is_some() { "directory" } else { "bucket" };
+    let kind = if replica::directory(values).is_some() { "directory" } else { "bucket" };
     let data = values.text_given(&DATA).map(|data| format!("the {kind} {data}"));
-    let farewell = Farewell { replica: &replica, keep: values.switch(&KEEP), data: data.as_deref() };
-    let wind_down = async {
+    let shutdown = NodeShutdown { replica: &replica, keep: values.switch(&KEEP), data: data.as_deref() };
+    let graceful_shutdown = async {
         // Drain the HTTP server first, so that requests in flight get their responses.
-        tell_over.send_replace(true);
+        shutdown_sender.send_replace(true);
         let _ = serving.await;
-        farewell.say().await
+        shutdown.run().await
     };
     tokio::select! {
-        ended = wind_down => ended,
-        () = end.first() => {
-            eprintln!("dayfly: {}", farewell.cut_short().await);
+        ended = graceful_shutdown => ended,
+        () = signals.first() => {
+            eprintln!("dayfly: {}", shutdown.interrupted_message().await);
             std::process::exit(130)
         }
     }

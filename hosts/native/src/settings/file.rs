@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dayfly_host::settings::{Kind, NATIVE, Origin, SettingError, closest, table};
+use dayfly_host::settings::{NATIVE, SettingError, SettingKind, SettingOrigin, closest, table};
 use toml::de::{DeTable, DeValue};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Raw setting values by key, each in command-line syntax and with its origin for error messages.
-pub type Entries = BTreeMap<&'static str, (String, Origin)>;
+pub type Entries = BTreeMap<&'static str, (String, SettingOrigin)>;
 
 pub fn read(path: &Path) -> Result<Entries, SettingError> {
     let unreadable = |reason: String| SettingError(format!("cannot read {}: {reason}", path.display()));
@@ -27,40 +27,47 @@ pub fn read(path: &Path) -> Result<Entries, SettingError> {
 
 fn parse(path: &Path, text: &str) -> Result<Entries, SettingError> {
     let line_of = |at: usize| 1 + text[..at.min(text.len())].matches('\n').count();
-    let wrong = |line: usize, what: &str| SettingError(format!("{} line {line}: {what}", path.display()));
-    let whole = DeTable::parse(text)
-        .map_err(|error| wrong(error.span().map_or(1, |span| line_of(span.start)), error.message()))?;
+    let error_at = |line: usize, what: &str| SettingError(format!("{} line {line}: {what}", path.display()));
+    let document = DeTable::parse(text)
+        .map_err(|error| error_at(error.span().map_or(1, |span| line_of(span.start)), error.message()))?;
     let mut values = BTreeMap::new();
-    for (key, value) in whole.get_ref() {
+    for (key, value) in document.get_ref() {
         let line = line_of(key.span().start);
         let name = key.get_ref().as_ref();
         let setting = table::used_by(NATIVE)
             .find(|setting| setting.names.contains(&name))
-            .ok_or_else(|| wrong(line, &unknown(name)))?;
+            .ok_or_else(|| error_at(line, &unknown(name)))?;
         let value = as_flag(setting.kind, value.get_ref()).ok_or_else(|| {
             let given = match (setting.kind, value.get_ref()) {
-                (Kind::Number(..), DeValue::Float(_)) => "a fraction: use a whole number",
-                (_, value) => article(value),
+                (SettingKind::Number(..), DeValue::Float(_)) => "a fraction: use a whole number",
+                (_, value) => describe_type(value),
             };
-            wrong(line, &format!("{name} {}, not {given}", setting.kind.bound()))
+            error_at(line, &format!("{name} {}, not {given}", setting.kind.bound()))
         })?;
-        if let Some((_, other)) = values.insert(setting.key, (value, Origin::File(PathBuf::from(path), line))) {
-            return Err(wrong(line, &format!("{name} is also set under another name, in {other}")));
+        if let Some((_, other)) = values.insert(setting.key, (value, SettingOrigin::File(PathBuf::from(path), line))) {
+            return Err(error_at(line, &format!("{name} is also set under another name, in {other}")));
         }
     }
     Ok(values)
 }
 
 /// Converts a TOML value to command-line syntax. Returns `None` if its type does not match `kind`.
-fn as_flag(kind: Kind, value: &DeValue<'_>) -> Option<String> {
+fn as_flag(kind: SettingKind, value: &DeValue<'_>) -> Option<String> {
     match (kind, value) {
-        (Kind::Number(..) | Kind::Seconds(..), DeValue::Integer(number)) => {
+        (SettingKind::Number(..) | SettingKind::Seconds(..), DeValue::Integer(number)) => {
             (number.radix() == 10).then(|| number.as_str().to_owned())
         }
-        (Kind::Seconds(..), DeValue::Float(number)) => Some(number.as_str().to_owned()),
-        (Kind::Switch, DeValue::Boolean(on)) => Some(on.to_string()),
-        (Kind::Number(..) | Kind::Seconds(..) | Kind::Switch, _) => None,
-        (Kind::Names(_) | Kind::Hosts | Kind::Authorities | Kind::Origins | Kind::Secret, DeValue::Array(list)) => {
+        (SettingKind::Seconds(..), DeValue::Float(number)) => Some(number.as_str().to_owned()),
+        (SettingKind::Switch, DeValue::Boolean(on)) => Some(on.to_string()),
+        (SettingKind::Number(..) | SettingKind::Seconds(..) | SettingKind::Switch, _) => None,
+        (
+            SettingKind::Names(_)
+            | SettingKind::Hosts
+            | SettingKind::Authorities
+            | SettingKind::Origins
+            | SettingKind::Secret,
+            DeValue::Array(list),
+        ) => {
             let names: Option<Vec<&str>> = list.iter().map(|item| item.get_ref().as_str()).collect();
             Some(names?.join(","))
         }
@@ -68,7 +75,7 @@ fn as_flag(kind: Kind, value: &DeValue<'_>) -> Option<String> {
     }
 }
 
-fn article(value: &DeValue<'_>) -> &'static str {
+fn describe_type(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a quoted string",
         DeValue::Integer(_) | DeValue::Float(_) => "a number",
@@ -110,8 +117,8 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_setting_is_told_with_its_line() {
-        for (text, told) in [
+    fn errors_include_the_line_number() {
+        for (text, expected) in [
             ("\nregoin = \"eu\"", "d.toml line 2: there is no setting `regoin`; did you mean `region`?"),
             ("region = 3", "d.toml line 1: region must be at most 32 bytes, not a number"),
             (
@@ -125,7 +132,7 @@ mod tests {
             ("region =", "d.toml line 1: "),
         ] {
             let error = parse(text).expect_err(text);
-            assert!(error.contains(told), "{text:?}: {error}");
+            assert!(error.contains(expected), "{text:?}: {error}");
         }
     }
 }

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use dayfly_crypto::{ClusterKeys, TokenKeys};
-use dayfly_host::settings::{NATIVE, Origin, SettingError, Values, table, unknown_variables};
+use dayfly_host::settings::{NATIVE, SettingError, SettingOrigin, SettingValues, table, unknown_variables};
 
+use super::args::{SettingsArgs, SettingsScope};
 use super::file;
-use super::given::{Given, Scope};
 
 /// Loads and validates the settings of a subcommand.
-pub fn load<S: Scope>(given: &Given<S>) -> Result<Values, SettingError> {
+pub fn load<S: SettingsScope>(given: &SettingsArgs<S>) -> Result<SettingValues, SettingError> {
     load_with(given, given.file())
 }
 
@@ -18,10 +18,10 @@ pub fn warnings() -> Vec<String> {
     unknown_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))
 }
 
-fn load_with<S: Scope>(given: &Given<S>, path: Option<&Path>) -> Result<Values, SettingError> {
+fn load_with<S: SettingsScope>(given: &SettingsArgs<S>, path: Option<&Path>) -> Result<SettingValues, SettingError> {
     let file = path.map(file::read).transpose()?.unwrap_or_default();
     // The whole file is checked, so that any command reports a mistake in it.
-    let values = Values::read(NATIVE, |key| given.values.get(key).or_else(|| file.get(key)).cloned())?;
+    let values = SettingValues::read(NATIVE, |key| given.values.get(key).or_else(|| file.get(key)).cloned())?;
     if let Some(keys) = values.secret_given(&table::TOKEN_KEYS) {
         TokenKeys::parse(keys.expose()).map_err(|reason| values.reject(&table::TOKEN_KEYS, &reason))?;
     }
@@ -33,7 +33,7 @@ fn load_with<S: Scope>(given: &Given<S>, path: Option<&Path>) -> Result<Values, 
     // files may be shared with other commands.
     for setting in table::ALL {
         if let Some(needed) = setting.needs
-            && let Some((_, Origin::Flag(key))) = values.get(setting)
+            && let Some((_, SettingOrigin::Flag(key))) = values.get(setting)
             && !values.switch(needed)
         {
             return Err(SettingError(format!("--{key} needs --{}", needed.key)));
@@ -44,19 +44,19 @@ fn load_with<S: Scope>(given: &Given<S>, path: Option<&Path>) -> Result<Values, 
 
 #[cfg(test)]
 pub mod tests {
-    use super::super::given::{Node, Up};
+    use super::super::args::{Node, Up};
     use super::*;
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Of<S: Scope> {
+    struct TestCommand<S: SettingsScope> {
         #[command(flatten)]
-        given: Given<S>,
+        given: SettingsArgs<S>,
     }
 
     /// Parses settings from command-line arguments, without reading a settings file.
-    pub fn values<S: Scope>(args: &[&str]) -> anyhow::Result<Values> {
-        let command = Of::<S>::try_parse_from([&["dayfly"], args].concat())?;
+    pub fn values<S: SettingsScope>(args: &[&str]) -> anyhow::Result<SettingValues> {
+        let command = TestCommand::<S>::try_parse_from([&["dayfly"], args].concat())?;
         Ok(load_with(&command.given, None)?)
     }
 
@@ -73,13 +73,13 @@ pub mod tests {
     }
 
     #[test]
-    fn a_former_name_of_a_flag_is_one_too() {
+    fn old_flag_names_work_as_aliases() {
         let values = values::<Up>(&["--ephemeral", "--awake", "2.5"]).expect("valid settings");
         assert_eq!(values.seconds_given(&table::AWAKE_SECONDS), Some(2.5));
     }
 
     #[test]
-    fn what_is_out_of_bounds_says_where_it_came_from() {
+    fn invalid_setting_error_names_its_origin() {
         let error = values::<Up>(&["--store-mib", "4000"]).expect_err("the value is out of range").to_string();
         assert_eq!(error, "store-mib must be a number from 1 to 1024 (from flag --store-mib)");
         let error = values::<Up>(&["--idle", "3"]).expect_err("--idle requires --ephemeral").to_string();

@@ -1,14 +1,14 @@
 //! The sources of the native host's settings: flags, then the environment, then a file.
 //! [`dayfly_host::settings`] declares and parses the settings.
 
+mod args;
 mod file;
-mod given;
 mod layers;
 mod show;
 
+pub use args::{Doctor, Node, Purge, SettingsArgs, Token, Up};
 pub use dayfly_engine::amqp::masked;
-pub use dayfly_host::settings::{SettingError, Values, table};
-pub use given::{Doctor, Given, Node, Purge, Token, Up};
+pub use dayfly_host::settings::{SettingError, SettingValues, table};
 #[cfg(test)]
 pub use layers::tests;
 pub use layers::{load, warnings};

@@ -3,11 +3,11 @@
 use std::io::{self, Write};
 
 use clap::Args;
-use dayfly_cli::{Table, text};
-use dayfly_host::settings::{Default, NATIVE, environment_variable, table};
+use dayfly_cli::{TextTable, text};
+use dayfly_host::settings::{NATIVE, SettingDefault, environment_variable, table};
 use serde_json::json;
 
-use super::given::{Any, Given};
+use super::args::{Any, SettingsArgs};
 use super::masked;
 
 const HELP: &str = "\
@@ -41,7 +41,7 @@ pub struct ConfigArgs {
     json: bool,
 
     #[command(flatten)]
-    given: Given<Any>,
+    given: SettingsArgs<Any>,
 }
 
 pub fn config(args: &ConfigArgs) -> anyhow::Result<()> {
@@ -67,12 +67,12 @@ pub fn config(args: &ConfigArgs) -> anyhow::Result<()> {
         let file = args.given.file().map(|path| path.display().to_string());
         return Ok(writeln!(out, "{}", json!({ "file": file, "settings": settings }))?);
     }
-    let mut rows = Table::titled(["SETTING", "VALUE", "FROM", "USED BY"]);
+    let mut rows = TextTable::titled(["SETTING", "VALUE", "FROM", "USED BY"]);
     for setting in table::used_by(NATIVE) {
         let (value, origin) = match (values.get(setting), setting.default) {
             (Some((value, origin)), _) => (text::printable(&masked(&value.to_string())), origin.to_string()),
-            (None, Default::Described(told)) => (format!("({told})"), "default".to_owned()),
-            (None, Default::Is(_)) => unreachable!("a setting with a literal default always has a value"),
+            (None, SettingDefault::Described(description)) => (format!("({description})"), "default".to_owned()),
+            (None, SettingDefault::Is(_)) => unreachable!("a setting with a literal default always has a value"),
         };
         rows.push([setting.names[0].to_owned(), value, text::printable(&origin), setting.commands().join(", ")]);
     }

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use clap::Args;
 use dayfly_engine::{Gate, Runtime, SystemWorld, World};
-use dayfly_local_cluster::{FOUNDING_QUIET, Keeper, LocalPlatform, Platforms, Reporter};
+use dayfly_local_cluster::{LocalClusterBackend, LocalKeeper, LocalPlatform, STARTUP_NOTICE_DELAY, StatusLinePrinter};
 use dayfly_server::clocks;
 use dayfly_server::signals::Signals;
-use dayfly_server::{Connections, Server, connection};
+use dayfly_server::{ConnectionLimits, HttpServer, connection};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -21,9 +21,9 @@ use tokio::time::sleep;
 use tracing::level_filters::LevelFilter;
 
 use crate::settings::table::{CLUSTER, EPHEMERAL, REGIONS, REPLICAS_NUMBER, SEED};
-use crate::settings::{Given, Up, Values};
+use crate::settings::{SettingValues, SettingsArgs, Up};
 use crate::{logging, replica};
-use plan::Plan;
+use plan::UpPlan;
 
 const AFTER_HELP: &str = "\
 Paths:
@@ -81,47 +81,49 @@ pub struct UpArgs {
     json: bool,
 
     #[command(flatten)]
-    given: Given<Up>,
+    given: SettingsArgs<Up>,
 }
 
 /// Interval between progress messages during a slow startup or shutdown.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 pub fn run(args: UpArgs) -> Result<()> {
     let values = crate::settings::load(&args.given)?;
     logging::start(&values, LevelFilter::WARN);
     let seed = values.number_given(&SEED).unwrap_or_else(|| SystemWorld.random_u64() >> 32);
-    let plan = Plan::of(&values, seed)?;
+    let plan = UpPlan::of(&values, seed)?;
     let runtime = replica::runtime(&values, plan.limits)?;
     replica::run_on_threads(None, None, |replicas| up(&values, args.json, plan, seed, runtime, replicas))
 }
 
 async fn up(
-    values: &Values,
+    values: &SettingValues,
     json: bool,
-    plan: Plan,
+    plan: UpPlan,
     seed: u64,
     runtime: Runtime,
     replicas: tokio::runtime::Handle,
 ) -> Result<()> {
-    let mut end = Signals::new()?;
+    let mut signals = Signals::new()?;
     let (listener, url) = replica::listen(values).await?;
     let broker = plan.broker.connect().map_err(|error| replica::broker_failure(&error))?;
     let gate = Gate::of(&runtime);
     let platform = LocalPlatform::new(runtime, broker, replicas.clone(), plan.settings);
-    let reporter = Reporter::new(Arc::clone(&platform), json);
+    let reporter = StatusLinePrinter::new(Arc::clone(&platform), json);
 
     // Start serving before the first replica has loaded its checkpoint, so that early requests get
     // a 503 with the reason.
-    let (tell_over, over) = watch::channel(false);
-    let server = Server::new(Platforms(Arc::clone(&platform)), replica::strangers(values, &listener)?, gate);
-    let connections = Connections::of(values);
-    let serving = tokio::spawn(connection::serve(listener, server, connections, None, over));
-    let is_loading = || platform.founding_since().map(|_| format!("{}; {url} returns 503", platform.founding_reason()));
+    let (shutdown_sender, shutdown_receiver) = watch::channel(false);
+    let server =
+        HttpServer::new(LocalClusterBackend(Arc::clone(&platform)), replica::origin_policy(values, &listener)?, gate);
+    let connections = ConnectionLimits::of(values);
+    let serving = tokio::spawn(connection::serve(listener, server, connections, None, shutdown_receiver));
+    let loading_message =
+        || platform.starting_since().map(|_| format!("{}; {url} returns 503", platform.starting_reason()));
     let founded = tokio::select! {
-        founded = platform.found() => Some(founded.map_err(replica::start_failure)),
-        never = tell_now_and_then(is_loading) => match never {},
-        () = end.first() => None,
+        founded = platform.start_cluster() => Some(founded.map_err(replica::start_failure)),
+        never = report_progress(loading_message) => match never {},
+        () = signals.first() => None,
     };
     let outcome = match founded {
         Some(Ok(())) => {
@@ -144,9 +146,9 @@ async fn up(
                 "seed": ephemeral.then_some(seed),
                 "memory_only": memory_only.is_some(),
             });
-            reporter.say(&text, &object)?;
+            reporter.print(&text, &object)?;
             let tasks = [
-                replicas.spawn(Keeper::new(Arc::clone(&platform), plan.policy).keep()),
+                replicas.spawn(LocalKeeper::new(Arc::clone(&platform), plan.policy).keep()),
                 replicas.spawn(Arc::clone(&platform).reap()),
                 // Keep running even if status lines can no longer be written, for example to a
                 // closed pipe.
@@ -156,7 +158,7 @@ async fn up(
                     async move || platform.statuses().await.into_iter().map(|(_, status)| status).collect()
                 })),
             ];
-            end.first().await;
+            signals.first().await;
             tasks.iter().for_each(JoinHandle::abort);
             Ok(true)
         }
@@ -164,22 +166,24 @@ async fn up(
         None => Ok(false),
     };
 
-    let wind_down = async {
+    let graceful_shutdown = async {
         // Drain the HTTP server first, while the replicas can still respond to requests in flight.
-        tell_over.send_replace(true);
+        shutdown_sender.send_replace(true);
         let _ = serving.await;
         platform.close().await
     };
-    let is_ending = || {
-        platform.left_to_do().map(|left| format!("shutting down: {left}; press Ctrl-C again to exit without waiting"))
+    let shutdown_message = || {
+        platform
+            .pending_shutdown_work()
+            .map(|left| format!("shutting down: {left}; press Ctrl-C again to exit without waiting"))
     };
     let failures = tokio::select! {
-        failures = wind_down => failures,
-        never = tell_now_and_then(is_ending) => match never {},
+        failures = graceful_shutdown => failures,
+        never = report_progress(shutdown_message) => match never {},
         // A second signal aborts the graceful shutdown.
-        () = end.first() => {
-            if let Some(given_up) = platform.given_up().await {
-                eprintln!("dayfly: shutdown interrupted: {given_up}");
+        () = signals.first() => {
+            if let Some(abandoned) = platform.data_at_risk().await {
+                eprintln!("dayfly: shutdown interrupted: {abandoned}");
             }
             std::process::exit(130)
         }
@@ -187,7 +191,8 @@ async fn up(
     if outcome? {
         let operations = platform.traffic.operations();
         let text = format!("dayfly: stopped after {operations} operations");
-        Reporter::new(Arc::clone(&platform), json).say(&text, &json!({ "ended": true, "operations": operations }))?;
+        StatusLinePrinter::new(Arc::clone(&platform), json)
+            .print(&text, &json!({ "ended": true, "operations": operations }))?;
     }
     if failures.is_empty() {
         Ok(())
@@ -198,14 +203,14 @@ async fn up(
 
 /// Periodically prints the message from `what` to stderr, after an initial quiet period. Never
 /// returns, so it is meant to be raced against the slow operation.
-async fn tell_now_and_then(what: impl Fn() -> Option<String>) -> Infallible {
+async fn report_progress(what: impl Fn() -> Option<String>) -> Infallible {
     let began = Instant::now();
-    let mut pause = FOUNDING_QUIET;
+    let mut pause = STARTUP_NOTICE_DELAY;
     loop {
         sleep(pause).await;
         if let Some(what) = what() {
             eprintln!("dayfly: {what} ({} s)", began.elapsed().as_secs());
         }
-        pause = TELL_EVERY;
+        pause = PROGRESS_INTERVAL;
     }
 }

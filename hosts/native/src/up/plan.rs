@@ -5,21 +5,21 @@ use std::time::Duration;
 
 use anyhow::Result;
 use dayfly_engine::{Lease, Limits, ReplicaOptions, SystemWorld, World};
-use dayfly_local_cluster::{Estate, Mortality, Policy, Region, Settings};
+use dayfly_local_cluster::{ClusterDataDirectory, KillPolicy, LocalClusterSettings, LocalKeeperPolicy, Region};
 
-use crate::replica::{self, Brokerage};
+use crate::replica::{self, BrokerChoice};
 use crate::settings::table::{
     AWAKE_SECONDS, CONCURRENCY, EPHEMERAL, IDLE, MAX_REPLICAS, MEAN_LIFE, QUEUE, REGIONS, RENEW, REPLICAS_NUMBER,
     RETENTION, WAKE_WITHIN,
 };
-use crate::settings::{SettingError, Values};
+use crate::settings::{SettingError, SettingValues};
 
-pub struct Plan {
-    pub settings: Settings,
+pub struct UpPlan {
+    pub settings: LocalClusterSettings,
     /// The keeper's policy, or `None` without `--ephemeral`, when replicas are never frozen.
-    pub policy: Option<Policy>,
+    pub policy: Option<LocalKeeperPolicy>,
     pub limits: Limits,
-    pub broker: Brokerage,
+    pub broker: BrokerChoice,
 }
 
 /// Default retention with `--ephemeral`. It is short so that the inboxes of dead replicas expire
@@ -32,13 +32,13 @@ const INSTANCES_SPARE: usize = 32;
 const AWAKE_MIN: usize = 2;
 /// An ephemeral replica that is idle for this long is frozen before its awake period ends.
 const QUIET_MS: u64 = 500;
-const LEASE_MS: (u64, u64) = (60_000, 3_600_000);
+const AWAKE_MS_RANGE: (u64, u64) = (60_000, 3_600_000);
 /// The default awake period grows by this much per replica, which limits the cluster-wide rate of
 /// renewal announcements.
-const LEASE_MS_EACH: u64 = 600;
+const AWAKE_MS_PER_REPLICA: u64 = 600;
 
-impl Plan {
-    pub fn of(values: &Values, seed: u64) -> Result<Self> {
+impl UpPlan {
+    pub fn of(values: &SettingValues, seed: u64) -> Result<Self> {
         let replicas = values.number(&REPLICAS_NUMBER) as usize;
         let ephemeral = values.switch(&EPHEMERAL);
         let mut config = replica::config(values)?;
@@ -67,33 +67,34 @@ impl Plan {
             }
             Lease::Invoked { awake_ms, quiet_ms: Some(QUIET_MS.min(awake_ms)) }
         } else {
-            let usual_ms = (replicas as u64).saturating_mul(LEASE_MS_EACH).clamp(LEASE_MS.0, LEASE_MS.1);
-            let lease_ms = replica::lease(values)?.map_or(usual_ms, |lease| lease.as_millis() as u64);
+            let default_ms =
+                (replicas as u64).saturating_mul(AWAKE_MS_PER_REPLICA).clamp(AWAKE_MS_RANGE.0, AWAKE_MS_RANGE.1);
+            let lease_ms = replica::awake_period(values)?.map_or(default_ms, |lease| lease.as_millis() as u64);
             Lease::Standing { lease_ms }
         };
-        let policy = Policy {
+        let policy = LocalKeeperPolicy {
             wake_within: values.seconds_given(&WAKE_WITHIN).map_or(idle / 2, Duration::from_secs_f64),
             awake_min: AWAKE_MIN.min(replicas),
             renew_age: Duration::from_secs_f64(values.seconds(&RENEW)),
         };
-        let broker = Brokerage::of(values);
+        let broker = BrokerChoice::of(values);
         Ok(Self {
             limits: replica::limits(values, (replicas_max + replicas_max / 2 + INSTANCES_SPARE) as u32),
-            settings: Settings {
+            settings: LocalClusterSettings {
                 options: ReplicaOptions {
                     lease,
                     objects: replica::bucket(values)?,
                     ..replica::options(values, config)
                 },
                 regions: regions(values, replicas)?,
-                founds: broker.is_private(),
-                name_mark: if broker.is_private() { String::new() } else { name_mark() },
+                is_new_cluster: broker.is_in_process(),
+                name_tag: if broker.is_in_process() { String::new() } else { random_name_prefix() },
                 concurrency: values.number(&CONCURRENCY) as usize,
-                mortality: ephemeral.then_some(Mortality { idle, mean_life }),
+                kill_policy: ephemeral.then_some(KillPolicy { idle, mean_life }),
                 replicas_max,
                 queue_max: values.number(&QUEUE) as usize,
                 seed,
-                estate: replica::folder(values).map(Estate::open).transpose()?.map(Arc::new),
+                data_directory: replica::directory(values).map(ClusterDataDirectory::open).transpose()?.map(Arc::new),
             },
             policy: ephemeral.then_some(policy),
             broker,
@@ -103,11 +104,11 @@ impl Plan {
 
 /// Returns a random prefix for replica names, so that processes that share a broker are unlikely to
 /// pick the same names.
-fn name_mark() -> String {
+fn random_name_prefix() -> String {
     format!("{:06x}-", SystemWorld.random_u64() >> 40)
 }
 
-fn regions(values: &Values, replicas: usize) -> Result<Vec<Region>, SettingError> {
+fn regions(values: &SettingValues, replicas: usize) -> Result<Vec<Region>, SettingError> {
     let names = values.list(&REGIONS);
     if let Some(twice) = names.iter().enumerate().find(|(index, name)| names[..*index].contains(name)) {
         return Err(values.reject(&REGIONS, &format!("must not name {} twice", twice.1)));
@@ -128,8 +129,8 @@ mod tests {
     use crate::settings::Up;
     use crate::settings::tests::values;
 
-    fn plan(args: &[&str]) -> Result<Plan> {
-        Plan::of(&values::<Up>(args)?, 1)
+    fn plan(args: &[&str]) -> Result<UpPlan> {
+        UpPlan::of(&values::<Up>(args)?, 1)
     }
 
     #[test]
@@ -141,25 +142,25 @@ mod tests {
     }
 
     #[test]
-    fn standing_replicas_are_not_ended_and_ephemeral_ones_are() {
+    fn only_ephemeral_replicas_are_killed() {
         let standing = plan(&[]).expect("valid settings");
-        assert!(standing.settings.mortality.is_none() && standing.policy.is_none());
+        assert!(standing.settings.kill_policy.is_none() && standing.policy.is_none());
         assert_eq!(standing.settings.replicas_max, 3);
         let ephemeral = plan(&["--ephemeral", "--mean-life", "0"]).expect("valid settings");
-        assert_eq!(ephemeral.settings.mortality.expect("ephemeral replicas are mortal").mean_life, None);
+        assert_eq!(ephemeral.settings.kill_policy.expect("ephemeral replicas are mortal").mean_life, None);
         assert_eq!(ephemeral.settings.replicas_max, 6);
         assert!(ephemeral.policy.is_some());
     }
 
     #[test]
-    fn writes_are_gathered_for_as_long_as_is_said() {
+    fn burst_ms_selects_a_fixed_batching_delay() {
         assert!(plan(&[]).expect("valid settings").settings.options.prompt);
         let given = plan(&["--burst-ms", "5"]).expect("valid settings");
         assert!(!given.settings.options.prompt && given.settings.options.config.burst_ms == 5);
     }
 
     #[test]
-    fn what_does_not_go_together_is_refused() {
+    fn invalid_setting_combinations_are_rejected() {
         for args in [
             &["--replicas", "0"][..],
             &["--replicas", "1", "--regions", "eu,us"],

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use crate::cluster::{Cluster, Fault};
-use crate::program::{program, run};
+use crate::binary::{program, run};
+use crate::cluster::{MockCluster, MockFault};
 
 #[test]
-fn what_is_written_can_be_read() {
-    let cluster = Cluster::start();
+fn update_get_and_delete_round_trip() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
     assert_eq!(run(&url, &["update", "pncounter", "stock", "increment", "5"]).ok(), "5\n");
     assert_eq!(run(&url, &["update", "pncounter", "stock", "decrement"]).ok(), "4\n");
@@ -29,8 +29,8 @@ fn what_is_written_can_be_read() {
 }
 
 #[test]
-fn answers_are_printed_as_json() {
-    let cluster = Cluster::start();
+fn json_flag_prints_responses_as_json() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
     let updated = run(&url, &["update", "gcounter", "n", "increment", "3", "--json", "--show-context"]);
     assert_eq!(updated.json(), json!({"key": "n", "type": "gcounter", "value": 3, "context": "w1"}));
@@ -43,8 +43,8 @@ fn answers_are_printed_as_json() {
 }
 
 #[test]
-fn a_key_arrives_whatever_is_in_it() {
-    let cluster = Cluster::start();
+fn special_characters_in_keys_are_preserved() {
+    let cluster = MockCluster::start();
     for key in ["a/b", "é?&=#%", "..", "with space", "-"] {
         assert_eq!(run(&cluster.url(), &["update", "gcounter", "--", key, "increment"]).ok(), "1\n", "{key}");
         assert_eq!(cluster.value("gcounter", key), Some(json!(1)), "{key}");
@@ -52,124 +52,128 @@ fn a_key_arrives_whatever_is_in_it() {
 }
 
 #[test]
-fn the_tokens_and_the_replica_are_told() {
-    let cluster = Cluster::start();
+fn session_tokens_and_replica_are_sent() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
     let args =
         ["update", "gcounter", "n", "increment", "--context", "A", "--after", "B", "--show-context", "--replica", "r1"];
     assert_eq!(run(&url, &args).ok(), "1\ndayfly-context: A.w1\n");
     assert_eq!(run(&url, &["get", "gcounter", "n", "--after", "C"]).ok(), "1\n");
-    let inside = cluster.inside();
-    assert_eq!(inside.seen[0].line, "POST /replicas/r1/v1/data/gcounter/n");
+    let state = cluster.state();
+    assert_eq!(state.requests[0].line, "POST /replicas/r1/v1/data/gcounter/n");
     assert_eq!(
-        (inside.seen[0].header("dayfly-context"), inside.seen[0].header("dayfly-after")),
+        (state.requests[0].header("dayfly-context"), state.requests[0].header("dayfly-after")),
         (Some("A"), Some("B"))
     );
-    assert_eq!(inside.seen[0].header("content-type"), Some("application/json"));
-    assert_eq!((inside.seen[1].header("dayfly-context"), inside.seen[1].header("dayfly-after")), (None, Some("C")));
+    assert_eq!(state.requests[0].header("content-type"), Some("application/json"));
+    assert_eq!(
+        (state.requests[1].header("dayfly-context"), state.requests[1].header("dayfly-after")),
+        (None, Some("C"))
+    );
 }
 
 #[test]
-fn a_refusal_is_told_with_its_reason() {
-    let cluster = Cluster::start();
+fn server_error_is_printed_with_its_code() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
-    run(&url, &["get", "gcounter", "none"]).failed(4, &["there is no none", "no_such_key"]);
-    run(&url, &["update", "gcounter", "n", "decrement"]).failed(1, &["a gcounter has no decrement", "wrong_operation"]);
-    run(&url, &["update", "counter", "n", "increment"]).failed(1, &["there is no type counter", "unknown_type"]);
-    run(&url, &["status", "--replica", "r9"]).failed(1, &["no_such_path"]);
+    run(&url, &["get", "gcounter", "none"]).assert_exit(4, &["there is no none", "no_such_key"]);
+    run(&url, &["update", "gcounter", "n", "decrement"])
+        .assert_exit(1, &["a gcounter has no decrement", "wrong_operation"]);
+    run(&url, &["update", "counter", "n", "increment"]).assert_exit(1, &["there is no type counter", "unknown_type"]);
+    run(&url, &["status", "--replica", "r9"]).assert_exit(1, &["no_such_path"]);
 }
 
 #[test]
-fn wrong_usage_is_told_before_anything_is_sent() {
-    let cluster = Cluster::start();
+fn usage_error_sends_no_request() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
-    run(&url, &["update", "gcounter", "n", "increment", "-1"]).failed(2, &["0 to 18446744073709551615"]);
-    run(&url, &["update", "gcounter", "n", "incremnt"]).failed(2, &["unknown operation `incremnt`"]);
-    run(&url, &["update", "gcounter", "n"]).failed(2, &["OPERATION"]);
-    run(&url, &["get", "gcounter", ""]).failed(2, &["1 to 1,024 bytes"]);
-    run(&url, &["get", "gcounter", "n", "--timeout", "0"]).failed(2, &["0.1 to 3600"]);
-    run(&url, &["get", "gcounter", "n", "--after", "a\nb"]).failed(2, &["expected a session token"]);
-    run(&url, &["view", "define", "v", "{"]).failed(2, &["not a JSON object: EOF"]);
-    run(&url, &["trigger", "define", "t", "[]"]).failed(2, &["not a JSON object"]);
-    run(&url, &["trigger", "get", ""]).failed(2, &["1 to 1,024 bytes"]);
-    run("ftp://127.0.0.1:1", &["status"]).failed(2, &["http:// or https://"]);
-    run("127.0.0.1:8080", &["status"]).failed(2, &["begins with http://"]);
-    run("http://", &["status"]).failed(2, &["--url http://"]);
-    assert_eq!(cluster.inside().seen.len(), 0);
+    run(&url, &["update", "gcounter", "n", "increment", "-1"]).assert_exit(2, &["0 to 18446744073709551615"]);
+    run(&url, &["update", "gcounter", "n", "incremnt"]).assert_exit(2, &["unknown operation `incremnt`"]);
+    run(&url, &["update", "gcounter", "n"]).assert_exit(2, &["OPERATION"]);
+    run(&url, &["get", "gcounter", ""]).assert_exit(2, &["1 to 1,024 bytes"]);
+    run(&url, &["get", "gcounter", "n", "--timeout", "0"]).assert_exit(2, &["0.1 to 3600"]);
+    run(&url, &["get", "gcounter", "n", "--after", "a\nb"]).assert_exit(2, &["expected a session token"]);
+    run(&url, &["view", "define", "v", "{"]).assert_exit(2, &["not a JSON object: EOF"]);
+    run(&url, &["trigger", "define", "t", "[]"]).assert_exit(2, &["not a JSON object"]);
+    run(&url, &["trigger", "get", ""]).assert_exit(2, &["1 to 1,024 bytes"]);
+    run("ftp://127.0.0.1:1", &["status"]).assert_exit(2, &["http:// or https://"]);
+    run("127.0.0.1:8080", &["status"]).assert_exit(2, &["begins with http://"]);
+    run("http://", &["status"]).assert_exit(2, &["--url http://"]);
+    assert_eq!(cluster.state().requests.len(), 0);
 }
 
 #[test]
-fn nobody_there_is_told_with_what_to_do() {
+fn connection_error_suggests_a_fix() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     drop(listener);
     for args in [&["status"][..], &["get", "gcounter", "n"], &["update", "gcounter", "n", "increment"], &["load", "-"]]
     {
-        run(&url, args).failed(3, &["cannot connect to http://127.0.0.1:", "dayfly up", "--url"]);
+        run(&url, args).assert_exit(3, &["cannot connect to http://127.0.0.1:", "dayfly up", "--url"]);
     }
-    run("http://no-such-host.invalid", &["status"]).failed(3, &["cannot connect to", "lookup"]);
+    run("http://no-such-host.invalid", &["status"]).assert_exit(3, &["cannot connect to", "lookup"]);
 }
 
 #[test]
-fn a_cluster_that_does_not_answer_is_not_waited_for_forever() {
+fn unresponsive_cluster_times_out() {
     // This listener lets clients connect but never responds.
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     let begun = Instant::now();
-    run(&url, &["get", "gcounter", "n", "--timeout", "0.5"]).failed(3, &["no response", "timed out after 0.5 s"]);
+    run(&url, &["get", "gcounter", "n", "--timeout", "0.5"]).assert_exit(3, &["no response", "timed out after 0.5 s"]);
     run(&url, &["update", "gcounter", "n", "increment", "--timeout", "0.5"])
-        .failed(5, &["may or may not have been applied"]);
+        .assert_exit(5, &["may or may not have been applied"]);
     assert!(begun.elapsed() < Duration::from_secs(10));
 }
 
 #[test]
-fn a_write_without_an_answer_is_in_doubt_and_not_repeated() {
-    let cluster = Cluster::start();
+fn in_doubt_write_is_not_retried() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
     let update = ["update", "gcounter", "n", "increment"];
-    cluster.fail([Fault::BreakAfter, Fault::Unconfirmed, Fault::Lost]);
-    run(&url, &update).failed(5, &["may or may not have been applied", "the connection was lost"]);
-    run(&url, &update).failed(5, &["do not repeat", "unconfirmed"]);
-    run(&url, &update).failed(5, &["may or may not have been applied", "the replica ended"]);
-    assert_eq!(cluster.inside().seen.len(), 3);
+    cluster.fail([MockFault::BreakAfter, MockFault::Unconfirmed, MockFault::Lost]);
+    run(&url, &update).assert_exit(5, &["may or may not have been applied", "the connection was lost"]);
+    run(&url, &update).assert_exit(5, &["do not repeat", "unconfirmed"]);
+    run(&url, &update).assert_exit(5, &["may or may not have been applied", "the replica ended"]);
+    assert_eq!(cluster.state().requests.len(), 3);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(3)));
 }
 
 #[test]
-fn a_busy_cluster_is_asked_again_within_the_timeout() {
-    let cluster = Cluster::start();
+fn busy_response_is_retried_until_timeout() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
-    cluster.fail([Fault::NotYet, Fault::Busy]);
+    cluster.fail([MockFault::NotYet, MockFault::Busy]);
     assert_eq!(run(&url, &["update", "gcounter", "n", "increment"]).ok(), "1\n");
-    assert_eq!(cluster.inside().seen.len(), 3);
-    cluster.fail([Fault::Busy; 100]);
-    run(&url, &["update", "gcounter", "n", "increment", "--timeout", "1"]).failed(1, &["busy"]);
+    assert_eq!(cluster.state().requests.len(), 3);
+    cluster.fail([MockFault::Busy; 100]);
+    run(&url, &["update", "gcounter", "n", "increment", "--timeout", "1"]).assert_exit(1, &["busy"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(1)));
 }
 
 #[test]
-fn a_decrement_waits_for_rights_and_not_for_stock() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::NoRights, Fault::Insufficient]);
-    run(&cluster.url(), &["update", "bcounter", "n", "decrement"]).failed(1, &["insufficient"]);
-    assert_eq!(cluster.inside().seen.len(), 2);
+fn decrement_retries_no_rights_but_not_insufficient() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::NoRights, MockFault::Insufficient]);
+    run(&cluster.url(), &["update", "bcounter", "n", "decrement"]).assert_exit(1, &["insufficient"]);
+    assert_eq!(cluster.state().requests.len(), 2);
 }
 
 #[test]
-fn keys_come_in_pages() {
-    let cluster = Cluster::start();
+fn keys_are_paginated() {
+    let cluster = MockCluster::start();
     let url = cluster.url();
     for number in 0..2345 {
-        cluster.inside().data.insert(("gcounter".to_owned(), format!("k{number:04}")), json!(1));
+        cluster.state().data.insert(("gcounter".to_owned(), format!("k{number:04}")), json!(1));
     }
-    cluster.inside().data.insert(("orset".to_owned(), "other\nline".to_owned()), json!([1]));
+    cluster.state().data.insert(("orset".to_owned(), "other\nline".to_owned()), json!([1]));
     let all = run(&url, &["keys", "--all"]).ok();
     assert_eq!(all.lines().count(), 1 + 2346);
     assert!(all.starts_with("TYPE         KEY\ngcounter     k0000\n"), "{}", &all[..200]);
     assert!(all.ends_with("\norset        \"other\\nline\"\n"), "a key cannot pass for two lines");
     let some = run(&url, &["keys", "--prefix", "k", "--limit", "1500"]);
-    some.failed(0, &["--from k1499/gcounter"]);
-    assert_eq!(some.out.lines().count(), 1501);
+    some.assert_exit(0, &["--from k1499/gcounter"]);
+    assert_eq!(some.stdout.lines().count(), 1501);
     let rest = run(&url, &["keys", "--prefix", "k", "--from", "k1499/gcounter", "--all", "--json"]);
     assert_eq!(rest.json()["keys"].as_array().map(Vec::len), Some(845));
     let two = run(&url, &["keys", "--limit", "2", "--json"]).json();
@@ -180,20 +184,20 @@ fn keys_come_in_pages() {
 }
 
 #[test]
-fn a_reader_that_leaves_is_no_failure() {
-    let cluster = Cluster::start();
+fn closed_stdout_is_not_an_error() {
+    let cluster = MockCluster::start();
     for number in 0..20_000 {
-        cluster.inside().data.insert(("gcounter".to_owned(), format!("{number:05}")), json!(1));
+        cluster.state().data.insert(("gcounter".to_owned(), format!("{number:05}")), json!(1));
     }
     let mut child = program(&cluster.url(), &["keys", "--all"]).spawn().expect("the program can be started");
     drop(child.stdout.take());
-    let ran = crate::program::end(child);
-    assert_eq!((ran.code, ran.err.as_str()), (0, ""));
+    let output = crate::binary::wait_for_exit(child);
+    assert_eq!((output.code, output.stderr.as_str()), (0, ""));
 }
 
 #[test]
 fn members_are_a_table_or_json() {
-    let cluster = Cluster::start();
+    let cluster = MockCluster::start();
     let table = run(&cluster.url(), &["members"]).ok();
     let lines: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
     assert_eq!(lines[0], ["NAME", "STATE", "HOST", "REGION", "ZONE", "AWAKE", "UNTIL"]);
@@ -207,43 +211,43 @@ fn members_are_a_table_or_json() {
 
 #[test]
 fn the_status_is_a_table_or_json() {
-    let cluster = Cluster::start();
+    let cluster = MockCluster::start();
     let table = run(&cluster.url(), &["status"]).ok();
     assert!(table.contains("repair.sessions  0\n") && table.contains("root             00ff\n"), "{table}");
     assert_eq!(run(&cluster.url(), &["status", "--json"]).json()["root"], "00ff");
 }
 
 #[test]
-fn a_replica_that_is_being_filled_is_told() {
-    let cluster = Cluster::start();
-    cluster.inside().incomplete = true;
+fn bootstrapping_replica_causes_warning() {
+    let cluster = MockCluster::start();
+    cluster.state().incomplete = true;
     let url = cluster.url();
-    run(&url, &["status"]).failed(0, &["r1 is still bootstrapping"]);
-    run(&url, &["get", "gcounter", "n"]).failed(4, &["r1 is still bootstrapping", "no_such_key"]);
+    run(&url, &["status"]).assert_exit(0, &["r1 is still bootstrapping"]);
+    run(&url, &["get", "gcounter", "n"]).assert_exit(4, &["r1 is still bootstrapping", "no_such_key"]);
 }
 
 #[test]
-fn what_is_not_dayfly_is_told() {
-    let cluster = Cluster::start();
+fn non_dayfly_server_is_reported() {
+    let cluster = MockCluster::start();
     // A wrong base path reaches the mock server, but none of its routes.
-    run(&format!("{}/other", cluster.url()), &["status"]).failed(1, &["no_such_path"]);
+    run(&format!("{}/other", cluster.url()), &["status"]).assert_exit(1, &["no_such_path"]);
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
     let url = format!("http://{}", listener.local_addr().expect("it is bound"));
     std::thread::spawn(move || {
         use std::io::{Read, Write};
-        for answer in ["HTTP/1.1 302 Found\r\nlocation: /x\r\n", "HTTP/1.1 200 OK\r\n", "nonsense\r\n"] {
+        for head in ["HTTP/1.1 302 Found\r\nlocation: /x\r\n", "HTTP/1.1 200 OK\r\n", "nonsense\r\n"] {
             let (mut stream, _) = listener.accept().expect("a client comes");
             let _ = stream.read(&mut [0; 4096]).expect("a request");
-            write!(stream, "{answer}content-length: 2\r\nconnection: close\r\n\r\nhi").expect("the client reads");
+            write!(stream, "{head}content-length: 2\r\nconnection: close\r\n\r\nhi").expect("the client reads");
         }
     });
-    run(&url, &["status"]).failed(1, &["not a valid Dayfly response", "302"]);
-    run(&url, &["status"]).failed(1, &["not a valid Dayfly response", "200"]);
-    run(&url, &["status"]).failed(3, &["no response from"]);
+    run(&url, &["status"]).assert_exit(1, &["not a valid Dayfly response", "302"]);
+    run(&url, &["status"]).assert_exit(1, &["not a valid Dayfly response", "200"]);
+    run(&url, &["status"]).assert_exit(3, &["no response from"]);
 }
 
 #[test]
-fn the_help_tells_the_exit_codes_and_gives_examples() {
+fn help_lists_exit_codes_and_examples() {
     for command in ["--help", "load", "update", "get", "keys", "view", "trigger"] {
         let help = run("http://127.0.0.1:1", &[command, "--help"]).ok();
         assert!(help.contains("Examples:") && help.contains("Exit codes:"), "{help}");

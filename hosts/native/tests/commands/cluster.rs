@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 /// A fault that the mock cluster injects into one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum MockFault {
     /// Handles the request normally.
     None,
     /// Returns 503 `busy` without applying the request.
@@ -27,7 +27,7 @@ pub enum Fault {
     /// Returns 503 `not_yet` without applying the request.
     NotYet,
     /// Returns a retryable 503 `no_replica`, as when no replica is awake.
-    Nobody,
+    NoReplicaAwake,
     /// Returns 503 `no_replica`, as if the replica died before applying the request.
     LostBefore,
     /// Returns 503 `no_replica` as if the replica died, then applies the request after this many
@@ -46,18 +46,18 @@ pub enum Fault {
     /// Returns 507 `store_full` without applying the request.
     StoreFull,
     /// Does not apply the request, and delays the response for longer than any test waits.
-    Silence,
+    Hang,
 }
 
 /// An HTTP request that the mock cluster received.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct MockRequest {
     pub line: String,
     pub headers: HeaderMap,
     pub body: String,
 }
 
-impl Seen {
+impl MockRequest {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
@@ -65,21 +65,21 @@ impl Seen {
 
 /// The mock cluster's data, request log and scripted faults.
 #[derive(Debug, Default)]
-pub struct Inside {
+pub struct MockClusterState {
     pub data: BTreeMap<(String, String), Value>,
-    pub seen: Vec<Seen>,
+    pub requests: Vec<MockRequest>,
     /// Faults for the next `POST` requests, one per request. Requests succeed once the queue is
     /// empty.
-    pub faults: VecDeque<Fault>,
+    pub faults: VecDeque<MockFault>,
     /// Faults for the next validation-only batches, one per request.
-    pub check_faults: VecDeque<Fault>,
+    pub check_faults: VecDeque<MockFault>,
     /// Faults for the next reads of a key, one per request.
-    pub read_faults: VecDeque<Fault>,
+    pub read_faults: VecDeque<MockFault>,
     /// Faults for the next `GET /v1/status` requests that have a `dayfly-after` header, one per
     /// request.
-    pub status_faults: VecDeque<Fault>,
+    pub status_faults: VecDeque<MockFault>,
     /// Maximum number of operations per batch. `None` means 10,000.
-    pub most_operations: Option<usize>,
+    pub max_operations: Option<usize>,
     /// Delay before each `POST` is handled, except for validation-only batches.
     pub delay: Duration,
     /// If set, responses carry `dayfly-complete: false`, as from a bootstrapping replica.
@@ -89,22 +89,22 @@ pub struct Inside {
 
 /// A handle to a running mock cluster. The server runs until the test process exits.
 #[derive(Clone, Debug)]
-pub struct Cluster {
+pub struct MockCluster {
     address: SocketAddr,
-    inside: Arc<Mutex<Inside>>,
+    state: Arc<Mutex<MockClusterState>>,
 }
 
-type Refused = (u16, &'static str, String);
+type MockError = (u16, &'static str, String);
 
-impl Cluster {
+impl MockCluster {
     /// Starts a mock cluster on a free loopback port.
     pub fn start() -> Self {
-        let inside = Arc::new(Mutex::new(Inside::default()));
+        let state = Arc::new(Mutex::new(MockClusterState::default()));
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("loopback has a free port");
         listener.set_nonblocking(true).expect("a socket can be non-blocking");
         let address = listener.local_addr().expect("a bound socket has an address");
-        let cluster = Self { address, inside };
-        let router = Router::new().fallback(answer).with_state(cluster.clone());
+        let cluster = Self { address, state };
+        let router = Router::new().fallback(handle_request).with_state(cluster.clone());
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
@@ -119,33 +119,33 @@ impl Cluster {
         format!("http://{}", self.address)
     }
 
-    pub fn inside(&self) -> MutexGuard<'_, Inside> {
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn state(&self) -> MutexGuard<'_, MockClusterState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn value(&self, type_name: &str, key: &str) -> Option<Value> {
-        self.inside().data.get(&(type_name.to_owned(), key.to_owned())).cloned()
+        self.state().data.get(&(type_name.to_owned(), key.to_owned())).cloned()
     }
 
     /// Queues `faults` for the next reads of a key.
-    pub fn fail_reads(&self, faults: impl IntoIterator<Item = Fault>) {
-        self.inside().read_faults.extend(faults);
+    pub fn fail_reads(&self, faults: impl IntoIterator<Item = MockFault>) {
+        self.state().read_faults.extend(faults);
     }
 
     /// Returns the key read requests received so far.
-    pub fn reads(&self) -> Vec<Seen> {
-        self.inside().seen.iter().filter(|seen| seen.line.starts_with("GET /v1/data/")).cloned().collect()
+    pub fn reads(&self) -> Vec<MockRequest> {
+        self.state().requests.iter().filter(|request| request.line.starts_with("GET /v1/data/")).cloned().collect()
     }
 
     /// Queues `faults` for the next write requests.
-    pub fn fail(&self, faults: impl IntoIterator<Item = Fault>) {
-        self.inside().faults.extend(faults);
+    pub fn fail(&self, faults: impl IntoIterator<Item = MockFault>) {
+        self.state().faults.extend(faults);
     }
 
     /// Returns the batch requests received so far, except validation-only batches.
-    pub fn batches(&self) -> Vec<Seen> {
-        let applied = |seen: &&Seen| seen.line == "POST /v1/batch" && !is_check(&seen.body);
-        self.inside().seen.iter().filter(applied).cloned().collect()
+    pub fn batches(&self) -> Vec<MockRequest> {
+        let is_real_batch = |request: &&MockRequest| request.line == "POST /v1/batch" && !is_check(&request.body);
+        self.state().requests.iter().filter(is_real_batch).cloned().collect()
     }
 }
 
@@ -155,77 +155,77 @@ fn is_check(body: &str) -> bool {
     body.ends_with(",null]")
 }
 
-async fn answer(State(cluster): State<Cluster>, request: Request) -> Response {
+async fn handle_request(State(cluster): State<MockCluster>, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     let body = to_bytes(body, 2 << 20).await.expect("no test sends more");
     let body = String::from_utf8(body.to_vec()).expect("the client sends UTF-8");
     let path = parts.uri.path().strip_prefix("/replicas/r1").unwrap_or(parts.uri.path()).to_owned();
     let line = format!("{} {}", parts.method, parts.uri);
     let (fault, delay) = {
-        let mut inside = cluster.inside();
-        inside.seen.push(Seen { line, headers: parts.headers.clone(), body: body.clone() });
+        let mut state = cluster.state();
+        state.requests.push(MockRequest { line, headers: parts.headers.clone(), body: body.clone() });
         let fault = match parts.method.as_str() {
-            "POST" if is_check(&body) => inside.check_faults.pop_front(),
-            "POST" => inside.faults.pop_front(),
-            _ if path.starts_with("/v1/data/") => inside.read_faults.pop_front(),
-            _ if path == "/v1/status" && parts.headers.contains_key("dayfly-after") => inside.status_faults.pop_front(),
+            "POST" if is_check(&body) => state.check_faults.pop_front(),
+            "POST" => state.faults.pop_front(),
+            _ if path.starts_with("/v1/data/") => state.read_faults.pop_front(),
+            _ if path == "/v1/status" && parts.headers.contains_key("dayfly-after") => state.status_faults.pop_front(),
             _ => None,
         };
-        (fault.unwrap_or(Fault::None), inside.delay)
+        (fault.unwrap_or(MockFault::None), state.delay)
     };
     if parts.method == "POST" && !is_check(&body) {
         tokio::time::sleep(delay).await;
     }
-    let refuse = |status, code, message: &str| Err((status, code, message.to_owned()));
+    let reject = |status, code, message: &str| Err((status, code, message.to_owned()));
     const LOST: &str = "the replica ended while it answered: a write may or may not have been applied";
-    let mut inside = cluster.inside();
+    let mut state = cluster.state();
     let result = match fault {
-        Fault::Busy => refuse(503, "busy", "the broker does not keep up"),
-        Fault::NoRights => refuse(503, "no_rights", "others hold the last rights"),
-        Fault::Insufficient => refuse(409, "insufficient", "it has 0"),
-        Fault::NotYet => refuse(503, "not_yet", "this replica has not seen that much"),
-        Fault::Nobody => refuse(503, "no_replica", "nobody is awake"),
-        Fault::LostBefore => refuse(503, "no_replica", LOST),
-        Fault::LostLate(after) => {
+        MockFault::Busy => reject(503, "busy", "the broker does not keep up"),
+        MockFault::NoRights => reject(503, "no_rights", "others hold the last rights"),
+        MockFault::Insufficient => reject(409, "insufficient", "it has 0"),
+        MockFault::NotYet => reject(503, "not_yet", "this replica has not seen that much"),
+        MockFault::NoReplicaAwake => reject(503, "no_replica", "nobody is awake"),
+        MockFault::LostBefore => reject(503, "no_replica", LOST),
+        MockFault::LostLate(after) => {
             let (cluster, method) = (cluster.clone(), parts.method.to_string());
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(after)).await;
-                cluster.inside().answer(&method, &path, "", &body).expect("the late write is good");
+                cluster.state().handle_request(&method, &path, "", &body).expect("the late write is good");
             });
-            refuse(503, "no_replica", LOST)
+            reject(503, "no_replica", LOST)
         }
-        Fault::TokenFull => refuse(400, "bad_context", "more than 16 writers"),
-        Fault::StoreFull => refuse(507, "store_full", "operation 0: the store is full"),
+        MockFault::TokenFull => reject(400, "bad_context", "more than 16 writers"),
+        MockFault::StoreFull => reject(507, "store_full", "operation 0: the store is full"),
         // Unwinding out of the handler closes the connection. Unlike `panic!`, `resume_unwind`
         // prints nothing.
-        Fault::BreakBefore => std::panic::resume_unwind(Box::new(())),
-        Fault::Silence => {
-            drop(inside);
+        MockFault::BreakBefore => std::panic::resume_unwind(Box::new(())),
+        MockFault::Hang => {
+            drop(state);
             tokio::time::sleep(Duration::from_secs(600)).await;
             return Response::new(Body::empty());
         }
-        Fault::None | Fault::Lost | Fault::Unconfirmed | Fault::BreakAfter => {
+        MockFault::None | MockFault::Lost | MockFault::Unconfirmed | MockFault::BreakAfter => {
             let query = parts.uri.query().unwrap_or_default();
-            let result = inside.answer(parts.method.as_str(), &path, query, &body);
+            let result = state.handle_request(parts.method.as_str(), &path, query, &body);
             match fault {
-                Fault::Lost => refuse(503, "no_replica", LOST),
-                Fault::Unconfirmed => refuse(503, "unconfirmed", "the broker did not confirm in time"),
-                Fault::BreakAfter => std::panic::resume_unwind(Box::new(())),
+                MockFault::Lost => reject(503, "no_replica", LOST),
+                MockFault::Unconfirmed => reject(503, "unconfirmed", "the broker did not confirm in time"),
+                MockFault::BreakAfter => std::panic::resume_unwind(Box::new(())),
                 _ => result,
             }
         }
     };
     let mut response = Response::builder().header("dayfly-replica", "r1");
-    if inside.incomplete {
+    if state.incomplete {
         response = response.header("dayfly-complete", "false");
     }
     let body = match result {
         Ok(body) => {
             if parts.method != "GET" {
-                inside.writes += 1;
+                state.writes += 1;
                 let joined = parts.headers.get("dayfly-context").and_then(|value| value.to_str().ok());
                 let token =
-                    format!("{}w{}", joined.map_or_else(String::new, |token| format!("{token}.")), inside.writes);
+                    format!("{}w{}", joined.map_or_else(String::new, |token| format!("{token}.")), state.writes);
                 response = response.header("dayfly-context", token);
             }
             response = response.status(if body.is_null() { 204 } else { 200 });
@@ -234,8 +234,8 @@ async fn answer(State(cluster): State<Cluster>, request: Request) -> Response {
         Err((status, code, message)) => {
             response = response.status(status);
             // Like the real hosts, omit `retry-after` if the write may have been applied.
-            let in_doubt = [Fault::Lost, Fault::LostBefore, Fault::Unconfirmed].contains(&fault);
-            if status == 503 && !in_doubt && !matches!(fault, Fault::LostLate(_)) {
+            let in_doubt = [MockFault::Lost, MockFault::LostBefore, MockFault::Unconfirmed].contains(&fault);
+            if status == 503 && !in_doubt && !matches!(fault, MockFault::LostLate(_)) {
                 response = response.header("retry-after", "1");
             }
             json!({"error": {"code": code, "message": message}}).to_string()
@@ -244,31 +244,31 @@ async fn answer(State(cluster): State<Cluster>, request: Request) -> Response {
     response.body(Body::from(body)).expect("the parts above are well formed")
 }
 
-impl Inside {
+impl MockClusterState {
     /// Handles a request and returns the response body. `Value::Null` stands for 204 No Content.
-    fn answer(&mut self, method: &str, path: &str, query: &str, body: &str) -> Result<Value, Refused> {
+    fn handle_request(&mut self, method: &str, path: &str, query: &str, body: &str) -> Result<Value, MockError> {
         let parameter = |name: &str| {
             query
                 .split('&')
                 .filter_map(|pair| pair.split_once('='))
                 .find(|(key, _)| *key == name)
-                .map(|(_, v)| decoded(v))
+                .map(|(_, v)| percent_decode(v))
         };
         match (method, path.split('/').skip(1).collect::<Vec<_>>().as_slice()) {
             ("GET", ["v1", "data", type_name, key]) => {
-                let key = (decoded(type_name), decoded(key));
+                let key = (percent_decode(type_name), percent_decode(key));
                 let value = self.data.get(&key).ok_or((404, "no_such_key", format!("there is no {}", key.1)))?;
                 Ok(json!({"key": key.1, "type": key.0, "value": value}))
             }
             ("POST", ["v1", "data", type_name, key]) => {
-                let key = (decoded(type_name), decoded(key));
+                let key = (percent_decode(type_name), percent_decode(key));
                 let operation = serde_json::from_str(body).map_err(|e| (400, "bad_json", e.to_string()))?;
-                let value = applied(self.data.get(&key), &key.0, &operation)?;
+                let value = apply_operation(self.data.get(&key), &key.0, &operation)?;
                 self.data.insert(key.clone(), value.clone());
                 Ok(json!({"key": key.1, "type": key.0, "value": value}))
             }
             ("DELETE", ["v1", "data", type_name, key]) => {
-                self.data.remove(&(decoded(type_name), decoded(key)));
+                self.data.remove(&(percent_decode(type_name), percent_decode(key)));
                 Ok(Value::Null)
             }
             ("POST", ["v1", "batch"]) => self.batch(body),
@@ -306,11 +306,11 @@ impl Inside {
     }
 
     /// Applies a batch atomically: if any operation fails, the data is unchanged.
-    fn batch(&mut self, body: &str) -> Result<Value, Refused> {
+    fn batch(&mut self, body: &str) -> Result<Value, MockError> {
         let operations: Vec<Value> = serde_json::from_str(body).map_err(|e| (400, "bad_json", e.to_string()))?;
-        let most = self.most_operations.unwrap_or(10_000);
-        if operations.len() > most {
-            return Err((413, "batch_too_large", format!("at most {most} operations")));
+        let max_operations = self.max_operations.unwrap_or(10_000);
+        if operations.len() > max_operations {
+            return Err((413, "batch_too_large", format!("at most {max_operations} operations")));
         }
         assert!(!operations.is_empty(), "no empty batch is sent");
         let mut data = self.data.clone();
@@ -323,7 +323,7 @@ impl Inside {
                 data.remove(&key);
                 continue;
             }
-            let value = applied(data.get(&key), &key.0, &Value::Object(operation))
+            let value = apply_operation(data.get(&key), &key.0, &Value::Object(operation))
                 .map_err(|(status, code, message)| (status, code, format!("operation {index}: {message}")))?;
             data.insert(key, value);
         }
@@ -333,7 +333,7 @@ impl Inside {
 }
 
 /// Returns the result of applying `operation` to `value`, which is `None` for a new key.
-fn applied(value: Option<&Value>, type_name: &str, operation: &Value) -> Result<Value, Refused> {
+fn apply_operation(value: Option<&Value>, type_name: &str, operation: &Value) -> Result<Value, MockError> {
     let (verb, argument) = match operation.as_object().map(|members| members.iter().collect::<Vec<_>>()).as_deref() {
         Some([(verb, argument)]) => (verb.as_str(), *argument),
         _ => return Err((400, "bad_request", "exactly one operation".to_owned())),
@@ -373,6 +373,6 @@ fn applied(value: Option<&Value>, type_name: &str, operation: &Value) -> Result<
 }
 
 /// Decodes a percent-encoded URL component.
-fn decoded(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     percent_encoding::percent_decode_str(text).decode_utf8().expect("the client sends UTF-8").into_owned()
 }

@@ -8,15 +8,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::program::{TemporaryFile, end, program, run, signal};
+use crate::binary::{TemporaryFile, program, run, signal, wait_for_exit};
 
 /// Number of operations in the generated input file.
 const OPERATIONS: u64 = 20_000;
 
 /// A `dayfly up` process and its URL. The process is killed on drop.
-struct Up(Child, String);
+struct EphemeralUpProcess(Child, String);
 
-impl Up {
+impl EphemeralUpProcess {
     fn start(args: &[&str]) -> Self {
         let args = [&["up", "--json", "--listen", "127.0.0.1:0"], args].concat();
         let mut child = program("", &args).stderr(std::process::Stdio::null()).spawn().expect("it can be started");
@@ -34,20 +34,20 @@ impl Up {
     fn value(&self, type_name: &str, key: &str) -> Value {
         let begun = Instant::now();
         loop {
-            let ran = run(&self.1, &["get", type_name, key, "--json"]);
-            if ran.code == 0 && ran.err.is_empty() {
-                return ran.json()["value"].clone();
+            let output = run(&self.1, &["get", type_name, key, "--json"]);
+            if output.code == 0 && output.stderr.is_empty() {
+                return output.json()["value"].clone();
             }
-            if ran.code == 4 && !ran.err.contains("still bootstrapping") {
+            if output.code == 4 && !output.stderr.contains("still bootstrapping") {
                 return Value::Null;
             }
-            assert!(begun.elapsed() < Duration::from_secs(60), "{ran:?}");
+            assert!(begun.elapsed() < Duration::from_secs(60), "{output:?}");
             std::thread::sleep(Duration::from_millis(50));
         }
     }
 }
 
-impl Drop for Up {
+impl Drop for EphemeralUpProcess {
     fn drop(&mut self) {
         // The process may already have exited, so errors are ignored.
         let _ = self.0.kill();
@@ -56,7 +56,7 @@ impl Drop for Up {
 }
 
 #[test]
-fn replicas_die_and_the_loader_too_and_every_operation_counts_once() {
+fn load_is_exactly_once_despite_replica_and_loader_kills() {
     let mut lines = String::new();
     let mut expected: BTreeMap<(&str, String), i64> = BTreeMap::new();
     for number in 0..OPERATIONS {
@@ -71,10 +71,10 @@ fn replicas_die_and_the_loader_too_and_every_operation_counts_once() {
         *expected.entry((type_name, key)).or_insert(0) += sign * by;
     }
     let file = TemporaryFile::with("ephemeral", &lines);
-    let up = Up::start(&["--replicas", "8", "--ephemeral", "--mean-life", "2"]);
-    let founders: Value = run(&up.1, &["members", "--json"]).json();
-    let founders = founders["members"].as_array().expect("a list");
-    assert_eq!(founders.len(), 8, "{founders:?}");
+    let up = EphemeralUpProcess::start(&["--replicas", "8", "--ephemeral", "--mean-life", "2"]);
+    let initial_members: Value = run(&up.1, &["members", "--json"]).json();
+    let initial_members = initial_members["members"].as_array().expect("a list");
+    assert_eq!(initial_members.len(), 8, "{initial_members:?}");
     // Use small batches, so that replicas are often killed while a batch is in flight.
     let args = ["load", file.path(), "--batch", "20", "--mark", "loaded", "--settle", "2", "--json"];
     let child = program(&up.1, &args).spawn().expect("the program can be started");
@@ -84,11 +84,11 @@ fn replicas_die_and_the_loader_too_and_every_operation_counts_once() {
     }
     signal(child.id(), "KILL");
     drop(child.wait_with_output().expect("it can be waited for"));
-    let ran = end(program(&up.1, &args).spawn().expect("the program can be started"));
-    ran.failed(0, &["mark loaded: lines up to ", "are done, resuming after them"]);
-    assert_eq!(ran.json()["next_line"], json!(OPERATIONS + 1));
+    let output = wait_for_exit(program(&up.1, &args).spawn().expect("the program can be started"));
+    output.assert_exit(0, &["mark loaded: lines up to ", "are done, resuming after them"]);
+    assert_eq!(output.json()["next_line"], json!(OPERATIONS + 1));
     for ((type_name, key), value) in expected {
-        assert_eq!(up.value(type_name, &key), json!(value), "{type_name} {key}: {ran:?}");
+        assert_eq!(up.value(type_name, &key), json!(value), "{type_name} {key}: {output:?}");
     }
     assert_eq!(up.value("maxregister", "loaded"), json!(OPERATIONS));
 }

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use dayfly_test_support::poll::wait_for;
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, Fault, Seen};
-use crate::program::{TemporaryFile, end, program, run, run_with_input, signal};
+use crate::binary::{TemporaryFile, program, run, run_with_input, signal, wait_for_exit};
+use crate::cluster::{MockCluster, MockFault, MockRequest};
 
 /// Returns `count` input lines that each increment the counter `n` by one.
 fn increments(count: usize) -> String {
@@ -18,13 +18,13 @@ fn increments(count: usize) -> String {
 }
 
 /// Returns `count` input lines that each set the register `r` to the line number.
-fn settings(count: usize) -> String {
+fn register_writes(count: usize) -> String {
     (1..=count).map(|line| format!("{{\"type\":\"lwwregister\",\"key\":\"r\",\"set\":{line}}}\n")).collect()
 }
 
 #[test]
-fn a_file_is_loaded_as_a_sequential_program_would() {
-    let cluster = Cluster::start();
+fn load_matches_sequential_execution() {
+    let cluster = MockCluster::start();
     let mut lines = String::from("# a comment\n\n");
     let mut expected: BTreeMap<(String, String), Value> = BTreeMap::new();
     let mut sets: BTreeMap<String, Vec<String>> = BTreeMap::new();
@@ -55,10 +55,10 @@ fn a_file_is_loaded_as_a_sequential_program_would() {
         expected.insert(("orset".to_owned(), key), json!(set));
     }
     let file = TemporaryFile::with("sequential", &lines);
-    let ran = run(&cluster.url(), &["load", file.path(), "--json"]);
-    ran.failed(0, &[]);
-    let summary = ran.json();
-    assert_eq!(cluster.inside().data, expected);
+    let output = run(&cluster.url(), &["load", file.path(), "--json"]);
+    output.assert_exit(0, &[]);
+    let summary = output.json();
+    assert_eq!(cluster.state().data, expected);
     assert_eq!((&summary["applied"], &summary["lines"]), (&json!(20_000), &json!(20_002)));
     assert_eq!(
         (&summary["bad"], &summary["complete"], &summary["next_line"]),
@@ -69,29 +69,31 @@ fn a_file_is_loaded_as_a_sequential_program_would() {
 }
 
 #[test]
-fn a_table_is_loaded_as_its_rows_say() {
-    let cluster = Cluster::start();
+fn csv_rows_are_validated_and_loaded() {
+    let cluster = MockCluster::start();
     let table = "type;key;operation;value\r\ngcounter;n;increment;3\r\nlwwregister;r;set;\"a; b\"\r\n";
-    run_with_input(&cluster.url(), &["load", "-", "--csv"], &format!("\u{feff}{table}")).failed(0, &[]);
+    run_with_input(&cluster.url(), &["load", "-", "--csv"], &format!("\u{feff}{table}")).assert_exit(0, &[]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(3)));
     assert_eq!(cluster.value("lwwregister", "r"), Some(json!("a; b")));
 
     // With a file, all rows are validated before any is sent, so the valid rows must not be
     // applied.
     let file = TemporaryFile::with("table.csv", &format!("{table}gcounter;n;increment;x\r\n"));
-    run(&cluster.url(), &["load", file.path()]).failed(1, &["line 4", "`x`"]);
+    run(&cluster.url(), &["load", file.path()]).assert_exit(1, &["line 4", "`x`"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(3)));
 }
 
 #[test]
-fn a_batch_waits_for_those_before_it() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::None, Fault::NotYet, Fault::None]);
-    run_with_input(&cluster.url(), &["load", "-", "--batch", "2"], &settings(6)).failed(0, &[]);
+fn session_tokens_keep_batches_in_order() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::None, MockFault::NotYet, MockFault::None]);
+    run_with_input(&cluster.url(), &["load", "-", "--batch", "2"], &register_writes(6)).assert_exit(0, &[]);
     let tokens: Vec<_> = cluster
         .batches()
         .iter()
-        .map(|seen| (seen.header("dayfly-context").map(str::to_owned), seen.header("dayfly-after").map(str::to_owned)))
+        .map(|request| {
+            (request.header("dayfly-context").map(str::to_owned), request.header("dayfly-after").map(str::to_owned))
+        })
         .collect();
     let token = |text: &str| (Some(text.to_owned()), Some(text.to_owned()));
     assert_eq!(tokens, [(None, None), token("w1"), token("w1"), token("w1.w2")]);
@@ -99,10 +101,10 @@ fn a_batch_waits_for_those_before_it() {
 }
 
 #[test]
-fn a_full_token_begins_anew_without_losing_the_order() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::None, Fault::TokenFull]);
-    run_with_input(&cluster.url(), &["load", "-", "--batch", "1"], &settings(3)).failed(0, &[]);
+fn full_session_token_is_reset_without_reordering() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::None, MockFault::TokenFull]);
+    run_with_input(&cluster.url(), &["load", "-", "--batch", "1"], &register_writes(3)).assert_exit(0, &[]);
     let batches = cluster.batches();
     assert_eq!((batches[2].header("dayfly-context"), batches[2].header("dayfly-after")), (None, Some("w1")));
     assert_eq!(batches[3].header("dayfly-after"), Some("w2"));
@@ -110,22 +112,22 @@ fn a_full_token_begins_anew_without_losing_the_order() {
 }
 
 #[test]
-fn without_order_nobody_waits_for_earlier_batches() {
-    let cluster = Cluster::start();
+fn unordered_load_does_not_wait_for_earlier_batches() {
+    let cluster = MockCluster::start();
     for args in
         [&["load", "-", "--batch", "5", "--unordered"][..], &["load", "-", "--batch", "5", "--connections", "4"]]
     {
-        run_with_input(&cluster.url(), args, &increments(200)).failed(0, &[]);
+        run_with_input(&cluster.url(), args, &increments(200)).assert_exit(0, &[]);
     }
     let batches = cluster.batches();
     assert_eq!(batches.len(), 80);
-    assert!(batches.iter().all(|seen| seen.header("dayfly-after").is_none()));
+    assert!(batches.iter().all(|request| request.header("dayfly-after").is_none()));
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(400)));
 }
 
 #[test]
-fn bad_lines_are_passed_over_if_the_user_says_so() {
-    let cluster = Cluster::start();
+fn skip_bad_reports_and_skips_invalid_lines() {
+    let cluster = MockCluster::start();
     let too_long = format!("{{\"type\":\"gset\",\"key\":\"s\",\"add\":[\"{}\"]}}", "x".repeat(1 << 20));
     let deep = format!("{{\"type\":\"gset\",\"key\":\"s\",\"add\":[{}{}]}}", "[".repeat(10_000), "]".repeat(10_000));
     let good = increments(1);
@@ -134,8 +136,8 @@ fn bad_lines_are_passed_over_if_the_user_says_so() {
          {{\"type\":\"unheard\",\"key\":\"n\",\"increment\":1}}\n\
          {{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":-1}}\n{good}"
     );
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--skip-bad", "--json"], &lines);
-    ran.failed(
+    let output = run_with_input(&cluster.url(), &["load", "-", "--skip-bad", "--json"], &lines);
+    output.assert_exit(
         1,
         &[
             "line 2: not a JSON object",
@@ -146,7 +148,7 @@ fn bad_lines_are_passed_over_if_the_user_says_so() {
             "line 10: not a value for increment (bad_value)",
         ],
     );
-    let summary = ran.json();
+    let summary = output.json();
     assert_eq!((&summary["bad"], &summary["applied"], &summary["lines"]), (&json!(6), &json!(4), &json!(11)));
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(4)));
 }
@@ -154,7 +156,7 @@ fn bad_lines_are_passed_over_if_the_user_says_so() {
 /// A user who corrects a rejected file and reruns the same command must not get any line applied
 /// twice.
 #[test]
-fn a_file_with_bad_lines_is_not_begun_and_once_corrected_every_line_counts_once() {
+fn invalid_file_loads_nothing_until_corrected() {
     let good = increments(1);
     let bad = [
         ("no JSON", "not a JSON object"),
@@ -166,81 +168,92 @@ fn a_file_with_bad_lines_is_not_begun_and_once_corrected_every_line_counts_once(
         (0..bad.len()).map(|index| format!("{}{}\n", good.repeat(100), at(index))).collect::<String>()
     };
     let (wrong, corrected) = (lines(&|index| bad[index].0.to_owned()), lines(&|_| good.trim_end().to_owned()));
-    for more in [&[][..], &["--mark", "m", "--settle", "0.1"], &["--connections", "3"]] {
+    for extra_args in [&[][..], &["--mark", "m", "--settle", "0.1"], &["--connections", "3"]] {
         for redirected in [false, true] {
-            let cluster = Cluster::start();
+            let cluster = MockCluster::start();
             let load = |content: &str| {
                 let file = TemporaryFile::with("corrected", content);
                 let name = if redirected { "-" } else { file.path() };
-                let mut command = program(&cluster.url(), &[&["load", name, "--batch", "30", "--json"], more].concat());
+                let mut command =
+                    program(&cluster.url(), &[&["load", name, "--batch", "30", "--json"], extra_args].concat());
                 if redirected {
                     command.stdin(std::fs::File::open(&file.0).expect("it is there"));
                 }
-                end(command.spawn().expect("the program can be started"))
+                wait_for_exit(command.spawn().expect("the program can be started"))
             };
-            let told: Vec<_> =
+            let expected_errors: Vec<_> =
                 (0..).zip(&bad).map(|(at, (_, why))| format!("line {}: {why}", 101 * (at + 1))).collect();
-            let told: Vec<&str> = told.iter().map(String::as_str).chain(["nothing was loaded"]).collect();
-            let ran = load(&wrong);
-            ran.failed(1, &told);
-            assert_eq!((&ran.json()["bad"], &ran.json()["applied"]), (&json!(4), &json!(0)));
+            let expected_errors: Vec<&str> =
+                expected_errors.iter().map(String::as_str).chain(["nothing was loaded"]).collect();
+            let output = load(&wrong);
+            output.assert_exit(1, &expected_errors);
+            assert_eq!((&output.json()["bad"], &output.json()["applied"]), (&json!(4), &json!(0)));
             assert_eq!(cluster.batches().len(), 0);
-            load(&corrected).failed(0, &[]);
-            assert_eq!(cluster.value("gcounter", "n"), Some(json!(404)), "{more:?}");
+            load(&corrected).assert_exit(0, &[]);
+            assert_eq!(cluster.value("gcounter", "n"), Some(json!(404)), "{extra_args:?}");
         }
     }
 }
 
 #[test]
-fn a_file_with_nothing_but_bad_lines_is_not_read_to_its_end() {
-    let cluster = Cluster::start();
+fn validation_stops_after_twenty_invalid_lines() {
+    let cluster = MockCluster::start();
     let file = TemporaryFile::with("all-bad", &"no JSON\n".repeat(1000));
-    let ran = run(&cluster.url(), &["load", file.path()]);
-    ran.failed(1, &["line 20: not a JSON", "perhaps more than these"]);
-    assert!(!ran.err.contains("line 21:"), "{ran:?}");
+    let output = run(&cluster.url(), &["load", file.path()]);
+    output.assert_exit(1, &["line 20: not a JSON", "perhaps more than these"]);
+    assert!(!output.stderr.contains("line 21:"), "{output:?}");
 }
 
 #[test]
-fn a_file_is_checked_as_soon_as_the_cluster_can() {
-    let cluster = Cluster::start();
+fn validation_is_retried_on_transient_errors() {
+    let cluster = MockCluster::start();
     let file = TemporaryFile::with("checked-late", &increments(30));
-    cluster.inside().check_faults.extend([Fault::Nobody, Fault::Busy, Fault::Lost, Fault::BreakBefore]);
-    run(&cluster.url(), &["load", file.path()]).failed(0, &[]);
-    assert!(cluster.inside().check_faults.is_empty());
-    cluster.inside().check_faults.extend([Fault::Nobody; 1000]);
-    let ran = run(&cluster.url(), &["load", file.path(), "--retry", "0.5"]);
-    ran.failed(1, &["lines 1 to 30 rejected: nobody is awake (no_replica)", "every line before 1 is done"]);
+    cluster.state().check_faults.extend([
+        MockFault::NoReplicaAwake,
+        MockFault::Busy,
+        MockFault::Lost,
+        MockFault::BreakBefore,
+    ]);
+    run(&cluster.url(), &["load", file.path()]).assert_exit(0, &[]);
+    assert!(cluster.state().check_faults.is_empty());
+    cluster.state().check_faults.extend([MockFault::NoReplicaAwake; 1000]);
+    let output = run(&cluster.url(), &["load", file.path(), "--retry", "0.5"]);
+    output.assert_exit(1, &["lines 1 to 30 rejected: nobody is awake (no_replica)", "every line before 1 is done"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(30)));
 }
 
 #[test]
-fn a_run_ends_well_only_if_a_complete_replica_has_what_it_wrote() {
-    for more in [&[][..], &["--connections", "2"], &["--mark", "m", "--settle", "0.1"]] {
-        let args = [&["load", "-", "--batch", "10", "--retry", "0.7", "--json"], more].concat();
-        let cluster = Cluster::start();
-        cluster.inside().status_faults.extend([Fault::NotYet, Fault::Nobody, Fault::BreakBefore]);
-        run_with_input(&cluster.url(), &args, &increments(30)).failed(0, &[]);
-        assert!(cluster.inside().status_faults.is_empty(), "the status is polled until a replica has all writes");
-        let asked = |seen: &&Seen| seen.line == "GET /v1/status" && seen.header("dayfly-after").is_some();
-        let last = cluster.inside().seen.iter().rfind(asked).cloned().expect("the status was requested");
+fn success_requires_complete_replica_with_all_writes() {
+    for extra_args in [&[][..], &["--connections", "2"], &["--mark", "m", "--settle", "0.1"]] {
+        let args = [&["load", "-", "--batch", "10", "--retry", "0.7", "--json"], extra_args].concat();
+        let cluster = MockCluster::start();
+        cluster.state().status_faults.extend([MockFault::NotYet, MockFault::NoReplicaAwake, MockFault::BreakBefore]);
+        run_with_input(&cluster.url(), &args, &increments(30)).assert_exit(0, &[]);
+        assert!(cluster.state().status_faults.is_empty(), "the status is polled until a replica has all writes");
+        let is_status_check =
+            |request: &&MockRequest| request.line == "GET /v1/status" && request.header("dayfly-after").is_some();
+        let last = cluster.state().requests.iter().rfind(is_status_check).cloned().expect("the status was requested");
         assert!(last.header("dayfly-after").is_some_and(|token| token.contains('w')));
 
-        cluster.inside().status_faults.extend([Fault::NotYet; 1000]);
-        let ran = run_with_input(&cluster.url(), &args, &increments(60));
-        ran.failed(5, &["applied, but no complete replica confirmed that it has all", "(not_yet)", "may be lost"]);
-        assert!(!ran.err.contains("resume with"), "{ran:?}");
-        assert_eq!(ran.json()["complete"], json!(false));
+        cluster.state().status_faults.extend([MockFault::NotYet; 1000]);
+        let output = run_with_input(&cluster.url(), &args, &increments(60));
+        output.assert_exit(
+            5,
+            &["applied, but no complete replica confirmed that it has all", "(not_yet)", "may be lost"],
+        );
+        assert!(!output.stderr.contains("resume with"), "{output:?}");
+        assert_eq!(output.json()["complete"], json!(false));
     }
     // A bootstrapping replica cannot confirm that the cluster has all writes.
-    let cluster = Cluster::start();
-    cluster.inside().incomplete = true;
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--retry", "0.3"], &increments(30));
-    ran.failed(5, &["lines 1 to 30 applied", "still bootstrapping"]);
+    let cluster = MockCluster::start();
+    cluster.state().incomplete = true;
+    let output = run_with_input(&cluster.url(), &["load", "-", "--retry", "0.3"], &increments(30));
+    output.assert_exit(5, &["lines 1 to 30 applied", "still bootstrapping"]);
 }
 
 #[test]
-fn files_come_as_other_programs_write_them() {
-    let cluster = Cluster::start();
+fn bom_and_crlf_are_accepted_but_utf16_is_not() {
+    let cluster = MockCluster::start();
     let lines = increments(3);
     for content in [
         format!("\u{feff}{lines}"),
@@ -250,65 +263,71 @@ fn files_come_as_other_programs_write_them() {
     ] {
         let before = cluster.value("gcounter", "n").and_then(|n| n.as_u64()).unwrap_or(0);
         let file = TemporaryFile::with("foreign", &content);
-        run(&cluster.url(), &["load", file.path()]).failed(0, &[]);
+        run(&cluster.url(), &["load", file.path()]).assert_exit(0, &[]);
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(before + 3)), "{content:?}");
     }
     let file = TemporaryFile::with("utf-16", "");
     let wide: Vec<u8> = "\u{feff}{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
     std::fs::write(&file.0, wide).expect("it can be written");
-    run(&cluster.url(), &["load", file.path()]).failed(1, &["cannot be read: the file is UTF-16"]);
+    run(&cluster.url(), &["load", file.path()]).assert_exit(1, &["cannot be read: the file is UTF-16"]);
 }
 
 #[test]
-fn a_pipe_ends_at_the_first_bad_line_with_all_before_it_applied() {
-    let refused = "{\"type\":\"gcounter\",\"key\":\"n\",\"decrement\":1}\n";
-    for (bad, reason) in [("no JSON\n", "not a JSON object"), (refused, "wrong_operation")] {
+fn piped_input_is_applied_up_to_first_invalid_line() {
+    let rejected_line = "{\"type\":\"gcounter\",\"key\":\"n\",\"decrement\":1}\n";
+    for (bad, reason) in [("no JSON\n", "not a JSON object"), (rejected_line, "wrong_operation")] {
         for before in [0, 1, 10] {
-            let cluster = Cluster::start();
+            let cluster = MockCluster::start();
             let lines = format!("\n{}\n{bad}{}", increments(before), increments(10));
             let strict = if before == 0 { &["--strict"][..] } else { &[] };
-            let ran = run_with_input(&cluster.url(), &[&["load", "-", "--json"], strict].concat(), &lines);
+            let output = run_with_input(&cluster.url(), &[&["load", "-", "--json"], strict].concat(), &lines);
             let line = before + 3;
-            ran.failed(1, &[&format!("line {line}: "), reason, &format!("resume with --from-line {line}")]);
+            output.assert_exit(1, &[&format!("line {line}: "), reason, &format!("resume with --from-line {line}")]);
             assert_eq!(cluster.value("gcounter", "n"), (before > 0).then(|| json!(before)), "{before} {reason}");
-            assert_eq!(ran.json()["next_line"], json!(line), "{before} {reason}");
-            assert_eq!(ran.json()["bad"], json!(1));
+            assert_eq!(output.json()["next_line"], json!(line), "{before} {reason}");
+            assert_eq!(output.json()["bad"], json!(1));
         }
     }
 }
 
 #[test]
-fn what_is_refused_for_now_is_sent_again() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::Busy, Fault::Nobody, Fault::NotYet, Fault::None, Fault::Nobody]);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--batch", "10", "--json"], &increments(20));
-    ran.failed(0, &[]);
-    assert_eq!(ran.json()["retries"], json!(4));
+fn transient_errors_are_retried() {
+    let cluster = MockCluster::start();
+    cluster.fail([
+        MockFault::Busy,
+        MockFault::NoReplicaAwake,
+        MockFault::NotYet,
+        MockFault::None,
+        MockFault::NoReplicaAwake,
+    ]);
+    let output = run_with_input(&cluster.url(), &["load", "-", "--batch", "10", "--json"], &increments(20));
+    output.assert_exit(0, &[]);
+    assert_eq!(output.json()["retries"], json!(4));
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(20)));
 }
 
 #[test]
-fn a_batch_that_is_too_large_is_halved_and_so_are_those_after_it() {
-    let cluster = Cluster::start();
-    cluster.inside().most_operations = Some(100);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--json"], &increments(5000));
-    ran.failed(0, &[]);
+fn oversized_batch_halves_batch_size() {
+    let cluster = MockCluster::start();
+    cluster.state().max_operations = Some(100);
+    let output = run_with_input(&cluster.url(), &["load", "-", "--json"], &increments(5000));
+    output.assert_exit(0, &[]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(5000)));
     assert!(cluster.batches().len() < 150, "{} requests", cluster.batches().len());
-    run_with_input(&cluster.url(), &["load", "-", "--batch", "800"], &settings(800)).failed(0, &[]);
+    run_with_input(&cluster.url(), &["load", "-", "--batch", "800"], &register_writes(800)).assert_exit(0, &[]);
     assert_eq!(cluster.value("lwwregister", "r"), Some(json!(800)), "the parts keep their order");
-    cluster.inside().most_operations = Some(0);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--skip-bad"], &increments(2));
-    ran.failed(1, &["line 1: at most 0 operations (batch_too_large)", "line 2: "]);
+    cluster.state().max_operations = Some(0);
+    let output = run_with_input(&cluster.url(), &["load", "-", "--skip-bad"], &increments(2));
+    output.assert_exit(1, &["line 1: at most 0 operations (batch_too_large)", "line 2: "]);
 }
 
 #[test]
-fn what_is_unconfirmed_is_applied_and_not_sent_again() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::None, Fault::Unconfirmed]);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--batch", "10", "--json"], &increments(30));
-    ran.failed(5, &["lines 11 to 20: applied on one replica", "not confirmed yet"]);
-    let summary = ran.json();
+fn unconfirmed_batch_is_not_resent() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::None, MockFault::Unconfirmed]);
+    let output = run_with_input(&cluster.url(), &["load", "-", "--batch", "10", "--json"], &increments(30));
+    output.assert_exit(5, &["lines 11 to 20: applied on one replica", "not confirmed yet"]);
+    let summary = output.json();
     assert_eq!(
         (&summary["unconfirmed"], &summary["applied"], &summary["complete"]),
         (&json!(10), &json!(30), &json!(true))
@@ -317,14 +336,14 @@ fn what_is_unconfirmed_is_applied_and_not_sent_again() {
 }
 
 #[test]
-fn counters_in_doubt_end_the_run_and_it_says_where_to_go_on() {
-    for (fault, applied) in [(Fault::BreakBefore, 10), (Fault::BreakAfter, 20), (Fault::Lost, 20)] {
-        let cluster = Cluster::start();
-        cluster.fail([Fault::None, fault]);
+fn in_doubt_increments_stop_load_with_resume_hint() {
+    for (fault, applied) in [(MockFault::BreakBefore, 10), (MockFault::BreakAfter, 20), (MockFault::Lost, 20)] {
+        let cluster = MockCluster::start();
+        cluster.fail([MockFault::None, fault]);
         let file = TemporaryFile::with("doubt", &increments(30));
         let args = ["load", file.path(), "--batch", "10", "--json"];
-        let ran = run(&cluster.url(), &args);
-        ran.failed(
+        let output = run(&cluster.url(), &args);
+        output.assert_exit(
             5,
             &[
                 "every line before 11 is done",
@@ -333,80 +352,81 @@ fn counters_in_doubt_end_the_run_and_it_says_where_to_go_on() {
             ],
         );
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(applied)), "{fault:?}");
-        assert_eq!(ran.json()["in_doubt"], json!([[11, 20]]));
+        assert_eq!(output.json()["in_doubt"], json!([[11, 20]]));
         // Follow the message's advice: resume at the line that matches whether the batch was
         // applied.
         let from = if applied == 20 { "21" } else { "11" };
-        run(&cluster.url(), &["load", file.path(), "--from-line", from]).failed(0, &[]);
+        run(&cluster.url(), &["load", file.path(), "--from-line", from]).assert_exit(0, &[]);
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(30)), "{fault:?}");
     }
 }
 
 #[test]
-fn what_cannot_show_is_sent_again_and_the_rest_only_if_the_user_says_so() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::BreakAfter, Fault::BreakBefore, Fault::Lost]);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--batch", "10"], &settings(20));
-    ran.failed(0, &[]);
-    assert!(ran.out.contains("3 requests repeated"), "{ran:?}");
+fn only_idempotent_batches_are_retried_by_default() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::BreakAfter, MockFault::BreakBefore, MockFault::Lost]);
+    let output = run_with_input(&cluster.url(), &["load", "-", "--batch", "10"], &register_writes(20));
+    output.assert_exit(0, &[]);
+    assert!(output.stdout.contains("3 requests repeated"), "{output:?}");
     assert_eq!(cluster.value("lwwregister", "r"), Some(json!(20)));
     assert_eq!(cluster.batches().len(), 5);
-    cluster.fail([Fault::BreakAfter, Fault::BreakBefore]);
+    cluster.fail([MockFault::BreakAfter, MockFault::BreakBefore]);
     let args = ["load", "-", "--batch", "10", "--retry-ambiguous"];
-    let ran = run_with_input(&cluster.url(), &args, &increments(10));
-    ran.failed(0, &[]);
-    assert!(ran.out.contains("2 requests repeated"), "{ran:?}");
+    let output = run_with_input(&cluster.url(), &args, &increments(10));
+    output.assert_exit(0, &[]);
+    assert!(output.stdout.contains("2 requests repeated"), "{output:?}");
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(20)), "counted twice, as --help says");
 }
 
 #[test]
-fn trying_again_has_an_end() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::None]);
-    cluster.fail([Fault::Nobody; 1000]);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--batch", "10", "--retry", "0.5"], &increments(30));
-    ran.failed(1, &["lines 11 to 20 rejected: nobody is awake (no_replica)", "resume with --from-line 11"]);
-    let cluster = Cluster::start();
-    cluster.fail([Fault::BreakAfter; 1000]);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--retry", "0.5", "--timeout", "5"], &settings(30));
-    ran.failed(
+fn retries_stop_at_deadline() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::None]);
+    cluster.fail([MockFault::NoReplicaAwake; 1000]);
+    let output = run_with_input(&cluster.url(), &["load", "-", "--batch", "10", "--retry", "0.5"], &increments(30));
+    output.assert_exit(1, &["lines 11 to 20 rejected: nobody is awake (no_replica)", "resume with --from-line 11"]);
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::BreakAfter; 1000]);
+    let output =
+        run_with_input(&cluster.url(), &["load", "-", "--retry", "0.5", "--timeout", "5"], &register_writes(30));
+    output.assert_exit(
         5,
         &["lines 1 to 30 sent, but the outcome is unknown", "lines 1 to 30 may or may not have been applied"],
     );
 }
 
 #[test]
-fn a_full_store_ends_the_run() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::None, Fault::StoreFull]);
-    let ran = run_with_input(&cluster.url(), &["load", "-", "--batch", "10"], &increments(30));
-    ran.failed(1, &["lines 11 to 20 rejected: the store is full (store_full)", "resume with --from-line 11"]);
+fn full_store_stops_load() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::None, MockFault::StoreFull]);
+    let output = run_with_input(&cluster.url(), &["load", "-", "--batch", "10"], &increments(30));
+    output.assert_exit(1, &["lines 11 to 20 rejected: the store is full (store_full)", "resume with --from-line 11"]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(10)));
 }
 
 #[test]
 fn a_range_of_lines_is_loaded() {
-    let cluster = Cluster::start();
-    let file = TemporaryFile::with("range", &settings(100));
-    run(&cluster.url(), &["load", file.path(), "--from-line", "31", "--to-line", "60"]).failed(0, &[]);
+    let cluster = MockCluster::start();
+    let file = TemporaryFile::with("range", &register_writes(100));
+    run(&cluster.url(), &["load", file.path(), "--from-line", "31", "--to-line", "60"]).assert_exit(0, &[]);
     assert_eq!(cluster.value("lwwregister", "r"), Some(json!(60)));
-    let bodies: Vec<_> = cluster.batches().into_iter().map(|seen| seen.body).collect();
+    let bodies: Vec<_> = cluster.batches().into_iter().map(|request| request.body).collect();
     assert_eq!(bodies.len(), 1);
     assert!(bodies[0].starts_with("[{\"type\":\"lwwregister\",\"key\":\"r\",\"set\":31}"));
-    run(&cluster.url(), &["load", file.path(), "--from-line", "200"]).failed(0, &["only 100 lines"]);
+    run(&cluster.url(), &["load", file.path(), "--from-line", "200"]).assert_exit(0, &["only 100 lines"]);
     run(&cluster.url(), &["load", file.path(), "--from-line", "5", "--to-line", "4"])
-        .failed(2, &["before --from-line"]);
+        .assert_exit(2, &["before --from-line"]);
 }
 
 #[test]
-fn what_other_connections_overtook_is_told_as_a_gap() {
-    let cluster = Cluster::start();
-    cluster.inside().delay = Duration::from_millis(30);
-    cluster.fail([Fault::None, Fault::None, Fault::None, Fault::None, Fault::BreakBefore]);
+fn parallel_load_reports_unapplied_lines_as_gaps() {
+    let cluster = MockCluster::start();
+    cluster.state().delay = Duration::from_millis(30);
+    cluster.fail([MockFault::None, MockFault::None, MockFault::None, MockFault::None, MockFault::BreakBefore]);
     let args = ["load", "-", "--batch", "10", "--connections", "4", "--json"];
-    let ran = run_with_input(&cluster.url(), &args, &increments(1000));
-    assert_eq!(ran.code, 5, "{ran:?}");
-    let summary = ran.json();
+    let output = run_with_input(&cluster.url(), &args, &increments(1000));
+    assert_eq!(output.code, 5, "{output:?}");
+    let summary = output.json();
     let applied = cluster.value("gcounter", "n").and_then(|n| n.as_u64()).expect("some were applied");
     // The applied lines, the reported gaps and the lines from `next_line` on must add up to the
     // whole input.
@@ -423,9 +443,9 @@ fn what_other_connections_overtook_is_told_as_a_gap() {
 }
 
 #[test]
-fn an_interruption_waits_for_the_answer_and_says_where_to_go_on() {
-    let cluster = Cluster::start();
-    cluster.inside().delay = Duration::from_millis(100);
+fn sigint_waits_for_response_and_reports_next_line() {
+    let cluster = MockCluster::start();
+    cluster.state().delay = Duration::from_millis(100);
     let file = TemporaryFile::with("interrupt", &increments(10_000));
     let args = ["load", file.path(), "--batch", "10", "--json"];
     let child = program(&cluster.url(), &args).spawn().expect("the program can be started");
@@ -433,21 +453,21 @@ fn an_interruption_waits_for_the_answer_and_says_where_to_go_on() {
         std::thread::sleep(Duration::from_millis(5));
     }
     signal(child.id(), "INT");
-    let ran = end(child);
-    assert_eq!(ran.code, 130, "{ran:?}");
+    let output = wait_for_exit(child);
+    assert_eq!(output.code, 130, "{output:?}");
     let applied = cluster.value("gcounter", "n").and_then(|n| n.as_u64()).expect("some were applied");
-    assert_eq!(ran.json()["next_line"], json!(applied + 1));
-    assert_eq!(ran.json()["in_doubt"], json!([]));
+    assert_eq!(output.json()["next_line"], json!(applied + 1));
+    assert_eq!(output.json()["in_doubt"], json!([]));
     let from = (applied + 1).to_string();
-    cluster.inside().delay = Duration::ZERO;
-    run(&cluster.url(), &["load", file.path(), "--from-line", &from]).failed(0, &[]);
+    cluster.state().delay = Duration::ZERO;
+    run(&cluster.url(), &["load", file.path(), "--from-line", &from]).assert_exit(0, &[]);
     assert_eq!(cluster.value("gcounter", "n"), Some(json!(10_000)));
 }
 
 #[test]
-fn a_second_interruption_does_not_wait() {
-    let cluster = Cluster::start();
-    cluster.fail([Fault::None, Fault::Silence]);
+fn second_signal_exits_immediately() {
+    let cluster = MockCluster::start();
+    cluster.fail([MockFault::None, MockFault::Hang]);
     let file = TemporaryFile::with("twice", &increments(30));
     let args = ["load", file.path(), "--batch", "10", "--json"];
     let begun = Instant::now();
@@ -456,15 +476,15 @@ fn a_second_interruption_does_not_wait() {
     signal(child.id(), "TERM");
     std::thread::sleep(Duration::from_millis(300));
     signal(child.id(), "INT");
-    let ran = end(child);
-    ran.failed(130, &["lines 11 to 20 may or may not have been applied (all or nothing)"]);
-    assert_eq!(ran.json()["in_doubt"], json!([[11, 20]]));
+    let output = wait_for_exit(child);
+    output.assert_exit(130, &["lines 11 to 20 may or may not have been applied (all or nothing)"]);
+    assert_eq!(output.json()["in_doubt"], json!([[11, 20]]));
     assert!(begun.elapsed() < Duration::from_secs(20));
 }
 
 #[test]
-fn lines_that_come_slowly_do_not_wait_for_a_full_batch() {
-    let cluster = Cluster::start();
+fn slow_input_does_not_wait_for_full_batch() {
+    let cluster = MockCluster::start();
     let mut child = program(&cluster.url(), &["load", "-"]).stdin(Stdio::piped()).spawn().expect("it can be started");
     let mut stdin = child.stdin.take().expect("it is piped");
     let begun = Instant::now();
@@ -477,29 +497,29 @@ fn lines_that_come_slowly_do_not_wait_for_a_full_batch() {
     }
     // SIGINT must stop the loader even though its stdin is still open.
     signal(child.id(), "INT");
-    let ran = end(child);
-    ran.failed(130, &["every line before 4 is done"]);
+    let output = wait_for_exit(child);
+    output.assert_exit(130, &["every line before 4 is done"]);
     drop(stdin);
 }
 
 #[test]
-fn progress_is_told_without_a_terminal_unless_quiet() {
-    let cluster = Cluster::start();
-    cluster.inside().delay = Duration::from_millis(700);
+fn progress_is_printed_without_terminal_unless_quiet() {
+    let cluster = MockCluster::start();
+    cluster.state().delay = Duration::from_millis(700);
     let file = TemporaryFile::with("progress", &increments(100));
     let args = ["load", file.path(), "--batch", "10"];
     let quiet = program(&cluster.url(), &[&args[..], &["--quiet"]].concat()).spawn().expect("it can be started");
     let loud = run(&cluster.url(), &args);
-    assert!(loud.err.contains(" operations, ") && loud.err.lines().count() <= 2, "{loud:?}");
-    assert_eq!(end(quiet).ok().split(" in ").next(), Some("100 operations applied from 100 lines"));
+    assert!(loud.stderr.contains(" operations, ") && loud.stderr.lines().count() <= 2, "{loud:?}");
+    assert_eq!(wait_for_exit(quiet).ok().split(" in ").next(), Some("100 operations applied from 100 lines"));
 }
 
 #[test]
-fn input_that_cannot_be_read_is_told() {
-    let cluster = Cluster::start();
-    run(&cluster.url(), &["load", "no/such/file"]).failed(2, &["cannot read no/such/file"]);
-    run(&cluster.url(), &["load", "."]).failed(2, &["it is a directory"]);
-    run(&cluster.url(), &["load", "-", "--batch", "10001"]).failed(2, &["10000"]);
-    run(&cluster.url(), &["load", "-", "--replica", "r9"]).failed(1, &["no_such_path"]);
+fn unreadable_input_is_reported() {
+    let cluster = MockCluster::start();
+    run(&cluster.url(), &["load", "no/such/file"]).assert_exit(2, &["cannot read no/such/file"]);
+    run(&cluster.url(), &["load", "."]).assert_exit(2, &["it is a directory"]);
+    run(&cluster.url(), &["load", "-", "--batch", "10001"]).assert_exit(2, &["10000"]);
+    run(&cluster.url(), &["load", "-", "--replica", "r9"]).assert_exit(1, &["no_such_path"]);
     assert!(run_with_input(&cluster.url(), &["load", "-"], "").ok().starts_with("0 operations applied from 0 lines"));
 }

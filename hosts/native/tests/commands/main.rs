@@ -1,10 +1,10 @@
 //! End-to-end tests of the client commands. Most run the `dayfly` binary against a mock cluster
 //! that follows `docs/reference/http-api.md` and injects faults.
 
+mod binary;
 mod client;
 mod cluster;
 mod ephemeral;
 mod load;
 mod mark;
 mod precompile;
-mod program;

@@ -3,15 +3,15 @@
 
 use serde_json::Value;
 
-use crate::{file, printed, report};
+use crate::{file, report, stdout_of};
 
 /// Target number of impressions per advertisement: 15 for each of the nine replicas.
 const WANTED: u64 = 135;
 
 /// Runs a small version of the scenario `name` and returns its report. Clients are fast enough to
 /// race for the last impressions and to request more than the target.
-fn rushed(name: &str) -> Value {
-    let scenario = printed(&["show", name]).replace("every_ms = 10000", "every_ms = 4");
+fn run_with_fast_clients(name: &str) -> Value {
+    let scenario = stdout_of(&["show", name]).replace("every_ms = 10000", "every_ms = 4");
     report(&[&file(&format!("{name}.toml"), &scenario), "--replicas", "9", "--seconds", "4"])
 }
 
@@ -23,7 +23,7 @@ fn shown(report: &Value) -> Vec<u64> {
 
 #[test]
 fn triggers_withdraw_every_advertisement_at_its_bound() {
-    let report = rushed("advertisement-lasp");
+    let report = run_with_fast_clients("advertisement-lasp");
     let shown = shown(&report);
     // Without the triggers, clients would show each advertisement 800 times.
     assert!(shown.iter().all(|shown| (WANTED..2 * WANTED).contains(shown)), "{shown:?}");
@@ -33,8 +33,8 @@ fn triggers_withdraw_every_advertisement_at_its_bound() {
 }
 
 #[test]
-fn with_bounded_counters_every_advertisement_is_shown_exactly_as_often_as_wanted() {
-    let report = rushed("advertisement-bounded");
+fn bounded_counters_show_exact_number_of_impressions() {
+    let report = run_with_fast_clients("advertisement-bounded");
     assert_eq!(shown(&report), [WANTED; 10]);
     assert_eq!(report["figures"]["overcount"], 0.0);
     assert_eq!(report["figures"]["advertisements_left"], 0.0);

@@ -17,7 +17,7 @@ use serde_json::Value;
 
 /// A scenario of about 90 simulated seconds with message loss, duplication, killed replicas and
 /// regional outages.
-const STORMY: &str = r#"
+const FAULTY_SCENARIO: &str = r#"
 title = "Stormy"
 warmup_s = 5
 seconds = 60
@@ -79,15 +79,15 @@ fn experiment(args: &[&str]) -> Command {
     command
 }
 
-fn ran(args: &[&str]) -> Output {
+fn run_experiment(args: &[&str]) -> Output {
     experiment(args).output().expect("the program can be started")
 }
 
 /// Runs `dayfly experiment` with `args`, asserts that it succeeds with an empty stderr, and returns
 /// its stdout.
 #[track_caller]
-fn printed(args: &[&str]) -> String {
-    let output = ran(args);
+fn stdout_of(args: &[&str]) -> String {
+    let output = run_experiment(args);
     assert!(output.status.success() && output.stderr.is_empty(), "{args:?}: {output:?}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
@@ -95,7 +95,7 @@ fn printed(args: &[&str]) -> String {
 /// Runs an experiment and returns its JSON report.
 #[track_caller]
 fn report(args: &[&str]) -> Value {
-    serde_json::from_str(&printed(&[&["run", "--quiet", "--json"], args].concat())).expect("JSON")
+    serde_json::from_str(&stdout_of(&[&["run", "--quiet", "--json"], args].concat())).expect("JSON")
 }
 
 /// Writes `text` to a temporary file named after `name`, and returns its path.
@@ -108,16 +108,16 @@ fn file(name: &str, text: &str) -> String {
 /// Asserts that the scenario `text` is rejected with exit code 2 and an error that contains each of
 /// `parts`.
 #[track_caller]
-fn refused(text: &str, parts: &[&str]) {
-    let output = ran(&["run", &file("refused.toml", text)]);
-    let told = String::from_utf8(output.stderr).expect("UTF-8");
-    assert_eq!(output.status.code(), Some(2), "{told}");
-    parts.iter().for_each(|part| assert!(told.contains(part), "{part:?} is missing in: {told}"));
+fn assert_scenario_rejected(text: &str, parts: &[&str]) {
+    let output = run_experiment(&["run", &file("refused.toml", text)]);
+    let stderr = String::from_utf8(output.stderr).expect("UTF-8");
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    parts.iter().for_each(|part| assert!(stderr.contains(part), "{part:?} is missing in: {stderr}"));
 }
 
 #[test]
-fn the_same_seed_gives_the_same_run_whatever_the_threads_are() {
-    let path = file("stormy.toml", STORMY);
+fn run_is_deterministic_for_any_thread_count() {
+    let path = file("stormy.toml", FAULTY_SCENARIO);
     let mut reports = ["1", "2", "5"].map(|threads| report(&[&path, "--threads", threads]));
     for report in &mut reports {
         let wall = report.as_object_mut().and_then(|members| members.remove("wall"));
@@ -131,11 +131,11 @@ fn the_same_seed_gives_the_same_run_whatever_the_threads_are() {
 }
 
 #[test]
-fn nothing_is_lost_in_a_storm_but_what_the_model_loses_and_replicas_agree_after_it() {
-    let report = report(&[&file("calming.toml", STORMY)]);
+fn faulty_run_accounts_for_all_messages_and_converges() {
+    let report = report(&[&file("calming.toml", FAULTY_SCENARIO)]);
     assert_eq!(report["copies"]["accounted"], true, "{}", report["broker"]);
-    for accident in ["lost", "duplicated", "failed", "dropped"] {
-        assert!(report["broker"][accident].as_u64() > Some(0), "no message was {accident}: {}", report["broker"]);
+    for fault in ["lost", "duplicated", "failed", "dropped"] {
+        assert!(report["broker"][fault].as_u64() > Some(0), "no message was {fault}: {}", report["broker"]);
     }
     let platform = &report["platform"];
     for happened in ["killed", "invocations"] {
@@ -154,7 +154,7 @@ fn nothing_is_lost_in_a_storm_but_what_the_model_loses_and_replicas_agree_after_
 }
 
 #[test]
-fn in_a_calm_world_every_write_reaches_everyone() {
+fn fault_free_run_delivers_every_write() {
     let scenario = r#"
         title = "Calm"
         warmup_s = 5
@@ -186,7 +186,7 @@ fn in_a_calm_world_every_write_reaches_everyone() {
 }
 
 #[test]
-fn the_same_file_in_an_overlay_stands_beside_what_was_published_of_that() {
+fn overlay_run_is_compared_with_published_results() {
     let run = |threads| {
         let mut report = report(&["gset", "--overlay", "mesh", "--seconds", "10", "--threads", threads]);
         report.as_object_mut().and_then(|members| members.remove("wall"));
@@ -206,54 +206,57 @@ fn the_same_file_in_an_overlay_stands_beside_what_was_published_of_that() {
     assert!(published.len() > 10 && published.iter().all(is_of_mesh), "{published:?}");
 
     let path = file("mesh.json", &serde_json::to_string(&report).expect("JSON"));
-    let table = printed(&["compare", &path]);
+    let table = stdout_of(&["compare", &path]);
     let (_, beside) = table.split_once("Published by").expect("something is published");
     let rows: Vec<&str> = beside.lines().filter(|line| line.contains("partialmesh")).collect();
     let first_of_bytes = rows.iter().position(|row| row.contains("_bytes")).expect("bytes are published");
     assert!(first_of_bytes > 5 && rows[first_of_bytes..].iter().all(|row| row.contains("_bytes")), "{table}");
     assert!(rows[0].contains("  x"), "{table}");
 
-    assert!(printed(&["list"]).contains("[--overlay mesh|tree]"));
-    let refused = ran(&["run", "gset", "--overlay", "ring"]);
-    let told = String::from_utf8(refused.stderr).expect("UTF-8");
-    assert!(refused.status.code() == Some(2) && told.contains("it has mesh, tree"), "{told}");
+    assert!(stdout_of(&["list"]).contains("[--overlay mesh|tree]"));
+    let output = run_experiment(&["run", "gset", "--overlay", "ring"]);
+    let stderr = String::from_utf8(output.stderr).expect("UTF-8");
+    assert!(output.status.code() == Some(2) && stderr.contains("it has mesh, tree"), "{stderr}");
 }
 
 #[test]
-fn what_is_wrong_in_a_scenario_is_told_where_it_stands() {
-    refused(&format!("{STORMY}\nfollow = 1"), &["unknown field `follow`", "refused.toml"]);
-    refused(&STORMY.replace("loss = 0.02", "loss = 2"), &["broker.loss is 2", "from 0 to 1"]);
-    refused(&STORMY.replace("seconds = 60", "seconds = 'long'"), &["seconds", "string"]);
-    refused(&STORMY.replace("region = \"us\"\nkind", "region = \"ap\"\nkind"), &["\"ap\"", "not a region"]);
-    refused("title = 'x'", &["seconds"]);
-    let output = ran(&["run", "no-such-scenario"]);
-    let told = String::from_utf8(output.stderr).expect("UTF-8");
-    assert_eq!(output.status.code(), Some(2), "{told}");
-    assert!(told.contains("no-such-scenario") && told.contains("advertisement-server"), "{told}");
-    let output = ran(&["run", "gset", "--replicas", "0"]);
+fn scenario_errors_name_the_field() {
+    assert_scenario_rejected(&format!("{FAULTY_SCENARIO}\nfollow = 1"), &["unknown field `follow`", "refused.toml"]);
+    assert_scenario_rejected(&FAULTY_SCENARIO.replace("loss = 0.02", "loss = 2"), &["broker.loss is 2", "from 0 to 1"]);
+    assert_scenario_rejected(&FAULTY_SCENARIO.replace("seconds = 60", "seconds = 'long'"), &["seconds", "string"]);
+    assert_scenario_rejected(
+        &FAULTY_SCENARIO.replace("region = \"us\"\nkind", "region = \"ap\"\nkind"),
+        &["\"ap\"", "not a region"],
+    );
+    assert_scenario_rejected("title = 'x'", &["seconds"]);
+    let output = run_experiment(&["run", "no-such-scenario"]);
+    let stderr = String::from_utf8(output.stderr).expect("UTF-8");
+    assert_eq!(output.status.code(), Some(2), "{stderr}");
+    assert!(stderr.contains("no-such-scenario") && stderr.contains("advertisement-server"), "{stderr}");
+    let output = run_experiment(&["run", "gset", "--replicas", "0"]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
 
 #[test]
 fn scenarios_are_listed_and_shown_and_reports_compared() {
-    let list = printed(&["list"]);
+    let list = stdout_of(&["list"]);
     assert!(list.lines().count() >= 10 && list.contains("gset") && list.contains("retwis"), "{list}");
-    let own = file("own.toml", &printed(&["show", "gset"]));
+    let own = file("own.toml", &stdout_of(&["show", "gset"]));
     let paths = ["one", "two"].map(|name| file(&format!("{name}.json"), ""));
     for (path, seed) in paths.iter().zip(["1", "2"]) {
-        printed(&["run", &own, "--seconds", "5", "--seed", seed, "--quiet", "--out", path]);
+        stdout_of(&["run", &own, "--seconds", "5", "--seed", seed, "--quiet", "--out", path]);
     }
-    let table = printed(&["compare", &paths[0], &paths[1]]);
+    let table = stdout_of(&["compare", &paths[0], &paths[1]]);
     assert!(table.contains("1: GSet") && table.contains("(seed 2") && table.contains("x1.000"), "{table}");
-    let shown = printed(&["show", &paths[0]]);
+    let shown = stdout_of(&["show", &paths[0]]);
     assert!(shown.contains("delivered_bytes") && shown.contains("Published by Enes et al."), "{shown}");
-    let output = ran(&["compare", &own]);
+    let output = run_experiment(&["compare", &own]);
     assert_eq!(output.status.code(), Some(2), "{output:?}");
 }
 
 #[cfg(unix)]
 #[test]
-fn an_interrupted_run_writes_what_there_is() {
+fn interrupted_run_writes_partial_report() {
     let path = file("interrupted.json", "");
     let mut child =
         experiment(&["run", "churn", "--seconds", "900000", "--out", &path]).spawn().expect("it can be started");

@@ -5,7 +5,7 @@ use std::fs;
 
 use serde_json::Value;
 
-use super::{file, printed, ran, report};
+use super::{file, report, run_experiment, stdout_of};
 
 /// Size metrics, each with the hour by which it must have levelled off. Writers and parts take
 /// longer, because a writer is kept until a later total of its counters has been folded.
@@ -29,21 +29,21 @@ fn figure(run: &Value, hour: &str, name: &str) -> f64 {
 fn sizes_level_off_with_folding_and_grow_without() {
     let plot = file("month.svg", "");
     let report = report(&["month", "--seconds", "86400", "--svg", &plot]);
-    let (folded, held) = (&report["runs"][0], &report["runs"][1]);
+    let (folded, unfolded) = (&report["runs"][0], &report["runs"][1]);
     for (name, hour) in SIZES {
-        let [with, without] = [folded, held].map(|run| figure(run, "24", name) / figure(run, hour, name));
+        let [with, without] = [folded, unfolded].map(|run| figure(run, "24", name) / figure(run, hour, name));
         assert!(with < 1.1 && without > 1.5, "{name} grows {with} times with folding, {without} times without");
     }
-    assert_eq!(folded["increments"], held["increments"]);
+    assert_eq!(folded["increments"], unfolded["increments"]);
     // Without folding, most replicas keep their state instead of bootstrapping. Each replacement
     // must still create a writer: five in each of 148 rounds.
-    assert_eq!(figure(held, "24", "writers"), 740.0);
+    assert_eq!(figure(unfolded, "24", "writers"), 740.0);
     assert!(fs::read_to_string(plot).expect("it was written").contains("without folding"));
 }
 
 #[test]
-fn orderly_ends_leave_fewer_writers() {
-    let text = printed(&["show", "month"]).replace("orderly = false", "orderly = true");
+fn graceful_shutdowns_leave_fewer_writers() {
+    let text = stdout_of(&["show", "month"]).replace("orderly = false", "orderly = true");
     let report = report(&[&file("orderly.toml", &text), "--seconds", "21600"]);
     // Nothing has been folded by hour 2, so the difference comes from graceful shutdown alone.
     let [orderly, killed] = [0, 1].map(|run| figure(&report["runs"][run], "2", "writers"));
@@ -51,15 +51,15 @@ fn orderly_ends_leave_fewer_writers() {
 }
 
 #[test]
-fn it_is_listed_and_refuses_what_does_not_apply() {
-    assert!(printed(&["list"]).contains("\nmonth "));
+fn month_is_listed_and_rejects_invalid_options() {
+    assert!(stdout_of(&["list"]).contains("\nmonth "));
     for (args, reason) in [
         (["run", "month", "--replicas", "1"], "month.replicas is 1"),
         (["run", "month", "--seconds", "60"], "month.hours is 0"),
         (["run", "month", "--overlay", "mesh"], "no overlays"),
         (["run", "gset", "--svg", "gset.svg"], "use --html"),
     ] {
-        let output = ran(&args);
+        let output = run_experiment(&args);
         assert!(
             output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(reason),
             "{output:?}"

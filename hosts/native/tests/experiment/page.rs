@@ -7,7 +7,7 @@ use std::fs;
 use quick_xml::Reader;
 use quick_xml::events::{BytesStart, Event};
 
-use crate::{file, printed, ran};
+use crate::{file, run_experiment, stdout_of};
 
 /// HTML and SVG elements that can load a resource or run code.
 const ACTIVE: &[&str] = &[
@@ -19,13 +19,13 @@ const FETCHING: &[&str] = &["action", "background", "data", "formaction", "href"
 
 /// The text, element names and `aria-label` values of an HTML report.
 #[derive(Default)]
-struct Page {
+struct ParsedHtmlReport {
     text: String,
     elements: Vec<String>,
     labels: Vec<String>,
 }
 
-impl Page {
+impl ParsedHtmlReport {
     /// Parses `html`, and asserts that it is well-formed XML without scripts or external resources.
     #[track_caller]
     fn read(html: &str) -> Self {
@@ -87,12 +87,12 @@ impl Page {
     }
 
     #[track_caller]
-    fn has(&self, parts: &[&str]) {
+    fn assert_contains(&self, parts: &[&str]) {
         parts.iter().for_each(|part| assert!(self.text.contains(part), "{part:?} is missing in the page"));
     }
 
     #[track_caller]
-    fn shows(&self, plots: &[&str]) {
+    fn assert_has_plots(&self, plots: &[&str]) {
         for plot in plots {
             assert!(self.labels.iter().any(|label| label == plot), "no {plot:?} in {:?}", self.labels);
         }
@@ -103,19 +103,19 @@ impl Page {
 #[track_caller]
 fn page_of_run(name: &str, args: &[&str]) -> String {
     let path = file(name, "");
-    printed(&[&["run", "--quiet", "--html", &path], args].concat());
+    stdout_of(&[&["run", "--quiet", "--html", &path], args].concat());
     fs::read_to_string(path).expect("it was written")
 }
 
 #[test]
-fn a_page_stands_by_itself_and_is_the_same_for_the_same_seed() {
+fn html_report_is_self_contained_and_deterministic() {
     let run =
         |name, seed, threads| page_of_run(name, &["gset", "--seconds", "8", "--seed", seed, "--threads", threads]);
     let html = run("one.html", "7", "1");
     assert!(html == run("two.html", "7", "3"), "two runs of one seed have different pages");
     assert!(html != run("other.html", "8", "3"), "runs of two seeds have the same page");
-    let page = Page::read(&html);
-    page.shows(&[
+    let page = ParsedHtmlReport::read(&html);
+    page.assert_has_plots(&[
         "Bytes by route",
         "Messages by route",
         "Staleness at other replicas, by time of write",
@@ -127,7 +127,7 @@ fn a_page_stands_by_itself_and_is_the_same_for_the_same_seed() {
     ]);
     assert_eq!(page.count("svg"), page.count("figure"), "each figure has its drawing");
     assert!(page.count("polyline") > 5 && page.count("rect") > 10, "something is drawn");
-    page.has(&[
+    page.assert_contains(&[
         // The plots and the table must credit their reference values, which include the lower bound
         // for a tree.
         "Dashed: published by Enes et al., ICDE 2019 (arXiv 1803.02750)",
@@ -147,23 +147,23 @@ fn a_page_stands_by_itself_and_is_the_same_for_the_same_seed() {
 }
 
 #[test]
-fn reports_of_several_sizes_are_curves_beside_the_published_ones() {
+fn cluster_sizes_are_plotted_with_published_results() {
     let reports = ["5", "9", "17"].map(|replicas| {
         let path = file(&format!("advertisement-{replicas}.json"), "");
         let args = ["run", "advertisement-server", "-n", replicas, "--seconds", "120", "--quiet", "--out", &path];
-        printed(&args);
+        stdout_of(&args);
         path
     });
     let path = file("advertisements.html", "");
     let args: Vec<&str> = reports.iter().map(String::as_str).collect();
-    printed(&[&["report", "--html", &path], args.as_slice()].concat());
-    let page = Page::read(&fs::read_to_string(&path).expect("it was written"));
-    page.shows(&[
+    stdout_of(&[&["report", "--html", &path], args.as_slice()].concat());
+    let page = ParsedHtmlReport::read(&fs::read_to_string(&path).expect("it was written"));
+    page.assert_has_plots(&[
         "delivered bytes by cluster size, compared with published results",
         "Convergence time by cluster size",
         "Bytes by cluster size",
     ]);
-    page.has(&[
+    page.assert_contains(&[
         "3 experiments",
         "published: hyparview, deltas",
         "Meiklejohn et al., PPDP 2017 (arXiv 1708.06423), figures 2 and 3, digitised, good to about 5 %",
@@ -174,23 +174,23 @@ fn reports_of_several_sizes_are_curves_beside_the_published_ones() {
 }
 
 #[test]
-fn a_page_cannot_be_made_of_what_is_no_report() {
+fn invalid_report_is_rejected() {
     let (page, none) = (file("none.html", ""), file("none.json", r#"{ "schema": 99 }"#));
-    let output = ran(&["report", &none, "--html", &page]);
-    let told = String::from_utf8(output.stderr).expect("UTF-8");
-    assert!(output.status.code() == Some(2) && told.contains("has report schema 99"), "{told}");
+    let output = run_experiment(&["report", &none, "--html", &page]);
+    let stderr = String::from_utf8(output.stderr).expect("UTF-8");
+    assert!(output.status.code() == Some(2) && stderr.contains("has report schema 99"), "{stderr}");
     fs::write(&none, r#"{ "schema": 1, "scenario": { "title": "<script>" } }"#).expect("it can be written");
-    let output = ran(&["report", &none, "--html", &page]);
-    let told = String::from_utf8(output.stderr).expect("UTF-8");
-    assert!(output.status.code() == Some(2) && told.contains("none.json: its scenario cannot be read"), "{told}");
+    let output = run_experiment(&["report", &none, "--html", &page]);
+    let stderr = String::from_utf8(output.stderr).expect("UTF-8");
+    assert!(output.status.code() == Some(2) && stderr.contains("none.json: its scenario cannot be read"), "{stderr}");
     assert_eq!(fs::read_to_string(&page).expect("it is there"), "", "nothing was written");
 }
 
 #[test]
-fn what_a_scenario_says_is_no_markup() {
+fn scenario_text_is_escaped() {
     let scenario = "title = '<script>1</script>'\nabout = '</p><img src=\"x\"/>'\nseconds = 2\n\
         [[places]]\nregion = 'eu'\nreplicas = 2\n\
         [[published]]\nfigure = 'published_bytes'\nof = '<b>&'\nvalue = 5\nsource = '<i>them</i>'\n";
-    let page = Page::read(&page_of_run("markup.html", &[&file("markup.toml", scenario)]));
-    page.has(&["<script>1</script>", "</p><img src=\"x\"/>", "<i>them</i>", "<b>&"]);
+    let page = ParsedHtmlReport::read(&page_of_run("markup.html", &[&file("markup.toml", scenario)]));
+    page.assert_contains(&["<script>1</script>", "</p><img src=\"x\"/>", "<i>them</i>", "<b>&"]);
 }

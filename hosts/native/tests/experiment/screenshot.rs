@@ -12,10 +12,10 @@ use libtest_mimic::{Arguments, Completion, Failed, Trial};
 /// Executable names of Chromium and Chrome, in order of preference.
 const BROWSERS: &[&str] = &["chromium", "chromium-browser", "google-chrome", "google-chrome-stable", "chrome"];
 /// Time limit for each child process, such as the browser.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 /// Minimum size ratio between a report's screenshot and a blank page's. PNG compresses a uniform
 /// colour well, so a much larger file shows that something was drawn.
-const FULLER: u64 = 10;
+const MIN_SIZE_RATIO: u64 = 10;
 
 fn main() -> std::process::ExitCode {
     let trials = ["light", "dark"].map(|scheme| {
@@ -24,7 +24,7 @@ fn main() -> std::process::ExitCode {
                 let reason = format!("none of these is installed: {}", BROWSERS.join(", "));
                 return Ok(Completion::ignored_with(reason));
             };
-            looks_like_a_page(&browser, scheme)?;
+            check_rendering(&browser, scheme)?;
             Ok(Completion::Completed)
         })
     });
@@ -33,15 +33,15 @@ fn main() -> std::process::ExitCode {
 
 /// Returns the first of `BROWSERS` that is found in `PATH`.
 fn browser() -> Option<PathBuf> {
-    let folders: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH")?).collect();
-    let found = |name: &&str| folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file());
+    let directories: Vec<PathBuf> = std::env::split_paths(&std::env::var_os("PATH")?).collect();
+    let found = |name: &&str| directories.iter().map(|directory| directory.join(name)).find(|path| path.is_file());
     BROWSERS.iter().find_map(found)
 }
 
-fn looks_like_a_page(browser: &Path, scheme: &str) -> Result<(), Failed> {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("screenshot-{scheme}"));
-    fs::create_dir_all(&folder)?;
-    let (page, empty) = (folder.join("page.html"), folder.join("empty.html"));
+fn check_rendering(browser: &Path, scheme: &str) -> Result<(), Failed> {
+    let directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("screenshot-{scheme}"));
+    fs::create_dir_all(&directory)?;
+    let (page, empty) = (directory.join("page.html"), directory.join("empty.html"));
     run(Command::new(env!("CARGO_BIN_EXE_dayfly"))
         .args(["experiment", "run", "gset", "--seconds", "8", "--quiet", "--html"])
         .arg(&page))?;
@@ -50,10 +50,12 @@ fn looks_like_a_page(browser: &Path, scheme: &str) -> Result<(), Failed> {
     let head = html.split_once("<body>").ok_or("a page has a body")?.0;
     fs::write(&empty, format!("{head}<body></body></html>"))?;
     let (full, blank) = (screenshot(browser, &page, scheme)?, screenshot(browser, &empty, scheme)?);
-    if full < FULLER * blank {
-        return Err(
-            format!("its picture has {full} bytes, that of an empty page {blank}: see {}", folder.display()).into()
-        );
+    if full < MIN_SIZE_RATIO * blank {
+        return Err(format!(
+            "its picture has {full} bytes, that of an empty page {blank}: see {}",
+            directory.display()
+        )
+        .into());
     }
     Ok(())
 }
@@ -85,7 +87,7 @@ fn screenshot(browser: &Path, page: &Path, scheme: &str) -> Result<u64, Failed> 
 fn run(command: &mut Command) -> Result<(), Failed> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
     let began = Instant::now();
-    while began.elapsed() < PATIENCE {
+    while began.elapsed() < TIMEOUT {
         if let Some(status) = child.try_wait()? {
             return if status.success() { Ok(()) } else { Err(format!("{command:?}: {status}").into()) };
         }
@@ -93,5 +95,5 @@ fn run(command: &mut Command) -> Result<(), Failed> {
     }
     child.kill()?;
     child.wait()?;
-    Err(format!("{command:?} took longer than {PATIENCE:?}").into())
+    Err(format!("{command:?} took longer than {TIMEOUT:?}").into())
 }

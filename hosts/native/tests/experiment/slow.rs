@@ -24,7 +24,7 @@ does.fill = { entries = 50000, bytes = 64, batch = 400 }
 "#;
 
 #[test]
-fn newcomers_on_slow_connections_are_filled_and_little_is_sent_twice() {
+fn slow_bootstrap_completes_with_few_retransmissions() {
     let report = report(&[&file("slow.toml", SCENARIO)]);
     let figure = |name: &str| report["figures"][name].as_f64().unwrap_or_else(|| panic!("{name} is missing"));
     assert_eq!([figure("replicas_complete"), figure("replicas_roots")], [4.0, 1.0]);

@@ -5,22 +5,22 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::invoke_api::{Does, InvokeApi};
-use crate::keeping::{Keeping, program};
+use crate::invoke_api::{InvokeApi, MockFunctionBehaviour};
+use crate::process::{KeeperProcess, program};
 
-const F: &str = "lambda:f@eu-west-1";
+const TARGET: &str = "lambda:f@eu-west-1";
 const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "AKIDTEST"), ("AWS_SECRET_ACCESS_KEY", "secret")];
 
-fn is(name: &'static str) -> impl Fn(&Value) -> bool {
+fn is_event(name: &'static str) -> impl Fn(&Value) -> bool {
     move |event| event["event"] == name
 }
 
 #[test]
-fn replicas_are_invoked_with_signed_wakes_and_hand_on() {
-    let api = InvokeApi::start(Does::Wakes(Duration::from_millis(150)));
-    let args = [&format!("{F}=2"), "--endpoint-url", &api.url(), "--seconds", "5", "--memory-mb", "512"];
-    let mut keeping = Keeping::start(&args, &KEYS);
-    let status = keeping.hear("both replicas have handed over twice", |event| {
+fn wake_invocations_are_signed_and_overlap() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::from_millis(150)));
+    let args = [&format!("{TARGET}=2"), "--endpoint-url", &api.url(), "--seconds", "5", "--memory-mb", "512"];
+    let mut keeper = KeeperProcess::start(&args, &KEYS);
+    let status = keeper.wait_for_event("both replicas have handed over twice", |event| {
         event["event"] == "status" && event["targets"][0]["handed_on"].as_u64() >= Some(4)
     });
     let row = &status["targets"][0];
@@ -30,11 +30,11 @@ fn replicas_are_invoked_with_signed_wakes_and_hand_on() {
     assert!(gb_s >= second && gb_s <= 2.0 * (second + 1.0), "{status}");
     let month = status["total"]["month_usd"].as_f64().expect("a number");
     assert!((35.0..90.0).contains(&month), "a month of it costs 43 USD and the overlaps: {status}");
-    keeping.signal("INT");
-    let (ended, errors) = keeping.end();
+    keeper.signal("INT");
+    let (ended, errors) = keeper.wait_for_exit();
     assert_eq!((ended.code(), errors.as_str()), (Some(0), ""));
-    assert_eq!(keeping.named("nobody_holds"), Vec::<&Value>::new());
-    let woken = keeping.named("woken");
+    assert_eq!(keeper.events_named("nobody_holds"), Vec::<&Value>::new());
+    let woken = keeper.events_named("woken");
     assert!(woken[2..].iter().all(|event| event["handed_on"] == true), "{woken:#?}");
     assert_eq!((&woken[0]["root"], &woken[0]["filled_ms"]), (&json!("00ff"), &json!(75)));
     api.with(|api| {
@@ -56,21 +56,21 @@ fn replicas_are_invoked_with_signed_wakes_and_hand_on() {
 }
 
 #[test]
-fn throttling_is_backed_off_from_and_told_and_nobody_awake_is_told_loudly() {
-    let api = InvokeApi::start(Does::Wakes(Duration::ZERO));
+fn throttling_causes_backoff_and_is_reported() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::ZERO));
     // With a concurrency limit of one, a successor cannot start while its predecessor is still
     // awake.
     api.with(|api| api.concurrency = 1);
-    let args = [&format!("{F}=1"), "--endpoint-url", &api.url(), "--seconds", "5", "--overlap", "2.5"];
-    let mut keeping = Keeping::start(&args, &KEYS);
-    let failed = keeping.hear("it is throttled", is("failed"));
-    assert_eq!((&failed["kind"], &failed["target"]), (&json!("throttled"), &json!(F)));
+    let args = [&format!("{TARGET}=1"), "--endpoint-url", &api.url(), "--seconds", "5", "--overlap", "2.5"];
+    let mut keeper = KeeperProcess::start(&args, &KEYS);
+    let failed = keeper.wait_for_event("it is throttled", is_event("failed"));
+    assert_eq!((&failed["kind"], &failed["target"]), (&json!("throttled"), &json!(TARGET)));
     let message = failed["message"].as_str().expect("a text");
     assert!(message.contains("ReservedFunctionConcurrentInvocationLimitExceeded"), "{message}");
-    keeping.hear("no replica is awake", is("nobody_holds"));
-    keeping.hear("a replica is awake again", is("held"));
-    let throttled = keeping.named("failed").len();
-    assert!(throttled >= 2, "{:#?}", keeping.heard);
+    keeper.wait_for_event("no replica is awake", is_event("nobody_holds"));
+    keeper.wait_for_event("a replica is awake again", is_event("held"));
+    let throttled = keeper.events_named("failed").len();
+    assert!(throttled >= 2, "{:#?}", keeper.received);
     api.with(|api| {
         for pair in api.invocations.windows(2).filter(|pair| pair[0].status == 429) {
             // The backoff after throttling is at least 250 ms.
@@ -78,23 +78,23 @@ fn throttling_is_backed_off_from_and_told_and_nobody_awake_is_told_loudly() {
         }
         api.concurrency = 2;
     });
-    keeping.hear("a replica hands over", |event| event["event"] == "woken" && event["handed_on"] == true);
-    let status = keeping.hear("a status", is("status"));
+    keeper.wait_for_event("a replica hands over", |event| event["event"] == "woken" && event["handed_on"] == true);
+    let status = keeper.wait_for_event("a status", is_event("status"));
     assert!(status["targets"][0]["throttled"].as_u64() >= Some(throttled as u64), "{status}");
     assert_eq!(status["held"], true);
 }
 
 #[test]
-fn what_the_target_asks_for_is_waited_for() {
-    let api = InvokeApi::start(Does::Wakes(Duration::ZERO));
+fn retry_after_header_is_respected() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::ZERO));
     api.with(|api| (api.concurrency, api.retry_after) = (0, Some(3)));
     // Keep only one replica awake. With several, an invocation started alongside the throttled one
     // could arrive after the limit is raised.
-    let mut keeping = Keeping::start(&[&format!("{F}=1"), "--endpoint-url", &api.url()], &KEYS);
-    let failed = keeping.hear("it is throttled", is("failed"));
+    let mut keeper = KeeperProcess::start(&[&format!("{TARGET}=1"), "--endpoint-url", &api.url()], &KEYS);
+    let failed = keeper.wait_for_event("it is throttled", is_event("failed"));
     assert!((2_900..=3_000).contains(&failed["retry_ms"].as_u64().expect("a number")), "{failed}");
     api.with(|api| api.concurrency = 6);
-    keeping.hear("it is awake", |event| event["event"] == "status" && event["targets"][0]["awake"] == 1);
+    keeper.wait_for_event("it is awake", |event| event["event"] == "status" && event["targets"][0]["awake"] == 1);
     api.with(|api| {
         let throttled = api.invocations.iter().filter(|invocation| invocation.status == 429);
         let last = throttled.map(|invocation| invocation.at).max().expect("there was such an invocation");
@@ -105,100 +105,102 @@ fn what_the_target_asks_for_is_waited_for() {
 }
 
 #[test]
-fn failures_are_tried_again_and_told_for_what_they_are() {
-    let api = InvokeApi::start(Does::Fails);
-    let mut keeping = Keeping::start(&[&format!("{F}=1"), "--endpoint-url", &api.url()], &[]);
-    let failed = keeping.hear("it fails", is("failed"));
+fn failures_are_classified_and_retried() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Fails);
+    let mut keeper = KeeperProcess::start(&[&format!("{TARGET}=1"), "--endpoint-url", &api.url()], &[]);
+    let failed = keeper.wait_for_event("it fails", is_event("failed"));
     assert_eq!(failed["kind"], "function_error");
     assert_eq!(failed["message"], "f failed: Runtime.ExitError: exit status 1");
-    api.with(|api| api.does = Does::SaysHello);
-    let failed = keeping.hear("it is foreign", |event| event["kind"] == "foreign");
+    api.with(|api| api.behaviour = MockFunctionBehaviour::SaysHello);
+    let failed = keeper.wait_for_event("it is foreign", |event| event["kind"] == "foreign");
     assert!(failed["message"].as_str().expect("a text").contains("hello"), "{failed}");
-    api.with(|api| api.does = Does::Wakes(Duration::ZERO));
-    keeping.hear("it wakes", is("woken"));
-    let status = keeping.hear("a status", is("status"));
+    api.with(|api| api.behaviour = MockFunctionBehaviour::Wakes(Duration::ZERO));
+    keeper.wait_for_event("it wakes", is_event("woken"));
+    let status = keeper.wait_for_event("a status", is_event("status"));
     assert!(status["targets"][0]["failed"].as_u64() >= Some(2), "{status}");
 }
 
-fn refused(args: &[&str], environment: &[(&str, &str)]) -> (Option<i32>, String) {
+fn run_to_exit(args: &[&str], environment: &[(&str, &str)]) -> (Option<i32>, String) {
     let Output { status, stderr, .. } =
         program(args).envs(environment.iter().copied()).output().expect("the program runs");
     (status.code(), String::from_utf8(stderr).expect("UTF-8"))
 }
 
 #[test]
-fn what_will_never_work_ends_it_with_what_to_do() {
-    let api = InvokeApi::start(Does::Wakes(Duration::ZERO));
+fn permanent_errors_exit_with_advice() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::ZERO));
     let at = ["--endpoint-url", &api.url()];
-    let (code, errors) = refused(&[&["lambda:nosuch@eu-west-1=1"], &at[..]].concat(), &KEYS);
+    let (code, errors) = run_to_exit(&[&["lambda:nosuch@eu-west-1=1"], &at[..]].concat(), &KEYS);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("there is no function nosuch in eu-west-1"), "{errors}");
-    api.with(|api| api.refuses = Some((403, "AccessDeniedException")));
-    let (code, errors) = refused(&[&[&format!("{F}=2")[..]], &at[..]].concat(), &KEYS);
+    api.with(|api| api.reject_with = Some((403, "AccessDeniedException")));
+    let (code, errors) = run_to_exit(&[&[&format!("{TARGET}=2")[..]], &at[..]].concat(), &KEYS);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("may not invoke f: they need the IAM action lambda:InvokeFunction"), "{errors}");
     // Without credentials, the keeper must fail before it sends a request to AWS.
-    let (code, errors) = refused(&[&format!("{F}=1")], &[]);
+    let (code, errors) = run_to_exit(&[&format!("{TARGET}=1")], &[]);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("no AWS credentials found: set AWS_ACCESS_KEY_ID"), "{errors}");
     assert!(errors.contains("credential_process are not supported directly"), "{errors}");
-    let (code, errors) = refused(&["lambda:f=1"], &KEYS);
+    let (code, errors) = run_to_exit(&["lambda:f=1"], &KEYS);
     assert_eq!(code, Some(2), "{errors}");
     assert!(errors.contains("the region is missing"), "{errors}");
-    let (code, errors) = refused(&[&format!("{F}=1"), &format!("{F}=2")], &KEYS);
+    let (code, errors) = run_to_exit(&[&format!("{TARGET}=1"), &format!("{TARGET}=2")], &KEYS);
     assert_eq!(code, Some(2), "{errors}");
     assert!(errors.contains("is given twice"), "{errors}");
 }
 
 #[test]
-fn one_target_that_refuses_does_not_end_the_others() {
-    let api = InvokeApi::start(Does::Wakes(Duration::ZERO));
-    let args = ["lambda:nosuch@eu-west-1=1", &format!("{F}=1"), "--endpoint-url", &api.url(), "--seconds", "5"];
-    let mut keeping = Keeping::start(&args, &KEYS);
-    keeping.hear("one is refused", |event| event["event"] == "failed" && event["kind"] == "refused");
-    keeping.hear("the other target hands over", |event| event["event"] == "woken" && event["handed_on"] == true);
+fn failing_target_does_not_stop_others() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::ZERO));
+    let args = ["lambda:nosuch@eu-west-1=1", &format!("{TARGET}=1"), "--endpoint-url", &api.url(), "--seconds", "5"];
+    let mut keeper = KeeperProcess::start(&args, &KEYS);
+    keeper.wait_for_event("one is refused", |event| event["event"] == "failed" && event["kind"] == "refused");
+    keeper
+        .wait_for_event("the other target hands over", |event| event["event"] == "woken" && event["handed_on"] == true);
 }
 
 #[test]
-fn numbers_are_changed_by_lines() {
-    let api = InvokeApi::start(Does::Wakes(Duration::ZERO));
-    let mut keeping = Keeping::start(&[&format!("{F}=1"), "--endpoint-url", &api.url(), "--seconds", "5"], &KEYS);
-    keeping.hear("one is awake", |event| event["targets"][0]["awake"] == 1);
-    keeping.say(&format!("{F}=3"));
-    keeping.hear("the change", |event| event["event"] == "wanted" && event["wanted"] == 3);
-    keeping.hear("three are awake", |event| event["targets"][0]["awake"] == 3);
-    keeping.say("lambda:f@us-east-1=1");
-    keeping.hear("another target", |event| event["targets"][1]["awake"] == 1);
-    keeping.say("nonsense");
-    let note = keeping.hear("a note", is("note"));
+fn replica_counts_can_be_changed_on_stdin() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::ZERO));
+    let mut keeper =
+        KeeperProcess::start(&[&format!("{TARGET}=1"), "--endpoint-url", &api.url(), "--seconds", "5"], &KEYS);
+    keeper.wait_for_event("one is awake", |event| event["targets"][0]["awake"] == 1);
+    keeper.write_line(&format!("{TARGET}=3"));
+    keeper.wait_for_event("the change", |event| event["event"] == "wanted" && event["wanted"] == 3);
+    keeper.wait_for_event("three are awake", |event| event["targets"][0]["awake"] == 3);
+    keeper.write_line("lambda:f@us-east-1=1");
+    keeper.wait_for_event("another target", |event| event["targets"][1]["awake"] == 1);
+    keeper.write_line("nonsense");
+    let note = keeper.wait_for_event("a note", is_event("note"));
     assert!(note["message"].as_str().expect("a text").starts_with("nonsense: the number is missing"), "{note}");
-    keeping.say(&format!("{F}=0"));
-    keeping.say("lambda:f@us-east-1=0");
-    keeping.hear("no replica is awake", is("nobody_holds"));
-    keeping.hear("both targets have no awake replica", |event| {
+    keeper.write_line(&format!("{TARGET}=0"));
+    keeper.write_line("lambda:f@us-east-1=0");
+    keeper.wait_for_event("no replica is awake", is_event("nobody_holds"));
+    keeper.wait_for_event("both targets have no awake replica", |event| {
         event["targets"][0]["awake"] == 0 && event["targets"][1]["awake"] == 0
     });
 }
 
 #[test]
-fn a_signal_waits_for_answers_and_a_second_one_does_not() {
-    let api = InvokeApi::start(Does::Wakes(Duration::from_secs(3)));
-    let args = [&format!("{F}=1"), "--endpoint-url", &api.url()];
-    let mut keeping = Keeping::start(&args, &KEYS);
-    keeping.hear("one is on its way", |event| event["targets"][0]["waking"] == 1);
-    keeping.signal("TERM");
-    let ending = keeping.hear("it ends", is("ending"));
+fn only_first_signal_waits_for_responses() {
+    let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::from_secs(3)));
+    let args = [&format!("{TARGET}=1"), "--endpoint-url", &api.url()];
+    let mut keeper = KeeperProcess::start(&args, &KEYS);
+    keeper.wait_for_event("one is on its way", |event| event["targets"][0]["waking"] == 1);
+    keeper.signal("TERM");
+    let ending = keeper.wait_for_event("it ends", is_event("ending"));
     assert_eq!(ending["waking"], 1);
-    let (ended, _) = keeping.end();
+    let (ended, _) = keeper.wait_for_exit();
     assert_eq!(ended.code(), Some(0));
-    assert_eq!(keeping.named("woken").len(), 1);
-    assert_eq!(keeping.heard.last().expect("it said so")["awake"], 1);
+    assert_eq!(keeper.events_named("woken").len(), 1);
+    assert_eq!(keeper.received.last().expect("it said so")["awake"], 1);
 
-    api.with(|api| api.does = Does::Wakes(Duration::from_secs(600)));
-    let mut keeping = Keeping::start(&args, &KEYS);
-    keeping.hear("one is on its way", |event| event["targets"][0]["waking"] == 1);
-    keeping.signal("INT");
-    keeping.hear("it ends", is("ending"));
-    keeping.signal("INT");
-    assert_eq!(keeping.end().0.code(), Some(130));
+    api.with(|api| api.behaviour = MockFunctionBehaviour::Wakes(Duration::from_secs(600)));
+    let mut keeper = KeeperProcess::start(&args, &KEYS);
+    keeper.wait_for_event("one is on its way", |event| event["targets"][0]["waking"] == 1);
+    keeper.signal("INT");
+    keeper.wait_for_event("it ends", is_event("ending"));
+    keeper.signal("INT");
+    assert_eq!(keeper.wait_for_exit().0.code(), Some(130));
 }

@@ -12,11 +12,11 @@ use axum::response::IntoResponse;
 use axum::routing::post;
 use serde_json::{Value, json};
 
-use crate::server::Server;
+use crate::server::LoopbackServer;
 
 /// How the mock function responds to an invocation.
 #[derive(Clone, Debug)]
-pub enum Does {
+pub enum MockFunctionBehaviour {
     /// Reports a fully bootstrapped replica after this delay, and stays busy for the requested
     /// period.
     Wakes(Duration),
@@ -28,56 +28,56 @@ pub enum Does {
 
 /// A record of one invocation and the status that the mock returned.
 #[derive(Clone, Debug)]
-pub struct Invocation {
+pub struct RecordedInvocation {
     pub at: Instant,
     pub headers: HeaderMap,
     pub body: Value,
     pub status: u16,
 }
 
-pub struct Inside {
-    pub does: Does,
+pub struct InvokeApiState {
+    pub behaviour: MockFunctionBehaviour,
     /// Maximum number of busy execution environments. Further invocations get 429.
     pub concurrency: usize,
     /// Value of the `retry-after` header on 429 responses, in seconds. `None` omits the header.
     pub retry_after: Option<u64>,
     /// If set, every invocation is rejected with this HTTP status and AWS error type.
-    pub refuses: Option<(u16, &'static str)>,
-    pub invocations: Vec<Invocation>,
+    pub reject_with: Option<(u16, &'static str)>,
+    pub invocations: Vec<RecordedInvocation>,
     /// The time at which each busy execution environment becomes free.
     busy: Vec<Instant>,
-    names: u64,
+    replicas_started: u64,
 }
 
 /// A running mock of the Invoke API with a single function, named `f`.
 pub struct InvokeApi {
-    pub inside: Arc<Mutex<Inside>>,
-    server: Server,
+    pub state: Arc<Mutex<InvokeApiState>>,
+    server: LoopbackServer,
 }
 
 impl InvokeApi {
-    pub fn start(does: Does) -> Self {
-        let inside = Arc::new(Mutex::new(Inside {
-            does,
+    pub fn start(behaviour: MockFunctionBehaviour) -> Self {
+        let state = Arc::new(Mutex::new(InvokeApiState {
+            behaviour,
             concurrency: 100,
             retry_after: None,
-            refuses: None,
+            reject_with: None,
             invocations: Vec::new(),
             busy: Vec::new(),
-            names: 0,
+            replicas_started: 0,
         }));
         let router = Router::new()
             .route("/2015-03-31/functions/{name}/invocations", post(invoke))
-            .with_state(Arc::clone(&inside));
-        Self { inside, server: Server::start(router) }
+            .with_state(Arc::clone(&state));
+        Self { state, server: LoopbackServer::start(router) }
     }
 
     pub fn url(&self) -> String {
         self.server.url()
     }
 
-    pub fn with<T>(&self, look: impl FnOnce(&mut Inside) -> T) -> T {
-        look(&mut self.inside.lock().expect("the lock is not poisoned"))
+    pub fn with<T>(&self, access: impl FnOnce(&mut InvokeApiState) -> T) -> T {
+        access(&mut self.state.lock().expect("the lock is not poisoned"))
     }
 }
 
@@ -88,44 +88,49 @@ fn error(status: u16, name: &'static str, reason: Option<&str>, message: &str) -
 }
 
 async fn invoke(
-    State(inside): State<Arc<Mutex<Inside>>>,
+    State(state): State<Arc<Mutex<InvokeApiState>>>,
     Path(name): Path<String>,
     headers: HeaderMap,
     body: Bytes,
 ) -> axum::response::Response {
     let (response, pause) = {
-        let mut inside = inside.lock().expect("the lock is not poisoned");
-        decide(&mut inside, &name, headers, &body)
+        let mut state = state.lock().expect("the lock is not poisoned");
+        decide(&mut state, &name, headers, &body)
     };
     tokio::time::sleep(pause).await;
     response
 }
 
-fn decide(inside: &mut Inside, name: &str, headers: HeaderMap, body: &[u8]) -> (axum::response::Response, Duration) {
+fn decide(
+    state: &mut InvokeApiState,
+    name: &str,
+    headers: HeaderMap,
+    body: &[u8],
+) -> (axum::response::Response, Duration) {
     let now = Instant::now();
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
-    inside.busy.retain(|until| *until > now);
+    state.busy.retain(|until| *until > now);
     let mut pause = Duration::ZERO;
     let mut response = if name != "f" {
         error(404, "ResourceNotFoundException", None, &format!("Function not found: {name}"))
-    } else if let Some((status, kind)) = inside.refuses {
+    } else if let Some((status, kind)) = state.reject_with {
         error(status, kind, None, "User is not authorized to perform: lambda:InvokeFunction")
-    } else if inside.busy.len() >= inside.concurrency {
+    } else if state.busy.len() >= state.concurrency {
         let reason = Some("ReservedFunctionConcurrentInvocationLimitExceeded");
         error(429, "TooManyRequestsException", reason, "Rate Exceeded.")
     } else {
         let seconds = body["wake"]["seconds"].as_u64().expect("a wake");
-        inside.names += 1;
-        match inside.does {
-            Does::Wakes(after) => {
+        state.replicas_started += 1;
+        match state.behaviour {
+            MockFunctionBehaviour::Wakes(after) => {
                 pause = after;
-                inside.busy.push(now + Duration::from_secs(seconds));
+                state.busy.push(now + Duration::from_secs(seconds));
                 let since = std::time::SystemTime::now()
                     .duration_since(std::time::UNIX_EPOCH)
                     .expect("the clock is after 1970");
                 let until = since + Duration::from_secs(seconds);
                 json!({
-                    "replica": format!("f-{}", inside.names),
+                    "replica": format!("f-{}", state.replicas_started),
                     "complete": true,
                     "awake_until": until.as_millis() as u64,
                     "filled_ms": after.as_millis() as u64 / 2,
@@ -134,18 +139,18 @@ fn decide(inside: &mut Inside, name: &str, headers: HeaderMap, body: &[u8]) -> (
                 .to_string()
                 .into_response()
             }
-            Does::Fails => (
+            MockFunctionBehaviour::Fails => (
                 [("x-amz-function-error", "Unhandled")],
                 r#"{"errorType":"Runtime.ExitError","errorMessage":"exit status 1"}"#,
             )
                 .into_response(),
-            Does::SaysHello => r#""hello""#.into_response(),
+            MockFunctionBehaviour::SaysHello => r#""hello""#.into_response(),
         }
     };
-    if let (429, Some(seconds)) = (response.status().as_u16(), inside.retry_after) {
+    if let (429, Some(seconds)) = (response.status().as_u16(), state.retry_after) {
         response.headers_mut().insert("retry-after", seconds.into());
     }
     let status = response.status().as_u16();
-    inside.invocations.push(Invocation { at: now, headers, body, status });
+    state.invocations.push(RecordedInvocation { at: now, headers, body, status });
     (response, pause)
 }

@@ -3,7 +3,7 @@
 
 mod functions;
 mod invoke_api;
-mod keeping;
+mod process;
 mod schedule;
 mod server;
 mod urls;

@@ -1,23 +1,23 @@
 //! Tests the exact output of `dayfly keep --dry-run`, since users plan their costs with it.
 
-use crate::keeping::program;
+use crate::process::program;
 
-fn printed(args: &[&str]) -> String {
+fn dry_run(args: &[&str]) -> String {
     let output = program(args).arg("--dry-run").output().expect("the program runs");
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     String::from_utf8(output.stdout).expect("UTF-8")
 }
 
 #[test]
-fn the_schedule_and_its_cost() {
-    let text = printed(&["lambda:dayfly@eu-west-1=2", "lambda:dayfly@us-east-1=1", "http://127.0.0.1:8080=1"]);
+fn dry_run_prints_schedule_and_cost() {
+    let text = dry_run(&["lambda:dayfly@eu-west-1=2", "lambda:dayfly@us-east-1=1", "http://127.0.0.1:8080=1"]);
     assert_eq!(text, include_str!("schedule.txt"));
 }
 
 #[test]
-fn own_prices_count() {
+fn custom_prices_are_used() {
     let args = ["lambda:f@r=1", "--price-gb-s", "1", "--price-requests", "0", "--memory-mb", "1024", "--json"];
-    let schedule: serde_json::Value = serde_json::from_str(&printed(&args)).expect("JSON");
+    let schedule: serde_json::Value = serde_json::from_str(&dry_run(&args)).expect("JSON");
     assert_eq!(schedule["total"]["month_usd"], schedule["total"]["month_gb_s"]);
     // One GB is awake at all times. With the overlap, 30 s are billed for every 28 s.
     let day_usd = schedule["total"]["day_usd"].as_f64().expect("a number");

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use axum::Router;
 use tokio::runtime::Runtime;
 
-pub struct Server {
+pub struct LoopbackServer {
     address: SocketAddr,
     /// The runtime that serves the connections. `None` only while the server is being dropped.
     runtime: Option<Runtime>,
 }
 
-impl Server {
+impl LoopbackServer {
     pub fn start(router: Router) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
         let runtime = runtime.expect("the runtime starts");
@@ -36,7 +36,7 @@ impl Server {
     }
 }
 
-impl Drop for Server {
+impl Drop for LoopbackServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();

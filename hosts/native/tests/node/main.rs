@@ -2,21 +2,21 @@
 //! `DAYFLY_TEST_BROKER`. `cargo xtask test` starts that broker.
 
 mod clocks;
-mod farewell;
-mod leavers;
+mod disconnects;
 mod memory;
 mod memory_only;
 mod process;
+mod shutdown;
 
 use std::io::Read;
 
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::wait_for;
-use dayfly_test_support::throttle::Line;
+use dayfly_test_support::throttle::OutageProxy;
 use dayfly_test_support::{exposition, http};
 use serde_json::{Value, json};
 
-use process::{Process, broker, fresh_cluster, run};
+use process::{ServingProcess, broker, fresh_cluster, run};
 
 const VISITS: &str = "/v1/data/gcounter/visits";
 
@@ -41,26 +41,26 @@ impl Drop for Cleanup {
     }
 }
 
-fn node(cluster: &str, name: &str, args: &[&str]) -> Process {
+fn node(cluster: &str, name: &str, args: &[&str]) -> ServingProcess {
     node_at(&broker(), cluster, name, args)
 }
 
 /// Starts a node that connects to the broker through `proxy`.
-fn node_by(line: &Line, cluster: &str, name: &str, args: &[&str]) -> Process {
-    node_at(&format!("amqp://guest:guest@{}/", line.address()), cluster, name, args)
+fn node_via_proxy(proxy: &OutageProxy, cluster: &str, name: &str, args: &[&str]) -> ServingProcess {
+    node_at(&format!("amqp://guest:guest@{}/", proxy.address()), cluster, name, args)
 }
 
-fn node_at(broker: &str, cluster: &str, name: &str, args: &[&str]) -> Process {
-    Process::start(&[&usual_args(broker, cluster, name)[..], args].concat())
+fn node_at(broker: &str, cluster: &str, name: &str, args: &[&str]) -> ServingProcess {
+    ServingProcess::start(&[&default_args(broker, cluster, name)[..], args].concat())
 }
 
-fn usual_args<'a>(broker: &'a str, cluster: &'a str, name: &'a str) -> [&'a str; 10] {
+fn default_args<'a>(broker: &'a str, cluster: &'a str, name: &'a str) -> [&'a str; 10] {
     ["node", "--json", "--broker", broker, "--cluster", cluster, "--name", name, "--retention", "60"]
 }
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn nodes_share_what_is_written_and_tell_how_they_are() {
+fn nodes_replicate_writes_and_report_health() {
     let cluster = fresh_cluster("share");
     let _cleanup = Cleanup(cluster.clone());
     let (a, b) = (node(&cluster, "a", &["--region", "eu"]), node(&cluster, "b", &["--zone", "z"]));
@@ -87,7 +87,7 @@ fn nodes_share_what_is_written_and_tell_how_they_are() {
     let report: Value = serde_json::from_slice(&doctor.stdout).expect("JSON");
     assert_eq!((doctor.status.code(), &report["healthy"]), (Some(0), &json!(true)), "{report}");
     for process in [a, b] {
-        let ended = process.end("TERM");
+        let ended = process.stop("TERM");
         assert_eq!(ended.code, Some(0), "{}", ended.log);
         assert!(ended.log.contains("left"), "{}", ended.log);
     }
@@ -101,12 +101,12 @@ fn nodes_share_what_is_written_and_tell_how_they_are() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_node_whose_name_is_taken_ends_and_says_so() {
+fn node_exits_when_its_name_is_taken_over() {
     let cluster = fresh_cluster("taken");
     let _cleanup = Cleanup(cluster.clone());
     let first = node(&cluster, "a", &[]);
     let second = node(&cluster, "a", &[]);
-    let ended = first.ended();
+    let ended = first.wait_for_exit();
     assert_eq!(ended.code, Some(6), "{}", ended.log);
     assert!(ended.log.contains("another replica named a took over the inbox"), "{}", ended.log);
     assert_eq!(second.get("/healthz").status, 200);
@@ -114,17 +114,17 @@ fn a_node_whose_name_is_taken_ends_and_says_so() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
+fn kept_node_recovers_from_checkpoint_and_inbox() {
     let cluster = fresh_cluster("kept");
     let _cleanup = Cleanup(cluster.clone());
-    let folder = ScratchPath::new("data");
-    let data = folder.to_str().expect("UTF-8");
+    let directory = ScratchPath::new("data");
+    let data = directory.to_str().expect("UTF-8");
     let a = node(&cluster, "a", &[]);
     wait_for(|| a.get("/readyz").status == 200, || a.get("/readyz").text());
     let b = node(&cluster, "b", &["--data", data, "--keep"]);
     wait_for(|| b.get("/readyz").status == 200, || b.get("/readyz").text());
     assert_eq!(b.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
-    let ended = b.end("INT");
+    let ended = b.stop("INT");
     assert_eq!(ended.code, Some(0), "{}", ended.log);
     assert!(ended.log.contains("frozen"), "{}", ended.log);
     let state = |name: &str| {
@@ -135,7 +135,7 @@ fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
     assert_ne!(state("b"), Some(json!("gone")), "`--keep` sends no leave message");
     assert_eq!(a.send("POST", VISITS, &json!({ "increment": 2 })).status, 200);
     // Stop the only peer, so that `b` can recover only from its data directory and its inbox.
-    assert_eq!(a.end("INT").code, Some(0));
+    assert_eq!(a.stop("INT").code, Some(0));
     let b = node(&cluster, "b", &["--data", data]);
     let value = || b.get(VISITS).json()["value"].clone();
     wait_for(|| value() == 3, || value().to_string());
@@ -144,7 +144,7 @@ fn a_node_that_is_kept_comes_back_with_what_came_meanwhile() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_second_signal_does_not_wait() {
+fn second_signal_exits_immediately() {
     let cluster = fresh_cluster("twice");
     let _cleanup = Cleanup(cluster.clone());
     let process = node(&cluster, "a", &[]);
@@ -153,12 +153,12 @@ fn a_second_signal_does_not_wait() {
     let mut hanging = process.connect();
     let head = "POST /v1/batch HTTP/1.1\r\nhost: localhost\r\nexpect: 100-continue\r\ncontent-length: 10\r\n\r\n";
     hanging.write(head.as_bytes());
-    let mut said = [0; 12];
-    hanging.stream.read_exact(&mut said).expect("the server responds");
-    assert_eq!(&said, b"HTTP/1.1 100", "it reads the body");
+    let mut status_line = [0; 12];
+    hanging.stream.read_exact(&mut status_line).expect("the server responds");
+    assert_eq!(&status_line, b"HTTP/1.1 100", "it reads the body");
     process.signal("TERM");
     process.signal("INT");
-    assert_eq!(process.ended().code, Some(130));
+    assert_eq!(process.wait_for_exit().code, Some(130));
 }
 
 #[test]
@@ -168,11 +168,11 @@ fn up_runs_its_replicas_over_the_broker() {
     let _cleanup = Cleanup(cluster.clone());
     let broker = broker();
     let args = ["up", "--json", "--broker", &broker, "--cluster", &cluster, "--replicas", "2", "--retention", "60"];
-    let up = Process::start(&args);
+    let up = ServingProcess::start(&args);
     let outside = node(&cluster, "a", &[]);
     assert_eq!(up.send("POST", VISITS, &json!({ "increment": 2 })).status, 200);
     let value = || outside.get(VISITS).json()["value"].clone();
     wait_for(|| value() == 2, || value().to_string());
-    let ended = up.end("INT");
+    let ended = up.stop("INT");
     assert_eq!(ended.code, Some(0), "{}", ended.log);
 }

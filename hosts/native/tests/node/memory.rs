@@ -4,14 +4,14 @@
 use dayfly_test_support::poll::wait_for;
 use serde_json::json;
 
-use super::process::{Process, fresh_cluster};
+use super::process::{ServingProcess, fresh_cluster};
 use super::{Cleanup, VISITS, node};
 
 /// Number of set elements to add and remove, in requests of `ELEMENTS_PER_REQUEST` each.
 const ELEMENTS: usize = 900_000;
-const AT_ONCE: usize = 2_000;
+const ELEMENTS_PER_REQUEST: usize = 2_000;
 
-fn resident_mib(process: &Process) -> u64 {
+fn resident_mib(process: &ServingProcess) -> u64 {
     let metrics = process.get("/metrics").text();
     let line = metrics.lines().find_map(|line| line.strip_prefix("dayfly_process_resident_memory_bytes "));
     line.expect("there is such a metric").parse::<f64>().expect("it is a number") as u64 >> 20
@@ -19,7 +19,7 @@ fn resident_mib(process: &Process) -> u64 {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_node_gives_back_the_memory_of_what_was_deleted() {
+fn node_releases_memory_after_deletions() {
     let cluster = fresh_cluster("memory");
     let _cleanup = Cleanup(cluster.clone());
     let process = node(&cluster, "a", &[]);
@@ -29,8 +29,9 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
     // Track the peak, since the node may release memory before the last removal completes.
     let mut full_mib = empty_mib;
     for operation in ["add", "remove"] {
-        for first in (0..ELEMENTS).step_by(AT_ONCE) {
-            let elements: Vec<String> = (first..first + AT_ONCE).map(|at| format!("element {at}")).collect();
+        for first in (0..ELEMENTS).step_by(ELEMENTS_PER_REQUEST) {
+            let elements: Vec<String> =
+                (first..first + ELEMENTS_PER_REQUEST).map(|at| format!("element {at}")).collect();
             // A batch does not return the value, so large responses do not inflate the measurement.
             let batch = json!([{ "type": "orset", "key": "many", operation: elements }]);
             assert_eq!(process.send("POST", "/v1/batch", &batch).status, 200);
@@ -40,8 +41,8 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
     assert!(full_mib > empty_mib + 40, "{ELEMENTS} elements took it from {empty_mib} to {full_mib} MiB");
     // Expect only half to be released: an instance that is recycled during the removals keeps the
     // memory for the elements that remained at that time.
-    let is_back = || resident_mib(&process) < empty_mib + (full_mib - empty_mib) / 2;
-    wait_for(is_back, || format!("{empty_mib} MiB before, {full_mib} then, {} now", resident_mib(&process)));
+    let is_released = || resident_mib(&process) < empty_mib + (full_mib - empty_mib) / 2;
+    wait_for(is_released, || format!("{empty_mib} MiB before, {full_mib} then, {} now", resident_mib(&process)));
     // The replica must have kept its other data while its instance was recycled.
     let counted = process.send("POST", VISITS, &json!({ "increment": 2 }));
     assert_eq!((counted.status, counted.json()["value"].as_u64()), (200, Some(3)));
@@ -49,7 +50,7 @@ fn a_node_gives_back_the_memory_of_what_was_deleted() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn a_node_whose_instance_runs_out_of_memory_starts_a_fresh_one() {
+fn node_restarts_instance_after_out_of_memory() {
     let cluster = fresh_cluster("trap");
     let _cleanup = Cleanup(cluster.clone());
     // Writes from peers are merged regardless of the store limit, so a peer with a larger store can
@@ -75,7 +76,7 @@ fn a_node_whose_instance_runs_out_of_memory_starts_a_fresh_one() {
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn unfinished_bodies_beyond_the_budget_get_503_while_small_requests_are_served() {
+fn full_buffer_budget_rejects_only_large_requests() {
     let cluster = fresh_cluster("buffers");
     let _cleanup = Cleanup(cluster.clone());
     let process = node(&cluster, "a", &["--buffer-mib", "4"]);
@@ -97,7 +98,7 @@ fn unfinished_bodies_beyond_the_budget_get_503_while_small_requests_are_served()
 
 #[test]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-fn the_budget_for_idempotency_keys_is_a_setting() {
+fn idempotency_key_budget_is_configurable() {
     let cluster = fresh_cluster("key-budget");
     let _cleanup = Cleanup(cluster.clone());
     let process = node(&cluster, "a", &["--idempotency-mib", "3", "--idempotency-seconds", "60"]);

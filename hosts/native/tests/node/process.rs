@@ -9,10 +9,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use dayfly_test_support::poll::TIMEOUT;
-use dayfly_test_support::throttle::Line;
+use dayfly_test_support::throttle::OutageProxy;
 use serde_json::Value;
 
-use super::http::{Answer, Connection};
+use super::http::{RawHttpConnection, RawHttpResponse};
 
 /// Returns the URL of the test broker from `DAYFLY_TEST_BROKER`.
 pub fn broker() -> String {
@@ -23,10 +23,10 @@ pub fn broker() -> String {
 
 /// Starts a TCP proxy to the broker, so that a test can cut off one process without affecting
 /// others.
-pub fn line() -> Line {
+pub fn broker_proxy() -> OutageProxy {
     let broker = broker();
     let address = broker.trim_end_matches('/').rsplit_once('@').expect("it has a user").1;
-    Line::to(address.parse().expect("it is an address")).expect("a port is free")
+    OutageProxy::to(address.parse().expect("it is an address")).expect("a port is free")
 }
 
 /// Returns a cluster name with the prefix `what` that is unique across tests and runs.
@@ -41,15 +41,15 @@ pub fn fresh_cluster(what: &str) -> String {
 pub fn run(args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     command.args(args).stdin(Stdio::null());
-    let (ended, output) = mpsc::channel();
+    let (sender, output) = mpsc::channel();
     // Sending fails only if the test has already timed out, so the error is ignored.
-    thread::spawn(move || drop(ended.send(command.output())));
+    thread::spawn(move || drop(sender.send(command.output())));
     let output = output.recv_timeout(TIMEOUT).unwrap_or_else(|_| panic!("{args:?} does not end"));
     output.expect("the program can be started")
 }
 
 /// A running `dayfly` process that serves HTTP. It is killed on drop.
-pub struct Process {
+pub struct ServingProcess {
     child: Child,
     address: SocketAddr,
     /// The JSON startup message, which is the first line on stdout.
@@ -59,12 +59,12 @@ pub struct Process {
 }
 
 /// The exit code and stderr of a finished process. `code` is `None` if a signal killed it.
-pub struct EndOf {
+pub struct ServingProcessExit {
     pub code: Option<i32>,
     pub log: String,
 }
 
-impl Process {
+impl ServingProcess {
     /// Starts `dayfly` with `args` on a free port, and waits until it is listening.
     pub fn start(args: &[&str]) -> Self {
         Self::start_with(args, &[])
@@ -96,14 +96,14 @@ impl Process {
             }
         });
         let mut out = BufReader::new(child.stdout.take().expect("it is piped"));
-        let (say, said) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         let draining = thread::spawn(move || {
             let mut first = String::new();
-            let _ = say.send(out.read_line(&mut first).map(|_| first));
+            let _ = sender.send(out.read_line(&mut first).map(|_| first));
             // Discard further output, so that the process never blocks on a full pipe.
             let _ = out.read_to_end(&mut Vec::new());
         });
-        let Ok(first) = said.recv_timeout(TIMEOUT) else {
+        let Ok(first) = receiver.recv_timeout(TIMEOUT) else {
             let _ = child.kill();
             panic!("{args:?} does not say that it listens; it said {}", log.lock().expect("the lock is not poisoned"))
         };
@@ -117,16 +117,16 @@ impl Process {
         Self { child, address, hello, log, readers: vec![logging, draining] }
     }
 
-    pub fn connect(&self) -> Connection {
-        Connection::open(self.address)
+    pub fn connect(&self) -> RawHttpConnection {
+        RawHttpConnection::open(self.address)
     }
 
-    pub fn get(&self, path: &str) -> Answer {
-        Connection::ask(self.address, "GET", path, None)
+    pub fn get(&self, path: &str) -> RawHttpResponse {
+        RawHttpConnection::request(self.address, "GET", path, None)
     }
 
-    pub fn send(&self, method: &str, path: &str, body: &Value) -> Answer {
-        Connection::ask(self.address, method, path, Some(body))
+    pub fn send(&self, method: &str, path: &str, body: &Value) -> RawHttpResponse {
+        RawHttpConnection::request(self.address, method, path, Some(body))
     }
 
     /// Returns everything that the process has written to stderr so far.
@@ -140,13 +140,13 @@ impl Process {
     }
 
     /// Sends `signal` to the process and waits for it to exit.
-    pub fn end(self, signal: &str) -> EndOf {
+    pub fn stop(self, signal: &str) -> ServingProcessExit {
         self.signal(signal);
-        self.ended()
+        self.wait_for_exit()
     }
 
     /// Waits for the process to exit, and panics after `TIMEOUT`.
-    pub fn ended(mut self) -> EndOf {
+    pub fn wait_for_exit(mut self) -> ServingProcessExit {
         let began = Instant::now();
         let status = loop {
             if let Some(status) = self.child.try_wait().expect("the test owns it") {
@@ -156,11 +156,11 @@ impl Process {
             thread::sleep(Duration::from_millis(20));
         };
         self.readers.drain(..).for_each(|reader| reader.join().expect("it reads to the end"));
-        EndOf { code: status.code(), log: self.log() }
+        ServingProcessExit { code: status.code(), log: self.log() }
     }
 }
 
-impl Drop for Process {
+impl Drop for ServingProcess {
     fn drop(&mut self) {
         // The process may already have exited, so errors are ignored.
         let _ = self.child.kill();

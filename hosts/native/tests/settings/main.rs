@@ -7,9 +7,9 @@ use std::process::{Command, Output};
 use serde_json::Value;
 
 /// A temporary working directory for `dayfly`, removed on drop.
-struct Folder(tempfile::TempDir);
+struct SettingsDirectory(tempfile::TempDir);
 
-impl Folder {
+impl SettingsDirectory {
     fn new(name: &str) -> Self {
         let path = tempfile::TempDir::with_prefix(name).expect("a temporary directory");
         Self(path)
@@ -22,14 +22,14 @@ impl Folder {
 
 /// Runs `dayfly` in `directory` with the environment `variables`, after removing all inherited
 /// `DAYFLY_*` variables.
-fn run(folder: &Path, variables: &[(&str, &str)], args: &[&str]) -> Output {
+fn run(directory: &Path, variables: &[(&str, &str)], args: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
     for (name, _) in std::env::vars_os() {
         if name.to_str().is_some_and(|name| name.starts_with("DAYFLY_")) {
             command.env_remove(name);
         }
     }
-    command.current_dir(folder).envs(variables.iter().copied()).args(args);
+    command.current_dir(directory).envs(variables.iter().copied()).args(args);
     command.output().expect("the program can be started")
 }
 
@@ -39,7 +39,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// Returns the value and origin of the setting `key` from the output of `dayfly config --json`.
 #[track_caller]
-fn told(output: &Output, key: &str) -> (Value, String) {
+fn value_and_origin(output: &Output, key: &str) -> (Value, String) {
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let all: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let settings = all["settings"].as_array().expect("a list");
@@ -48,88 +48,99 @@ fn told(output: &Output, key: &str) -> (Value, String) {
 }
 
 #[test]
-fn each_layer_covers_those_below() {
-    let folder = Folder::new("layers");
-    folder.write("dayfly.toml", "# ours\nregion = \"file\"\nzone = \"file\"\nstore-mib = 8\nlog = true\n");
+fn flags_override_environment_file_and_defaults() {
+    let directory = SettingsDirectory::new("layers");
+    directory.write("dayfly.toml", "# ours\nregion = \"file\"\nzone = \"file\"\nstore-mib = 8\nlog = true\n");
     let variables = [("DAYFLY_ZONE", "variable"), ("DAYFLY_STORE_MIB", "16"), ("DAYFLY_NAME", "")];
-    let output = run(folder.0.path(), &variables, &["config", "--json", "--store-mib", "32"]);
-    assert_eq!(told(&output, "store-mib"), (32.into(), "flag --store-mib".to_owned()));
-    assert_eq!(told(&output, "zone"), ("variable".into(), "environment DAYFLY_ZONE".to_owned()));
-    assert_eq!(told(&output, "region"), ("file".into(), "dayfly.toml line 2".to_owned()));
-    assert_eq!(told(&output, "log"), (true.into(), "dayfly.toml line 5".to_owned()));
-    assert_eq!(told(&output, "frame-kib"), (64.into(), "default".to_owned()));
-    assert_eq!(told(&output, "name"), (Value::Null, "default".to_owned()), "an empty variable counts as unset");
+    let output = run(directory.0.path(), &variables, &["config", "--json", "--store-mib", "32"]);
+    assert_eq!(value_and_origin(&output, "store-mib"), (32.into(), "flag --store-mib".to_owned()));
+    assert_eq!(value_and_origin(&output, "zone"), ("variable".into(), "environment DAYFLY_ZONE".to_owned()));
+    assert_eq!(value_and_origin(&output, "region"), ("file".into(), "dayfly.toml line 2".to_owned()));
+    assert_eq!(value_and_origin(&output, "log"), (true.into(), "dayfly.toml line 5".to_owned()));
+    assert_eq!(value_and_origin(&output, "frame-kib"), (64.into(), "default".to_owned()));
+    assert_eq!(
+        value_and_origin(&output, "name"),
+        (Value::Null, "default".to_owned()),
+        "an empty variable counts as unset"
+    );
 }
 
 #[test]
-fn the_file_is_that_of_the_flag_else_of_the_variable_else_the_usual_one() {
-    let folder = Folder::new("files");
+fn config_file_is_chosen_by_flag_variable_or_default() {
+    let directory = SettingsDirectory::new("files");
     for name in ["dayfly.toml", "flag.toml", "variable.toml"] {
-        folder.write(name, &format!("region = \"{name}\""));
+        directory.write(name, &format!("region = \"{name}\""));
     }
-    let region = |variables: &[(&str, &str)], args: &[&str]| told(&run(folder.0.path(), variables, args), "region").0;
+    let region = |variables: &[(&str, &str)], args: &[&str]| {
+        value_and_origin(&run(directory.0.path(), variables, args), "region").0
+    };
     let variable = [("DAYFLY_CONFIG", "variable.toml")];
     assert_eq!(region(&variable, &["config", "--json", "--config", "flag.toml"]), "flag.toml");
     assert_eq!(region(&variable, &["config", "--json"]), "variable.toml");
     assert_eq!(region(&[], &["config", "--json"]), "dayfly.toml");
-    let missing = run(folder.0.path(), &[], &["config", "--config", "missing.toml"]);
+    let missing = run(directory.0.path(), &[], &["config", "--config", "missing.toml"]);
     assert_eq!(missing.status.code(), Some(2));
     assert!(text(&missing.stderr).contains("cannot read missing.toml"), "{missing:?}");
 }
 
 #[test]
-fn a_mistake_is_told_with_its_place() {
-    let folder = Folder::new("mistakes");
-    let refused = |file: &str, variables: &[(&str, &str)], args: &[&str], told: &str| {
-        folder.write("dayfly.toml", file);
-        let output = run(folder.0.path(), variables, args);
-        assert_eq!(output.status.code(), Some(2), "{told}: {output:?}");
-        assert!(text(&output.stderr).contains(told), "{told}: {output:?}");
+fn invalid_setting_is_reported_with_its_origin() {
+    let directory = SettingsDirectory::new("mistakes");
+    let assert_rejected = |file: &str, variables: &[(&str, &str)], args: &[&str], message: &str| {
+        directory.write("dayfly.toml", file);
+        let output = run(directory.0.path(), variables, args);
+        assert_eq!(output.status.code(), Some(2), "{message}: {output:?}");
+        assert!(text(&output.stderr).contains(message), "{message}: {output:?}");
     };
-    refused(
+    assert_rejected(
         "\nregoin = \"x\"",
         &[],
         &["config"],
         "dayfly.toml line 2: there is no setting `regoin`; did you mean `region`?",
     );
-    refused("store-mib = 0", &[], &["up"], "store-mib must be a number from 1 to 1024 (from dayfly.toml line 1)");
-    refused("", &[("DAYFLY_FRAME_KIB", "3")], &["up"], "(from environment DAYFLY_FRAME_KIB)");
-    refused("", &[], &["up", "--retention", "0"], "(from flag --retention)");
-    refused("repair-kib = 8", &[], &["up"], "repair-kib must be at least frame-kib");
-    refused("[broker]\nurl = \"x\"", &[], &["config"], "dayfly.toml line 1: broker must be amqp://");
-    refused("", &[], &["node"], "no broker is configured: pass --broker");
-    refused("", &[], &["up", "--idle", "3"], "--idle needs --ephemeral");
+    assert_rejected(
+        "store-mib = 0",
+        &[],
+        &["up"],
+        "store-mib must be a number from 1 to 1024 (from dayfly.toml line 1)",
+    );
+    assert_rejected("", &[("DAYFLY_FRAME_KIB", "3")], &["up"], "(from environment DAYFLY_FRAME_KIB)");
+    assert_rejected("", &[], &["up", "--retention", "0"], "(from flag --retention)");
+    assert_rejected("repair-kib = 8", &[], &["up"], "repair-kib must be at least frame-kib");
+    assert_rejected("[broker]\nurl = \"x\"", &[], &["config"], "dayfly.toml line 1: broker must be amqp://");
+    assert_rejected("", &[], &["node"], "no broker is configured: pass --broker");
+    assert_rejected("", &[], &["up", "--idle", "3"], "--idle needs --ephemeral");
 }
 
 #[test]
-fn the_source_takes_precedence_over_the_spelling() {
-    let folder = Folder::new("aliases");
-    folder.write("dayfly.toml", "request-backlog = 1\nfreeze-on-exit = true\nlog = false");
+fn precedence_also_holds_between_aliases() {
+    let directory = SettingsDirectory::new("aliases");
+    directory.write("dayfly.toml", "request-backlog = 1\nfreeze-on-exit = true\nlog = false");
     let variables = [("DAYFLY_REQUEST_BACKLOG", "2"), ("DAYFLY_BROKER_LOG", "true"), ("DAYFLY_CLUTSER", "c")];
-    let output = run(folder.0.path(), &variables, &["config", "--json", "--queue", "3"]);
-    assert_eq!(told(&output, "queue").0, 3);
-    assert_eq!(told(&output, "keep").0, true);
-    assert_eq!(told(&output, "log"), (true.into(), "environment DAYFLY_BROKER_LOG".to_owned()));
+    let output = run(directory.0.path(), &variables, &["config", "--json", "--queue", "3"]);
+    assert_eq!(value_and_origin(&output, "queue").0, 3);
+    assert_eq!(value_and_origin(&output, "keep").0, true);
+    assert_eq!(value_and_origin(&output, "log"), (true.into(), "environment DAYFLY_BROKER_LOG".to_owned()));
     assert!(text(&output.stderr).contains("DAYFLY_CLUTSER; did you mean DAYFLY_CLUSTER?"), "{output:?}");
 
-    folder.write("dayfly.toml", "broker-log = true\nlog = false");
-    let output = run(folder.0.path(), &[], &["config"]);
+    directory.write("dayfly.toml", "broker-log = true\nlog = false");
+    let output = run(directory.0.path(), &[], &["config"]);
     assert!(text(&output.stderr).contains("also set under another name"), "{output:?}");
 }
 
 #[test]
 fn passwords_are_not_shown() {
-    let folder = Folder::new("passwords");
+    let directory = SettingsDirectory::new("passwords");
     let variables = [("DAYFLY_BROKER", "amqp://me:hunter2@127.0.0.1:1/")];
     for args in
         [&["config"][..], &["config", "--json"], &["node", "--help"], &["doctor"], &["node", "--listen", "127.0.0.1:0"]]
     {
-        let output = run(folder.0.path(), &variables, args);
+        let output = run(directory.0.path(), &variables, args);
         let all = text(&output.stdout) + &text(&output.stderr);
         assert!(!all.contains("hunter2"), "{args:?}: {all}");
     }
     assert_eq!(
-        told(&run(folder.0.path(), &variables, &["config", "--json"]), "broker").0,
+        value_and_origin(&run(directory.0.path(), &variables, &["config", "--json"]), "broker").0,
         "amqp://me:***@127.0.0.1:1/"
     );
 }

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
-use super::http::{Answer, Connection};
+use super::http::{RawHttpConnection, RawHttpResponse};
 
 /// A running `dayfly up --json` process, which is killed on drop.
-pub struct Cluster {
+pub struct UpTestCluster {
     child: Child,
     pub address: SocketAddr,
     /// The JSON startup message, which is the first line on stdout.
@@ -22,13 +22,13 @@ pub struct Cluster {
     reader: Option<thread::JoinHandle<()>>,
 }
 
-impl Cluster {
+impl UpTestCluster {
     /// Starts `dayfly up` with `args` on a free port, and waits until it is listening.
     pub fn start(args: &[&str]) -> Self {
         Self::start_as(Command::new(env!("CARGO_BIN_EXE_dayfly")), args)
     }
 
-    /// Starts a cluster like [`Cluster::start`], but from a prepared command, such as one with
+    /// Starts a cluster like [`UpTestCluster::start`], but from a prepared command, such as one with
     /// another user or stderr.
     pub fn start_as(mut program: Command, args: &[&str]) -> Self {
         let mut child = program
@@ -62,37 +62,37 @@ impl Cluster {
         self.child.id()
     }
 
-    pub fn connect(&self) -> Connection {
-        Connection::open(self.address)
+    pub fn connect(&self) -> RawHttpConnection {
+        RawHttpConnection::open(self.address)
     }
 
-    pub fn get(&self, path: &str) -> Answer {
-        Connection::ask(self.address, "GET", path, None)
+    pub fn get(&self, path: &str) -> RawHttpResponse {
+        RawHttpConnection::request(self.address, "GET", path, None)
     }
 
-    pub fn send(&self, method: &str, path: &str, body: &Value) -> Answer {
-        Connection::ask(self.address, method, path, Some(body))
+    pub fn send(&self, method: &str, path: &str, body: &Value) -> RawHttpResponse {
+        RawHttpConnection::request(self.address, method, path, Some(body))
     }
 
     /// Returns the names of all members that are not `gone`, according to whichever replica handles
     /// the request.
     pub fn members(&self) -> Vec<String> {
-        let answer = self.get("/v1/members?limit=10000");
-        let members = answer.json();
-        let members = members["members"].as_array().unwrap_or_else(|| panic!("{answer:?}"));
-        let here = members.iter().filter(|member| member["state"] != "gone");
-        here.map(|member| member["name"].as_str().expect("a name").to_owned()).collect()
+        let response = self.get("/v1/members?limit=10000");
+        let members = response.json();
+        let members = members["members"].as_array().unwrap_or_else(|| panic!("{response:?}"));
+        let present = members.iter().filter(|member| member["state"] != "gone");
+        present.map(|member| member["name"].as_str().expect("a name").to_owned()).collect()
     }
 
     /// Polls `GET path` until the response satisfies `wanted`, and panics after `TIMEOUT`.
-    pub fn await_that(&self, path: &str, wanted: impl Fn(&Answer) -> bool) {
+    pub fn wait_for_response(&self, path: &str, wanted: impl Fn(&RawHttpResponse) -> bool) {
         let began = Instant::now();
         loop {
-            let answer = self.get(path);
-            if wanted(&answer) {
+            let response = self.get(path);
+            if wanted(&response) {
                 return;
             }
-            assert!(began.elapsed() < TIMEOUT, "{path}: {answer:?}");
+            assert!(began.elapsed() < TIMEOUT, "{path}: {response:?}");
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -103,7 +103,7 @@ impl Cluster {
     }
 
     /// Waits for a status line that is printed after this call and satisfies `wanted`.
-    pub fn await_line(&self, wanted: impl Fn(&Value) -> bool) -> Value {
+    pub fn wait_for_line(&self, wanted: impl Fn(&Value) -> bool) -> Value {
         let began = Instant::now();
         let seen = self.lines.lock().expect("the lock is not poisoned").len();
         loop {
@@ -118,7 +118,7 @@ impl Cluster {
 
     /// Sends `signal`, asserts that the process exits with code 0, and returns its last status
     /// line.
-    pub fn end(mut self, signal: &str) -> Value {
+    pub fn stop(mut self, signal: &str) -> Value {
         let sent = Command::new("kill").args([&format!("-{signal}"), &self.child.id().to_string()]).status();
         assert!(sent.expect("kill runs").success());
         let status = self.child.wait().expect("it ends");
@@ -128,7 +128,7 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
+impl Drop for UpTestCluster {
     fn drop(&mut self) {
         // The process may already have exited, so errors are ignored.
         let _ = self.child.kill();

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
-use super::cluster::Cluster;
+use super::cluster::UpTestCluster;
 
 /// How long to retry a read whose replica may not have received an earlier write yet.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -62,7 +62,7 @@ fn is_read(command: &str) -> bool {
 }
 
 fn run_page(page: &Path, examples: &[Example]) {
-    let cluster = Cluster::start(&["--replicas", "3"]);
+    let cluster = UpTestCluster::start(&["--replicas", "3"]);
     let address = cluster.address.to_string();
     let directory = tempfile::tempdir().expect("a temporary directory");
     let binaries = Path::new(env!("CARGO_BIN_EXE_dayfly")).parent().expect("the binary has a directory");

@@ -4,11 +4,11 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::cluster::Cluster;
+use super::cluster::UpTestCluster;
 
 #[test]
 fn get_and_update_print_a_set_beyond_the_response_limit() {
-    let cluster = Cluster::start(&["--replicas", "1"]);
+    let cluster = UpTestCluster::start(&["--replicas", "1"]);
     let mut elements: Vec<String> = (0..80).map(|number| format!("{number:02}{}", "x".repeat(60_000))).collect();
     for element in &elements {
         let add = json!([{"type": "orset", "key": "large", "add": [element]}]);

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::cluster::Cluster;
+use crate::cluster::UpTestCluster;
 
 #[test]
 fn the_startup_message_says_when_data_is_in_memory_only() {
@@ -14,7 +14,7 @@ fn the_startup_message_says_when_data_is_in_memory_only() {
     // Without `--broker`, the broker log is held in this process's memory, so `--log` persists
     // nothing.
     for (args, is_memory_only) in [(&[][..], true), (&["--log"][..], true), (&["--data", data][..], false)] {
-        assert_eq!(Cluster::start(args).hello["memory_only"], is_memory_only, "{args:?}");
+        assert_eq!(UpTestCluster::start(args).hello["memory_only"], is_memory_only, "{args:?}");
         let line = second_line(args);
         assert_eq!(line.contains("in memory only") && line.contains("--data"), is_memory_only, "{args:?}: {line}");
     }

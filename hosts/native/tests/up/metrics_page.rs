@@ -1,12 +1,12 @@
 //! Checks that the table in `docs/reference/metrics.md` matches the metrics that `dayfly up`
 //! exports.
 
-use super::cluster::Cluster;
+use super::cluster::UpTestCluster;
 use dayfly_test_support::manual;
 
 #[test]
-fn the_manual_tells_each_metric() {
-    let cluster = Cluster::start(&["--replicas", "1"]);
+fn manual_lists_every_metric() {
+    let cluster = UpTestCluster::start(&["--replicas", "1"]);
     let page = cluster.get("/metrics").text();
     let after = |mark: &'static str| page.lines().filter_map(move |line| line.strip_prefix(mark)?.split_once(' '));
     let rows = after("# HELP ").zip(after("# TYPE ")).map(|((name, help), (same, kind))| {

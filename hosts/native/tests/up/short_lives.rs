@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use super::cluster::Cluster;
+use super::cluster::UpTestCluster;
 use super::{VISITS, increment};
 
 /// Enough keys that a bootstrap takes longer than most replicas live.
 const KEYS: usize = 30_000;
 
 #[test]
-fn the_database_outlives_replicas_that_die_before_they_are_filled() {
-    let cluster = Cluster::start(&["--replicas", "4", "--ephemeral", "--mean-life", "0.5", "--seed", "3"]);
+fn data_survives_replicas_dying_during_bootstrap() {
+    let cluster = UpTestCluster::start(&["--replicas", "4", "--ephemeral", "--mean-life", "0.5", "--seed", "3"]);
     for first in (0..KEYS).step_by(1_000) {
         let set = |n| json!({ "type": "lwwregister", "key": format!("key-{n}"), "set": n });
         let batch = json!((first..first + 1_000).map(set).collect::<Vec<_>>());
@@ -23,16 +23,16 @@ fn the_database_outlives_replicas_that_die_before_they_are_filled() {
         while cluster.send("POST", "/v1/batch", &batch).status != 200 {}
     }
     let killed = cluster.last_line()["killed"].as_u64().unwrap_or(0);
-    let line = cluster.await_line(|line| line["killed"].as_u64() >= Some(killed + 20));
+    let line = cluster.wait_for_line(|line| line["killed"].as_u64() >= Some(killed + 20));
     assert_eq!((&line["complete_losses"], &line["lost"]), (&json!(0), &json!(0)), "{line}");
     for n in (0..KEYS).step_by(97) {
-        cluster.await_that(&format!("/v1/data/lwwregister/key-{n}"), |answer| answer.json()["value"] == n);
+        cluster.wait_for_response(&format!("/v1/data/lwwregister/key-{n}"), |response| response.json()["value"] == n);
     }
 }
 
 #[test]
-fn a_machine_that_sleeps_ends_no_life() {
-    let cluster = Cluster::start(&["--replicas", "3", "--ephemeral", "--mean-life", "2"]);
+fn process_pause_does_not_count_towards_lifetimes() {
+    let cluster = UpTestCluster::start(&["--replicas", "3", "--ephemeral", "--mean-life", "2"]);
     assert_eq!(increment(&cluster).status, 200);
     let signal = |signal: &str| {
         let sent = Command::new("kill").args([signal, &*cluster.id().to_string()]).status();
@@ -43,7 +43,7 @@ fn a_machine_that_sleeps_ends_no_life() {
     thread::sleep(Duration::from_secs(8));
     signal("-CONT");
     for _ in 0..20 {
-        cluster.await_that(VISITS, |answer| answer.status == 200 && answer.json()["value"] == 1);
+        cluster.wait_for_response(VISITS, |response| response.status == 200 && response.json()["value"] == 1);
         thread::sleep(Duration::from_millis(100));
     }
     assert_eq!(cluster.last_line()["complete_losses"], 0);

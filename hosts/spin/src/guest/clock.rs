@@ -21,13 +21,13 @@ pub fn now() -> Now {
 }
 
 /// Sleeps for `ms` milliseconds.
-pub async fn pause(ms: u64) {
+pub async fn sleep_ms(ms: u64) {
     monotonic_clock::wait_for(ms.saturating_mul(1_000_000)).await;
 }
 
 /// Awaits a future, or returns `None` if it takes longer than `ms` milliseconds.
-pub async fn within<T>(ms: u64, what: impl Future<Output = T>) -> Option<T> {
-    match select(pin!(what), pin!(pause(ms))).await {
+pub async fn timeout_ms<T>(ms: u64, future: impl Future<Output = T>) -> Option<T> {
+    match select(pin!(future), pin!(sleep_ms(ms))).await {
         Either::Left((done, _)) => Some(done),
         Either::Right(_) => None,
     }
@@ -39,6 +39,6 @@ pub fn random() -> u64 {
 }
 
 /// Returns a random number between 0 and 1.
-pub fn chance() -> f64 {
+pub fn random_fraction() -> f64 {
     random() as f64 / u64::MAX as f64
 }

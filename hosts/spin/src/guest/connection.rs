@@ -1,6 +1,6 @@
 //! Connects an AMQP session to the byte stream of a socket, with optional TLS in between.
 
-use dayfly_amqp::session::Session;
+use dayfly_amqp::session::AmqpSession;
 use spin_sdk::wit_bindgen::StreamWriter;
 
 use super::clock::now_ms;
@@ -9,22 +9,22 @@ use super::tls::Tls;
 /// A connection to the broker.
 pub struct BrokerConnection {
     pub number: u64,
-    pub session: Session,
+    pub session: AmqpSession,
     pub tls: Option<Tls>,
     /// The socket's write half. `None` while a writer task holds it.
     pub writer: Option<StreamWriter<u8>>,
     pub is_ready: bool,
     /// Number of consumers on the `anyone` queue at connection time, which are the peers that can
     /// serve a bootstrap.
-    pub servers: u32,
+    pub bootstrap_peers: u32,
 }
 
 impl BrokerConnection {
     /// Feeds bytes from the socket to the AMQP session, decrypting them first if TLS is used.
-    pub fn take_in(&mut self, bytes: &[u8]) -> Result<(), String> {
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<(), String> {
         match &mut self.tls {
-            Some(tls) => self.session.take_in(&tls.exchange(bytes, &[])?, now_ms()),
-            None => self.session.take_in(bytes, now_ms()),
+            Some(tls) => self.session.receive(&tls.exchange(bytes, &[])?, now_ms()),
+            None => self.session.receive(bytes, now_ms()),
         }
         Ok(())
     }

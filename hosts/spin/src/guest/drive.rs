@@ -7,19 +7,19 @@ use dayfly_amqp::session;
 use dayfly_driver::{Action, Task};
 use spin_sdk::wit_bindgen::spawn;
 
-use super::bindings::dayfly::replica::outbox::{self, Receipt, Verdict};
+use super::bindings::dayfly::replica::outbox::{self, BrokerOutcome, Receipt};
 use super::bindings::dayfly::replica::types::{self, Effects};
 use super::bindings::dayfly::replica::{checkpoint, inbox, leases, lifecycle, log_check};
-use super::clock::{now, now_ms, pause, random};
-use super::host::{Host, State};
-use super::log::tell;
-use super::policy::{END, Guest};
+use super::clock::{now, now_ms, random, sleep_ms};
+use super::host::{HostState, SpinHost};
+use super::log::log_line;
+use super::policy::{SHUTDOWN_TIMEOUT, SpinDriverTypes};
 
 /// Longest sleep between two checks of the driver's timers, in milliseconds.
 const WAIT_MAX_MS: u64 = 50;
 
 /// Returns an empty set of effects.
-pub fn nothing() -> Effects {
+pub fn no_effects() -> Effects {
     Effects {
         frames: Vec::new(),
         next_tick: None,
@@ -31,29 +31,29 @@ pub fn nothing() -> Effects {
     }
 }
 
-impl Host {
+impl SpinHost {
     /// Passes the effects of a component call to the driver and performs the resulting non-blocking
     /// actions.
-    pub fn take(&self, effects: Effects) {
+    pub fn apply_effects(&self, effects: Effects) {
         let Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
         let mut guard = self.state.borrow_mut();
         let state = &mut *guard;
         if let Some(replica) = state.replica.as_ref().filter(|_| serve_anyone) {
-            state.filled_ms.get_or_insert_with(|| now_ms().saturating_sub(replica.started_ms));
+            state.bootstrap_ms.get_or_insert_with(|| now_ms().saturating_sub(replica.started_ms));
         }
         if started_anew {
             state.awaits_reload = true;
             state.fail_storing("the replica dropped its state after a long freeze".to_owned());
         }
-        frames.iter().for_each(|frame| state.writes.note_frame(frame.id));
+        frames.iter().for_each(|frame| state.writes.record_sent(frame.id));
         let effects =
             dayfly_driver::Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with };
         state.driver.take(effects, now());
-        state.act();
+        state.perform_actions();
     }
 
     /// Runs the driver's tasks until none is left or an exclusive task has to finish first.
-    pub fn carry_out(self: &Rc<Self>) {
+    pub fn run_tasks(self: &Rc<Self>) {
         while let Some(task) = self.next_task() {
             let effects = match task {
                 Task::Tick => lifecycle::tick(),
@@ -63,12 +63,12 @@ impl Host {
                 Task::Settle(receipts) => {
                     let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
                     let mut state = self.state.borrow_mut();
-                    receipts.iter().for_each(|receipt| state.writes.note_verdict(receipt.id, receipt.verdict));
+                    receipts.iter().for_each(|receipt| state.writes.record_outcome(receipt.id, receipt.verdict));
                     drop(state);
                     outbox::settle(&receipts)
                 }
                 Task::Receive(bodies) => {
-                    self.state.borrow_mut().has_heard = true;
+                    self.state.borrow_mut().needs_checkpoint = true;
                     inbox::receive(&bodies)
                 }
                 Task::Replay(bodies, end) => checkpoint::replay(&bodies, end),
@@ -89,15 +89,15 @@ impl Host {
                     let host = Rc::clone(self);
                     // `connect_to_broker` logs a failure and reports it to the driver, so the
                     // result can be dropped.
-                    spawn(async move { drop(host.reach_broker().await) });
+                    spawn(async move { drop(host.connect_to_broker().await) });
                     continue;
                 }
                 Task::Disconnect => {
-                    self.state.borrow_mut().link = None;
+                    self.state.borrow_mut().connection = None;
                     continue;
                 }
                 Task::ReadLog => {
-                    if let Some(link) = &mut self.state.borrow_mut().link {
+                    if let Some(link) = &mut self.state.borrow_mut().connection {
                         link.session.read_log(random());
                     }
                     continue;
@@ -108,26 +108,26 @@ impl Host {
                     continue;
                 }
                 task @ (Task::Load | Task::SaveAll | Task::Retire) => {
-                    self.state.borrow_mut().is_on_errand = true;
-                    spawn(run(Errand(Rc::clone(self)), task));
+                    self.state.borrow_mut().in_exclusive_task = true;
+                    spawn(run_exclusive(ExclusiveTask(Rc::clone(self)), task));
                     break;
                 }
                 // Spin never freezes an instance, and this host batches writes with a fixed delay.
                 Task::Suspend | Task::SendBurst => continue,
             };
-            self.take(effects);
+            self.apply_effects(effects);
         }
-        self.begin_calls();
+        self.spawn_calls();
         self.flush();
     }
 
-    fn next_task(&self) -> Option<Task<Guest>> {
+    fn next_task(&self) -> Option<Task<SpinDriverTypes>> {
         let mut state = self.state.borrow_mut();
-        if !state.has_begun || state.is_on_errand {
+        if !state.is_started || state.in_exclusive_task {
             return None;
         }
         let task = state.driver.next(now());
-        state.act();
+        state.perform_actions();
         task
     }
 
@@ -136,7 +136,7 @@ impl Host {
         let now = now();
         let is_due = self.state.borrow().driver.due(now).is_some_and(|due| due <= now.steady);
         if is_due {
-            self.carry_out();
+            self.run_tasks();
         } else {
             self.flush();
         }
@@ -152,7 +152,7 @@ impl Host {
     }
 
     async fn save(self: Rc<Self>) {
-        let is_stored = self.persist().await.is_ok() && (!self.is_store_outdated() || self.bundle().await);
+        let is_stored = self.persist().await.is_ok() && (!self.is_store_outdated() || self.try_checkpoint().await);
         self.state.borrow_mut().driver.saved(is_stored, now());
     }
 
@@ -160,27 +160,27 @@ impl Host {
     async fn retire(self: &Rc<Self>) {
         let unsent = self.state.borrow().driver.unsent_writes();
         if unsent > 0 {
-            tell(&format!("{unsent} writes are saved but not sent: {}", self.unconfirmed()));
+            log_line(&format!("{unsent} writes are saved but not sent: {}", self.unconfirmed()));
         }
-        if let Some(link) = &mut self.state.borrow_mut().link {
+        if let Some(link) = &mut self.state.borrow_mut().connection {
             link.session.delete_inbox();
             link.session.close();
         }
         self.flush();
-        let until = now().steady + END;
-        while self.state.borrow().link.is_some() && now().steady < until {
-            pause(1).await;
+        let until = now().steady + SHUTDOWN_TIMEOUT;
+        while self.state.borrow().connection.is_some() && now().steady < until {
+            sleep_ms(1).await;
             self.flush();
         }
-        self.state.borrow_mut().link = None;
+        self.state.borrow_mut().connection = None;
     }
 }
 
-impl State {
+impl HostState {
     /// Performs the driver's pending actions on the AMQP session, without writing to the socket.
-    fn act(&mut self) {
+    fn perform_actions(&mut self) {
         while let Some(action) = self.driver.next_action() {
-            match (action, &mut self.link) {
+            match (action, &mut self.connection) {
                 (Action::ServeAnyone(serve), Some(link)) => link.session.serve_anyone(serve),
                 (Action::Publish(frames), Some(link)) => {
                     for frame in frames {
@@ -192,7 +192,7 @@ impl State {
                             types::Route::Log => Route::Log,
                         };
                         let (id, body, ttl_ms) = (frame.id, frame.body, frame.ttl_ms);
-                        link.session.publish(session::Frame { id, route, body, ttl_ms });
+                        link.session.publish(session::SessionFrame { id, route, body, ttl_ms });
                     }
                 }
                 (Action::Acknowledge(tags), Some(link)) => link.session.acknowledge(&tags),
@@ -205,35 +205,36 @@ impl State {
 
 impl From<dayfly_driver::Receipt> for Receipt {
     fn from(receipt: dayfly_driver::Receipt) -> Self {
-        let verdict = match receipt.verdict {
-            dayfly_driver::Verdict::Confirmed => Verdict::Confirmed,
-            dayfly_driver::Verdict::Unroutable => Verdict::Unroutable,
-            dayfly_driver::Verdict::Failed => Verdict::Failed,
+        let outcome = match receipt.verdict {
+            dayfly_driver::BrokerOutcome::Confirmed => BrokerOutcome::Confirmed,
+            dayfly_driver::BrokerOutcome::Unroutable => BrokerOutcome::Unroutable,
+            dayfly_driver::BrokerOutcome::Failed => BrokerOutcome::Failed,
         };
-        Self { id: receipt.id, verdict }
+        Self { id: receipt.id, outcome }
     }
 }
 
 /// Guard for an asynchronous driver task that must finish before any other task starts.
-struct Errand(Rc<Host>);
+struct ExclusiveTask(Rc<SpinHost>);
 
-impl Drop for Errand {
+impl Drop for ExclusiveTask {
     fn drop(&mut self) {
-        self.0.state.borrow_mut().is_on_errand = false;
+        self.0.state.borrow_mut().in_exclusive_task = false;
     }
 }
 
-async fn run(errand: Errand, task: Task<Guest>) {
-    let host = Rc::clone(&errand.0);
+async fn run_exclusive(guard: ExclusiveTask, task: Task<SpinDriverTypes>) {
+    let host = Rc::clone(&guard.0);
     match task {
         Task::Load => host.load().await,
         Task::Retire => host.retire().await,
         _ => {
-            if host.persist().await.is_err() || host.is_store_outdated() || host.replica().shelf.has_many_writes() {
-                host.bundle().await;
+            if host.persist().await.is_err() || host.is_store_outdated() || host.replica().checkpoints.has_many_writes()
+            {
+                host.try_checkpoint().await;
             }
         }
     }
-    drop(errand);
-    host.carry_out();
+    drop(guard);
+    host.run_tasks();
 }

@@ -3,66 +3,66 @@
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 
-use dayfly_amqp::session::Address;
+use dayfly_amqp::session::BrokerAddress;
 use dayfly_amqp::{Names, Refusal};
 use dayfly_driver::{Disclosure, Driver};
-use dayfly_host::storage::{Backlog, Shelf};
+use dayfly_host::storage::{Backlog, KeyValueCheckpoints};
 
-use super::answer::{Answer, check_cluster_keys, no_replica, not_stored, unconfirmed};
 use super::bindings::dayfly::replica::outbox::Verdict;
 use super::bindings::dayfly::replica::{api, bursts};
-use super::clock::{now_ms, pause};
+use super::clock::{now_ms, sleep_ms};
 use super::connection::BrokerConnection;
-use super::log::tell;
-use super::policy::{Guest, driver};
+use super::log::log_line;
+use super::policy::{SpinDriverTypes, driver};
+use super::response::{SpinResponse, check_cluster_keys, no_replica, not_stored, unconfirmed};
 use super::values::SpinValues;
-use super::writes::{Write, Writes};
-use crate::settings::{Confirm, Settings};
+use super::writes::{FrameProgress, PendingFrames};
+use crate::settings::{SpinConfirm, SpinSettings};
 
 /// Time limit for storing a write and getting it confirmed by the broker, in milliseconds.
 pub const CONFIRM_MS: u64 = 10_000;
 
 /// One Spin instance. Its replica is started by the first request.
 #[derive(Default)]
-pub struct Host {
-    pub state: RefCell<State>,
+pub struct SpinHost {
+    pub state: RefCell<HostState>,
     /// The settings, which the first request reads from Spin's variables.
-    pub settings: OnceCell<Settings>,
+    pub settings: OnceCell<SpinSettings>,
 }
 
 /// The replica's identity, settings and checkpoint store, which are fixed once it has started.
-pub struct Replica {
+pub struct ReplicaInfo {
     pub name: String,
-    pub settings: Settings,
-    pub address: Address,
+    pub settings: SpinSettings,
+    pub address: BrokerAddress,
     pub names: Names,
-    pub shelf: Shelf<SpinValues>,
+    pub checkpoints: KeyValueCheckpoints<SpinValues>,
     pub started_ms: u64,
 }
 
 /// Mutable state shared by the tasks of an instance.
-pub struct State {
-    pub driver: Driver<Guest>,
-    pub replica: Option<Rc<Replica>>,
+pub struct HostState {
+    pub driver: Driver<SpinDriverTypes>,
+    pub replica: Option<Rc<ReplicaInfo>>,
     /// Whether the component has been started and has loaded the stored state.
-    pub has_begun: bool,
+    pub is_started: bool,
     /// Whether a task is starting the replica.
     pub is_starting: bool,
     /// Whether the background task that services timers is running.
-    pub is_tended: bool,
+    pub has_timer_task: bool,
     /// Whether an exclusive task is running. The driver is not polled until it finishes.
-    pub is_on_errand: bool,
+    pub in_exclusive_task: bool,
     /// Whether a task is writing a checkpoint.
-    pub is_bundling: bool,
+    pub is_checkpointing: bool,
     /// Number of requests in progress, including wake streams.
-    pub active: usize,
+    pub active_requests: usize,
     /// Unix time in milliseconds at which the most recent request finished.
     pub idle_since_ms: u64,
     /// Number of webhook calls in progress.
     pub calls: usize,
     /// Duration of the bootstrap in milliseconds, or `None` until it has finished.
-    pub filled_ms: Option<u64>,
-    pub writes: Writes,
+    pub bootstrap_ms: Option<u64>,
+    pub writes: PendingFrames,
     pub backlog: Backlog,
     /// Whether a task is storing the backlog. Only one may do so at a time, or a crash could leave
     /// a later delta stored without an earlier one.
@@ -71,101 +71,101 @@ pub struct State {
     pub store_failures: (u64, String),
     /// Whether the component has dropped its state after a long freeze and not reloaded it yet.
     pub awaits_reload: bool,
-    pub link: Option<BrokerConnection>,
+    pub connection: Option<BrokerConnection>,
     pub is_connecting: bool,
     /// Whether the last attempt to connect to the broker failed.
-    pub is_away: bool,
+    pub last_connect_failed: bool,
     /// Whether the broker is blocking publishes. Used to log each change only once.
     pub is_blocked: bool,
     /// Whether the broker was unreachable or blocked since the key-value store was last read.
     pub had_outage: bool,
     /// Number of broker connections opened so far, used to give each an id.
-    pub links: u64,
+    pub connection_count: u64,
     /// The error that ended the last broker connection.
-    pub trouble: Option<Refusal>,
+    pub connection_error: Option<Refusal>,
     /// Whether the state may contain changes from peers that the last checkpoint lacks.
-    pub has_heard: bool,
+    pub needs_checkpoint: bool,
 }
 
-impl Default for State {
+impl Default for HostState {
     fn default() -> Self {
         Self {
             driver: driver(),
             replica: None,
-            has_begun: false,
+            is_started: false,
             is_starting: false,
-            is_tended: false,
-            is_on_errand: false,
-            is_bundling: false,
-            active: 0,
+            has_timer_task: false,
+            in_exclusive_task: false,
+            is_checkpointing: false,
+            active_requests: 0,
             idle_since_ms: 0,
             calls: 0,
-            filled_ms: None,
-            writes: Writes::default(),
+            bootstrap_ms: None,
+            writes: PendingFrames::default(),
             backlog: Backlog::default(),
             is_storing: false,
             store_failures: Default::default(),
             awaits_reload: false,
-            link: None,
+            connection: None,
             is_connecting: false,
-            is_away: false,
+            last_connect_failed: false,
             is_blocked: false,
             had_outage: false,
-            links: 0,
-            trouble: None,
-            has_heard: false,
+            connection_count: 0,
+            connection_error: None,
+            needs_checkpoint: false,
         }
     }
 }
 
-impl State {
+impl HostState {
     /// Fails all tasks that wait for the store. The changes are retried later.
     pub fn fail_storing(&mut self, reason: String) {
         if reason != self.store_failures.1 {
-            tell(&reason);
+            log_line(&reason);
         }
         self.store_failures = (self.store_failures.0 + 1, reason);
     }
 
     /// Returns whether the replica is awake and can serve requests.
     pub fn is_ready(&self) -> bool {
-        self.driver.is_awake() && !self.driver.is_waking() && !self.is_on_errand
+        self.driver.is_awake() && !self.driver.is_waking() && !self.in_exclusive_task
     }
 }
 
-impl Host {
+impl SpinHost {
     /// Returns the replica's fixed properties. Panics if it has not been started.
-    pub fn replica(&self) -> Rc<Replica> {
+    pub fn replica(&self) -> Rc<ReplicaInfo> {
         Rc::clone(self.state.borrow().replica.as_ref().expect("the replica has been started"))
     }
 
     /// Polls until the condition holds, running the driver's timers in the meantime.
-    pub async fn until(self: &Rc<Self>, holds: impl Fn(&State) -> bool) {
-        self.until_within(u64::MAX, holds).await;
+    pub async fn wait_until(self: &Rc<Self>, condition: impl Fn(&HostState) -> bool) {
+        self.wait_until_timeout(u64::MAX, condition).await;
     }
 
     /// Polls until the condition holds or `ms` milliseconds have passed.
-    pub async fn until_within(self: &Rc<Self>, ms: u64, holds: impl Fn(&State) -> bool) {
+    pub async fn wait_until_timeout(self: &Rc<Self>, ms: u64, condition: impl Fn(&HostState) -> bool) {
         let until_ms = now_ms().saturating_add(ms);
-        while !holds(&self.state.borrow()) && now_ms() < until_ms {
-            pause(1).await;
+        while !condition(&self.state.borrow()) && now_ms() < until_ms {
+            sleep_ms(1).await;
             self.tick();
         }
     }
 
     /// Handles a request to the HTTP API, and holds the response until it is durable.
-    pub async fn answer(self: &Rc<Self>, request: &api::Request) -> Answer {
-        let _busy = Busy::new(self);
-        if let Err(refused) = self.begin().await {
-            return refused;
+    pub async fn handle_request(self: &Rc<Self>, request: &api::Request) -> SpinResponse {
+        let _busy = RequestGuard::new(self);
+        if let Err(rejection) = self.ensure_awake().await {
+            return rejection;
         }
         let replica = self.replica();
         // Wait for the bootstrap, so that the response includes the peers' data. After the timeout,
         // the replica responds from partial state and marks the response as incomplete.
-        let fill_ms = (replica.started_ms + replica.settings.fill_ms).saturating_sub(now_ms());
-        self.until_within(fill_ms, |state| state.driver.is_complete()).await;
-        if let Err(refused) = check_cluster_keys() {
-            return refused;
+        let bootstrap_wait_ms = (replica.started_ms + replica.settings.bootstrap_wait_ms).saturating_sub(now_ms());
+        self.wait_until_timeout(bootstrap_wait_ms, |state| state.driver.is_complete()).await;
+        if let Err(rejection) = check_cluster_keys() {
+            return rejection;
         }
         let Some((response, write)) = self.invoke(request).await else {
             return no_replica("the replica abandoned the request while waiting for a counter lease");
@@ -175,7 +175,7 @@ impl Host {
         };
         match self.await_durability(disclosure, write.as_deref(), replica.settings.confirm).await {
             Ok(()) => response.into(),
-            Err(error) => error.with("dayfly-replica", &replica.name),
+            Err(error) => error.with_header("dayfly-replica", &replica.name),
         }
     }
 
@@ -183,20 +183,20 @@ impl Host {
     async fn await_durability(
         self: &Rc<Self>,
         disclosure: Disclosure,
-        write: Option<&Write>,
-        confirm: Confirm,
-    ) -> Result<(), Answer> {
-        if write.is_none() && !confirm.by_store() {
+        write: Option<&FrameProgress>,
+        confirm: SpinConfirm,
+    ) -> Result<(), SpinResponse> {
+        if write.is_none() && !confirm.requires_store() {
             return Ok(());
         }
         let until_ms = now_ms() + CONFIRM_MS;
         self.record_changes();
-        if confirm == Confirm::Local {
+        if confirm == SpinConfirm::Local {
             return Ok(());
         }
         self.send_unawaited_writes();
         if let Err(reason) = self.store_backlog().await
-            && confirm.by_store()
+            && confirm.requires_store()
         {
             return Err(not_stored(disclosure, &reason));
         }
@@ -212,19 +212,24 @@ impl Host {
         let is_needed =
             Some(self.state.borrow()).is_some_and(|it| !it.backlog.is_empty() && !it.writes.is_batch_open());
         if is_needed {
-            self.take(bursts::send());
+            self.apply_effects(bursts::send());
             self.flush();
         }
     }
 
     /// Waits until a write's frame is sent and, if `confirm` requires it, confirmed by the broker.
-    async fn await_frame(self: &Rc<Self>, write: &Write, confirm: Confirm, until_ms: u64) -> Result<(), Answer> {
+    async fn await_frame(
+        self: &Rc<Self>,
+        write: &FrameProgress,
+        confirm: SpinConfirm,
+        until_ms: u64,
+    ) -> Result<(), SpinResponse> {
         loop {
             self.tick();
-            match write.verdict.get() {
-                _ if !confirm.by_broker() && (write.is_sent.get() || now_ms() >= until_ms) => return Ok(()),
+            match write.outcome.get() {
+                _ if !confirm.requires_broker() && (write.is_sent.get() || now_ms() >= until_ms) => return Ok(()),
                 Some(Verdict::Confirmed) => return Ok(()),
-                None if now_ms() < until_ms => pause(1).await,
+                None if now_ms() < until_ms => sleep_ms(1).await,
                 None | Some(Verdict::Failed | Verdict::Unroutable) => {
                     return Err(unconfirmed(&self.unconfirmed()));
                 }
@@ -235,19 +240,19 @@ impl Host {
 
 /// Guard that keeps the replica awake while a request is in progress. It is also released if Spin
 /// cancels the task.
-pub struct Busy(Rc<Host>);
+pub struct RequestGuard(Rc<SpinHost>);
 
-impl Busy {
-    pub fn new(host: &Rc<Host>) -> Self {
-        host.state.borrow_mut().active += 1;
+impl RequestGuard {
+    pub fn new(host: &Rc<SpinHost>) -> Self {
+        host.state.borrow_mut().active_requests += 1;
         Self(Rc::clone(host))
     }
 }
 
-impl Drop for Busy {
+impl Drop for RequestGuard {
     fn drop(&mut self) {
         let mut state = self.0.state.borrow_mut();
-        state.active -= 1;
+        state.active_requests -= 1;
         state.idle_since_ms = now_ms();
     }
 }

@@ -4,14 +4,14 @@
 //! relied on. Each request task stores the changes that its response depends on before it returns.
 
 use super::bindings::dayfly::replica::journal;
-use super::clock::{now_ms, pause};
-use super::host::{CONFIRM_MS, Host};
-use super::values::shelved;
+use super::clock::{now_ms, sleep_ms};
+use super::host::{CONFIRM_MS, SpinHost};
+use super::values::to_storage_parts;
 
-impl Host {
+impl SpinHost {
     /// Adds the changes since the last call to the backlog, which is stored in the background.
     pub fn record_changes(&self) {
-        let delta = journal::take().map(shelved);
+        let delta = journal::take().map(to_storage_parts);
         self.state.borrow_mut().backlog.push(delta);
     }
 
@@ -49,12 +49,12 @@ impl Host {
                 }
                 !std::mem::replace(&mut state.is_storing, true)
             };
-            if is_turn { self.store_next(Storing(self)).await } else { pause(1).await }
+            if is_turn { self.store_next(StoreGuard(self)).await } else { sleep_ms(1).await }
         }
     }
 
     /// Stores the next batch of deltas as one value, or a full checkpoint if the backlog needs one.
-    async fn store_next(&self, _turn: Storing<'_>) {
+    async fn store_next(&self, _turn: StoreGuard<'_>) {
         let (needs_checkpoint, recorded) = {
             let backlog = &self.state.borrow().backlog;
             (backlog.needs_checkpoint(), backlog.recorded())
@@ -63,7 +63,7 @@ impl Host {
             self.checkpoint().await.map(|()| recorded)
         } else {
             let (parts, last) = self.state.borrow().backlog.next_value();
-            self.replica().shelf.store_delta(parts).await.map(|()| last)
+            self.replica().checkpoints.store_delta(parts).await.map(|()| last)
         };
         let mut state = self.state.borrow_mut();
         match stored {
@@ -74,9 +74,9 @@ impl Host {
 }
 
 /// Guard for the exclusive right to store the backlog, released on completion or cancellation.
-struct Storing<'a>(&'a Host);
+struct StoreGuard<'a>(&'a SpinHost);
 
-impl Drop for Storing<'_> {
+impl Drop for StoreGuard<'_> {
     fn drop(&mut self) {
         self.0.state.borrow_mut().is_storing = false;
     }

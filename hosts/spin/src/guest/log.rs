@@ -5,7 +5,7 @@ use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::spawn;
 
 /// Writes a line to stderr from a background task.
-pub fn tell(line: &str) {
+pub fn log_line(line: &str) {
     let line = format!("dayfly: {line}\n").into_bytes();
     spawn(async move {
         let (mut writer, reader) = wit_stream::new();

@@ -10,35 +10,35 @@ use dayfly_driver::{Driver, FrameId, Lease, Policy};
 use super::bindings::dayfly::replica::api;
 use super::bindings::dayfly::replica::types::Frame;
 use super::clock::now;
-use super::writes::Write;
+use super::writes::FrameProgress;
 
 /// Length of the awake period that a replica announces, in milliseconds. A graceful shutdown ends
 /// it early.
-pub const LEASE_MS: u64 = 10_000;
+pub const AWAKE_PERIOD_MS: u64 = 10_000;
 /// How long a shutdown waits for frames without writes to be confirmed, and again for the
 /// connection to close.
-pub const END: Duration = Duration::from_millis(500);
+pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checkpoints while the replica is awake.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 
 /// The component's response and, for a write, the progress of the frame that carries it.
-pub type Invoked = (api::Response, Option<Rc<Write>>);
+pub type InvokeOutput = (api::Response, Option<Rc<FrameProgress>>);
 
 /// A request that waits for a counter lease, shared by its task and the driver. A reference count
 /// of one means that the other side has dropped it.
-pub struct Parked {
+pub struct SpinParkedRequest {
     pub request: RefCell<api::Request>,
-    pub answer: Cell<Option<Invoked>>,
+    pub response: Cell<Option<InvokeOutput>>,
 }
 
 /// The driver's host types for Spin. Each request is handled by its own task, so the driver only
 /// sees requests that wait for a counter lease.
-pub struct Guest;
+pub struct SpinDriverTypes;
 
-impl dayfly_driver::Host for Guest {
+impl dayfly_driver::Host for SpinDriverTypes {
     type Frame = Frame;
     type Body = Vec<u8>;
-    type Request = Rc<Parked>;
+    type Request = Rc<SpinParkedRequest>;
     type Answer = Infallible;
 
     fn frame_id(frame: &Frame) -> FrameId {
@@ -51,11 +51,11 @@ impl dayfly_driver::Host for Guest {
 }
 
 /// Creates the driver for a new replica.
-pub fn driver() -> Driver<Guest> {
+pub fn driver() -> Driver<SpinDriverTypes> {
     let policy = Policy {
-        lease: Lease::Standing { lease_ms: LEASE_MS },
+        lease: Lease::Standing { lease_ms: AWAKE_PERIOD_MS },
         confirm: Duration::ZERO,
-        settle: END,
+        settle: SHUTDOWN_TIMEOUT,
         prompt: false,
         save_every: SAVE_EVERY,
         log_over_link: true,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use dayfly_amqp::Refusal;
-use dayfly_amqp::session::{Address, outbound_denied};
+use dayfly_amqp::session::{BrokerAddress, outbound_denied};
 use spin_sdk::wasip3::sockets::ip_name_lookup::resolve_addresses;
 use spin_sdk::wasip3::sockets::types::{
     ErrorCode, IpAddress, IpAddressFamily, IpSocketAddress, Ipv4SocketAddress, Ipv6SocketAddress, TcpSocket,
@@ -12,7 +12,7 @@ use spin_sdk::wasip3::wit_stream;
 use spin_sdk::wit_bindgen::{FutureReader, StreamReader, StreamWriter};
 
 /// The read half of a connection, which also keeps the socket open.
-pub struct Reader {
+pub struct SocketReader {
     pub bytes: StreamReader<u8>,
     _ended: FutureReader<Result<(), ErrorCode>>,
     _sent: FutureReader<Result<(), ErrorCode>>,
@@ -23,7 +23,7 @@ pub struct Reader {
 ///
 /// # Errors
 /// Returns the error for the last address tried, with advice on fixing it where possible.
-pub async fn connect(to: &Address) -> Result<(Reader, StreamWriter<u8>), Refusal> {
+pub async fn connect(to: &BrokerAddress) -> Result<(SocketReader, StreamWriter<u8>), Refusal> {
     let mut failed = Refusal::Unreachable(format!("the broker's host name {} resolves to no address", to.host));
     for address in addresses(&to.host).await? {
         match connect_to(address, to.port).await {
@@ -36,7 +36,7 @@ pub async fn connect(to: &Address) -> Result<(Reader, StreamWriter<u8>), Refusal
     Err(failed)
 }
 
-async fn connect_to(address: IpAddr, port: u16) -> Result<(Reader, StreamWriter<u8>), ErrorCode> {
+async fn connect_to(address: IpAddr, port: u16) -> Result<(SocketReader, StreamWriter<u8>), ErrorCode> {
     let (family, address) = match address {
         IpAddr::V4(v4) => {
             let [a, b, c, d] = v4.octets();
@@ -59,7 +59,7 @@ async fn connect_to(address: IpAddr, port: u16) -> Result<(Reader, StreamWriter<
     let (writer, outgoing) = wit_stream::new();
     let sent = socket.send(outgoing);
     let (bytes, ended) = socket.receive();
-    Ok((Reader { bytes, _ended: ended, _sent: sent, _socket: socket }, writer))
+    Ok((SocketReader { bytes, _ended: ended, _sent: sent, _socket: socket }, writer))
 }
 
 fn keep_alive(socket: &TcpSocket) -> Result<(), ErrorCode> {

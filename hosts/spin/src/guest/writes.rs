@@ -8,32 +8,32 @@ use super::bindings::dayfly::replica::outbox::Verdict;
 
 /// The frames that have no publish outcome yet, by frame id.
 #[derive(Default)]
-pub struct Writes(BTreeMap<u64, Rc<Write>>);
+pub struct PendingFrames(BTreeMap<u64, Rc<FrameProgress>>);
 
 /// The progress of one frame. Several requests may share it.
 #[derive(Default)]
-pub struct Write {
+pub struct FrameProgress {
     /// Whether the component has emitted the frame. Until then, its write batch is still open.
     pub is_sent: Cell<bool>,
     /// The publish outcome, once known. The component resends a failed frame under a new id.
-    pub verdict: Cell<Option<Verdict>>,
+    pub outcome: Cell<Option<Verdict>>,
 }
 
-impl Writes {
+impl PendingFrames {
     /// Returns the progress of a frame, which the component may not have produced yet.
-    pub fn expect(&mut self, id: u64) -> Rc<Write> {
+    pub fn expect(&mut self, id: u64) -> Rc<FrameProgress> {
         Rc::clone(self.0.entry(id).or_default())
     }
 
     /// Records that the component has produced a frame.
-    pub fn note_frame(&mut self, id: u64) {
+    pub fn record_sent(&mut self, id: u64) {
         self.0.entry(id).or_default().is_sent.set(true);
     }
 
     /// Records the publish outcome of a frame.
-    pub fn note_verdict(&mut self, id: u64, verdict: Verdict) {
+    pub fn record_outcome(&mut self, id: u64, outcome: Verdict) {
         if let Some(write) = self.0.remove(&id) {
-            write.verdict.set(Some(verdict));
+            write.outcome.set(Some(outcome));
         }
     }
 

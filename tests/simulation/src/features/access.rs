@@ -1,14 +1,14 @@
 //! Sends requests with access tokens, authorizing them first as a host does.
 
 use anyhow::{Result, anyhow};
-use dayfly_core::api::Gate;
+use dayfly_core::api::AuthGate;
 use dayfly_core::http::{Request, Response};
 use dayfly_core::time::Timestamp;
 use dayfly_crypto::TokenKeys;
 use serde_json::Value;
 
-use super::scenario::Scenario;
-use crate::node::NodeId;
+use super::scenario::FeatureScenario;
+use crate::node::SimNodeId;
 
 const TOKEN_KEYS: &str = "a:hs256:made-up-secret-for-the-simulation-0123";
 /// Access tokens with `read` and `write` permission, for the subjects `anna` and `bert`.
@@ -21,12 +21,12 @@ const TOKENS: [&str; 2] = [
      8h0cU9LTXw6CxCBmePne3GAcqwS0yQxx-ZtRC1vhe4s",
 ];
 
-impl Scenario<'_> {
+impl FeatureScenario<'_> {
     /// Sends a request with the access token of the first or second subject.
-    pub fn send_as(&mut self, node: NodeId, subject: usize, mut request: Request) -> Result<(Response, Value)> {
+    pub fn send_as(&mut self, node: SimNodeId, subject: usize, mut request: Request) -> Result<(Response, Value)> {
         request.headers.push(("authorization".into(), format!("Bearer {}", TOKENS[subject])));
         let keys = TokenKeys::parse(TOKEN_KEYS).map_err(|error| anyhow!(error))?;
-        let mut gate = Gate::new(self.cluster.plan.config.cluster.clone(), keys);
+        let mut gate = AuthGate::new(self.cluster.plan.config.cluster.clone(), keys);
         let pass = gate.check(request.clone(), Timestamp(self.clock(node)));
         request.query = pass.map_err(|response| anyhow!("an access token is rejected with {}", response.status))?.query;
         self.send(node, &request)

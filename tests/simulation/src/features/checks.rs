@@ -9,14 +9,14 @@ use super::key::is_counter;
 use super::knowledge::EventSet;
 use super::reading::RADIX;
 use super::report::{Rule, Situation};
-use super::scenario::{LEVEL, Scenario};
+use super::scenario::{FeatureScenario, LEVEL};
 use super::writes::{Observation, json_request};
 use crate::client::{get_request, header};
-use crate::node::NodeId;
+use crate::node::SimNodeId;
 
 /// A trigger that increments the `gcounter` with the same name.
 #[derive(Clone, Debug)]
-pub struct Trigger {
+pub struct CountingTrigger {
     name: String,
     /// The counter value at which the trigger fires. `None` if it must never fire, because it waits
     /// for an expired value or its definition was rejected.
@@ -34,11 +34,15 @@ fn sorted(rows: impl Iterator<Item = Value>) -> Value {
     rows.into()
 }
 
-impl Scenario<'_> {
-    pub fn read_key(&mut self, node: NodeId, key: usize) -> Result<()> {
+impl FeatureScenario<'_> {
+    pub fn read_key(&mut self, node: SimNodeId, key: usize) -> Result<()> {
         let (response, body) = self.send(node, &get_request(&self.keys[key].path()))?;
         if response.status != 200 && response.status != 404 {
-            self.violate(Rule::ExpectedStatus, Some(key), &format!("r{} responds to a read with {body}", node.0));
+            self.report_violation(
+                Rule::ExpectedStatus,
+                Some(key),
+                &format!("r{} responds to a read with {body}", node.0),
+            );
             return Ok(());
         }
         self.check_key(node, key, &body);
@@ -54,22 +58,22 @@ impl Scenario<'_> {
     }
 
     /// Checks a key's JSON row against the model. The row may lack `value` and `expires_at`.
-    fn check_key(&mut self, node: NodeId, key: usize, row: &Value) {
+    fn check_key(&mut self, node: SimNodeId, key: usize, row: &Value) {
         self.check_deadline_is_ahead(node, key, row);
         for index in self.keys[key].items.clone() {
-            let judge = self.judge(node, index);
-            let (item, fates) = (judge.item, judge.fates());
+            let checker = self.checker(node, index);
+            let (item, states) = (checker.item, checker.write_states());
             if item.events.is_empty() && row["value"].is_null() {
                 continue;
             }
             let is_whole_key = item.address.fields.is_empty() && item.address.element.is_none();
             let (value, deadline) = (item.address.extract(&row["value"]), row["expires_at"].as_u64());
-            let mut result = judge.check(&fates, value);
+            let mut result = checker.check(&states, value);
             if result.is_ok()
                 && is_whole_key
                 && !value.is_null()
-                && !judge.may_be_cancelled(value)
-                && !judge.allows_deadline(&fates, deadline.unwrap_or(NEVER))
+                && !checker.may_be_cancelled(value)
+                && !checker.allows_deadline(&states, deadline.unwrap_or(NEVER))
             {
                 result = Err((Rule::ReportedDeadline, None));
             }
@@ -88,21 +92,21 @@ impl Scenario<'_> {
                     node.0,
                     deadline.map(|at| self.elapsed(at)),
                     write.map(|write| item.events[write].request),
-                    requests(judge.known.must),
-                    requests(judge.known.may - judge.known.must),
-                    requests(fates.required),
-                    requests(fates.possible - fates.required),
+                    requests(checker.known.must),
+                    requests(checker.known.may - checker.known.must),
+                    requests(states.required),
+                    requests(states.possible - states.required),
                 );
-                self.violate_item(rule, index, &problem);
+                self.report_item_violation(rule, index, &problem);
                 continue;
             }
             if item.has_weak_rules {
                 continue;
             }
-            let is_exact = fates.possible == fates.required && !judge.has_open_deletion_race();
-            let is_extended = fates.required.any(|write| item.deadline(write) <= judge.clock);
-            let has_removed_retry = fates.removed.any(|write| judge.attempts(write).len() > 1);
-            let has_old_ttl = (fates.expired & item.ttls).any(|write| item.events[write].at < self.upgraded_at);
+            let is_exact = states.possible == states.required && !checker.has_open_deletion_race();
+            let is_extended = states.required.any(|write| item.deadline(write) <= checker.clock);
+            let has_removed_retry = states.removed.any(|write| checker.attempts(write).len() > 1);
+            let has_old_ttl = (states.expired & item.ttls).any(|write| item.events[write].at < self.upgraded_at);
             let (leaf, outer) = (item.address.leaf, self.keys[key].data_type);
             for data_type in [leaf].into_iter().chain((outer != leaf).then_some(outer)).filter(|_| is_exact) {
                 *self.report.exact_reads.entry(data_type.name()).or_default() += 1;
@@ -111,14 +115,14 @@ impl Scenario<'_> {
             self.report.count(Situation::ReadOfTtlFromMixedCluster, has_old_ttl);
             self.report.count(Situation::ExactRead, is_exact);
             self.report.count(Situation::ReadOfExtendedWrite, is_extended);
-            self.report.count(Situation::ReadOfExpiredWrite, !fates.expired.is_empty());
+            self.report.count(Situation::ReadOfExpiredWrite, !states.expired.is_empty());
             self.report.count(Situation::ReadOfRemovedRetry, has_removed_retry);
         }
     }
 
     /// Reports a violation for an item, unless it already has one. Items that expired or were
     /// retried in a mixed-version cluster are exempt, since they only have to converge.
-    pub fn violate_item(&mut self, rule: Rule, index: usize, problem: &str) {
+    pub fn report_item_violation(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
         // A retried increment may count twice for a second after a replica has received both
         // attempts ("Retries" guarantee 3). For a bounded counter the violated rule is only a
@@ -133,13 +137,13 @@ impl Scenario<'_> {
             item.is_broken = true;
             let address = item.address.clone();
             let problem = format!("{} {address:?}: {problem}", self.keys[address.key].path());
-            self.violate(rule, Some(address.key), &problem);
+            self.report_violation(rule, Some(address.key), &problem);
         }
     }
 
-    pub fn check_deadline_is_ahead(&mut self, node: NodeId, key: usize, row: &Value) {
+    pub fn check_deadline_is_ahead(&mut self, node: SimNodeId, key: usize, row: &Value) {
         if !self.is_mixed && row["expires_at"].as_u64().is_some_and(|at| at <= self.clock(node)) {
-            self.violate(Rule::NoPastDeadline, Some(key), &format!("r{} returns {row}", node.0));
+            self.report_violation(Rule::NoPastDeadline, Some(key), &format!("r{} returns {row}", node.0));
         }
     }
 
@@ -160,7 +164,7 @@ impl Scenario<'_> {
     }
 
     /// Checks every key, listing, view and trigger at one replica.
-    pub fn check_all(&mut self, node: NodeId) -> Result<()> {
+    pub fn check_all(&mut self, node: SimNodeId) -> Result<()> {
         let listing = self.get(node, "/v1/data", "prefix=k")?;
         let listed = rows(&listing["values"]);
         let row_of = |name: &str| listed.iter().find(|row| row["key"] == name).unwrap_or(&Value::Null);
@@ -170,7 +174,11 @@ impl Scenario<'_> {
         let names: Value = listed.iter().map(|row| json!({ "key": row["key"], "type": row["type"] })).collect();
         let keys = self.get(node, "/v1/keys", "prefix=k")?;
         if keys["keys"] != names {
-            self.violate(Rule::ViewsMatchData, None, &format!("r{} lists the keys {keys} and {listing}", node.0));
+            self.report_violation(
+                Rule::ViewsMatchData,
+                None,
+                &format!("r{} lists the keys {keys} and {listing}", node.0),
+            );
         }
         let plain = listed.iter().map(|row| json!({ "key": row["key"], "type": row["type"], "value": row["value"] }));
         let sum: i64 = listed.iter().filter_map(|row| row["value"].as_i64()).sum();
@@ -195,7 +203,7 @@ impl Scenario<'_> {
             }
             self.report.count(Situation::ViewCompared, !listed.is_empty());
             if view["value"] != expected {
-                self.violate(Rule::ViewsMatchData, None, &format!("r{} has {view}, not {expected}", node.0));
+                self.report_violation(Rule::ViewsMatchData, None, &format!("r{} has {view}, not {expected}", node.0));
             }
         }
         Ok(())
@@ -211,7 +219,11 @@ impl Scenario<'_> {
             for node in living {
                 let listing = self.get(node, "/v1/data", "prefix=k")?;
                 if listing != expected {
-                    self.violate(Rule::Convergence, None, &format!("r{} has {listing}, not {expected}", node.0));
+                    self.report_violation(
+                        Rule::Convergence,
+                        None,
+                        &format!("r{} has {listing}, not {expected}", node.0),
+                    );
                 }
             }
         }
@@ -220,7 +232,7 @@ impl Scenario<'_> {
 
     /// Defines a trigger that fires on the next increment of the `LEVEL` counter, or a trigger on
     /// an expired value, which must never fire.
-    pub fn define_trigger(&mut self, node: NodeId) -> Result<()> {
+    pub fn define_trigger(&mut self, node: SimNodeId) -> Result<()> {
         let name = format!("t{}", self.triggers.len());
         let next = RADIX.pow(self.items[self.keys[LEVEL].items[0]].values_drawn);
         let (bound, when) = match self.rng.below(3) {
@@ -228,7 +240,7 @@ impl Scenario<'_> {
             1 if !self.is_mixed => {
                 let write = json!({ "increment": 1, "expires_in": 0.5 });
                 self.send(node, &json_request("POST", &format!("/v1/data/gcounter/expired-{name}"), &write))?;
-                self.pass(500 + self.limits.skew_ms)?;
+                self.advance(500 + self.limits.skew_ms)?;
                 (None, json!({ "type": "gcounter", "key": format!("expired-{name}"), "until": 1 }))
             }
             _ => (Some(next), json!({ "type": DataType::GCounter.name(), "key": "k0", "until": next })),
@@ -238,26 +250,30 @@ impl Scenario<'_> {
         self.members[node.0].digest.clear();
         self.note(None, format!("r{} defines {name} on {when} -> {} {body}", node.0, response.status));
         if response.status == 204 {
-            self.triggers.push(Trigger { name, bound });
+            self.triggers.push(CountingTrigger { name, bound });
         } else {
             // A replica that lacks the view rejects the definition. Record the trigger as one that
             // must never fire, so that its name is not reused.
-            self.triggers.push(Trigger { name, bound: None });
+            self.triggers.push(CountingTrigger { name, bound: None });
         }
         Ok(())
     }
 
     /// Checks that each trigger has fired at most once, and only if its condition was met. The
     /// replicas must have converged.
-    pub fn check_triggers(&mut self, node: NodeId, must_have_fired: bool) -> Result<()> {
+    pub fn check_triggers(&mut self, node: SimNodeId, must_have_fired: bool) -> Result<()> {
         let level = &self.items[self.keys[LEVEL].items[0]];
         let highest: i64 = level.events.iter().filter_map(|event| event.value).sum();
-        for Trigger { name, bound } in self.triggers.clone() {
+        for CountingTrigger { name, bound } in self.triggers.clone() {
             let times = self.get(node, &format!("/v1/data/gcounter/{name}"), "")?["value"].as_i64().unwrap_or(0);
             let most = i64::from(bound.is_some_and(|bound| bound <= highest));
             self.report.count(Situation::TriggerFired, must_have_fired && times == 1);
             if times > most || (must_have_fired && times < most) {
-                self.violate(Rule::TriggerFiresOnce, Some(LEVEL), &format!("{name} has written {times} times"));
+                self.report_violation(
+                    Rule::TriggerFiresOnce,
+                    Some(LEVEL),
+                    &format!("{name} has written {times} times"),
+                );
             }
         }
         Ok(())

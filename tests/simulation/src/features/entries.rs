@@ -3,17 +3,17 @@
 
 use std::collections::BTreeSet;
 
-use dayfly_core::catalog::Catalog;
+use dayfly_core::catalog::SystemCatalog;
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::dot::Dot;
 use dayfly_core::payload::baseline::Baseline;
-use dayfly_core::payload::expiry::{Cover, Form};
+use dayfly_core::payload::expiry::{Cover, ExpiryPayload};
 use dayfly_core::payload::fold::Fold;
 use dayfly_core::payload::total;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
 
-use super::scenario::Scenario;
+use super::scenario::FeatureScenario;
 
 /// The index of the traced key, and its most recently logged entries at each replica.
 #[derive(Debug)]
@@ -28,13 +28,13 @@ impl EntryTrace {
     }
 }
 
-impl Scenario<'_> {
+impl FeatureScenario<'_> {
     /// Logs the entries that each replica has added or removed since the last call.
     pub fn trace_entries(&mut self) {
         let Some(mut trace) = self.entry_trace.take() else { return };
         trace.entries.resize(self.cluster.nodes.len(), BTreeSet::new());
         for node in self.cluster.living() {
-            let Some(store) = self.cluster.node(node).life.store() else { continue };
+            let Some(store) = self.cluster.node(node).instance.store() else { continue };
             let entries = self.describe_entries(store, trace.key);
             let former = std::mem::replace(&mut trace.entries[node.0], entries.clone());
             let removed = former.difference(&entries).filter_map(|it| Some(format!("-{}", it.split(' ').next()?)));
@@ -48,7 +48,7 @@ impl Scenario<'_> {
 
     fn describe_entries(&self, store: &Store, key: usize) -> BTreeSet<String> {
         let key = &self.keys[key];
-        let leases = store.find(&Catalog::Rights.cell(&key.name));
+        let leases = store.find(&SystemCatalog::Rights.cell(&key.name));
         let cells = store.cells_of_key(&key.name, key.data_type).map(|(_, found)| found).chain(leases);
         let describe = |entry| {
             let cell = store.cell_of(entry);
@@ -68,17 +68,19 @@ impl Scenario<'_> {
                 format!("{} {total} of {}", cell.leaf.name(), self.describe_dot(up_to))
             }
             (DataType::Fold, _) => match Fold::parse(payload) {
-                Ok(Fold::Sum(sum)) => format!("sum {} on {:03x}", sum.totals - sum.deducted, sum.anchor.0 & 0xfff),
+                Ok(Fold::CounterSum(sum)) => {
+                    format!("sum {} on {:03x}", sum.totals - sum.deducted, sum.anchor.0 & 0xfff)
+                }
                 other => format!("{other:?}"),
             },
-            (DataType::Expiry, _) => match Form::of_payload(payload) {
-                Form::Statement(expiry, span) => {
+            (DataType::Expiry, _) => match ExpiryPayload::of_payload(payload) {
+                ExpiryPayload::Deadline(expiry, span) => {
                     let deadline = if expiry.is_lifted { "never".into() } else { time(expiry.at).to_string() };
                     let span = span.map(|it| format!("{}..{}", time(it.born), time(it.written)));
                     let span = span.as_deref().unwrap_or("plain");
                     format!("statement {span} until {deadline} set at {}", time(expiry.stamp.time()))
                 }
-                Form::Cover(Cover { time: at, is_weak, dots, .. }) => {
+                ExpiryPayload::Cover(Cover { time: at, is_weak, dots, .. }) => {
                     let dots: Vec<String> = dots.into_iter().map(|dot| self.describe_dot(dot)).collect();
                     format!("{}cover at {} of {}", if is_weak { "weak " } else { "" }, time(at), dots.join(","))
                 }

@@ -6,7 +6,7 @@
 
 use dayfly_core::cell::DataType;
 
-use super::item::{Event, Judge, NEVER};
+use super::item::{ItemChecker, ItemEvent, NEVER};
 use super::key::is_counter;
 use super::knowledge::EventSet;
 
@@ -14,7 +14,7 @@ use super::knowledge::EventSet;
 /// preserves the whole value.
 const GRACE_MS: u64 = 15_000;
 
-impl Judge<'_> {
+impl ItemChecker<'_> {
     fn ttls(&self) -> EventSet {
         self.item.ttls & self.known.may
     }
@@ -26,7 +26,7 @@ impl Judge<'_> {
     /// Returns whether `event` may count as made before the deadline of `ttl`. The clock of the
     /// event's replica may be ahead of the replica that first receives both (TTL rule 6).
     fn may_precede_deadline(&self, event: usize, ttl: usize) -> bool {
-        let Event { at, seen, .. } = self.event(event);
+        let ItemEvent { at, seen, .. } = self.event(event);
         let is_under_ttl = |write| self.event(write).seen.may.has(ttl) && self.is_before_deadline(write, ttl);
         let under_ttl = (self.item.writes & self.known.may).filter(is_under_ttl) | EventSet::of(ttl);
         self.is_before_deadline(event, ttl) || (*at < self.item.deadline(ttl) && !seen.must.contains(under_ttl))
@@ -82,9 +82,9 @@ impl Judge<'_> {
     /// Returns whether the TTL `shorter` may have expired before any replica had both it and `ttl`
     /// (TTL rule 4).
     fn may_expire_unnoticed(&self, shorter: usize, ttl: usize) -> bool {
-        let has_met = self.event(shorter).met.contains(self.carriers(ttl, shorter));
+        let were_merged = self.event(shorter).merged_with.contains(self.carriers(ttl, shorter));
         self.item.deadline(shorter) < self.item.deadline(ttl)
-            && (!has_met || self.may_be_overwritten_first(shorter, ttl))
+            && (!were_merged || self.may_be_overwritten_first(shorter, ttl))
     }
 
     /// Returns whether the TTL `shorter` may have expired, and been garbage-collected or
@@ -120,9 +120,10 @@ impl Judge<'_> {
     /// Returns whether the TTL `other` may itself have been replaced before any replica had both it
     /// and `ttl`, by a third TTL that then had no effect (TTL rule 4).
     fn may_lapse_unnoticed(&self, other: usize, ttl: usize) -> bool {
-        let rivals = (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
+        let competitors =
+            (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
         !self.carriers(ttl, other).is_empty()
-            && rivals.any(|next| self.may_expire_unnoticed(next, ttl) || self.may_be_ignored(next))
+            && competitors.any(|next| self.may_expire_unnoticed(next, ttl) || self.may_be_ignored(next))
     }
 
     /// Returns the writes that may keep `ttl` in force, because they were made under it
@@ -147,7 +148,7 @@ impl Judge<'_> {
                     let is_under_other = other == write || self.event(write).seen.must.has(other);
                     let is_only_successor =
                         self.event(other).seen.must.has(ttl) && self.carriers(ttl, other).is_empty();
-                    let may_be_gone = self.may_be_removed(other) || self.may_go_with_retry(other);
+                    let may_be_gone = self.may_be_removed(other) || self.may_be_removed_with_retry(other);
                     self.known.must.has(other)
                         && self.overlaps(other, ttl)
                         && !self.may_follow_deadline(other, ttl)
@@ -161,7 +162,7 @@ impl Judge<'_> {
     /// Returns whether `ttl` may have been lost with a retry: a duplicate attempt inherits the TTL,
     /// and is then removed because another attempt of its request was removed or overwritten. This
     /// is a documented limit of retries.
-    fn may_go_with_retry(&self, ttl: usize) -> bool {
+    fn may_be_removed_with_retry(&self, ttl: usize) -> bool {
         let others = (self.item.writes & self.known.may) - self.attempts(ttl);
         others.any(|retry| self.may_erase(retry, ttl) && self.may_lose_counterpart(retry))
     }
@@ -197,7 +198,7 @@ impl Judge<'_> {
         };
         self.item.address.leaf.merges_entries()
             && writes.any(|write| {
-                let Event { seen, unexpired, .. } = self.event(write);
+                let ItemEvent { seen, unexpired, .. } = self.event(write);
                 let earlier = (unexpired.may & writes).filter(|it| self.is_before_deadline(it, ttl));
                 !self.is_before_deadline(write, ttl)
                     && !seen.must.contains(under_ttl)
@@ -244,7 +245,7 @@ impl Judge<'_> {
             self.item.deadline(ttl) <= self.clock
                 && self.possible_originals(ttl).all(|it| self.is_before_deadline(write, it) && self.covers(it, write))
                 && !self.may_survive_in_total(ttl, write)
-                && self.with_rivals(ttl).all(|rival| self.expires(rival, write))
+                && self.with_competitors(ttl).all(|competitor| self.expires(competitor, write))
         })
     }
 
@@ -269,14 +270,15 @@ impl Judge<'_> {
             || (setter.seen.must.has(write) && is_continued)
             || event.seen.must.has(ttl)
             || shared_ttls.any(is_in_force)
-            || (self.has_met(ttl, write) && self.with_rivals(ttl).all(|rival| self.has_met(rival, write)))
+            || (self.were_merged(ttl, write)
+                && self.with_competitors(ttl).all(|competitor| self.were_merged(competitor, write)))
     }
 
     /// Returns whether some replica had both `ttl` and `write` before the deadline, and all
     /// replicas have converged since.
-    fn has_met(&self, ttl: usize, write: usize) -> bool {
+    fn were_merged(&self, ttl: usize, write: usize) -> bool {
         let settled = self.item.settled & self.known.must;
-        self.event(ttl).met.has(write) && settled.has(ttl) && settled.has(write)
+        self.event(ttl).merged_with.has(write) && settled.has(ttl) && settled.has(write)
     }
 
     /// Returns whether the increment `write` may outlive `ttl` as part of its writer's total,
@@ -302,20 +304,20 @@ impl Judge<'_> {
     }
 
     /// Returns `ttl` and, transitively, every TTL that may apply instead of it.
-    fn with_rivals(&self, ttl: usize) -> EventSet {
-        let (mut rivals, mut visited) = (EventSet::of(ttl), EventSet::default());
-        while let Some(rival) = (rivals - visited).iter().next() {
-            visited |= EventSet::of(rival);
-            let may_be_ignored = self.may_be_ignored(rival);
-            rivals |= self.attempts(rival);
-            rivals |= (self.ttls() - rivals).filter(|other| {
-                let lasts_longer = self.item.deadline(other) > self.item.deadline(rival);
-                let may_outlast = lasts_longer && (may_be_ignored || self.may_be_gone_first(rival, other));
-                (self.overlaps(other, rival) || self.may_continue_past(other, rival))
-                    && (may_outlast || !self.outranks(rival, other))
+    fn with_competitors(&self, ttl: usize) -> EventSet {
+        let (mut competitors, mut visited) = (EventSet::of(ttl), EventSet::default());
+        while let Some(competitor) = (competitors - visited).iter().next() {
+            visited |= EventSet::of(competitor);
+            let may_be_ignored = self.may_be_ignored(competitor);
+            competitors |= self.attempts(competitor);
+            competitors |= (self.ttls() - competitors).filter(|other| {
+                let lasts_longer = self.item.deadline(other) > self.item.deadline(competitor);
+                let may_outlast = lasts_longer && (may_be_ignored || self.may_be_gone_first(competitor, other));
+                (self.overlaps(other, competitor) || self.may_continue_past(other, competitor))
+                    && (may_outlast || !self.outranks(competitor, other))
             });
         }
-        rivals
+        competitors
     }
 
     /// Returns whether `write` has certainly expired, assuming that `ttl` is the TTL that applies.
@@ -325,7 +327,7 @@ impl Judge<'_> {
         // removal can take the TTL and leave the increment.
         let may_lose_ttl = (ttl != write || is_counter(self.item.address.leaf))
             && (self.item.removals & self.known.may).any(|removal| {
-                let Event { seen, unexpired, .. } = self.event(removal);
+                let ItemEvent { seen, unexpired, .. } = self.event(removal);
                 // The read that this removal is based on may have lacked the write because of
                 // another removal.
                 let may_be_unobserved = !unexpired.must.has(write)

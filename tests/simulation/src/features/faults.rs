@@ -4,11 +4,11 @@
 use anyhow::{Result, anyhow};
 
 use super::item::NEVER;
-use super::knowledge::{EventSet, Known};
+use super::knowledge::{EventBounds, EventSet};
 use super::report::Situation;
-use super::scenario::{NotConverged, Scenario};
-use crate::drawn::pick;
-use crate::node::{NodeId, Phase};
+use super::scenario::{FeatureScenario, NotConverged};
+use crate::generate::pick;
+use crate::node::{SimNodeId, SimNodePhase};
 
 const MAX_REPLICAS: usize = 4;
 const CONVERGENCE_TIMEOUT_MS: u64 = 120_000;
@@ -16,7 +16,7 @@ const CONVERGENCE_TIMEOUT_MS: u64 = 120_000;
 const CORRECTION_MS: u64 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fault {
+pub enum ReplicaFault {
     /// The replica is paused, but its broker connection stays open.
     Stall,
     /// The replica is paused, and its broker connection closes.
@@ -27,11 +27,11 @@ pub enum Fault {
 
 /// The model's knowledge of one replica.
 #[derive(Clone, Debug, Default)]
-pub struct Member {
+pub struct ReplicaKnowledge {
     /// Bounds on the events that the replica has received, indexed by item.
-    pub known: Vec<Known>,
+    pub known: Vec<EventBounds>,
     /// The replica's current fault and the time at which the fault ends.
-    pub fault: Option<(Fault, u64)>,
+    pub fault: Option<(ReplicaFault, u64)>,
     /// The last time at which the replica had the same state digest as the anchor replica.
     pub synced_at: u64,
     /// The replica's last reported state digest, or empty if it has written since.
@@ -47,14 +47,14 @@ pub struct Member {
 
 /// A replica's checkpoint, with the model's knowledge of that replica when it was saved.
 #[derive(Clone, Debug)]
-pub struct Checkpoint {
+pub struct SavedReplica {
     parts: Vec<Vec<u8>>,
-    member: Member,
+    member: ReplicaKnowledge,
     saved_at: u64,
 }
 
-impl Scenario<'_> {
-    pub fn start_replica(&mut self, checkpoint: Option<Checkpoint>) -> Result<NodeId> {
+impl FeatureScenario<'_> {
+    pub fn start_replica(&mut self, checkpoint: Option<SavedReplica>) -> Result<SimNodeId> {
         let mut config = self.cluster.plan.config.clone();
         config.name = Some(format!("r{}", self.members.len()));
         if self.members.is_empty() {
@@ -62,17 +62,17 @@ impl Scenario<'_> {
         }
         let offset_ms = self.rng.below(self.limits.skew_ms + 1) as i64;
         let node = self.cluster.start(config, offset_ms)?;
-        let life = &self.cluster.node(node).life;
-        let mut member = Member {
-            known: vec![Known::default(); self.items.len()],
-            incarnation: life.incarnation(),
-            is_earlier_version: life.store().is_none(),
+        let instance = &self.cluster.node(node).instance;
+        let mut member = ReplicaKnowledge {
+            known: vec![EventBounds::default(); self.items.len()],
+            incarnation: instance.incarnation(),
+            is_earlier_version: instance.store().is_none(),
             synced_at: self.cluster.now,
-            ..Member::default()
+            ..ReplicaKnowledge::default()
         };
         let version = if member.is_earlier_version { "the earlier version" } else { "this version" };
         let mut text = format!("r{} starts with {version}, clock +{offset_ms}", node.0);
-        if let Some(Checkpoint { parts, member: saved, saved_at }) = checkpoint {
+        if let Some(SavedReplica { parts, member: saved, saved_at }) = checkpoint {
             parts.iter().try_for_each(|part| self.cluster.load(node, part))?;
             // Folding may discard parts of an old checkpoint, so loading one only adds to the
             // events that the replica may have, not to those it must have.
@@ -83,7 +83,7 @@ impl Scenario<'_> {
         }
         self.members.push(member);
         self.note(None, text);
-        self.cluster.wake(node, self.cluster.plan.lease_ms)?;
+        self.cluster.wake(node, self.cluster.plan.awake_ms)?;
         Ok(node)
     }
 
@@ -100,15 +100,15 @@ impl Scenario<'_> {
         if self.rng.below(3) == 0 { self.send_new_request(node) } else { Ok(()) }
     }
 
-    pub fn save_checkpoint(&mut self, node: NodeId) -> Result<()> {
-        let saved = self.cluster.call(node, "save", |life, now| life.save(now, 0))?;
+    pub fn save_checkpoint(&mut self, node: SimNodeId) -> Result<()> {
+        let saved = self.cluster.call(node, "save", |instance, now| instance.save(now, 0))?;
         let parts = saved.parts.into_iter().map(|part| part.chunk).collect();
-        self.checkpoints.push(Checkpoint { parts, member: self.members[node.0].clone(), saved_at: self.cluster.now });
+        self.checkpoints.push(SavedReplica { parts, member: self.members[node.0].clone(), saved_at: self.cluster.now });
         Ok(())
     }
 
     /// Returns whether the replica can lose its state without the cluster losing any write.
-    fn is_redundant(&self, node: NodeId) -> bool {
+    fn is_redundant(&self, node: SimNodeId) -> bool {
         let (member, anchor) = (&self.members[node.0], &self.members[self.anchor.0]);
         node != self.anchor
             && member.fault.is_none()
@@ -118,7 +118,7 @@ impl Scenario<'_> {
             && self.held.iter().all(|attempt| attempt.node != node)
     }
 
-    pub fn stop_replica(&mut self, node: NodeId) -> Result<()> {
+    pub fn stop_replica(&mut self, node: SimNodeId) -> Result<()> {
         if !self.is_redundant(node) || self.cluster.living().len() <= 2 {
             return Ok(());
         }
@@ -131,19 +131,19 @@ impl Scenario<'_> {
         self.stop(node, is_graceful)
     }
 
-    fn stop(&mut self, node: NodeId, is_graceful: bool) -> Result<()> {
+    fn stop(&mut self, node: SimNodeId, is_graceful: bool) -> Result<()> {
         self.note(None, format!("r{} {}", node.0, if is_graceful { "shuts down" } else { "is killed" }));
         self.record_stop(node);
         if is_graceful {
             self.cluster.leave(node)?;
-            self.pass(200)?;
+            self.advance(200)?;
             self.cluster.broker.delete(&format!("r{}", node.0), self.cluster.time());
         }
         self.cluster.kill(node);
         Ok(())
     }
 
-    fn record_stop(&mut self, node: NodeId) {
+    fn record_stop(&mut self, node: SimNodeId) {
         for (item, known) in self.items.iter_mut().zip(&self.members[node.0].known) {
             for event in item.events.iter_mut().filter(|event| event.node == node) {
                 event.known_at_stop.get_or_insert(known.must);
@@ -153,8 +153,8 @@ impl Scenario<'_> {
 
     /// Updates the model if the replica has a new incarnation, which means that it discarded its
     /// state after being frozen for longer than the retention.
-    pub fn notice_reset(&mut self, node: NodeId) {
-        let incarnation = self.cluster.node(node).life.incarnation();
+    pub fn notice_reset(&mut self, node: SimNodeId) {
+        let incarnation = self.cluster.node(node).instance.incarnation();
         if std::mem::replace(&mut self.members[node.0].incarnation, incarnation) != incarnation {
             self.note(None, format!("r{} has discarded its state", node.0));
             self.record_stop(node);
@@ -163,7 +163,7 @@ impl Scenario<'_> {
     }
 
     /// Restarts a replica with the current version, from its own checkpoint.
-    pub fn upgrade(&mut self, node: NodeId) -> Result<()> {
+    pub fn upgrade(&mut self, node: SimNodeId) -> Result<()> {
         self.converge()?;
         self.save_checkpoint(node)?;
         self.stop(node, true)?;
@@ -196,7 +196,7 @@ impl Scenario<'_> {
             if !has_earlier {
                 break;
             }
-            self.pass(self.limits.retention_ms / 2)?;
+            self.advance(self.limits.retention_ms / 2)?;
         }
         self.is_mixed = false;
         self.upgraded_at = self.cluster.now;
@@ -204,31 +204,35 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    pub fn begin_fault(&mut self, node: NodeId) -> Result<()> {
+    pub fn begin_fault(&mut self, node: SimNodeId) -> Result<()> {
         if self.members[node.0].fault.is_some() {
             return Ok(());
         }
-        let fault = pick(&mut self.rng, &[Fault::Stall, Fault::Freeze, Fault::Partition, Fault::Partition]);
+        let fault = pick(
+            &mut self.rng,
+            &[ReplicaFault::Stall, ReplicaFault::Freeze, ReplicaFault::Partition, ReplicaFault::Partition],
+        );
         let retention_ms = self.limits.retention_ms.min(60_000);
         let longest_ms = pick(&mut self.rng, &[3_000, 12_000, 25_000, 2 * retention_ms]);
         let mut duration_ms = self.rng.below(longest_ms);
         if node == self.anchor {
             duration_ms = duration_ms.min(3_000);
-        } else if fault != Fault::Partition && !self.is_redundant(node) {
+        } else if fault != ReplicaFault::Partition && !self.is_redundant(node) {
             // After a freeze beyond the retention, the replica would reapply its unconfirmed writes
             // as new ones.
             duration_ms = duration_ms.min(retention_ms / 3);
         }
-        self.report.count(Situation::LongFreeze, fault != Fault::Partition && duration_ms > self.limits.retention_ms);
+        self.report
+            .count(Situation::LongFreeze, fault != ReplicaFault::Partition && duration_ms > self.limits.retention_ms);
         self.note(None, format!("r{}: {fault:?} begins", node.0));
         self.members[node.0].fault = Some((fault, self.cluster.now + duration_ms));
         match fault {
-            Fault::Stall => self.cluster.stall(node),
-            Fault::Freeze => self.cluster.freeze(node),
-            Fault::Partition => {
+            ReplicaFault::Stall => self.cluster.stall(node),
+            ReplicaFault::Freeze => self.cluster.freeze(node),
+            ReplicaFault::Partition => {
                 self.cluster.disconnect(node);
-                self.cluster.wake(node, self.cluster.plan.lease_ms)?;
-                self.pass(200)?;
+                self.cluster.wake(node, self.cluster.plan.awake_ms)?;
+                self.advance(200)?;
             }
         }
         Ok(())
@@ -240,7 +244,7 @@ impl Scenario<'_> {
             let Some((fault, _)) = self.members[node.0].fault.take_if(|(_, end)| *end <= by) else { continue };
             self.note(None, format!("r{}: {fault:?} ends", node.0));
             self.count_missed_extensions(node);
-            if fault == Fault::Partition {
+            if fault == ReplicaFault::Partition {
                 self.cluster.reconnect(node);
             } else {
                 self.cluster.thaw(node)?;
@@ -251,7 +255,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    fn count_missed_extensions(&mut self, node: NodeId) {
+    fn count_missed_extensions(&mut self, node: SimNodeId) {
         let clock = self.clock(node);
         for (item, known) in self.items.iter().zip(&self.members[node.0].known) {
             let has_missed = (item.ttls & known.must).any(|old| {
@@ -264,7 +268,7 @@ impl Scenario<'_> {
     }
 
     /// Advances the time by `ms`, ending faults as they become due and updating the model.
-    pub fn pass(&mut self, ms: u64) -> Result<()> {
+    pub fn advance(&mut self, ms: u64) -> Result<()> {
         let end = self.cluster.now + ms;
         loop {
             let fault_ends = self.members.iter().filter_map(|member| Some(member.fault?.1));
@@ -287,9 +291,11 @@ impl Scenario<'_> {
     /// Records that each connected replica may now have any event that another connected replica
     /// may have.
     pub fn widen_upper_bounds(&mut self) {
-        let connected =
-            |(index, member): &(usize, &mut Member)| member.fault.is_none() && self.cluster.nodes[*index].lives();
-        let mut connected: Vec<(usize, &mut Member)> = self.members.iter_mut().enumerate().filter(connected).collect();
+        let connected = |(index, member): &(usize, &mut ReplicaKnowledge)| {
+            member.fault.is_none() && self.cluster.nodes[*index].is_alive()
+        };
+        let mut connected: Vec<(usize, &mut ReplicaKnowledge)> =
+            self.members.iter_mut().enumerate().filter(connected).collect();
         for (item, published) in self.published.iter_mut().enumerate() {
             connected.iter().for_each(|(_, member)| *published |= member.known[item].may);
             connected.iter_mut().for_each(|(_, member)| member.known[item].may = *published);
@@ -299,7 +305,7 @@ impl Scenario<'_> {
     /// Reads each awake replica's status. Replicas with equal state digests must have the same
     /// events, so their lower bounds are merged.
     fn compare_replicas(&mut self) -> Result<()> {
-        let (awake, now) = (self.cluster.in_phase(Phase::Awake), self.cluster.now);
+        let (awake, now) = (self.cluster.in_phase(SimNodePhase::Awake), self.cluster.now);
         for &node in &awake {
             let status = self.get(node, "/v1/status", "")?;
             let member = &mut self.members[node.0];
@@ -324,11 +330,11 @@ impl Scenario<'_> {
         let living = self.cluster.living();
         // A confirmed frame has not reached the inboxes yet if it is waiting for a stalled
         // combiner.
-        let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((Fault::Stall, _))));
+        let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((ReplicaFault::Stall, _))));
         let may_wait = has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32;
         let is_direct = !self.is_lossy && !may_wait;
         for (index, item) in self.items.iter_mut().enumerate() {
-            let must = |node: &NodeId| self.members[node.0].known[index].must;
+            let must = |node: &SimNodeId| self.members[node.0].known[index].must;
             let undelivered = item.all().filter(|event| item.events[event].delivered_at == NEVER);
             for (number, event) in item.events.iter_mut().enumerate() {
                 // A replica sends nothing for a retry if it loaded the first attempt from a
@@ -340,7 +346,11 @@ impl Scenario<'_> {
                 }
                 let Some(deadline) = event.deadline else { continue };
                 if now + self.limits.skew_ms < deadline {
-                    awake.iter().map(must).filter(|known| known.has(number)).for_each(|known| event.met |= known);
+                    awake
+                        .iter()
+                        .map(must)
+                        .filter(|known| known.has(number))
+                        .for_each(|known| event.merged_with |= known);
                 }
             }
         }
@@ -363,9 +373,10 @@ impl Scenario<'_> {
         let timeout = self.cluster.now + CONVERGENCE_TIMEOUT_MS;
         let mut corrected_at = NEVER;
         loop {
-            self.pass(if corrected_at == NEVER { 350 } else { 1_050 })?;
-            let members: Vec<&Member> = self.cluster.living().iter().map(|node| &self.members[node.0]).collect();
-            let agrees = |it: &&Member| it.is_complete && it.is_confirmed && it.digest == members[0].digest;
+            self.advance(if corrected_at == NEVER { 350 } else { 1_050 })?;
+            let members: Vec<&ReplicaKnowledge> =
+                self.cluster.living().iter().map(|node| &self.members[node.0]).collect();
+            let agrees = |it: &&ReplicaKnowledge| it.is_complete && it.is_confirmed && it.digest == members[0].digest;
             if self.held.is_empty() && members.iter().all(agrees) {
                 corrected_at = corrected_at.min(self.cluster.now + CORRECTION_MS);
                 if self.cluster.now >= corrected_at {

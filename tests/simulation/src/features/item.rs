@@ -3,10 +3,10 @@
 
 use dayfly_core::cell::DataType;
 
-use super::key::{Address, is_counter};
-use super::knowledge::{EventSet, Known, Viewpoint};
+use super::key::{ItemAddress, is_counter};
+use super::knowledge::{EventBounds, EventSet, Viewpoint};
 use super::report::Rule;
-use crate::node::NodeId;
+use crate::node::SimNodeId;
 
 /// The deadline of an item that never expires, as set by `"expires_in": null`.
 pub const NEVER: u64 = u64::MAX;
@@ -18,7 +18,7 @@ pub const ON: i64 = 1;
 
 /// The effect of one successful attempt of a request on one item.
 #[derive(Clone, Debug)]
-pub struct Event {
+pub struct ItemEvent {
     /// Index of the request, shared by all of its attempts.
     pub request: usize,
     /// All attempts of the request, including this one.
@@ -26,16 +26,16 @@ pub struct Event {
     /// The amount or value that was written. `None` for a removal.
     pub value: Option<i64>,
     pub deadline: Option<u64>,
-    pub node: NodeId,
+    pub node: SimNodeId,
     /// Simulation time of the event, in milliseconds.
     pub at: u64,
     /// Time of the event on the replica's clock, which may be skewed.
     pub clock: u64,
     /// The event's causal past: the events that its replica had or, with `dayfly-observed`, the
     /// events that the observed read had.
-    pub seen: Known,
+    pub seen: EventBounds,
     /// The events in `seen` that had not expired when they were seen.
-    pub unexpired: Known,
+    pub unexpired: EventBounds,
     /// For a removal with `dayfly-observed`, the events that its replica may have had but the read
     /// may have lacked. `None` for other events.
     pub spared: Option<EventSet>,
@@ -49,16 +49,16 @@ pub struct Event {
     pub delivered_at: u64,
     /// For a write that sets a TTL, the events that some replica had together with this write
     /// before the deadline.
-    pub met: EventSet,
+    pub merged_with: EventSet,
     /// The events that this event's replica had when it stopped. `None` while the replica runs.
     pub known_at_stop: Option<EventSet>,
 }
 
 /// The history of the smallest unit that the model tracks: a set element, a field or a whole key.
 #[derive(Clone, Debug)]
-pub struct Item {
-    pub address: Address,
-    pub events: Vec<Event>,
+pub struct ModelItem {
+    pub address: ItemAddress,
+    pub events: Vec<ItemEvent>,
     pub writes: EventSet,
     pub removals: EventSet,
     /// The writes that set or clear a deadline.
@@ -76,7 +76,7 @@ pub struct Item {
 
 /// An item's writes, classified by whether they must, may or must not be visible at one replica.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Fates {
+pub struct WriteStates {
     /// Writes that must not be visible because they have expired.
     pub expired: EventSet,
     /// Writes that must not be visible because they were removed or overwritten.
@@ -94,7 +94,7 @@ pub struct Fates {
 
 /// The timing parameters of a run that the model's rules depend on.
 #[derive(Clone, Copy, Debug)]
-pub struct Limits {
+pub struct ModelLimits {
     /// The largest difference between two replicas' clocks.
     pub skew_ms: u64,
     pub retention_ms: u64,
@@ -102,15 +102,15 @@ pub struct Limits {
 
 /// Evaluates the guarantees for one item, given the events that a replica has and its clock.
 #[derive(Clone, Copy)]
-pub struct Judge<'i> {
-    pub item: &'i Item,
-    pub limits: Limits,
-    pub known: Known,
+pub struct ItemChecker<'i> {
+    pub item: &'i ModelItem,
+    pub limits: ModelLimits,
+    pub known: EventBounds,
     pub clock: u64,
 }
 
-impl Item {
-    pub fn new(address: Address) -> Self {
+impl ModelItem {
+    pub fn new(address: ItemAddress) -> Self {
         Self {
             address,
             events: Vec::new(),
@@ -124,7 +124,7 @@ impl Item {
         }
     }
 
-    pub fn push(&mut self, event: Event) -> EventSet {
+    pub fn push(&mut self, event: ItemEvent) -> EventSet {
         let added = EventSet::of(self.events.len());
         *(if event.value.is_some() { &mut self.writes } else { &mut self.removals }) |= added;
         if event.deadline.is_some() {
@@ -149,13 +149,13 @@ impl Item {
         self.events[event].deadline.unwrap_or(NEVER)
     }
 
-    pub fn judge(&self, limits: Limits, Viewpoint { known, clock }: Viewpoint) -> Judge<'_> {
-        Judge { item: self, limits, known, clock }
+    pub fn checker(&self, limits: ModelLimits, Viewpoint { known, clock }: Viewpoint) -> ItemChecker<'_> {
+        ItemChecker { item: self, limits, known, clock }
     }
 }
 
-impl<'i> Judge<'i> {
-    pub fn event(&self, index: usize) -> &'i Event {
+impl<'i> ItemChecker<'i> {
+    pub fn event(&self, index: usize) -> &'i ItemEvent {
         &self.item.events[index]
     }
 
@@ -175,18 +175,18 @@ impl<'i> Judge<'i> {
     /// Returns whether `first` certainly has a lower hybrid logical clock timestamp than `second`,
     /// regardless of which attempt of each request takes effect.
     pub fn precedes(&self, first: usize, second: usize) -> bool {
-        self.attempts(first).all(|first| self.attempts(second).all(|second| self.precedes_once(first, second)))
+        self.attempts(first).all(|first| self.attempts(second).all(|second| self.attempt_precedes(first, second)))
     }
 
     /// Returns whether the attempt `first` certainly has a lower timestamp than the attempt
     /// `second`.
-    fn precedes_once(&self, first: usize, second: usize) -> bool {
+    fn attempt_precedes(&self, first: usize, second: usize) -> bool {
         let later = self.event(second);
         // The logical part of a hybrid clock may run a few milliseconds ahead of the wall clock.
         later.unexpired.must.has(first) || self.event(first).at + self.limits.skew_ms + 20 < later.at
     }
 
-    pub fn fates(&self) -> Fates {
+    pub fn write_states(&self) -> WriteStates {
         let writes = self.item.writes & self.known.may;
         let expired = writes.filter(|write| self.must_be_expired(write));
         let removed = writes.filter(|write| self.must_be_removed(write));
@@ -196,34 +196,34 @@ impl<'i> Judge<'i> {
         // attempt's idempotency key, so such removals do not prove that it can deduplicate.
         let unobserved = (self.item.all() & self.known.must).filter(|event| self.event(event).spared.is_none());
         let received = self.known.must | removed.filter(|it| unobserved.any(|by| self.event(by).seen.must.has(it)));
-        let mut fates = Fates { at_risk, ..Fates::default() };
+        let mut write_states = WriteStates { at_risk, ..WriteStates::default() };
         for write in writes.iter() {
             let (attempts, this) = (self.attempts(write), EventSet::of(write));
             let is_deduplicated = (received | expired).contains(attempts);
             if expired.contains(attempts) {
-                fates.expired |= this;
+                write_states.expired |= this;
             } else if removed.contains(attempts)
                 || (is_deduplicated && (attempts & removed).any(|it| !self.event(it).may_be_redundant))
             {
-                fates.removed |= this;
+                write_states.removed |= this;
             } else {
-                fates.possible |= this;
+                write_states.possible |= this;
                 if (attempts & at_risk).is_empty() {
-                    fates.intact |= this;
+                    write_states.intact |= this;
                     if self.known.must.contains(attempts) && attempts.all(|it| !self.event(it).may_be_redundant) {
-                        fates.required |= this;
+                        write_states.required |= this;
                     }
                 }
             }
         }
-        fates
+        write_states
     }
 
     /// Returns the rule that is violated if `write` is visible although it is not in `possible`.
-    pub fn rule_against(&self, fates: &Fates, write: usize) -> Rule {
-        if fates.expired.has(write) {
+    pub fn rule_against(&self, write_states: &WriteStates, write: usize) -> Rule {
+        if write_states.expired.has(write) {
             Rule::AbsentAfterDeadline
-        } else if !fates.removed.has(write) {
+        } else if !write_states.removed.has(write) {
             Rule::ValueWasWritten
         } else if self.attempts(write).len() > 1 {
             Rule::RemovalCoversRetries
@@ -292,11 +292,11 @@ impl<'i> Judge<'i> {
     /// Returns whether `removal` may have missed some attempts of `write`. This happens if a retry
     /// of an older request overwrote the attempt `write`, and is a documented limit of retries.
     fn may_miss_reordered(&self, removal: usize, write: usize) -> bool {
-        let (Event { seen, .. }, attempts) = (self.event(removal), self.attempts(write));
+        let (ItemEvent { seen, .. }, attempts) = (self.event(removal), self.attempts(write));
         let overwriters = (self.known.may & self.item.writes) - attempts;
         !seen.must.contains(attempts)
             && overwriters.any(|retry| {
-                let may_be_older = |first| !attempts.any(|attempt| self.precedes_once(attempt, first));
+                let may_be_older = |first| !attempts.any(|attempt| self.attempt_precedes(attempt, first));
                 self.may_erase(retry, write) && (self.attempts(retry) - EventSet::of(retry)).any(may_be_older)
             })
     }

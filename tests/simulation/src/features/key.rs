@@ -3,13 +3,13 @@
 use dayfly_core::cell::DataType;
 use serde_json::{Value, json};
 
-use super::item::Item;
-use crate::chance::Chance;
-use crate::drawn::pick;
+use super::item::ModelItem;
+use crate::generate::pick;
+use crate::rng::SimRng;
 
 /// A key under test, and the features that requests use on it.
 #[derive(Clone, Debug)]
-pub struct Key {
+pub struct ModelKey {
     pub name: String,
     pub data_type: DataType,
     /// Indexes into the scenario's `items`.
@@ -21,7 +21,7 @@ pub struct Key {
 
 /// The location of an item within a key.
 #[derive(Clone, Debug)]
-pub struct Address {
+pub struct ItemAddress {
     /// Index into the scenario's `keys`.
     pub key: usize,
     /// The path of field names and types from the key to the item. Empty unless the key is a map or
@@ -41,10 +41,10 @@ pub fn is_counter(data_type: DataType) -> bool {
     matches!(data_type, DataType::GCounter | DataType::PnCounter | DataType::LexCounter | DataType::BCounter)
 }
 
-impl Key {
+impl ModelKey {
     /// Creates the key `k{index}` with random fields and features, and appends its items to
     /// `items`.
-    pub fn draw(rng: &mut Chance, index: usize, data_type: DataType, items: &mut Vec<Item>) -> Self {
+    pub fn draw(rng: &mut SimRng, index: usize, data_type: DataType, items: &mut Vec<ModelItem>) -> Self {
         let field_types: Vec<DataType> = DataType::ALL
             .into_iter()
             .filter(|field| !matches!(field, DataType::BCounter | DataType::Pair | DataType::Map))
@@ -61,7 +61,7 @@ impl Key {
             let leaf = fields.last().map_or(data_type, |(_, leaf)| *leaf);
             let elements: &[Option<&str>] = if is_set(leaf) { &[Some("a"), Some("b")] } else { &[None] };
             for &element in elements {
-                items.push(Item::new(Address { key: index, fields: fields.clone(), leaf, element }));
+                items.push(ModelItem::new(ItemAddress { key: index, fields: fields.clone(), leaf, element }));
             }
         }
         Self {
@@ -91,7 +91,7 @@ impl Key {
     }
 }
 
-impl Address {
+impl ItemAddress {
     /// Extracts the item's value from the JSON value of its key. A set element reads as `true` if
     /// it is present, and as `null` otherwise.
     pub fn extract<'v>(&self, value: &'v Value) -> &'v Value {

@@ -91,12 +91,12 @@ impl Sub for EventSet {
 
 /// The events that a replica must have and those that it may have. `must` is a subset of `may`.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Known {
+pub struct EventBounds {
     pub must: EventSet,
     pub may: EventSet,
 }
 
-impl Known {
+impl EventBounds {
     pub fn add(&mut self, events: EventSet) {
         self.must |= events;
         self.may |= events;
@@ -106,6 +106,6 @@ impl Known {
 /// The events of one item that a replica has received, and the time on the replica's clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Viewpoint {
-    pub known: Known,
+    pub known: EventBounds,
     pub clock: u64,
 }

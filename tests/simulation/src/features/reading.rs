@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use dayfly_core::cell::DataType;
 use serde_json::Value;
 
-use super::item::{Fates, Judge, NEVER, OFF, ON};
+use super::item::{ItemChecker, NEVER, OFF, ON, WriteStates};
 use super::key::is_counter;
 use super::knowledge::EventSet;
 use super::report::Rule;
@@ -21,20 +21,20 @@ const HORIZON_MS: u64 = 3_600_000;
 /// A violated rule and, if known, the index of the write that reveals the violation.
 pub type Mismatch = (Rule, Option<usize>);
 
-impl Judge<'_> {
+impl ItemChecker<'_> {
     /// Checks a value that was read for the item. `value` is `null` if the item is absent.
-    pub fn check(&self, fates: &Fates, value: &Value) -> Result<(), Mismatch> {
+    pub fn check(&self, states: &WriteStates, value: &Value) -> Result<(), Mismatch> {
         use DataType::*;
         let (leaf, all) = (self.item.address.leaf, self.item.writes);
         let malformed = (Rule::ValueWasWritten, None);
         let with = |wanted: i64| all.filter(|write| self.value(write) == wanted);
         let number = || value.as_i64().ok_or(malformed);
         // Returns the writes with the given value, or an error if none of them may be visible.
-        let shown = |wanted: i64| self.check_possible(fates, with(wanted)).map(|()| with(wanted));
+        let shown = |wanted: i64| self.check_possible(states, with(wanted)).map(|()| with(wanted));
         // The writes that can be live given the value that was read.
         let compatible = match leaf {
-            RwSet | TwoPSet if value.is_null() && !(with(OFF) & fates.possible).is_empty() => all,
-            GCounter | PnCounter | LexCounter | BCounter => return self.check_counter(fates, value),
+            RwSet | TwoPSet if value.is_null() && !(with(OFF) & states.possible).is_empty() => all,
+            GCounter | PnCounter | LexCounter | BCounter => return self.check_counter(states, value),
             _ if value.is_null() => EventSet::default(),
             GSet | OrSet | RwSet | TwoPSet => shown(ON)?,
             EwFlag | DwFlag => {
@@ -43,7 +43,7 @@ impl Judge<'_> {
                 if is_enabled == (leaf == EwFlag) { all } else { writes }
             }
             LwwRegister | IVar | MaxRegister | MinRegister => {
-                let winner = (shown(number()?)? & fates.possible).iter().next().ok_or(malformed)?;
+                let winner = (shown(number()?)? & states.possible).iter().next().ok_or(malformed)?;
                 all.filter(|write| match leaf {
                     LwwRegister => !self.precedes(winner, write),
                     IVar => !self.precedes(write, winner),
@@ -60,10 +60,10 @@ impl Judge<'_> {
             }
             other => unreachable!("{other:?} is not the type of an item"),
         };
-        let lost = (fates.required - compatible).iter().find(|write| {
+        let lost = (states.required - compatible).iter().find(|write| {
             let group = self.with_successors(*write);
-            (group & fates.possible & compatible).is_empty()
-                && (group & fates.at_risk).is_empty()
+            (group & states.possible & compatible).is_empty()
+                && (group & states.at_risk).is_empty()
                 && !self.may_overwrite_each_other(group)
         });
         lost.map_or(Ok(()), |write| Err((self.rule_for_loss(), Some(write))))
@@ -88,12 +88,12 @@ impl Judge<'_> {
         })
     }
 
-    fn check_possible(&self, fates: &Fates, writes: EventSet) -> Result<(), Mismatch> {
-        if !(writes & fates.possible).is_empty() {
+    fn check_possible(&self, states: &WriteStates, writes: EventSet) -> Result<(), Mismatch> {
+        if !(writes & states.possible).is_empty() {
             return Ok(());
         }
         let latest = (writes & self.known.may).iter().max_by_key(|write| self.attempts(*write).len());
-        Err((latest.map_or(Rule::ValueWasWritten, |write| self.rule_against(fates, write)), latest))
+        Err((latest.map_or(Rule::ValueWasWritten, |write| self.rule_against(states, write)), latest))
     }
 
     /// Returns one attempt of each write that the replica may have.
@@ -102,17 +102,17 @@ impl Judge<'_> {
     }
 
     /// Returns how many times the counter's value may include the increment `write`.
-    fn multiplicity(&self, fates: &Fates, write: usize) -> RangeInclusive<i64> {
+    fn multiplicity(&self, states: &WriteStates, write: usize) -> RangeInclusive<i64> {
         let attempts = self.attempts(write);
         let most = if self.known.must.contains(attempts) { 1 } else { attempts.len() as i64 };
-        i64::from(fates.required.has(write))..=if fates.possible.has(write) { most } else { 0 }
+        i64::from(states.required.has(write))..=if states.possible.has(write) { most } else { 0 }
     }
 
     /// Returns the range of values that the counter may have.
-    pub fn sum_range(&self, fates: &Fates) -> RangeInclusive<i64> {
+    pub fn sum_range(&self, states: &WriteStates) -> RangeInclusive<i64> {
         let (mut low, mut high) = (0, 0);
         for write in self.distinct_writes().iter() {
-            let times = self.multiplicity(fates, write);
+            let times = self.multiplicity(states, write);
             let ends = [times.start(), times.end()].map(|times| times * self.value(write));
             low += ends[0].min(ends[1]);
             high += ends[0].max(ends[1]);
@@ -120,27 +120,27 @@ impl Judge<'_> {
         low..=high
     }
 
-    fn check_counter(&self, fates: &Fates, value: &Value) -> Result<(), Mismatch> {
+    fn check_counter(&self, states: &WriteStates, value: &Value) -> Result<(), Mismatch> {
         if self.has_open_deletion_race() {
             return Ok(());
         }
         let sum = if value.is_null() { 0 } else { value.as_i64().ok_or((Rule::ValueWasWritten, None))? };
         if self.item.address.leaf != DataType::BCounter {
-            self.check_amounts(fates, sum)?;
-        } else if value.is_null() && !fates.required.is_empty() {
-            return Err((self.rule_for_loss(), fates.required.iter().next()));
-        } else if !fates.possible.is_empty() {
+            self.check_amounts(states, sum)?;
+        } else if value.is_null() && !states.required.is_empty() {
+            return Err((self.rule_for_loss(), states.required.iter().next()));
+        } else if !states.possible.is_empty() {
             // A bounded counter uses small amounts so that it runs out, so only its range can be
             // checked. A negative balance reads as 0.
-            let range = self.sum_range(fates);
+            let range = self.sum_range(states);
             if sum < *range.start() || sum > *range.end().max(&0) {
-                return Err((self.likely_rule(fates), None));
+                return Err((self.likely_rule(states), None));
             }
         }
-        if value == 0 && fates.possible.is_empty() {
+        if value == 0 && states.possible.is_empty() {
             return if self.may_be_cancelled(value) { Ok(()) } else { Err((Rule::EmptyCounterIsAbsent, None)) };
         }
-        if value.is_null() { Ok(()) } else { self.check_possible(fates, self.item.writes) }
+        if value.is_null() { Ok(()) } else { self.check_possible(states, self.item.writes) }
     }
 
     /// Returns whether `value` may be the 0 of a counter in which only cancelled duplicate attempts
@@ -150,13 +150,13 @@ impl Judge<'_> {
     }
 
     /// Guesses the violated rule for a wrong counter value that cannot be traced to one write.
-    fn likely_rule(&self, fates: &Fates) -> Rule {
-        if !fates.expired.is_empty() {
+    fn likely_rule(&self, states: &WriteStates) -> Rule {
+        if !states.expired.is_empty() {
             Rule::AbsentAfterDeadline
         } else if self.has_passed_deadline() {
             Rule::ExtensionKeepsValue
-        } else if let Some(write) = fates.removed.iter().max_by_key(|write| self.attempts(*write).len()) {
-            self.rule_against(fates, write)
+        } else if let Some(write) = states.removed.iter().max_by_key(|write| self.attempts(*write).len()) {
+            self.rule_against(states, write)
         } else if self.distinct_writes() != self.item.writes {
             Rule::CountsOnce
         } else {
@@ -166,11 +166,11 @@ impl Judge<'_> {
 
     /// Decomposes `sum` into its increments, smallest first, and checks how many times each was
     /// counted. The decomposition is unique because a write has fewer than `RADIX` attempts.
-    fn check_amounts(&self, fates: &Fates, mut sum: i64) -> Result<(), Mismatch> {
+    fn check_amounts(&self, states: &WriteStates, mut sum: i64) -> Result<(), Mismatch> {
         let mut writes: Vec<usize> = self.distinct_writes().iter().collect();
         writes.sort_by_key(|write| self.value(*write).abs());
         for write in writes {
-            let (amount, allowed) = (self.value(write), self.multiplicity(fates, write));
+            let (amount, allowed) = (self.value(write), self.multiplicity(states, write));
             if sum % amount != 0 {
                 break;
             }
@@ -179,7 +179,7 @@ impl Judge<'_> {
             if times < *allowed.start() {
                 return Err((self.rule_for_loss(), Some(write)));
             } else if times > *allowed.end() {
-                let rule = if fates.possible.has(write) { Rule::CountsOnce } else { self.rule_against(fates, write) };
+                let rule = if states.possible.has(write) { Rule::CountsOnce } else { self.rule_against(states, write) };
                 return Err((rule, Some(write)));
             }
         }
@@ -187,14 +187,14 @@ impl Judge<'_> {
     }
 
     /// Returns whether the model allows a key that exists to report this deadline.
-    pub fn allows_deadline(&self, fates: &Fates, deadline: u64) -> bool {
+    pub fn allows_deadline(&self, states: &WriteStates, deadline: u64) -> bool {
         let just_before = Self { clock: (deadline - 1).min(self.clock + HORIZON_MS), ..*self };
         let was_set =
             deadline == NEVER || (self.item.ttls & self.known.may).any(|ttl| self.item.deadline(ttl) == deadline);
         // If no write may be visible, the key is a counter that reads 0, and any deadline is
         // allowed.
         self.has_open_deletion_race()
-            || fates.possible.is_empty()
-            || (was_set && fates.possible.any(|write| !just_before.must_be_expired(write)))
+            || states.possible.is_empty()
+            || (was_set && states.possible.any(|write| !just_before.must_be_expired(write)))
     }
 }

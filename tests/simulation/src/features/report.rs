@@ -137,7 +137,7 @@ impl Situation {
 
 /// The results of one or more seeds.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct FeatureReport {
     /// Number of seeds that ran.
     pub seeds: u64,
     /// For each violated rule, the seeds that violated it and a description of each seed's first
@@ -150,7 +150,7 @@ pub struct Report {
     pub exact_reads: BTreeMap<&'static str, u64>,
 }
 
-impl Report {
+impl FeatureReport {
     pub(super) fn count(&mut self, situation: Situation, has_occurred: bool) {
         if has_occurred {
             *self.situations.entry(situation).or_default() += 1;
@@ -191,7 +191,7 @@ impl Report {
 }
 
 /// Prints the end of the shortest history for each violated rule, followed by the counts.
-impl fmt::Display for Report {
+impl fmt::Display for FeatureReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (rule, seeds) in &self.violations {
             let Some((seed, history)) = seeds.iter().min_by_key(|(_, history)| history.len()) else { continue };

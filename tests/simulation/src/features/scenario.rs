@@ -11,21 +11,21 @@ use dayfly_core::cell::DataType;
 use dayfly_core::http::{Request, Response};
 use serde_json::Value;
 
-use super::checks::Trigger;
+use super::checks::CountingTrigger;
 use super::entries::EntryTrace;
-use super::faults::{Checkpoint, Member};
-use super::item::{Item, Judge, Limits, NEVER};
-use super::key::Key;
+use super::faults::{ReplicaKnowledge, SavedReplica};
+use super::item::{ItemChecker, ModelItem, ModelLimits, NEVER};
+use super::key::ModelKey;
 use super::knowledge::{EventSet, Viewpoint};
-use super::report::{Report, Rule};
-use super::writes::{Attempt, ClientRequest, Observation};
-use crate::chance::Chance;
+use super::report::{FeatureReport, Rule};
+use super::writes::{ClientRequest, Observation, RequestAttempt};
 use crate::client::get_request;
-use crate::cluster::Cluster;
-use crate::drawn::pick;
-use crate::life::{CoreMaker, Maker};
-use crate::node::{NodeId, Phase};
-use crate::plan::Plan;
+use crate::cluster::SimCluster;
+use crate::generate::pick;
+use crate::instance::{CoreFactory, InstanceFactory};
+use crate::node::{SimNodeId, SimNodePhase};
+use crate::plan::SimPlan;
+use crate::rng::SimRng;
 
 const STEPS: u64 = 120;
 const KEYS: usize = 6;
@@ -33,30 +33,30 @@ const KEYS: usize = 6;
 pub const LEVEL: usize = 0;
 
 /// The simulated cluster and the reference model for one seed.
-pub struct Scenario<'m> {
+pub struct FeatureScenario<'m> {
     pub seed: u64,
-    pub cluster: Cluster<'m>,
-    pub rng: Chance,
-    pub limits: Limits,
-    pub report: Report,
-    pub keys: Vec<Key>,
-    pub items: Vec<Item>,
+    pub cluster: SimCluster<'m>,
+    pub rng: SimRng,
+    pub limits: ModelLimits,
+    pub report: FeatureReport,
+    pub keys: Vec<ModelKey>,
+    pub items: Vec<ModelItem>,
     /// Index of the key that currently receives most requests, so that they conflict.
     pub focus: usize,
     pub requests: Vec<ClientRequest>,
     /// Bounded counter decrements that are waiting for a counter lease.
-    pub held: Vec<Attempt>,
+    pub held: Vec<RequestAttempt>,
     /// A recent read of each key, by key index, for use in `dayfly-observed`.
     pub observations: BTreeMap<usize, Observation>,
-    pub triggers: Vec<Trigger>,
+    pub triggers: Vec<CountingTrigger>,
     /// The model's knowledge of each replica, indexed by node id.
-    pub members: Vec<Member>,
+    pub members: Vec<ReplicaKnowledge>,
     /// The anchor replica, which keeps the data alive: it is never killed, and its faults are
     /// short.
-    pub anchor: NodeId,
+    pub anchor: SimNodeId,
     /// For each item, the events that may have reached the broker.
     pub published: Vec<EventSet>,
-    pub checkpoints: Vec<Checkpoint>,
+    pub checkpoints: Vec<SavedReplica>,
     /// Whether a replica of the earlier version may still be a member.
     pub is_mixed: bool,
     /// The time at which the rolling upgrade completed, or 0 if it has not.
@@ -75,10 +75,10 @@ pub struct Scenario<'m> {
 ///
 /// With `earlier`, each cluster starts with replicas of that version, runs both versions for a
 /// third of the steps, and then completes the upgrade.
-pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn Maker>) -> Report {
+pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn InstanceFactory>) -> FeatureReport {
     let next = AtomicU64::new(seeds.start);
     let work = || {
-        let mut report = Report::default();
+        let mut report = FeatureReport::default();
         let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         taken.take_while(|seed| seeds.contains(seed)).for_each(|seed| report.merge(run_seed(seed, earlier)));
         report
@@ -86,7 +86,7 @@ pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn Maker>) -> Report {
     std::thread::scope(|scope| {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        let mut report = Report::default();
+        let mut report = FeatureReport::default();
         threads.into_iter().for_each(|thread| report.merge(thread.join().expect("each seed catches its panics")));
         report
     })
@@ -94,22 +94,25 @@ pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn Maker>) -> Report {
 
 /// Runs one seed. If it finds a violation on a key, runs it again to add that key's stored entries
 /// to the history.
-fn run_seed(seed: u64, earlier: Option<&dyn Maker>) -> Report {
-    let scenario = run_scenario(Scenario::new(seed, earlier));
+fn run_seed(seed: u64, earlier: Option<&dyn InstanceFactory>) -> FeatureReport {
+    let scenario = run_scenario(FeatureScenario::new(seed, earlier));
     let Some(key) = scenario.broken_key else { return scenario.report };
-    let traced = run_scenario(Scenario { entry_trace: Some(EntryTrace::new(key)), ..Scenario::new(seed, earlier) });
+    let traced = run_scenario(FeatureScenario {
+        entry_trace: Some(EntryTrace::new(key)),
+        ..FeatureScenario::new(seed, earlier)
+    });
     assert_eq!(traced.broken_key, Some(key), "seed {seed} is not deterministic");
     traced.report
 }
 
-fn run_scenario(mut scenario: Scenario<'_>) -> Scenario<'_> {
+fn run_scenario(mut scenario: FeatureScenario<'_>) -> FeatureScenario<'_> {
     match catch_unwind(AssertUnwindSafe(|| scenario.run())) {
         Ok(Ok(())) => {}
         Ok(Err(error)) => {
             let rule = error.downcast_ref::<NotConverged>().map_or(Rule::NoCrash, |_| Rule::Convergence);
-            scenario.violate(rule, None, &format!("{error:#}"));
+            scenario.report_violation(rule, None, &format!("{error:#}"));
         }
-        Err(_) => scenario.violate(Rule::NoCrash, None, "a call panicked"),
+        Err(_) => scenario.report_violation(Rule::NoCrash, None, "a call panicked"),
     }
     scenario
 }
@@ -124,12 +127,12 @@ impl std::fmt::Display for NotConverged {
     }
 }
 
-fn draw_plan(rng: &mut Chance) -> Plan {
+fn draw_plan(rng: &mut SimRng) -> SimPlan {
     let mut draw = |choices: &[u64]| pick(rng, choices);
-    let mut plan = Plan {
+    let mut plan = SimPlan {
         folds: true,
-        is_faithful: true,
-        lease_ms: 10_000,
+        is_broker_ordered: true,
+        awake_ms: 10_000,
         loss: draw(&[0, 0, 0, 30]),
         duplication: draw(&[0, 200]),
         lateness: draw(&[0, 100]),
@@ -138,7 +141,7 @@ fn draw_plan(rng: &mut Chance) -> Plan {
         publish_ms: draw(&[0, 5]),
         confirm_ms: draw(&[2, 40]),
         batch: draw(&[1, 300]),
-        ..Plan::calm()
+        ..SimPlan::fault_free()
     };
     plan.config.retention_ms = draw(&[30_000, 60_000, 60_000, plan.config.retention_ms]);
     plan.config.combine_above = draw(&[32, 32, 32, 1]) as u32;
@@ -148,32 +151,32 @@ fn draw_plan(rng: &mut Chance) -> Plan {
     plan
 }
 
-impl<'m> Scenario<'m> {
-    fn new(seed: u64, earlier: Option<&'m dyn Maker>) -> Self {
-        let mut rng = Chance::new(seed, "features");
+impl<'m> FeatureScenario<'m> {
+    fn new(seed: u64, earlier: Option<&'m dyn InstanceFactory>) -> Self {
+        let mut rng = SimRng::new(seed, "features");
         let plan = draw_plan(&mut rng);
-        let limits = Limits { skew_ms: pick(&mut rng, &[0, 0, 400]), retention_ms: plan.config.retention_ms };
+        let limits = ModelLimits { skew_ms: pick(&mut rng, &[0, 0, 400]), retention_ms: plan.config.retention_ms };
         let (mut keys, mut items) = (Vec::new(), Vec::new());
-        let level = Key::draw(&mut rng, LEVEL, DataType::GCounter, &mut items);
-        keys.push(Key { has_ttls: false, has_removals: false, ..level });
+        let level = ModelKey::draw(&mut rng, LEVEL, DataType::GCounter, &mut items);
+        keys.push(ModelKey { has_ttls: false, has_removals: false, ..level });
         while keys.len() < KEYS {
             let common = [DataType::PnCounter, DataType::BCounter, DataType::Map];
             let types: &[DataType] = if keys.len() == 1 { &common } else { &DataType::ALL };
             let data_type = pick(&mut rng, types);
             // A `bcounter` only keeps its bound if the broker loses no confirmed frame.
             if data_type != DataType::BCounter || plan.loss == 0 {
-                keys.push(Key::draw(&mut rng, keys.len(), data_type, &mut items));
+                keys.push(ModelKey::draw(&mut rng, keys.len(), data_type, &mut items));
             }
         }
         let is_lossy = plan.loss > 0;
-        let cluster = Cluster::new(seed, plan, earlier.unwrap_or(&CoreMaker));
+        let cluster = SimCluster::new(seed, plan, earlier.unwrap_or(&CoreFactory));
         Self {
             seed,
             started_at: cluster.now,
             cluster,
             rng,
             limits,
-            report: Report { seeds: 1, ..Report::default() },
+            report: FeatureReport { seeds: 1, ..FeatureReport::default() },
             published: vec![EventSet::default(); items.len()],
             keys,
             items,
@@ -183,7 +186,7 @@ impl<'m> Scenario<'m> {
             observations: BTreeMap::new(),
             triggers: Vec::new(),
             members: Vec::new(),
-            anchor: NodeId(0),
+            anchor: SimNodeId(0),
             checkpoints: Vec::new(),
             is_mixed: earlier.is_some(),
             upgraded_at: 0,
@@ -197,13 +200,13 @@ impl<'m> Scenario<'m> {
     fn run(&mut self) -> Result<()> {
         for _ in 0..3 {
             self.start_replica(None)?;
-            self.pass(200)?;
+            self.advance(200)?;
         }
         self.define_views()?;
         self.converge()?;
         if self.is_mixed {
-            self.cluster.maker = &CoreMaker;
-            self.upgrade(NodeId(2))?;
+            self.cluster.factory = &CoreFactory;
+            self.upgrade(SimNodeId(2))?;
         }
         for step in 0..STEPS {
             if self.is_mixed && step == STEPS / 3 {
@@ -213,11 +216,11 @@ impl<'m> Scenario<'m> {
         }
         self.converge()?;
         self.raise_level()?;
-        self.cluster.plan.quieten();
+        self.cluster.plan.disable_faults();
         // Wait long enough for most items to expire and be garbage-collected, and for more writers
         // to be folded.
         for pause_ms in [5_000, 50_000] {
-            self.pass(pause_ms)?;
+            self.advance(pause_ms)?;
             self.converge()?;
         }
         self.retry_after_folding()?;
@@ -230,9 +233,9 @@ impl<'m> Scenario<'m> {
         if self.rng.below(5) == 0 {
             self.focus = self.rng.below(KEYS as u64) as usize;
         }
-        let awake = self.cluster.in_phase(Phase::Awake);
+        let awake = self.cluster.in_phase(SimNodePhase::Awake);
         if awake.is_empty() {
-            return self.pass(500);
+            return self.advance(500);
         }
         let node = pick(&mut self.rng, &awake);
         match self.rng.below(100) {
@@ -240,7 +243,7 @@ impl<'m> Scenario<'m> {
             50..60 => self.retry_some_request(node)?,
             60..64 => self.read_key(node, self.focus)?,
             64..68 => self.check_all(node)?,
-            68..75 => return self.pass_to_next_deadline(node),
+            68..75 => return self.advance_to_next_deadline(node),
             75..86 => self.begin_fault(node)?,
             86..89 => self.stop_replica(node)?,
             89..93 => self.add_replica()?,
@@ -251,39 +254,39 @@ impl<'m> Scenario<'m> {
         }
         let longest_ms = pick(&mut self.rng, &[1, 10, 300, 300, 300, 1_000, 1_000, 5_000]);
         let pause_ms = self.rng.below(longest_ms);
-        self.pass(pause_ms)
+        self.advance(pause_ms)
     }
 
     /// Advances the time to around the next deadline of the `focus` key, then reads or writes the
     /// key.
-    fn pass_to_next_deadline(&mut self, node: NodeId) -> Result<()> {
+    fn advance_to_next_deadline(&mut self, node: SimNodeId) -> Result<()> {
         let clock = self.clock(node);
         let events = self.keys[self.focus].items.iter().flat_map(|item| &self.items[*item].events);
         let next = events.filter_map(|event| event.deadline).filter(|at| (clock + 1..NEVER).contains(at)).min();
         let Some(deadline) = next else { return Ok(()) };
         let offset_ms = pick(&mut self.rng, &[-600, -1, 0, 0, 300, 900, 3_000]);
-        self.pass((deadline - clock).saturating_add_signed(offset_ms))?;
-        if self.cluster.node(node).phase != Phase::Awake {
+        self.advance((deadline - clock).saturating_add_signed(offset_ms))?;
+        if self.cluster.node(node).phase != SimNodePhase::Awake {
             return Ok(());
         }
         if self.rng.below(2) == 0 { self.check_all(node) } else { self.send_new_request(node) }
     }
 
-    pub fn clock(&self, node: NodeId) -> u64 {
+    pub fn clock(&self, node: SimNodeId) -> u64 {
         self.cluster.node(node).clock(self.cluster.now).0
     }
 
-    pub fn viewpoint(&self, node: NodeId, item: usize) -> Viewpoint {
+    pub fn viewpoint(&self, node: SimNodeId, item: usize) -> Viewpoint {
         Viewpoint { known: self.members[node.0].known[item], clock: self.clock(node) }
     }
 
-    pub fn judge(&self, node: NodeId, item: usize) -> Judge<'_> {
-        self.items[item].judge(self.limits, self.viewpoint(node, item))
+    pub fn checker(&self, node: SimNodeId, item: usize) -> ItemChecker<'_> {
+        self.items[item].checker(self.limits, self.viewpoint(node, item))
     }
 
     /// Sends a request and returns the response with its parsed JSON body (`null` if empty).
-    pub fn send(&mut self, node: NodeId, request: &Request) -> Result<(Response, Value)> {
-        let response = self.cluster.ask(node, request)?;
+    pub fn send(&mut self, node: SimNodeId, request: &Request) -> Result<(Response, Value)> {
+        let response = self.cluster.query(node, request)?;
         self.notice_reset(node);
         self.trace_entries();
         if response.body.is_empty() {
@@ -293,7 +296,7 @@ impl<'m> Scenario<'m> {
         Ok((response, body))
     }
 
-    pub fn get(&mut self, node: NodeId, path: &str, query: &str) -> Result<Value> {
+    pub fn get(&mut self, node: SimNodeId, path: &str, query: &str) -> Result<Value> {
         Ok(self.send(node, &Request { query: query.into(), ..get_request(path) })?.1)
     }
 
@@ -303,12 +306,12 @@ impl<'m> Scenario<'m> {
     }
 
     pub fn note(&mut self, key: Option<usize>, text: String) {
-        self.cluster.tell(|| text.clone());
+        self.cluster.log(|| text.clone());
         self.log.push((key, format!("{:>8} {text}", self.elapsed(self.cluster.now))));
     }
 
     /// Records a violation, together with the log lines about its key and about faults.
-    pub fn violate(&mut self, rule: Rule, key: Option<usize>, problem: &str) {
+    pub fn report_violation(&mut self, rule: Rule, key: Option<usize>, problem: &str) {
         let plan = &self.cluster.plan;
         let mut text = format!(
             "at {} ms, {problem}\n  {:?}, loss {}, publish failures {}, combining above {}, log {}",
@@ -323,7 +326,7 @@ impl<'m> Scenario<'m> {
             write!(text, "\n{line}").expect("writing to a string cannot fail");
         }
         self.broken_key = self.broken_key.or(key);
-        self.cluster.tell(|| format!("{rule:?} is broken: {problem}"));
+        self.cluster.log(|| format!("{rule:?} is broken: {problem}"));
         self.report.violations.entry(rule).or_default().entry(self.seed).or_insert(text);
     }
 }

@@ -6,16 +6,16 @@ use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
 use serde_json::{Value, json};
 
-use super::faults::Fault;
-use super::item::{Event, NEVER, OFF, ON};
+use super::faults::ReplicaFault;
+use super::item::{ItemEvent, NEVER, OFF, ON};
 use super::key::is_counter;
 use super::knowledge::{EventSet, Viewpoint};
 use super::reading::RADIX;
 use super::report::{Rule, Situation};
-use super::scenario::{LEVEL, Scenario};
+use super::scenario::{FeatureScenario, LEVEL};
 use crate::client::header;
-use crate::drawn::pick;
-use crate::node::{NodeId, Phase};
+use crate::generate::pick;
+use crate::node::{SimNodeId, SimNodePhase};
 
 /// Maximum number of values written to one item. Keeps a counter's increments below 2^48.
 const MAX_VALUES: u32 = 24;
@@ -23,7 +23,7 @@ const MAX_VALUES: u32 = 24;
 const MAX_ATTEMPTS: usize = 3;
 
 #[derive(Clone, Copy, Debug)]
-enum Ttl {
+enum RequestedTtl {
     In(u64),
     At(u64),
     Never,
@@ -31,12 +31,12 @@ enum Ttl {
 
 /// One operation of a write request, with the indexes of the key and items that it affects.
 #[derive(Clone, Debug)]
-struct Operation {
+struct FeatureOperation {
     key: usize,
     items: Vec<usize>,
     /// The amount or value to write, or `None` for a removal.
     value: Option<i64>,
-    ttl: Option<Ttl>,
+    ttl: Option<RequestedTtl>,
     json: Value,
 }
 
@@ -63,7 +63,7 @@ pub struct Observation {
 #[derive(Clone, Debug)]
 pub struct ClientRequest {
     http: Request,
-    operations: Vec<Operation>,
+    operations: Vec<FeatureOperation>,
     observation: Option<Observation>,
     is_retryable: bool,
     /// Whether the test has already sent a different request with the same idempotency key.
@@ -72,13 +72,13 @@ pub struct ClientRequest {
 
 /// One attempt to execute a request at one replica.
 #[derive(Clone, Debug)]
-pub struct Attempt {
-    pub node: NodeId,
+pub struct RequestAttempt {
+    pub node: SimNodeId,
     request: usize,
     lease: Option<String>,
     /// The node's `timer_generation` when the request was last sent. Every call into the node
     /// changes it, which signals that the request should be sent again.
-    asked: u64,
+    sent_generation: u64,
     /// Whether the replica was connected to the broker when the request arrived.
     was_connected: bool,
 }
@@ -87,8 +87,8 @@ pub fn json_request(method: &str, path: &str, body: &Value) -> Request {
     Request { method: method.into(), path: path.into(), body: body.to_string().into_bytes(), ..Request::default() }
 }
 
-impl Scenario<'_> {
-    pub fn send_new_request(&mut self, node: NodeId) -> Result<()> {
+impl FeatureScenario<'_> {
+    pub fn send_new_request(&mut self, node: SimNodeId) -> Result<()> {
         let mut keys = vec![self.focus];
         if self.rng.below(6) == 0 {
             keys.push((self.focus + 1) % self.keys.len());
@@ -98,7 +98,7 @@ impl Scenario<'_> {
             self.has_room(*key, 8)
                 && self.keys[*key].items.iter().all(|it| self.items[*it].values_drawn < MAX_VALUES - 1)
         });
-        let operations: Vec<Operation> = keys.into_iter().map(|key| self.draw_operation(node, key)).collect();
+        let operations: Vec<FeatureOperation> = keys.into_iter().map(|key| self.draw_operation(node, key)).collect();
         if operations.is_empty() {
             return Ok(());
         }
@@ -107,7 +107,7 @@ impl Scenario<'_> {
         // Simulate a client that times out at a disconnected replica and retries at another.
         let is_timeout = self.members[node.0].fault.is_some();
         if self.requests[request].is_retryable && self.rng.below(12) < if is_timeout { 8 } else { 1 } {
-            let other = pick(&mut self.rng, &self.cluster.in_phase(Phase::Awake));
+            let other = pick(&mut self.rng, &self.cluster.in_phase(SimNodePhase::Awake));
             self.report.count(Situation::RetryAfterTimeout, is_timeout && other != node);
             self.retry(other, request)?;
         }
@@ -126,7 +126,7 @@ impl Scenario<'_> {
         self.keys[key].items.iter().all(|item| self.items[*item].events.len() + events < EventSet::CAPACITY)
     }
 
-    fn draw_operation(&mut self, node: NodeId, key: usize) -> Operation {
+    fn draw_operation(&mut self, node: SimNodeId, key: usize) -> FeatureOperation {
         let item = pick(&mut self.rng, &self.keys[key].items);
         if self.keys[key].has_removals && self.rng.below(4) == 0 {
             return self.draw_removal(key, item);
@@ -139,9 +139,9 @@ impl Scenario<'_> {
             address.leaf == DataType::TwoPSet && self.items[item].events.iter().any(|it| it.value == Some(OFF));
         let ttl = (self.keys[key].has_ttls && !is_final).then(|| self.draw_ttl(node)).flatten();
         let member = ttl.map(|ttl| match ttl {
-            Ttl::In(ms) => ("expires_in", json!(ms as f64 / 1_000.0)),
-            Ttl::At(at) => ("expires_at", json!(at)),
-            Ttl::Never => ("expires_in", Value::Null),
+            RequestedTtl::In(ms) => ("expires_in", json!(ms as f64 / 1_000.0)),
+            RequestedTtl::At(at) => ("expires_at", json!(at)),
+            RequestedTtl::Never => ("expires_in", Value::Null),
         });
         // The TTL of a map field can also be specified at the top level, next to `update`.
         let is_outside =
@@ -153,7 +153,7 @@ impl Scenario<'_> {
         if let Some((name, ttl)) = member.filter(|_| is_outside) {
             json[name] = ttl;
         }
-        Operation { key, items: vec![item], value: Some(value), ttl, json }
+        FeatureOperation { key, items: vec![item], value: Some(value), ttl, json }
     }
 
     fn draw_value(&mut self, item: usize) -> (i64, Value) {
@@ -181,19 +181,19 @@ impl Scenario<'_> {
         }
     }
 
-    fn draw_ttl(&mut self, node: NodeId) -> Option<Ttl> {
+    fn draw_ttl(&mut self, node: SimNodeId) -> Option<RequestedTtl> {
         let ms = pick(&mut self.rng, &[500, 2_000, 4_000, 4_000, 8_000, 15_000, 40_000]) + 125 * self.rng.below(8);
         match self.rng.below(16) {
             0..6 => None,
-            6..12 => Some(Ttl::In(ms)),
-            12..15 => Some(Ttl::At(self.clock(node) + ms)),
-            _ => Some(Ttl::Never),
+            6..12 => Some(RequestedTtl::In(ms)),
+            12..15 => Some(RequestedTtl::At(self.clock(node) + ms)),
+            _ => Some(RequestedTtl::Never),
         }
     }
 
     /// Generates a removal that covers the item: of the set element, of an enclosing map field, or
     /// of the whole key.
-    fn draw_removal(&mut self, key: usize, item: usize) -> Operation {
+    fn draw_removal(&mut self, key: usize, item: usize) -> FeatureOperation {
         let (address, owner) = (&self.items[item].address, &self.keys[key]);
         let (items, json) = if address.leaf == DataType::OrSet && self.rng.below(3) > 0 {
             (vec![item], owner.wrap(&address.fields, json!({ "remove": [address.element] })))
@@ -205,17 +205,17 @@ impl Scenario<'_> {
         } else {
             (owner.items.clone(), json!({ "delete": true }))
         };
-        Operation { key, items, value: None, ttl: None, json }
+        FeatureOperation { key, items, value: None, ttl: None, json }
     }
 
-    fn add_request(&mut self, operations: Vec<Operation>) -> usize {
+    fn add_request(&mut self, operations: Vec<FeatureOperation>) -> usize {
         let mut http = match &operations[..] {
             [only] if only.json["delete"] == true => {
                 Request { method: "DELETE".into(), path: self.keys[only.key].path(), ..Request::default() }
             }
             [only] => json_request("POST", &self.keys[only.key].path(), &only.json),
             several => {
-                let addressed = several.iter().map(|Operation { key, json, .. }| {
+                let addressed = several.iter().map(|FeatureOperation { key, json, .. }| {
                     let mut json = json.clone();
                     json["type"] = self.keys[*key].data_type.name().into();
                     json["key"] = self.keys[*key].name.as_str().into();
@@ -238,7 +238,7 @@ impl Scenario<'_> {
     }
 
     /// Retries a random request, chosen either from the last three or from all retryable ones.
-    pub fn retry_some_request(&mut self, node: NodeId) -> Result<()> {
+    pub fn retry_some_request(&mut self, node: SimNodeId) -> Result<()> {
         let retryable: Vec<usize> = (0..self.requests.len()).filter(|it| self.requests[*it].is_retryable).collect();
         let count = pick(&mut self.rng, &[3, usize::MAX]).min(retryable.len());
         if count == 0 {
@@ -260,7 +260,7 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    fn retry(&mut self, node: NodeId, request: usize) -> Result<()> {
+    fn retry(&mut self, node: SimNodeId, request: usize) -> Result<()> {
         let operations = &self.requests[request].operations;
         let (item, attempts) = self.attempts_of(request);
         let held = self.held.iter().filter(|attempt| attempt.request == request).count();
@@ -268,12 +268,12 @@ impl Scenario<'_> {
             return Ok(());
         }
         if let Some(first) = attempts.iter().next() {
-            let is_removed = self.judge(node, item).fates().removed.has(first);
+            let is_removed = self.checker(node, item).write_states().removed.has(first);
             let is_folded = self.members[self.anchor.0].folded_until > self.items[item].events[first].clock;
-            let is_over = self.is_past_deadline(node, request);
+            let is_expired = self.is_past_deadline(node, request);
             self.report.count(Situation::RetryAfterRemoval, is_removed);
             self.report.count(Situation::RetryAfterFolding, is_folded);
-            self.report.count(Situation::RetryAfterDeadline, is_over);
+            self.report.count(Situation::RetryAfterDeadline, is_expired);
             self.report.count(Situation::RetryWhileBootstrapping, !self.members[node.0].is_complete);
         }
         self.begin_attempt(node, request)
@@ -286,8 +286,11 @@ impl Scenario<'_> {
         (item, self.items[item].attempts_of(request))
     }
 
-    fn is_past_deadline(&self, node: NodeId, request: usize) -> bool {
-        self.requests[request].operations.iter().any(|it| matches!(it.ttl, Some(Ttl::At(at)) if at <= self.clock(node)))
+    fn is_past_deadline(&self, node: SimNodeId, request: usize) -> bool {
+        self.requests[request]
+            .operations
+            .iter()
+            .any(|it| matches!(it.ttl, Some(RequestedTtl::At(at)) if at <= self.clock(node)))
     }
 
     /// Resends the requests that are waiting for a counter lease, as a host does after each call.
@@ -296,29 +299,30 @@ impl Scenario<'_> {
             return Ok(());
         }
         let cluster = &self.cluster;
-        let is_awake = |attempt: &Attempt| cluster.node(attempt.node).phase == Phase::Awake;
-        let is_due =
-            |attempt: &mut Attempt| is_awake(attempt) && cluster.node(attempt.node).tick_order != attempt.asked;
+        let is_awake = |attempt: &RequestAttempt| cluster.node(attempt.node).phase == SimNodePhase::Awake;
+        let is_due = |attempt: &mut RequestAttempt| {
+            is_awake(attempt) && cluster.node(attempt.node).timer_generation != attempt.sent_generation
+        };
         for attempt in self.held.extract_if(.., is_due).collect::<Vec<_>>() {
             self.attempt(attempt)?;
             self.widen_upper_bounds();
         }
-        for attempt in self.held.iter_mut().filter(|it| self.cluster.node(it.node).phase == Phase::Awake) {
-            attempt.asked = self.cluster.node(attempt.node).tick_order;
+        for attempt in self.held.iter_mut().filter(|it| self.cluster.node(it.node).phase == SimNodePhase::Awake) {
+            attempt.sent_generation = self.cluster.node(attempt.node).timer_generation;
         }
         Ok(())
     }
 
-    fn is_partitioned(&self, node: NodeId) -> bool {
-        matches!(self.members[node.0].fault, Some((Fault::Partition, _)))
+    fn is_partitioned(&self, node: SimNodeId) -> bool {
+        matches!(self.members[node.0].fault, Some((ReplicaFault::Partition, _)))
     }
 
-    fn begin_attempt(&mut self, node: NodeId, request: usize) -> Result<()> {
+    fn begin_attempt(&mut self, node: SimNodeId, request: usize) -> Result<()> {
         let was_connected = !self.is_partitioned(node);
-        self.attempt(Attempt { node, request, lease: None, asked: 0, was_connected })
+        self.attempt(RequestAttempt { node, request, lease: None, sent_generation: 0, was_connected })
     }
 
-    fn attempt(&mut self, Attempt { node, request, lease, was_connected, .. }: Attempt) -> Result<()> {
+    fn attempt(&mut self, RequestAttempt { node, request, lease, was_connected, .. }: RequestAttempt) -> Result<()> {
         let mut http = self.requests[request].http.clone();
         if !self.attempts_of(request).1.is_empty() {
             http.headers.push(("dayfly-retry".into(), "true".into()));
@@ -326,8 +330,8 @@ impl Scenario<'_> {
         http.headers.extend(lease.map(|lease| ("dayfly-lease".into(), lease)));
         let (response, body) = self.send(node, &http)?;
         if let Some(lease) = header(&response, "dayfly-lease") {
-            let asked = self.cluster.node(node).tick_order;
-            self.held.push(Attempt { node, request, lease: Some(lease.into()), asked, was_connected });
+            let sent_generation = self.cluster.node(node).timer_generation;
+            self.held.push(RequestAttempt { node, request, lease: Some(lease.into()), sent_generation, was_connected });
             return Ok(());
         }
         self.weaken_expired_items();
@@ -350,7 +354,7 @@ impl Scenario<'_> {
         operations.iter().try_for_each(|operation| self.read_key(node, operation.key))
     }
 
-    fn describe(&self, node: NodeId, request: usize, operation: &Operation) -> String {
+    fn describe(&self, node: SimNodeId, request: usize, operation: &FeatureOperation) -> String {
         let ClientRequest { observation, is_retryable, operations, .. } = &self.requests[request];
         let mut text = format!("r{} request {request} {}", node.0, operation.json);
         if let Some(deadline) = self.deadline(node, operation).filter(|deadline| *deadline != NEVER) {
@@ -363,11 +367,11 @@ impl Scenario<'_> {
         text + if *is_retryable { ", with a key" } else { "" }
     }
 
-    fn deadline(&self, node: NodeId, operation: &Operation) -> Option<u64> {
+    fn deadline(&self, node: SimNodeId, operation: &FeatureOperation) -> Option<u64> {
         let deadline = operation.ttl.map(|ttl| match ttl {
-            Ttl::In(ms) => self.clock(node) + ms,
-            Ttl::At(at) => at,
-            Ttl::Never => NEVER,
+            RequestedTtl::In(ms) => self.clock(node) + ms,
+            RequestedTtl::At(at) => at,
+            RequestedTtl::Never => NEVER,
         });
         // An `ivar` takes the TTL of the winning write, so a write without a TTL counts as setting
         // `NEVER`.
@@ -376,45 +380,46 @@ impl Scenario<'_> {
     }
 
     /// Adds a successful attempt to the history of its items.
-    fn record(&mut self, node: NodeId, request: usize, operation: &Operation) {
+    fn record(&mut self, node: SimNodeId, request: usize, operation: &FeatureOperation) {
         use DataType::{GSet, IVar, MaxRegister, MinRegister, TwoPSet};
         let deadline = self.deadline(node, operation);
         for &index in &operation.items {
             let observation = self.requests[request].observation.as_ref();
             let viewpoint = observation.map_or(self.viewpoint(node, index), |it| it.viewpoints[index]);
             let (item, seen) = (&self.items[index], viewpoint.known);
-            let judge = item.judge(self.limits, viewpoint);
-            let (fates, mut unexpired) = (judge.fates(), seen);
-            unexpired.may = seen.may - fates.expired;
+            let checker = item.checker(self.limits, viewpoint);
+            let (states, mut unexpired) = (checker.write_states(), seen);
+            unexpired.may = seen.may - states.expired;
             unexpired.must =
-                (seen.must & unexpired.may).filter(|it| judge.attempts(it).all(|it| !judge.may_be_expired(it)));
+                (seen.must & unexpired.may).filter(|it| checker.attempts(it).all(|it| !checker.may_be_expired(it)));
             if observation.is_some() {
                 // A read does not observe writes that were already removed or overwritten. Its
                 // context also omits a first attempt that arrived ahead of its writer's earlier
                 // frames, and any increment included in a total that arrived out of order.
-                let may_be_erased = |write| seen.may.any(|other| judge.may_erase(other, write));
-                let may_be_duplicate = |it| !((judge.event(it).seen.may & judge.attempts(it)) - seen.must).is_empty();
+                let may_be_erased = |write| seen.may.any(|other| checker.may_erase(other, write));
+                let may_be_duplicate =
+                    |it| !((checker.event(it).seen.may & checker.attempts(it)) - seen.must).is_empty();
                 let may_be_ahead = (seen.may - seen.must) & item.writes;
                 let may_be_in_later_total = |it| {
                     is_counter(item.address.leaf)
-                        && may_be_ahead.any(|later| later > it && judge.event(later).node == judge.event(it).node)
+                        && may_be_ahead.any(|later| later > it && checker.event(later).node == checker.event(it).node)
                 };
                 unexpired.must = unexpired.must.filter(|it| {
-                    !judge.attempts(it).any(may_be_erased) && !may_be_duplicate(it) && !may_be_in_later_total(it)
+                    !checker.attempts(it).any(may_be_erased) && !may_be_duplicate(it) && !may_be_in_later_total(it)
                 });
             }
             let may_be_redundant = operation.value.is_some_and(|value| {
-                (fates.possible - item.attempts_of(request)).any(|other| match item.address.leaf {
-                    GSet | TwoPSet => judge.value(other) <= value,
-                    MaxRegister => judge.value(other) >= value,
-                    MinRegister => judge.value(other) <= value,
+                (states.possible - item.attempts_of(request)).any(|other| match item.address.leaf {
+                    GSet | TwoPSet => checker.value(other) <= value,
+                    MaxRegister => checker.value(other) >= value,
+                    MinRegister => checker.value(other) <= value,
                     _ => false,
                 })
             });
             let is_ignored = item.address.leaf == TwoPSet
                 && operation.value == Some(ON)
-                && fates.required.any(|other| judge.value(other) == OFF);
-            let event = Event {
+                && states.required.any(|other| checker.value(other) == OFF);
+            let event = ItemEvent {
                 request,
                 attempts: EventSet::default(),
                 value: operation.value,
@@ -428,7 +433,7 @@ impl Scenario<'_> {
                 may_be_redundant,
                 synced_at: self.members[node.0].synced_at.min(observation.map_or(NEVER, |it| it.at)),
                 delivered_at: NEVER,
-                met: EventSet::default(),
+                merged_with: EventSet::default(),
                 known_at_stop: None,
             };
             let is_retry = !item.attempts_of(request).is_empty();
@@ -448,7 +453,7 @@ impl Scenario<'_> {
         self.members[node.0].is_confirmed = false;
     }
 
-    fn count_situations(&mut self, index: usize, event: &Event) {
+    fn count_situations(&mut self, index: usize, event: &ItemEvent) {
         let item = &self.items[index];
         let is_recent = |ttl| event.clock.checked_sub(item.deadline(ttl)).is_some_and(|ms| ms < 1_000);
         let is_just_after =
@@ -464,30 +469,34 @@ impl Scenario<'_> {
     }
 
     /// Checks that a write to an `ivar` or a bounded counter was allowed to succeed.
-    fn check_precondition(&mut self, node: NodeId, index: usize, value: Option<i64>) {
-        let (mut judge, Some(value)) = (self.judge(node, index), value) else { return };
-        let item = judge.item;
-        if item.address.leaf == DataType::IVar && !judge.fates().required.is_empty() {
-            self.violate_item(judge.rule_for_loss(), index, &format!("r{} overwrites an ivar", node.0));
-        } else if item.address.leaf == DataType::BCounter && value < 0 && !judge.has_open_deletion_race() {
+    fn check_precondition(&mut self, node: SimNodeId, index: usize, value: Option<i64>) {
+        let (mut checker, Some(value)) = (self.checker(node, index), value) else { return };
+        let item = checker.item;
+        if item.address.leaf == DataType::IVar && !checker.write_states().required.is_empty() {
+            self.report_item_violation(checker.rule_for_loss(), index, &format!("r{} overwrites an ivar", node.0));
+        } else if item.address.leaf == DataType::BCounter && value < 0 && !checker.has_open_deletion_race() {
             // Counter leases ensure that a replica accounts for every earlier decrement, unless the
             // counter was deleted or expired.
-            if item.removals.is_empty() && judge.fates().intact == item.writes & judge.known.may {
-                let sales = item.writes.filter(|write| judge.value(write) < 0);
-                judge.known.add(sales);
+            if item.removals.is_empty() && checker.write_states().intact == item.writes & checker.known.may {
+                let sales = item.writes.filter(|write| checker.value(write) < 0);
+                checker.known.add(sales);
                 // A decrement may have been backed by increments that only its own replica had.
-                sales.iter().for_each(|sale| judge.known.may |= judge.event(sale).seen.may & item.writes);
+                sales.iter().for_each(|sale| checker.known.may |= checker.event(sale).seen.may & item.writes);
             }
-            let stock = *judge.sum_range(&judge.fates()).end();
+            let stock = *checker.sum_range(&checker.write_states()).end();
             if -value > stock {
-                self.violate_item(Rule::NeverOversold, index, &format!("r{} sells {} of {stock}", node.0, -value));
+                self.report_item_violation(
+                    Rule::NeverOversold,
+                    index,
+                    &format!("r{} sells {} of {stock}", node.0, -value),
+                );
             }
         }
     }
 
     fn check_rejection(
         &mut self,
-        node: NodeId,
+        node: SimNodeId,
         request: usize,
         code: &str,
         is_known: bool,
@@ -500,19 +509,20 @@ impl Scenario<'_> {
             locked += self.get(node, &self.keys[key].path(), "")?["locked"].as_i64().unwrap_or(0);
         }
         let ClientRequest { operations, observation, .. } = &self.requests[request];
-        let may_cause = |operation: &Operation| {
-            let judge = self.judge(node, operation.items[0]);
-            let (leaf, fates) = (judge.item.address.leaf, judge.fates());
-            let is_uncertain = judge.item.has_weak_rules || judge.item.is_broken || judge.has_open_deletion_race();
+        let may_cause = |operation: &FeatureOperation| {
+            let checker = self.checker(node, operation.items[0]);
+            let (leaf, states) = (checker.item.address.leaf, checker.write_states());
+            let is_uncertain =
+                checker.item.has_weak_rules || checker.item.is_broken || checker.has_open_deletion_race();
             operation.value.is_some_and(|value| match code {
-                "already_set" => leaf == DataType::IVar && (is_uncertain || !fates.possible.is_empty()),
+                "already_set" => leaf == DataType::IVar && (is_uncertain || !states.possible.is_empty()),
                 "insufficient" => {
-                    leaf == DataType::BCounter && (is_uncertain || judge.sum_range(&fates).start() - locked < -value)
+                    leaf == DataType::BCounter && (is_uncertain || checker.sum_range(&states).start() - locked < -value)
                 }
                 _ => false,
             })
         };
-        let has_counter = |operation: &Operation| {
+        let has_counter = |operation: &FeatureOperation| {
             self.keys[operation.key].items.iter().any(|it| is_counter(self.items[*it].address.leaf))
         };
         let is_justified = match code {
@@ -521,13 +531,13 @@ impl Scenario<'_> {
             _ => operations.iter().any(may_cause),
         };
         let (item, attempts) = self.attempts_of(request);
-        let is_cut_off = !was_connected && self.is_partitioned(node);
+        let is_disconnected = !was_connected && self.is_partitioned(node);
         let is_in_inbox = attempts.any(|it| self.items[item].events[it].delivered_at < self.cluster.now);
         let rule = if attempts.is_empty() || self.is_mixed {
             (!is_justified).then_some(Rule::ExpectedStatus)
         } else if is_known {
             Some(Rule::RetrySucceeds)
-        } else if !self.cluster.node(node).serve_anyone || is_cut_off {
+        } else if !self.cluster.node(node).serve_anyone || is_disconnected {
             Some(Rule::RetryIsDeferred)
         } else if is_in_inbox {
             Some(Rule::RetryWaitsForInbox)
@@ -538,13 +548,13 @@ impl Scenario<'_> {
         let key = operations[0].key;
         self.report.count(Situation::SoldOut, code == "insufficient");
         if let Some(rule) = rule {
-            self.violate(rule, Some(key), &format!("r{} rejects request {request} with {code}", node.0));
+            self.report_violation(rule, Some(key), &format!("r{} rejects request {request} with {code}", node.0));
         }
         Ok(())
     }
 
     /// Sends a different request with the idempotency key of one that the replica has applied.
-    pub fn reuse_idempotency_key(&mut self, node: NodeId) -> Result<()> {
+    pub fn reuse_idempotency_key(&mut self, node: SimNodeId) -> Result<()> {
         let is_applied = |request: &usize| {
             let (item, attempts) = self.attempts_of(*request);
             self.requests[*request].is_retryable
@@ -558,7 +568,7 @@ impl Scenario<'_> {
         http.headers.push(("idempotency-key".into(), idempotency_key(request)));
         let (_, body) = self.send(node, &http)?;
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
-            self.violate(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
+            self.report_violation(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
         }
         // Older members do not scope idempotency keys by subject, and sequenced keys are never
         // scoped.
@@ -570,7 +580,11 @@ impl Scenario<'_> {
         for (subject, total) in [(0, 1), (1, 2), (0, 2)] {
             let (response, body) = self.send_as(node, subject, http.clone())?;
             if response.status != 503 && body["value"] != total {
-                self.violate(Rule::KeyScope, None, &format!("r{} responds to subject {subject} with {body}", node.0));
+                self.report_violation(
+                    Rule::KeyScope,
+                    None,
+                    &format!("r{} responds to subject {subject} with {body}", node.0),
+                );
             }
         }
         self.members[node.0].digest.clear();

@@ -7,18 +7,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dayfly_core::http::Request;
-use dayfly_core::triggers::call::Call;
-use dayfly_simulation::chance::Chance;
-use dayfly_simulation::drawn::pick;
-use dayfly_simulation::node::{NodeId, Phase};
-use dayfly_simulation::plan::Plan;
+use dayfly_core::triggers::call::TriggerCall;
+use dayfly_simulation::generate::pick;
+use dayfly_simulation::node::{SimNodeId, SimNodePhase};
+use dayfly_simulation::plan::SimPlan;
+use dayfly_simulation::rng::SimRng;
 use serde_json::json;
 
-use super::{Fault, OVER_MS, Ticket, World, batch, change, define, header_of, keyed, plan, reply, request};
-use crate::agree;
-use crate::random::number;
+use super::{
+    LEASE_EXPIRY_MS, ProgramHarness, ProtocolFault, RequestTicket, batch, change, define, header_of, keyed, plan,
+    reply, request,
+};
+use crate::converge;
+use crate::random::env_number;
 
-const FOUNDER: NodeId = NodeId(0);
+const FOUNDER: SimNodeId = SimNodeId(0);
 const STEPS: u64 = 400;
 const SHORT_RETENTION_MS: u64 = 60_000;
 /// The type and name of each key: two bounded counters, and the counter that triggers watch.
@@ -30,12 +33,12 @@ type Amounts = [i64; 3];
 
 /// The total increments and decrements of each key.
 #[derive(Clone, Copy, Debug, Default)]
-struct Sums {
+struct CounterTotals {
     added: Amounts,
     sold: Amounts,
 }
 
-impl Sums {
+impl CounterTotals {
     fn add(&mut self, amounts: Amounts) {
         for (at, by) in amounts.into_iter().enumerate() {
             self.added[at] += by.max(0);
@@ -44,16 +47,16 @@ impl Sums {
     }
 }
 
-struct Trigger {
+struct ExpectedTrigger {
     bound: u64,
     definition: Request,
     /// The idempotency keys seen in the trigger's calls. `None` if its action is a write.
     ids: Option<BTreeSet<String>>,
 }
 
-struct Storm {
-    world: World,
-    chance: Chance,
+struct ProgramFaultRun {
+    harness: ProgramHarness,
+    rng: SimRng,
     /// Whether inboxes may overflow or be deleted at shutdown. If so, the first replica gets no
     /// faults, because some replica that missed no frame must be able to respond.
     drops: bool,
@@ -63,24 +66,24 @@ struct Storm {
     fails: bool,
     /// The requests that await a response, each with its request number (shared by retries) and
     /// amounts.
-    open: BTreeMap<Ticket, (u64, Amounts)>,
+    open: BTreeMap<RequestTicket, (u64, Amounts)>,
     numbers_applied: BTreeSet<u64>,
-    applied: Sums,
+    applied: CounterTotals,
     /// Upper bound on the value of `n`. It includes retries, because a replica that missed frames
     /// may briefly count an increment twice.
-    shown: u64,
+    max_visible: u64,
     /// The amounts sent to each replica since it last had no unconfirmed writes.
-    under_way: BTreeMap<NodeId, Sums>,
-    away: BTreeMap<NodeId, (Fault, u64)>,
-    triggers: BTreeMap<String, Trigger>,
-    calls: Vec<(NodeId, Call)>,
+    in_flight: BTreeMap<SimNodeId, CounterTotals>,
+    away: BTreeMap<SimNodeId, (ProtocolFault, u64)>,
+    triggers: BTreeMap<String, ExpectedTrigger>,
+    calls: Vec<(SimNodeId, TriggerCall)>,
 }
 
-impl Storm {
+impl ProgramFaultRun {
     fn new(seed: u64) -> Self {
-        let mut chance = Chance::new(seed, "programs");
-        let mut draw = |choices: &[u64]| pick(&mut chance, choices);
-        let mut plan = Plan {
+        let mut rng = SimRng::new(seed, "programs");
+        let mut draw = |choices: &[u64]| pick(&mut rng, choices);
+        let mut plan = SimPlan {
             duplication: draw(&[0, 200]),
             lateness: draw(&[0, 100]),
             late_ms: draw(&[20, 200]),
@@ -96,21 +99,21 @@ impl Storm {
         plan.config.retention_ms = draw(&[plan.config.retention_ms, SHORT_RETENTION_MS]);
         plan.config.log_bytes = draw(&[0, 0, 16 << 20]);
         let (drops, fails) = (draw(&[0, 1]) == 1, plan.failure > 0 || draw(&[0, 1]) == 1);
-        let (mut world, [_, _, _]) = World::new(seed, plan);
-        world.write(
+        let (mut harness, [_, _, _]) = ProgramHarness::new(seed, plan);
+        harness.write(
             FOUNDER,
             request("PUT", "/v1/views/n", &json!({ "from": { "prefix": "n" }, "steps": [{ "sum": "/value" }] })),
         );
         Self {
-            world,
-            chance,
+            harness,
+            rng,
             drops,
             fails,
             open: BTreeMap::new(),
             numbers_applied: BTreeSet::new(),
-            applied: Sums::default(),
-            shown: 0,
-            under_way: BTreeMap::new(),
+            applied: CounterTotals::default(),
+            max_visible: 0,
+            in_flight: BTreeMap::new(),
             away: BTreeMap::new(),
             triggers: BTreeMap::new(),
             calls: Vec::new(),
@@ -118,63 +121,65 @@ impl Storm {
     }
 
     fn step(&mut self, number: u64) {
-        let now = self.world.cluster.now;
-        self.bring_back(now);
-        let awake = self.world.cluster.in_phase(Phase::Awake);
+        let now = self.harness.cluster.now;
+        self.end_faults(now);
+        let awake = self.harness.cluster.in_phase(SimNodePhase::Awake);
         if awake.is_empty() {
-            return self.pass(100);
+            return self.advance(100);
         }
-        let [id, other] = [0; 2].map(|_| pick(&mut self.chance, &awake));
-        let (counter, amount) = (self.chance.below(2) as usize, 1 + self.chance.below(3) as i64);
+        let [id, other] = [0; 2].map(|_| pick(&mut self.rng, &awake));
+        let (counter, amount) = (self.rng.below(2) as usize, 1 + self.rng.below(3) as i64);
         let one = |at: usize, by: i64| std::array::from_fn(|key| if key == at { by } else { 0 });
-        match self.chance.below(100) {
-            0..40 => self.order(number, [id, other], one(counter, -amount)),
-            40..48 => self.order(number, [id, other], [-1, -amount, 1]),
-            48..66 => self.order(number, [id, other], one(counter, 2 * amount)),
-            66..74 => self.order(number, [id, other], one(N, amount)),
+        match self.rng.below(100) {
+            0..40 => self.send_batch(number, [id, other], one(counter, -amount)),
+            40..48 => self.send_batch(number, [id, other], [-1, -amount, 1]),
+            48..66 => self.send_batch(number, [id, other], one(counter, 2 * amount)),
+            66..74 => self.send_batch(number, [id, other], one(N, amount)),
             74..77 => self.define(id, number),
-            77..86 => self.answer_call(),
-            86..94 if !self.away.contains_key(&id) => self.strike(id),
-            94..97 if self.world.cluster.living().len() < 6 => {
-                _ = self.world.start(self.chance.below(2_000) as i64 - 1_000)
+            77..86 => self.respond_to_call(),
+            86..94 if !self.away.contains_key(&id) => self.inject_fault(id),
+            94..97 if self.harness.cluster.living().len() < 6 => {
+                _ = self.harness.start(self.rng.below(2_000) as i64 - 1_000)
             }
             97 if self.fails => {
                 for id in awake {
                     if !self.away.contains_key(&id) {
                         // Simulate a broker restart by disconnecting every replica briefly.
-                        Fault::CutOff.begin(&mut self.world, id);
-                        self.away.insert(id, (Fault::CutOff, now + 500 + self.chance.below(500)));
+                        ProtocolFault::Disconnect.begin(&mut self.harness, id);
+                        self.away.insert(id, (ProtocolFault::Disconnect, now + 500 + self.rng.below(500)));
                     }
                 }
             }
-            98 if self.drops && !self.away.is_empty() && !self.away.contains_key(&FOUNDER) => self.world.flood(FOUNDER),
+            98 if self.drops && !self.away.is_empty() && !self.away.contains_key(&FOUNDER) => {
+                self.harness.flood(FOUNDER)
+            }
             _ => {}
         }
         // Most pauses are short, so that the next step interrupts a protocol in progress.
-        let most_ms = pick(&mut self.chance, &[1, 5, 5, 20, 20, 100, 500, 4_000]);
-        let pause_ms = self.chance.below(most_ms);
-        self.pass(pause_ms);
+        let most_ms = pick(&mut self.rng, &[1, 5, 5, 20, 20, 100, 500, 4_000]);
+        let pause_ms = self.rng.below(most_ms);
+        self.advance(pause_ms);
     }
 
     /// Sends a batch to `nodes[0]`, and sometimes also to `nodes[1]` with the same idempotency key.
-    fn order(&mut self, number: u64, nodes: [NodeId; 2], amounts: Amounts) {
+    fn send_batch(&mut self, number: u64, nodes: [SimNodeId; 2], amounts: Amounts) {
         let changes = KEYS.into_iter().zip(amounts).filter(|(_, by)| *by != 0);
         let mut request = batch(changes.map(|((data_type, name), by)| change(data_type, name, by)));
-        let may_repeat = !self.fails || amounts.iter().all(|by| *by <= 0);
-        let copies = if may_repeat && self.chance.below(6) == 0 { 2 } else { 1 };
+        let may_retry = !self.fails || amounts.iter().all(|by| *by <= 0);
+        let copies = if may_retry && self.rng.below(6) == 0 { 2 } else { 1 };
         if copies == 2 {
             request = keyed(request, &number.to_string());
         }
         for node in &nodes[..copies] {
-            self.under_way.entry(*node).or_default().add(amounts);
-            self.open.insert(self.world.send(*node, request.clone()), (number, amounts));
+            self.in_flight.entry(*node).or_default().add(amounts);
+            self.open.insert(self.harness.send(*node, request.clone()), (number, amounts));
         }
     }
 
-    fn define(&mut self, id: NodeId, number: u64) {
-        let (name, bound) = (format!("t{number}"), self.shown + 1 + self.chance.below(8));
+    fn define(&mut self, id: SimNodeId, number: u64) {
+        let (name, bound) = (format!("t{number}"), self.max_visible + 1 + self.rng.below(8));
         let write = json!([change("gcounter", &name, 1)]);
-        let (definition, ids) = match self.chance.below(3) {
+        let (definition, ids) = match self.rng.below(3) {
             0 => (define(&name, bound, ("write", write)), None),
             1 => {
                 let on_view = json!({ "when": { "view": "n", "until": bound }, "write": write });
@@ -185,76 +190,81 @@ impl Storm {
                 Some(BTreeSet::new()),
             ),
         };
-        self.world.send(id, definition.clone());
-        self.triggers.insert(name, Trigger { bound, definition, ids });
+        self.harness.send(id, definition.clone());
+        self.triggers.insert(name, ExpectedTrigger { bound, definition, ids });
     }
 
-    fn strike(&mut self, id: NodeId) {
-        let fault = pick(&mut self.chance, &Fault::ALL);
-        let is_spared = id == FOUNDER && (self.drops || fault == Fault::Kill);
-        if is_spared || (fault == Fault::CutOff && !self.fails) || (fault == Fault::Leave && !self.drops) {
+    fn inject_fault(&mut self, id: SimNodeId) {
+        let fault = pick(&mut self.rng, &ProtocolFault::ALL);
+        let is_spared = id == FOUNDER && (self.drops || fault == ProtocolFault::Kill);
+        if is_spared
+            || (fault == ProtocolFault::Disconnect && !self.fails)
+            || (fault == ProtocolFault::Leave && !self.drops)
+        {
             return;
         }
         let most_ms =
-            if id == FOUNDER { 4_000 } else { pick(&mut self.chance, &[100, 3_000, 20_000, 2 * SHORT_RETENTION_MS]) };
-        fault.begin(&mut self.world, id);
-        self.away.insert(id, (fault, self.world.cluster.now + self.chance.below(most_ms)));
+            if id == FOUNDER { 4_000 } else { pick(&mut self.rng, &[100, 3_000, 20_000, 2 * SHORT_RETENTION_MS]) };
+        fault.begin(&mut self.harness, id);
+        self.away.insert(id, (fault, self.harness.cluster.now + self.rng.below(most_ms)));
     }
 
-    fn bring_back(&mut self, by: u64) {
+    fn end_faults(&mut self, by: u64) {
         for (id, (fault, _)) in self.away.extract_if(.., |_, (_, at)| *at <= by) {
-            fault.end(&mut self.world, id);
+            fault.end(&mut self.harness, id);
         }
     }
 
-    fn answer_call(&mut self) {
-        let cluster = &self.world.cluster;
-        let Some(at) = self.calls.iter().position(|(node, _)| cluster.node(*node).phase == Phase::Awake) else {
+    fn respond_to_call(&mut self) {
+        let cluster = &self.harness.cluster;
+        let Some(at) = self.calls.iter().position(|(node, _)| cluster.node(*node).phase == SimNodePhase::Awake) else {
             return;
         };
         let (node, call) = self.calls.remove(at);
         let path = call.url.rsplit('/').next().expect("a path");
-        let outcome = match if cluster.is_stormy { self.chance.below(6) } else { 0 } {
+        let outcome = match if cluster.is_workload_running { self.rng.below(6) } else { 0 } {
             0 | 1 => Ok(reply(200, "")),
             2 => Ok(reply(503, "")),
             3 => Ok(reply(307, &format!("https://other.example/{path}"))),
             4 => Ok(reply(307, &format!("https://unlisted.example/{path}"))),
             _ => Err("no response".into()),
         };
-        self.world.reply(node, &call, outcome);
+        self.harness.reply(node, &call, outcome);
     }
 
     /// Advances the time by `ms`, then checks the new responses and trigger calls against the
     /// invariants.
-    fn pass(&mut self, ms: u64) {
-        self.world.pass(ms);
-        for (ticket, answer) in std::mem::take(&mut self.world.answers) {
+    fn advance(&mut self, ms: u64) {
+        self.harness.advance(ms);
+        for (ticket, response) in std::mem::take(&mut self.harness.responses) {
             let Some((number, amounts)) = self.open.remove(&ticket) else { continue };
-            assert!([200, 409, 503].contains(&answer.status), "{}", String::from_utf8_lossy(&answer.body));
-            self.shown += if answer.status == 200 { amounts[N] as u64 } else { 0 };
-            if answer.status == 200 && self.numbers_applied.insert(number) {
+            assert!([200, 409, 503].contains(&response.status), "{}", String::from_utf8_lossy(&response.body));
+            self.max_visible += if response.status == 200 { amounts[N] as u64 } else { 0 };
+            if response.status == 200 && self.numbers_applied.insert(number) {
                 self.applied.add(amounts);
             }
         }
-        let Sums { added, sold } = self.applied;
+        let CounterTotals { added, sold } = self.applied;
         assert!(sold.iter().zip(added).all(|(sold, added)| *sold <= added), "{sold:?} were sold of {added:?}");
-        for (node, call) in self.world.calls.drain(..) {
+        for (node, call) in self.harness.calls.drain(..) {
             let name =
                 ["https://hooks.example/", "https://other.example/"].iter().find_map(|it| call.url.strip_prefix(it));
-            let Trigger { bound, ids, .. } = self.triggers.get_mut(name.expect("an allowed host")).expect("a trigger");
-            assert!(*bound <= self.shown, "{} is called at {}", call.url, self.shown);
+            let ExpectedTrigger { bound, ids, .. } =
+                self.triggers.get_mut(name.expect("an allowed host")).expect("a trigger");
+            assert!(*bound <= self.max_visible, "{} is called at {}", call.url, self.max_visible);
             ids.as_mut().expect("it calls").extend(header_of(&call, "idempotency-key").map(str::to_owned));
             self.calls.push((node, call));
         }
-        for node in self.world.cluster.in_phase(Phase::Awake) {
-            for (name, _) in self.triggers.iter().filter(|(_, trigger)| trigger.bound > self.shown) {
-                assert_eq!(self.world.count(node, name), 0, "{name} has fired at {}", self.shown);
+        for node in self.harness.cluster.in_phase(SimNodePhase::Awake) {
+            for (name, _) in self.triggers.iter().filter(|(_, trigger)| trigger.bound > self.max_visible) {
+                assert_eq!(self.harness.count(node, name), 0, "{name} has fired at {}", self.max_visible);
             }
-            let is_idle = self.under_way.contains_key(&node) && self.world.held.values().all(|held| held.node != node);
+            let is_idle =
+                self.in_flight.contains_key(&node) && self.harness.held.values().all(|held| held.node != node);
             if is_idle {
-                let status = self.world.read(node, "/v1/status");
+                let status = self.harness.read(node, "/v1/status");
                 if status["unsettled"] == 0 && status["complete"] == true {
-                    self.under_way.remove(&node);
+                    self.in_flight.remove(&node);
                 }
             }
         }
@@ -263,19 +273,19 @@ impl Storm {
     /// Checks that exactly the unlocked stock of `KEYS[at]` can be sold, and that no more is locked
     /// or lost than dead replicas had in flight. Returns the locked amount.
     fn sell_out(&mut self, at: usize) -> i64 {
-        let of_dead = self.under_way.iter().filter(|(node, _)| !self.world.cluster.node(**node).lives());
+        let of_dead = self.in_flight.iter().filter(|(node, _)| !self.harness.cluster.node(**node).is_alive());
         let (unsure, leased) = of_dead.fold((0, 0), |sums, (_, it)| (sums.0 + it.added[at], sums.1 + it.sold[at]));
-        let (name, node) = (KEYS[at].1, pick(&mut self.chance, &self.world.cluster.living()));
-        let ([value, locked], left) = (self.world.stock(node, name), self.applied.added[at] - self.applied.sold[at]);
+        let (name, node) = (KEYS[at].1, pick(&mut self.rng, &self.harness.cluster.living()));
+        let ([value, locked], left) = (self.harness.stock(node, name), self.applied.added[at] - self.applied.sold[at]);
         assert!(locked <= leased, "{locked} of {name} are locked, {leased} were in flight");
         let free = (value - locked).max(0);
         assert!(
             value >= left - unsure && free <= left,
             "{name} is {value} with {locked} locked; {left} are left, {unsure} unsure"
         );
-        self.world.write(node, batch([change("bcounter", name, -free)]));
-        let one_more = self.world.send(FOUNDER, batch([change("bcounter", name, -1)]));
-        assert_eq!(self.world.status_of(one_more), 409);
+        self.harness.write(node, batch([change("bcounter", name, -free)]));
+        let one_more = self.harness.send(FOUNDER, batch([change("bcounter", name, -1)]));
+        assert_eq!(self.harness.status_of(one_more), 409);
         locked
     }
 
@@ -283,20 +293,20 @@ impl Storm {
         for trigger in self.triggers.values() {
             // Define the trigger again, since its definition may have been lost with a killed
             // replica.
-            self.world.write(FOUNDER, trigger.definition.clone());
+            self.harness.write(FOUNDER, trigger.definition.clone());
         }
-        self.order(STEPS, [FOUNDER; 2], [0, 0, 1_000]);
-        let end = self.world.cluster.now + 600_000;
+        self.send_batch(STEPS, [FOUNDER; 2], [0, 0, 1_000]);
+        let end = self.harness.cluster.now + 600_000;
         for name in self.triggers.keys().cloned().collect::<Vec<_>>() {
-            while self.world.read(FOUNDER, &format!("/v1/triggers/{name}"))["state"] != "done" {
-                assert!(self.world.cluster.now < end, "{name} is never done");
-                (0..self.calls.len()).for_each(|_| self.answer_call());
-                self.pass(1_000);
+            while self.harness.read(FOUNDER, &format!("/v1/triggers/{name}"))["state"] != "done" {
+                assert!(self.harness.cluster.now < end, "{name} is never done");
+                (0..self.calls.len()).for_each(|_| self.respond_to_call());
+                self.advance(1_000);
             }
         }
-        self.pass(OVER_MS);
-        for (name, Trigger { ids, .. }) in &self.triggers {
-            let times = ids.as_ref().map_or_else(|| self.world.count(FOUNDER, name), |ids| ids.len() as u64);
+        self.advance(LEASE_EXPIRY_MS);
+        for (name, ExpectedTrigger { ids, .. }) in &self.triggers {
+            let times = ids.as_ref().map_or_else(|| self.harness.count(FOUNDER, name), |ids| ids.len() as u64);
             assert_eq!(times, 1, "{name} has {ids:?}");
         }
     }
@@ -304,31 +314,32 @@ impl Storm {
     /// Runs the seed. Returns the amount sold, the amount still locked, the number of folded
     /// writers and the number of frames dropped by inboxes.
     fn run(mut self) -> [u64; 4] {
-        self.world.cluster.is_stormy = true;
+        self.harness.cluster.is_workload_running = true;
         (0..STEPS).for_each(|number| self.step(number));
-        self.world.cluster.is_stormy = false;
-        self.world.cluster.plan.quieten();
-        self.bring_back(u64::MAX);
-        self.pass(2 * OVER_MS);
+        self.harness.cluster.is_workload_running = false;
+        self.harness.cluster.plan.disable_faults();
+        self.end_faults(u64::MAX);
+        self.advance(2 * LEASE_EXPIRY_MS);
         self.fire_all();
-        agree(&mut self.world.cluster);
+        converge(&mut self.harness.cluster);
         let locked = self.sell_out(0) + self.sell_out(1);
-        let folded = self.world.read(FOUNDER, "/v1/status")["folding"]["folded"].as_u64().expect("a count");
+        let folded = self.harness.read(FOUNDER, "/v1/status")["folding"]["folded"].as_u64().expect("a count");
         [
             self.applied.sold.iter().sum::<i64>() as u64,
             locked as u64,
             folded,
-            self.world.cluster.broker.counts().dropped,
+            self.harness.cluster.broker.counts().dropped,
         ]
     }
 }
 
 #[test]
 fn random_clusters_keep_their_bounds_and_fire_once() {
-    let (first, count) = (number("DAYFLY_FIRST_SEED").unwrap_or(0), number("DAYFLY_SEEDS").unwrap_or(200).div_ceil(6));
+    let (first, count) =
+        (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200).div_ceil(6));
     let (mut counts, mut failed) = ([0; 4], Vec::new());
     for seed in first..first + count {
-        match std::panic::catch_unwind(|| Storm::new(seed).run()) {
+        match std::panic::catch_unwind(|| ProgramFaultRun::new(seed).run()) {
             Ok(more) => counts = std::array::from_fn(|at| counts[at] + more[at]),
             Err(_) => failed.push(seed),
         }

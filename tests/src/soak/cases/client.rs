@@ -5,22 +5,22 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use dayfly_conformance::http::Answer;
+use dayfly_conformance::http::TestResponse;
 use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
 use dayfly_engine::world::system_now_ms;
 use serde_json::{Value, json};
 
-use super::item::Item;
-use super::model::{MARGIN_MS, Phase, State, Ttl};
-use super::{Record, view_path};
-use crate::chance::Chance;
+use super::item::CaseItem;
+use super::model::{CaseItemState, CaseTtl, ExpiryPhase, MARGIN_MS};
+use super::{CaseRecord, view_path};
+use crate::rng::SimRng;
 use crate::simulation::client::get_request;
-use crate::simulation::drawn::pick;
-use crate::soak::finding::Kind;
-use crate::soak::fleet::{Fleet, PATIENCE, Target};
-use crate::soak::timeline::Span;
-use crate::soak::write::{Host, Outcome};
+use crate::simulation::generate::pick;
+use crate::soak::finding::FindingKind;
+use crate::soak::fleet::{Fleet, REQUEST_TIMEOUT, RequestTarget};
+use crate::soak::timeline::WallClockSpan;
+use crate::soak::write::{SoakHost, SoakWriteOutcome};
 
 /// How long a request is retried while replicas report that they are unavailable.
 const RETRY_FOR: Duration = Duration::from_secs(10);
@@ -29,12 +29,12 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 pub const FROZEN_TIMEOUT: Duration = Duration::from_secs(13);
 
 /// Returned to end a script early. The case's record still holds the expected state of the key.
-pub struct Stop;
+pub struct StopCase;
 
 /// The outcome of a write.
 #[derive(Debug)]
-pub enum Reply {
-    Confirmed(Answer),
+pub enum CaseWriteReply {
+    Confirmed(TestResponse),
     /// The write may or may not be applied, now or later.
     InDoubt,
     /// The write was not applied, but a retry may succeed.
@@ -46,17 +46,17 @@ pub enum Reply {
 /// The result and timing of one attempt to send a write.
 #[derive(Debug)]
 pub struct Exchange {
-    pub reply: Reply,
-    pub span: Span,
+    pub reply: CaseWriteReply,
+    pub span: WallClockSpan,
     /// A description of the attempt, for the case's history.
     pub line: String,
 }
 
 impl Exchange {
-    pub fn send(fleet: &Fleet, target: &Target, request: &Request, timeout: Duration) -> Self {
-        let (sent_ms, run_ms) = (system_now_ms(), fleet.diary.now_ms());
-        let response = fleet.ask_within(timeout, target, request);
-        let span = Span::since(sent_ms);
+    pub fn send(fleet: &Fleet, target: &RequestTarget, request: &Request, timeout: Duration) -> Self {
+        let (sent_ms, run_ms) = (system_now_ms(), fleet.log.now_ms());
+        let response = fleet.request_with_timeout(timeout, target, request);
+        let span = WallClockSpan::since(sent_ms);
         let line = format!(
             "{:.3} s ({sent_ms} +{} ms) {} {} at {}",
             run_ms as f64 / 1e3,
@@ -65,18 +65,20 @@ impl Exchange {
             String::from_utf8_lossy(&request.body),
             describe(target, &response),
         );
-        let reply = match (Outcome::of(target, &response), response) {
-            (Some(Outcome::Unconfirmed(_) | Outcome::Unanswered), _) => Reply::InDoubt,
-            (Some(Outcome::Confirmed { .. }), Ok(response)) => Reply::Confirmed(response),
-            (_, Ok(response)) if response.status != 503 => Reply::Rejected(response.code().unwrap_or_default()),
-            _ => Reply::Unavailable,
+        let reply = match (SoakWriteOutcome::of(target, &response), response) {
+            (Some(SoakWriteOutcome::Unconfirmed(_) | SoakWriteOutcome::NoResponse), _) => CaseWriteReply::InDoubt,
+            (Some(SoakWriteOutcome::Confirmed { .. }), Ok(response)) => CaseWriteReply::Confirmed(response),
+            (_, Ok(response)) if response.status != 503 => {
+                CaseWriteReply::Rejected(response.code().unwrap_or_default())
+            }
+            _ => CaseWriteReply::Unavailable,
         };
         Self { reply, span, line }
     }
 }
 
-fn describe(target: &Target, response: &Result<Answer>) -> String {
-    let Ok(response) = response else { return format!("{:?}: no response", target.place()) };
+fn describe(target: &RequestTarget, response: &Result<TestResponse>) -> String {
+    let Ok(response) = response else { return format!("{:?}: no response", target.identity()) };
     let replica = response.header("dayfly-replica").unwrap_or_default();
     format!("{} {replica}: {} {}", target.host().name(), response.status, response.code().unwrap_or_default())
 }
@@ -87,28 +89,28 @@ pub fn with_header(mut request: Request, name: &str, value: Option<&str>) -> Req
 }
 
 /// The state of a running case script.
-pub struct Case<'a> {
+pub struct SoakCase<'a> {
     pub fleet: &'a Fleet,
-    pub rng: &'a mut Chance,
-    pub record: Record,
+    pub rng: &'a mut SimRng,
+    pub record: CaseRecord,
     /// The session token that covers all of the case's confirmed writes.
     pub token: Option<String>,
 }
 
-impl<'a> Case<'a> {
-    pub fn new(fleet: &'a Fleet, rng: &'a mut Chance, item: Item) -> Self {
-        Self { fleet, rng, record: Record::new(item), token: None }
+impl<'a> SoakCase<'a> {
+    pub fn new(fleet: &'a Fleet, rng: &'a mut SimRng, item: CaseItem) -> Self {
+        Self { fleet, rng, record: CaseRecord::new(item), token: None }
     }
 
-    pub fn item(&self) -> &Item {
+    pub fn item(&self) -> &CaseItem {
         &self.record.item
     }
 
     /// Returns the item's expected state, or stops the script if that is no longer known exactly.
-    pub fn state(&self) -> Result<State, Stop> {
+    pub fn state(&self) -> Result<CaseItemState, StopCase> {
         match &self.record.states[..] {
             [state] => Ok(state.clone()),
-            _ => Err(Stop),
+            _ => Err(StopCase),
         }
     }
 
@@ -122,16 +124,17 @@ impl<'a> Case<'a> {
 
     /// Records that, from now on, a replica with a wrong clock could change the case's result.
     pub fn depend_on_clocks(&mut self) {
-        self.record.clock_span = Some(Span { from_ms: system_now_ms(), to_ms: u64::MAX });
+        self.record.clock_span = Some(WallClockSpan { from_ms: system_now_ms(), to_ms: u64::MAX });
     }
 
     /// Picks a random replica that is not frozen.
-    pub fn target(&mut self) -> Target {
-        let host = pick(self.rng, &[[Host::Native; 5].as_slice(), &[Host::Spin; 4], &[Host::Lambda]].concat());
-        self.fleet.pick(host, self.rng).unwrap_or(Target::Function)
+    pub fn target(&mut self) -> RequestTarget {
+        let host =
+            pick(self.rng, &[[SoakHost::Native; 5].as_slice(), &[SoakHost::Spin; 4], &[SoakHost::Lambda]].concat());
+        self.fleet.pick(host, self.rng).unwrap_or(RequestTarget::Function)
     }
 
-    pub fn frozen_target(&mut self) -> Option<Target> {
+    pub fn frozen_target(&mut self) -> Option<RequestTarget> {
         let mut targets = self.fleet.frozen_targets();
         self.rng.shuffle(&mut targets);
         targets.pop()
@@ -146,7 +149,7 @@ impl<'a> Case<'a> {
     /// Adds a write attempt to the history, and adopts its session token if it was confirmed.
     pub fn log(&mut self, exchange: &Exchange) {
         self.record.history.push(exchange.line.clone());
-        if let Reply::Confirmed(response) = &exchange.reply
+        if let CaseWriteReply::Confirmed(response) = &exchange.reply
             && let Some(token) = response.header("dayfly-context")
         {
             self.token = Some(token.to_owned());
@@ -157,8 +160,8 @@ impl<'a> Case<'a> {
     pub fn send(&mut self, request: Request) -> Exchange {
         let (request, until) = (self.in_session(request), Instant::now() + RETRY_FOR);
         loop {
-            let exchange = Exchange::send(self.fleet, &self.target(), &request, PATIENCE);
-            if !matches!(exchange.reply, Reply::Unavailable) || Instant::now() >= until {
+            let exchange = Exchange::send(self.fleet, &self.target(), &request, REQUEST_TIMEOUT);
+            if !matches!(exchange.reply, CaseWriteReply::Unavailable) || Instant::now() >= until {
                 self.log(&exchange);
                 return exchange;
             }
@@ -167,39 +170,39 @@ impl<'a> Case<'a> {
     }
 
     /// Writes to the item, and checks the response against the model.
-    pub fn write(&mut self, number: i64, ttl: Ttl) -> Result<(), Stop> {
+    pub fn write(&mut self, number: i64, ttl: CaseTtl) -> Result<(), StopCase> {
         let request = self.item().write(number, ttl);
         self.write_as(request, number, ttl)
     }
 
     /// Like [`Self::write`], but sends a prepared request, which may have additional headers.
-    pub fn write_as(&mut self, request: Request, number: i64, ttl: Ttl) -> Result<(), Stop> {
+    pub fn write_as(&mut self, request: Request, number: i64, ttl: CaseTtl) -> Result<(), StopCase> {
         let before = self.state()?;
         let Exchange { reply, span, .. } = self.send(request);
         let phase = before.phase(span);
         let is_sale = self.item().leaf == DataType::BCounter && number < 0;
-        let is_sold_out = is_sale && (phase == Phase::Expired || before.writes.is_empty());
-        let is_ttl_over = matches!(ttl, Ttl::At(deadline_ms) if span.to_ms + MARGIN_MS >= deadline_ms);
+        let is_sold_out = is_sale && (phase == ExpiryPhase::Expired || before.writes.is_empty());
+        let is_ttl_over = matches!(ttl, CaseTtl::At(deadline_ms) if span.to_ms + MARGIN_MS >= deadline_ms);
         let response = match reply {
-            Reply::Confirmed(_) if is_sold_out => {
-                return Err(self.fail(Kind::Oversold, "a decrement succeeded after the deadline"));
+            CaseWriteReply::Confirmed(_) if is_sold_out => {
+                return Err(self.fail(FindingKind::Oversold, "a decrement succeeded after the deadline"));
             }
-            Reply::Confirmed(response) => response,
-            Reply::InDoubt => return Err(self.give_up("cases ended by a write in doubt")),
-            Reply::Unavailable => return Err(Stop),
-            Reply::Rejected(code) => {
+            CaseWriteReply::Confirmed(response) => response,
+            CaseWriteReply::InDoubt => return Err(self.give_up("cases ended by a write in doubt")),
+            CaseWriteReply::Unavailable => return Err(StopCase),
+            CaseWriteReply::Rejected(code) => {
                 return match code.as_str() {
                     "insufficient" if is_sold_out => {
                         self.count("sales rejected after the deadline");
                         Ok(())
                     }
-                    "insufficient" if is_sale && phase == Phase::Unknown => Ok(()),
+                    "insufficient" if is_sale && phase == ExpiryPhase::Unknown => Ok(()),
                     // A replica that died during an earlier attempt may have locked the counter's
                     // rights.
-                    "insufficient" if is_sale && before.writes.iter().sum::<i64>() == -number => Err(Stop),
+                    "insufficient" if is_sale && before.writes.iter().sum::<i64>() == -number => Err(StopCase),
                     "bad_value" if is_ttl_over => Ok(()),
-                    "bad_context" => Err(Stop),
-                    _ => Err(self.fail(Kind::Answer, &format!("a write is rejected with {code}"))),
+                    "bad_context" => Err(StopCase),
+                    _ => Err(self.fail(FindingKind::Answer, &format!("a write is rejected with {code}"))),
                 };
             }
         };
@@ -207,11 +210,11 @@ impl<'a> Case<'a> {
             return Err(self.give_up("cases ended by a write at the deadline"));
         };
         match (phase, before.deadline) {
-            (Phase::Expired, _) => self.count("writes that started a new generation"),
-            (_, Some(_)) if ttl == Ttl::Keep => self.count("writes that kept the deadline"),
+            (ExpiryPhase::Expired, _) => self.count("writes that started a new generation"),
+            (_, Some(_)) if ttl == CaseTtl::Keep => self.count("writes that kept the deadline"),
             (_, Some(old)) if after.deadline.is_none_or(|new| new.from_ms > old.to_ms) => {
                 self.count("TTL extensions");
-                self.record.extensions.push(Span { from_ms: span.from_ms, to_ms: old.to_ms });
+                self.record.extensions.push(WallClockSpan { from_ms: span.from_ms, to_ms: old.to_ms });
             }
             _ => {}
         }
@@ -221,13 +224,13 @@ impl<'a> Case<'a> {
     }
 
     /// Sends a read with the session token, retrying until a fully bootstrapped replica responds.
-    pub fn fetch(&mut self, request: Request) -> Option<(Answer, Span, String)> {
+    pub fn fetch(&mut self, request: Request) -> Option<(TestResponse, WallClockSpan, String)> {
         let request = with_header(request, "dayfly-after", self.token.as_deref());
         let until = Instant::now() + RETRY_FOR;
         while Instant::now() < until {
             let (target, sent_ms) = (self.target(), system_now_ms());
-            let response = self.fleet.ask(&target, &request);
-            let span = Span::since(sent_ms);
+            let response = self.fleet.request(&target, &request);
+            let span = WallClockSpan::since(sent_ms);
             let source = format!("GET {} ({sent_ms}) at {}", request.path, describe(&target, &response));
             if let Ok(response) = response
                 && response.header("dayfly-complete") != Some("false")
@@ -241,7 +244,7 @@ impl<'a> Case<'a> {
     }
 
     /// Reads the item directly, in a listing or through a view, and checks it against the model.
-    pub fn read(&mut self) -> Result<(), Stop> {
+    pub fn read(&mut self) -> Result<(), StopCase> {
         let (item, state) = (self.item().clone(), self.state()?);
         let listing = Request { query: format!("prefix={}", item.name), ..get_request("/v1/data") };
         let (request, rows, when_expired) = match self.rng.below(4) {
@@ -249,25 +252,25 @@ impl<'a> Case<'a> {
             1 => (get_request(&view_path(self.fleet.generation())), Some("value"), "view reads after the deadline"),
             _ => (item.read(), None, "key reads after the deadline"),
         };
-        let (response, span, source) = self.fetch(request).ok_or(Stop)?;
+        let (response, span, source) = self.fetch(request).ok_or(StopCase)?;
         let body = response.json().unwrap_or_default();
         let value = rows.map_or_else(|| item.value_in(&body["value"]), |rows| item.value_in_rows(&body[rows]));
         self.count(match state.phase(span) {
-            Phase::Live => "reads of a live item",
-            Phase::Expired => when_expired,
-            Phase::Unknown => "reads at the deadline",
+            ExpiryPhase::Live => "reads of a live item",
+            ExpiryPhase::Expired => when_expired,
+            ExpiryPhase::Unknown => "reads at the deadline",
         });
         self.expect(&value, span, &source)?;
         let has_deadline_field = rows.is_none() && item.is_whole_key() && !value.is_null();
         if has_deadline_field && !state.allows_expires_at(body["expires_at"].as_u64(), span) {
             return Err(
-                self.fail(Kind::Wrong, &format!("{source} has {body}, with a deadline of {:?}", state.deadline))
+                self.fail(FindingKind::Wrong, &format!("{source} has {body}, with a deadline of {:?}", state.deadline))
             );
         }
         Ok(())
     }
 
-    fn expect(&mut self, value: &Value, span: Span, source: &str) -> Result<(), Stop> {
+    fn expect(&mut self, value: &Value, span: WallClockSpan, source: &str) -> Result<(), StopCase> {
         match self.record.mismatch(value, span) {
             Some((kind, message)) => Err(self.fail(kind, &format!("{message}, in {source}"))),
             None => Ok(()),
@@ -275,7 +278,7 @@ impl<'a> Case<'a> {
     }
 
     /// Sleeps until just after `deadline`, when an item that expires late would still be visible.
-    pub fn sleep_past(&mut self, deadline: Span) {
+    pub fn sleep_past(&mut self, deadline: WallClockSpan) {
         let until_ms = deadline.to_ms + 1 + self.rng.below(600);
         thread::sleep(Duration::from_millis(until_ms.saturating_sub(system_now_ms())));
     }
@@ -292,26 +295,26 @@ impl<'a> Case<'a> {
         let request = Request { method: "PUT".into(), body: definition.to_string().into(), ..get_request(&path) };
         // Count the trigger as an attempt, since its write also stores an idempotency key.
         self.fleet.cases.results().attempts += 1;
-        if matches!(self.send(request).reply, Reply::Confirmed(_)) {
+        if matches!(self.send(request).reply, CaseWriteReply::Confirmed(_)) {
             self.record.trigger_writes = Some(writes);
         }
     }
 
     /// Ends the case because the guarantees do not determine the item's value any more.
-    pub fn give_up(&mut self, situation: &'static str) -> Stop {
+    pub fn give_up(&mut self, situation: &'static str) -> StopCase {
         self.count(situation);
         self.record.states.clear();
-        Stop
+        StopCase
     }
 
     /// Reports a failed check and ends the case.
-    pub fn fail(&mut self, kind: Kind, message: &str) -> Stop {
+    pub fn fail(&mut self, kind: FindingKind, message: &str) -> StopCase {
         self.record.report(self.fleet, kind, message);
         self.record.states.clear();
-        Stop
+        StopCase
     }
 
-    pub fn finish(mut self) -> Record {
+    pub fn finish(mut self) -> CaseRecord {
         /// Replicas free an item up to 20 s after its deadline, and a replica whose clock is 30 s
         /// behind still sees the item for that long.
         const AFTERMATH_MS: u64 = 30_000;

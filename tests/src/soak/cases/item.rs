@@ -9,10 +9,10 @@ use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
 use serde_json::{Value, json};
 
-use super::model::Ttl;
-use crate::chance::Chance;
+use super::model::CaseTtl;
+use crate::rng::SimRng;
 use crate::simulation::client::read_request;
-use crate::simulation::drawn::pick;
+use crate::simulation::generate::pick;
 
 const ELEMENT: &str = "x";
 /// The field name used for nested items. It is valid in both maps and pairs.
@@ -28,7 +28,7 @@ pub enum Class {
 }
 
 #[derive(Clone, Debug)]
-pub struct Item {
+pub struct CaseItem {
     /// The name of the key.
     pub name: String,
     pub leaf: DataType,
@@ -36,10 +36,10 @@ pub struct Item {
     pub parent: Option<DataType>,
 }
 
-impl Item {
+impl CaseItem {
     /// Picks an item of a random type. Counters are the most likely, since only they show how often
     /// a write took effect.
-    pub fn random(rng: &mut Chance, name: String) -> Self {
+    pub fn random(rng: &mut SimRng, name: String) -> Self {
         let mut leaves = DataType::ALL.to_vec();
         leaves.retain(|leaf| !matches!(leaf, DataType::Map | DataType::Pair));
         leaves.extend([[DataType::GCounter; 3], [DataType::PnCounter; 3], [DataType::BCounter; 3]].concat());
@@ -88,7 +88,7 @@ impl Item {
         self.post(&json!({"remove": [FIELD]}))
     }
 
-    pub fn write(&self, number: i64, ttl: Ttl) -> Request {
+    pub fn write(&self, number: i64, ttl: CaseTtl) -> Request {
         let mut body = match (self.class(), number > 0) {
             (Class::Counter, true) => json!({"increment": number}),
             (Class::Counter, false) => json!({"decrement": -number}),
@@ -106,10 +106,10 @@ impl Item {
             body = if parent == DataType::Map { json!({"update": {FIELD: body}}) } else { json!({FIELD: body}) };
         }
         match ttl {
-            Ttl::Keep => {}
-            Ttl::Seconds(seconds) => body["expires_in"] = json!(seconds),
-            Ttl::At(deadline_ms) => body["expires_at"] = json!(deadline_ms),
-            Ttl::Never => body["expires_in"] = Value::Null,
+            CaseTtl::Keep => {}
+            CaseTtl::Seconds(seconds) => body["expires_in"] = json!(seconds),
+            CaseTtl::At(deadline_ms) => body["expires_at"] = json!(deadline_ms),
+            CaseTtl::Never => body["expires_in"] = Value::Null,
         }
         self.post(&body)
     }

@@ -5,8 +5,8 @@
 
 use serde_json::Value;
 
-use super::item::Item;
-use crate::soak::timeline::Span;
+use super::item::CaseItem;
+use crate::soak::timeline::WallClockSpan;
 
 /// The tolerance on both sides of a deadline, since a host reads its clock once per batch of
 /// requests.
@@ -14,7 +14,7 @@ pub const MARGIN_MS: u64 = 100;
 
 /// The TTL option that a write carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ttl {
+pub enum CaseTtl {
     /// No TTL option, so the current deadline is kept.
     Keep,
     /// `expires_in`: a TTL in seconds.
@@ -25,14 +25,14 @@ pub enum Ttl {
     Never,
 }
 
-impl Ttl {
+impl CaseTtl {
     /// A TTL that is long enough to outlast the next checkpoint.
     pub const LONG: Self = Self::Seconds(3_600);
 }
 
 /// Whether an item was live or expired at the time a request was handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum ExpiryPhase {
     Live,
     Expired,
     Unknown,
@@ -40,56 +40,57 @@ pub enum Phase {
 
 /// The expected state of an item: its writes since it last expired, and its deadline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
+pub struct CaseItemState {
     pub writes: Vec<i64>,
     /// The interval in which the deadline lies, or `None` if the item has no TTL.
-    pub deadline: Option<Span>,
+    pub deadline: Option<WallClockSpan>,
 }
 
-impl State {
+impl CaseItemState {
     /// Returns the state after `writes`, with no deadline.
     pub fn of(writes: &[i64]) -> Self {
         Self { writes: writes.to_vec(), deadline: None }
     }
 
-    pub fn phase(&self, request: Span) -> Phase {
+    pub fn phase(&self, request: WallClockSpan) -> ExpiryPhase {
         match self.deadline {
-            Some(deadline) if request.from_ms >= deadline.to_ms => Phase::Expired,
-            Some(deadline) if request.to_ms >= deadline.from_ms => Phase::Unknown,
-            Some(_) | None => Phase::Live,
+            Some(deadline) if request.from_ms >= deadline.to_ms => ExpiryPhase::Expired,
+            Some(deadline) if request.to_ms >= deadline.from_ms => ExpiryPhase::Unknown,
+            Some(_) | None => ExpiryPhase::Live,
         }
     }
 
     /// Returns the state after a confirmed write, or `None` if the request overlapped the deadline.
     /// A TTL extension therefore counts only if it was confirmed before the old deadline.
-    pub fn after(&self, number: i64, ttl: Ttl, request: Span) -> Option<Self> {
+    pub fn after(&self, number: i64, ttl: CaseTtl, request: WallClockSpan) -> Option<Self> {
         let mut next = match self.phase(request) {
-            Phase::Live => self.clone(),
-            Phase::Expired => Self::default(),
-            Phase::Unknown => return None,
+            ExpiryPhase::Live => self.clone(),
+            ExpiryPhase::Expired => Self::default(),
+            ExpiryPhase::Unknown => return None,
         };
-        let between = |from_ms: u64, to_ms: u64| Some(Span { from_ms: from_ms - MARGIN_MS, to_ms: to_ms + MARGIN_MS });
+        let between =
+            |from_ms: u64, to_ms: u64| Some(WallClockSpan { from_ms: from_ms - MARGIN_MS, to_ms: to_ms + MARGIN_MS });
         next.writes.push(number);
         next.deadline = match ttl {
-            Ttl::Keep => next.deadline,
-            Ttl::Seconds(seconds) => between(request.from_ms + 1_000 * seconds, request.to_ms + 1_000 * seconds),
-            Ttl::At(deadline_ms) => between(deadline_ms, deadline_ms),
-            Ttl::Never => None,
+            CaseTtl::Keep => next.deadline,
+            CaseTtl::Seconds(seconds) => between(request.from_ms + 1_000 * seconds, request.to_ms + 1_000 * seconds),
+            CaseTtl::At(deadline_ms) => between(deadline_ms, deadline_ms),
+            CaseTtl::Never => None,
         };
         Some(next)
     }
 
     /// Returns the values that a read during the interval `request` may return.
-    pub fn values(&self, item: &Item, request: Span) -> Vec<Value> {
+    pub fn values(&self, item: &CaseItem, request: WallClockSpan) -> Vec<Value> {
         match self.phase(request) {
-            Phase::Live => vec![item.value_after(&self.writes)],
-            Phase::Expired => vec![Value::Null],
-            Phase::Unknown => vec![item.value_after(&self.writes), Value::Null],
+            ExpiryPhase::Live => vec![item.value_after(&self.writes)],
+            ExpiryPhase::Expired => vec![Value::Null],
+            ExpiryPhase::Unknown => vec![item.value_after(&self.writes), Value::Null],
         }
     }
 
     /// Returns whether a read that finds the key may report this `expires_at`.
-    pub fn allows_expires_at(&self, expires_at: Option<u64>, request: Span) -> bool {
+    pub fn allows_expires_at(&self, expires_at: Option<u64>, request: WallClockSpan) -> bool {
         match (self.deadline, expires_at) {
             (Some(deadline), Some(at_ms)) => {
                 (deadline.from_ms..=deadline.to_ms).contains(&at_ms) && at_ms + MARGIN_MS > request.from_ms
@@ -106,22 +107,22 @@ mod tests {
 
     use super::*;
 
-    fn span(from_ms: u64, to_ms: u64) -> Span {
-        Span { from_ms, to_ms }
+    fn span(from_ms: u64, to_ms: u64) -> WallClockSpan {
+        WallClockSpan { from_ms, to_ms }
     }
 
-    fn counter() -> Item {
-        Item { name: "k".to_owned(), leaf: DataType::GCounter, parent: None }
+    fn counter() -> CaseItem {
+        CaseItem { name: "k".to_owned(), leaf: DataType::GCounter, parent: None }
     }
 
     /// Returns the state of a counter with value 100, whose deadline is between 6 s and 7 s.
-    fn started() -> State {
-        State::default().after(100, Ttl::Seconds(5), span(1_000, 2_000)).unwrap()
+    fn started() -> CaseItemState {
+        CaseItemState::default().after(100, CaseTtl::Seconds(5), span(1_000, 2_000)).unwrap()
     }
 
     #[test]
     fn an_extension_before_the_deadline_keeps_the_total() {
-        for ttl in [Ttl::LONG, Ttl::Never, Ttl::At(60_000)] {
+        for ttl in [CaseTtl::LONG, CaseTtl::Never, CaseTtl::At(60_000)] {
             let extended = started().after(1, ttl, span(5_000, 5_500)).unwrap();
             assert_eq!(extended.values(&counter(), span(50_000, 50_001)), [json!(101)]);
         }
@@ -130,19 +131,19 @@ mod tests {
     #[test]
     fn a_write_after_the_deadline_starts_at_zero_without_a_ttl() {
         assert_eq!(started().values(&counter(), span(7_200, 7_201)), [Value::Null]);
-        assert_eq!(started().after(1, Ttl::Keep, span(7_200, 7_201)), Some(State::of(&[1])));
+        assert_eq!(started().after(1, CaseTtl::Keep, span(7_200, 7_201)), Some(CaseItemState::of(&[1])));
     }
 
     #[test]
-    fn a_write_without_a_ttl_keeps_the_deadline_and_a_shorter_ttl_applies() {
-        assert_eq!(started().after(1, Ttl::Keep, span(3_000, 3_001)).unwrap().deadline, started().deadline);
-        let shortened = started().after(1, Ttl::At(4_000), span(3_000, 3_001)).unwrap();
+    fn deadline_is_kept_by_default_and_can_be_shortened() {
+        assert_eq!(started().after(1, CaseTtl::Keep, span(3_000, 3_001)).unwrap().deadline, started().deadline);
+        let shortened = started().after(1, CaseTtl::At(4_000), span(3_000, 3_001)).unwrap();
         assert_eq!(shortened.values(&counter(), span(4_200, 4_201)), [Value::Null]);
     }
 
     #[test]
-    fn a_slow_request_across_the_deadline_decides_nothing() {
-        assert_eq!(started().after(1, Ttl::LONG, span(3_000, 9_000)), None);
+    fn request_overlapping_the_deadline_is_undecided() {
+        assert_eq!(started().after(1, CaseTtl::LONG, span(3_000, 9_000)), None);
         assert_eq!(started().values(&counter(), span(3_000, 9_000)), [json!(100), Value::Null]);
     }
 
@@ -151,6 +152,6 @@ mod tests {
         let allows = |at_ms: Option<u64>, now_ms: u64| started().allows_expires_at(at_ms, span(now_ms, now_ms));
         assert!(allows(Some(6_500), 3_000));
         assert!(!allows(None, 3_000) && !allows(Some(9_000), 3_000) && !allows(Some(6_500), 6_900));
-        assert!(!State::of(&[1]).allows_expires_at(Some(6_500), span(0, 0)));
+        assert!(!CaseItemState::of(&[1]).allows_expires_at(Some(6_500), span(0, 0)));
     }
 }

@@ -6,32 +6,32 @@ use std::time::Duration;
 use dayfly_core::cell::DataType;
 use dayfly_engine::world::system_now_ms;
 
-use super::Record;
-use super::client::{Case, Exchange, FROZEN_TIMEOUT, Reply, Stop, with_header};
-use super::item::{Class, Item};
-use super::model::{Phase, State, Ttl};
-use crate::chance::Chance;
-use crate::simulation::drawn::pick;
-use crate::soak::finding::Kind;
+use super::CaseRecord;
+use super::client::{CaseWriteReply, Exchange, FROZEN_TIMEOUT, SoakCase, StopCase, with_header};
+use super::item::{CaseItem, Class};
+use super::model::{CaseItemState, CaseTtl, ExpiryPhase};
+use crate::rng::SimRng;
+use crate::simulation::generate::pick;
+use crate::soak::finding::FindingKind;
 use crate::soak::fleet::Fleet;
-use crate::soak::timeline::Span;
+use crate::soak::timeline::WallClockSpan;
 
 /// The increment sent to a stale replica. It exceeds every other amount, so it is recognizable.
 const STALE_AMOUNT: i64 = 1 << 30;
 
-pub fn run(fleet: &Fleet, rng: &mut Chance, name: String) -> Record {
-    let item = Item::random(rng, name);
-    let mut case = Case::new(fleet, rng, item);
+pub fn run(fleet: &Fleet, rng: &mut SimRng, name: String) -> CaseRecord {
+    let item = CaseItem::random(rng, name);
+    let mut case = SoakCase::new(fleet, rng, item);
     case.depend_on_clocks();
     // An `ivar` keeps the TTL of its first write.
     let is_sliding = case.item().leaf != DataType::IVar && !case.one_in(3);
-    let (Ok(()) | Err(Stop)) = if is_sliding { sliding(&mut case) } else { fixed_windows(&mut case) };
+    let (Ok(()) | Err(StopCase)) = if is_sliding { sliding(&mut case) } else { fixed_windows(&mut case) };
     case.finish()
 }
 
 /// Simulates a session or counter whose TTL most writes extend. The item finally either expires or
 /// gets a long TTL, so that the checkpoint detects if a stale replica undid an extension.
-fn sliding(case: &mut Case<'_>) -> Result<(), Stop> {
+fn sliding(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     case.count(match (case.item().leaf, case.item().class()) {
         (DataType::BCounter, _) => "sliding TTLs: bounded counters",
         (_, Class::Counter) => "sliding TTLs: counters",
@@ -42,23 +42,23 @@ fn sliding(case: &mut Case<'_>) -> Result<(), Stop> {
         case.count("sliding TTLs on a field of a map or pair");
     }
     let (seconds, steps) = (3 + case.rng.below(4), 1 + case.rng.below(5));
-    case.write(amount(0), Ttl::Seconds(seconds))?;
+    case.write(amount(0), CaseTtl::Seconds(seconds))?;
     let first_token = case.token.clone();
     for step in 1..=steps {
         thread::sleep(Duration::from_millis(case.rng.below(400 * seconds)));
-        let ttl = if case.one_in(5) { Ttl::Keep } else { Ttl::Seconds(seconds) };
+        let ttl = if case.one_in(5) { CaseTtl::Keep } else { CaseTtl::Seconds(seconds) };
         let number = next_number(case, step);
         case.write(number, ttl)?;
         case.read()?;
     }
     let old_deadline = case.state()?.deadline;
-    let ttl = pick(case.rng, &[Ttl::LONG, Ttl::LONG, Ttl::Never, Ttl::Seconds(1)]);
+    let ttl = pick(case.rng, &[CaseTtl::LONG, CaseTtl::LONG, CaseTtl::Never, CaseTtl::Seconds(1)]);
     case.write(amount(steps + 1), ttl)?;
-    if ttl == Ttl::Seconds(1) {
+    if ttl == CaseTtl::Seconds(1) {
         case.count("TTLs shortened");
         return expire(case);
     }
-    if ttl == Ttl::Never {
+    if ttl == CaseTtl::Never {
         case.count("TTLs removed");
     }
     old_deadline.into_iter().for_each(|deadline| case.sleep_past(deadline));
@@ -76,15 +76,19 @@ fn sliding(case: &mut Case<'_>) -> Result<(), Stop> {
 
 /// Sends an increment to a frozen replica, which may apply it before reading the TTL extensions in
 /// its inbox. The counter must keep both that increment and its earlier total (rule 5 of "TTLs").
-fn write_at_stale_replica(case: &mut Case<'_>, state: &State, first_token: Option<&str>) -> Result<(), Stop> {
+fn write_at_stale_replica(
+    case: &mut SoakCase<'_>,
+    state: &CaseItemState,
+    first_token: Option<&str>,
+) -> Result<(), StopCase> {
     let Some(target) = case.frozen_target() else { return Ok(()) };
     // The token keeps this write from being concurrent with the item's first TTL (rule 6).
-    let request = with_header(case.item().write(STALE_AMOUNT, Ttl::LONG), "dayfly-after", first_token);
+    let request = with_header(case.item().write(STALE_AMOUNT, CaseTtl::LONG), "dayfly-after", first_token);
     let exchange = Exchange::send(case.fleet, &target, &request, FROZEN_TIMEOUT);
     case.log(&exchange);
-    let merged = State::of(&[&state.writes[..], &[STALE_AMOUNT]].concat());
+    let merged = CaseItemState::of(&[&state.writes[..], &[STALE_AMOUNT]].concat());
     match exchange.reply {
-        Reply::Confirmed(response) => {
+        CaseWriteReply::Confirmed(response) => {
             let is_stale = case.item().value_in(&response.value().unwrap_or_default()) == STALE_AMOUNT;
             case.count(match is_stale {
                 true => "thawed writes that missed the extension",
@@ -92,25 +96,27 @@ fn write_at_stale_replica(case: &mut Case<'_>, state: &State, first_token: Optio
             });
             case.record.states = vec![merged];
         }
-        Reply::InDoubt => case.record.states.push(merged),
-        Reply::Unavailable => {}
-        Reply::Rejected(code) if code == "bad_context" => {}
-        Reply::Rejected(code) => return Err(case.fail(Kind::Answer, &format!("a write is rejected with {code}"))),
+        CaseWriteReply::InDoubt => case.record.states.push(merged),
+        CaseWriteReply::Unavailable => {}
+        CaseWriteReply::Rejected(code) if code == "bad_context" => {}
+        CaseWriteReply::Rejected(code) => {
+            return Err(case.fail(FindingKind::Answer, &format!("a write is rejected with {code}")));
+        }
     }
     Ok(())
 }
 
 /// Simulates a rate limiter that reuses one key for consecutive windows. Each window must start
 /// empty.
-fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
+fn fixed_windows(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     // On a slow machine a write without a TTL can miss its window. A replica that has not received
     // the next TTL then shows that write, and may fire a trigger on it.
     let (mut step, mut had_deadlines) = (0, true);
     for _ in 0..1 + case.rng.below(3) {
-        let end = Ttl::At(system_now_ms() + 1_500 + case.rng.below(2_000));
+        let end = CaseTtl::At(system_now_ms() + 1_500 + case.rng.below(2_000));
         let writes = if case.item().leaf == DataType::IVar { 1 } else { 1 + case.rng.below(3) };
         for nth in 0..writes {
-            let ttl = if nth > 0 && case.one_in(2) { Ttl::Keep } else { end };
+            let ttl = if nth > 0 && case.one_in(2) { CaseTtl::Keep } else { end };
             let number = if nth == 0 { amount(step) } else { next_number(case, step) };
             case.write(number, ttl)?;
             had_deadlines &= case.state()?.deadline.is_some();
@@ -122,24 +128,24 @@ fn fixed_windows(case: &mut Case<'_>) -> Result<(), Stop> {
         });
         expire(case)?;
     }
-    let has_expired = case.state()?.phase(Span::since(system_now_ms())) == Phase::Expired;
+    let has_expired = case.state()?.phase(WallClockSpan::since(system_now_ms())) == ExpiryPhase::Expired;
     if has_expired && had_deadlines && has_trigger_type(case.item()) && case.one_in(2) {
         // The expired counter is hidden but not yet freed. A trigger must not see it either.
         case.define_trigger(1, 0);
     } else if has_expired && case.one_in(2) {
         // This value has no TTL, so it must survive when the key's expired values are freed.
-        case.write(amount(step), Ttl::Keep)?;
+        case.write(amount(step), CaseTtl::Keep)?;
         case.read()?;
     }
     Ok(())
 }
 
 /// Waits for the deadline, and checks that the item is gone.
-fn expire(case: &mut Case<'_>) -> Result<(), Stop> {
+fn expire(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     let Some(deadline) = case.state()?.deadline else { return Ok(()) };
     case.sleep_past(deadline);
     if case.item().leaf == DataType::BCounter && case.one_in(2) {
-        case.write(-1, Ttl::Keep)?;
+        case.write(-1, CaseTtl::Keep)?;
     }
     // Sometimes skip the read, so that the next write comes sooner after the deadline.
     if case.one_in(4) { Ok(()) } else { case.read() }
@@ -151,10 +157,10 @@ fn amount(step: u64) -> i64 {
     64 << step
 }
 
-fn next_number(case: &mut Case<'_>, step: u64) -> i64 {
+fn next_number(case: &mut SoakCase<'_>, step: u64) -> i64 {
     if case.item().can_decrement() && case.one_in(2) { -1 } else { amount(step) }
 }
 
-fn has_trigger_type(item: &Item) -> bool {
+fn has_trigger_type(item: &CaseItem) -> bool {
     item.parent.is_none() && item.leaf == DataType::GCounter
 }

@@ -4,33 +4,35 @@ use std::thread;
 
 use anyhow::Result;
 
-use super::{Kind, Scene, Whom};
+use super::{FaultContext, FaultGroup, SoakFaultKind};
 use crate::control::control;
 
-pub(super) const MEMORY: Kind = Kind {
+pub(super) const MEMORY: SoakFaultKind = SoakFaultKind {
     name: "memory-alarm",
-    whom: Whom::Broker,
-    times: 1,
+    group: FaultGroup::Broker,
+    weight: 1,
     is_long: false,
-    strike: |scene| strike(scene, ["set_vm_memory_high_watermark", "0.0001"], ["set_vm_memory_high_watermark", "0.4"]),
+    inject: |context| {
+        inject(context, ["set_vm_memory_high_watermark", "0.0001"], ["set_vm_memory_high_watermark", "0.4"])
+    },
 };
-pub(super) const DISK: Kind = Kind {
+pub(super) const DISK: SoakFaultKind = SoakFaultKind {
     name: "disk-alarm",
-    whom: Whom::Broker,
-    times: 1,
+    group: FaultGroup::Broker,
+    weight: 1,
     is_long: false,
-    strike: |scene| strike(scene, ["set_disk_free_limit", "1000000GB"], ["set_disk_free_limit", "100MB"]),
+    inject: |context| inject(context, ["set_disk_free_limit", "1000000GB"], ["set_disk_free_limit", "100MB"]),
 };
 
 /// The range of an alarm's duration in milliseconds.
-const LASTS_MS: (u64, u64) = (1_000, 8_000);
+const DURATION_MS: (u64, u64) = (1_000, 8_000);
 
-fn strike(scene: &mut Scene<'_>, raise: [&str; 2], end: [&str; 2]) -> Result<Option<String>> {
-    let lasts = scene.between(LASTS_MS);
-    let _outage = scene.fleet.outages.begin();
+fn inject(context: &mut FaultContext<'_>, raise: [&str; 2], end: [&str; 2]) -> Result<Option<String>> {
+    let duration = context.between(DURATION_MS);
+    let _outage = context.fleet.outages.begin();
     control(&raise)?;
-    scene.fleet.diary.tell(format!("the broker's alarm is raised: {}", raise.join(" ")));
-    thread::sleep(lasts);
+    context.fleet.log.record(format!("the broker's alarm is raised: {}", raise.join(" ")));
+    thread::sleep(duration);
     control(&end)?;
-    Ok(Some(format!("it lasted for {:.1} s", lasts.as_secs_f64())))
+    Ok(Some(format!("it lasted for {:.1} s", duration.as_secs_f64())))
 }

@@ -7,35 +7,36 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::{Kind, Scene, Whom, freeze};
-use crate::client::Client;
-use crate::soak::fleet::{Fleet, Target};
-use crate::soak::stock;
-use crate::soak::write::Host;
+use super::{FaultContext, FaultGroup, SoakFaultKind, freeze};
+use crate::client::RawHttpClient;
+use crate::soak::canary;
+use crate::soak::fleet::{Fleet, RequestTarget};
+use crate::soak::write::SoakHost;
 
-pub(super) const KIND: Kind = Kind { name: "stopped-combiner", whom: Whom::Replicas, times: 1, is_long: false, strike };
+pub(super) const KIND: SoakFaultKind =
+    SoakFaultKind { name: "stopped-combiner", group: FaultGroup::Replicas, weight: 1, is_long: false, inject };
 
 /// The range of the freeze's duration in milliseconds. The broker takes a minute to fail over to
 /// another consumer.
-const LASTS_MS: (u64, u64) = (20_000, 50_000);
+const DURATION_MS: (u64, u64) = (20_000, 50_000);
 /// An active combiner sends at least one frame within this interval.
-const TURN: Duration = Duration::from_millis(500);
+const DETECTION_WINDOW: Duration = Duration::from_millis(500);
 /// The time allowed for a write to become visible at another replica.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIMEOUT: Duration = Duration::from_secs(15);
 const POLL: Duration = Duration::from_millis(100);
 
-fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
-    let (fleet, lasts) = (scene.fleet, scene.between(LASTS_MS));
+fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
+    let (fleet, duration) = (context.fleet, context.between(DURATION_MS));
     let Some(slot) = combiner(fleet)? else { return Ok(None) };
     let outages = fleet.outages.count();
-    let Some(told) = freeze::stop(scene, slot, lasts)? else { return Ok(None) };
-    fleet.diary.tell(format!("the combiner is frozen: {told}"));
+    let Some(description) = freeze::stop(context, slot, duration)? else { return Ok(None) };
+    fleet.log.record(format!("the combiner is frozen: {description}"));
     let seen = await_write(fleet);
     // A write cannot propagate during a broker outage, so that is not a failure.
-    if seen.is_err() && fleet.outages.are_since(outages) {
-        return Ok(Some(format!("{told}, and the broker had an outage")));
+    if seen.is_err() && fleet.outages.occurred_since(outages) {
+        return Ok(Some(format!("{description}, and the broker had an outage")));
     }
-    seen.map(|took| Some(format!("{told}; a write was seen elsewhere after {:.1} s", took.as_secs_f64())))
+    seen.map(|took| Some(format!("{description}; a write was seen elsewhere after {:.1} s", took.as_secs_f64())))
 }
 
 /// Returns the slot of the native replica that acts as combiner, or `None` if no native replica
@@ -44,40 +45,41 @@ fn combiner(fleet: &Fleet) -> Result<Option<usize>> {
     let (natives, _) = fleet.sizes();
     let sent = || -> Result<Vec<Option<u64>>> {
         let sent = |slot| {
-            let place = fleet.native(slot);
-            let Some(node) = place.node.as_ref().filter(|_| place.frozen.is_none()) else { return Ok(None) };
+            let guard = fleet.native(slot);
+            let Some(node) = guard.node.as_ref().filter(|_| guard.frozen.is_none()) else { return Ok(None) };
             let status: Value = node.client()?.get("/v1/status")?.json()?;
             Ok(status["combining"]["sent"].as_u64())
         };
         (0..natives).map(sent).collect()
     };
     let before = sent()?;
-    thread::sleep(TURN);
+    thread::sleep(DETECTION_WINDOW);
     let now = sent()?;
     Ok((0..natives).find(|slot| before[*slot].is_some() && now[*slot] > before[*slot]))
 }
 
 /// Writes at one awake node, and returns how long it takes until another node has the write.
 fn await_write(fleet: &Fleet) -> Result<Duration> {
-    let urls: Vec<String> = fleet.targets(Host::Native).iter().filter_map(Target::url).map(str::to_owned).collect();
+    let urls: Vec<String> =
+        fleet.targets(SoakHost::Native).iter().filter_map(RequestTarget::url).map(str::to_owned).collect();
     let [one, .., other] = &urls[..] else { return Ok(Duration::ZERO) };
-    let (key, data_type) = stock::key(fleet.generation(), 0);
+    let (key, data_type) = canary::key(fleet.generation(), 0);
     let path = format!("/v1/data/{}/{key}", data_type.name());
     let json = ("content-type".to_owned(), b"application/json".to_vec());
     // Rewrite the key's existing value, so that the canary check is not affected.
     let body = serde_json::json!({ "set": key }).to_string();
     let began = Instant::now();
     let token = loop {
-        let written = Client::new(one)?.send("POST", &path, std::slice::from_ref(&json), body.as_bytes())?;
+        let written = RawHttpClient::new(one)?.send("POST", &path, std::slice::from_ref(&json), body.as_bytes())?;
         if let Some(token) = written.header("dayfly-context") {
             break token.to_owned();
         }
         // Retry as a real client would: on `Retry-After`, or on `unconfirmed` since the write is
         // idempotent.
         let may_retry = written.header("retry-after").is_some()
-            || written.json().is_ok_and(|told| told["error"]["code"] == "unconfirmed");
+            || written.json().is_ok_and(|error_body| error_body["error"]["code"] == "unconfirmed");
         ensure!(
-            may_retry && began.elapsed() < PATIENCE,
+            may_retry && began.elapsed() < TIMEOUT,
             "a write returned {}: {}",
             written.status,
             String::from_utf8_lossy(&written.body)
@@ -85,8 +87,8 @@ fn await_write(fleet: &Fleet) -> Result<Duration> {
         thread::sleep(POLL);
     };
     let after = [("dayfly-after".to_owned(), token.as_bytes().to_vec())];
-    while Client::new(other)?.send("GET", &path, &after, b"")?.status != 200 {
-        ensure!(began.elapsed() < PATIENCE, "a write confirmed by {one} did not reach {other} within {PATIENCE:?}");
+    while RawHttpClient::new(other)?.send("GET", &path, &after, b"")?.status != 200 {
+        ensure!(began.elapsed() < TIMEOUT, "a write confirmed by {one} did not reach {other} within {TIMEOUT:?}");
         thread::sleep(POLL);
     }
     Ok(began.elapsed())

@@ -3,16 +3,17 @@
 
 use anyhow::Result;
 
-use super::{Kind, Scene, Whom};
+use super::{FaultContext, FaultGroup, SoakFaultKind};
 
-pub(super) const KIND: Kind = Kind { name: "function-kill", whom: Whom::Replicas, times: 4, is_long: false, strike };
+pub(super) const KIND: SoakFaultKind =
+    SoakFaultKind { name: "function-kill", group: FaultGroup::Replicas, weight: 4, is_long: false, inject };
 
-fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
-    let environments = scene.fleet.functions.standing().environments;
+fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
+    let environments = context.fleet.functions.stats().environments;
     if environments.is_empty() {
         return Ok(None);
     }
-    let chosen = &environments[scene.chance.below(environments.len() as u64) as usize];
+    let chosen = &environments[context.rng.below(environments.len() as u64) as usize];
     chosen.pid.kill();
     Ok(Some(if chosen.busy { "a busy environment" } else { "a frozen environment" }.to_owned()))
 }

@@ -2,18 +2,19 @@
 
 use anyhow::Result;
 
-use super::{Kind, Scene, Whom};
+use super::{FaultContext, FaultGroup, SoakFaultKind};
 
-pub(super) const KIND: Kind = Kind { name: "kill", whom: Whom::Replicas, times: 3, is_long: false, strike };
+pub(super) const KIND: SoakFaultKind =
+    SoakFaultKind { name: "kill", group: FaultGroup::Replicas, weight: 3, is_long: false, inject };
 
 /// The range of the delay before a replacement starts, in milliseconds.
 pub(super) const ABSENCE_MS: (u64, u64) = (0, 3_000);
 
-fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
-    let (slot, absence) = (scene.mortal(), scene.between(ABSENCE_MS));
-    let Some(node) = scene.fleet.native(slot).node.take() else { return Ok(None) };
+fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
+    let (slot, absence) = (context.killable_slot(), context.between(ABSENCE_MS));
+    let Some(node) = context.fleet.native(slot).node.take() else { return Ok(None) };
     let name = node.name().to_owned();
     node.kill()?;
-    scene.start_later(absence, slot);
+    context.start_later(absence, slot);
     Ok(Some(name))
 }

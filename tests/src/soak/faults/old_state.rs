@@ -8,12 +8,13 @@ use std::time::Instant;
 
 use anyhow::{Context, Result};
 
-use super::{Kind, Scene, Whom, start};
+use super::{FaultContext, FaultGroup, SoakFaultKind, start};
 use crate::application::StateFolder;
 use crate::process::program_file;
 use crate::soak::fleet::Fleet;
 
-pub(super) const KIND: Kind = Kind { name: "old-state", whom: Whom::Replicas, times: 1, is_long: false, strike };
+pub(super) const KIND: SoakFaultKind =
+    SoakFaultKind { name: "old-state", group: FaultGroup::Replicas, weight: 1, is_long: false, inject };
 
 /// The range of the time for which the node runs before it is killed, in milliseconds.
 const RUNS_MS: (u64, u64) = (3_000, 6_000);
@@ -22,16 +23,16 @@ const RUNS_MS: (u64, u64) = (3_000, 6_000);
 const DOWN_MS: (u64, u64) = (5_000, 30_000);
 
 /// Replaces a node with one that saves its state, and schedules that node's kill and restart.
-fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
-    let (slot, runs, down) = (scene.mortal(), scene.between(RUNS_MS), scene.between(DOWN_MS));
+fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
+    let (slot, runs, down) = (context.killable_slot(), context.between(RUNS_MS), context.between(DOWN_MS));
     let directory = StateFolder::new()?;
-    let Some(former) = scene.take_awake(slot) else { return Ok(None) };
-    former.kill()?;
-    let name = start_in(scene.fleet, slot, &directory.state())?;
+    let Some(previous) = context.take_awake(slot) else { return Ok(None) };
+    previous.kill()?;
+    let name = start_in(context.fleet, slot, &directory.state())?;
     let description = format!("{name} saves its state for {:.1} s", runs.as_secs_f64());
     let killed_at: Arc<OnceLock<Instant>> = Arc::default();
     let on_kill = Arc::clone(&killed_at);
-    scene.later(runs, move |fleet| {
+    context.later(runs, move |fleet| {
         let Some(node) = fleet.native(slot).node.take_if(|node| node.name() == name) else {
             return Ok(format!("{name} has already stopped"));
         };
@@ -39,7 +40,7 @@ fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
         node.kill()?;
         Ok(format!("{name} is killed"))
     });
-    scene.later(runs + down, move |fleet| {
+    context.later(runs + down, move |fleet| {
         let Some(killed_at) = killed_at.get() else { return Ok(format!("slot {slot} needs no restart")) };
         let name = start_in(fleet, slot, &directory.state())?;
         fleet.timeline.returned_after(killed_at.elapsed());

@@ -4,20 +4,21 @@ use std::thread;
 
 use anyhow::Result;
 
-use super::{Kind, Scene, Whom};
+use super::{FaultContext, FaultGroup, SoakFaultKind};
 use crate::control::control;
 
-pub(super) const KIND: Kind = Kind { name: "broker-restart", whom: Whom::Broker, times: 2, is_long: false, strike };
+pub(super) const KIND: SoakFaultKind =
+    SoakFaultKind { name: "broker-restart", group: FaultGroup::Broker, weight: 2, is_long: false, inject };
 
 /// The range of the broker's downtime in milliseconds.
-const AWAY_MS: (u64, u64) = (500, 8_000);
+const DOWNTIME_MS: (u64, u64) = (500, 8_000);
 
-fn strike(scene: &mut Scene<'_>) -> Result<Option<String>> {
-    let away = scene.between(AWAY_MS);
-    let _outage = scene.fleet.outages.begin();
+fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
+    let downtime = context.between(DOWNTIME_MS);
+    let _outage = context.fleet.outages.begin();
     control(&["-q", "stop_app"])?;
-    scene.fleet.diary.tell("the broker is stopped");
-    thread::sleep(away);
+    context.fleet.log.record("the broker is stopped");
+    thread::sleep(downtime);
     control(&["-q", "start_app"])?;
-    Ok(Some(format!("the broker was down for {:.1} s", away.as_secs_f64())))
+    Ok(Some(format!("the broker was down for {:.1} s", downtime.as_secs_f64())))
 }

@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use crate::ids::dot::Dot;
 use crate::replica::node::Node;
-use crate::store::Late;
+use crate::store::LateWrites;
 use crate::time::Turn;
 use crate::types::counter;
-use crate::types::once::Once;
-use crate::values::catalog::Catalog;
+use crate::types::idempotency::IdempotencyKey;
+use crate::values::catalog::SystemCatalog;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::{request, total};
 
@@ -24,7 +24,7 @@ pub struct Rescue {
     /// or `None` if there was none.
     increments: BTreeMap<Cell, BTreeMap<Dot, Option<i128>>>,
     /// The idempotency key, if any, of each unconfirmed write, by first dot.
-    keys: BTreeMap<Dot, Option<Once>>,
+    keys: BTreeMap<Dot, Option<IdempotencyKey>>,
 }
 
 impl Rescue {
@@ -32,7 +32,11 @@ impl Rescue {
     pub fn track_unconfirmed(&mut self, node: &mut Node) {
         for written in node.outbox.unconfirmed() {
             let Dot { writer, seq } = written.first;
-            node.store.late.dots.insert_span(writer, seq.0, written.dots.of(writer).map_or(seq.0, |own| own.max()));
+            node.store.late_writes.dots.insert_span(
+                writer,
+                seq.0,
+                written.dots.of(writer).map_or(seq.0, |own| own.max()),
+            );
             self.keys.insert(written.first, written.once.clone());
             for count in &written.counts {
                 let former = count.former.map(|(_, total)| total);
@@ -43,7 +47,7 @@ impl Rescue {
 
     /// Stops tracking, once any later fold will include the late writes.
     pub fn forget_unconfirmed(&mut self, node: &mut Node) {
-        (*self, node.store.late) = (Self::default(), Late::default());
+        (*self, node.store.late_writes) = (Self::default(), LateWrites::default());
     }
 
     /// Rewrites the entries that folding has removed.
@@ -51,15 +55,16 @@ impl Rescue {
     /// If it is unknown whether a write arrived, a value is rewritten, because its late frame
     /// removes the entries that it replaced. An increment is not, because it could count twice.
     pub fn rewrite(&self, node: &mut Node, turn: &mut Turn<'_>) {
-        let is_ready = !node.store.late.dropped.is_empty() && node.can_decide() && node.repair.is_idle();
+        let is_ready = !node.store.late_writes.dropped.is_empty() && node.can_decide() && node.repair.is_idle();
         if !is_ready || node.caught_up_at().is_none_or(|at| turn.now < at) {
             return;
         }
-        let until = node.store.ledger().tails.until;
-        let dropped: Vec<_> = node.store.late.dropped.extract_if(.., |(dot, ..)| dot.writer.rank() < until).collect();
+        let until = node.store.fold_state().tails.until;
+        let dropped: Vec<_> =
+            node.store.late_writes.dropped.extract_if(.., |(dot, ..)| dot.writer.rank() < until).collect();
         for (dot, cell, payload) in dropped {
             let is_value = cell.has_value()
-                || Catalog::of(&cell).is_some_and(|(catalog, _)| catalog != Catalog::Rights)
+                || SystemCatalog::of(&cell).is_some_and(|(catalog, _)| catalog != SystemCatalog::Rights)
                 || (cell.leaf == DataType::Expiry && !request::is_cell(&cell));
             if cell.leaf.is_counter() {
                 let amount = self.missing_amount(node, dot, &cell, total::amount(cell.leaf, &payload));
@@ -79,7 +84,9 @@ impl Rescue {
     /// Returns whether another replica applied a retry of the unconfirmed write that created `dot`.
     fn was_retried_elsewhere(&self, node: &Node, dot: Dot) -> bool {
         let write = self.keys.range(..=dot).next_back().filter(|(first, _)| first.writer == dot.writer);
-        write.and_then(|(_, once)| once.as_ref()).is_some_and(|once| once.is_made_by_another(&node.store, dot.writer))
+        write
+            .and_then(|(_, once)| once.as_ref())
+            .is_some_and(|once| once.is_applied_by_another(&node.store, dot.writer))
     }
 
     /// Returns the part of a counter total that is neither included in a sum nor was retried on

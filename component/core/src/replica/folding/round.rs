@@ -6,13 +6,13 @@
 //! that stands for one retention, in which every member has been awake, is executed: counter totals
 //! are replaced by sums, and writers without live entries are retired.
 
-use crate::config::Pace;
+use crate::config::FoldTiming;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Dot, Rank, WriterId, first_rank, time_of_rank};
 use crate::ids::intervals::Intervals;
 use crate::store::Store;
 use crate::time::Timestamp;
-use crate::values::payload::fold::{Fold, Progress, Proposal, Tails};
+use crate::values::payload::fold::{CutoffProposal, Fold, GcProgress, Tails};
 
 /// The number of retention periods that folding waits after a possible cluster downtime, in case a
 /// newer checkpoint is loaded.
@@ -26,15 +26,15 @@ const TAILS_MAX: usize = 256;
 
 /// The inputs for deciding on a folding step at one point in time.
 #[derive(Clone, Copy)]
-pub struct Round<'s> {
+pub struct FoldRound<'s> {
     pub store: &'s Store,
-    pub pace: Pace,
+    pub pace: FoldTiming,
     /// The start of this replica's incarnation.
     pub since: Timestamp,
     pub now: Timestamp,
 }
 
-impl Round<'_> {
+impl FoldRound<'_> {
     /// Returns whether a proposal must be withdrawn, executed or made.
     pub fn is_due(self) -> bool {
         self.disagrees() || self.proposed_for(self.pace.wait_ms).next().is_some() || self.is_proposal_due()
@@ -43,14 +43,14 @@ impl Round<'_> {
     /// Returns whether a proposal must be withdrawn, because it disagrees with the local state or
     /// comes from a clock that is far ahead.
     pub fn disagrees(self) -> bool {
-        let ledger = self.store.ledger();
+        let fold_state = self.store.fold_state();
         // Skip proposals below the folded rank. A replica that had not received them has already
         // folded past them.
-        let mut open = ledger.proposals.iter().filter(|(_, it)| it.until >= ledger.progress.until);
+        let mut open = fold_state.proposals.iter().filter(|(_, it)| it.until >= fold_state.progress.until);
         open.any(|(_, it)| it.seen != self.seen_below(it.until))
-            || ledger.proposals.iter().any(|(_, it)| {
-                let mut said_empty = self.store.writer_ids().filter(|writer| it.empty.contains(writer.rank()));
-                said_empty.any(|writer| !self.is_empty(writer)) || it.at.since_ms(self.now) > self.pace.wait_ms / 2
+            || fold_state.proposals.iter().any(|(_, it)| {
+                let mut listed_empty = self.store.writer_ids().filter(|writer| it.empty.contains(writer.rank()));
+                listed_empty.any(|writer| !self.is_empty(writer)) || it.at.since_ms(self.now) > self.pace.wait_ms / 2
             })
     }
 
@@ -58,7 +58,7 @@ impl Round<'_> {
     /// retiring them does not change it.
     fn seen_below(self, until: Rank) -> Digest {
         let mut seen = self.store.seen_digest(|writer| writer.rank() < until);
-        seen.add(self.store.ledger().progress.seen);
+        seen.add(self.store.fold_state().progress.seen);
         seen
     }
 
@@ -67,85 +67,92 @@ impl Round<'_> {
     }
 
     /// Returns the proposals that are at least `ms` old.
-    pub fn proposed_for(self, ms: u64) -> impl Iterator<Item = (Dot, Proposal)> {
-        self.store.ledger().proposals.iter().filter(move |(_, it)| self.now.since_ms(it.at) >= ms).cloned()
+    pub fn proposed_for(self, ms: u64) -> impl Iterator<Item = (Dot, CutoffProposal)> {
+        self.store.fold_state().proposals.iter().filter(move |(_, it)| self.now.since_ms(it.at) >= ms).cloned()
     }
 
     /// Returns the rank up to which totals are summed once the proposals that are at least `ms` old
     /// are executed.
     pub fn until(self, ms: u64) -> Rank {
-        self.proposed_for(ms).map(|(_, it)| it.until).fold(self.store.ledger().progress.until, Rank::max)
+        self.proposed_for(ms).map(|(_, it)| it.until).fold(self.store.fold_state().progress.until, Rank::max)
     }
 
     /// Returns whether there are client writers left to fold and the last proposal is at least one
     /// round old.
     pub fn is_proposal_due(self) -> bool {
-        let (ledger, Pace { round_ms, age_ms, .. }) = (self.store.ledger(), self.pace);
+        let (fold_state, FoldTiming { round_ms, age_ms, .. }) = (self.store.fold_state(), self.pace);
         let mut writers =
             self.store.writer_ids().filter(|it| !it.is_for_folding() && time_of_rank(it.rank()) <= self.now);
-        if ledger.closed > 0 {
-            let is_time = ledger.proposals.iter().all(|(_, it)| self.now.since_ms(it.at) >= round_ms);
-            return is_time && writers.any(|writer| writer.rank() >= ledger.progress.until || self.is_empty(writer));
+        if fold_state.closed > 0 {
+            let is_time = fold_state.proposals.iter().all(|(_, it)| self.now.since_ms(it.at) >= round_ms);
+            return is_time
+                && writers.any(|writer| writer.rank() >= fold_state.progress.until || self.is_empty(writer));
         }
         // Older versions cannot decode fold entries, so delay the first proposal until this version
         // has run for a while.
         let is_old = |at| self.now.since_ms(at) >= age_ms;
-        let has_run = is_old(self.since) || self.store.writer_ids().any(|it| it.is_dated() && is_old(it.made()));
+        let has_run = is_old(self.since) || self.store.writer_ids().any(|it| it.is_dated() && is_old(it.created_at()));
         has_run && writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
     }
 
     /// Returns the start of a recent period in which no writer was created, if there is one. The
     /// cluster was idle or down, or this state comes from an old checkpoint and a newer one may
     /// still be loaded.
-    pub fn recent_break(self) -> Option<Timestamp> {
-        let until = self.store.ledger().progress.until;
+    pub fn recent_idle_period(self) -> Option<Timestamp> {
+        let until = self.store.fold_state().progress.until;
         let open = self.store.writer_ids().map(WriterId::rank).filter(|rank| *rank >= until).map(time_of_rank);
-        let mut signs: Vec<Timestamp> = open.filter(|at| *at < self.since).chain([self.since]).collect();
-        signs.sort_unstable();
+        let mut activity: Vec<Timestamp> = open.filter(|at| *at < self.since).chain([self.since]).collect();
+        activity.sort_unstable();
         let is_recent = |at| self.now.since_ms(at) < RETURN_RETENTIONS * self.pace.wait_ms;
-        let mut pairs = signs.windows(2);
+        let mut pairs = activity.windows(2);
         pairs.find(|pair| pair[1].since_ms(pair[0]) > self.pace.wait_ms && is_recent(pair[1])).map(|pair| pair[0])
     }
 
     /// Returns the rank below which writers may be included in a proposal.
     fn horizon(self) -> Rank {
-        let known_until = self.recent_break().unwrap_or(self.now);
-        first_rank(Timestamp(known_until.0.saturating_sub(self.pace.age_ms))).max(self.store.ledger().closed)
+        let known_until = self.recent_idle_period().unwrap_or(self.now);
+        first_rank(Timestamp(known_until.0.saturating_sub(self.pace.age_ms))).max(self.store.fold_state().closed)
     }
 
     /// Builds the entries of a new proposal.
     pub fn proposal(self) -> Vec<Fold> {
-        let ledger = self.store.ledger();
-        let summed = || self.store.writer_ids().filter(|writer| writer.rank() < ledger.progress.until);
+        let fold_state = self.store.fold_state();
+        let summed = || self.store.writer_ids().filter(|writer| writer.rank() < fold_state.progress.until);
         let mut kept: Vec<Rank> = summed().filter(|writer| !self.is_empty(*writer)).map(WriterId::rank).collect();
         kept.sort_unstable();
-        let oldest = summed().map(WriterId::rank).chain(ledger.origin).min().filter(|it| *it < ledger.progress.until);
-        let all = oldest.map(|oldest| Intervals::span(oldest.max(1), ledger.progress.until - 1)).unwrap_or_default();
-        let empty = all.subtract(&kept.into_iter().map(|rank| (rank, rank)).collect()).subtract(&ledger.retired);
-        let empty = ledger.proposals.iter().fold(empty, |empty, (_, earlier)| empty.subtract(&earlier.empty));
+        let oldest =
+            summed().map(WriterId::rank).chain(fold_state.origin).min().filter(|it| *it < fold_state.progress.until);
+        let all =
+            oldest.map(|oldest| Intervals::span(oldest.max(1), fold_state.progress.until - 1)).unwrap_or_default();
+        let empty = all.subtract(&kept.into_iter().map(|rank| (rank, rank)).collect()).subtract(&fold_state.retired);
+        let empty = fold_state.proposals.iter().fold(empty, |empty, (_, earlier)| empty.subtract(&earlier.empty));
         let (at, until) = (self.now, self.horizon());
         let seen = self.seen_below(until);
-        split(&empty).map(|empty| Fold::Proposal(Proposal { at, until, seen, empty })).collect()
+        split(&empty).map(|empty| Fold::CutoffProposal(CutoffProposal { at, until, seen, empty })).collect()
     }
 
     /// Builds the fold entries that record the result of executing all proposals that are old
     /// enough.
     pub fn results(self) -> Vec<Fold> {
-        let ledger = self.store.ledger();
-        let mut ranks = ledger.retired.clone();
+        let fold_state = self.store.fold_state();
+        let mut ranks = fold_state.retired.clone();
         self.proposed_for(self.pace.wait_ms).for_each(|(_, it)| ranks.extend(&it.empty));
-        let goes = |writer: WriterId| ranks.contains(writer.rank());
-        let Progress { retired, mut seen, until: _ } = ledger.progress;
-        seen.add(self.store.seen_digest(goes));
-        let retired = retired.saturating_add(self.store.writer_ids().filter(|it| goes(*it)).count() as u64);
-        let progress = Progress { until: self.until(self.pace.wait_ms), retired, seen };
-        let origin = ledger.origin.or_else(|| self.store.writer_ids().map(WriterId::rank).min()).unwrap_or(1);
+        let is_retiring = |writer: WriterId| ranks.contains(writer.rank());
+        let GcProgress { retired, mut seen, until: _ } = fold_state.progress;
+        seen.add(self.store.seen_digest(is_retiring));
+        let retired = retired.saturating_add(self.store.writer_ids().filter(|it| is_retiring(*it)).count() as u64);
+        let progress = GcProgress { until: self.until(self.pace.wait_ms), retired, seen };
+        let origin = fold_state.origin.or_else(|| self.store.writer_ids().map(WriterId::rank).min()).unwrap_or(1);
         let retired = split(&ranks).map(|ranks| Fold::Retired { origin, ranks });
-        [Fold::Tails(self.tails(progress.until))].into_iter().chain(retired).chain([Fold::Progress(progress)]).collect()
+        [Fold::Tails(self.tails(progress.until))]
+            .into_iter()
+            .chain(retired)
+            .chain([Fold::GcProgress(progress)])
+            .collect()
     }
 
     fn tails(self, until: Rank) -> Tails {
-        let mut tails = Tails { until, ..self.store.ledger().tails.clone() };
+        let mut tails = Tails { until, ..self.store.fold_state().tails.clone() };
         let folded = self.store.context().filter(|(writer, _)| !writer.is_for_folding() && writer.rank() < until);
         folded.for_each(|(writer, seen)| tails.raise(writer.rank(), seen.max()));
         tails.from = tails.last.keys().nth_back(TAILS_MAX).map_or(0, |rank| rank + 1).max(tails.from);

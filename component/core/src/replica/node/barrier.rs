@@ -8,26 +8,26 @@ pub const PROBE_MS: u32 = 2_000;
 
 /// A ticket for the first probe that is sent after the ticket was taken.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Mark(u64);
+pub struct BarrierMark(u64);
 
 /// Schedules probes. One probe is in flight at a time, and it satisfies all marks taken before it
 /// was sent.
 #[derive(Debug, Default)]
 pub struct Barrier {
-    wanted: Mark,
-    sent: Mark,
-    passed: Mark,
+    wanted: BarrierMark,
+    sent: BarrierMark,
+    passed: BarrierMark,
     /// The number and send time of the probe in flight.
     probe: Option<(u64, Timestamp)>,
 }
 
 impl Barrier {
-    pub fn mark(&mut self) -> Mark {
-        self.wanted = Mark(self.sent.0 + 1);
+    pub fn mark(&mut self) -> BarrierMark {
+        self.wanted = BarrierMark(self.sent.0 + 1);
         self.wanted
     }
 
-    pub fn has_passed(&self, mark: Mark) -> bool {
+    pub fn has_passed(&self, mark: BarrierMark) -> bool {
         mark <= self.passed
     }
 

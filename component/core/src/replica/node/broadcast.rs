@@ -10,14 +10,14 @@ use crate::ids::intervals::DotSet;
 use crate::spread::share_watch::ShareWatch;
 use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
-use crate::wire::frame::{Body, Frame};
+use crate::wire::frame::{Frame, FrameBody};
 
 /// The delay after the last frame with writes before a replica sends its digest again, so that a
 /// peer that missed the frame notices.
-pub const CLOSING_BEAT_MS: u64 = 500;
+pub const CLOSING_HEARTBEAT_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum BroadcastMode {
     /// Writes are broadcast to the inboxes of all replicas.
     Direct,
     /// Writes are sent to the combiner, which joins those of many replicas and broadcasts the
@@ -33,7 +33,7 @@ pub struct Broadcast {
     /// The frames to return to the host at the end of the current call.
     pub frames: Vec<Outgoing>,
     /// When to send the next heartbeat.
-    pub beat_at: Option<Timestamp>,
+    pub heartbeat_at: Option<Timestamp>,
     pub share_watch: ShareWatch,
     /// The highest frame number used in an earlier overlay, from which a new overlay continues.
     pub link_numbers: u64,
@@ -41,75 +41,84 @@ pub struct Broadcast {
 
 impl Node {
     /// Returns how writes are currently disseminated.
-    pub fn way(&self, now: Timestamp) -> Way {
+    pub fn broadcast_mode(&self, now: Timestamp) -> BroadcastMode {
         if self.overlay.is_some() {
-            return Way::Overlaid;
+            return BroadcastMode::Overlaid;
         }
         let above = self.config.combine_above as usize;
         let are_many = || self.members.awake_peers(&self.name, now).take(above).count() >= above;
-        if !self.broadcast.share_watch.is_direct(now) && are_many() { Way::Combined } else { Way::Direct }
+        if !self.broadcast.share_watch.is_direct(now) && are_many() {
+            BroadcastMode::Combined
+        } else {
+            BroadcastMode::Direct
+        }
     }
 
     pub fn is_direct(&self, now: Timestamp) -> bool {
-        self.way(now) == Way::Direct
+        self.broadcast_mode(now) == BroadcastMode::Direct
     }
 
     /// Announces this replica's awake period and state digest to the cluster.
-    pub fn announce(&mut self, body: Body, turn: &Turn<'_>) {
-        match self.way(turn.now) {
-            Way::Direct => {
+    pub fn announce(&mut self, body: FrameBody, turn: &Turn<'_>) {
+        match self.broadcast_mode(turn.now) {
+            BroadcastMode::Direct => {
                 self.send(Route::Everyone, body, None, turn);
             }
-            Way::Combined => {
-                self.broadcast.share_watch.shared(DotSet::default(), DotSet::default(), 0, turn.now);
-                self.send(Route::Combiner, Body::Share(Chunk::default()), None, turn);
+            BroadcastMode::Combined => {
+                self.broadcast.share_watch.note_share_sent(DotSet::default(), DotSet::default(), 0, turn.now);
+                self.send(Route::Combiner, FrameBody::Share(Chunk::default()), None, turn);
             }
-            Way::Overlaid => self.greet_all(turn),
+            BroadcastMode::Overlaid => self.announce_to_neighbours(turn),
         }
     }
 
     /// Sends the batch of local writes, if there is one.
     pub fn flush(&mut self, turn: &Turn<'_>) {
-        let Some(dots) = self.outbox.burst_dots() else { return };
-        let (route, body) = match self.way(turn.now) {
-            Way::Direct => {
-                self.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
-                (Route::Everyone, Body::Delta(self.store.extract(&dots)))
+        let Some(dots) = self.outbox.batch_dots() else { return };
+        let (route, body) = match self.broadcast_mode(turn.now) {
+            BroadcastMode::Direct => {
+                self.broadcast.heartbeat_at = Some(turn.now.plus_ms(CLOSING_HEARTBEAT_MS));
+                (Route::Everyone, FrameBody::Delta(self.store.extract(&dots)))
             }
-            Way::Combined => {
+            BroadcastMode::Combined => {
                 let chunk = self.store.extract(&dots);
-                self.broadcast.share_watch.shared(dots, chunk.live().collect(), self.outbox.burst_bytes(), turn.now);
-                (Route::Combiner, Body::Share(chunk))
+                self.broadcast.share_watch.note_share_sent(
+                    dots,
+                    chunk.live().collect(),
+                    self.outbox.batch_bytes(),
+                    turn.now,
+                );
+                (Route::Combiner, FrameBody::Share(chunk))
             }
-            Way::Overlaid => return self.send_along(turn),
+            BroadcastMode::Overlaid => return self.flush_overlay(turn),
         };
         let body = self.encode(body, turn);
-        let frame = self.outbox.send_burst(route, body, turn.now);
+        let frame = self.outbox.send_batch(route, body, turn.now);
         self.publish(frame);
     }
 
     /// Sends the batch of local writes and, in an overlay, the writes that are queued for
     /// forwarding.
     pub fn flush_all(&mut self, turn: &Turn<'_>) {
-        if self.overlay.is_some() { self.send_along(turn) } else { self.flush(turn) }
+        if self.overlay.is_some() { self.flush_overlay(turn) } else { self.flush(turn) }
     }
 
     /// Bypasses an unresponsive combiner by broadcasting the latest shares and a heartbeat
     /// directly.
-    pub fn go_around_combiner(&mut self, turn: &Turn<'_>) {
+    pub fn bypass_combiner(&mut self, turn: &Turn<'_>) {
         let is_live = |dot| self.store.is_live(dot);
-        for dots in self.broadcast.share_watch.go_around(self.config.frame_bytes as usize, is_live, turn.now) {
+        for dots in self.broadcast.share_watch.bypass(self.config.frame_bytes as usize, is_live, turn.now) {
             let chunk = self.store.extract(&dots);
-            self.send(Route::Everyone, Body::Delta(chunk), None, turn);
+            self.send(Route::Everyone, FrameBody::Delta(chunk), None, turn);
         }
-        self.announce(Body::Beat, turn);
+        self.announce(FrameBody::Heartbeat, turn);
     }
 
-    pub fn encode(&self, body: Body, turn: &Turn<'_>) -> Vec<u8> {
+    pub fn encode(&self, body: FrameBody, turn: &Turn<'_>) -> Vec<u8> {
         self.envelope(body, turn).encode(&self.config.cluster)
     }
 
-    pub fn envelope(&self, body: Body, turn: &Turn<'_>) -> Frame {
+    pub fn envelope(&self, body: FrameBody, turn: &Turn<'_>) -> Frame {
         Frame {
             era: Era::at(turn.now),
             sender: self.record(),
@@ -121,7 +130,7 @@ impl Node {
     }
 
     /// Sends a frame without retrying it on failure, and returns its id.
-    pub fn send(&mut self, route: Route, body: Body, ttl_ms: Option<u32>, turn: &Turn<'_>) -> FrameId {
+    pub fn send(&mut self, route: Route, body: FrameBody, ttl_ms: Option<u32>, turn: &Turn<'_>) -> FrameId {
         let body = self.encode(body, turn);
         self.send_encoded(route, body, ttl_ms)
     }
@@ -142,11 +151,11 @@ impl Node {
     }
 
     /// Resends the failed frames if they are due at `by`.
-    pub fn send_again(&mut self, by: Timestamp, turn: &Turn<'_>) {
+    pub fn resend_failed(&mut self, by: Timestamp, turn: &Turn<'_>) {
         let again = self.outbox.resend(by);
         if !again.is_empty() && self.overlay.is_none() {
             // The resent frames carry a stale digest, so follow them with a heartbeat.
-            self.broadcast.beat_at = Some(turn.now.plus_ms(CLOSING_BEAT_MS));
+            self.broadcast.heartbeat_at = Some(turn.now.plus_ms(CLOSING_HEARTBEAT_MS));
         }
         for frame in again {
             self.publish(frame);
@@ -156,12 +165,12 @@ impl Node {
     /// Sends a probe with a random number, and returns that number.
     pub fn send_probe(&mut self, route: Route, turn: &mut Turn<'_>) -> u64 {
         let number = (turn.chance)();
-        self.send(route, Body::Probe(number), Some(PROBE_MS), turn);
+        self.send(route, FrameBody::Probe(number), Some(PROBE_MS), turn);
         number
     }
 
     /// Sends a probe if one is due.
-    pub fn tend_barrier(&mut self, turn: &mut Turn<'_>) {
+    pub fn send_probe_if_due(&mut self, turn: &mut Turn<'_>) {
         if self.barrier.is_due(turn.now) {
             let number = self.send_probe(Route::One(self.name.clone()), turn);
             self.barrier.note_sent(number, turn.now);
@@ -172,20 +181,20 @@ impl Node {
     pub fn check_inbox(&mut self, turn: &mut Turn<'_>) {
         match self.inbox_check.advance(&mut self.barrier, &self.members, &self.name, turn) {
             CheckStep::Wait => {}
-            CheckStep::HurryRepair => self.repair.hurry(turn.now),
+            CheckStep::ExpediteRepair => self.repair.expedite(turn.now),
             CheckStep::Probe(number, routes) => {
                 for route in routes {
-                    self.send(route, Body::Probe(number), Some(PROBE_MS), turn);
+                    self.send(route, FrameBody::Probe(number), Some(PROBE_MS), turn);
                 }
             }
         }
     }
 
     /// Returns when to send the pending batch of local writes.
-    pub fn burst_due(&self, now: Timestamp) -> Option<Timestamp> {
+    pub fn batch_due(&self, now: Timestamp) -> Option<Timestamp> {
         match &self.overlay {
-            Some(overlay) => self.outbox.burst_dots().and(overlay.turn_at()),
-            None => self.outbox.burst_due(self.config.burst_ms, now),
+            Some(overlay) => self.outbox.batch_dots().and(overlay.turn_at()),
+            None => self.outbox.batch_due(self.config.burst_ms, now),
         }
     }
 }

@@ -8,15 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::Intervals;
-use crate::store::{Count, Store};
+use crate::store::{CounterChange, Store};
 use crate::structures::recent::Recent;
 use crate::values::cell::Cell;
 use crate::wire::chunk::Chunk;
 
 /// One counter is tracked per `BYTES_PER_COUNTER` of the store limit, and one former total per
 /// `BYTES_PER_TOTAL`. The default limit allows 4,096 counters and 65,536 totals.
-const BYTES_A_COUNTER: u64 = 16_384;
-const BYTES_A_TOTAL: u64 = 1_024;
+const BYTES_PER_COUNTER: u64 = 16_384;
+const BYTES_PER_TOTAL: u64 = 1_024;
 
 /// The replaced counter totals of the current writer that peers may have seen.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub struct FormerTotals {
 impl FormerTotals {
     /// Creates a tracker whose capacity is proportional to the store limit.
     pub fn new(store_bytes: u64) -> Self {
-        let (totals, count_max) = (Recent::keeping(store_bytes / BYTES_A_COUNTER), store_bytes / BYTES_A_TOTAL);
+        let (totals, count_max) = (Recent::with_weight(store_bytes / BYTES_PER_COUNTER), store_bytes / BYTES_PER_TOTAL);
         Self { writer: None, unsent: 0, totals, seqs: BTreeSet::new(), count: 0, count_max, deleted: BTreeMap::new() }
     }
 
@@ -53,17 +53,17 @@ impl FormerTotals {
     }
 
     /// Records that peers may have seen all dots before `seq`.
-    pub fn are_sent_before(&mut self, seq: u64) {
+    pub fn mark_sent_before(&mut self, seq: u64) {
         self.unsent = seq;
     }
 
     /// Records the counter totals that a local write replaced.
-    pub fn note(&mut self, writer: WriterId, counts: &[Count]) {
+    pub fn note(&mut self, writer: WriterId, counts: &[CounterChange]) {
         if self.writer.replace(writer) != Some(writer) {
             self.totals.clear();
             self.seqs.clear();
         }
-        for Count { cell, former } in counts {
+        for CounterChange { cell, former } in counts {
             let key = (cell.hash(), cell.clone());
             match *former {
                 // The total restarts from 0, so its history no longer applies.
@@ -102,7 +102,7 @@ impl FormerTotals {
     }
 
     /// Records the former totals that a peer's chunk deletes. The chunk must already be joined.
-    pub fn hear(&mut self, chunk: &Chunk, store: &Store) {
+    pub fn note_remote_chunk(&mut self, chunk: &Chunk, store: &Store) {
         let Some(writer) = self.writer else { return };
         if let Ok(found) = chunk.parts.binary_search_by_key(&writer, |part| part.writer) {
             let part = &chunk.parts[found];

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::barrier::{Barrier, Mark};
+use super::barrier::{Barrier, BarrierMark};
 use crate::effect::Route;
 use crate::member::Members;
 use crate::time::{Timestamp, Turn};
@@ -19,19 +19,19 @@ use crate::time::{Timestamp, Turn};
 /// has arrived, none were dropped.
 const SAFE_BYTES: usize = 512 << 10;
 /// A request is repeated after `RESPONSE_MS`. A peer counts as stalled or dead after `SILENT_MS`.
-const ANSWER_MS: u64 = 250;
+const RESPONSE_MS: u64 = 250;
 const SILENT_MS: u64 = 1_000;
 /// The maximum number of peers queried in one check.
 const PEERS_MAX: usize = 8;
 
 /// Flag bits in a probe number. A response echoes the request's number with `IS_RESPONSE` set, plus
 /// `IS_VERIFIED` if its sender has missed nothing.
-const IS_ANSWER: u64 = 1;
-const IS_WHOLE: u64 = 2;
+const IS_RESPONSE: u64 = 1;
+const IS_VERIFIED: u64 = 2;
 
 #[derive(Debug)]
 pub struct InboxCheck {
-    state: State,
+    state: InboxCheckState,
     /// The bytes received from peers since the inbox was last known to have no backlog.
     received: usize,
     /// Whether this replica has caught up with some peer since the check began, so that it may
@@ -42,35 +42,35 @@ pub struct InboxCheck {
 }
 
 #[derive(Debug)]
-enum State {
+enum InboxCheckState {
     /// No frame was missed.
-    Whole,
-    Doubted,
+    Verified,
+    Unverified,
     /// Waiting for a probe to drain the inbox, after which the set of awake peers is known.
-    Draining(Mark),
+    Draining(BarrierMark),
     /// No peer is known to be awake, so a request was broadcast at this time. Peers may have joined
     /// while this replica was disconnected.
     Searching(Timestamp),
-    Asking {
+    Querying {
         number: u64,
         at: Timestamp,
-        peers: BTreeMap<String, Peer>,
+        peers: BTreeMap<String, ProbedPeer>,
     },
 }
 
 /// A queried peer whose state the local state does not include yet.
 #[derive(Debug)]
-struct Peer {
+struct ProbedPeer {
     heard_at: Timestamp,
     /// Whether the peer reported that it has missed nothing. `None` until it responds, since its
     /// digests may predate the frames in its inbox.
-    is_whole: Option<bool>,
+    is_verified: Option<bool>,
 }
 
 /// The action that the inbox check needs from the replica.
 pub enum CheckStep {
     Wait,
-    HurryRepair,
+    ExpediteRepair,
     /// Send a probe with this number on each route.
     Probe(u64, Vec<Route>),
 }
@@ -79,31 +79,37 @@ impl InboxCheck {
     /// Creates the check. Only the founder starts verified: a bootstrapping replica can miss frames
     /// confirmed before it had an inbox, if its source has not read them yet.
     pub fn new(is_founder: bool) -> Self {
-        let state = if is_founder { State::Whole } else { State::Doubted };
+        let state = if is_founder { InboxCheckState::Verified } else { InboxCheckState::Unverified };
         Self { state, received: 0, has_compared: true, is_required: false }
     }
 
-    pub fn doubt(&mut self) {
-        *self = Self { state: State::Doubted, received: 0, has_compared: false, is_required: self.is_pending() };
+    pub fn invalidate(&mut self) {
+        *self = Self {
+            state: InboxCheckState::Unverified,
+            received: 0,
+            has_compared: false,
+            is_required: self.is_pending(),
+        };
     }
 
     /// Starts a check without which the replica neither folds nor fires triggers, because its state
     /// may be far behind or lack a part of some change.
     pub fn require(&mut self) {
-        self.doubt();
+        self.invalidate();
         self.is_required = true;
     }
 
     /// Returns whether a check started by `require` is still running.
     pub fn is_pending(&self) -> bool {
-        self.is_required && !self.is_whole()
+        self.is_required && !self.is_verified()
     }
 
     pub fn count(&mut self, bytes: usize) {
         self.received = self.received.saturating_add(bytes);
         // A running check need not restart, since its probes are queued behind these frames.
-        if self.received >= SAFE_BYTES && matches!(self.state, State::Whole | State::Doubted) {
-            self.doubt();
+        if self.received >= SAFE_BYTES && matches!(self.state, InboxCheckState::Verified | InboxCheckState::Unverified)
+        {
+            self.invalidate();
         }
     }
 
@@ -112,15 +118,15 @@ impl InboxCheck {
         self.received = 0;
     }
 
-    pub fn is_whole(&self) -> bool {
-        matches!(self.state, State::Whole)
+    pub fn is_verified(&self) -> bool {
+        matches!(self.state, InboxCheckState::Verified)
     }
 
     /// Returns when to repeat the current request.
     pub fn due(&self) -> Option<Timestamp> {
         match self.state {
-            State::Searching(at) | State::Asking { at, .. } => Some(at.plus_ms(ANSWER_MS)),
-            State::Whole | State::Doubted | State::Draining(_) => None,
+            InboxCheckState::Searching(at) | InboxCheckState::Querying { at, .. } => Some(at.plus_ms(RESPONSE_MS)),
+            InboxCheckState::Verified | InboxCheckState::Unverified | InboxCheckState::Draining(_) => None,
         }
     }
 
@@ -128,16 +134,19 @@ impl InboxCheck {
     pub fn include(&mut self, peer: &str, is_complete: bool) {
         let Self { state, received, has_compared, .. } = self;
         match state {
-            State::Whole if is_complete => *received = 0,
-            State::Asking { peers, .. } => {
-                let Some(is_whole) = peers.get(peer).and_then(|peer| peer.is_whole) else { return };
+            InboxCheckState::Verified if is_complete => *received = 0,
+            InboxCheckState::Querying { peers, .. } => {
+                let Some(is_verified) = peers.get(peer).and_then(|peer| peer.is_verified) else { return };
                 peers.remove(peer);
                 *has_compared = true;
-                if is_whole || peers.is_empty() {
-                    (*state, *received) = (State::Whole, 0);
+                if is_verified || peers.is_empty() {
+                    (*state, *received) = (InboxCheckState::Verified, 0);
                 }
             }
-            State::Whole | State::Doubted | State::Draining(_) | State::Searching(_) => {}
+            InboxCheckState::Verified
+            | InboxCheckState::Unverified
+            | InboxCheckState::Draining(_)
+            | InboxCheckState::Searching(_) => {}
         }
     }
 
@@ -147,24 +156,26 @@ impl InboxCheck {
         let waited_ms = |at: Timestamp| now.0.abs_diff(at.0);
         let Self { state, has_compared, .. } = self;
         match state {
-            State::Whole => {}
-            State::Doubted => *state = State::Draining(barrier.mark()),
-            State::Draining(mark) if !barrier.has_passed(*mark) => {}
+            InboxCheckState::Verified => {}
+            InboxCheckState::Unverified => *state = InboxCheckState::Draining(barrier.mark()),
+            InboxCheckState::Draining(mark) if !barrier.has_passed(*mark) => {}
             // A response may have shown a different digest, so start any pending repair now.
-            State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) < ANSWER_MS => {
-                return CheckStep::HurryRepair;
+            InboxCheckState::Searching(at) | InboxCheckState::Querying { at, .. } if waited_ms(*at) < RESPONSE_MS => {
+                return CheckStep::ExpediteRepair;
             }
             // This replica was paused, so the silence of its peers proves nothing. Start over.
-            State::Searching(at) | State::Asking { at, .. } if waited_ms(*at) >= SILENT_MS => {
-                *state = State::Draining(barrier.mark());
+            InboxCheckState::Searching(at) | InboxCheckState::Querying { at, .. } if waited_ms(*at) >= SILENT_MS => {
+                *state = InboxCheckState::Draining(barrier.mark());
             }
-            State::Draining(_) | State::Searching(_) => return self.choose_peers(members, own, turn),
-            State::Asking { peers, .. } => {
+            InboxCheckState::Draining(_) | InboxCheckState::Searching(_) => {
+                return self.choose_peers(members, own, turn);
+            }
+            InboxCheckState::Querying { peers, .. } => {
                 peers.retain(|_, peer| waited_ms(peer.heard_at) < SILENT_MS);
                 match (peers.is_empty(), *has_compared) {
-                    (true, true) => *state = State::Whole,
+                    (true, true) => *state = InboxCheckState::Verified,
                     (true, false) => return self.choose_peers(members, own, turn),
-                    (false, _) => return self.ask_peers(now),
+                    (false, _) => return self.query_peers(now),
                 }
             }
         }
@@ -172,41 +183,45 @@ impl InboxCheck {
     }
 
     fn choose_peers(&mut self, members: &Members, own: &str, turn: &mut Turn<'_>) -> CheckStep {
-        let (now, number) = (turn.now, (turn.chance)() & !(IS_ANSWER | IS_WHOLE));
+        let (now, number) = (turn.now, (turn.chance)() & !(IS_RESPONSE | IS_VERIFIED));
         let awake = || members.awake_peers(own, now).filter(|(_, member)| member.complete);
         let count = awake().count();
         let chosen = awake().chain(awake()).skip((turn.chance)() as usize % count.max(1)).take(count.min(PEERS_MAX));
-        let peers = chosen.map(|(name, _)| (name.to_owned(), Peer { heard_at: now, is_whole: None })).collect();
+        let peers =
+            chosen.map(|(name, _)| (name.to_owned(), ProbedPeer { heard_at: now, is_verified: None })).collect();
         let Self { state, has_compared, .. } = self;
         if count > 0 {
-            *state = State::Asking { number, at: now, peers };
-            self.ask_peers(now)
-        } else if *has_compared || matches!(state, State::Searching(_)) {
-            *state = State::Whole;
+            *state = InboxCheckState::Querying { number, at: now, peers };
+            self.query_peers(now)
+        } else if *has_compared || matches!(state, InboxCheckState::Searching(_)) {
+            *state = InboxCheckState::Verified;
             CheckStep::Wait
         } else {
-            *state = State::Searching(now);
+            *state = InboxCheckState::Searching(now);
             CheckStep::Probe(number, vec![Route::Everyone])
         }
     }
 
-    fn ask_peers(&mut self, now: Timestamp) -> CheckStep {
-        let State::Asking { number, at, peers } = &mut self.state else { return CheckStep::Wait };
+    fn query_peers(&mut self, now: Timestamp) -> CheckStep {
+        let InboxCheckState::Querying { number, at, peers } = &mut self.state else { return CheckStep::Wait };
         *at = now;
         CheckStep::Probe(*number, peers.keys().cloned().map(Route::One).collect())
     }
 
     /// Handles a probe from a complete peer. Returns whether it is a response to the current check.
     pub fn take_response(&mut self, from: &str, number: u64, now: Timestamp) -> bool {
-        let State::Asking { number: asked, peers, .. } = &mut self.state else { return false };
-        let Some(peer) = peers.get_mut(from).filter(|_| number & !IS_WHOLE == *asked | IS_ANSWER) else { return false };
-        *peer = Peer { heard_at: now, is_whole: Some(number & IS_WHOLE != 0) };
+        let InboxCheckState::Querying { number: expected, peers, .. } = &mut self.state else { return false };
+        let Some(peer) = peers.get_mut(from).filter(|_| number & !IS_VERIFIED == *expected | IS_RESPONSE) else {
+            return false;
+        };
+        *peer = ProbedPeer { heard_at: now, is_verified: Some(number & IS_VERIFIED != 0) };
         true
     }
 
     /// Returns the number with which to respond to a peer's probe, or `None` if that probe is
     /// itself a response.
     pub fn response_to(&self, number: u64) -> Option<u64> {
-        (number & IS_ANSWER == 0).then(|| number & !IS_WHOLE | IS_ANSWER | if self.is_whole() { IS_WHOLE } else { 0 })
+        (number & IS_RESPONSE == 0)
+            .then(|| number & !IS_VERIFIED | IS_RESPONSE | if self.is_verified() { IS_VERIFIED } else { 0 })
     }
 }

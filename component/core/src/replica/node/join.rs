@@ -4,11 +4,11 @@ use super::Node;
 use crate::ids::clock::Stamp;
 use crate::time::Turn;
 use crate::wire::chunk::Chunk;
-use crate::wire::writes::Writes;
+use crate::wire::writes::EncodedWrites;
 
 impl Node {
     /// Joins the writes of a broadcast frame.
-    pub fn take_writes(&mut self, mut writes: Writes<'_>, turn: &Turn<'_>) {
+    pub fn join_broadcast(&mut self, mut writes: EncodedWrites<'_>, turn: &Turn<'_>) {
         if self.overlay.is_some() {
             let chunk = writes.into_chunk();
             self.make_room(&chunk, turn);
@@ -18,14 +18,14 @@ impl Node {
         while let Some(chunk) = writes.read_some() {
             self.observe_clocks(chunk, turn);
             self.store.join(chunk);
-            self.writer.former_totals.hear(chunk, &self.store);
+            self.writer.former_totals.note_remote_chunk(chunk, &self.store);
         }
-        self.follow_ledger();
+        self.apply_folds();
         self.recent_roots.note(self.store.root());
     }
 
     /// Joins a checkpoint part or the writes of a frame from the broker log.
-    pub fn join_writes(&mut self, mut writes: Writes<'_>, turn: &Turn<'_>) {
+    pub fn join_writes(&mut self, mut writes: EncodedWrites<'_>, turn: &Turn<'_>) {
         if self.overlay.is_some() {
             // Decode the whole chunk, since the overlay needs all of it to decide which part to
             // forward.
@@ -43,7 +43,7 @@ impl Node {
     /// sent it, if any.
     pub fn join(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) -> bool {
         self.observe_clocks(chunk, turn);
-        self.gather(chunk, from, turn);
+        self.queue_for_neighbours(chunk, from, turn);
         let changed = self.store.join(chunk).changed();
         self.recent_roots.note(self.store.root());
         changed

@@ -2,14 +2,14 @@
 //! peers.
 
 use super::Node;
-use super::broadcast::Way;
+use super::broadcast::BroadcastMode;
 use crate::effect::Route;
 use crate::ids::digest::Digest;
-use crate::member::{Member, News, Record, Roster};
+use crate::member::{Member, MemberRecord, MemberUpdates, Roster};
 use crate::store::TtlFormat;
 use crate::time::{Timestamp, Turn};
 use crate::wire::formats::Formats;
-use crate::wire::frame::Body;
+use crate::wire::frame::FrameBody;
 
 /// The target size of a member list frame. It is small because WebAssembly memory used for encoding
 /// or decoding is never returned.
@@ -20,14 +20,14 @@ const MEMBERS_HEARD_MS: u64 = 60_000;
 
 /// The sender information from a frame's header, and the size of the frame.
 #[derive(Clone, Copy, Debug)]
-pub struct Sender<'a> {
-    pub record: &'a Record,
+pub struct FrameSender<'a> {
+    pub record: &'a MemberRecord,
     pub complete: bool,
     pub root: Digest,
     pub bytes: usize,
 }
 
-impl<'a> Sender<'a> {
+impl<'a> FrameSender<'a> {
     pub fn name(self) -> &'a str {
         &self.record.name
     }
@@ -35,12 +35,12 @@ impl<'a> Sender<'a> {
 
 /// Whether the state digest in a frame is fit for comparison with the local one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Root {
+pub enum DigestFreshness {
     /// The digest predates a freeze or is otherwise not comparable.
-    Old,
+    Stale,
     /// The digest was sent during a repair. It is ignored when a combiner is in use, since the
     /// sender would not send a newer one soon.
-    Passing,
+    Transient,
     Current,
 }
 
@@ -75,13 +75,13 @@ impl Node {
         if middle < behind { off[middle].1.unsigned_abs() } else { 0 }
     }
 
-    pub fn record(&self) -> Record {
-        Record {
+    pub fn record(&self) -> MemberRecord {
+        MemberRecord {
             name: self.name.clone(),
             incarnation: self.incarnation,
             left: self.has_left,
             awake_until: self.awake_until,
-            host: Formats::OWN.told_with(&self.config.host, self.holds_folding).into(),
+            host: Formats::OWN.tag_host(&self.config.host, self.holds_folding).into(),
             region: (*self.config.region).into(),
             zone: (*self.config.zone).into(),
         }
@@ -90,29 +90,29 @@ impl Node {
     /// Returns whether this replica may not know all members, because no peer has sent its member
     /// list yet.
     pub fn lacks_member_list(&self, now: Timestamp) -> bool {
-        let has_founded = self.config.bootstrap_ms == 0 || self.repair.found_nobody() || self.members.len() <= 1;
+        let has_founded = self.config.bootstrap_ms == 0 || self.repair.found_no_peer() || self.members.len() <= 1;
         let has_heard_all = now.since_ms(Timestamp(self.incarnation)) > MEMBERS_HEARD_MS;
         !(self.members.has_list || has_founded || has_heard_all)
     }
 
     /// Merges a received member list, and forwards new records to the overlay neighbours other than
     /// `from`.
-    pub fn take_members(&mut self, members: &Roster, from: Option<&str>, turn: &Turn<'_>) {
+    pub fn merge_members(&mut self, members: &Roster, from: Option<&str>, turn: &Turn<'_>) {
         // Skip this replica's own record, for which the local copy is authoritative.
         for (name, member) in members.iter() {
-            if *name != self.name && self.members.observe_told(name, member, turn.now) {
-                self.pass_on_member(name, from, turn);
+            if *name != self.name && self.members.observe_relayed(name, member, turn.now) {
+                self.forward_member(name, from, turn);
             }
         }
     }
 
-    pub fn send_members(&mut self, to: &str, news: &News, turn: &Turn<'_>) {
-        let bodies = match news {
-            News::Of(names) => {
+    pub fn send_members(&mut self, to: &str, updates: &MemberUpdates, turn: &Turn<'_>) {
+        let bodies = match updates {
+            MemberUpdates::Named(names) => {
                 let known = names.iter().filter_map(|name| Some((&**name, self.members.get(name)?)));
                 self.encode_members(known, turn)
             }
-            News::OfAll => self.encode_members(self.members.current(turn.now), turn),
+            MemberUpdates::All => self.encode_members(self.members.current(turn.now), turn),
         };
         for body in bodies {
             self.send_encoded(Route::One(to.to_owned()), body, Some(60_000));
@@ -133,21 +133,21 @@ impl Node {
         let fill_bytes = MEMBERS_BYTES.min(self.config.frame_bytes as usize);
         let bodies = std::iter::from_fn(|| {
             let members = Roster::fill(&mut rest, fill_bytes);
-            (!members.is_empty()).then(|| self.encode(Body::Members(members), turn))
+            (!members.is_empty()).then(|| self.encode(FrameBody::Members(members), turn))
         });
         bodies.collect()
     }
 
     /// Queues a member's updated record for the overlay neighbours other than `from`.
-    pub fn pass_on_member(&mut self, name: &str, from: Option<&str>, turn: &Turn<'_>) {
+    pub fn forward_member(&mut self, name: &str, from: Option<&str>, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
-            overlay.tell(name, from, turn.now);
+            overlay.queue_member(name, from, turn.now);
         }
     }
 
     /// Handles the loss of a member's inbox. Local writes that were sent only to that member are
     /// redirected to this replica's inbox, so that the broker still stores them.
-    pub fn lose(&mut self, name: &str, turn: &Turn<'_>) {
+    pub fn handle_lost_inbox(&mut self, name: &str, turn: &Turn<'_>) {
         if name == self.name {
             return;
         }
@@ -170,7 +170,7 @@ impl Node {
 
     /// Returns whether this replica sent the frame, and counts it as dropped if so. A replica also
     /// receives its own broadcasts.
-    pub fn is_own(&mut self, from: Sender<'_>) -> bool {
+    pub fn is_own(&mut self, from: FrameSender<'_>) -> bool {
         let is_own = from.name() == self.name && from.record.incarnation == self.incarnation;
         self.counts.dropped.own += u64::from(is_own);
         is_own
@@ -178,7 +178,7 @@ impl Node {
 
     /// Records the sender's member record and digest. Returns `false` if this incarnation sent the
     /// frame.
-    pub fn hear(&mut self, from: Sender<'_>, root: Root, turn: &mut Turn<'_>) -> bool {
+    pub fn observe_sender(&mut self, from: FrameSender<'_>, root: DigestFreshness, turn: &mut Turn<'_>) -> bool {
         if self.is_own(from) {
             return false;
         }
@@ -189,23 +189,23 @@ impl Node {
             return true;
         }
         if self.members.observe(from.record, turn.now) {
-            self.pass_on_member(name, None, turn);
+            self.forward_member(name, None, turn);
         }
         let is_loading = from.root == Digest::STILL_LOADING;
-        if self.loading.asleep.is_none() {
+        if self.loading.pre_freeze_store.is_none() {
             // A replica that holds its state from before a long freeze does not wait for loading
             // peers, which may be in the same situation.
-            self.repair.hear_loading(name, is_loading, turn.now);
+            self.repair.note_loading(name, is_loading, turn.now);
         }
         let is_comparable = match root {
-            Root::Old => false,
-            Root::Passing => self.way(turn.now) != Way::Combined,
-            Root::Current => true,
+            DigestFreshness::Stale => false,
+            DigestFreshness::Transient => self.broadcast_mode(turn.now) != BroadcastMode::Combined,
+            DigestFreshness::Current => true,
         };
         // An overlay compares digests separately, once writes have stopped.
         let is_comparable = is_comparable && self.overlay.is_none() && !is_loading;
-        self.members.heard(name, from.complete, is_comparable.then_some(from.root), turn.now);
-        self.repair.hear(name, turn.now);
+        self.members.record_frame(name, from.complete, is_comparable.then_some(from.root), turn.now);
+        self.repair.note_peer_alive(name, turn.now);
         true
     }
 
@@ -215,8 +215,9 @@ impl Node {
     /// format 6 would then split the cluster, so the last result holds until the replica has caught
     /// up.
     pub fn has_older_members(&self, now: Timestamp) -> bool {
-        let is_cut_off = self.outage.is_on() || self.caught_up_at().is_some_and(|at| now < at);
-        (is_cut_off && self.outage.had_older_members) || self.members.without(Formats::WITH_GENERATIONS, now).is_some()
+        let is_cut_off = self.outage.is_active() || self.caught_up_at().is_some_and(|at| now < at);
+        (is_cut_off && self.outage.had_older_members)
+            || self.members.member_lacking(Formats::WITH_GENERATIONS, now).is_some()
     }
 
     pub fn ttl_format(&self, now: Timestamp) -> TtlFormat {
@@ -230,8 +231,8 @@ impl Node {
         }
     }
 
-    pub fn is_folding_understood(&self, now: Timestamp) -> bool {
-        !self.holds_folding && self.members.against_folding(now).is_none()
+    pub fn is_folding_supported(&self, now: Timestamp) -> bool {
+        !self.holds_folding && self.members.member_blocking_folding(now).is_none()
     }
 
     /// Remembers the result of [`Self::has_older_members`] in case an outage begins.

@@ -1,6 +1,6 @@
 //! Tracks when this replica cannot reach the broker.
 
-use crate::config::Pace;
+use crate::config::FoldTiming;
 use crate::time::Timestamp;
 
 /// If the broker reports no publish outcome for this long, an outage begins. A connection can fail
@@ -12,9 +12,9 @@ const SILENCE_MS: u64 = 3_000;
 const CATCH_UP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
-pub struct Outage {
+pub struct BrokerOutage {
     /// When the first frame was published since the broker last reported an outcome.
-    asked_at: Option<Timestamp>,
+    published_at: Option<Timestamp>,
     /// When the current outage began, or `None` if the broker is reachable.
     began: Option<Timestamp>,
     /// The end of the last outage that was long enough for peers to fold.
@@ -32,23 +32,23 @@ pub enum Recovery {
     Complete,
 }
 
-impl Outage {
-    pub fn is_on(&self) -> bool {
+impl BrokerOutage {
+    pub fn is_active(&self) -> bool {
         self.began.is_some()
     }
 
     pub fn note_publish(&mut self, now: Timestamp) {
-        self.asked_at.get_or_insert(now);
+        self.published_at.get_or_insert(now);
     }
 
     pub fn note_response(&mut self) {
-        self.asked_at = None;
+        self.published_at = None;
     }
 
     /// Returns when the broker stopped responding, if that was long enough ago to count as an
     /// outage.
     pub fn silent_since(&self, now: Timestamp) -> Option<Timestamp> {
-        self.asked_at.filter(|at| now.since_ms(*at) > SILENCE_MS)
+        self.published_at.filter(|at| now.since_ms(*at) > SILENCE_MS)
     }
 
     pub fn begin(&mut self, at: Timestamp) {
@@ -56,7 +56,7 @@ impl Outage {
     }
 
     /// Records a successful publish, which ends any current outage.
-    pub fn recover(&mut self, pace: Pace, now: Timestamp) -> Recovery {
+    pub fn recover(&mut self, pace: FoldTiming, now: Timestamp) -> Recovery {
         let long_ms = pace.wait_ms / 2;
         if self.began.take().is_some_and(|at| now.since_ms(at) > long_ms) {
             self.long_ended = Some(now);
@@ -67,7 +67,7 @@ impl Outage {
     }
 
     /// Returns when the replica is assumed to have caught up after a long outage.
-    pub fn caught_up_at(&self, pace: Pace) -> Option<Timestamp> {
+    pub fn caught_up_at(&self, pace: FoldTiming) -> Option<Timestamp> {
         self.long_ended.map(|at| at.plus_ms(CATCH_UP_MS.min(pace.wait_ms / 2)))
     }
 }

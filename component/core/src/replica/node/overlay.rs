@@ -3,52 +3,52 @@
 
 use super::Node;
 use crate::effect::Route;
-use crate::member::Presence;
+use crate::member::MemberPresence;
 use crate::spread::overlay;
-use crate::spread::overlay::{Overlay, Parcel};
-use crate::store::{Range, Store};
+use crate::spread::overlay::{LinkBatch, OverlayState};
+use crate::store::{DotRange, Store};
 use crate::time::Turn;
-use crate::wire::brief::{Brief, Head};
 use crate::wire::chunk::Chunk;
-use crate::wire::frame::{Body, OverlayDelta};
+use crate::wire::compact::{CompactDelta, WriterPrefix};
+use crate::wire::frame::{FrameBody, OverlayDelta};
 
 /// The broker TTL of a tree position announcement. Announcements are repeated, so they may expire.
-const GREETING_TTL_MS: u32 = 60_000;
+const ANNOUNCEMENT_TTL_MS: u32 = 60_000;
 
 impl Node {
     /// Updates this replica's position in the spanning tree, and sends the frames that are due.
-    pub fn tend_overlay(&mut self, turn: &mut Turn<'_>) {
+    pub fn tick_overlay(&mut self, turn: &mut Turn<'_>) {
         let Self { overlay: Some(overlay), members, recent_roots, .. } = self else { return };
         let now = turn.now;
-        let is_there =
-            |name: &str| members.get(name).is_none_or(|member| members.presence(member, now) == Presence::Awake);
-        let grafted = overlay.tend(now, is_there);
+        let is_awake =
+            |name: &str| members.get(name).is_none_or(|member| members.presence(member, now) == MemberPresence::Awake);
+        let grafted = overlay.update_tree(now, is_awake);
         let differing = overlay.differing(self.store.root(), |root| recent_roots.has(root), now);
         let is_turn = overlay.turn_at().is_some_and(|at| at <= now);
         for name in grafted {
-            overlay.introduce(&name, now);
+            overlay.queue_all_members(&name, now);
         }
         differing.into_iter().for_each(|name| self.suspect_neighbour(&name, turn));
         if is_turn {
-            self.send_along(turn);
+            self.flush_overlay(turn);
         }
-        self.greet(turn);
+        self.send_announcements(turn);
     }
 
     /// Sends local and forwarded writes on the links of the spanning tree.
-    pub fn send_along(&mut self, turn: &Turn<'_>) {
+    pub fn flush_overlay(&mut self, turn: &Turn<'_>) {
         let Some(overlay) = &mut self.overlay else { return };
-        let burst = self.outbox.burst_dots().map(|dots| self.store.extract(&dots));
-        if let Some(chunk) = &burst {
-            overlay.gather(chunk, None, turn.now);
+        let batch = self.outbox.batch_dots().map(|dots| self.store.extract(&dots));
+        if let Some(chunk) = &batch {
+            overlay.queue_writes(chunk, None, turn.now);
         }
-        let parcels = overlay.take();
-        let mut is_carried = burst.is_none();
-        for Parcel { to, writes, news } in parcels {
+        let batches = overlay.take();
+        let mut is_carried = batch.is_none();
+        for LinkBatch { to, writes, member_updates } in batches {
             is_carried |= self.send_writes(&to, &writes, !is_carried, turn);
-            self.send_members(&to, &news, turn);
+            self.send_members(&to, &member_updates, turn);
         }
-        if let Some(chunk) = burst.filter(|_| !is_carried) {
+        if let Some(chunk) = batch.filter(|_| !is_carried) {
             // There is no neighbour, so let the broker store the writes in this replica's inbox.
             // Future neighbours fetch them by repair.
             let (to, mut writes) = (self.name.clone(), Store::new());
@@ -61,7 +61,7 @@ impl Node {
     /// the local write batch. Returns whether such a frame was sent.
     fn send_writes(&mut self, to: &str, writes: &Store, carries: bool, turn: &Turn<'_>) -> bool {
         // There are several pieces only if individual entries are large enough to fill a frame.
-        let pieces = writes.walk_down(Range::ALL, None, self.frame_max_bytes()).map(|piece| piece.chunk);
+        let pieces = writes.walk_down(DotRange::ALL, None, self.frame_max_bytes()).map(|piece| piece.chunk);
         let pieces: Vec<Chunk> = pieces.filter(|chunk| !chunk.is_empty()).collect();
         let last = pieces.len().saturating_sub(1);
         let mut is_carried = false;
@@ -70,9 +70,9 @@ impl Node {
             let route = Route::One(to.to_owned());
             let frame = if carries && at == last {
                 is_carried = true;
-                self.outbox.send_burst(route, body, turn.now)
+                self.outbox.send_batch(route, body, turn.now)
             } else {
-                self.outbox.pass_on(route, body)
+                self.outbox.forward(route, body)
             };
             self.publish(frame);
         }
@@ -82,37 +82,38 @@ impl Node {
     fn link_body(&mut self, to: &str, chunk: Chunk, turn: &Turn<'_>) -> Vec<u8> {
         let Self { overlay: Some(overlay), store, .. } = self else { return Vec::new() };
         let writers: Vec<_> = chunk.parts.iter().map(|part| part.writer).collect();
-        let (number, claim) = overlay.number(to, !chunk.is_empty(), turn.now);
-        let chunk = Brief::of(chunk, |writer| overlay.is_head_enough(to, writer, store));
+        let (number, position) = overlay.number(to, !chunk.is_empty(), turn.now);
+        let chunk = CompactDelta::of(chunk, |writer| overlay.is_prefix_enough(to, writer, store));
         overlay.knows(to, writers.into_iter());
-        self.encode(Body::Link(OverlayDelta { number, claim, chunk }), turn)
+        self.encode(FrameBody::Link(OverlayDelta { number, position, chunk }), turn)
     }
 
     /// Sends the tree position announcements that are due.
-    fn greet(&mut self, turn: &Turn<'_>) {
-        let due = self.overlay.as_ref().map(|overlay| overlay.to_greet(turn.now)).unwrap_or_default();
+    fn send_announcements(&mut self, turn: &Turn<'_>) {
+        let due = self.overlay.as_ref().map(|overlay| overlay.announcements_due(turn.now)).unwrap_or_default();
         for to in due {
             let body = self.link_body(&to, Chunk::default(), turn);
-            let frame = self.outbox.frame(Route::One(to), body, Some(GREETING_TTL_MS));
+            let frame = self.outbox.frame(Route::One(to), body, Some(ANNOUNCEMENT_TTL_MS));
             self.publish(frame);
         }
     }
 
     /// Announces the tree position, awake period and digest to all neighbours immediately.
-    pub fn greet_all(&mut self, turn: &Turn<'_>) {
+    pub fn announce_to_neighbours(&mut self, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
-            overlay.say_to_all(turn.now);
+            overlay.announce_to_all(turn.now);
         }
-        self.greet(turn);
+        self.send_announcements(turn);
     }
 
-    pub fn resolve(&mut self, chunk: Brief) -> Option<Chunk> {
+    pub fn resolve(&mut self, chunk: CompactDelta) -> Option<Chunk> {
         let Self { overlay, store, .. } = self;
         match overlay {
             Some(overlay) => chunk.resolve(|head| overlay.find(head, store)),
             None => chunk.resolve(|head| {
-                let mut meant = store.context().map(|(writer, _)| writer).filter(|writer| Head::of(*writer) == head);
-                meant.next().filter(|_| meant.next().is_none())
+                let mut candidates =
+                    store.context().map(|(writer, _)| writer).filter(|writer| WriterPrefix::of(*writer) == head);
+                candidates.next().filter(|_| candidates.next().is_none())
             }),
         }
     }
@@ -121,27 +122,27 @@ impl Node {
     /// removal could be split from its replacement.
     pub fn make_room(&mut self, chunk: &Chunk, turn: &Turn<'_>) {
         let Some(overlay) = &self.overlay else { return };
-        let bytes = overlay::weight(chunk) + self.outbox.burst_bytes();
+        let bytes = overlay::weight(chunk) + self.outbox.batch_bytes();
         if overlay.is_full_for(bytes, self.config.frame_bytes as usize) {
-            self.send_along(turn);
+            self.flush_overlay(turn);
         }
     }
 
     /// Queues the new part of a chunk for all neighbours except its sender.
-    pub fn gather(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) {
+    pub fn queue_for_neighbours(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
-            overlay.gather(&overlay::news(&self.store, chunk), from, turn.now);
+            overlay.queue_writes(&overlay::part_to_forward(&self.store, chunk), from, turn.now);
         }
     }
 
     /// Schedules a repair with a neighbour after a possible frame loss, unless its digest shows
     /// that nothing is missing.
     pub fn suspect_neighbour(&mut self, name: &str, turn: &mut Turn<'_>) {
-        let told = self.overlay.as_ref().and_then(|overlay| overlay.told_by(name));
-        let Some((complete, root)) = told else { return };
-        let is_worth_asking = complete || !self.repair.is_complete();
-        if is_worth_asking && root != self.store.root() && !self.recent_roots.has(root) {
-            self.members.heard(name, complete, Some(root), turn.now);
+        let reported = self.overlay.as_ref().and_then(|overlay| overlay.reported_state(name));
+        let Some((complete, root)) = reported else { return };
+        let is_useful_source = complete || !self.repair.is_complete();
+        if is_useful_source && root != self.store.root() && !self.recent_roots.has(root) {
+            self.members.record_frame(name, complete, Some(root), turn.now);
             self.repair.suspect(name, turn);
         }
     }
@@ -150,7 +151,7 @@ impl Node {
     pub fn link_to(&mut self, neighbours: &[String], interval_ms: u32, turn: &mut Turn<'_>) {
         if self.overlay.is_some() && neighbours.is_empty() {
             // Flush the queued writes before the links are dropped.
-            self.send_along(turn);
+            self.flush_overlay(turn);
         }
         match &mut self.overlay {
             overlay if neighbours.is_empty() => {
@@ -159,7 +160,7 @@ impl Node {
             }
             Some(overlay) => overlay.set(neighbours, interval_ms, turn.now),
             overlay @ None => {
-                let mut new = Overlay::new(
+                let mut new = OverlayState::new(
                     &self.name,
                     neighbours,
                     interval_ms,
@@ -167,8 +168,8 @@ impl Node {
                     (turn.chance)(),
                     turn.now,
                 );
-                if self.outbox.burst_dots().is_some() {
-                    new.expect(turn.now);
+                if self.outbox.batch_dots().is_some() {
+                    new.schedule_local_write(turn.now);
                 }
                 *overlay = Some(new);
             }

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use super::Node;
-use super::members::Sender;
+use super::members::FrameSender;
 use crate::config::WRITER_MAX_MS;
 use crate::effect::Route;
 use crate::ids::dot::{Dot, Seq, WriterId, time_of_rank};
 use crate::store::RemovedTotals;
 use crate::time::{Timestamp, Turn};
-use crate::wire::frame::{Body, Handover};
+use crate::wire::frame::{FrameBody, Handover};
 
 /// Limits on the number of spare ids held and the number of accepted handovers remembered.
 const SPARES_MAX: usize = 16;
@@ -30,7 +30,7 @@ const OFFLINE_MIN_MS: u64 = 10_000;
 
 /// Inherited writer ids that this replica may use or pass on.
 #[derive(Debug, Default)]
-pub struct Spares {
+pub struct SpareWriterIds {
     ids: Vec<Handover>,
     /// The numbers of the accepted handovers, each with the creation time of its id. Used to reject
     /// duplicates.
@@ -40,21 +40,21 @@ pub struct Spares {
     pub forgotten_until: Timestamp,
     /// The last bootstrapping peer that was sent an id. It sends several frames but should get only
     /// one id.
-    last_heir: String,
+    last_recipient: String,
     /// Whether this replica received an id while bootstrapping, which it reserves for its first
     /// write.
-    is_heir: bool,
+    has_reserved_id: bool,
 }
 
 impl Node {
     /// Returns the writer id for a local write, switching to a spare or fresh id if there is no
     /// usable current one.
     pub fn own_writer(&mut self, turn: &mut Turn<'_>) -> WriterId {
-        let is_offline = self.outage.is_on() && self.is_folding_understood(turn.now);
+        let is_offline = self.outage.is_active() && self.is_folding_supported(turn.now);
         let has_generations = !self.has_older_members(turn.now);
         let fits = |id: &WriterId| match id.is_offline() {
             _ if id.has_generations() != has_generations => false,
-            true => is_offline || turn.now.since_ms(id.made()) < OFFLINE_MIN_MS,
+            true => is_offline || turn.now.since_ms(id.created_at()) < OFFLINE_MIN_MS,
             false => !is_offline,
         };
         if let Some(id) = self.writer.id.filter(fits)
@@ -84,17 +84,17 @@ impl Node {
     /// Generates a writer id that is newer than all ids being folded, even if the local clock is
     /// behind.
     pub fn fresh_writer(&self, turn: &mut Turn<'_>) -> WriterId {
-        let id = WriterId::fresh(turn.now.max(time_of_rank(self.store.ledger().closed)), turn.chance);
+        let id = WriterId::generate(turn.now.max(time_of_rank(self.store.fold_state().closed)), turn.chance);
         if self.has_older_members(turn.now) { id } else { id.with_generations() }
     }
 
     fn may_use(&self, id: WriterId, now: Timestamp) -> bool {
-        let lasts_ms = if self.holds_folding { WRITER_MAX_MS } else { self.pace().writer_ms };
-        now.since_ms(id.made()) < lasts_ms && id.rank() >= self.store.ledger().closed
+        let lasts_ms = if self.holds_folding { WRITER_MAX_MS } else { self.fold_timing().writer_ms };
+        now.since_ms(id.created_at()) < lasts_ms && id.rank() >= self.store.fold_state().closed
     }
 
     fn may_hand_over(&self, now: Timestamp) -> bool {
-        self.overlay.is_none() && self.is_folding_understood(now)
+        self.overlay.is_none() && self.is_folding_supported(now)
     }
 
     /// Transfers all writer ids to the youngest awake peer at shutdown. If there is none, the ids
@@ -126,37 +126,37 @@ impl Node {
     }
 
     /// Sends a spare writer id to the peer if it is bootstrapping.
-    pub fn offer_writer(&mut self, to: Sender<'_>, turn: &mut Turn<'_>) {
+    pub fn offer_writer(&mut self, to: FrameSender<'_>, turn: &mut Turn<'_>) {
         self.drop_old_spares(turn.now);
-        let is_new = !to.complete && self.writer.spares.last_heir != to.name();
-        let kept = usize::from(self.writer.spares.is_heir && self.writer.id.is_none());
+        let is_new = !to.complete && self.writer.spares.last_recipient != to.name();
+        let kept = usize::from(self.writer.spares.has_reserved_id && self.writer.id.is_none());
         if is_new
             && self.writer.spares.ids.len() > kept
             && self.may_hand_over(turn.now)
             && self.send_spare(to.name(), to.record.incarnation, turn)
         {
-            self.writer.spares.last_heir = to.name().to_owned();
+            self.writer.spares.last_recipient = to.name().to_owned();
         }
     }
 
     fn send_spare(&mut self, name: &str, to: u64, turn: &mut Turn<'_>) -> bool {
         let Some(spare) = self.writer.spares.ids.pop() else { return false };
         let handover = Handover { to, number: (turn.chance)(), ..spare };
-        self.send(Route::One(name.to_owned()), Body::Handover(handover), Some(60_000), turn);
+        self.send(Route::One(name.to_owned()), FrameBody::Handover(handover), Some(60_000), turn);
         true
     }
 
     pub fn take_handover(&mut self, handover: Handover, now: Timestamp) {
         self.drop_old_spares(now);
-        let (Spares { ids, accepted, forgotten_until, .. }, made) =
-            (&mut self.writer.spares, handover.last.writer.made());
+        let (SpareWriterIds { ids, accepted, forgotten_until, .. }, made) =
+            (&mut self.writer.spares, handover.last.writer.created_at());
         *forgotten_until = Timestamp(now.0.saturating_sub(WRITER_MAX_MS)).max(*forgotten_until);
         accepted.retain(|_, made| made > forgotten_until);
         let has_room = ids.len() < SPARES_MAX && accepted.len() < ACCEPTED_MAX;
-        let is_meant = handover.to == self.incarnation && made > *forgotten_until;
-        if has_room && is_meant && accepted.insert(handover.number, made).is_none() {
+        let is_acceptable = handover.to == self.incarnation && made > *forgotten_until;
+        if has_room && is_acceptable && accepted.insert(handover.number, made).is_none() {
             ids.push(handover);
-            self.writer.spares.is_heir |= !self.repair.is_complete();
+            self.writer.spares.has_reserved_id |= !self.repair.is_complete();
         }
     }
 

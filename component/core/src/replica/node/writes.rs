@@ -4,19 +4,19 @@ use std::rc::Rc;
 
 use super::Node;
 use super::former_totals::FormerTotals;
-use super::writer_id::Spares;
+use super::writer_id::SpareWriterIds;
 use crate::config::{FRAME_SLACK_BYTES, KeyLimits};
 use crate::effect::FrameId;
+use crate::error::RequestError;
 use crate::ids::clock::{Clock, Stamp};
 use crate::ids::dot::{Dot, Seq, WriterId};
-use crate::ids::observed::Observed;
-use crate::refusal::Refusal;
-use crate::spread::outbox::Written;
+use crate::ids::observed::ObservedContext;
+use crate::spread::outbox::PendingWrite;
 use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types;
 use crate::types::counter;
-use crate::types::once::{Once, Retention};
+use crate::types::idempotency::{IdempotencyKey, IdempotencyRetention};
 use crate::types::operation::Operation;
 use crate::values::cell::DataType;
 use crate::values::payload::baseline::Baseline;
@@ -29,27 +29,27 @@ pub const REMOVALS_MAX: usize = 64;
 pub struct LocalWriter {
     /// The current writer id, or `None` before the first write.
     pub id: Option<WriterId>,
-    pub spares: Spares,
+    pub spares: SpareWriterIds,
     pub clock: Clock,
     pub former_totals: FormerTotals,
     /// The limits for the idempotency records of new writes.
-    pub key_retention: Retention,
+    pub key_retention: IdempotencyRetention,
 }
 
 impl LocalWriter {
     pub fn new(store_bytes: u64) -> Self {
         Self {
             id: None,
-            spares: Spares::default(),
+            spares: SpareWriterIds::default(),
             clock: Clock::default(),
             former_totals: FormerTotals::new(store_bytes),
-            key_retention: Retention::new(KeyLimits::default(), store_bytes),
+            key_retention: IdempotencyRetention::new(KeyLimits::default(), store_bytes),
         }
     }
 }
 
 /// The result of applying a request's operations.
-pub struct Applied {
+pub struct AppliedWrite {
     /// The frame that will carry the write, or `None` if nothing changed.
     pub after: Option<FrameId>,
     /// For each operation, whether it changed the state.
@@ -62,50 +62,50 @@ impl Node {
     pub fn check_formats(
         &self,
         operations: &mut [(String, DataType, Operation)],
-        of_headers: Formats,
+        header_formats: Formats,
         now: Timestamp,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let formats = operations.iter().map(|(_, data_type, operation)| operation.formats(*data_type));
-        if let Some(member) = self.members.without(formats.fold(of_headers, Formats::max), now) {
-            return Err(Refusal::NotAllUnderstand(member.to_owned()));
+        if let Some(member) = self.members.member_lacking(formats.fold(header_formats, Formats::max), now) {
+            return Err(RequestError::NeedsUpgrade(member.to_owned()));
         }
-        operations.iter_mut().try_for_each(|(_, _, operation)| operation.begin(now))
+        operations.iter_mut().try_for_each(|(_, _, operation)| operation.resolve_ttls(now))
     }
 
     /// Applies the operations atomically and queues their delta in the outbox.
     pub fn apply(
         &mut self,
         operations: Vec<(String, DataType, Operation)>,
-        observed: Option<Rc<Observed>>,
-        once: Option<Once>,
+        observed: Option<Rc<ObservedContext>>,
+        once: Option<IdempotencyKey>,
         is_batch: bool,
         turn: &mut Turn<'_>,
-    ) -> Result<Applied, Refusal> {
+    ) -> Result<AppliedWrite, RequestError> {
         let (bound, is_partial) = (self.frame_max_bytes(), self.repair.is_partial());
         let retention = self.writer.key_retention;
         // A batch must become visible atomically, so it must fit in one frame. A single removal may
         // span several.
         let may_cut = !is_batch && matches!(operations[..], [(.., Operation::Delete | Operation::RemoveFields(_))]);
-        let is_too_large = |write: &Write<'_>| write.wire_bytes() > bound || (write.is_cut() && !may_cut);
+        let is_too_large = |write: &Write<'_>| write.wire_bytes() > bound || (write.is_split() && !may_cut);
         let run = |write: &mut Write<'_>, stamp| {
-            write.cut_at(if may_cut { bound - FRAME_SLACK_BYTES as usize } else { bound });
+            write.split_at(if may_cut { bound - FRAME_SLACK_BYTES as usize } else { bound });
             let mut changed = Vec::with_capacity(operations.len());
             for (index, (name, data_type, operation)) in operations.iter().enumerate() {
                 let changes = write.changes();
                 types::apply(write, name, *data_type, operation, stamp)
-                    .map_err(|refusal| if is_batch { Refusal::InBatch(index, Box::new(refusal)) } else { refusal })?;
+                    .map_err(|error| if is_batch { RequestError::InBatch(index, Box::new(error)) } else { error })?;
                 if is_too_large(write) {
-                    return Err(Refusal::BatchTooLarge);
+                    return Err(RequestError::BatchTooLarge);
                 }
                 changed.push(write.changes() > changes);
             }
             if is_partial && once.is_some() && write.dropped_values().any(|(dot, ..)| dot.writer != write.writer()) {
                 // The replaced value may be newer than a first attempt whose idempotency record has
                 // not arrived yet.
-                return Err(Refusal::NotYet);
+                return Err(RequestError::NotYet);
             }
-            once.as_ref().map_or(Ok(()), |once| once.remember(write, stamp, retention))?;
-            if is_too_large(write) { Err(Refusal::BatchTooLarge) } else { Ok(changed) }
+            once.as_ref().map_or(Ok(()), |once| once.write_record(write, stamp, retention))?;
+            if is_too_large(write) { Err(RequestError::BatchTooLarge) } else { Ok(changed) }
         };
         if may_cut && operations.iter().any(|(name, data_type, _)| self.store.is_large(name, *data_type)) {
             // Flush the write batch now. Otherwise this large transaction would be rolled back and
@@ -114,8 +114,8 @@ impl Node {
         }
         let writer = self.own_writer(turn);
         let (made, changed) = self.transact(writer, observed.as_deref(), run, turn)?;
-        let after = made.map(|made| self.outbox.add(Written { operations, observed, once, ..made }));
-        Ok(Applied { after, changed })
+        let after = made.map(|made| self.outbox.add(PendingWrite { operations, observed, once, ..made }));
+        Ok(AppliedWrite { after, changed })
     }
 
     /// Runs a transaction. Returns the write that the caller must add to the outbox, or `None` if
@@ -123,10 +123,10 @@ impl Node {
     pub fn transact<T>(
         &mut self,
         writer: WriterId,
-        observed: Option<&Observed>,
-        run: impl Fn(&mut Write<'_>, Stamp) -> Result<T, Refusal>,
+        observed: Option<&ObservedContext>,
+        run: impl Fn(&mut Write<'_>, Stamp) -> Result<T, RequestError>,
         turn: &mut Turn<'_>,
-    ) -> Result<(Option<Written>, T), Refusal> {
+    ) -> Result<(Option<PendingWrite>, T), RequestError> {
         let stamp = self.writer.clock.tick(turn.now);
         self.store.ttl_format = self.ttl_format(turn.now);
         let limit = usize::try_from(self.config.store_bytes).unwrap_or(usize::MAX);
@@ -135,23 +135,23 @@ impl Node {
         let (made, outcome) = loop {
             let mut write = Write::begin(&mut self.store, writer, limit).observing(observed);
             let outcome = run(&mut write, stamp)?;
-            let wire_bytes = if write.is_cut() { fill } else { write.wire_bytes() };
-            let told_bytes = self.outbox.burst_bytes() + wire_bytes;
-            let is_full = self.overlay.as_ref().is_some_and(|overlay| overlay.is_full_for(told_bytes, fill));
+            let wire_bytes = if write.is_split() { fill } else { write.wire_bytes() };
+            let queued_bytes = self.outbox.batch_bytes() + wire_bytes;
+            let is_full = self.overlay.as_ref().is_some_and(|overlay| overlay.is_full_for(queued_bytes, fill));
             if !is_full && !self.outbox.is_full_for(wire_bytes, fill) {
                 if !writer.is_for_folding() {
-                    if self.outbox.burst_bytes() == 0 {
-                        self.writer.former_totals.are_sent_before(write.first());
+                    if self.outbox.batch_bytes() == 0 {
+                        self.writer.former_totals.mark_sent_before(write.first());
                     }
                     self.writer.former_totals.note(writer, write.counts());
                 }
                 let (first, counts) = (Dot { writer, seq: Seq(write.first()) }, write.take_counts());
                 let (earlier, last) = write.commit_pieces();
                 for piece in earlier {
-                    self.outbox.add(Written::of_piece(piece, first));
+                    self.outbox.add(PendingWrite::of_piece(piece, first));
                     self.flush_all(turn);
                 }
-                break (Written { counts, ..Written::of_piece(last, first) }, outcome);
+                break (PendingWrite { counts, ..PendingWrite::of_piece(last, first) }, outcome);
             }
             // The write does not fit, so roll it back and send the batch first. That frame
             // acknowledges earlier writes and must still hold the entries that this write replaces,
@@ -164,13 +164,13 @@ impl Node {
         }
         self.recent_roots.note_own(before, self.store.root(), turn.now);
         if let Some(overlay) = &mut self.overlay {
-            overlay.expect(turn.now);
+            overlay.schedule_local_write(turn.now);
         }
         Ok((Some(made), outcome))
     }
 
     /// Makes an internal write that ignores the store limit. If `run` fails, nothing changes.
-    pub fn correct(&mut self, run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>, turn: &mut Turn<'_>) {
+    pub fn correct(&mut self, run: impl Fn(&mut Write<'_>) -> Result<(), RequestError>, turn: &mut Turn<'_>) {
         let writer = self.own_writer(turn);
         self.write_as(writer, run, turn);
     }
@@ -179,7 +179,7 @@ impl Node {
     pub fn write_as(
         &mut self,
         writer: WriterId,
-        run: impl Fn(&mut Write<'_>) -> Result<(), Refusal>,
+        run: impl Fn(&mut Write<'_>) -> Result<(), RequestError>,
         turn: &mut Turn<'_>,
     ) {
         let run = |write: &mut Write<'_>, _| {
@@ -209,7 +209,7 @@ impl Node {
         for (cell, (seq, total)) in self.writer.former_totals.take_deleted() {
             let Some(writer) = self.writer.former_totals.writer() else { return };
             let baseline = Baseline { leaf: cell.leaf, up_to: Dot { writer, seq: Seq(seq) }, total };
-            if self.members.without(Formats::WITH_OBSERVED, turn.now).is_some() {
+            if self.members.member_lacking(Formats::WITH_OBSERVED, turn.now).is_some() {
                 self.writer.former_totals.subtract(&cell, total);
                 self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
             } else if self.store.lacks_baseline(&cell, baseline) {
@@ -224,7 +224,7 @@ impl Node {
     /// that the returned frame can still be confirmed.
     pub fn last_unconfirmed(&mut self, turn: &Turn<'_>) -> Option<FrameId> {
         if self.outbox.has_failed_writes() {
-            self.send_again(Timestamp(u64::MAX), turn);
+            self.resend_failed(Timestamp(u64::MAX), turn);
         }
         self.outbox.last_with_writes()
     }

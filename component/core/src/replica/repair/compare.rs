@@ -3,15 +3,15 @@
 
 use crate::ids::digest::Digest;
 use crate::replica::node::Node;
-use crate::replica::node::members::Sender;
+use crate::replica::node::members::FrameSender;
 use crate::time::{Timestamp, Turn};
 
 /// The time allowed for a write to reach the combiner and be broadcast, in addition to the
 /// combiner's interval.
 const SHARE_MS: u32 = 5_000;
 
-pub fn with_peer(node: &mut Node, sender: Sender<'_>, turn: &mut Turn<'_>) {
-    let (from, Sender { complete, root, .. }) = (sender.name(), sender);
+pub fn with_peer(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
+    let (from, FrameSender { complete, root, .. }) = (sender.name(), sender);
     if root == Digest::STILL_LOADING {
         return;
     }
@@ -29,20 +29,20 @@ pub fn with_peer(node: &mut Node, sender: Sender<'_>, turn: &mut Turn<'_>) {
     }
 }
 
-pub fn with_combiner(node: &mut Node, sender: Sender<'_>, turn: &mut Turn<'_>) {
-    let (from, Sender { complete, root, .. }) = (sender.name(), sender);
+pub fn with_combiner(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
+    let (from, FrameSender { complete, root, .. }) = (sender.name(), sender);
     if root == node.store.root() {
         node.include(from, root);
         return node.repair.agree(from, complete, turn.now);
     }
     // A combiner does not compare digests, so only a repair request shows it that it is missing
     // writes.
-    node.members.heard_combiner(from);
-    let way_ms = node.config.combine_ms + SHARE_MS;
-    if node.recent_roots.would_have(root, Timestamp(turn.now.0.saturating_sub(way_ms.into()))) {
+    node.members.mark_combiner(from);
+    let round_trip_ms = node.config.combine_ms + SHARE_MS;
+    if node.recent_roots.matches_without_own_writes(root, Timestamp(turn.now.0.saturating_sub(round_trip_ms.into()))) {
         // The combiner lacks only local writes that are still in flight to it.
         node.repair.dismiss(from);
-        node.repair.suspect_after(from, way_ms, turn);
+        node.repair.suspect_after(from, round_trip_ms, turn);
     } else if node.overlay.is_none() && (complete || !node.repair.is_complete()) {
         // The digest may cover the combiner's own writes, which arrive with its next frame.
         node.repair.suspect_after(from, node.config.combine_ms, turn);
@@ -52,31 +52,31 @@ pub fn with_combiner(node: &mut Node, sender: Sender<'_>, turn: &mut Turn<'_>) {
 /// Returns whether the local state includes the state of a member's latest digest, or `None` if the
 /// member has sent no digest or is unresponsive.
 pub fn agrees_with(node: &Node, name: &str) -> Option<bool> {
-    let root = if name == node.name { node.store.root() } else { node.members.told_by(name)? };
+    let root = if name == node.name { node.store.root() } else { node.members.reported_root(name)? };
     Some(root == node.store.root() || node.recent_roots.has(root) || node.members.included(name) == Some(root))
 }
 
 /// Schedules a repair with a peer whose request showed that it has writes that are missing here.
-pub fn expect_news(node: &mut Node, sender: Sender<'_>, turn: &mut Turn<'_>) {
-    let (from, Sender { complete, root, .. }) = (sender.name(), sender);
+pub fn schedule_repair_with(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
+    let (from, FrameSender { complete, root, .. }) = (sender.name(), sender);
     // An overlay neighbour will send the writes on its link, so no repair is needed.
     if !node.overlay.as_ref().is_some_and(|overlay| overlay.has(from)) {
-        node.members.heard(from, complete, Some(root), turn.now);
+        node.members.record_frame(from, complete, Some(root), turn.now);
         node.repair.suspect(from, turn);
     }
 }
 
 /// Schedules a repair with the next divergent peer after a repair has finished.
-pub fn look_further(node: &mut Node, turn: &mut Turn<'_>) {
+pub fn schedule_next_repair(node: &mut Node, turn: &mut Turn<'_>) {
     if node.overlay.is_some() {
         // An overlay compares digests separately, once writes have stopped.
         return node.members.forget_roots();
     }
-    recognise_past(node);
-    let of_all = !node.repair.is_complete();
-    let mut news = node.members.with_news(&node.name, node.store.root(), of_all, turn.now);
-    let next = news.next().map(|(name, _)| name.to_owned());
-    drop(news);
+    dismiss_included_peers(node);
+    let include_incomplete = !node.repair.is_complete();
+    let mut divergent = node.members.divergent_peers(&node.name, node.store.root(), include_incomplete, turn.now);
+    let next = divergent.next().map(|(name, _)| name.to_owned());
+    drop(divergent);
     if let Some(next) = next {
         node.repair.suspect(&next, turn);
     }
@@ -84,7 +84,7 @@ pub fn look_further(node: &mut Node, turn: &mut Turn<'_>) {
 
 /// Clears the mismatch of peers whose latest digest matches a recent local digest. Their digest
 /// merely arrived before the frames with the same writes.
-pub fn recognise_past(node: &mut Node) {
+pub fn dismiss_included_peers(node: &mut Node) {
     let Node { members, recent_roots, repair, .. } = node;
     members.include_where(|root| recent_roots.has(root), |name| repair.dismiss(name));
 }

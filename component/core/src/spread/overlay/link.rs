@@ -4,16 +4,16 @@ use std::collections::BTreeSet;
 
 use crate::ids::digest::Digest;
 use crate::ids::dot::WriterId;
-use crate::member::News;
+use crate::member::MemberUpdates;
 use crate::store::Store;
 use crate::time::Timestamp;
-use crate::wire::frame::{self, Claim};
+use crate::wire::frame::{self, TreePosition};
 
-pub struct Parcel {
+pub struct LinkBatch {
     pub to: String,
     /// The join of the queued chunks, kept apart from the local state.
     pub writes: Store,
-    pub news: News,
+    pub member_updates: MemberUpdates,
 }
 
 pub(super) struct NeighbourState {
@@ -22,7 +22,7 @@ pub(super) struct NeighbourState {
     incarnation: Option<u64>,
     heard_at: Timestamp,
     /// The neighbour's tree position, or `None` if it is excluded from the tree.
-    pub(super) claim: Option<Claim>,
+    pub(super) position: Option<TreePosition>,
     received: u64,
     pub(super) complete: bool,
     pub(super) root: Option<Digest>,
@@ -32,16 +32,16 @@ pub(super) struct NeighbourState {
     agreed_at: Timestamp,
     // State for sending to the neighbour.
     number: u64,
-    pub(super) told: Option<Claim>,
-    pub(super) say_at: Timestamp,
+    pub(super) announced: Option<TreePosition>,
+    pub(super) announce_at: Timestamp,
     pub(super) is_branch: bool,
     /// The join of the chunks to send, kept apart from the local state. Each chunk holds a removal
     /// together with its replacement, and so does their join.
-    pub(super) gathered: Store,
+    pub(super) queued: Store,
     /// An upper bound on the encoded size of `queued`, in bytes.
     pub(super) weight: usize,
-    pub(super) news: News,
-    pub(super) knows: BTreeSet<WriterId>,
+    pub(super) member_updates: MemberUpdates,
+    pub(super) known_writers: BTreeSet<WriterId>,
 }
 
 impl NeighbourState {
@@ -49,20 +49,20 @@ impl NeighbourState {
         Self {
             incarnation: None,
             heard_at: now,
-            claim: None,
+            position: None,
             received: 0,
             complete: false,
             root: None,
             differs_since: None,
             agreed_at: now,
             number,
-            told: None,
-            say_at: now,
+            announced: None,
+            announce_at: now,
             is_branch: false,
-            gathered: Store::new(),
+            queued: Store::new(),
             weight: 0,
-            news: News::default(),
-            knows: BTreeSet::new(),
+            member_updates: MemberUpdates::default(),
+            known_writers: BTreeSet::new(),
         }
     }
 
@@ -72,7 +72,7 @@ impl NeighbourState {
 
     /// Updates the link from a received frame. Returns whether the neighbour's incarnation is new,
     /// and whether an earlier frame may have been lost.
-    pub(super) fn hear(
+    pub(super) fn handle_frame(
         &mut self,
         incarnation: u64,
         complete: bool,
@@ -84,8 +84,8 @@ impl NeighbourState {
             // Ignore a late frame from an earlier incarnation.
             return (false, false);
         }
-        let is_new_life = self.incarnation != Some(incarnation);
-        if is_new_life {
+        let is_new_incarnation = self.incarnation != Some(incarnation);
+        if is_new_incarnation {
             self.forget();
             self.incarnation = Some(incarnation);
             self.received = 0;
@@ -93,7 +93,7 @@ impl NeighbourState {
         }
         self.heard_at = now;
         let expected = self.received + u64::from(!frame.chunk.is_empty());
-        if frame.number < expected && !is_new_life {
+        if frame.number < expected && !is_new_incarnation {
             // Ignore a reordered or duplicate frame.
             return (false, false);
         }
@@ -103,35 +103,35 @@ impl NeighbourState {
             self.root = Some(root);
             self.differs_since = None;
         }
-        if let Some(claim) = &frame.claim {
-            self.claim = Some(claim.clone());
+        if let Some(position) = &frame.position {
+            self.position = Some(position.clone());
         }
-        (is_new_life, is_new_life || frame.number > expected)
+        (is_new_incarnation, is_new_incarnation || frame.number > expected)
     }
 
     /// Resets the link because the neighbour is gone or has a new incarnation.
     pub(super) fn forget(&mut self) {
-        self.claim = None;
+        self.position = None;
         self.root = None;
         self.differs_since = None;
-        self.told = None;
-        self.knows.clear();
+        self.announced = None;
+        self.known_writers.clear();
         self.set_branch(false);
     }
 
-    pub(super) fn stood_still(&mut self, pause_ms: u64, now: Timestamp) {
+    pub(super) fn resume_after_pause(&mut self, pause_ms: u64, now: Timestamp) {
         self.heard_at = self.heard_at.plus_ms(pause_ms).min(now);
-        self.say_at = now;
+        self.announce_at = now;
         // The neighbour may have dropped this link during the pause, so make its next frame look
         // like a gap.
         self.received = self.received.saturating_sub(1);
     }
 
     /// Clamps timestamps that lie in the future because the clock was set back.
-    pub(super) fn mind_clock(&mut self, now: Timestamp, say_ms: u64) {
+    pub(super) fn clamp_future_times(&mut self, now: Timestamp, announce_ms: u64) {
         self.heard_at = self.heard_at.min(now);
         self.agreed_at = self.agreed_at.min(now);
-        self.say_at = self.say_at.min(now.plus_ms(say_ms));
+        self.announce_at = self.announce_at.min(now.plus_ms(announce_ms));
         self.differs_since = self.differs_since.map(|(since, own)| (since.min(now), own));
     }
 
@@ -151,10 +151,10 @@ impl NeighbourState {
         }
         if !is_branch {
             if self.weight > 0 {
-                self.gathered = Store::new();
+                self.queued = Store::new();
             }
             self.weight = 0;
-            self.news = News::default();
+            self.member_updates = MemberUpdates::default();
         }
         self.is_branch = is_branch;
     }
@@ -165,7 +165,7 @@ impl NeighbourState {
         &mut self,
         own: Digest,
         is_past: impl Fn(Digest) -> bool,
-        (calm_ms, most_ms): (u64, u64),
+        (stable_ms, max_ms): (u64, u64),
         now: Timestamp,
     ) -> bool {
         let Some(root) = self.root else { return false };
@@ -179,29 +179,30 @@ impl NeighbourState {
             _ => now,
         };
         self.differs_since = Some((since, own));
-        let is_calm = now.since_ms(since) >= calm_ms;
-        let is_long = now.since_ms(self.agreed_at) >= most_ms;
-        if is_calm || is_long {
+        let is_stable = now.since_ms(since) >= stable_ms;
+        let is_long = now.since_ms(self.agreed_at) >= max_ms;
+        if is_stable || is_long {
             self.differs_since = Some((now, own));
             self.agreed_at = now;
         }
-        is_calm || is_long
+        is_stable || is_long
     }
 
-    pub(super) fn due(&self, silent_ms: u64, calm_ms: u64) -> Timestamp {
-        let silent_at = self.claim.is_some().then(|| self.heard_at.plus_ms(silent_ms + 1));
-        let calm_at = self.differs_since.filter(|_| self.claim.is_some()).map(|(since, _)| since.plus_ms(calm_ms));
-        [silent_at, calm_at].into_iter().flatten().fold(self.say_at, Timestamp::min)
+    pub(super) fn due(&self, silent_ms: u64, stable_ms: u64) -> Timestamp {
+        let silent_at = self.position.is_some().then(|| self.heard_at.plus_ms(silent_ms + 1));
+        let stable_at =
+            self.differs_since.filter(|_| self.position.is_some()).map(|(since, _)| since.plus_ms(stable_ms));
+        [silent_at, stable_at].into_iter().flatten().fold(self.announce_at, Timestamp::min)
     }
 
-    pub(super) fn has_nothing(&self) -> bool {
-        self.weight == 0 && self.news.is_empty()
+    pub(super) fn is_queue_empty(&self) -> bool {
+        self.weight == 0 && self.member_updates.is_empty()
     }
 
-    pub(super) fn take(&mut self, name: &str) -> Parcel {
+    pub(super) fn take(&mut self, name: &str) -> LinkBatch {
         self.weight = 0;
-        let writes = std::mem::take(&mut self.gathered);
-        Parcel { to: name.to_owned(), writes, news: std::mem::take(&mut self.news) }
+        let writes = std::mem::take(&mut self.queued);
+        LinkBatch { to: name.to_owned(), writes, member_updates: std::mem::take(&mut self.member_updates) }
     }
 
     pub(super) fn next_number(&mut self, has_writes: bool) -> u64 {
@@ -211,9 +212,9 @@ impl NeighbourState {
 
     /// Returns the tree position to include in the next frame. A frame with writes includes it only
     /// if it has changed.
-    pub(super) fn tell_claim(&mut self, claim: Claim, has_writes: bool) -> Option<Claim> {
-        let is_news = !has_writes || self.told.as_ref() != Some(&claim);
-        self.told = Some(claim.clone());
-        is_news.then_some(claim)
+    pub(super) fn position_to_announce(&mut self, position: TreePosition, has_writes: bool) -> Option<TreePosition> {
+        let should_announce = !has_writes || self.announced.as_ref() != Some(&position);
+        self.announced = Some(position.clone());
+        should_announce.then_some(position)
     }
 }

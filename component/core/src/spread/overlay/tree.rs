@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use crate::time::Timestamp;
-use crate::wire::frame::Claim;
+use crate::wire::frame::TreePosition;
 
 /// The maximum distance from the tree root, in links.
 const DISTANCE_MAX: u32 = 1_000;
@@ -19,33 +19,42 @@ const ROOTS_MAX: usize = 64;
 
 /// The latest heartbeat of a tree root, and the smallest distance that this replica had for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Told {
-    beat: u64,
+struct FeasibilityDistance {
+    heartbeat: u64,
     distance: u32,
     at: Timestamp,
 }
 
 #[derive(Clone, Debug)]
-pub struct Tree {
+pub struct SpanningTree {
     own: String,
     root: String,
-    beat: u64,
+    heartbeat: u64,
     distance: u32,
     parent: Option<String>,
-    told: BTreeMap<String, Told>,
+    feasibility: BTreeMap<String, FeasibilityDistance>,
     /// The heartbeat number that this replica announces while it is the tree root.
-    own_beat: u64,
+    own_heartbeat: u64,
     /// When to next increment `own_heartbeat`.
-    beat_at: Timestamp,
+    heartbeat_at: Timestamp,
 }
 
-impl Tree {
+impl SpanningTree {
     /// Creates a tree with this replica as its only node. The first heartbeat number is the current
     /// time, so it exceeds those of earlier incarnations.
     pub fn new(own: String, now: Timestamp) -> Self {
         let root = own.clone();
-        let told = BTreeMap::new();
-        Self { own, root, beat: now.0, distance: 0, parent: None, told, own_beat: now.0, beat_at: now }
+        let feasibility = BTreeMap::new();
+        Self {
+            own,
+            root,
+            heartbeat: now.0,
+            distance: 0,
+            parent: None,
+            feasibility,
+            own_heartbeat: now.0,
+            heartbeat_at: now,
+        }
     }
 
     /// Returns the name of the parent, or `None` if this replica is the tree root.
@@ -53,9 +62,9 @@ impl Tree {
         self.parent.as_deref()
     }
 
-    pub fn claim_for(&self, neighbour: &str) -> Claim {
+    pub fn position_for(&self, neighbour: &str) -> TreePosition {
         let is_child = self.parent.as_deref() == Some(neighbour);
-        Claim { root: self.root.clone(), beat: self.beat, distance: self.distance, is_child }
+        TreePosition { root: self.root.clone(), heartbeat: self.heartbeat, distance: self.distance, is_child }
     }
 
     /// Chooses the parent from the positions that live neighbours have announced. The heartbeats of
@@ -63,73 +72,75 @@ impl Tree {
     /// heartbeat every `heartbeat_ms`.
     pub fn choose<'a>(
         &mut self,
-        claims: impl Iterator<Item = (&'a str, &'a Claim)>,
-        beat_ms: u64,
+        positions: impl Iterator<Item = (&'a str, &'a TreePosition)>,
+        heartbeat_ms: u64,
         memory_ms: u64,
         now: Timestamp,
     ) {
-        self.told.retain(|_, told| now.since_ms(told.at) <= memory_ms);
+        self.feasibility.retain(|_, feasibility| now.since_ms(feasibility.at) <= memory_ms);
         // Among equally good candidates, prefer the current parent.
-        let rank = |name: &str, claim: &Claim, parent: Option<&str>| {
-            (claim.root.clone(), claim.distance, parent != Some(name), name.to_owned())
+        let rank = |name: &str, position: &TreePosition, parent: Option<&str>| {
+            (position.root.clone(), position.distance, parent != Some(name), name.to_owned())
         };
         let parent = self.parent.clone();
-        let candidates = claims.filter(|(name, claim)| {
-            !claim.is_child
-                && claim.root < self.own
-                && claim.distance < DISTANCE_MAX
-                && (self.is_feasible(claim) || self.is_kept(name, claim))
+        let candidates = positions.filter(|(name, position)| {
+            !position.is_child
+                && position.root < self.own
+                && position.distance < DISTANCE_MAX
+                && (self.is_feasible(position) || self.is_kept(name, position))
         });
         let best = candidates
-            .min_by_key(|(name, claim)| rank(name, claim, parent.as_deref()))
-            .map(|(name, claim)| (name.to_owned(), claim.clone()));
+            .min_by_key(|(name, position)| rank(name, position, parent.as_deref()))
+            .map(|(name, position)| (name.to_owned(), position.clone()));
         match best {
-            Some((name, claim)) => {
-                self.root = claim.root;
-                self.beat = claim.beat;
-                self.distance = claim.distance + 1;
+            Some((name, position)) => {
+                self.root = position.root;
+                self.heartbeat = position.heartbeat;
+                self.distance = position.distance + 1;
                 self.parent = Some(name);
                 self.remember(now);
             }
             None => {
-                if now >= self.beat_at || self.beat_at > now.plus_ms(beat_ms) {
-                    self.own_beat += 1;
-                    self.beat_at = now.plus_ms(beat_ms);
+                if now >= self.heartbeat_at || self.heartbeat_at > now.plus_ms(heartbeat_ms) {
+                    self.own_heartbeat += 1;
+                    self.heartbeat_at = now.plus_ms(heartbeat_ms);
                 }
                 self.root = self.own.clone();
-                self.beat = self.own_beat;
+                self.heartbeat = self.own_heartbeat;
                 self.distance = 0;
                 self.parent = None;
             }
         }
     }
 
-    fn is_feasible(&self, claim: &Claim) -> bool {
-        self.told
-            .get(&claim.root)
-            .is_none_or(|told| claim.beat > told.beat || (claim.beat == told.beat && claim.distance < told.distance))
+    fn is_feasible(&self, position: &TreePosition) -> bool {
+        self.feasibility.get(&position.root).is_none_or(|feasibility| {
+            position.heartbeat > feasibility.heartbeat
+                || (position.heartbeat == feasibility.heartbeat && position.distance < feasibility.distance)
+        })
     }
 
     /// Returns whether `name` is the current parent and its position is unchanged.
-    fn is_kept(&self, name: &str, claim: &Claim) -> bool {
+    fn is_kept(&self, name: &str, position: &TreePosition) -> bool {
         self.parent.as_deref() == Some(name)
-            && claim.root == self.root
-            && claim.beat == self.beat
-            && claim.distance + 1 == self.distance
+            && position.root == self.root
+            && position.heartbeat == self.heartbeat
+            && position.distance + 1 == self.distance
     }
 
     fn remember(&mut self, now: Timestamp) {
-        let (beat, distance) = (self.beat, self.distance);
-        let told = self.told.entry(self.root.clone()).or_insert(Told { beat, distance, at: now });
-        told.at = now;
-        if beat > told.beat {
-            (told.beat, told.distance) = (beat, distance);
-        } else if beat == told.beat {
-            told.distance = told.distance.min(distance);
+        let (heartbeat, distance) = (self.heartbeat, self.distance);
+        let feasibility =
+            self.feasibility.entry(self.root.clone()).or_insert(FeasibilityDistance { heartbeat, distance, at: now });
+        feasibility.at = now;
+        if heartbeat > feasibility.heartbeat {
+            (feasibility.heartbeat, feasibility.distance) = (heartbeat, distance);
+        } else if heartbeat == feasibility.heartbeat {
+            feasibility.distance = feasibility.distance.min(distance);
         }
-        if self.told.len() > ROOTS_MAX {
+        if self.feasibility.len() > ROOTS_MAX {
             // Evict the greatest name, which is the least likely to become the root.
-            self.told.pop_last();
+            self.feasibility.pop_last();
         }
     }
 }
@@ -138,23 +149,23 @@ impl Tree {
 mod tests {
     use super::*;
 
-    const BEAT_MS: u64 = 8;
+    const HEARTBEAT_MS: u64 = 8;
     const MEMORY_MS: u64 = 1_000;
 
-    fn claim(root: &str, beat: u64, distance: u32) -> Claim {
-        Claim { root: root.to_owned(), beat, distance, is_child: false }
+    fn position(root: &str, heartbeat: u64, distance: u32) -> TreePosition {
+        TreePosition { root: root.to_owned(), heartbeat, distance, is_child: false }
     }
 
-    fn choose(tree: &mut Tree, claims: &[(&str, &Claim)], now: u64) -> (String, u32, Option<String>) {
-        tree.choose(claims.iter().copied(), BEAT_MS, MEMORY_MS, Timestamp(now));
+    fn choose(tree: &mut SpanningTree, positions: &[(&str, &TreePosition)], now: u64) -> (String, u32, Option<String>) {
+        tree.choose(positions.iter().copied(), HEARTBEAT_MS, MEMORY_MS, Timestamp(now));
         (tree.root.clone(), tree.distance, tree.parent.clone())
     }
 
     #[test]
-    fn the_least_name_is_the_root_and_the_shortest_way_to_it_the_parent() {
-        let mut tree = Tree::new("m".to_owned(), Timestamp(0));
+    fn parent_is_closest_neighbour_to_smallest_name() {
+        let mut tree = SpanningTree::new("m".to_owned(), Timestamp(0));
         assert_eq!(choose(&mut tree, &[], 1), ("m".to_owned(), 0, None));
-        let (far, near, greater) = (claim("a", 5, 3), claim("a", 5, 1), claim("z", 9, 0));
+        let (far, near, greater) = (position("a", 5, 3), position("a", 5, 1), position("z", 9, 0));
         let chosen = choose(&mut tree, &[("z", &greater), ("q", &far)], 2);
         assert_eq!(chosen, ("a".to_owned(), 4, Some("q".to_owned())));
         let chosen = choose(&mut tree, &[("q", &far), ("x", &near), ("y", &near)], 3);
@@ -162,37 +173,37 @@ mod tests {
         // An equally good candidate does not replace the current parent.
         let chosen = choose(&mut tree, &[("b", &near), ("x", &near)], 4);
         assert_eq!(chosen, ("a".to_owned(), 2, Some("x".to_owned())));
-        assert!(tree.claim_for("x").is_child && !tree.claim_for("b").is_child);
+        assert!(tree.position_for("x").is_child && !tree.position_for("b").is_child);
     }
 
     #[test]
-    fn who_may_hang_on_this_replica_is_no_parent_until_the_root_has_beaten_again() {
-        let mut tree = Tree::new("m".to_owned(), Timestamp(0));
-        let parent = claim("a", 5, 1);
+    fn possible_descendant_needs_a_newer_heartbeat() {
+        let mut tree = SpanningTree::new("m".to_owned(), Timestamp(0));
+        let parent = position("a", 5, 1);
         choose(&mut tree, &[("p", &parent)], 1);
-        let (child, descendant) = (Claim { is_child: true, ..claim("a", 6, 3) }, claim("a", 5, 2));
+        let (child, descendant) = (TreePosition { is_child: true, ..position("a", 6, 3) }, position("a", 5, 2));
         let chosen = choose(&mut tree, &[("c", &child), ("d", &descendant)], 2);
         assert_eq!(chosen, ("m".to_owned(), 0, None), "its parent is dead");
-        let later = claim("a", 6, 7);
+        let later = position("a", 6, 7);
         let chosen = choose(&mut tree, &[("c", &child), ("d", &later)], 3);
         assert_eq!(chosen, ("a".to_owned(), 8, Some("d".to_owned())));
         // Heartbeats are eventually forgotten, so a root that restarted with an earlier clock is
         // accepted again.
-        let older = claim("a", 1, 0);
+        let older = position("a", 1, 0);
         assert_eq!(choose(&mut tree, &[("d", &older)], 4).2, None);
         assert_eq!(choose(&mut tree, &[("d", &older)], 5 + MEMORY_MS).2, Some("d".to_owned()));
     }
 
     #[test]
-    fn only_a_root_beats() {
-        let mut tree = Tree::new("m".to_owned(), Timestamp(100));
+    fn only_the_root_increments_the_heartbeat() {
+        let mut tree = SpanningTree::new("m".to_owned(), Timestamp(100));
         choose(&mut tree, &[], 100);
-        let first = tree.beat;
-        choose(&mut tree, &[], 100 + BEAT_MS - 1);
-        assert_eq!(tree.beat, first);
-        choose(&mut tree, &[], 100 + BEAT_MS);
-        assert_eq!(tree.beat, first + 1);
-        choose(&mut tree, &[("p", &claim("a", 5, 1))], 200);
-        assert_eq!(tree.beat, 5);
+        let first = tree.heartbeat;
+        choose(&mut tree, &[], 100 + HEARTBEAT_MS - 1);
+        assert_eq!(tree.heartbeat, first);
+        choose(&mut tree, &[], 100 + HEARTBEAT_MS);
+        assert_eq!(tree.heartbeat, first + 1);
+        choose(&mut tree, &[("p", &position("a", 5, 1))], 200);
+        assert_eq!(tree.heartbeat, 5);
     }
 }

@@ -1,12 +1,12 @@
 //! Updates the inline counter totals of many writers in one pass, and batches the resulting changes
 //! to the state digest.
 
-use crate::ids::digest::{Digest, Keys, spread};
+use crate::ids::digest::{Digest, DigestKeys, hash_seq};
 use crate::ids::dot::WriterId;
 use crate::store::writer::SAVE_BLOCK;
 use crate::store::writer::{NEWEST_BITS, Writer};
 use crate::store::writers::Writers;
-use crate::wire::tally::Count;
+use crate::wire::packed::PackedTotal;
 
 impl Writers {
     /// Replaces the inline total of each writer with [`Writer::advance`]. Stops at the first update
@@ -15,17 +15,17 @@ impl Writers {
     pub(super) fn advance(
         &mut self,
         cell: u32,
-        counts: &[Count],
+        counts: &[PackedTotal],
         writers: &[u32],
         reach_max: u8,
         version: u32,
-        all: &mut Advance<MANY>,
+        batch: &mut AdvanceBatch<BATCH_STEPS>,
     ) -> usize {
         let mut done = 0;
         while let Some(writer) = writers.get(done) {
-            let (first, together) = self.around_mut(*writer);
+            let (first, slice) = self.page_mut(*writer);
             let rest = counts[done..].iter().zip(&writers[done..]);
-            let more = advance_together(together, first, cell, rest, reach_max, version, all);
+            let more = advance_slice(slice, first, cell, rest, reach_max, version, batch);
             if more == 0 {
                 break;
             }
@@ -38,21 +38,21 @@ impl Writers {
 /// Applies counter updates to a contiguous slice of writers whose first index is `first`, and
 /// returns the number applied. Not inlined, so that the loop variables stay in registers.
 #[inline(never)]
-fn advance_together<'a>(
-    together: &mut [Writer],
+fn advance_slice<'a>(
+    slice: &mut [Writer],
     first: u32,
     cell: u32,
-    counts: impl Iterator<Item = (&'a Count, &'a u32)>,
+    counts: impl Iterator<Item = (&'a PackedTotal, &'a u32)>,
     reach_max: u8,
     version: u32,
-    all: &mut Advance<MANY>,
+    batch: &mut AdvanceBatch<BATCH_STEPS>,
 ) -> usize {
     let mut done = 0;
     for (count, writer) in counts {
-        let Some(writer) = together.get_mut(writer.wrapping_sub(first) as usize) else { break };
+        let Some(writer) = slice.get_mut(writer.wrapping_sub(first) as usize) else { break };
         // The cast is lossless because `gcounter` totals are never negative.
         if count.reach > reach_max
-            || !writer.advance(cell, (count.reach.into(), count.seq.into()), count.total as u32, version, all)
+            || !writer.advance(cell, (count.reach.into(), count.seq.into()), count.total as u32, version, batch)
         {
             break;
         }
@@ -64,67 +64,67 @@ fn advance_together<'a>(
 /// Accumulates the effect of a batch of counter updates on the counter's value and on the state
 /// digest.
 #[derive(Debug)]
-pub(super) struct Advance<const STEPS: usize> {
+pub(super) struct AdvanceBatch<const STEPS: usize> {
     /// Number of dots added to the causal context.
     dots: u64,
     /// Amount by which the counter's value has grown.
-    counted: i64,
+    growth: i64,
     root: Digest,
     /// Changes not yet added to `root`, grouped by old and new sequence number. Many writers
     /// advance between the same two numbers, so a whole group needs only one hash computation.
-    steps: [Step; STEPS],
+    steps: [SeqStep; STEPS],
 }
 
 /// A group of writers that all advanced from the same old sequence number to the same new one.
 #[derive(Clone, Copy, Debug, Default)]
-struct Step {
+struct SeqStep {
     /// The old and the new sequence number packed together, or 0 if the group is unused.
     dots: u32,
     writers: u32,
-    keys: Keys,
+    keys: DigestKeys,
 }
 
 /// Number of digest groups in a large batch. It avoids collisions between writers that started
 /// within ten minutes of each other and increment every ten seconds.
-const MANY: usize = 64;
+const BATCH_STEPS: usize = 64;
 
-impl<const STEPS: usize> Advance<STEPS> {
+impl<const STEPS: usize> AdvanceBatch<STEPS> {
     /// Creates an empty accumulator.
     pub fn new() -> Self {
-        Self { dots: 0, counted: 0, root: Digest::default(), steps: [Step::default(); STEPS] }
+        Self { dots: 0, growth: 0, root: Digest::default(), steps: [SeqStep::default(); STEPS] }
     }
 
     #[inline(always)]
-    pub fn add(&mut self, writer: WriterId, before: u32, last: u32, counted: i64) {
-        self.counted += counted;
+    pub fn add(&mut self, writer: WriterId, before: u32, last: u32, growth: i64) {
+        self.growth += growth;
         let place = last as usize % STEPS;
         // Both sequence numbers are below `SAVE_BLOCK`, so each fits in `NEWEST_BITS` bits.
         let dots = before << NEWEST_BITS | last;
         if self.steps[place].dots != dots {
-            let full = std::mem::replace(&mut self.steps[place], Step { dots, ..Step::default() });
-            self.settle(full);
+            let full = std::mem::replace(&mut self.steps[place], SeqStep { dots, ..SeqStep::default() });
+            self.flush_step(full);
         }
         let step = &mut self.steps[place];
         step.writers += 1;
-        step.keys.add(Keys::of(writer));
+        step.keys.add(DigestKeys::of(writer));
     }
 
     #[cold]
-    fn settle(&mut self, step: Step) {
+    fn flush_step(&mut self, step: SeqStep) {
         let (before, last) = (u64::from(step.dots >> NEWEST_BITS), u64::from(step.dots) % SAVE_BLOCK);
         self.dots += (last - before) * u64::from(step.writers);
-        let mut change = spread(last);
-        change.subtract(spread(before));
+        let mut change = hash_seq(last);
+        change.subtract(hash_seq(before));
         // A writer's newest dot enters the digest three times: once as a live dot, and twice as the
         // end of the seen interval.
-        self.root.add(change.by(step.keys).times(3));
+        self.root.add(change.with_keys(step.keys).times(3));
     }
 
     /// Returns the number of new dots, the growth of the counter, and the change to the state
     /// digest.
-    pub fn end(mut self) -> (u64, i64, Digest) {
+    pub fn finish(mut self) -> (u64, i64, Digest) {
         let steps = self.steps;
-        steps.into_iter().filter(|step| step.writers > 0).for_each(|step| self.settle(step));
-        (self.dots, self.counted, self.root)
+        steps.into_iter().filter(|step| step.writers > 0).for_each(|step| self.flush_step(step));
+        (self.dots, self.growth, self.root)
     }
 }

@@ -1,19 +1,19 @@
 //! Joins a single counter update by overwriting the writer's previous total in place.
 
-use super::advance::Advance;
+use super::advance::AdvanceBatch;
 use crate::ids::dot::WriterId;
 use crate::store::Store;
 use crate::store::known_cells::KnownCells;
-use crate::store::live::Live;
-use crate::store::state::Joined;
+use crate::store::live::LiveRef;
+use crate::store::state::JoinStats;
 use crate::store::writer::SAVE_BLOCK;
-use crate::store::writers::Absent;
+use crate::store::writers::VacantWriter;
 use crate::values::cell::DataType;
 use crate::values::payload::total;
 use crate::wire::chunk::{ChunkEntry, ChunkPart};
 
 /// A chunk part whose only entry is a counter total.
-pub(super) struct NewCount<'a> {
+pub(super) struct CounterUpdate<'a> {
     /// Index of the counter in the chunk's list of cells.
     pub cell: u32,
     pub leaf: DataType,
@@ -23,7 +23,7 @@ pub(super) struct NewCount<'a> {
     pub spans: &'a [(u64, u64)],
 }
 
-impl<'a> NewCount<'a> {
+impl<'a> CounterUpdate<'a> {
     fn of(part: &'a ChunkPart, cells: &KnownCells<'_>) -> Option<Self> {
         let [ChunkEntry { seq, cell, payload }] = &part.entries[..] else { return None };
         let leaf = cells.leaf(*cell);
@@ -37,11 +37,11 @@ impl Store {
     pub(in crate::store) fn put_count(
         &mut self,
         part: &ChunkPart,
-        writer: Result<u32, Absent>,
+        writer: Result<u32, VacantWriter>,
         cells: &mut KnownCells<'_>,
-        joined: &mut Joined,
+        joined: &mut JoinStats,
     ) -> bool {
-        let Some(new) = NewCount::of(part, cells) else { return false };
+        let Some(new) = CounterUpdate::of(part, cells) else { return false };
         match writer {
             Ok(writer) => self.put_next(writer, &new, cells, joined),
             Err(absent) => self.put_first(part.writer, absent, &new, cells, joined),
@@ -53,10 +53,10 @@ impl Store {
     fn put_first(
         &mut self,
         writer: WriterId,
-        absent: Absent,
-        new: &NewCount<'_>,
+        absent: VacantWriter,
+        new: &CounterUpdate<'_>,
         cells: &mut KnownCells<'_>,
-        joined: &mut Joined,
+        joined: &mut JoinStats,
     ) -> bool {
         let (DataType::GCounter, &[(1, last)]) = (new.leaf, new.spans) else { return false };
         let total = total::amount(new.leaf, new.payload);
@@ -66,11 +66,11 @@ impl Store {
         }
         let cell = cells.index(self, new.cell);
         let writer = self.writers.insert(writer, absent);
-        self.writers.get_mut(writer).begin(cell, last, short, self.save_version);
+        self.writers.get_mut(writer).init_inline(cell, last, short, self.save_version);
         let state = &mut self.cells[cell as usize];
-        state.held += 1;
+        state.inline_count += 1;
         state.total += total;
-        self.held_count += 1;
+        self.inline_count += 1;
         self.touch(cell, &[]);
         self.root.add(self.writers.get(writer).digest());
         joined.dots += last;
@@ -83,16 +83,16 @@ impl Store {
     pub(super) fn put_next(
         &mut self,
         writer: u32,
-        new: &NewCount<'_>,
+        new: &CounterUpdate<'_>,
         cells: &mut KnownCells<'_>,
-        joined: &mut Joined,
+        joined: &mut JoinStats,
     ) -> bool {
         if let (DataType::GCounter, &[(first, last)]) = (new.leaf, new.spans)
             && new.seq == last
             && let (Ok(reach), Ok(last)) = (u32::try_from(last - first), u32::try_from(last))
             && let Some(cell) = cells.find(self, new.cell)
             && let Ok(total) = u32::try_from(total::amount(new.leaf, new.payload))
-            && let mut advance = Advance::<1>::new()
+            && let mut advance = AdvanceBatch::<1>::new()
             && self.writers.get_mut(writer).advance(cell, (reach, last), total, self.save_version, &mut advance)
         {
             self.note_advance(cell, advance, 1, joined);
@@ -112,21 +112,21 @@ impl Store {
     fn replace_count(
         &mut self,
         writer: u32,
-        new: &NewCount<'_>,
+        new: &CounterUpdate<'_>,
         cells: &mut KnownCells<'_>,
-        joined: &mut Joined,
+        joined: &mut JoinStats,
     ) -> bool {
         let state = self.writers.get(writer);
         let is_next = state.last_live().is_some_and(|last| last.seq() < new.seq);
         if !is_next || state.has_seen(new.seq) {
             return false;
         }
-        let mut gone = new.spans.iter().flat_map(|(low, high)| state.live_within(*low, *high));
-        let (Some(old), None) = (gone.next(), gone.next()) else { return false };
-        drop(gone);
+        let mut replaced = new.spans.iter().flat_map(|(low, high)| state.live_within(*low, *high));
+        let (Some(old), None) = (replaced.next(), replaced.next()) else { return false };
+        drop(replaced);
         // The old entry may still be inline, if there is a gap between the old and the new dot.
-        let slot = self.release(writer).unwrap_or(old.slot(writer));
-        let old = Live::new(old.seq(), slot);
+        let slot = self.move_to_table(writer).unwrap_or(old.slot(writer));
+        let old = LiveRef::new(old.seq(), slot);
         if !self.replace_entry(slot, new, cells) {
             return false;
         }
@@ -136,7 +136,7 @@ impl Store {
 
     /// Overwrites the entry in `slot` with the new total. Returns `false` if the entry belongs to
     /// another counter, or if the counter has superseded entries.
-    fn replace_entry(&mut self, slot: u32, new: &NewCount<'_>, cells: &mut KnownCells<'_>) -> bool {
+    fn replace_entry(&mut self, slot: u32, new: &CounterUpdate<'_>, cells: &mut KnownCells<'_>) -> bool {
         // Creating the cell here is safe: the general join adds the entry to it if this function
         // fails.
         let cell = cells.index(self, new.cell);
@@ -146,9 +146,9 @@ impl Store {
             return false;
         }
         state.total += total::amount(new.leaf, new.payload) - total::amount(new.leaf, &entry.payload);
-        self.text_bytes -= entry.payload.heap_bytes();
+        self.string_bytes -= entry.payload.heap_bytes();
         (entry.payload, entry.seq) = (new.payload.into(), new.seq);
-        self.text_bytes += entry.payload.heap_bytes();
+        self.string_bytes += entry.payload.heap_bytes();
         self.touch(cell, &[]);
         true
     }
@@ -158,11 +158,11 @@ impl Store {
     pub(super) fn note_advance<const STEPS: usize>(
         &mut self,
         cell: u32,
-        all: Advance<STEPS>,
+        batch: AdvanceBatch<STEPS>,
         count: usize,
-        joined: &mut Joined,
+        joined: &mut JoinStats,
     ) {
-        let (dots, counted, root) = all.end();
+        let (dots, counted, root) = batch.finish();
         self.cells[cell as usize].total += i128::from(counted);
         self.touch(cell, &[]);
         self.root.add(root);

@@ -7,56 +7,56 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::DotSet;
 use crate::store::known_cells::KnownCells;
-use crate::store::{Joined, Range, Store, Write};
+use crate::store::{DotRange, JoinStats, Store, Write};
 use crate::types;
 use crate::types::operation::Operation;
 use crate::values::cell::{Cell, DataType};
 use crate::wire::chunk::Chunk;
-use crate::wire::tally::Tally;
+use crate::wire::packed::PackedCounters;
 
 const COUNTERS: [(&str, DataType); 3] =
     [("a", DataType::GCounter), ("b", DataType::GCounter), ("c", DataType::PnCounter)];
 const SITES: usize = 4;
 
 /// Joins a chunk without the fast path, keeping every entry in the table.
-fn join_plainly(store: &mut Store, chunk: &Chunk) -> Joined {
-    let (mut joined, mut cells) = (Joined::default(), KnownCells::of(&chunk.cells));
+fn join_without_fast_path(store: &mut Store, chunk: &Chunk) -> JoinStats {
+    let (mut joined, mut cells) = (JoinStats::default(), KnownCells::of(&chunk.cells));
     for part in &chunk.parts {
         let writer = store.writers.find_or_insert(part.writer);
         let before = store.writers.get(writer).digest();
         store.join_part(writer, part, &mut cells, &mut joined);
         store.refresh_from(before, writer);
-        store.release(writer);
+        store.move_to_table(writer);
     }
-    store.put_writers_in_order();
+    store.sort_writers();
     joined
 }
 
 /// A simulated replica that updates counters.
-struct Site {
+struct CounterSite {
     writer: WriterId,
     store: Store,
     /// The dots covered by each of this replica's writes, oldest first.
-    told: Vec<DotSet>,
+    deltas: Vec<DotSet>,
 }
 
-impl Site {
+impl CounterSite {
     fn apply(&mut self, (name, data_type): (&str, DataType), operation: &Operation) {
         let mut write = Write::begin(&mut self.store, self.writer, usize::MAX);
         types::apply(&mut write, name, data_type, operation, Stamp::default()).expect("there is room");
-        self.told.push(write.commit());
+        self.deltas.push(write.commit());
     }
 
     /// Returns the delta for the last `writes` writes, extracted from the current state.
     fn last(&self, writes: usize) -> Chunk {
         let mut dots = DotSet::default();
-        self.told.iter().rev().take(writes).for_each(|told| dots.extend(told));
+        self.deltas.iter().rev().take(writes).for_each(|deltas| dots.extend(deltas));
         self.store.extract(&dots)
     }
 
     /// Returns a delta with one or two recent dots, like a partial repair response. `back` holds
     /// their offsets from the newest dot.
-    fn some(&self, back: [u64; 2]) -> Chunk {
+    fn partial_delta(&self, back: [u64; 2]) -> Chunk {
         let newest = self.store.seen(self.writer).map_or(0, |seen| seen.max());
         let seqs = back.into_iter().filter_map(|back| newest.checked_sub(back));
         let dots: DotSet = seqs.map(|seq| Dot { writer: self.writer, seq: Seq(seq) }).collect();
@@ -65,7 +65,7 @@ impl Site {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum CounterStep {
     /// A replica increments a counter and sends its last `sent` writes.
     Count { site: usize, counter: usize, by: u64, sent: usize },
     /// A replica sends one or two of its recent dots.
@@ -73,25 +73,25 @@ enum Step {
     /// A replica deletes a counter and sends the deletion.
     Delete { site: usize, counter: usize },
     /// A replica joins the full state of `other`.
-    Meet { site: usize, other: usize },
+    Sync { site: usize, other: usize },
     /// The chunk sent this many chunks ago is delivered again.
-    Again(usize),
+    Redeliver(usize),
     /// The recent writes of all replicas are combined into one delta, with the totals of known
     /// writers packed.
     Combined(usize),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = CounterStep> {
     let (site, counter) = (0..SITES, 0..COUNTERS.len());
     let by = prop_oneof![9 => 1..300_u64, 1 => Just(1 << 33)];
     prop_oneof![
         12 => (site.clone(), prop_oneof![6 => Just(0), 1 => counter.clone()], by, 0..4_usize)
-            .prop_map(|(site, counter, by, sent)| Step::Count { site, counter, by, sent }),
-        6 => (site.clone(), [0..4_u64, 0..4_u64]).prop_map(|(site, back)| Step::Part { site, back }),
-        1 => (site.clone(), counter).prop_map(|(site, counter)| Step::Delete { site, counter }),
-        1 => (site.clone(), site).prop_map(|(site, other)| Step::Meet { site, other }),
-        2 => (0..20_usize).prop_map(Step::Again),
-        4 => (1..4_usize).prop_map(Step::Combined),
+            .prop_map(|(site, counter, by, sent)| CounterStep::Count { site, counter, by, sent }),
+        6 => (site.clone(), [0..4_u64, 0..4_u64]).prop_map(|(site, back)| CounterStep::Part { site, back }),
+        1 => (site.clone(), counter).prop_map(|(site, counter)| CounterStep::Delete { site, counter }),
+        1 => (site.clone(), site).prop_map(|(site, other)| CounterStep::Sync { site, other }),
+        2 => (0..20_usize).prop_map(CounterStep::Redeliver),
+        4 => (1..4_usize).prop_map(CounterStep::Combined),
     ]
 }
 
@@ -99,53 +99,53 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(500))]
 
     #[test]
-    fn it_makes_the_state_that_the_plain_path_makes(steps in prop::collection::vec(step(), 1..60)) {
-        let site = |nth| Site { writer: WriterId(nth << 90 | nth), store: Store::new(), told: Vec::new() };
-        let mut sites: Vec<Site> = (1..=SITES as u128).map(site).collect();
+    fn fast_path_matches_general_join(steps in prop::collection::vec(step(), 1..60)) {
+        let site = |nth| CounterSite { writer: WriterId(nth << 90 | nth), store: Store::new(), deltas: Vec::new() };
+        let mut sites: Vec<CounterSite> = (1..=SITES as u128).map(site).collect();
         let (mut fast, mut plain) = (Store::new(), Store::new());
         let mut sent: Vec<Chunk> = Vec::new();
         for step in steps {
             match step {
-                Step::Count { site, counter, by, sent: writes } => {
+                CounterStep::Count { site, counter, by, sent: writes } => {
                     sites[site].apply(COUNTERS[counter], &Operation::Increment(by));
                     sent.push(sites[site].last(writes));
                 }
-                Step::Part { site, back } => sent.push(sites[site].some(back)),
-                Step::Delete { site, counter } => {
+                CounterStep::Part { site, back } => sent.push(sites[site].partial_delta(back)),
+                CounterStep::Delete { site, counter } => {
                     sites[site].apply(COUNTERS[counter], &Operation::Delete);
                     sent.push(sites[site].last(1));
                 }
-                Step::Meet { site, other } => {
-                    let all = sites[other].store.chunk(Range::ALL, None);
+                CounterStep::Sync { site, other } => {
+                    let all = sites[other].store.chunk(DotRange::ALL, None);
                     sites[site].store.join(&all);
                     continue;
                 }
-                Step::Again(ago) => match sent.iter().rev().nth(ago) {
+                CounterStep::Redeliver(ago) => match sent.iter().rev().nth(ago) {
                     Some(chunk) => sent.push(chunk.clone()),
                     None => continue,
                 },
-                Step::Combined(writes) => {
-                    let mut gathered = Store::new();
+                CounterStep::Combined(writes) => {
+                    let mut combined = Store::new();
                     for site in &sites {
-                        gathered.join(&site.last(writes));
+                        combined.join(&site.last(writes));
                     }
-                    let all = gathered.chunk(Range::ALL, None);
+                    let all = combined.chunk(DotRange::ALL, None);
                     let mut rest = all.clone();
-                    let tally = Tally::take(&mut rest, |writer| fast.seen(writer).map(|_| fast.head_bits(writer)));
-                    prop_assert!(fast.join_tally(&tally).is_some(), "all its writers are known");
+                    let packed = PackedCounters::take(&mut rest, |writer| fast.seen(writer).map(|_| fast.head_bits(writer)));
+                    prop_assert!(fast.join_packed(&packed).is_some(), "all its writers are known");
                     fast.join(&rest);
-                    join_plainly(&mut plain, &all);
+                    join_without_fast_path(&mut plain, &all);
                     prop_assert_eq!(fast.root(), plain.root());
                     continue;
                 }
             }
             let chunk = sent.last().expect("this step pushed a chunk");
-            prop_assert_eq!(fast.join(chunk), join_plainly(&mut plain, chunk));
+            prop_assert_eq!(fast.join(chunk), join_without_fast_path(&mut plain, chunk));
             prop_assert_eq!(fast.root(), plain.root());
         }
-        fast.assert_sound();
-        plain.assert_sound();
-        prop_assert_eq!(fast.chunk(Range::ALL, None), plain.chunk(Range::ALL, None));
+        fast.assert_invariants();
+        plain.assert_invariants();
+        prop_assert_eq!(fast.chunk(DotRange::ALL, None), plain.chunk(DotRange::ALL, None));
         for (name, data_type) in COUNTERS {
             let total = |store: &Store| store.find(&Cell::of_key(name, data_type)).map(|cell| store.total(cell));
             prop_assert_eq!(total(&fast), total(&plain));

@@ -6,30 +6,30 @@ use proptest::prelude::*;
 use super::*;
 use crate::ids::dot::{Seq, WriterId};
 use crate::ids::intervals::DotSet;
-use crate::ids::observed::Observed;
-use crate::types::site::Site;
+use crate::ids::observed::ObservedContext;
+use crate::types::test_replica::TestReplica;
 use crate::wire::chunk::Chunk;
 
 const START: u64 = 1_800_000_000_000;
 
 /// Sets the replica's clock to `ms` milliseconds after `START`.
-fn at(mut site: Site, ms: u64) -> Site {
+fn at(mut site: TestReplica, ms: u64) -> TestReplica {
     site.set_time(Timestamp(START + ms));
     site
 }
 
-fn run(site: &mut Site, data_type: DataType, operation: &str) {
-    site.run(data_type, operation).unwrap_or_else(|refusal| panic!("{operation}: {}", refusal.message()));
+fn run(site: &mut TestReplica, data_type: DataType, operation: &str) {
+    site.run(data_type, operation).unwrap_or_else(|error| panic!("{operation}: {}", error.message()));
 }
 
 /// Extracts the part of a replica's state that belongs to one writer.
-fn piece(site: &Site, writer: u128) -> Chunk {
+fn writer_chunk(site: &TestReplica, writer: u128) -> Chunk {
     let writer = WriterId(writer);
     site.store.extract(&DotSet::from_iter([(writer, site.store.seen(writer).unwrap().into_owned())]))
 }
 
 #[test]
-fn a_key_ends_with_all_that_was_written_to_it() {
+fn key_expires_with_all_of_its_writes() {
     for (data_type, operation) in [
         (DataType::GCounter, r#"{"increment":2"#),
         (DataType::LwwRegister, r#"{"set":"x""#),
@@ -37,7 +37,7 @@ fn a_key_ends_with_all_that_was_written_to_it() {
         (DataType::EwFlag, r#"{"enable":true"#),
         (DataType::IVar, r#"{"set":2"#),
     ] {
-        let mut site = at(Site::new(1), 0);
+        let mut site = at(TestReplica::new(1), 0);
         run(&mut site, data_type, &format!(r#"{operation},"expires_in":10}}"#));
         site.set_time(Timestamp(START + 9_999));
         run(&mut site, data_type, &format!("{operation}}}"));
@@ -49,58 +49,60 @@ fn a_key_ends_with_all_that_was_written_to_it() {
 }
 
 #[test]
-fn a_snapshot_that_spans_a_collection_keeps_expired_totals_hidden() {
-    let (counter, mut first, mut second) = (DataType::GCounter, at(Site::new(1), 0), at(Site::new(2), 0));
+fn snapshot_during_gc_keeps_expired_totals_hidden() {
+    let (counter, mut first, mut second) = (DataType::GCounter, at(TestReplica::new(1), 0), at(TestReplica::new(2), 0));
     run(&mut first, counter, r#"{"increment":100,"expires_in":1}"#);
-    second.take(&first);
+    second.merge_from(&first);
     run(&mut second, counter, r#"{"increment":1}"#);
-    let before = piece(&second, 1);
+    let before = writer_chunk(&second, 1);
     second.set_clock(Timestamp(START + 20_000));
     second.store.collect_expired(Timestamp(START + 5_000));
 
-    let mut restored = at(Site::new(3), 20_000);
+    let mut restored = at(TestReplica::new(3), 20_000);
     restored.store.join(&before);
-    restored.store.join(&piece(&second, 2));
+    restored.store.join(&writer_chunk(&second, 2));
     assert_eq!(restored.read(counter), None);
 
     for (horizon_ms, entries) in [(19_999, 1), (20_000, 0)] {
         second.set_clock(Timestamp(START + horizon_ms + 15_000));
         second.store.collect_expired(Timestamp(START + horizon_ms));
-        second.store.assert_sound();
+        second.store.assert_invariants();
         assert_eq!(second.store.entry_count(), entries);
     }
 }
 
 #[test]
-fn a_write_between_the_two_collections_revives_nothing_at_a_peer() {
+fn write_between_gc_phases_revives_nothing_at_peer() {
     for operation in [r#"{"delete":true}"#, r#"{"increment":1,"expires_in":1}"#] {
-        let (counter, mut first, mut second) = (DataType::GCounter, at(Site::new(1), 0), at(Site::new(2), 0));
+        let (counter, mut first, mut second) =
+            (DataType::GCounter, at(TestReplica::new(1), 0), at(TestReplica::new(2), 0));
         run(&mut first, counter, r#"{"increment":100}"#);
-        second.take(&first);
+        second.merge_from(&first);
         run(&mut second, counter, r#"{"increment":1,"expires_in":1}"#);
         set_clocks([&mut first, &mut second], 20_000);
-        first.take(&second);
+        first.merge_from(&second);
         second.store.collect_expired(Timestamp(START + 5_000));
         run(&mut second, counter, operation);
 
         // The peer receives the write's changes, but not the removals made by garbage collection.
-        first.store.join(&piece(&second, 2));
+        first.store.join(&writer_chunk(&second, 2));
         assert_eq!(first.read(counter), second.read(counter), "{operation}");
     }
 }
 
 #[test]
-fn overwriting_an_expired_value_keeps_a_concurrent_one_expired() {
-    let (register, mut first, mut second) = (DataType::MvRegister, at(Site::new(1), 0), at(Site::new(2), 0));
+fn overwrite_keeps_concurrent_value_expired() {
+    let (register, mut first, mut second) =
+        (DataType::MvRegister, at(TestReplica::new(1), 0), at(TestReplica::new(2), 0));
     run(&mut first, register, r#"{"set":"concurrent","expires_in":10}"#);
     second.set_clock(Timestamp(START + 100));
     run(&mut second, register, r#"{"set":"old","expires_in":1}"#);
-    first.take(&second);
+    first.merge_from(&second);
     set_clocks([&mut first, &mut second], 2_000);
     assert_eq!(first.read(register), None);
 
     run(&mut second, register, r#"{"set":"new"}"#);
-    first.take(&second);
+    first.merge_from(&second);
     assert_eq!(first.read(register).as_deref(), Some(r#"["new"]"#));
 
     first.set_time(Timestamp(START + 60_000));
@@ -109,17 +111,17 @@ fn overwriting_an_expired_value_keeps_a_concurrent_one_expired() {
 }
 
 #[test]
-fn an_ignored_deadline_does_not_restore_the_ttl_that_it_overruled() {
-    let (counter, mut cut_off) = (DataType::GCounter, at(Site::new(1), 0));
-    let (mut longer, mut shorter) = (at(Site::new(2), 100), at(Site::new(3), 200));
+fn ignored_deadline_does_not_restore_overridden_ttl() {
+    let (counter, mut cut_off) = (DataType::GCounter, at(TestReplica::new(1), 0));
+    let (mut longer, mut shorter) = (at(TestReplica::new(2), 100), at(TestReplica::new(3), 200));
     run(&mut cut_off, counter, r#"{"increment":1,"expires_in":600}"#);
     run(&mut longer, counter, r#"{"increment":2,"expires_in":40}"#);
     run(&mut shorter, counter, r#"{"increment":4,"expires_in":5}"#);
     cut_off.set_clock(Timestamp(START + 10_000));
     run(&mut cut_off, counter, r#"{"increment":8}"#);
 
-    cut_off.take(&longer);
-    cut_off.take(&shorter);
+    cut_off.merge_from(&longer);
+    cut_off.merge_from(&shorter);
     cut_off.set_time(Timestamp(START + 60_000));
     assert_eq!(cut_off.read(counter).as_deref(), Some("15"));
     cut_off.set_time(Timestamp(START + 601_000));
@@ -127,8 +129,9 @@ fn an_ignored_deadline_does_not_restore_the_ttl_that_it_overruled() {
 }
 
 #[test]
-fn a_peer_with_a_slow_clock_leaves_a_write_after_the_deadline_without_a_ttl() {
-    let (register, mut writer, mut slow) = (DataType::LwwRegister, at(Site::new(1), 0), at(Site::new(2), 900));
+fn slow_peer_does_not_apply_old_ttl_to_new_write() {
+    let (register, mut writer, mut slow) =
+        (DataType::LwwRegister, at(TestReplica::new(1), 0), at(TestReplica::new(2), 900));
     run(&mut writer, register, r#"{"set":"old","expires_in":1}"#);
     writer.set_clock(Timestamp(START + 1_100));
     for _ in 0..10 {
@@ -136,14 +139,14 @@ fn a_peer_with_a_slow_clock_leaves_a_write_after_the_deadline_without_a_ttl() {
     }
     assert_eq!(writer.store.entry_count(), 3, "the value, its marker and the old expiry entry");
 
-    slow.store.join(&piece(&writer, 1));
+    slow.store.join(&writer_chunk(&writer, 1));
     let item = slow.store.take_changed_items().pop_first().unwrap();
     assert!(Uncovered::find(&slow.store, &item).is_none());
 }
 
 #[test]
-fn a_register_that_expires_repeatedly_without_collection_stays_small() {
-    let mut site = Site::new(1);
+fn repeatedly_expiring_register_stays_small_without_gc() {
+    let mut site = TestReplica::new(1);
     for second in 0..200 {
         site.set_clock(Timestamp(START + 1_000 * second));
         run(&mut site, DataType::LwwRegister, r#"{"set":1,"expires_in":0.5}"#);
@@ -152,9 +155,9 @@ fn a_register_that_expires_repeatedly_without_collection_stays_small() {
 }
 
 #[test]
-fn elements_end_one_by_one() {
+fn set_elements_expire_individually() {
     for data_type in [DataType::GSet, DataType::OrSet, DataType::RwSet] {
-        let mut site = at(Site::new(1), 0);
+        let mut site = at(TestReplica::new(1), 0);
         run(&mut site, data_type, r#"{"add":["a","b"],"expires_in":1}"#);
         run(&mut site, data_type, r#"{"add":["b","c"],"expires_in":2}"#);
         run(&mut site, data_type, r#"{"add":["d"]}"#);
@@ -167,8 +170,8 @@ fn elements_end_one_by_one() {
 }
 
 #[test]
-fn what_is_removed_leaves_no_statement_behind() {
-    let mut site = at(Site::new(1), 0);
+fn removal_leaves_no_expiry_entry() {
+    let mut site = at(TestReplica::new(1), 0);
     run(&mut site, DataType::OrSet, r#"{"add":["a"],"expires_in":1}"#);
     run(&mut site, DataType::OrSet, r#"{"remove":["a"]}"#);
     assert_eq!(site.store.entry_count(), 0);
@@ -180,14 +183,14 @@ fn what_is_removed_leaves_no_statement_behind() {
 }
 
 #[test]
-fn a_claim_ends_when_it_says_whatever_a_later_one_said() {
+fn ivar_uses_ttl_of_winning_value() {
     for (won, lost) in [("60", "3"), ("3", "60")] {
-        let (mut left, mut right) = Site::pair(DataType::IVar, &[]);
+        let (mut left, mut right) = TestReplica::pair(DataType::IVar, &[]);
         left = at(left, 0);
         run(&mut left, DataType::IVar, &format!(r#"{{"set":"a","expires_in":{won}}}"#));
         right = at(right, 10);
         run(&mut right, DataType::IVar, &format!(r#"{{"set":"b","expires_in":{lost}}}"#));
-        assert_eq!(Site::agree(&mut left, &mut right, DataType::IVar).as_deref(), Some(r#""a""#));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, DataType::IVar).as_deref(), Some(r#""a""#));
         left.set_time(Timestamp(START + 4_000));
         assert_eq!(left.read(DataType::IVar).is_some(), won == "60", "{won} {lost}");
         left.set_time(Timestamp(START + 60_000));
@@ -196,19 +199,19 @@ fn a_claim_ends_when_it_says_whatever_a_later_one_said() {
 }
 
 #[test]
-fn null_lifts_an_end_that_others_still_repeat() {
-    let (mut left, mut right) = Site::pair(DataType::GCounter, &[r#"{"increment":1,"expires_in":10}"#]);
+fn null_removes_ttl_despite_concurrent_write() {
+    let (mut left, mut right) = TestReplica::pair(DataType::GCounter, &[r#"{"increment":1,"expires_in":10}"#]);
     run(&mut left, DataType::GCounter, r#"{"increment":1,"expires_in":null}"#);
     run(&mut right, DataType::GCounter, r#"{"increment":1}"#);
-    left.take(&right);
+    left.merge_from(&right);
     left.set_time(Timestamp(left.stamp.time().0 + 20_000));
     assert_eq!(left.read(DataType::GCounter).as_deref(), Some("3"));
-    left.set_time(Timestamp(left.stamp.time().0 + LIFTED_MS));
+    left.set_time(Timestamp(left.stamp.time().0 + TTL_REMOVAL_RETENTION_MS));
     assert_eq!((left.read(DataType::GCounter).as_deref(), left.store.oldest_deadline()), (Some("3"), None));
 }
 
 #[test]
-fn a_renewal_that_changes_nothing_survives_who_has_not_heard_of_it() {
+fn no_op_renewal_survives_gc_at_stale_peer() {
     for (data_type, operation) in [
         (DataType::GSet, r#"{"add":["x"]"#),
         (DataType::OrSet, r#"{"add":["x"]"#),
@@ -220,49 +223,49 @@ fn a_renewal_that_changes_nothing_survives_who_has_not_heard_of_it() {
         (DataType::EwFlag, r#"{"enable":true"#),
         (DataType::Map, r#"{"update":{"f":{"type":"maxregister","set":4}}"#),
     ] {
-        for end in ["60", "null"] {
-            let (mut awake, mut asleep) = Site::pair(data_type, &[&format!(r#"{operation},"expires_in":10}}"#)]);
-            run(&mut awake, data_type, &format!(r#"{operation},"expires_in":{end}}}"#));
+        for ttl in ["60", "null"] {
+            let (mut awake, mut asleep) = TestReplica::pair(data_type, &[&format!(r#"{operation},"expires_in":10}}"#)]);
+            run(&mut awake, data_type, &format!(r#"{operation},"expires_in":{ttl}}}"#));
             let value = awake.read(data_type);
             asleep.set_time(Timestamp(asleep.stamp.time().0 + 20_000));
             assert_eq!(asleep.read(data_type), None, "{data_type:?}");
-            assert_eq!(Site::agree(&mut awake, &mut asleep, data_type), value, "{data_type:?} {end}");
+            assert_eq!(TestReplica::converge(&mut awake, &mut asleep, data_type), value, "{data_type:?} {ttl}");
         }
     }
 }
 
 /// Sets the replicas' clocks without running garbage collection.
-fn set_clocks<const N: usize>(sites: [&mut Site; N], ms: u64) {
+fn set_clocks<const N: usize>(sites: [&mut TestReplica; N], ms: u64) {
     sites.into_iter().for_each(|site| site.set_clock(Timestamp(START + ms)));
 }
 
 /// Returns two replicas that have both seen `operations`, applied at `START`.
-fn pair(data_type: DataType, operations: &[&str]) -> (Site, Site) {
-    let (mut left, mut right) = (at(Site::new(1), 0), at(Site::new(2), 0));
+fn pair(data_type: DataType, operations: &[&str]) -> (TestReplica, TestReplica) {
+    let (mut left, mut right) = (at(TestReplica::new(1), 0), at(TestReplica::new(2), 0));
     operations.iter().for_each(|operation| run(&mut left, data_type, operation));
-    right.take(&left);
+    right.merge_from(&left);
     (left, right)
 }
 
 #[test]
-fn a_counter_is_absent_at_its_deadline_and_restarts_at_zero() {
+fn expired_counter_is_absent_and_restarts_at_zero() {
     for counter in [DataType::GCounter, DataType::PnCounter, DataType::BCounter, DataType::LexCounter] {
         let (mut left, mut right) = pair(counter, &[r#"{"increment":5,"expires_in":1}"#]);
         run(&mut right, counter, r#"{"increment":2}"#);
         set_clocks([&mut left, &mut right], 999);
-        assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("7"));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, counter).as_deref(), Some("7"));
         set_clocks([&mut left, &mut right], 1_000);
         assert_eq!((left.read(counter), left.store.visible_key_count(), left.store.key_count()), (None, 0, 1));
         run(&mut left, counter, r#"{"increment":1,"expires_in":1}"#);
         run(&mut right, counter, r#"{"increment":1,"expires_in":1}"#);
-        assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("2"));
+        assert_eq!(TestReplica::converge(&mut left, &mut right, counter).as_deref(), Some("2"));
         left.set_time(Timestamp(START + 2_000));
         assert_eq!((left.store.entry_count(), left.store.key_count()), (0, 0));
     }
 }
 
 #[test]
-fn a_write_at_a_stale_site_is_merged_with_the_extended_value() {
+fn stale_write_merges_with_extended_value() {
     let field = |by| format!(r#""update":{{"f":{{"type":"gcounter","increment":{by}}}}}"#);
     for (data_type, [first, extension, stale], alone, merged) in [
         (DataType::GCounter, [100, 1, 1].map(|by| format!(r#""increment":{by}"#)), "1", "102"),
@@ -278,7 +281,11 @@ fn a_write_at_a_stale_site_is_merged_with_the_extended_value() {
             set_clocks([&mut left, &mut right], 20_000);
             run(&mut right, data_type, &format!("{{{stale}{ttl}}}"));
             assert_eq!(right.read(data_type).as_deref(), Some(alone));
-            assert_eq!(Site::agree(&mut left, &mut right, data_type).as_deref(), Some(merged), "{data_type:?}{ttl}");
+            assert_eq!(
+                TestReplica::converge(&mut left, &mut right, data_type).as_deref(),
+                Some(merged),
+                "{data_type:?}{ttl}"
+            );
             left.set_time(Timestamp(START + 80_000));
             assert_eq!(left.store.entry_count(), 0, "all entries share one deadline: {data_type:?}{ttl}");
         }
@@ -299,7 +306,11 @@ fn a_late_write_stays_in_its_generation() {
             run(&mut right, data_type, &format!(r#"{late},"expires_in":10}}"#));
             set_clocks([&mut left, &mut right], 20_000);
             run(&mut left, data_type, &format!("{next}{ttl}"));
-            assert_eq!(Site::agree(&mut left, &mut right, data_type).as_deref(), Some(expected), "{data_type:?}{ttl}");
+            assert_eq!(
+                TestReplica::converge(&mut left, &mut right, data_type).as_deref(),
+                Some(expected),
+                "{data_type:?}{ttl}"
+            );
             left.set_time(Timestamp(START + 30_000));
             assert_eq!(left.read(data_type).as_deref(), Some(expected), "{data_type:?}{ttl}");
         }
@@ -307,7 +318,7 @@ fn a_late_write_stays_in_its_generation() {
 }
 
 #[test]
-fn a_value_created_after_collection_survives_at_a_site_that_has_not_collected() {
+fn value_written_after_gc_survives_at_lagging_peer() {
     for (data_type, operation) in [(DataType::GCounter, r#"{"increment":1"#), (DataType::LwwRegister, r#"{"set":1"#)] {
         let (mut left, mut right) =
             pair(data_type, &[&format!("{operation}}}"), &format!(r#"{operation},"expires_in":10}}"#)]);
@@ -315,25 +326,25 @@ fn a_value_created_after_collection_survives_at_a_site_that_has_not_collected() 
         let dots = left.run(data_type, &format!("{operation}}}")).unwrap();
         right.store.join(&left.store.extract(&dots));
         right.set_time(Timestamp(START + 30_000));
-        assert_eq!(Site::agree(&mut left, &mut right, data_type).as_deref(), Some("1"), "{data_type:?}");
+        assert_eq!(TestReplica::converge(&mut left, &mut right, data_type).as_deref(), Some("1"), "{data_type:?}");
     }
 }
 
 #[test]
-fn a_first_ttl_covers_the_totals_of_other_writers_and_concurrent_ones() {
+fn first_ttl_covers_existing_and_concurrent_totals() {
     let counter = DataType::PnCounter;
     let (mut left, mut right) = pair(counter, &[r#"{"increment":5}"#]);
     run(&mut right, counter, r#"{"increment":0,"expires_in":10}"#);
     run(&mut left, counter, r#"{"increment":1}"#);
     let key = (Cell::of_key("key", counter), Vec::new());
     assert!(Uncovered::find(&right.store, &key).is_none());
-    right.take(&left);
+    right.merge_from(&left);
     let uncovered = Uncovered::find(&right.store, &key).expect("the new total has missed the TTL");
     let mut write = Write::begin(&mut right.store, WriterId(2), usize::MAX);
     uncovered.cover(&mut write, &key).unwrap();
     write.commit();
     set_clocks([&mut left, &mut right], 10_000);
-    assert_eq!(Site::agree(&mut left, &mut right, counter), None);
+    assert_eq!(TestReplica::converge(&mut left, &mut right, counter), None);
     run(&mut left, counter, r#"{"increment":2,"expires_in":1}"#);
     assert_eq!(left.read(counter).as_deref(), Some("2"), "the covered total stays expired");
     left.set_time(Timestamp(START + 11_000));
@@ -348,12 +359,12 @@ fn a_deadline_before_a_later_write_is_ignored() {
     run(&mut right, counter, r#"{"increment":1,"expires_in":1}"#);
     set_clocks([&mut left, &mut right], 5_000);
     run(&mut left, counter, r#"{"increment":1}"#);
-    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("7"));
+    assert_eq!(TestReplica::converge(&mut left, &mut right, counter).as_deref(), Some("7"));
 }
 
 #[test]
 fn expired_generations_are_bounded() {
-    let mut site = at(Site::new(1), 0);
+    let mut site = at(TestReplica::new(1), 0);
     for ms in 0..200 {
         set_clocks([&mut site], ms);
         run(&mut site, DataType::GCounter, r#"{"increment":1,"expires_in":0.001}"#);
@@ -368,43 +379,43 @@ fn a_ttl_of_an_older_format_is_extended_and_expires() {
     let (mut left, mut right) = pair(counter, &[]);
     (left.store.ttl_format, right.store.ttl_format) = (TtlFormat::Plain, TtlFormat::Plain);
     run(&mut left, counter, r#"{"increment":5}"#);
-    right.take(&left);
+    right.merge_from(&left);
     run(&mut right, counter, r#"{"increment":1,"expires_in":10}"#);
-    left.take(&right);
+    left.merge_from(&right);
     assert!(!left.store.has_ttls_with_generations());
     left.store.ttl_format = TtlFormat::Generations;
     run(&mut left, counter, r#"{"increment":1,"expires_in":60}"#);
     set_clocks([&mut left, &mut right], 10_000);
     assert_eq!(right.read(counter), None);
-    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("7"));
+    assert_eq!(TestReplica::converge(&mut left, &mut right, counter).as_deref(), Some("7"));
     left.set_time(Timestamp(START + 60_000));
     assert_eq!(left.store.entry_count(), 0);
 }
 
 #[test]
-fn who_slept_through_the_end_does_not_bring_it_back() {
-    let (mut awake, mut asleep) = Site::pair(DataType::OrSet, &[r#"{"add":["a"],"expires_in":10}"#]);
+fn dormant_replica_does_not_revive_expired_value() {
+    let (mut awake, mut asleep) = TestReplica::pair(DataType::OrSet, &[r#"{"add":["a"],"expires_in":10}"#]);
     awake.set_time(Timestamp(awake.stamp.time().0 + 20_000));
     assert_eq!(awake.read(DataType::OrSet), None);
-    asleep.take(&awake);
-    awake.take(&asleep);
+    asleep.merge_from(&awake);
+    awake.merge_from(&asleep);
     assert_eq!((awake.read(DataType::OrSet), asleep.read(DataType::OrSet)), (None, None));
 }
 
 #[test]
-fn a_renewal_beside_the_end_survives() {
-    let (mut early, mut late) = Site::pair(DataType::OrSet, &[r#"{"add":["a"],"expires_in":10}"#]);
+fn renewal_concurrent_with_expiry_survives() {
+    let (mut early, mut late) = TestReplica::pair(DataType::OrSet, &[r#"{"add":["a"],"expires_in":10}"#]);
     run(&mut late, DataType::OrSet, r#"{"add":["a"],"expires_in":60}"#);
     early.set_time(Timestamp(early.stamp.time().0 + 20_000));
     assert_eq!(early.read(DataType::OrSet), None);
-    assert_eq!(Site::agree(&mut early, &mut late, DataType::OrSet).as_deref(), Some(r#"["a"]"#));
+    assert_eq!(TestReplica::converge(&mut early, &mut late, DataType::OrSet).as_deref(), Some(r#"["a"]"#));
     early.set_time(Timestamp(early.stamp.time().0 + 70_000));
     assert_eq!(early.read(DataType::OrSet), None, "the renewed TTL still expires");
 }
 
 #[test]
-fn fields_of_a_map_end_one_by_one() {
-    let mut site = at(Site::new(1), 0);
+fn map_fields_expire_individually() {
+    let mut site = at(TestReplica::new(1), 0);
     let update = r#"{"update":{"a":{"type":"lwwregister","set":1},
         "b":{"type":"gcounter","increment":1,"expires_in":5},
         "c":{"type":"map","update":{"d":{"type":"orset","add":["x"]}}}},"expires_in":1}"#;
@@ -421,8 +432,8 @@ proptest! {
     /// Regardless of merge order, no entries remain once all replicas have merged after the last
     /// deadline.
     #[test]
-    fn nothing_that_ended_stays(steps in prop::collection::vec((0..3_usize, 0..4_u8, 1..30_u64), 1..30)) {
-        let mut sites = [Site::new(1), Site::new(2), Site::new(3)].map(|site| at(site, 0));
+    fn expired_entries_are_eventually_collected(steps in prop::collection::vec((0..3_usize, 0..4_u8, 1..30_u64), 1..30)) {
+        let mut sites = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)].map(|site| at(site, 0));
         for (at, (which, what, seconds)) in steps.into_iter().enumerate() {
             let now = Timestamp(START + 1_000 * at as u64);
             sites.iter_mut().for_each(|site| site.set_time(now));
@@ -435,15 +446,15 @@ proptest! {
                 _ => {
                     let [first, second, third] = &mut sites;
                     let (one, other) = match which { 0 => (first, second), 1 => (second, third), _ => (third, first) };
-                    one.take(other);
-                    other.take(one);
+                    one.merge_from(other);
+                    other.merge_from(one);
                 }
             }
         }
         sites.iter_mut().for_each(|site| site.set_time(Timestamp(START + 100_000)));
         let [mut first, second, third] = sites;
-        first.take(&second);
-        first.take(&third);
+        first.merge_from(&second);
+        first.merge_from(&third);
         first.set_time(Timestamp(START + 100_000));
         prop_assert_eq!(first.store.entry_count(), 0);
     }
@@ -454,8 +465,8 @@ fn a_cover_that_arrives_before_its_total_is_kept() {
     let counter = DataType::GCounter;
     let (mut writer, mut late) = pair(counter, &[]);
     let total = writer.run(counter, r#"{"increment":5}"#).unwrap();
-    let mut other = at(Site::new(3), 0);
-    other.take(&writer);
+    let mut other = at(TestReplica::new(3), 0);
+    other.merge_from(&writer);
     let ttl = other.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
     late.store.join(&other.store.extract(&ttl));
     run(&mut late, counter, r#"{"increment":1}"#);
@@ -467,66 +478,66 @@ fn a_cover_that_arrives_before_its_total_is_kept() {
 
 /// Returns two bootstrapping replicas, which do not know yet whether the cluster has members that
 /// need the older TTL format.
-fn undecided_pair() -> [Site; 2] {
+fn undecided_pair() -> [TestReplica; 2] {
     [1, 2].map(|number| {
-        let writer = WriterId::fresh(Timestamp(START), &mut || number << 32).with_generations();
-        let mut site = at(Site::new(writer.0), 0);
+        let writer = WriterId::generate(Timestamp(START), &mut || number << 32).with_generations();
+        let mut site = at(TestReplica::new(writer.0), 0);
         site.store.ttl_format = TtlFormat::Undecided;
         site
     })
 }
 
 #[test]
-fn a_plain_statement_of_a_bootstrapping_replica_keeps_other_totals_expiring() {
+fn ttl_set_during_bootstrap_expires_other_totals() {
     let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
     run(&mut left, counter, r#"{"increment":5,"expires_in":4}"#);
-    right.take(&left);
+    right.merge_from(&left);
     set_clocks([&mut left, &mut right], 100);
     run(&mut right, counter, r#"{"increment":1,"expires_in":1}"#);
     set_clocks([&mut left, &mut right], 1_100);
-    assert_eq!(Site::agree(&mut left, &mut right, counter), None);
+    assert_eq!(TestReplica::converge(&mut left, &mut right, counter), None);
 }
 
 #[test]
-fn repeated_extensions_at_a_bootstrapping_replica_keep_other_totals() {
+fn extensions_during_bootstrap_keep_other_totals() {
     let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
     run(&mut left, counter, r#"{"increment":100,"expires_in":4}"#);
-    right.take(&left);
+    right.merge_from(&left);
     for at_ms in [3_000, 6_000, 9_000] {
         set_clocks([&mut left, &mut right], at_ms);
         run(&mut right, counter, r#"{"increment":1,"expires_in":4}"#);
     }
-    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("103"));
+    assert_eq!(TestReplica::converge(&mut left, &mut right, counter).as_deref(), Some("103"));
 }
 
 #[test]
-fn a_bootstrapping_replica_bounds_the_statements_of_an_item() {
+fn expiry_entries_are_bounded_during_bootstrap() {
     let (counter, [mut site, _]) = (DataType::GCounter, undecided_pair());
     let extension = r#"{"increment":1,"expires_in":60}"#;
-    (0..PLAIN_STATEMENTS_MAX).for_each(|_| run(&mut site, counter, extension));
-    assert_eq!(site.run(counter, extension), Err(Refusal::NotYet));
+    (0..PLAIN_EXPIRY_ENTRIES_MAX).for_each(|_| run(&mut site, counter, extension));
+    assert_eq!(site.run(counter, extension), Err(RequestError::NotYet));
     site.store.ttl_format = TtlFormat::Generations;
     run(&mut site, counter, extension);
-    assert_eq!(site.read(counter), Some((PLAIN_STATEMENTS_MAX + 1).to_string()));
+    assert_eq!(site.read(counter), Some((PLAIN_EXPIRY_ENTRIES_MAX + 1).to_string()));
 }
 
 #[test]
-fn a_bootstrapping_replica_defers_a_ttl_that_it_could_not_apply_to_all_totals() {
+fn bootstrap_defers_ttl_that_would_miss_totals() {
     let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
     run(&mut left, counter, r#"{"increment":5}"#);
-    right.take(&left);
-    assert_eq!(right.run(counter, r#"{"increment":1,"expires_in":1}"#), Err(Refusal::NotYet));
+    right.merge_from(&left);
+    assert_eq!(right.run(counter, r#"{"increment":1,"expires_in":1}"#), Err(RequestError::NotYet));
     assert_eq!(right.read(counter).as_deref(), Some("5"));
 }
 
 #[test]
-fn an_observed_deletion_leaves_the_deadline_to_the_totals_that_it_spares() {
+fn observed_delete_keeps_ttl_of_remaining_totals() {
     let counter = DataType::GCounter;
     let (mut left, mut right) = pair(counter, &[r#"{"increment":1,"expires_in":10}"#]);
-    let observed = Observed { writers: [(WriterId(1), Seq(2))].into(), ..Observed::default() };
-    let mut other = at(Site::new(3), 0);
+    let observed = ObservedContext { writers: [(WriterId(1), Seq(2))].into(), ..ObservedContext::default() };
+    let mut other = at(TestReplica::new(3), 0);
     run(&mut other, counter, r#"{"increment":5}"#);
-    right.take(&other);
+    right.merge_from(&other);
     let key = (Cell::of_key("key", counter), Vec::new());
     let uncovered = Uncovered::find(&right.store, &key).expect("the total has missed the TTL");
     let mut write = Write::begin(&mut right.store, WriterId(2), usize::MAX);
@@ -534,17 +545,17 @@ fn an_observed_deletion_leaves_the_deadline_to_the_totals_that_it_spares() {
     write.commit();
     set_clocks([&mut left, &mut right], 10_000);
     right.run_observing(counter, r#"{"delete":true}"#, Some(&observed)).unwrap();
-    assert_eq!(Site::agree(&mut left, &mut right, counter), None);
+    assert_eq!(TestReplica::converge(&mut left, &mut right, counter), None);
 }
 
 #[test]
-fn a_bootstrapping_replica_does_not_replace_its_own_expired_total() {
+fn bootstrap_defers_replacing_own_expired_total() {
     let (counter, [mut left, mut right]) = (DataType::GCounter, undecided_pair());
     run(&mut left, counter, r#"{"increment":5,"expires_in":1}"#);
-    right.take(&left);
+    right.merge_from(&left);
     set_clocks([&mut left, &mut right], 100);
     run(&mut right, counter, r#"{"increment":1,"expires_in":60}"#);
     set_clocks([&mut left, &mut right], 1_100);
-    assert_eq!(left.run(counter, r#"{"increment":2}"#), Err(Refusal::NotYet));
-    assert_eq!(Site::agree(&mut left, &mut right, counter).as_deref(), Some("6"));
+    assert_eq!(left.run(counter, r#"{"increment":2}"#), Err(RequestError::NotYet));
+    assert_eq!(TestReplica::converge(&mut left, &mut right, counter).as_deref(), Some("6"));
 }

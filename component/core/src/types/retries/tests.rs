@@ -2,22 +2,22 @@
 
 use super::*;
 use crate::time::Timestamp;
-use crate::types::site::Site;
+use crate::types::test_replica::TestReplica;
 
 /// Returns two replicas whose clocks differ by a second. `has_generations` selects current or older
 /// writer ids.
-fn sites(has_generations: bool) -> [Site; 2] {
+fn sites(has_generations: bool) -> [TestReplica; 2] {
     [1, 2].map(|number| {
         let now = Timestamp(1_800_000_000_000 + number * 1_000);
-        let id = WriterId::fresh(now, &mut || number << 32);
-        let mut site = Site::new(if has_generations { id.with_generations() } else { id }.0);
+        let id = WriterId::generate(now, &mut || number << 32);
+        let mut site = TestReplica::new(if has_generations { id.with_generations() } else { id }.0);
         site.set_clock(now);
         site
     })
 }
 
 /// Returns replica pairs for both writer id versions, in both orders.
-fn cases() -> impl Iterator<Item = [Site; 2]> {
+fn cases() -> impl Iterator<Item = [TestReplica; 2]> {
     [(false, false), (false, true), (true, false), (true, true)].into_iter().map(|(has_generations, is_swapped)| {
         let [one, other] = sites(has_generations);
         if is_swapped { [other, one] } else { [one, other] }
@@ -26,15 +26,15 @@ fn cases() -> impl Iterator<Item = [Site; 2]> {
 
 /// Syncs both replicas, lets each deduplicate the attempts independently, syncs again and returns
 /// the value.
-fn settle(left: &mut Site, right: &mut Site, data_type: DataType) -> Option<String> {
-    Site::agree(left, right, data_type);
+fn settle(left: &mut TestReplica, right: &mut TestReplica, data_type: DataType) -> Option<String> {
+    TestReplica::converge(left, right, data_type);
     left.merge_attempts();
     right.merge_attempts();
-    Site::agree(left, right, data_type)
+    TestReplica::converge(left, right, data_type)
 }
 
 #[test]
-fn what_is_removed_from_one_attempt_is_gone_from_both() {
+fn removing_one_attempt_removes_both() {
     const DELETE: &str = r#"{"delete":true}"#;
     for (data_type, write, then, expected) in [
         (DataType::GCounter, r#"{"increment":5}"#, DELETE, None),
@@ -52,8 +52,8 @@ fn what_is_removed_from_one_attempt_is_gone_from_both() {
         (DataType::Map, r#"{"update":{"f":{"type":"gcounter","increment":1}}}"#, r#"{"remove":["f"]}"#, None),
     ] {
         for [mut active, mut cut_off] in cases() {
-            cut_off.run_once(data_type, write);
-            active.run_once(data_type, write);
+            cut_off.run_idempotent(data_type, write);
+            active.run_idempotent(data_type, write);
             active.run(data_type, then).unwrap();
             assert_eq!(settle(&mut active, &mut cut_off, data_type).as_deref(), expected, "{write} then {then}");
         }
@@ -61,12 +61,12 @@ fn what_is_removed_from_one_attempt_is_gone_from_both() {
 }
 
 #[test]
-fn a_removal_that_arrives_after_the_attempts_were_merged_removes_both() {
+fn removal_after_deduplication_removes_both() {
     for (data_type, write) in [(DataType::GCounter, r#"{"increment":5}"#), (DataType::OrSet, r#"{"add":[1]}"#)] {
         for [mut active, mut other] in cases().skip(2) {
-            other.run_once(data_type, write);
-            active.run_once(data_type, write);
-            other.take(&active);
+            other.run_idempotent(data_type, write);
+            active.run_idempotent(data_type, write);
+            other.merge_from(&active);
             other.merge_attempts();
             assert_eq!(other.read(data_type), active.read(data_type), "two attempts read as one");
             active.run(data_type, r#"{"delete":true}"#).unwrap();
@@ -77,70 +77,70 @@ fn a_removal_that_arrives_after_the_attempts_were_merged_removes_both() {
 }
 
 #[test]
-fn an_earlier_attempt_that_wrote_nothing_does_not_remove_a_later_one() {
+fn no_op_first_attempt_does_not_remove_retry() {
     let [mut first, mut second] = sites(true);
     first.run(DataType::GSet, r#"{"add":[1]}"#).unwrap();
-    second.take(&first);
+    second.merge_from(&first);
     second.run(DataType::GSet, r#"{"delete":true}"#).unwrap();
-    first.run_once(DataType::GSet, r#"{"add":[1]}"#);
-    second.run_once(DataType::GSet, r#"{"add":[1]}"#);
+    first.run_idempotent(DataType::GSet, r#"{"add":[1]}"#);
+    second.run_idempotent(DataType::GSet, r#"{"add":[1]}"#);
     assert_eq!(settle(&mut first, &mut second, DataType::GSet).as_deref(), Some("[1]"));
 }
 
 #[test]
 fn a_late_retry_does_not_shorten_an_extended_ttl() {
     let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
-    first.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+    first.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
     first.run(counter, r#"{"increment":1,"expires_in":600}"#).unwrap();
-    second.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+    second.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
     settle(&mut first, &mut second, counter);
     first.set_time(first.stamp.time().plus_ms(60_000));
     assert_eq!(first.read(counter).as_deref(), Some("6"));
 }
 
 #[test]
-fn a_retry_that_replaced_an_extension_does_not_yield_to_an_older_ttl() {
+fn retry_replacing_extension_beats_older_ttl() {
     let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
-    first.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    first.run_idempotent(counter, r#"{"increment":5,"expires_in":600}"#);
     first.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
     second.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
-    second.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    second.run_idempotent(counter, r#"{"increment":5,"expires_in":600}"#);
     settle(&mut first, &mut second, counter);
     first.set_time(first.stamp.time().plus_ms(60_000));
     assert_eq!(first.read(counter).as_deref(), Some("8"));
 }
 
 #[test]
-fn a_retry_that_replaced_an_extension_does_not_yield_to_an_overruled_ttl() {
+fn retry_replacing_extension_beats_overridden_ttl() {
     let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
     let start = first.stamp.time();
-    let mut third = Site::new(WriterId::fresh(start, &mut || 3 << 32).with_generations().0);
-    first.run_once(counter, r#"{"increment":5,"expires_in":null}"#);
+    let mut third = TestReplica::new(WriterId::generate(start, &mut || 3 << 32).with_generations().0);
+    first.run_idempotent(counter, r#"{"increment":5,"expires_in":null}"#);
     third.set_clock(start.plus_ms(200));
     third.run(counter, r#"{"increment":10,"expires_in":null}"#).unwrap();
     first.set_clock(start.plus_ms(500));
     first.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
     second.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
-    second.run_once(counter, r#"{"increment":5,"expires_in":null}"#);
-    first.take(&third);
+    second.run_idempotent(counter, r#"{"increment":5,"expires_in":null}"#);
+    first.merge_from(&third);
     settle(&mut first, &mut second, counter);
     first.set_time(first.stamp.time().plus_ms(60_000));
     assert_eq!(first.read(counter).as_deref(), Some("18"));
 }
 
 #[test]
-fn a_retry_does_not_yield_to_a_ttl_that_a_peer_has_collected() {
+fn retry_ignores_ttl_collected_by_peer() {
     let (counter, [mut first, mut cut_off]) = (DataType::GCounter, sites(true));
     let start = first.stamp.time();
-    first.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+    first.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
     first.run(counter, r#"{"increment":1,"expires_in":20}"#).unwrap();
     cut_off.run(counter, r#"{"increment":100,"expires_in":10}"#).unwrap();
-    cut_off.run_once(counter, r#"{"increment":5,"expires_in":10}"#);
+    cut_off.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
 
     // The peer's writes arrive through the inbox first. Its garbage collection is seen only later,
     // through repair.
     cut_off.set_clock(start.plus_ms(60_000));
-    cut_off.take(&first);
+    cut_off.merge_from(&first);
     cut_off.merge_attempts();
     first.set_clock(start.plus_ms(60_000));
     first.store.collect_expired(start.plus_ms(45_000));
@@ -148,16 +148,16 @@ fn a_retry_does_not_yield_to_a_ttl_that_a_peer_has_collected() {
 }
 
 #[test]
-fn collecting_a_retried_write_does_not_revive_an_overruled_ttl() {
+fn gc_of_retry_does_not_revive_overridden_ttl() {
     let (set, [mut first, mut second]) = (DataType::OrSet, sites(true));
     let start = first.stamp.time();
-    let mut third = Site::new(WriterId::fresh(start, &mut || 3 << 32).with_generations().0);
+    let mut third = TestReplica::new(WriterId::generate(start, &mut || 3 << 32).with_generations().0);
     third.set_clock(start);
     third.run(set, r#"{"add":[1],"expires_in":600}"#).unwrap();
     first.set_clock(start.plus_ms(500));
-    first.run_once(set, r#"{"add":[1],"expires_in":5}"#);
-    second.run_once(set, r#"{"add":[1],"expires_in":5}"#);
-    first.take(&third);
+    first.run_idempotent(set, r#"{"add":[1],"expires_in":5}"#);
+    second.run_idempotent(set, r#"{"add":[1],"expires_in":5}"#);
+    first.merge_from(&third);
     settle(&mut first, &mut second, set);
     first.set_clock(start.plus_ms(30_000));
     first.store.collect_expired(start.plus_ms(15_000));
@@ -168,17 +168,17 @@ fn collecting_a_retried_write_does_not_revive_an_overruled_ttl() {
 }
 
 #[test]
-fn a_retried_ttl_survives_a_concurrent_replacement_of_its_value() {
+fn retried_ttl_survives_concurrent_overwrite() {
     let (register, [mut first, mut second]) = (DataType::MaxRegister, sites(true));
-    let mut third = Site::new(WriterId::fresh(first.stamp.time(), &mut || 3 << 32).with_generations().0);
+    let mut third = TestReplica::new(WriterId::generate(first.stamp.time(), &mut || 3 << 32).with_generations().0);
     third.set_clock(first.stamp.time());
     third.run(register, r#"{"set":8}"#).unwrap();
     for site in [&mut first, &mut second] {
-        site.take(&third);
-        site.run_once(register, r#"{"set":1,"expires_in":60}"#);
+        site.merge_from(&third);
+        site.run_idempotent(register, r#"{"set":1,"expires_in":60}"#);
     }
     third.run(register, r#"{"set":9}"#).unwrap();
-    first.take(&third);
+    first.merge_from(&third);
     settle(&mut first, &mut second, register);
     let item = first.store.item(&Cell::of_key("key", register), &[]);
     assert!(item.current().is_some(), "a replica will cover the new value with this TTL");
@@ -188,75 +188,75 @@ fn a_retried_ttl_survives_a_concurrent_replacement_of_its_value() {
 fn a_late_retry_does_not_extend_a_shortened_ttl() {
     let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
     first.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
-    second.take(&first);
-    first.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    second.merge_from(&first);
+    first.run_idempotent(counter, r#"{"increment":5,"expires_in":600}"#);
     first.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
-    second.run_once(counter, r#"{"increment":5,"expires_in":600}"#);
+    second.run_idempotent(counter, r#"{"increment":5,"expires_in":600}"#);
     assert_eq!(settle(&mut first, &mut second, counter).as_deref(), Some("8"));
     first.set_time(first.stamp.time().plus_ms(60_000));
     assert_eq!(first.read(counter), None);
 }
 
 #[test]
-fn two_writes_retried_in_the_opposite_order_do_not_remove_each_other() {
+fn reordered_retries_do_not_remove_each_other() {
     for (data_type, [first, second], expected) in [
         (DataType::LwwRegister, [r#"{"set":1}"#, r#"{"set":2}"#], "2"),
         (DataType::OrSet, [r#"{"add":[1]}"#, r#"{"add":[1,2]}"#], "[1,2]"),
     ] {
         let [mut cut_off, mut active] = sites(true);
-        cut_off.run_once(data_type, first);
-        cut_off.run_once(data_type, second);
-        active.run_once(data_type, second);
-        active.run_once(data_type, first);
+        cut_off.run_idempotent(data_type, first);
+        cut_off.run_idempotent(data_type, second);
+        active.run_idempotent(data_type, second);
+        active.run_idempotent(data_type, first);
         assert_eq!(settle(&mut active, &mut cut_off, data_type).as_deref(), Some(expected));
     }
 }
 
 #[test]
-fn opposite_retries_within_one_millisecond_do_not_remove_each_other() {
+fn simultaneous_reordered_retries_keep_one_value() {
     let (register, [mut left, mut right]) = (DataType::MvRegister, sites(true));
     left.stamp = right.stamp;
     for (site, operations) in
         [(&mut left, [r#"{"set":1}"#, r#"{"set":2}"#]), (&mut right, [r#"{"set":2}"#, r#"{"set":1}"#])]
     {
-        operations.into_iter().for_each(|operation| site.run_once(register, operation));
+        operations.into_iter().for_each(|operation| site.run_idempotent(register, operation));
     }
     let value = settle(&mut left, &mut right, register);
     assert!(matches!(value.as_deref(), Some("[1]" | "[2]")), "{value:?}");
 }
 
 #[test]
-fn a_late_retry_does_not_restore_a_value_that_another_retry_overwrote() {
+fn late_retry_does_not_restore_overwritten_value() {
     let (register, [mut first, mut second]) = (DataType::MvRegister, sites(true));
-    first.run_once(register, r#"{"set":1}"#);
-    second.run_once(register, r#"{"set":2}"#);
-    second.run_once(register, r#"{"set":1}"#);
+    first.run_idempotent(register, r#"{"set":1}"#);
+    second.run_idempotent(register, r#"{"set":2}"#);
+    second.run_idempotent(register, r#"{"set":1}"#);
     second.run(register, r#"{"delete":true}"#).unwrap();
     assert_eq!(settle(&mut first, &mut second, register), None);
-    let mut late = Site::new(WriterId::fresh(second.stamp.time(), &mut || 3 << 32).with_generations().0);
+    let mut late = TestReplica::new(WriterId::generate(second.stamp.time(), &mut || 3 << 32).with_generations().0);
     late.stamp = Stamp::at(second.stamp.time().plus_ms(60_000));
     late.run(register, r#"{"set":0}"#).unwrap();
-    late.run_once(register, r#"{"set":2}"#);
+    late.run_idempotent(register, r#"{"set":2}"#);
     assert_eq!(settle(&mut late, &mut second, register), None);
 }
 
 #[test]
-fn a_skipped_element_does_not_protect_the_others_of_its_request() {
+fn skipped_element_does_not_protect_other_elements() {
     let (set, [mut first, mut second]) = (DataType::GSet, sites(true));
     first.run(set, r#"{"add":[1]}"#).unwrap();
-    first.run_once(set, r#"{"add":[1,2]}"#);
+    first.run_idempotent(set, r#"{"add":[1,2]}"#);
     first.run(set, r#"{"delete":true}"#).unwrap();
-    second.run_once(set, r#"{"add":[1,2]}"#);
+    second.run_idempotent(set, r#"{"add":[1,2]}"#);
     assert_eq!(settle(&mut first, &mut second, set).as_deref(), Some("[1]"));
 }
 
 #[test]
-fn a_retry_that_wrote_nothing_does_not_remove_the_first_attempt() {
+fn no_op_retry_does_not_remove_first_attempt() {
     let (register, [mut first, mut stale]) = (DataType::MaxRegister, sites(true));
     first.run(register, r#"{"set":100}"#).unwrap();
-    stale.take(&first);
+    stale.merge_from(&first);
     first.run(register, r#"{"delete":true}"#).unwrap();
-    first.run_once(register, r#"{"set":7}"#);
-    stale.run_once(register, r#"{"set":7}"#);
+    first.run_idempotent(register, r#"{"set":7}"#);
+    stale.run_idempotent(register, r#"{"set":7}"#);
     assert_eq!(settle(&mut first, &mut stale, register).as_deref(), Some("7"));
 }

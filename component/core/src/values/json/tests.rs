@@ -5,12 +5,12 @@ use serde_json::Value;
 
 use super::*;
 
-fn kept(text: &str) -> String {
+fn round_tripped(text: &str) -> String {
     read(text).unwrap_or_else(|why| panic!("{text}: {why:?}")).canonical(number::written)
 }
 
 #[test]
-fn a_value_keeps_its_numbers_as_they_were_written() {
+fn numbers_keep_their_original_text() {
     for number in [
         "10769150350006150715113082367",
         "363896575396806667",
@@ -21,33 +21,33 @@ fn a_value_keeps_its_numbers_as_they_were_written() {
         "-0",
         "3.14159265358979323846264338327950288",
     ] {
-        assert_eq!(kept(number), number);
-        let spread = format!(r#" {{ "b" : [ {number} ] , "a" : {number}}} "#);
-        assert_eq!(kept(&spread), format!(r#"{{"a":{number},"b":[{number}]}}"#));
+        assert_eq!(round_tripped(number), number);
+        let with_whitespace = format!(r#" {{ "b" : [ {number} ] , "a" : {number}}} "#);
+        assert_eq!(round_tripped(&with_whitespace), format!(r#"{{"a":{number},"b":[{number}]}}"#));
     }
 }
 
 #[test]
-fn texts_lose_the_escapes_that_they_do_not_need() {
+fn unnecessary_escapes_are_removed() {
     for (sent, expected) in [
         (r#""\u0061\/\u00e9\ud83c\udfb5""#, "\"a/é🎵\""),
         (r#""\b\f\n\r\t\"\\\u0000\u001F""#, r#""\b\f\n\r\t\"\\\u0000\u001f""#),
         ("\"\u{7f}\u{2028}\"", "\"\u{7f}\u{2028}\""),
     ] {
-        assert_eq!(kept(sent), expected);
+        assert_eq!(round_tripped(sent), expected);
     }
 }
 
 #[test]
-fn memory_is_bounded_while_a_value_is_read() {
+fn parsing_enforces_memory_limit() {
     for text in ["[[1],[2],[3]]", r#"{"a":{"b":1}}"#, "[1,2]"] {
         let read = |bytes| Json::read(check(text).unwrap(), NESTING_MAX, bytes).map(|_| ());
-        assert_eq!((read(150), read(10_000)), (Err(Refusal::PayloadTooLarge), Ok(())), "{text}");
+        assert_eq!((read(150), read(10_000)), (Err(RequestError::PayloadTooLarge), Ok(())), "{text}");
     }
 }
 
 #[test]
-fn a_long_value_is_shown_by_its_ends() {
+fn excerpt_keeps_start_and_end_of_long_value() {
     assert_eq!(excerpt(r#""short""#), r#""short""#);
     let long = format!("\"é{}\\ud83c\"", "x".repeat(1000));
     assert_eq!(excerpt(&long), format!("\"é{}…{}\\ud83c\"", "x".repeat(22), "x".repeat(17)));
@@ -77,7 +77,7 @@ fn value() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn a_text_is_appended_as_serde_json_writes_it(content in "[a\"\\\\/\\x00\\x1f \\x7fé\\u{2028}]{0,3}") {
+    fn push_text_matches_serde_json(content in "[a\"\\\\/\\x00\\x1f \\x7fé\\u{2028}]{0,3}") {
         let mut json = String::new();
         push_text(&mut json, &content);
         prop_assert_eq!(json, text(&content));
@@ -86,11 +86,11 @@ proptest! {
     /// Older versions stored the output of `serde_json`, so the canonical form must match it for
     /// all 64-bit numbers.
     #[test]
-    fn a_value_of_64_bit_numbers_has_the_text_that_serde_json_gives_it(value in value()) {
+    fn canonical_form_matches_serde_json_for_64_bit_numbers(value in value()) {
         let numbers: [fn(&str) -> Cow<'_, str>; 3] = [number::written, number::canonical, number::rounded];
         let compact = value.to_string();
-        let spread = serde_json::to_string_pretty(&value).unwrap();
-        for text in [&compact, &spread] {
+        let with_whitespace = serde_json::to_string_pretty(&value).unwrap();
+        for text in [&compact, &with_whitespace] {
             for number in numbers {
                 prop_assert_eq!(&read(text).unwrap().canonical(number), &compact);
             }
@@ -100,18 +100,18 @@ proptest! {
     /// The parser accepts the same inputs as `serde_json`, apart from duplicate names. Well-formed
     /// input that is rejected gets a specific error message.
     #[test]
-    fn what_is_taken_is_what_serde_json_takes(
+    fn accepts_the_same_input_as_serde_json(
         text in r#"([\[\]{}":, \\]|\\u[dD][89a-fA-F][0-9a-f]{2}|\\[bnu"x]|-?[01]{1,2}(\.[0-9]{0,2})?([eE][+-]?[0-9]{0,3})?|null|tru|e|"a":){0,12}"#,
     ) {
-        let general = serde_json::from_str::<Value>(&text);
+        let reference = serde_json::from_str::<Value>(&text);
         match read(&text) {
             Ok(read) => {
-                let kept = read.canonical(number::written);
-                prop_assert_eq!(serde_json::from_str::<Value>(&kept).ok(), general.ok());
+                let round_tripped = read.canonical(number::written);
+                prop_assert_eq!(serde_json::from_str::<Value>(&round_tripped).ok(), reference.ok());
             }
-            Err(Refusal::BadJson(why)) if why.contains("not JSON") => prop_assert!(general.is_err()),
-            Err(Refusal::BadJson(why)) => {
-                prop_assert!(general.is_err() && (why.contains("surrogate") || why.contains("beyond")), "{}", why);
+            Err(RequestError::BadJson(why)) if why.contains("not JSON") => prop_assert!(reference.is_err()),
+            Err(RequestError::BadJson(why)) => {
+                prop_assert!(reference.is_err() && (why.contains("surrogate") || why.contains("beyond")), "{}", why);
             }
             Err(other) => prop_assert!(other.message().contains("twice"), "{:?}", other),
         }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[test]
-fn equal_fractions_have_one_form_and_integers_keep_theirs() {
+fn canonical_form_unifies_floats_and_keeps_integers() {
     for (forms, expected) in [
         (&["1"][..], "1"),
         (&["1.0", "1e0", "10E-1", "1.00", "0.1e1"], "1.0"),
@@ -27,7 +27,7 @@ fn equal_fractions_have_one_form_and_integers_keep_theirs() {
 }
 
 #[test]
-fn a_long_integer_is_found_under_the_form_that_earlier_versions_gave_it() {
+fn rounded_form_matches_older_versions() {
     for (sent, stored) in [
         ("10769150350006150715113082367", "1.076915035000615e+28"),
         ("18446744073709551616", "1.8446744073709552e+19"),
@@ -40,7 +40,7 @@ fn a_long_integer_is_found_under_the_form_that_earlier_versions_gave_it() {
 }
 
 #[test]
-fn what_not_everybody_could_read_is_refused_with_its_reason() {
+fn out_of_range_numbers_are_rejected_with_a_reason() {
     for (number, reason) in [
         ("12e4567", "the number 12e4567 is beyond 1.8e308"),
         ("-1e309", "-1e309 is beyond"),
@@ -55,7 +55,7 @@ fn what_not_everybody_could_read_is_refused_with_its_reason() {
 }
 
 #[test]
-fn the_order_is_exact() {
+fn comparison_is_exact() {
     // These numbers are in strictly ascending order, although several would be equal as `f64`.
     let ascending = [
         "-1e300",
@@ -97,7 +97,7 @@ fn the_order_is_exact() {
 }
 
 #[test]
-fn what_only_a_broken_peer_sends_is_compared_all_the_same() {
+fn malformed_numbers_compare_consistently() {
     let odd = [" 1 ", " 1.5e-3 ", "1e99999999999999999999", "-1e99999999999999999999", "1"];
     for (a, b) in odd.iter().flat_map(|a| odd.map(|b| (a, b))) {
         assert_eq!(compare(a, b), compare(b, a).reverse(), "{a} {b}");
@@ -126,14 +126,14 @@ fn notation() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn what_earlier_versions_stored_keeps_its_text(number in stored()) {
+    fn numbers_from_older_versions_are_already_canonical(number in stored()) {
         let text = number.to_string();
         prop_assert_eq!(canonical(&text), text.as_str());
         prop_assert_eq!(rounded(&text), text.as_str());
     }
 
     #[test]
-    fn a_form_is_stable_and_has_the_same_value(text in notation()) {
+    fn canonical_form_is_idempotent_and_preserves_value(text in notation()) {
         let form = canonical(&text);
         prop_assert_eq!(Decimal::of(&form), Decimal::of(&text));
         prop_assert_eq!(&canonical(&form), &form);

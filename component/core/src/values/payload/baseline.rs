@@ -2,7 +2,7 @@
 
 use super::total;
 use crate::ids::dot::{Dot, Seq, WriterId};
-use crate::structures::codec::{CodecError, Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::values::cell::DataType;
 
 /// The deleted part of a writer's counter total. Reads subtract it from that writer's later totals.
@@ -24,7 +24,7 @@ impl Baseline {
     /// Encodes the baseline: counter type, writer id, sequence number, and the total in `pncounter`
     /// format.
     pub fn payload(self) -> Vec<u8> {
-        let mut out = Writer::new();
+        let mut out = ByteWriter::new();
         out.byte(self.leaf as u8);
         out.wide(self.up_to.writer.0);
         out.number(self.up_to.seq.0);
@@ -34,9 +34,9 @@ impl Baseline {
 
     /// Decodes a payload produced by [`Self::payload`].
     pub fn parse(payload: &[u8]) -> Result<Self, CodecError> {
-        let mut reader = Reader::new(payload);
+        let mut reader = ByteReader::new(payload);
         let leaf = DataType::from_number(reader.byte()?).filter(|leaf| leaf.is_counter());
-        let leaf = leaf.ok_or(CodecError::Broken("baseline for a type that is not a counter"))?;
+        let leaf = leaf.ok_or(CodecError::Malformed("baseline for a type that is not a counter"))?;
         let up_to = Dot { writer: WriterId(reader.wide()?), seq: Seq(reader.number()?) };
         let total = i128::from(reader.number()?) - i128::from(reader.number()?);
         reader.end()?;

@@ -45,7 +45,7 @@ pub struct Expiry {
 
 /// The period during which the writer of an expiry entry knew the item to exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct LifetimeSpan {
     /// The time at which the item's current lifetime began.
     pub born: Timestamp,
     /// The time of the latest write to the item.
@@ -54,9 +54,9 @@ pub struct Span {
 
 /// A decoded entry of an expiry cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum ExpiryPayload {
     /// An expiry entry, which sets a deadline. The span is `None` in member formats before 6.
-    Statement(Expiry, Option<Span>),
+    Deadline(Expiry, Option<LifetimeSpan>),
     /// A cover, which assigns other entries to a lifetime.
     Cover(Cover),
 }
@@ -77,7 +77,7 @@ pub struct Cover {
 
 impl Expiry {
     /// Returns whether an item expires sooner under this deadline than under `other`.
-    pub fn ends_before(self, other: Self) -> bool {
+    pub fn expires_before(self, other: Self) -> bool {
         !self.is_lifted && (other.is_lifted || self.at < other.at)
     }
 
@@ -87,7 +87,7 @@ impl Expiry {
     }
 
     /// Encodes an expiry entry with a span, which requires member format 6.
-    pub fn payload_with(self, Span { born, written }: Span, leaf: DataType, element: &[u8]) -> Vec<u8> {
+    pub fn payload_with(self, LifetimeSpan { born, written }: LifetimeSpan, leaf: DataType, element: &[u8]) -> Vec<u8> {
         self.encode(&[&[SPAN][..], &time_bytes(born, 0), &time_bytes(written, 0)].concat(), leaf, element)
     }
 
@@ -129,15 +129,15 @@ impl Cover {
     }
 }
 
-impl Form {
+impl ExpiryPayload {
     /// Decodes a validated payload of an expiry cell.
     pub fn of_payload(payload: &[u8]) -> Self {
         let expiry = Expiry::of_payload(payload);
         match &payload[HEAD_BYTES..payload.len() - target_of(payload).len()] {
             [SPAN, times @ ..] => {
                 let (born, written) = times.split_at(TIME_BYTES);
-                let span = Span { born: Timestamp(number(born)), written: Timestamp(number(written)) };
-                Self::Statement(expiry, Some(span))
+                let span = LifetimeSpan { born: Timestamp(number(born)), written: Timestamp(number(written)) };
+                Self::Deadline(expiry, Some(span))
             }
             [COVER, _, _, dots @ ..] => {
                 let dot = |bytes: &[u8]| Dot {
@@ -147,7 +147,7 @@ impl Form {
                 let dots = dots.chunks(DOT_BYTES).map(dot).collect();
                 Self::Cover(Cover { time: expiry.stamp.time(), review_at: expiry.at, is_weak: expiry.is_lifted, dots })
             }
-            _ => Self::Statement(expiry, None),
+            _ => Self::Deadline(expiry, None),
         }
     }
 }
@@ -197,12 +197,12 @@ pub fn of_target(target: &[u8]) -> Option<(DataType, &[u8])> {
 /// Validates the payload of an expiry cell. If the target is a set element, `check_element`
 /// validates that element.
 pub fn check(payload: &[u8], check_element: impl FnOnce(&[u8]) -> Result<(), CodecError>) -> Result<(), CodecError> {
-    const BROKEN: CodecError = CodecError::Broken("invalid deadline target");
+    const MALFORMED: CodecError = CodecError::Malformed("invalid deadline target");
     match find_target(payload).and_then(of_target) {
-        Some((leaf, _)) if leaf.has_fields() || leaf.is_hidden() => Err(BROKEN),
+        Some((leaf, _)) if leaf.has_fields() || leaf.is_hidden() => Err(MALFORMED),
         Some((leaf, element)) if leaf.is_set() => check_element(element),
         Some((_, [])) => Ok(()),
-        _ => Err(BROKEN),
+        _ => Err(MALFORMED),
     }
 }
 
@@ -219,17 +219,17 @@ mod tests {
             [at, born, written] in prop::array::uniform3((0..TIME_END).prop_map(Timestamp)),
             dots in prop::collection::vec(any::<(u128, u64)>(), 0..4),
         ) {
-            let (expiry, span) = (Expiry { stamp: Stamp(stamp), at, is_lifted }, Span { born, written });
+            let (expiry, span) = (Expiry { stamp: Stamp(stamp), at, is_lifted }, LifetimeSpan { born, written });
             let dots: Vec<Dot> = dots.into_iter().map(|(id, seq)| Dot { writer: WriterId(id), seq: Seq(seq) }).collect();
             let cover = Cover { time: born, review_at: at, is_weak: is_lifted, dots };
             for (payload, form) in [
-                (expiry.payload(DataType::OrSet, b"1"), Form::Statement(expiry, None)),
-                (expiry.payload_with(span, DataType::OrSet, b"1"), Form::Statement(expiry, Some(span))),
-                (cover.payload(DataType::OrSet, b"1"), Form::Cover(cover)),
+                (expiry.payload(DataType::OrSet, b"1"), ExpiryPayload::Deadline(expiry, None)),
+                (expiry.payload_with(span, DataType::OrSet, b"1"), ExpiryPayload::Deadline(expiry, Some(span))),
+                (cover.payload(DataType::OrSet, b"1"), ExpiryPayload::Cover(cover)),
             ] {
                 prop_assert!(check(&payload, |_| Ok(())).is_ok());
                 prop_assert_eq!(target_of(&payload), target(DataType::OrSet, b"1"));
-                prop_assert_eq!(Form::of_payload(&payload), form);
+                prop_assert_eq!(ExpiryPayload::of_payload(&payload), form);
             }
         }
 
@@ -237,7 +237,7 @@ mod tests {
         fn accepted_bytes_decode(tag in 0x7f..0x83_u8, rest in prop::collection::vec(0..3_u8, 0..40)) {
             let payload = [&[7; HEAD_BYTES][..], &[tag], &rest].concat();
             if check(&payload, |_| Ok(())).is_ok() {
-                prop_assert!(!matches!(Form::of_payload(&payload), Form::Statement(_, None)));
+                prop_assert!(!matches!(ExpiryPayload::of_payload(&payload), ExpiryPayload::Deadline(_, None)));
             }
         }
     }

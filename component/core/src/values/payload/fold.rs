@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use crate::ids::digest::Digest;
 use crate::ids::dot::{RANK_END, Rank, WriterId};
 use crate::ids::intervals::Intervals;
-use crate::structures::codec::{CodecError, Reader, Writer};
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 
 /// Returns the reserved cell that holds the replicated state of folding.
-pub fn ledger() -> Cell {
+pub fn state_cell() -> Cell {
     Cell::of_key("\0folding", DataType::GCounter).sums()
 }
 
@@ -20,11 +20,11 @@ pub fn ledger() -> Cell {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fold {
     /// The combined totals of dead writers in one counter.
-    Sum(Sum),
+    CounterSum(CounterSum),
     /// A proposal to fold all writers below a rank.
-    Proposal(Proposal),
+    CutoffProposal(CutoffProposal),
     /// A record of how far folding has advanced.
-    Progress(Progress),
+    GcProgress(GcProgress),
     /// The last sequence numbers of recently folded writers.
     Tails(Tails),
     /// Writers that have been removed from the causal context. All of their dots count as seen and
@@ -40,7 +40,7 @@ pub enum Fold {
 /// The combined totals of dead writers in a counter. The sum counts only while the newest of those
 /// writers, the *anchor*, still has its own total in the counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sum {
+pub struct CounterSum {
     /// The type of the counter. It is needed because a map can have counters of different types
     /// under one field name.
     pub leaf: DataType,
@@ -60,7 +60,7 @@ pub struct Sum {
 /// A proposal to fold old writers. It takes effect after one retention period, unless a replica
 /// withdraws it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Proposal {
+pub struct CutoffProposal {
     /// The time at which the proposal was made.
     pub at: Timestamp,
     /// The counter totals of writers below this rank will be replaced by sums.
@@ -73,7 +73,7 @@ pub struct Proposal {
 
 /// Records how far the garbage collection of dead writers has advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct GcProgress {
     /// The counter totals of writers below this rank have been replaced by sums.
     pub until: Rank,
     /// The number of writers removed from the causal context so far.
@@ -108,7 +108,7 @@ impl Tails {
     }
 }
 
-impl Sum {
+impl CounterSum {
     /// Returns whether this sum includes the total of `writer`.
     pub fn covers(&self, writer: WriterId) -> bool {
         (self.from..self.anchor.rank()).contains(&writer.rank())
@@ -118,19 +118,19 @@ impl Sum {
 impl Fold {
     /// Encodes the entry as a tag for the variant, followed by its fields in order.
     pub fn payload(&self) -> Vec<u8> {
-        let mut out = Writer::new();
+        let mut out = ByteWriter::new();
         match self {
-            Self::Sum(Sum { leaf, anchor, from, totals, deducted }) => {
+            Self::CounterSum(CounterSum { leaf, anchor, from, totals, deducted }) => {
                 out.raw(&[0, *leaf as u8]);
                 out.wide(anchor.0);
                 out.number(*from);
                 [totals, deducted].into_iter().for_each(|amount| write_amount(&mut out, *amount));
             }
-            Self::Proposal(Proposal { at, until, seen, empty }) => {
+            Self::CutoffProposal(CutoffProposal { at, until, seen, empty }) => {
                 [1, at.0, *until, seen.0[0], seen.0[1]].into_iter().for_each(|number| out.number(number));
                 write_ranks(&mut out, empty);
             }
-            Self::Progress(Progress { until, retired, seen }) => {
+            Self::GcProgress(GcProgress { until, retired, seen }) => {
                 [2, *until, *retired, seen.0[0], seen.0[1]].into_iter().for_each(|number| out.number(number));
             }
             Self::Tails(Tails { from, until, last }) => {
@@ -154,22 +154,22 @@ impl Fold {
 
     /// Decodes a payload produced by [`Self::payload`].
     pub fn parse(payload: &[u8]) -> Result<Self, CodecError> {
-        let reader = &mut Reader::new(payload);
+        let reader = &mut ByteReader::new(payload);
         let fold = match reader.byte()? {
-            0 => Self::Sum(Sum {
-                leaf: DataType::from_number(reader.byte()?).filter(|leaf| leaf.is_counter()).ok_or(BROKEN)?,
+            0 => Self::CounterSum(CounterSum {
+                leaf: DataType::from_number(reader.byte()?).filter(|leaf| leaf.is_counter()).ok_or(MALFORMED)?,
                 anchor: WriterId(reader.wide()?),
                 from: read_rank(reader, 0)?,
                 totals: read_amount(reader)?,
                 deducted: read_amount(reader)?,
             }),
-            1 => Self::Proposal(Proposal {
+            1 => Self::CutoffProposal(CutoffProposal {
                 at: Timestamp(reader.number()?),
                 until: read_rank(reader, 0)?,
                 seen: Digest([reader.number()?, reader.number()?]),
                 empty: read_ranks(reader)?,
             }),
-            2 => Self::Progress(Progress {
+            2 => Self::GcProgress(GcProgress {
                 until: read_rank(reader, 0)?,
                 retired: reader.number()?,
                 seen: Digest([reader.number()?, reader.number()?]),
@@ -180,30 +180,30 @@ impl Fold {
                 until: read_rank(reader, 0)?,
                 last: read_tails(reader)?,
             }),
-            _ => return Err(BROKEN),
+            _ => return Err(MALFORMED),
         };
         reader.end().map(|()| fold)
     }
 }
 
-const BROKEN: CodecError = CodecError::Broken("invalid folding entry");
+const MALFORMED: CodecError = CodecError::Malformed("invalid folding entry");
 
 /// Writes an amount in 96-bit zigzag encoding. Concurrent increments can take a counter beyond 64
 /// bits.
-fn write_amount(out: &mut Writer, amount: i128) {
+fn write_amount(out: &mut ByteWriter, amount: i128) {
     let zigzag = ((amount << 1) ^ (amount >> 127)) as u128;
     out.number(zigzag as u64);
     out.number(((zigzag >> 64) as u32).into());
 }
 
-fn read_amount(reader: &mut Reader<'_>) -> Result<i128, CodecError> {
+fn read_amount(reader: &mut ByteReader<'_>) -> Result<i128, CodecError> {
     let zigzag = i128::from(reader.number()?) | i128::from(reader.small()?) << 64;
     Ok((zigzag >> 1) ^ -(zigzag & 1))
 }
 
 /// Writes intervals of ranks with delta encoding: each bound is stored as its distance from the
 /// smallest value that it could have.
-fn write_ranks(out: &mut Writer, ranks: &Intervals) {
+fn write_ranks(out: &mut ByteWriter, ranks: &Intervals) {
     ranks.iter().fold(1, |least, (low, high)| {
         out.number(low - least);
         out.number(high - low);
@@ -211,7 +211,7 @@ fn write_ranks(out: &mut Writer, ranks: &Intervals) {
     });
 }
 
-fn read_ranks(reader: &mut Reader<'_>) -> Result<Intervals, CodecError> {
+fn read_ranks(reader: &mut ByteReader<'_>) -> Result<Intervals, CodecError> {
     let (mut ranks, mut least) = (Intervals::default(), 1);
     while !reader.is_empty() {
         let low = read_rank(reader, least)?;
@@ -222,18 +222,18 @@ fn read_ranks(reader: &mut Reader<'_>) -> Result<Intervals, CodecError> {
     Ok(ranks)
 }
 
-fn read_tails(reader: &mut Reader<'_>) -> Result<BTreeMap<Rank, u64>, CodecError> {
+fn read_tails(reader: &mut ByteReader<'_>) -> Result<BTreeMap<Rank, u64>, CodecError> {
     let (mut last, mut least) = (BTreeMap::new(), 0);
     while !reader.is_empty() {
         let upper = u64::from(reader.small()?);
         let distance = reader.take(4)?.iter().fold(upper, |all, byte| all << 8 | u64::from(*byte));
-        let rank = distance.checked_add(least).filter(|rank| *rank < RANK_END).ok_or(BROKEN)?;
+        let rank = distance.checked_add(least).filter(|rank| *rank < RANK_END).ok_or(MALFORMED)?;
         last.insert(rank, reader.number()?);
         least = rank + 1;
     }
     Ok(last)
 }
 
-fn read_rank(reader: &mut Reader<'_>, least: Rank) -> Result<Rank, CodecError> {
-    least.checked_add(reader.number()?).filter(|rank| *rank < RANK_END).ok_or(BROKEN)
+fn read_rank(reader: &mut ByteReader<'_>, least: Rank) -> Result<Rank, CodecError> {
+    least.checked_add(reader.number()?).filter(|rank| *rank < RANK_END).ok_or(MALFORMED)
 }

@@ -17,20 +17,20 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
         DataType::GSet | DataType::OrSet | DataType::MvRegister | DataType::Catalog => check_json(payload),
         DataType::RwSet | DataType::TwoPSet => match payload.split_first() {
             Some((0 | 1, element)) => check_json(element),
-            _ => Err(CodecError::Broken("invalid rwset element")),
+            _ => Err(CodecError::Malformed("invalid rwset element")),
         },
         DataType::LwwRegister | DataType::IVar => match payload.split_at_checked(Stamp::BYTES) {
             Some((_, value)) => check_json(value),
-            None => Err(CodecError::Broken("invalid register clock")),
+            None => Err(CodecError::Malformed("invalid register clock")),
         },
         DataType::EwFlag | DataType::DwFlag => match payload {
             [0 | 1] => Ok(()),
-            _ => Err(CodecError::Broken("invalid flag")),
+            _ => Err(CodecError::Malformed("invalid flag")),
         },
         DataType::MaxRegister | DataType::MinRegister => serde_json::from_slice::<serde_json::Number>(payload)
             .map(|_| ())
-            .map_err(|_| CodecError::Broken("invalid number")),
-        DataType::Map | DataType::Pair => Err(CodecError::Broken("map entry without a leaf type")),
+            .map_err(|_| CodecError::Malformed("invalid number")),
+        DataType::Map | DataType::Pair => Err(CodecError::Malformed("map entry without a leaf type")),
         DataType::Baseline | DataType::Repeat => Baseline::parse(payload).map(|_| ()),
         DataType::Fold => Fold::parse(payload).map(|_| ()),
         DataType::Expiry => expiry::check(payload, check_json),
@@ -39,10 +39,10 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
 
 fn check_json(text: &[u8]) -> Result<(), CodecError> {
     // Validate UTF-8 separately, because `IgnoredAny` does not check the contents of strings.
-    let text = str::from_utf8(text).map_err(|_| CodecError::Broken("a JSON value is not UTF-8"))?;
+    let text = str::from_utf8(text).map_err(|_| CodecError::Malformed("a JSON value is not UTF-8"))?;
     serde_json::from_str::<serde::de::IgnoredAny>(text)
         .map(|_| ())
-        .map_err(|_| CodecError::Broken("invalid JSON value"))
+        .map_err(|_| CodecError::Malformed("invalid JSON value"))
 }
 
 /// Returns a validated JSON payload as a string slice.

@@ -1,7 +1,7 @@
 //! The payload of a counter entry, which holds the running total of one writer.
 
 use super::bytes::Payload;
-use crate::structures::codec::{CodecError, Reader, Writer, short_form};
+use crate::structures::codec::{ByteReader, ByteWriter, CodecError, encode_u32};
 use crate::values::cell::DataType;
 
 /// A writer's total as a positive and a negative part, at least one of which is 0. A `gcounter`
@@ -14,10 +14,10 @@ pub fn payload(leaf: DataType, total: i128) -> Payload {
     let side = |amount: i128| u64::try_from(amount.max(0)).expect("the bounds of totals fit 64 bits");
     let (up, down) = (side(total), side(-total));
     if let (DataType::GCounter, Ok(up)) = (leaf, u32::try_from(up)) {
-        let (length, bytes) = short_form(up);
+        let (length, bytes) = encode_u32(up);
         return Payload::from(&bytes[..length]);
     }
-    let mut payload = Writer::new();
+    let mut payload = ByteWriter::new();
     payload.number(up);
     if leaf != DataType::GCounter {
         payload.number(down);
@@ -46,7 +46,7 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
 }
 
 fn parse(leaf: DataType, payload: &[u8]) -> Result<Total, CodecError> {
-    let mut reader = Reader::new(payload);
+    let mut reader = ByteReader::new(payload);
     let up = reader.number()?;
     let down = if leaf != DataType::GCounter { reader.number()? } else { 0 };
     reader.end()?;
@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_counters_payload_is_one() {
+    fn check_accepts_only_well_formed_totals() {
         assert!(check(DataType::GCounter, &[7]).is_ok());
         assert!(check(DataType::PnCounter, &[7, 0]).is_ok());
         for (leaf, payload) in [

@@ -7,12 +7,12 @@ use amq_protocol::protocol::{AMQPClass, basic, channel, confirm, connection, exc
 
 use crate::session::{CONSUME, PUBLISH};
 
-pub fn written(frame: &AMQPFrame) -> Vec<u8> {
+pub fn encode(frame: &AMQPFrame) -> Vec<u8> {
     gen_frame(frame)(WriteContext::from(Vec::new())).expect("it is written").into_inner().0
 }
 
 pub fn method(channel: u16, class: AMQPClass) -> Vec<u8> {
-    written(&AMQPFrame::Method(channel, class))
+    encode(&AMQPFrame::Method(channel, class))
 }
 
 pub fn connecting(method_: Connecting) -> Vec<u8> {
@@ -86,9 +86,9 @@ pub fn until_ready() -> Vec<u8> {
 
 pub fn content(number: u16, properties: AMQPProperties, body: &[u8]) -> Vec<u8> {
     let header = AMQPContentHeader { class_id: 60, body_size: body.len() as u64, properties };
-    let mut bytes = written(&AMQPFrame::Header(number, 60, Box::new(header)));
+    let mut bytes = encode(&AMQPFrame::Header(number, 60, Box::new(header)));
     for piece in body.chunks(1_000) {
-        bytes.extend(written(&AMQPFrame::Body(number, piece.to_vec())));
+        bytes.extend(encode(&AMQPFrame::Body(number, piece.to_vec())));
     }
     bytes
 }

@@ -15,29 +15,29 @@ use crate::drive::subscription::ReadId;
 const COSTLY: Duration = Duration::from_millis(2);
 
 /// The stale reads that are waiting to be re-evaluated.
-pub(super) struct Schedule {
-    cheap: Queue,
-    costly: Queue,
+pub(super) struct WatchSchedule {
+    cheap: BudgetedQueue,
+    costly: BudgetedQueue,
 }
 
 /// A queue of reads ordered by earliest evaluation time, rate-limited by a leaky bucket.
-struct Queue {
+struct BudgetedQueue {
     by_time: BTreeSet<(Instant, ReadId)>,
     by_read: BTreeMap<ReadId, Instant>,
     /// The queue may use `1 / parts` of the replica's time.
     parts: u32,
     /// How long evaluations may run back to back before the rate limit applies.
-    burst: Duration,
+    allowance: Duration,
     paused_until: Option<Instant>,
 }
 
-impl Default for Schedule {
+impl Default for WatchSchedule {
     fn default() -> Self {
-        Self { cheap: Queue::new(3, COSTLY), costly: Queue::new(5, Duration::ZERO) }
+        Self { cheap: BudgetedQueue::new(3, COSTLY), costly: BudgetedQueue::new(5, Duration::ZERO) }
     }
 }
 
-impl Schedule {
+impl WatchSchedule {
     /// Queues a read for `at` or later. `cost` is the duration of its last evaluation.
     pub(super) fn insert(&mut self, read: ReadId, at: Instant, cost: Duration) {
         let queue = self.queue_for(cost);
@@ -68,23 +68,23 @@ impl Schedule {
     /// Charges an evaluation to the budget of its queue.
     pub(super) fn charge(&mut self, began: Instant, cost: Duration) {
         let queue = self.queue_for(cost);
-        let with_full_budget = began.checked_sub(queue.burst * queue.parts).unwrap_or(began);
+        let with_full_budget = began.checked_sub(queue.allowance * queue.parts).unwrap_or(began);
         let start = queue.paused_until.map_or(with_full_budget, |at| at.max(with_full_budget));
         queue.paused_until = Some(start + cost * queue.parts);
     }
 
     fn first(&self) -> Option<(Instant, ReadId)> {
-        [&self.cheap, &self.costly].into_iter().filter_map(Queue::first).min()
+        [&self.cheap, &self.costly].into_iter().filter_map(BudgetedQueue::first).min()
     }
 
-    fn queue_for(&mut self, cost: Duration) -> &mut Queue {
+    fn queue_for(&mut self, cost: Duration) -> &mut BudgetedQueue {
         if cost > COSTLY { &mut self.costly } else { &mut self.cheap }
     }
 }
 
-impl Queue {
-    fn new(parts: u32, burst: Duration) -> Self {
-        Self { by_time: BTreeSet::new(), by_read: BTreeMap::new(), parts, burst, paused_until: None }
+impl BudgetedQueue {
+    fn new(parts: u32, allowance: Duration) -> Self {
+        Self { by_time: BTreeSet::new(), by_read: BTreeMap::new(), parts, allowance, paused_until: None }
     }
 
     fn first(&self) -> Option<(Instant, ReadId)> {
@@ -103,7 +103,7 @@ mod tests {
     /// Returns how often each of `reads` always-stale reads is evaluated in one minute of virtual
     /// time.
     fn evaluations(reads: u64, cost: Duration) -> Vec<u32> {
-        let (mut schedule, mut now, mut counts) = (Schedule::default(), Instant::now(), vec![0; reads as usize]);
+        let (mut schedule, mut now, mut counts) = (WatchSchedule::default(), Instant::now(), vec![0; reads as usize]);
         let end = now + Duration::from_secs(60);
         (0..reads).for_each(|read| schedule.insert(ReadId(read), now, cost));
         while let Some(due) = schedule.due().filter(|due| *due < end) {
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_costly_read_does_not_pause_cheap_ones() {
-        let (mut schedule, now) = (Schedule::default(), Instant::now());
+        let (mut schedule, now) = (WatchSchedule::default(), Instant::now());
         schedule.charge(now, LARGE);
         schedule.insert(ReadId(1), now, LARGE);
         schedule.insert(ReadId(2), now, SMALL);

@@ -14,7 +14,7 @@ const REPLICAS: u8 = 3;
 const RETENTION: Duration = Duration::from_millis(100);
 
 /// Limits small enough to be hit constantly. Test messages count as 64 to 84 bytes.
-const BOUNDS: Bounds = Bounds {
+const BOUNDS: MemoryBrokerLimits = MemoryBrokerLimits {
     inbox_bytes: 400,
     anyone_bytes: 300,
     combiner_bytes: 300,
@@ -24,7 +24,7 @@ const BOUNDS: Bounds = Bounds {
 };
 
 #[derive(Clone, Debug)]
-enum Call {
+enum BrokerCall {
     Attach(u8),
     Detach(u8),
     Delete(u8),
@@ -41,27 +41,27 @@ enum Call {
     Wait(u64),
 }
 
-fn any_call() -> impl Strategy<Value = Call> {
+fn any_call() -> impl Strategy<Value = BrokerCall> {
     let replica = || 0..REPLICAS;
     let shared = prop_oneof![Just(Source::Anyone), Just(Source::Combiner)];
     let one = replica().prop_map(Route::One);
     let route = prop_oneof![Just(Route::Everyone), one, Just(Route::Anyone), Just(Route::Combiner), Just(Route::Log)];
     let publish = (route, 0..20_usize, prop::option::of(0..60_u64), 0..3_usize);
     prop_oneof![
-        2 => replica().prop_map(Call::Attach),
-        1 => replica().prop_map(Call::Detach),
-        1 => replica().prop_map(Call::Delete),
-        2 => (replica(), shared, any::<bool>()).prop_map(|(name, source, serves)| Call::Serve(name, source, serves)),
-        8 => publish.prop_map(|(route, bytes, ttl_ms, copies)| Call::Publish { route, bytes, ttl_ms, copies }),
-        8 => replica().prop_map(Call::Take),
-        4 => any::<Index>().prop_map(Call::Acknowledge),
-        2 => (0..50_u64).prop_map(Call::Wait),
+        2 => replica().prop_map(BrokerCall::Attach),
+        1 => replica().prop_map(BrokerCall::Detach),
+        1 => replica().prop_map(BrokerCall::Delete),
+        2 => (replica(), shared, any::<bool>()).prop_map(|(name, source, serves)| BrokerCall::Serve(name, source, serves)),
+        8 => publish.prop_map(|(route, bytes, ttl_ms, copies)| BrokerCall::Publish { route, bytes, ttl_ms, copies }),
+        8 => replica().prop_map(BrokerCall::Take),
+        4 => any::<Index>().prop_map(BrokerCall::Acknowledge),
+        2 => (0..50_u64).prop_map(BrokerCall::Wait),
     ]
 }
 
 /// The broker under test, with a model of what its clients have observed.
-struct Bench {
-    broker: Broker<u8, Vec<u8>>,
+struct BrokerHarness {
+    broker: MemoryBroker<u8, Vec<u8>>,
     now: Duration,
     /// Outstanding deliveries by tag, as (replica, copy number).
     taken: BTreeMap<u64, (u8, u64)>,
@@ -75,10 +75,10 @@ struct Bench {
     ready: BTreeSet<u8>,
 }
 
-impl Bench {
+impl BrokerHarness {
     fn new() -> Self {
         Self {
-            broker: Broker::new(BOUNDS),
+            broker: MemoryBroker::new(BOUNDS),
             now: Duration::ZERO,
             taken: BTreeMap::new(),
             seen: BTreeSet::new(),
@@ -88,40 +88,41 @@ impl Bench {
         }
     }
 
-    fn call(&mut self, call: Call) {
+    fn call(&mut self, call: BrokerCall) {
         let copies_before = self.broker.counts().copies;
         match call {
-            Call::Attach(name) => {
+            BrokerCall::Attach(name) => {
                 self.broker.attach(&name, RETENTION, self.now);
             }
-            Call::Detach(name) => {
+            BrokerCall::Detach(name) => {
                 self.broker.detach(&name, self.now);
                 self.taken.retain(|_, (holder, _)| *holder != name);
             }
-            Call::Delete(name) => {
+            BrokerCall::Delete(name) => {
                 self.broker.delete(&name, self.now);
                 self.taken.retain(|_, (holder, _)| *holder != name);
             }
-            Call::Serve(name, source, serves) => self.broker.serve(&name, source, serves, self.now),
-            Call::Publish { route, bytes, ttl_ms, copies } => {
+            BrokerCall::Serve(name, source, serves) => self.broker.serve(&name, source, serves, self.now),
+            BrokerCall::Publish { route, bytes, ttl_ms, copies } => {
                 let expires = ttl_ms.map(|ttl_ms| self.now + Duration::from_millis(ttl_ms));
                 // Requeued messages may exceed the size limit, but new ones must not.
-                let is_within = |broker: &Broker<_, _>| {
+                let is_within = |broker: &MemoryBroker<_, _>| {
                     broker.shared.values().all(|shared| shared.queue.bytes() <= BOUNDS.anyone_bytes)
                 };
                 let was_within = is_within(&self.broker);
-                let verdict = self.broker.publish(&route, &Message::new(vec![0; bytes], expires), self.now, |_| copies);
+                let outcome =
+                    self.broker.publish(&route, &QueuedMessage::new(vec![0; bytes], expires), self.now, |_| copies);
                 assert!(is_within(&self.broker) || !was_within, "a full queue has taken a message");
-                let come = self.broker.counts().copies - copies_before;
+                let added = self.broker.counts().copies - copies_before;
                 assert!(
-                    verdict == Verdict::Confirmed || come < copies.max(1) as u64,
-                    "{route:?} enqueued all copies but returned {verdict:?}"
+                    outcome == BrokerOutcome::Confirmed || added < copies.max(1) as u64,
+                    "{route:?} enqueued all copies but returned {outcome:?}"
                 );
             }
-            Call::Take(name) => {
+            BrokerCall::Take(name) => {
                 self.take(name);
             }
-            Call::Acknowledge(index) => {
+            BrokerCall::Acknowledge(index) => {
                 if !self.taken.is_empty() {
                     let tag = *self.taken.keys().nth(index.index(self.taken.len())).expect("the index is in range");
                     let (name, _) = self.taken[&tag];
@@ -131,14 +132,14 @@ impl Bench {
                     self.acknowledge(name, tag);
                 }
             }
-            Call::Wait(ms) => self.now += Duration::from_millis(ms),
+            BrokerCall::Wait(ms) => self.now += Duration::from_millis(ms),
         }
         self.ready.extend(self.broker.ready());
         self.check(copies_before);
     }
 
     fn take(&mut self, name: u8) -> Option<u64> {
-        let Some(Delivery { tag, source, message }) = self.broker.take(&name, usize::MAX, self.now) else {
+        let Some(MemoryDelivery { tag, source, message }) = self.broker.take(&name, usize::MAX, self.now) else {
             self.ready.remove(&name);
             return None;
         };
@@ -177,9 +178,9 @@ impl Bench {
         numbers.extend(waiting);
         let present: BTreeSet<u64> = numbers.iter().copied().collect();
         assert_eq!(present.len(), numbers.len(), "a copy is in two places");
-        let mut come = present.difference(&self.present);
-        assert!(come.all(|number| *number > copies_before), "a removed copy reappeared");
-        let Counts { copies, acknowledged, expired, dropped, vanished, .. } = broker.counts();
+        let mut added = present.difference(&self.present);
+        assert!(added.all(|number| *number > copies_before), "a removed copy reappeared");
+        let MessageCounts { copies, acknowledged, expired, dropped, vanished, .. } = broker.counts();
         assert_eq!(
             copies,
             acknowledged + expired + dropped + vanished + present.len() as u64,
@@ -190,7 +191,7 @@ impl Bench {
         let consumers = || broker.inboxes.values().filter_map(|inbox| inbox.consumer.as_ref()).flatten();
         let queues = broker.inboxes.values().map(|inbox| &inbox.queue).chain(consumers().map(|share| &share.assigned));
         for queue in queues.chain(broker.shared.values().map(|shared| &shared.queue)) {
-            assert_eq!(queue.bytes(), queue.iter().map(Message::size).sum::<usize>());
+            assert_eq!(queue.bytes(), queue.iter().map(QueuedMessage::size).sum::<usize>());
             assert!(queue.iter().is_sorted_by_key(|message| message.number));
         }
         assert!(broker.inboxes.values().all(|inbox| inbox.queue.bytes() <= BOUNDS.inbox_bytes));
@@ -204,9 +205,9 @@ impl Bench {
     /// left.
     fn finish(mut self) {
         for name in 0..REPLICAS {
-            self.call(Call::Attach(name));
-            self.call(Call::Serve(name, Source::Anyone, true));
-            self.call(Call::Serve(name, Source::Combiner, true));
+            self.call(BrokerCall::Attach(name));
+            self.call(BrokerCall::Serve(name, Source::Anyone, true));
+            self.call(BrokerCall::Serve(name, Source::Combiner, true));
         }
         for (tag, (name, _)) in self.taken.clone() {
             self.acknowledge(name, tag);
@@ -231,8 +232,8 @@ proptest! {
     })]
 
     #[test]
-    fn each_copy_is_in_one_place_until_it_ends_in_one_way(calls in vec(any_call(), 0..200)) {
-        let mut bench = Bench::new();
+    fn every_copy_is_accounted_for_exactly_once(calls in vec(any_call(), 0..200)) {
+        let mut bench = BrokerHarness::new();
         calls.into_iter().for_each(|call| bench.call(call));
         bench.finish();
     }

@@ -1,0 +1,255 @@
+//! The errors of the HTTP API, with their status codes and messages. A rejected request has no
+//! effect.
+
+use std::borrow::Cow;
+
+/// The maximum number of characters of client input that an error message quotes.
+const QUOTE_MAX_CHARS: usize = 64;
+
+/// Quotes client input for an error message, truncating it if it is long.
+pub fn quoted(text: &str) -> String {
+    match text.char_indices().nth(QUOTE_MAX_CHARS) {
+        Some((end, _)) => format!("{:?}…", &text[..end]),
+        None => format!("{text:?}"),
+    }
+}
+
+/// Shortens JSON for an error message, keeping only both ends of a long text.
+pub fn excerpt(json: &str) -> Cow<'_, str> {
+    const END_CHARS: usize = 24;
+    let head = json.char_indices().nth(END_CHARS).map(|(at, _)| at);
+    let tail = json.char_indices().rev().nth(END_CHARS - 1).map(|(at, _)| at);
+    match (head, tail) {
+        (Some(head), Some(tail)) if head < tail => Cow::Owned(format!("{}…{}", &json[..head], &json[tail..])),
+        _ => Cow::Borrowed(json),
+    }
+}
+
+/// The reason why a request was rejected. `docs/reference/http-api.md` lists the error codes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RequestError {
+    /// The body is not JSON, or nests too deep.
+    BadJson(String),
+    /// The request is malformed.
+    BadRequest(String),
+    /// The key name is invalid.
+    BadKey(String),
+    /// The request names an unknown data type.
+    UnknownType(String),
+    /// The `dayfly-context` or `dayfly-after` header is malformed or would hold too many writers.
+    BadContext(String),
+    /// The cluster requires an access token, but the request has none.
+    NoToken,
+    /// The access token is invalid. Holds the reason.
+    BadToken(String),
+    /// The access token does not permit the request.
+    Forbidden(String),
+    /// This replica cannot decrypt the frames of its peers.
+    WrongKey,
+    /// The key has no live entry.
+    NoSuchKey,
+    /// The path matches no route.
+    NoSuchPath,
+    /// The path has too many segments because a `/` in the key name was not percent-encoded.
+    SlashInKey,
+    /// The route does not support the method. Holds the value of the `allow` header.
+    BadMethod(String),
+    /// The operation would overflow a counter.
+    Overflow,
+    /// A write-once register is already set. Holds its value.
+    AlreadySet(String),
+    /// The decrement exceeds the value of a bounded counter.
+    Insufficient(String),
+    /// The replica cannot currently acquire the rights to decrement a bounded counter.
+    NoRights,
+    /// The counter lease for a decrement is still pending. Holds the number of the claim.
+    LeasePending(u64),
+    /// No view has this name.
+    NoSuchView,
+    /// No trigger has this name.
+    NoSuchTrigger,
+    /// The view's definition cannot be evaluated. Holds the reason.
+    BrokenView(String),
+    /// A view exceeds the replica's memory limit.
+    ViewTooLarge,
+    /// The idempotency key was used for another request.
+    KeyReused,
+    /// The client of a sequenced key has already used a higher number.
+    KeyOutdated,
+    /// The write needs a format that a member cannot decode. Holds that member's name.
+    NeedsUpgrade(String),
+    /// One operation's payload is too large.
+    PayloadTooLarge,
+    /// The operations of one request do not fit one frame.
+    BatchTooLarge,
+    /// The body is too large.
+    BodyTooLarge,
+    /// The requested values exceed the size limit of a response.
+    ResponseTooLarge,
+    /// The value of a single key exceeds the size limit of a response.
+    ValueTooLarge,
+    /// The content type of the request is not JSON.
+    BadContentType,
+    /// The data type does not support the operation.
+    WrongOperation(String),
+    /// The operation's argument is of the wrong kind.
+    BadValue(String),
+    /// This replica has not yet received the writes that the request depends on.
+    NotYet,
+    /// Too many writes are waiting for the broker.
+    Busy,
+    /// The store has reached its size limit.
+    StoreFull,
+    /// Client-supplied idempotency keys have used up their memory budget.
+    KeysFull,
+    /// The operation at this index of a batch was rejected.
+    InBatch(usize, Box<RequestError>),
+    /// The operation on this field of a map was rejected.
+    InField(String, Box<RequestError>),
+}
+
+impl RequestError {
+    /// Returns the HTTP status and the machine-readable error code.
+    pub fn status_and_code(&self) -> (u16, &'static str) {
+        match self {
+            Self::BadJson(_) => (400, "bad_json"),
+            Self::BadRequest(_) => (400, "bad_request"),
+            Self::BadKey(_) => (400, "bad_key"),
+            Self::UnknownType(_) => (400, "unknown_type"),
+            Self::BadContext(_) => (400, "bad_context"),
+            Self::NoToken => (401, "no_token"),
+            Self::BadToken(_) => (401, "bad_token"),
+            Self::Forbidden(_) => (403, "forbidden"),
+            Self::WrongKey => (503, "wrong_key"),
+            Self::NoSuchKey => (404, "no_such_key"),
+            Self::NoSuchPath | Self::SlashInKey => (404, "no_such_path"),
+            Self::BadMethod(_) => (405, "bad_method"),
+            Self::Overflow => (409, "overflow"),
+            Self::Insufficient(_) => (409, "insufficient"),
+            Self::NoSuchView => (404, "no_such_view"),
+            Self::NoSuchTrigger => (404, "no_such_trigger"),
+            Self::BrokenView(_) => (409, "broken_view"),
+            Self::ViewTooLarge => (507, "view_too_large"),
+            Self::AlreadySet(_) => (409, "already_set"),
+            Self::NeedsUpgrade(_) => (409, "needs_upgrade"),
+            Self::PayloadTooLarge => (413, "payload_too_large"),
+            Self::BatchTooLarge => (413, "batch_too_large"),
+            Self::BodyTooLarge => (413, "body_too_large"),
+            Self::ResponseTooLarge | Self::ValueTooLarge => (413, "answer_too_large"),
+            Self::BadContentType => (415, "bad_content_type"),
+            Self::WrongOperation(_) => (422, "wrong_operation"),
+            Self::BadValue(_) => (422, "bad_value"),
+            Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
+            Self::NotYet | Self::LeasePending(_) => (503, "not_yet"),
+            Self::Busy => (503, "busy"),
+            Self::NoRights => (503, "no_rights"),
+            Self::StoreFull | Self::KeysFull => (507, "store_full"),
+            Self::InBatch(_, inner) | Self::InField(_, inner) => inner.status_and_code(),
+        }
+    }
+
+    /// Returns whether the retry of a request that already succeeded can get this error, because
+    /// time has passed or the data has changed.
+    pub(crate) fn may_follow_from_earlier_attempt(&self) -> bool {
+        match self {
+            Self::InBatch(_, inner) | Self::InField(_, inner) => inner.may_follow_from_earlier_attempt(),
+            other => matches!(
+                other,
+                Self::BadValue(_) | Self::BadContext(_) | Self::Overflow | Self::AlreadySet(_) | Self::Insufficient(_)
+            ),
+        }
+    }
+
+    /// Returns the message for the client, which explains the error and how to resolve it.
+    pub fn message(&self) -> String {
+        match self {
+            Self::BadJson(text)
+            | Self::BadRequest(text)
+            | Self::BadKey(text)
+            | Self::UnknownType(text)
+            | Self::BadContext(text)
+            | Self::WrongOperation(text)
+            | Self::Forbidden(text)
+            | Self::Insufficient(text)
+            | Self::BrokenView(text)
+            | Self::BadValue(text) => text.clone(),
+            Self::NoToken => {
+                "an access token is required; send authorization: Bearer TOKEN, or ?ticket=TOKEN for an event stream"
+                    .into()
+            }
+            Self::BadToken(reason) => format!("the access token was rejected: {reason}"),
+            Self::WrongKey => {
+                "this replica cannot decrypt frames from its peers; configure it with the same cluster-keys".into()
+            }
+            Self::NoSuchKey => "the key does not exist on this replica; write to it to create it".into(),
+            Self::NoSuchPath => {
+                "unknown path; the API has /v1/data/TYPE/KEY, /v1/data, /v1/read, /v1/batch, /v1/keys, \
+                /v1/views, /v1/triggers, /v1/members, /v1/status, /v1/usage and /v1/openapi.json"
+                    .into()
+            }
+            Self::SlashInKey => "a key is one segment of the path; encode each / in its name as %2F".into(),
+            Self::BadMethod(allowed) => format!("method not allowed; this path accepts {allowed}"),
+            Self::NoRights => "other replicas hold the rights to decrement this counter, or the broker did not \
+                confirm the counter lease; try again"
+                .into(),
+            Self::LeasePending(_) => {
+                "the counter lease for this decrement is still pending, so nothing was applied; send \
+                the request again"
+                    .into()
+            }
+            Self::NoSuchView => "the view does not exist on this replica; define it with PUT".into(),
+            Self::NoSuchTrigger => "the trigger does not exist on this replica; define it with PUT".into(),
+            Self::ViewTooLarge => {
+                "the views need more memory than the store limit, or a product has more than 1000000 \
+                pairs; filter earlier in the query, or raise store-mib"
+                    .into()
+            }
+            Self::Overflow => "the operation would overflow the counter, so it was not applied".into(),
+            Self::AlreadySet(value) => {
+                format!("the ivar cannot be set again until it is deleted: it has the value {} already", excerpt(value))
+            }
+            Self::NeedsUpgrade(members) => format!(
+                "this request needs a feature that every member must support, but {members} runs an \
+                    earlier version; upgrade it, or wait until it leaves the cluster or its membership \
+                    expires"
+            ),
+            Self::KeyReused => {
+                "this idempotency-key was used for a different request; use a new key for each request".into()
+            }
+            Self::KeyOutdated => {
+                "this idempotency-key has a lower sequence number than the last one used with its client id".into()
+            }
+            Self::PayloadTooLarge => "the values of one operation exceed 65536 bytes; split the operation".into(),
+            Self::BatchTooLarge => {
+                "the request has more than 10000 operations or does not fit in one frame; send fewer at \
+                    a time, and delete a large key in a separate request"
+                    .into()
+            }
+            Self::BodyTooLarge => "the body exceeds 2097152 bytes; split it into smaller requests".into(),
+            Self::ResponseTooLarge => "the values exceed 4 MiB; request fewer keys at a time".into(),
+            Self::ValueTooLarge => {
+                "the value exceeds 4 MiB; read it in pages: start with ?after= and pass each `next` \
+                    cursor as `after`"
+                    .into()
+            }
+            Self::BadContentType => {
+                "unsupported content type; send JSON with content-type application/json, or omit the header".into()
+            }
+            Self::NotYet => "this replica may not have received writes that the request depends on, such as those \
+                    in dayfly-after, or the value has not reached `until`; retry on any replica, or send \
+                    prefer: wait=SECONDS to wait"
+                .into(),
+            Self::Busy => "too many writes are waiting for the broker, or the broker log is waiting for a \
+                snapshot; try again later"
+                .into(),
+            Self::StoreFull => {
+                "the store is full; delete keys or raise store-mib. `usage` in /v1/status shows what fills it".into()
+            }
+            Self::KeysFull => "the budget for idempotency keys is used up, but writes without a key still work; raise \
+                               idempotency-mib, or lower idempotency-seconds so that new keys expire sooner"
+                .into(),
+            Self::InBatch(index, inner) => format!("operation {index}: {}", inner.message()),
+            Self::InField(name, inner) => format!("the field {}: {}", quoted(name), inner.message()),
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Reads the broker log from its first message up to an end marker published when the read starts.
+
+use crate::{Ack, LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LOG_START, LogMark, Logged, Refusal};
+use amq_protocol::protocol::basic::{self, AMQPProperties};
+use amq_protocol::protocol::{AMQPClass, channel};
+
+use super::consuming;
+use super::handshake::SessionPhase;
+use super::header::Header;
+use super::request::{AmqpRequest, LOG_TAG};
+use super::writer::table;
+use super::{AmqpSession, BrokerOutcome, LOG, LOG_BATCH_BYTES_MAX, LOG_BATCH_MESSAGES_MAX, SUCCESS, SessionEvent};
+
+/// The progress of reading the broker log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum LogReadState {
+    Closed,
+    /// The end marker has been published and awaits its confirm.
+    Marking(LogMark),
+    /// The log is being consumed. `upto` is the tag of the latest delivery.
+    Reading {
+        mark: LogMark,
+        upto: u64,
+    },
+    /// The end marker was found and the channel is closing. `next` is the marker for another read
+    /// that was requested meanwhile.
+    Closing {
+        next: Option<LogMark>,
+    },
+}
+
+impl AmqpSession {
+    pub(super) fn open_log(&mut self, random: u64) {
+        if self.options.bounds.log_bytes == 0 {
+            self.events.push_back(SessionEvent::LogEnd);
+            return;
+        }
+        let mark = LogMark { random };
+        match &mut self.log_read {
+            LogReadState::Closed => self.publish_mark(mark),
+            LogReadState::Closing { next } => *next = Some(mark),
+            LogReadState::Marking(_) | LogReadState::Reading { .. } => {}
+        }
+    }
+
+    fn publish_mark(&mut self, mark: LogMark) {
+        self.log_read = LogReadState::Marking(mark);
+        self.open_channel(LOG);
+        self.enable_confirms(LOG);
+        let properties = AMQPProperties::default().with_type(LOG_MARK.into()).with_message_id(mark.to_string().into());
+        let routing_key = self.options.names.log.as_str().into();
+        let publish = basic::Publish { routing_key, mandatory: true, ..basic::Publish::default() };
+        self.writer.message(LOG, publish, properties, LOG_MARK_BODY);
+    }
+
+    pub(super) fn on_mark_confirmed(&mut self, outcome: BrokerOutcome) {
+        match (self.log_read, outcome) {
+            (LogReadState::Marking(mark), BrokerOutcome::Confirmed) => {
+                self.log_read = LogReadState::Reading { mark, upto: 0 };
+                let log = self.options.names.log.clone();
+                self.start_consumer(LOG, LOG_TAG, &log, LOG_PREFETCH, table(&LOG_START));
+            }
+            (LogReadState::Marking(_), BrokerOutcome::Failed | BrokerOutcome::Unroutable) => self.on_mark_returned(),
+            (LogReadState::Closed | LogReadState::Reading { .. } | LogReadState::Closing { .. }, _) => {}
+        }
+    }
+
+    /// Fails the session because the log was deleted after we declared it.
+    pub(super) fn on_mark_returned(&mut self) {
+        let reason = format!(
+            "the broker log {} no longer exists: the end marker published to it was returned",
+            self.options.names.log
+        );
+        self.fail(Refusal::Unreachable(reason));
+    }
+
+    pub(super) fn on_logged(&mut self, tag: u64, header: &Header, body: Vec<u8>) {
+        // Ignore deliveries that arrive after the end marker, while the channel is closing.
+        let LogReadState::Reading { mark, .. } = self.log_read else { return };
+        if matches!(self.phase, SessionPhase::Closing) {
+            return;
+        }
+        self.log_read = LogReadState::Reading { mark, upto: tag };
+        match mark.tell(header.kind.as_deref(), header.id.as_deref()) {
+            Logged::Message => self.add_logged(body),
+            Logged::ForeignMark => {
+                // Acks are normally sent when the host takes a batch. If no batch is queued,
+                // acknowledge the skipped marker now.
+                if !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {
+                    self.acknowledge_log();
+                }
+            }
+            Logged::OwnMark => {
+                self.events.push_back(SessionEvent::LogEnd);
+                self.log_read = LogReadState::Closing { next: None };
+                let close =
+                    channel::Close { reply_code: SUCCESS, reply_text: "read".into(), class_id: 0, method_id: 0 };
+                let class = AMQPClass::Channel(channel::AMQPMethod::Close(close));
+                self.send_request(LOG, AmqpRequest::CloseChannel, class);
+            }
+        }
+    }
+
+    fn add_logged(&mut self, body: Vec<u8>) {
+        let last = self.events.iter_mut().rev().find_map(|event| match event {
+            SessionEvent::LogBatch(batch) => Some(batch),
+            _ => None,
+        });
+        if let Some(batch) = last
+            && batch.len() < LOG_BATCH_MESSAGES_MAX
+            && batch.iter().map(Vec::len).sum::<usize>() + body.len() <= LOG_BATCH_BYTES_MAX
+        {
+            batch.push(body);
+        } else {
+            self.events.push_back(SessionEvent::LogBatch(vec![body]));
+        }
+    }
+
+    /// Acknowledges the log deliveries once the host has taken all batches, so that the broker
+    /// sends more. Acknowledging does not remove messages from a stream.
+    pub(super) fn acknowledge_log(&mut self) {
+        let LogReadState::Reading { upto, .. } = self.log_read else { return };
+        if upto > 0 && !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {
+            self.writer.method(LOG, consuming::method(Ack { tag: upto, multiple: true }));
+        }
+    }
+
+    pub(super) fn on_log_closed(&mut self) {
+        if let LogReadState::Closing { next } = std::mem::replace(&mut self.log_read, LogReadState::Closed)
+            && let Some(mark) = next
+        {
+            self.publish_mark(mark);
+        }
+    }
+}

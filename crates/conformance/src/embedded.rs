@@ -1,0 +1,65 @@
+//! The scenario files, embedded at compile time so that `dayfly conformance` needs no source tree.
+
+use anyhow::{Context, Result};
+
+use crate::scenario::{ConformanceScenario, parse};
+
+/// Name and content of each file in `crates/conformance/scenarios`, sorted by name.
+const FILES: [(&str, &str); 26] = [
+    ("batch.toml", include_str!("../scenarios/batch.toml")),
+    ("bootstrap.toml", include_str!("../scenarios/bootstrap.toml")),
+    ("bounded.toml", include_str!("../scenarios/bounded.toml")),
+    ("broker.toml", include_str!("../scenarios/broker.toml")),
+    ("checkpoint.toml", include_str!("../scenarios/checkpoint.toml")),
+    ("combining.toml", include_str!("../scenarios/combining.toml")),
+    ("context.toml", include_str!("../scenarios/context.toml")),
+    ("counters.toml", include_str!("../scenarios/counters.toml")),
+    ("deletion.toml", include_str!("../scenarios/deletion.toml")),
+    ("expiry.toml", include_str!("../scenarios/expiry.toml")),
+    ("flags.toml", include_str!("../scenarios/flags.toml")),
+    ("frames.toml", include_str!("../scenarios/frames.toml")),
+    ("freeze.toml", include_str!("../scenarios/freeze.toml")),
+    ("keys.toml", include_str!("../scenarios/keys.toml")),
+    ("lasp.toml", include_str!("../scenarios/lasp.toml")),
+    ("limits.toml", include_str!("../scenarios/limits.toml")),
+    ("maps.toml", include_str!("../scenarios/maps.toml")),
+    ("members.toml", include_str!("../scenarios/members.toml")),
+    ("reads.toml", include_str!("../scenarios/reads.toml")),
+    ("registers.toml", include_str!("../scenarios/registers.toml")),
+    ("repair.toml", include_str!("../scenarios/repair.toml")),
+    ("repeats.toml", include_str!("../scenarios/repeats.toml")),
+    ("requests.toml", include_str!("../scenarios/requests.toml")),
+    ("sets.toml", include_str!("../scenarios/sets.toml")),
+    ("triggers.toml", include_str!("../scenarios/triggers.toml")),
+    ("views.toml", include_str!("../scenarios/views.toml")),
+];
+
+/// Parses and returns all embedded scenarios.
+///
+/// # Errors
+/// Fails if a scenario is invalid. A unit test verifies that none is.
+pub fn scenarios() -> Result<Vec<ConformanceScenario>> {
+    let mut all = Vec::new();
+    for (name, text) in FILES {
+        all.append(&mut parse(text, name).with_context(|| format!("in {name}"))?);
+    }
+    Ok(all)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::scenario::read_directory;
+
+    #[test]
+    fn all_scenario_files_are_embedded() {
+        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("scenarios");
+        let names = |all: Vec<ConformanceScenario>| {
+            all.into_iter().map(|scenario| (scenario.file, scenario.name)).collect::<Vec<_>>()
+        };
+        let on_disk = names(read_directory(&directory).expect("valid scenarios"));
+        assert_eq!(names(scenarios().expect("valid scenarios")), on_disk);
+    }
+}

@@ -1,0 +1,76 @@
+//! Group commit: decides when to send a write batch that clients are waiting for.
+//!
+//! Regardless of its size, a frame costs the replica and the broker as much CPU time as dozens of
+//! requests. A single write is therefore sent immediately, while concurrent writes share a frame.
+//! `config.burst-ms` limits every delay in this module.
+
+use std::time::Duration;
+
+use crate::frames::Frames;
+use crate::host::FrameId;
+use crate::responses::PendingResponses;
+
+/// Batching delay per pending write while an earlier frame is in flight.
+const DELAY_PER_WRITE: Duration = Duration::from_micros(40);
+/// A batch with this many writes is sent even if an earlier frame is still in flight.
+const FULL_BATCH_WRITES: usize = 60;
+/// Scales the wait for just-acknowledged clients: this many clients get one confirm latency to send
+/// their next writes.
+const CLIENTS_PER_CONFIRM: u32 = 16;
+/// Above this number of clients, a batch does not wait for more writes. It is faster to let the
+/// broker process one group while the replica responds to another.
+const CLIENTS_MAX: usize = 64;
+/// Shorter waits are skipped, because a host's timer would round them up to a millisecond.
+const WAIT_MIN: Duration = Duration::from_micros(200);
+
+/// Delays the next write batch briefly for clients that were just acknowledged.
+///
+/// Busy clients write again as soon as they get a response. Sending a frame just before those
+/// writes arrive would permanently split the clients into two groups, each needing a frame.
+#[derive(Debug, Default)]
+pub(crate) struct GroupCommit {
+    /// Number of further writes expected to arrive before `until`.
+    expected: u32,
+    until: Duration,
+}
+
+impl GroupCommit {
+    /// Records that `clients` writes were acknowledged while `others` are still pending.
+    pub(crate) fn note_acknowledged(&mut self, clients: usize, others: usize, frames: &Frames, now: Duration) {
+        if clients == 0 {
+            return;
+        }
+        let still_expected = if now < self.until { self.expected } else { 0 };
+        self.expected = still_expected.saturating_add(u32::try_from(clients).unwrap_or(u32::MAX));
+        let wait = frames.confirm_time.saturating_mul(self.expected) / CLIENTS_PER_CONFIRM;
+        let are_many = self.expected as usize + others > CLIENTS_MAX;
+        self.until = if wait < WAIT_MIN || are_many { now } else { now + wait };
+    }
+
+    pub(crate) fn note_write(&mut self) {
+        self.expected = self.expected.saturating_sub(1);
+    }
+
+    /// Returns the deadline for the expected writes, or `None` if all have arrived or it has
+    /// passed.
+    pub(crate) fn expects_until(&self, now: Duration) -> Option<Duration> {
+        Some(self.until).filter(|until| self.expected > 0 && now < *until)
+    }
+
+    /// Returns whether the open write batch should be sent now.
+    ///
+    /// That is the case if a client is waiting for the batch, no more writes are expected, and
+    /// every earlier awaited frame has been in flight long enough. A distant broker thus processes
+    /// one frame while the next batch is being filled.
+    pub(crate) fn is_due<A>(&self, responses: &PendingResponses<A>, frames: &Frames, now: Duration) -> bool {
+        let has_frame = |id: FrameId| frames.published(id).is_some() || frames.is_stale(id);
+        // Frame ids increase, so the open batch has the highest id.
+        let Some((_, writes)) = responses.awaited().next_back().filter(|(id, _)| !has_frame(*id)) else { return false };
+        let batch_delay =
+            (frames.confirm_time / 2).max(DELAY_PER_WRITE * u32::try_from(responses.len()).unwrap_or(u32::MAX));
+        let has_waited = |since| writes >= FULL_BATCH_WRITES || now.saturating_sub(since) >= batch_delay;
+        // Stale frames mean that the connection is down, so sending another frame would not help.
+        self.expects_until(now).is_none()
+            && responses.awaited().all(|(id, _)| !frames.is_stale(id) && frames.published(id).is_none_or(has_waited))
+    }
+}

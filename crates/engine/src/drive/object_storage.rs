@@ -1,0 +1,271 @@
+//! Connects the event loop to checkpoints in an object store. Loading and cleanup run as background
+//! tasks, which send their component calls to the event loop.
+
+use std::sync::Arc;
+
+use dayfly_host::storage::BundlePart;
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+
+use super::LoopExit;
+use super::component::DrivenInstance;
+use crate::archive::{ObjectCheckpoints, Objects, ReplicaAccess};
+use crate::broker::BoxFuture;
+use crate::checkpoint::CheckpointError;
+use crate::contract::{self, Saved};
+use crate::instance::not_started;
+use crate::lost::CallError;
+
+/// Listings are billed like uploads, so cleanup lists the store only after this many bytes of
+/// changes or this many rounds. Otherwise it just deletes the replica's own superseded objects.
+const UNLISTED_BYTES_MAX: usize = 64 << 10;
+const UNLISTED_ROUNDS_MAX: u32 = 60;
+/// Number of saves after which cleanup runs even if no periodic save is due.
+const SAVES_PER_CLEANUP_MAX: u32 = 32;
+/// Maximum bytes of parts joined per event loop call during the initial load.
+const JOINED_BYTES: usize = 1 << 20;
+
+/// The object store state of one replica incarnation. Dropping it aborts its background task.
+pub(super) struct ObjectStoreSession {
+    archive: Arc<ObjectCheckpoints>,
+    /// The version of the state from which the component's next delta starts.
+    journal_version: Option<u64>,
+    background: Option<StorageTask>,
+    /// Whether there may be objects to delete or compact.
+    needs_cleanup: bool,
+    /// Whether cleanup should run after the current save.
+    is_cleanup_due: bool,
+    /// Number of saves since the last cleanup began.
+    saves: u32,
+    /// Number of cleanup rounds since the first save that followed the last listing.
+    unlisted_rounds: u32,
+    /// The value of `folding.generation` at the last listing.
+    generation: u64,
+}
+
+/// A background task that loads or cleans up the store. It returns `true` if no cleanup remains.
+struct StorageTask {
+    task: JoinHandle<Result<bool, CheckpointError>>,
+    calls: mpsc::Receiver<Call>,
+}
+
+impl Drop for StorageTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// A future that performs a save once it is polled.
+pub(super) type SaveFuture = BoxFuture<'static, Result<(), CheckpointError>>;
+
+/// A closure that the event loop runs with the component and the last saved version of its state.
+type Call = Box<dyn FnOnce(&mut DrivenInstance, u64) -> Result<(), LoopExit> + Send>;
+
+/// A message from the background task: a component call to run, or the task's result.
+pub(super) enum StorageTaskEvent {
+    Call(Call),
+    Done(Result<bool, CheckpointError>),
+}
+
+impl ObjectStoreSession {
+    /// Starts loading the checkpoints in the background.
+    pub(super) fn load(objects: Arc<dyn Objects>) -> Self {
+        let archive = Arc::new(ObjectCheckpoints::new(objects));
+        let (loading, (sender, calls)) = (Arc::clone(&archive), mpsc::channel(1));
+        let caller = ComponentProxy { calls: sender, is_loading: true };
+        let task = tokio::spawn(async move { loading.load(&caller).await.map(|()| false) });
+        let background = Some(StorageTask { task, calls });
+        Self {
+            archive,
+            journal_version: None,
+            background,
+            needs_cleanup: true,
+            is_cleanup_due: false,
+            saves: 0,
+            unlisted_rounds: 0,
+            generation: 0,
+        }
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.background.is_some()
+    }
+
+    /// Waits for the next message from the background task. This method is cancel safe.
+    pub(super) async fn next(&mut self) -> StorageTaskEvent {
+        let Some(background) = &mut self.background else { return std::future::pending().await };
+        match background.calls.recv().await {
+            Some(call) => StorageTaskEvent::Call(call),
+            None => StorageTaskEvent::Done(
+                (&mut background.task).await.unwrap_or_else(|error| Err(CheckpointError(error.to_string()))),
+            ),
+        }
+    }
+
+    /// Completes the initial load. Returns the errors for individual objects that could not be
+    /// loaded.
+    pub(super) fn finish_load(
+        &mut self,
+        component: &mut DrivenInstance,
+        outcome: Result<bool, CheckpointError>,
+        saved_version: &mut u64,
+    ) -> Result<Vec<CheckpointError>, LoopExit> {
+        self.background = None;
+        // Check the keys first, since a missing cluster key is a clearer error than the load
+        // failure that it causes.
+        if component.instance.check_cluster_keys()? {
+            self.archive.replace_all();
+        }
+        outcome.map_err(|error| not_started(error.0))?;
+        // Treat the loaded state as saved only if the replica has never been awake. Otherwise it
+        // may hold data that the store lacks.
+        if component.driver.wakes() == 0 {
+            *saved_version = component.instance.save(u64::MAX)?.version;
+            component.instance.reset_journal()?;
+            self.journal_version = Some(*saved_version);
+        }
+        Ok(self.archive.unread())
+    }
+
+    /// Completes a round of cleanup and returns the remaining errors.
+    pub(super) fn finish_cleanup(&mut self, outcome: Result<bool, CheckpointError>) -> Vec<CheckpointError> {
+        self.background = None;
+        self.needs_cleanup |= outcome != Ok(true);
+        let mut problems = self.archive.unread();
+        problems.extend(
+            outcome
+                .err()
+                .map(|error| CheckpointError(format!("obsolete objects could not be cleaned up yet: {}", error.0))),
+        );
+        problems
+    }
+
+    /// Schedules a cleanup after the next successful save.
+    pub(super) fn schedule_cleanup(&mut self, is_shutdown: bool) {
+        self.is_cleanup_due = true;
+        self.needs_cleanup |= is_shutdown && self.archive.added_bytes() > 0;
+    }
+
+    /// Returns a future that uploads the changed parts, or `None` if nothing changed.
+    pub(super) fn append(
+        &mut self,
+        component: &mut DrivenInstance,
+        Saved { version, parts }: Saved,
+        saved_version: u64,
+    ) -> Result<Option<SaveFuture>, LoopExit> {
+        if parts.is_empty() {
+            return Ok(None);
+        }
+        // After a failed save or instance recycling, the delta would miss unsaved changes, so it is
+        // not used.
+        let is_contiguous = self.journal_version.replace(version) == Some(saved_version);
+        let delta = component.instance.take_journal()?.filter(|_| is_contiguous).map(to_storage_parts);
+        self.saves += 1;
+        let archive = Arc::clone(&self.archive);
+        Ok(Some(Box::pin(async move { archive.append(to_storage_parts(parts), delta).await })))
+    }
+
+    /// Starts a cleanup if one is due. The replica must have finished bootstrapping, because
+    /// cleanup may join stored parts into its state.
+    pub(super) fn clean_up_if_due(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        let is_due = self.is_cleanup_due || self.saves >= SAVES_PER_CLEANUP_MAX;
+        if !is_due || self.background.is_some() || !component.driver.is_complete() {
+            return Ok(());
+        }
+        self.is_cleanup_due = false;
+        let generation = component.instance.folding_generation()?;
+        let has_saved = std::mem::take(&mut self.saves) > 0;
+        self.unlisted_rounds += u32::from(has_saved || self.unlisted_rounds > 0);
+        let should_list = self.needs_cleanup
+            || self.generation != generation
+            || self.unlisted_rounds >= UNLISTED_ROUNDS_MAX
+            || self.archive.added_bytes() >= UNLISTED_BYTES_MAX;
+        let (archive, (sender, calls)) = (Arc::clone(&self.archive), mpsc::channel(1));
+        let task = if should_list {
+            (self.needs_cleanup, self.unlisted_rounds, self.generation) = (false, 0, generation);
+            tokio::spawn(async move { archive.clean_up(&ComponentProxy { calls: sender, is_loading: false }).await })
+        } else if has_saved {
+            tokio::spawn(async move {
+                // Keep the sender alive, because the event loop treats a closed channel as the end
+                // of the task.
+                let _sender = sender;
+                archive.prune().await.map(|()| true)
+            })
+        } else {
+            return Ok(());
+        };
+        self.background = Some(StorageTask { task, calls });
+        Ok(())
+    }
+}
+
+/// Lets a background task call the component through the event loop.
+struct ComponentProxy {
+    calls: mpsc::Sender<Call>,
+    is_loading: bool,
+}
+
+impl ComponentProxy {
+    async fn call<T: Send + 'static>(
+        &self,
+        call: impl FnOnce(&mut DrivenInstance, u64) -> Result<T, LoopExit> + Send + 'static,
+    ) -> Result<T, CheckpointError> {
+        let ((result_sender, result), is_loading) = (oneshot::channel(), self.is_loading);
+        let call = move |component: &mut DrivenInstance, saved_version| {
+            if is_loading || component.driver.is_complete() {
+                drop(result_sender.send(call(component, saved_version)?));
+            }
+            Ok(())
+        };
+        // If the call is not executed, its response sender is dropped and the `await` below fails.
+        let _ = self.calls.send(Box::new(call)).await;
+        result.await.map_err(|_| CheckpointError("the replica does not have the complete state".to_owned()))
+    }
+}
+
+impl ReplicaAccess for ComponentProxy {
+    async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError> {
+        // Join an object in one call, so that clients never see half of a save. The initial load
+        // has no clients, so it uses smaller steps that let frames be published in between.
+        let bytes_max = if self.is_loading { JOINED_BYTES } else { usize::MAX };
+        let (mut parts, mut rejection) = (parts.into_iter().peekable(), None);
+        while parts.peek().is_some() {
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while let Some(part) = parts.next_if(|_| bytes < bytes_max) {
+                bytes += part.stored_bytes();
+                batch.push(part);
+            }
+            rejection = rejection.or(self.call(move |component, _| join(component, batch)).await?);
+        }
+        Ok(rejection)
+    }
+
+    async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, CheckpointError> {
+        self.call(move |component, _| Ok(component.instance.retired(&writers)?)).await
+    }
+
+    async fn snapshot(&self) -> Result<(Vec<BundlePart>, Vec<String>), CheckpointError> {
+        let snapshot = |component: &mut DrivenInstance, saved_version| {
+            let unsaved = component.instance.save(saved_version)?.parts.into_iter().map(|part| part.key).collect();
+            Ok((to_storage_parts(component.instance.save(0)?.parts), unsaved))
+        };
+        self.call(snapshot).await
+    }
+}
+
+fn to_storage_parts(parts: Vec<contract::Part>) -> Vec<BundlePart> {
+    parts.into_iter().map(|part| BundlePart { key: part.key, chunk: part.chunk }).collect()
+}
+
+/// Joins parts into the component's state. Returns the reason if it rejected one.
+fn join(component: &mut DrivenInstance, parts: Vec<BundlePart>) -> Result<Option<String>, LoopExit> {
+    let mut rejection = None;
+    for BundlePart { key, chunk } in parts {
+        match component.instance.load(&contract::Part { key, chunk }) {
+            Ok(effects) => component.take(effects),
+            Err(CallError::Refused(reason)) => rejection = Some(reason),
+            Err(CallError::Lost(lost)) => return Err(lost.into()),
+        }
+    }
+    Ok(rejection)
+}

@@ -1,0 +1,454 @@
+//! Loads and saves a replica's checkpoints. The state is loaded before the first wake, and saved
+//! periodically and before the replica freezes or leaves. Saves run in the background.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dayfly_driver::Disclosure;
+use futures_util::future::OptionFuture;
+use tokio::sync::oneshot;
+use tokio::task::yield_now;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::LoopExit;
+use super::component::{DrivenInstance, PerEpoch};
+use super::object_storage::{ObjectStoreSession, SaveFuture, StorageTaskEvent};
+use super::responses::not_stored;
+use crate::archive::Objects;
+use crate::broker::BoxFuture;
+use crate::checkpoint::{CheckpointError, CheckpointStore};
+use crate::contract::{Part, Request, Response};
+use crate::lost::CallError;
+use crate::options::{LEAVE_TIMEOUT, Lease};
+use crate::report::Report;
+
+/// A save in progress. It resolves to the state version being saved and the result.
+type Saving = BoxFuture<'static, (u64, Result<(), CheckpointError>)>;
+
+/// Receives the result of a save. The channel closes if the replica stops or discards its state
+/// first.
+pub(super) type SaveOutcome = oneshot::Receiver<Result<(), CheckpointError>>;
+
+/// Interval at which the component is called during a load, so that it can announce to its peers
+/// that it is still loading.
+const LOAD_CALL_INTERVAL: Duration = Duration::from_millis(300);
+
+/// How long a freeze waits for the store, normally and after a failed save. These are short because
+/// the next request waits for the freeze.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
+const FAILING_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct Checkpointer {
+    session: PerEpoch<StorageSession>,
+    saving: Option<Saving>,
+    /// The version of the state that was last saved successfully.
+    saved_version: u64,
+    /// The result of the last save, or `None` before the first.
+    outcome: Option<Result<(), CheckpointError>>,
+    /// The `folding.generation` whose retired parts were removed from the store.
+    generation: Option<u64>,
+    /// The stored parts that could not be loaded.
+    unread: Arc<[CheckpointError]>,
+    /// Number of store failures and corrupt parts so far, and the most recent such error.
+    error_count: u64,
+    last_error: Option<String>,
+    /// Whether the store had the whole state at the last freeze or shutdown.
+    stored_whole: bool,
+}
+
+/// Storage state that is reset when the replica discards its state.
+#[derive(Default)]
+struct StorageSession {
+    /// Whether the checkpoint has been loaded. Nothing is saved before that.
+    is_loaded: bool,
+    /// Channels of the responses that are waiting for the next save.
+    waiting: Vec<oneshot::Sender<Result<(), CheckpointError>>>,
+    /// The object store state, or `None` if no object store is configured.
+    archived: Option<ObjectStoreSession>,
+}
+
+pub(super) enum StorageEvent {
+    Saved((u64, Result<(), CheckpointError>)),
+    Archive(StorageTaskEvent),
+}
+
+impl Checkpointer {
+    pub(super) fn describe(&self, report: &mut Report) {
+        report.vault_errors = self.error_count;
+        report.vault_error.clone_from(&self.last_error);
+        report.stored_whole = self.stored_whole;
+        report.unread = Arc::clone(&self.unread);
+        report.stored.clone_from(&self.outcome);
+    }
+
+    pub(super) fn is_saving(&self) -> bool {
+        self.saving.is_some()
+    }
+
+    /// Makes the next save store everything, since a new instance uses different version numbers.
+    pub(super) fn reset_version(&mut self) {
+        self.saved_version = 0;
+    }
+
+    /// Records that a freeze or shutdown has begun and its final save is still pending.
+    pub(super) fn begin_draining(&mut self) {
+        self.stored_whole = false;
+    }
+
+    /// Waits for a save to finish or, if `may_clean_up`, for the cleanup task. This method is
+    /// cancel safe.
+    pub(super) async fn next(&mut self, epoch: u64, may_clean_up: bool) -> StorageEvent {
+        let step = self.session.get(epoch).archived.as_mut().filter(|_| may_clean_up).map(ObjectStoreSession::next);
+        tokio::select! {
+            Some(saved) = OptionFuture::from(self.saving.as_mut()) => StorageEvent::Saved(saved),
+            Some(step) = OptionFuture::from(step) => StorageEvent::Archive(step),
+            else => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn handle(&mut self, component: &mut DrivenInstance, event: StorageEvent) -> Result<(), LoopExit> {
+        match event {
+            StorageEvent::Saved(saved) => self.note_saved(component, saved),
+            StorageEvent::Archive(step) => self.step(component, step)?,
+        }
+        Ok(())
+    }
+
+    /// Loads the checkpoint into the component.
+    pub(super) async fn load(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        // Finish any save from before a restart first, so that it cannot overwrite the version
+        // reset below.
+        self.finish_saving(component).await;
+        // A restarted component numbers its versions from zero again.
+        self.saved_version = 0;
+        match (component.options.objects.clone(), component.options.vault.clone()) {
+            (Some(objects), _) => self.load_archive(component, &objects).await?,
+            (None, Some(store)) => self.load_store(component, &*store).await?,
+            (None, None) => return Ok(()),
+        }
+        self.session.get(component.epoch).is_loaded = true;
+        Ok(())
+    }
+
+    /// Loads from the object store. A failure stops the replica, which could otherwise mistake the
+    /// database for a new, empty one.
+    async fn load_archive(
+        &mut self,
+        component: &mut DrivenInstance,
+        objects: &Arc<dyn Objects>,
+    ) -> Result<(), LoopExit> {
+        self.session.get(component.epoch).archived = None;
+        let unread = loop {
+            // The load starts over if the replica discards its state meanwhile.
+            let archived = self
+                .session
+                .get(component.epoch)
+                .archived
+                .get_or_insert_with(|| ObjectStoreSession::load(Arc::clone(objects)));
+            match timeout(LOAD_CALL_INTERVAL, archived.next()).await {
+                Ok(StorageTaskEvent::Call(call)) => call(component, self.saved_version)?,
+                Ok(StorageTaskEvent::Done(outcome)) => {
+                    break archived.finish_load(component, outcome, &mut self.saved_version)?;
+                }
+                Err(_) => call_while_loading(component).await?,
+            }
+        };
+        self.note_unread(unread);
+        Ok(())
+    }
+
+    /// Loads from the checkpoint store. Store errors and corrupt parts are reported but not fatal,
+    /// since repair can fetch the missing data from peers.
+    async fn load_store(
+        &mut self,
+        component: &mut DrivenInstance,
+        store: &dyn CheckpointStore,
+    ) -> Result<(), LoopExit> {
+        let mut loading = store.load();
+        let loaded = loop {
+            match timeout(LOAD_CALL_INTERVAL, &mut loading).await {
+                Ok(loaded) => break loaded,
+                Err(_) => call_while_loading(component).await?,
+            }
+        };
+        let (parts, mut unread) = match loaded {
+            Ok(loaded) => (loaded.parts, loaded.broken),
+            Err(error) => (Vec::new(), vec![error]),
+        };
+        let mut called = Instant::now();
+        for part in &parts {
+            match component.instance.load(part) {
+                Ok(effects) => component.take(effects),
+                Err(CallError::Refused(reason)) => unread.push(store.refused(part, &reason)),
+                Err(CallError::Lost(lost)) => return Err(lost.into()),
+            }
+            if called.elapsed() >= LOAD_CALL_INTERVAL {
+                call_while_loading(component).await?;
+                called = Instant::now();
+            }
+        }
+        component.instance.check_cluster_keys()?;
+        self.note_unread(unread);
+        if !parts.is_empty() {
+            // The broker log may lack this state: a replica without it could have recreated the
+            // log, and the broker would show no sign of that.
+            component.driver.doubt_log();
+        }
+        Ok(())
+    }
+
+    fn note_unread(&mut self, unread: Vec<CheckpointError>) {
+        unread.iter().for_each(|error| self.note_error(error));
+        self.unread = unread.into();
+    }
+
+    /// Starts a save unless one is in progress, so that a shutdown need not finish its other work
+    /// first.
+    pub(super) fn save_ahead(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        if self.saving.is_none() { self.begin_saving(component) } else { Ok(()) }
+    }
+
+    /// Starts a save if responses are waiting for one. Writes that arrive during a save share the
+    /// next one.
+    pub(super) fn save_if_awaited(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        if self.session.get(component.epoch).waiting.is_empty() { Ok(()) } else { self.save_ahead(component) }
+    }
+
+    /// Requests a save of the current state. This costs no I/O if that state is already stored.
+    pub(super) fn request_save(&mut self, component: &DrivenInstance) -> SaveOutcome {
+        let (waiting, outcome) = oneshot::channel();
+        self.session.get(component.epoch).waiting.push(waiting);
+        outcome
+    }
+
+    /// Returns a channel that forwards a response to `client` once the current state is stored.
+    pub(super) fn once_stored(
+        &mut self,
+        component: &DrivenInstance,
+        client: oneshot::Sender<Response>,
+        disclosure: Disclosure,
+    ) -> oneshot::Sender<Response> {
+        let ((sender, receiver), stored) = (oneshot::channel::<Response>(), self.request_save(component));
+        let until = Instant::now() + Duration::from_millis(component.options.confirm_ms);
+        let (name, objects) = (component.connection.name().to_owned(), component.options.objects.clone());
+        tokio::spawn(async move {
+            let Ok(response) = receiver.await else { return };
+            let error = |reason: &str| not_stored(&name, disclosure, reason);
+            let response = match (timeout_at(until, stored).await, disclosure) {
+                (Ok(Ok(Ok(()))), _) => response,
+                (Ok(Ok(Err(CheckpointError(reason)))), _) => error(&reason),
+                // The replica stopped or restarted. Dropping `client` reports the write as in
+                // doubt.
+                (Ok(Err(_)), Disclosure::Acknowledgement) => return,
+                (Ok(Err(_)), Disclosure::Observation) => error("the replica has stopped"),
+                (Err(_), _) => match objects.and_then(|objects| objects.outage()) {
+                    Some(CheckpointError(reason)) => error(&reason),
+                    None => error("the checkpoint store did not respond in time"),
+                },
+            };
+            drop(client.send(response));
+        });
+        sender
+    }
+
+    /// Starts saving the changes since the last successful save.
+    fn begin_saving(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        if !self.session.get(component.epoch).is_loaded {
+            component.driver.saved(true, component.clock.now());
+            return Ok(());
+        }
+        let saved = component.instance.save(self.saved_version)?;
+        let version = saved.version;
+        let work = match &mut self.session.get(component.epoch).archived {
+            Some(archived) => archived.append(component, saved, self.saved_version)?,
+            None => self.store_parts(component, saved.parts)?,
+        };
+        let waiting = std::mem::take(&mut self.session.get(component.epoch).waiting);
+        let notify_waiters = |outcome: Result<(), CheckpointError>| {
+            waiting.into_iter().for_each(|waiting| drop(waiting.send(outcome.clone())));
+            outcome
+        };
+        let Some(work) = work else {
+            self.saved_version = version;
+            component.driver.saved(true, component.clock.now());
+            drop(notify_waiters(Ok(())));
+            return Ok(());
+        };
+        // Spawn the save, so that it makes progress even while the event loop is not polling it.
+        let storing = tokio::spawn(async move { notify_waiters(work.await) });
+        self.saving = Some(Box::pin(async move {
+            let ending = |_| Err(CheckpointError("the process is shutting down".to_owned()));
+            (version, storing.await.unwrap_or_else(ending))
+        }));
+        Ok(())
+    }
+
+    /// Returns a future that stores the changed parts and then removes those of retired writers, or
+    /// `None` if there is nothing to do.
+    fn store_parts(
+        &mut self,
+        component: &mut DrivenInstance,
+        parts: Vec<Part>,
+    ) -> Result<Option<SaveFuture>, LoopExit> {
+        let Some(store) = component.options.vault.clone() else { return Ok(None) };
+        let generation = component.instance.folding_generation()?;
+        let is_known = self.generation.replace(generation) == Some(generation) && self.saved_version != 0;
+        let retired = if is_known { Vec::new() } else { component.instance.retired(&store.keys())? };
+        if parts.is_empty() && retired.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Box::pin(async move {
+            store.store(parts).await?;
+            if retired.is_empty() { Ok(()) } else { store.remove(retired).await }
+        })))
+    }
+
+    /// Records the result of a save. After a failure, the next save includes the same changes
+    /// again.
+    fn note_saved(&mut self, component: &mut DrivenInstance, (version, outcome): (u64, Result<(), CheckpointError>)) {
+        self.saving = None;
+        match &outcome {
+            Ok(()) => {
+                // The store may have been emptied while it was being fixed, so save everything
+                // again after a failure.
+                let recovered = component.options.vault.is_some() && matches!(self.outcome, Some(Err(_)));
+                self.saved_version = if recovered { 0 } else { version };
+            }
+            Err(error) => {
+                self.generation = None;
+                self.note_error(error);
+            }
+        }
+        component.driver.saved(outcome.is_ok(), component.clock.now());
+        self.outcome = Some(outcome);
+    }
+
+    /// Adds the last save error to a `/v1/status` response as `unstored`, since only the host knows
+    /// about it.
+    pub(super) fn complete_status(&self, request: &Request, response: &mut Response) {
+        let Some(Err(reason)) = &self.outcome else { return };
+        if request.path == "/v1/status"
+            && response.status == 200
+            && response.body.pop_if(|last| *last == b'}').is_some()
+        {
+            let reason = serde_json::Value::from(reason.0.as_str());
+            response.body.extend_from_slice(format!(",\"unstored\":{reason}}}").as_bytes());
+        }
+    }
+
+    fn note_error(&mut self, error: &CheckpointError) {
+        self.error_count += 1;
+        self.last_error = Some(error.0.clone());
+    }
+
+    /// Saves all changes, waits for the result, and records whether the store has the whole state.
+    pub(super) async fn save(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        match component.options.objects.clone() {
+            Some(objects) => self.save_archive(component, &objects).await,
+            None => self.save_and_wait(component).await,
+        }
+    }
+
+    /// Saves to the object store and cleans it up before a freeze or shutdown, with a timeout.
+    /// Unfinished work continues when the replica wakes.
+    async fn save_archive(
+        &mut self,
+        component: &mut DrivenInstance,
+        objects: &Arc<dyn Objects>,
+    ) -> Result<(), LoopExit> {
+        // An always-awake replica is only suspended in order to shut down while keeping its inbox.
+        let is_shutdown = component.driver.is_leaving() || matches!(component.options.lease, Lease::Standing { .. });
+        let time_limit = match &self.outcome {
+            _ if is_shutdown => LEAVE_TIMEOUT,
+            // Clients are waiting for the next save, which a frozen replica would not start, so use
+            // their timeout.
+            _ if self.session.get(component.epoch).waiting.iter().any(|waiting| !waiting.is_closed()) => {
+                Duration::from_millis(component.options.confirm_ms)
+            }
+            Some(Err(_)) => FAILING_TIMEOUT,
+            Some(Ok(())) | None => FREEZE_TIMEOUT,
+        };
+        let until = Instant::now() + time_limit;
+        let Ok(saved) = timeout_at(until, self.save_and_wait(component)).await else {
+            let timed_out = || CheckpointError(format!("{objects} cannot be written: the request timed out"));
+            let error = objects.outage().unwrap_or_else(timed_out);
+            self.note_error(&error);
+            self.outcome = Some(Err(error));
+            return Ok(());
+        };
+        saved?;
+        self.session
+            .get(component.epoch)
+            .archived
+            .iter_mut()
+            .for_each(|archived| archived.schedule_cleanup(is_shutdown));
+        if !is_shutdown && objects.outage().is_some() {
+            // Skip cleanup during an outage. It can run later, and the next request waits for this
+            // freeze.
+            return Ok(());
+        }
+        loop {
+            self.clean_up_if_due(component)?;
+            let Some(archived) = self.session.get(component.epoch).archived.as_mut().filter(|it| it.is_busy()) else {
+                return Ok(());
+            };
+            let Ok(step) = timeout_at(until, archived.next()).await else { return Ok(()) };
+            self.step(component, step)?;
+        }
+    }
+
+    /// Starts a periodic save and schedules a cleanup after it.
+    pub(super) fn save_periodically(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        self.session.get(component.epoch).archived.iter_mut().for_each(|archived| archived.schedule_cleanup(false));
+        self.save_ahead(component)
+    }
+
+    /// Starts cleaning up the object store if that is due and the last save succeeded.
+    pub(super) fn clean_up_if_due(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        let is_saved = self.saving.is_none() && !matches!(self.outcome, Some(Err(_)));
+        self.session
+            .get(component.epoch)
+            .archived
+            .as_mut()
+            .filter(|_| is_saved)
+            .map_or(Ok(()), |archived| archived.clean_up_if_due(component))
+    }
+
+    fn step(&mut self, component: &mut DrivenInstance, step: StorageTaskEvent) -> Result<(), LoopExit> {
+        let Some(archived) = &mut self.session.get(component.epoch).archived else { return Ok(()) };
+        let problems = match step {
+            StorageTaskEvent::Call(call) => return call(component, self.saved_version),
+            StorageTaskEvent::Done(outcome) => archived.finish_cleanup(outcome),
+        };
+        if *self.unread != *problems {
+            self.note_unread(problems);
+        }
+        Ok(())
+    }
+
+    /// Saves all changes and waits without a timeout. This method is cancel safe.
+    async fn save_and_wait(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
+        self.stored_whole = false;
+        self.finish_saving(component).await;
+        self.begin_saving(component)?;
+        self.finish_saving(component).await;
+        self.stored_whole = self.session.get(component.epoch).is_loaded && self.outcome == Some(Ok(()));
+        Ok(())
+    }
+
+    async fn finish_saving(&mut self, component: &mut DrivenInstance) {
+        if let Some(saving) = &mut self.saving {
+            let outcome = saving.await;
+            self.note_saved(component, outcome);
+        }
+    }
+}
+
+async fn call_while_loading(component: &mut DrivenInstance) -> Result<(), LoopExit> {
+    let effects = component.instance.replay(&[], false)?;
+    component.take(effects);
+    // Yield so that the published frames are sent, even if all tasks share one thread.
+    yield_now().await;
+    Ok(())
+}

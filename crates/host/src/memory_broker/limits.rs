@@ -1,0 +1,43 @@
+//! The queue sizes and prefetch counts of the in-memory broker.
+
+use dayfly_amqp::ANYONE_PREFETCH;
+
+/// The limits of the in-memory broker. A message's size is its body plus
+/// [`crate::memory_broker::MESSAGE_OVERHEAD_BYTES`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemoryBrokerLimits {
+    /// The capacity of an inbox in bytes. A full inbox drops its oldest messages, and recovering
+    /// them by repair costs more than a larger inbox would.
+    pub inbox_bytes: usize,
+    /// The capacity of the `anyone` queue in bytes. When it is full, a publish fails, or is
+    /// unroutable if the queue has no consumer.
+    pub anyone_bytes: usize,
+    /// The capacity of the `combiner` queue in bytes. Publishing fails while it is full.
+    pub combiner_bytes: usize,
+    /// The maximum unacknowledged messages per consumer of `anyone`. It is small so that a busy
+    /// replica does not hold requests that another could serve.
+    pub anyone_prefetch: usize,
+    /// The maximum unacknowledged messages per replica, separately for its inbox and for
+    /// `combiner`.
+    pub prefetch: usize,
+    /// The capacity of the log in bytes, beyond which the oldest entries are dropped. An entry's
+    /// size is its body plus [`crate::memory_broker::ENTRY_OVERHEAD_BYTES`]. The default of 0
+    /// disables the log.
+    pub log_bytes: usize,
+}
+
+impl Default for MemoryBrokerLimits {
+    fn default() -> Self {
+        let dayfly_amqp::Bounds { inbox_bytes, anyone_bytes, combiner_bytes, .. } = dayfly_amqp::Bounds::default();
+        Self {
+            inbox_bytes: inbox_bytes as usize,
+            anyone_bytes: anyone_bytes as usize,
+            combiner_bytes: combiner_bytes as usize,
+            anyone_prefetch: ANYONE_PREFETCH.into(),
+            // Larger than the AMQP prefetch, since messages occupy this process's memory whether or
+            // not they have been delivered.
+            prefetch: 4_096,
+            log_bytes: 0,
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! Serves long polls and event streams, using the protocol in `dayfly_host::http::wait`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dayfly_engine::Watched;
+use dayfly_engine::contract::{self, Request};
+use dayfly_host::http::wait::{
+    COMMENT, COMMENT_EVERY, EVENT_END, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_prefix_if_changed,
+    is_not_yet, is_read,
+};
+use hyper::body::Bytes;
+use hyper::http::{HeaderName, HeaderValue, Response};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::body::response_of;
+use super::budget::{Budget, FREE_BYTES};
+use super::connection::ConnectionSlot;
+use super::{HttpServerError, ReplicaBackend, ServerBody};
+
+/// The delay before watching another replica after the previous one froze or stopped.
+const REWATCH_DELAY: Duration = Duration::from_millis(100);
+/// The retry interval for a write that depends on data that has not arrived yet.
+const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// The number of consecutive failures to find a replica after which a stream ends, leaving the
+/// client to reconnect.
+const TRIES_MAX: u32 = 300;
+
+/// Serves a long poll, responding once there is a result or `timeout` has passed.
+pub async fn long_poll<H: ReplicaBackend>(
+    backend: &H,
+    name: Option<&str>,
+    request: Request,
+    timeout: Duration,
+    slot: &Arc<ConnectionSlot>,
+) -> Result<contract::Response, HttpServerError> {
+    let until = Instant::now() + timeout;
+    let response = backend.invoke(name, request.clone()).await?;
+    if !is_not_yet(response.status, &response.body) || timeout.is_zero() {
+        return Ok(response);
+    }
+    // Box the large retry future: clients send `prefer: wait` with every request, but few need to
+    // wait.
+    Box::pin(retry(backend, name, request, response, until, slot)).await
+}
+
+/// Repeats a request whose response was 304 or `not_yet`, until it succeeds or the deadline passes.
+async fn retry<H: ReplicaBackend>(
+    backend: &H,
+    name: Option<&str>,
+    request: Request,
+    mut response: contract::Response,
+    until: Instant,
+    slot: &Arc<ConnectionSlot>,
+) -> Result<contract::Response, HttpServerError> {
+    let _permit = slot.wait()?;
+    let is_read = is_read(&request.method, &request.path);
+    if !is_read && !request.headers.iter().any(is_after) {
+        // This is a removal whose observed entries have not arrived yet. Their arrival may not
+        // trigger any watch, so poll instead.
+        while is_not_yet(response.status, &response.body) && Instant::now() < until && !slot.is_shutting_down() {
+            sleep(WRITE_RETRY_INTERVAL).await;
+            response = backend.invoke(name, request.clone()).await?;
+        }
+        return Ok(response);
+    }
+    // A watch re-evaluates its request, which is unsafe for a write. Watch a read with the same
+    // session token instead.
+    let watched_read = if is_read { request.clone() } else { read_after(&request) };
+    while Instant::now() < until && !slot.is_shutting_down() {
+        let mut watched = match backend.watch(name, watched_read.clone()).await {
+            Ok(watched) => watched,
+            Err(error) if name.is_some() => return Err(error),
+            Err(_) => {
+                sleep(REWATCH_DELAY).await;
+                continue;
+            }
+        };
+        while let Some(update) = next(&mut watched, until, slot).await {
+            if !is_not_yet(update.status, &update.body) {
+                if is_read && update.body.len() > FREE_BYTES {
+                    // Each long poll gets a copy of the body, so check the buffer budget.
+                    slot.budget.check()?;
+                }
+                response = if is_read { (*update).clone() } else { backend.invoke(name, request.clone()).await? };
+                if !is_not_yet(response.status, &response.body) {
+                    return Ok(response);
+                }
+            }
+        }
+        if Instant::now() < until {
+            sleep(REWATCH_DELAY).await;
+        }
+    }
+    Ok(response)
+}
+
+/// Waits for the watch's next response. Returns `None` if the deadline passes, the watch ends or
+/// the server shuts down.
+async fn next(watched: &mut Watched, until: Instant, slot: &ConnectionSlot) -> Option<Arc<contract::Response>> {
+    tokio::select! {
+        update = timeout_at(until, watched.next()) => update.ok().flatten(),
+        () = slot.shutdown() => None,
+    }
+}
+
+fn is_after((name, _): &(String, String)) -> bool {
+    name == "dayfly-after"
+}
+
+/// Builds a cheap read that waits for the same `dayfly-after` session token as `request`.
+fn read_after(request: &Request) -> Request {
+    Request {
+        method: "GET".to_owned(),
+        path: "/v1/keys".to_owned(),
+        query: "limit=1".to_owned(),
+        headers: request.headers.iter().filter(|header| is_after(header)).cloned().collect(),
+        body: Vec::new(),
+    }
+}
+
+/// Starts an event stream for a read.
+///
+/// Permanent errors are returned as ordinary responses. Temporary ones still open the stream,
+/// because a browser never reconnects after a status other than 200.
+pub async fn stream<H: ReplicaBackend>(
+    backend: &H,
+    name: Option<&str>,
+    request: Request,
+    options: WaitOptions,
+    slot: &Arc<ConnectionSlot>,
+) -> Result<Response<ServerBody>, HttpServerError> {
+    let permit = slot.wait()?;
+    let watched = match backend.watch(name, request.clone()).await {
+        Err(HttpServerError::NoReplica(_)) if name.is_none() => None,
+        watched => Some(watched?),
+    };
+    let begun = match watched {
+        Some(mut watched) => watched.next().await.map(|first| (first, watched)),
+        None => None,
+    };
+    if let Some((first, _)) = begun.as_ref().filter(|(first, _)| ends_stream(first.status, &first.headers)) {
+        return Ok(response_of((**first).clone()));
+    }
+    // Buffer one event for a slow client. Changes in the meantime are coalesced into the latest.
+    let (events, body) = mpsc::channel(1);
+    let (name, budget) = (name.map(str::to_owned), Arc::clone(&slot.budget));
+    let mut stream = ClientEventStream {
+        backend: backend.clone(),
+        name,
+        request,
+        events,
+        last: options.last_event,
+        budget,
+        held: None,
+    };
+    if let Some((first, _)) = &begun {
+        stream.hold(first)?;
+    }
+    let first_headers = begun.as_ref().map(|(first, _)| first.headers.clone()).unwrap_or_default();
+    let slot = Arc::clone(slot);
+    tokio::spawn(async move {
+        tokio::select! {
+            () = stream.run(begun) => {}
+            () = slot.shutdown() => {}
+            () = sleep(options.valid_for.unwrap_or_default()), if options.valid_for.is_some() => {}
+        }
+        drop(permit);
+    });
+    let mut response = Response::new(ServerBody::Events(body));
+    let headers = response.headers_mut();
+    for (name, value) in STREAM_HEADERS {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    // Forward the headers that name the first replica and show whether it was still bootstrapping.
+    for (name, value) in
+        first_headers.iter().filter(|(name, _)| matches!(&**name, "dayfly-replica" | "dayfly-complete"))
+    {
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+            headers.insert(name, value);
+        }
+    }
+    Ok(response)
+}
+
+/// The state of one client's event stream.
+struct ClientEventStream<H> {
+    backend: H,
+    name: Option<String>,
+    request: Request,
+    events: mpsc::Sender<Bytes>,
+    /// The id of the last event that the client received.
+    last: Option<String>,
+    budget: Arc<Budget>,
+    /// The body of the latest response, if it is large. The replica retains it for the watch, so it
+    /// stays charged to the buffer budget.
+    held: Option<Bytes>,
+}
+
+impl<H: ReplicaBackend> ClientEventStream<H> {
+    fn hold(&mut self, response: &Arc<contract::Response>) -> Result<(), HttpServerError> {
+        self.held = None;
+        self.held = (response.body.len() > FREE_BYTES).then(|| self.budget.share(response)).transpose()?;
+        Ok(())
+    }
+
+    /// Sends events until the client disconnects or no replica can serve the watch.
+    async fn run(mut self, begun: Option<(Arc<contract::Response>, Watched)>) {
+        if self.events.send(Bytes::from_static(RETRY)).await.is_err() {
+            return;
+        }
+        let mut watched = match begun {
+            Some((first, watched)) if self.send_event(&first).await => watched,
+            Some(_) => return,
+            None => match Box::pin(self.watch_another()).await {
+                Some(watched) => watched,
+                None => return,
+            },
+        };
+        loop {
+            let is_open = tokio::select! {
+                update = watched.next() => match update {
+                    Some(update) => self.send_event(&update).await,
+                    None => match Box::pin(self.watch_another()).await {
+                        Some(another) => {
+                            watched = another;
+                            true
+                        }
+                        None => false,
+                    },
+                },
+                () = sleep(COMMENT_EVERY) => self.events.send(Bytes::from_static(COMMENT)).await.is_ok(),
+                () = self.events.closed() => false,
+            };
+            if !is_open {
+                return;
+            }
+        }
+    }
+
+    /// Sends a response as an event, unless the client already has it. Returns whether the stream
+    /// continues.
+    async fn send_event(&mut self, response: &Arc<contract::Response>) -> bool {
+        if self.hold(response).is_err() {
+            return false;
+        }
+        let Some(start) = event_prefix_if_changed(response.status, &response.headers, &mut self.last) else {
+            // End the stream on a permanent error, such as a deleted view. The client sees the
+            // error when it reconnects.
+            return !ends_stream(response.status, &response.headers);
+        };
+        let parts = match self.held.clone() {
+            Some(body) => vec![start.into(), body, Bytes::from_static(EVENT_END)],
+            None => vec![[&start, &response.body, EVENT_END].concat().into()],
+        };
+        for part in parts {
+            if self.events.send(part).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Restarts the watch after its replica froze or stopped. Returns `None` if all attempts fail.
+    async fn watch_another(&self) -> Option<Watched> {
+        for _ in 0..TRIES_MAX {
+            sleep(REWATCH_DELAY).await;
+            if let Ok(watched) = self.backend.watch(self.name.as_deref(), self.request.clone()).await {
+                return Some(watched);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,284 @@
+//! Manages the replica of this execution environment.
+//!
+//! The replica is started by the first event, because Lambda may clone state that is initialised
+//! earlier. It stays awake for as long as invocations allow, and is replaced if it stops.
+
+use std::fmt;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use dayfly_engine::contract::{Request, Response};
+use dayfly_engine::{
+    AmqpBroker, Broker, BrokerError, Ended, Grant, InvokeError, Lease, Objects, Phase, Replica, ReplicaOptions, Report,
+    Runtime, SystemWorld,
+};
+use serde_json::Value;
+use tokio::sync::{Mutex, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{info, warn};
+
+use crate::environment::LambdaSettings;
+
+/// How long before Lambda's deadline the replica must be frozen, to leave time for detaching from
+/// the broker and reporting to Lambda.
+pub const DEADLINE_MARGIN_MS: u64 = 500;
+/// How long before the end of its awake period the replica starts to freeze. This is enough for a
+/// broker on another continent to confirm the last frames.
+const FREEZE_MARGIN_MS: u64 = 250;
+/// Time allowed for detaching from the broker at the end of a freeze.
+const DETACH_MAX: Duration = Duration::from_millis(FREEZE_MARGIN_MS);
+/// How long a freeze waits for a stalled broker when the freeze is delaying a response.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long pending triggers can extend an awake period: enough for one webhook call and the broker
+/// round trips around it.
+const TRIGGERS_MAX: Duration = Duration::from_secs(15);
+/// Interval for polling whether pending triggers have finished.
+const TRIGGERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const CONFIRM_MS: u64 = 10_000;
+
+pub struct ReplicaManager {
+    runtime: Runtime,
+    broker: Arc<dyn Broker>,
+    environment: LambdaSettings,
+    /// The running replica, if any. The lock is held during a start, so that only one replica
+    /// starts.
+    running: Mutex<Option<RunningReplica>>,
+}
+
+#[derive(Clone)]
+pub struct RunningReplica {
+    pub replica: Replica,
+    started: Instant,
+    bootstrap_ms: Arc<OnceLock<u64>>,
+}
+
+impl RunningReplica {
+    pub fn bootstrap_ms(&self) -> Option<u64> {
+        self.bootstrap_ms.get().copied()
+    }
+
+    fn record_bootstrap_time(&self) {
+        self.bootstrap_ms.get_or_init(|| u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX));
+    }
+
+    /// Waits until the replica is frozen or has stopped. Returns `false` if `until` passes first.
+    pub async fn wait_frozen(&self, until: Instant) -> bool {
+        let mut report = self.replica.watch();
+        let frozen_report = report.wait_for(|report| !matches!(report.phase, Phase::Awake { .. }));
+        // A closed channel means that the replica has stopped, which counts as frozen.
+        timeout_at(until, frozen_report).await.is_ok()
+    }
+
+    /// Freezes the replica once all accepted writes are sent, the broker has made no progress for
+    /// the given timeout, or `deadline` passes. Unsent writes stay in memory and are sent after the
+    /// thaw.
+    pub async fn freeze(&self, stall_timeout: Duration, deadline: Instant) {
+        let stall_timeout =
+            stall_timeout.min(deadline.saturating_duration_since(Instant::now()).saturating_sub(DETACH_MAX));
+        // If the deadline passes, Lambda freezes the process mid-suspend, and the suspend continues
+        // after the thaw.
+        let _ = timeout_at(deadline, self.replica.suspend_within(stall_timeout)).await;
+    }
+
+    /// Keeps the replica awake while a trigger is due or its webhook call is in progress. This
+    /// extends the awake period, so the caller must freeze the replica afterwards.
+    pub async fn finish_triggers(&self, deadline: Instant) {
+        let last = deadline.checked_sub(Duration::from_millis(DEADLINE_MARGIN_MS)).unwrap_or(deadline);
+        let left = TRIGGERS_MAX.min(last.saturating_duration_since(Instant::now()));
+        let mut is_prolonged = false;
+        let finished = async {
+            while self.status().await["triggers"]["due"].as_u64() > Some(0) && !self.replica.report().quiet {
+                if !std::mem::replace(&mut is_prolonged, true) {
+                    self.replica.grant(Grant { until_ms: now_ms() + left.as_millis() as u64, quiet_ms: None }).await;
+                }
+                sleep(TRIGGERS_POLL_INTERVAL).await;
+            }
+        };
+        // A trigger that does not finish in time is left to the next replica that is awake.
+        if !left.is_zero() {
+            let _ = timeout(left, finished).await;
+        }
+    }
+
+    /// Returns the replica's `/v1/status` document, or JSON null while it is frozen.
+    pub async fn status(&self) -> Value {
+        let (method, path) = ("GET".into(), "/v1/status".into());
+        let request = Request { method, path, query: String::new(), headers: vec![], body: vec![] };
+        let status = self.replica.peek(request).await;
+        status.and_then(|status| serde_json::from_slice(&status.body).ok()).unwrap_or_default()
+    }
+
+    pub fn warn_about_unsent_writes(&self) {
+        let unsent = self.replica.report().unsent_writes;
+        if unsent > 0 {
+            warn!(
+                replica = self.replica.name(),
+                "frozen with {unsent} writes that the broker has not accepted: they will be sent after the next \
+                 event, and are lost if Lambda shuts this environment down first"
+            );
+        }
+    }
+
+    /// Waits up to `within` for the bootstrap to finish, and returns whether it did.
+    pub async fn wait_complete(&self, within: Duration) -> bool {
+        let mut report = self.replica.watch();
+        let is_complete = matches!(timeout(within, report.wait_for(|report| report.complete)).await, Ok(Ok(_)));
+        if is_complete {
+            // The background task that records the bootstrap time may not have run yet.
+            self.record_bootstrap_time();
+        }
+        is_complete
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ReplicaUnavailable {
+    /// No replica is available, so the request was not applied.
+    #[error("{0}; nothing was applied: retry the request")]
+    NoReplica(String),
+    /// The replica accepted the request, but stopped or timed out before responding.
+    #[error("the replica did not respond: a write may or may not have been applied")]
+    InDoubt,
+}
+
+impl ReplicaManager {
+    pub fn new(runtime: Runtime, environment: LambdaSettings) -> Result<Self, BrokerError> {
+        let broker = Arc::new(AmqpBroker::new(environment.broker.clone())?);
+        Ok(Self { runtime, broker, environment, running: Mutex::new(None) })
+    }
+
+    pub async fn running(&self) -> Option<RunningReplica> {
+        self.running.lock().await.clone()
+    }
+
+    /// Returns the replica after waking it with `grant`. Starts a new replica if none is running.
+    ///
+    /// # Errors
+    /// [`ReplicaUnavailable::NoReplica`] if no replica is available by `deadline`, for example because the
+    /// broker is unreachable. The next event tries again.
+    pub async fn ensure_awake(&self, grant: Grant, deadline: Instant) -> Result<RunningReplica, ReplicaUnavailable> {
+        let too_late =
+            |_| ReplicaUnavailable::NoReplica("timed out waiting for a broker connection and a replica".to_owned());
+        let mut running = timeout_at(deadline, self.running.lock()).await.map_err(too_late)?;
+        if let Some(existing) = running.clone() {
+            // `grant` waits a bounded time for the broker. If the deadline passes first, it
+            // continues after the next thaw.
+            if timeout_at(deadline, existing.replica.grant(grant)).await.map_err(too_late)? {
+                return Ok(existing);
+            }
+            match existing.replica.ended().await {
+                Ended::Lost(lost) => warn!(replica = existing.replica.name(), "{lost}"),
+                ended => warn!(replica = existing.replica.name(), "{ended}"),
+            }
+            *running = None;
+        }
+        let started = timeout_at(deadline, self.start(grant)).await.map_err(too_late)??;
+        *running = Some(started.clone());
+        Ok(started)
+    }
+
+    async fn start(&self, grant: Grant) -> Result<RunningReplica, ReplicaUnavailable> {
+        let options = ReplicaOptions {
+            confirm: self.environment.confirm,
+            confirm_ms: CONFIRM_MS,
+            objects: self.environment.bucket.clone().map(|bucket| bucket as Arc<dyn Objects>),
+            save_every_ms: self.environment.save_every.as_millis() as u64,
+            hold_folding: self.environment.hold_folding,
+            calls: self.environment.trigger_hosts.clone().map(dayfly_engine::webhook::calls),
+            prompt: self.environment.adaptive_batching,
+            lease: Lease::Granted { first: grant, margin_ms: FREEZE_MARGIN_MS },
+            ..ReplicaOptions::standing(self.environment.config.clone())
+        };
+        let started = Instant::now();
+        let broker = Arc::clone(&self.broker);
+        let replica = Replica::start(&self.runtime, broker, SystemWorld, options)
+            .await
+            .map_err(|error| ReplicaUnavailable::NoReplica(format!("no replica could be started: {error}")))?;
+        info!(replica = replica.name(), "started");
+        tokio::spawn(log_checkpoint_errors(replica.name().to_owned(), replica.news()));
+        let running = RunningReplica { replica, started, bootstrap_ms: Arc::new(OnceLock::new()) };
+        let (mut report, bootstrap_ms) = (running.replica.watch(), Arc::downgrade(&running.bootstrap_ms));
+        tokio::spawn(async move {
+            // This task exits when the replica stops, and holds no reference that keeps it alive.
+            if report.wait_for(|report| report.complete).await.is_ok()
+                && let Some(bootstrap_ms) = bootstrap_ms.upgrade()
+            {
+                bootstrap_ms.get_or_init(|| u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX));
+            }
+        });
+        // The first awake period starts with the replica. Repeating the grant waits until it has
+        // begun.
+        if !running.replica.grant(grant).await {
+            return Err(ReplicaUnavailable::NoReplica(running.replica.ended().await.to_string()));
+        }
+        Ok(running)
+    }
+
+    /// Wakes the replica with `grant` and runs a request on it. A new replica first gets some time
+    /// to bootstrap.
+    pub async fn invoke(
+        &self,
+        request: &Request,
+        grant: Grant,
+        deadline: Instant,
+    ) -> Result<Response, ReplicaUnavailable> {
+        // The replica may stop or go idle between the grant and the request, so retry once.
+        for _ in 0..2 {
+            let running = self.ensure_awake(grant, deadline).await?;
+            // Wait for the bootstrap, so that the response includes the peers' data. After the
+            // timeout, the replica responds from partial state and marks the response as
+            // incomplete.
+            let rest = deadline.saturating_duration_since(Instant::now());
+            running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
+            match timeout_at(deadline, running.replica.invoke(request.clone())).await {
+                Ok(Ok(response)) => return Ok(response),
+                // The awake period ended while the request waited for a counter lease. A retry
+                // would be cut off with an unknown outcome.
+                Ok(Err(InvokeError::NotTaken)) if now_ms() + 2 * FREEZE_MARGIN_MS >= grant.until_ms => break,
+                Ok(Err(InvokeError::NotTaken)) => {}
+                Ok(Err(InvokeError::InDoubt)) | Err(_) => return Err(ReplicaUnavailable::InDoubt),
+            }
+        }
+        Err(ReplicaUnavailable::NoReplica("the replica did not accept the request".to_owned()))
+    }
+
+    pub async fn leave(&self, deadline: Instant) {
+        if let Ok(Some(running)) = timeout_at(deadline, self.running()).await {
+            // If the graceful shutdown times out, peers treat the replica as killed.
+            let _ = timeout_at(deadline, running.replica.leave()).await;
+        }
+    }
+
+    /// Freezes the replica, if any, with [`RunningReplica::freeze`]. Uses a short timeout, because a
+    /// client is waiting for its response.
+    pub async fn freeze(&self, deadline: Instant) {
+        if let Ok(Some(running)) = timeout_at(deadline, self.running()).await {
+            running.finish_triggers(deadline).await;
+            running.freeze(FREEZE_TIMEOUT, deadline).await;
+            running.warn_about_unsent_writes();
+        }
+    }
+}
+
+/// Logs checkpoint store errors until the replica stops.
+async fn log_checkpoint_errors(replica: String, mut reports: watch::Receiver<Report>) {
+    let mut logged = 0;
+    while let Ok(report) = reports.wait_for(|report| report.vault_errors > logged).await {
+        logged = report.vault_errors;
+        warn!(replica, "stored state: {}", report.vault_error.as_deref().unwrap_or_default());
+    }
+}
+
+impl fmt::Debug for RunningReplica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunningReplica").field("replica", &self.replica).field("started", &self.started).finish()
+    }
+}
+
+pub fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+}
+
+pub fn instant(at_ms: u64) -> Instant {
+    Instant::now() + Duration::from_millis(at_ms.saturating_sub(now_ms()))
+}

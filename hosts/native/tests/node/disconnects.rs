@@ -1,0 +1,70 @@
+//! Tests that clients that disconnect in the middle of a request do not keep holding request or
+//! connection slots.
+
+use dayfly_test_support::poll::wait_for;
+use serde_json::json;
+
+use super::process::{broker_proxy, fresh_cluster};
+use super::{Cleanup, VISITS, node_via_proxy};
+
+/// Maximum number of requests in progress at the node (`--queue`).
+const QUEUE_SLOTS: usize = 8;
+/// Maximum number of open connections. The test opens more than this in total, so leaked slots
+/// would exhaust it.
+const CONNECTIONS: usize = 32;
+/// Upper bound on logged request durations. A write that kept waiting for the broker would take 10
+/// s.
+const LATE_MS: u64 = 5_000;
+
+#[test]
+#[ignore = "needs RabbitMQ: cargo xtask test"]
+fn disconnected_clients_release_their_slots() {
+    let cluster = fresh_cluster("leavers");
+    let _cleanup = Cleanup(cluster.clone());
+    let line = broker_proxy();
+    let (queue_slots, connections) = (QUEUE_SLOTS.to_string(), CONNECTIONS.to_string());
+    let process = node_via_proxy(&line, &cluster, "a", &["--queue", &queue_slots, "--connections", &connections]);
+    wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
+    assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
+
+    // With the broker connection cut, writes stay pending and hold their slots.
+    line.cut();
+    let head = format!(
+        "POST {VISITS} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: 15\r\n\r\n"
+    );
+    let request = head.clone() + r#"{"increment":1}"#;
+    for _ in 0..5 {
+        for sent in [head.len() / 2, head.len() + 5, request.len()] {
+            let begin = || {
+                let mut client = process.connect();
+                client.write(&request.as_bytes()[..sent]);
+                client
+            };
+            let mut clients: Vec<_> = (0..QUEUE_SLOTS).map(|_| begin()).collect();
+            if sent == request.len() {
+                let is_full = || {
+                    // The polling read also needs a slot and may have caused a write to be
+                    // rejected, so add another write.
+                    if clients.len() + 1 == CONNECTIONS {
+                        clients.clear();
+                    }
+                    clients.push(begin());
+                    process.get(VISITS).code() == "no_replica"
+                };
+                wait_for(is_full, || "the writes do not wait".to_owned());
+            }
+            drop(clients);
+            wait_for(|| process.get(VISITS).status == 200, || process.get(VISITS).text());
+        }
+    }
+    // If the node had kept waiting for an abandoned write, the log would show a slow request.
+    let log = process.log();
+    let took_ms = log.lines().filter_map(|line| line.rsplit_once(" ms=")?.1.parse::<u64>().ok());
+    assert!(took_ms.clone().count() > 0 && took_ms.max() < Some(LATE_MS), "{log}");
+
+    line.restore();
+    wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
+    assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
+    let ended = process.stop("TERM");
+    assert_eq!(ended.code, Some(0), "{}", ended.log);
+}

@@ -1,0 +1,53 @@
+//! Passes requests to the component. A request that needs a counter lease is parked in the driver,
+//! and its task polls for the response.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use dayfly_driver::awaits_lease;
+
+use super::bindings::dayfly::replica::api;
+use super::clock::now;
+use super::drive::no_effects;
+use super::host::SpinHost;
+use super::policy::{InvokeOutput, SpinParkedRequest};
+
+impl SpinHost {
+    /// Runs a request on the component. Returns `None` if the request was dropped, without being
+    /// applied, while it waited for a counter lease.
+    pub async fn invoke(self: &Rc<Self>, request: &api::Request) -> Option<InvokeOutput> {
+        let mut lease = Vec::new();
+        let invoked = self.invoke_once(request);
+        if !awaits_lease(&invoked.0.headers, &mut lease) {
+            return Some(invoked);
+        }
+        let mut request = request.clone();
+        request.headers.extend(lease);
+        let parked = Rc::new(SpinParkedRequest { request: RefCell::new(request), response: Cell::new(None) });
+        self.state.borrow_mut().driver.park(Rc::clone(&parked), now());
+        self.wait_until(|_| Rc::strong_count(&parked) == 1).await;
+        parked.response.take()
+    }
+
+    /// Retries a parked request, unless Spin has cancelled the task that waits for its response.
+    pub fn invoke_parked(&self, parked: Rc<SpinParkedRequest>) {
+        if Rc::strong_count(&parked) == 1 {
+            return;
+        }
+        let invoked = self.invoke_once(&parked.request.borrow());
+        if awaits_lease(&invoked.0.headers, &mut parked.request.borrow_mut().headers) {
+            self.state.borrow_mut().driver.park(Rc::clone(&parked), now());
+        } else {
+            parked.response.set(Some(invoked));
+        }
+    }
+
+    fn invoke_once(&self, request: &api::Request) -> InvokeOutput {
+        let mut response = api::invoke(request);
+        // Register the frame before applying the effects, which may already publish it.
+        let write = response.after.map(|id| self.state.borrow_mut().writes.expect(id));
+        self.apply_effects(std::mem::replace(&mut response.effects, no_effects()));
+        self.flush();
+        (response, write)
+    }
+}

@@ -1,0 +1,104 @@
+//! Checks for event streams and long polls, which run against every host.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+use std::thread;
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use dayfly_conformance::http::TestResponse;
+use dayfly_test_support::poll::await_that;
+use serde_json::{Value, json};
+
+use crate::{expect, json_of, send_request};
+
+pub fn streams_report_changes(url: &str) -> Result<()> {
+    let key = "/v1/data/gcounter/likes%2Fanna";
+    let add = || increment(url, key, 7).map(drop);
+    let first = subscribe_until(url, key, add, |event| event["value"] == 7)?;
+    ensure!(first == json!({"key": "likes/anna", "type": "gcounter", "value": null}), "{first}");
+    subscribe_until(url, "/v1/data?prefix=likes%2F", add, |event| event["values"][0]["value"] == 14)?;
+    subscribe_until(url, "/v1/members", || Ok(()), |event| event["members"][0]["name"].is_string())?;
+
+    let definition = json!({"from": {"prefix": "score/"}, "steps": [{"sum": "/value"}]});
+    expect(url, "PUT", "/v1/views/total", &definition, 204)?;
+    await_that(
+        "the view exists",
+        || Ok(send_request(url, "GET", "/v1/views/total", &[], &Value::Null)?.status == 200),
+    )?;
+    let score = || increment(url, "/v1/data/gcounter/score%2Fanna", 7).map(drop);
+    let first = subscribe_until(url, "/v1/views/total", score, |event| event["value"] == 7)?;
+    ensure!(first["value"] == 0, "{first}");
+    Ok(())
+}
+
+/// Subscribes to `path`, calls `change` after the first event, and reads until an event satisfies
+/// `is_wanted`. Returns the first event. Like a browser, it reconnects when the stream closes,
+/// since Lambda sends one event per stream.
+fn subscribe_until(
+    url: &str,
+    path: &str,
+    change: impl Fn() -> Result<()>,
+    is_wanted: impl Fn(&Value) -> bool,
+) -> Result<Value> {
+    let (address, mut last_id, mut events) = (url.replace("http://", ""), String::new(), Vec::new());
+    let received = await_that(path, || {
+        let mut stream = TcpStream::connect(&address)?;
+        stream.set_read_timeout(Some(Duration::from_secs(60)))?;
+        let headers = format!("host: {address}\r\naccept: text/event-stream\r\nconnection: close\r\n{last_id}");
+        write!(stream, "GET {path} HTTP/1.1\r\n{headers}\r\n")?;
+        for line in BufReader::new(stream).lines() {
+            let line = line?;
+            if let Some(id) = line.strip_prefix("id: ") {
+                last_id = format!("last-event-id: {id}\r\n");
+            }
+            let Some(event) = line.strip_prefix("data: ") else { continue };
+            events.push(serde_json::from_str::<Value>(event)?);
+            if events.len() == 1 {
+                change()?;
+            }
+            if events.last().is_some_and(&is_wanted) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    });
+    received.with_context(|| format!("{events:?}"))?;
+    Ok(events.swap_remove(0))
+}
+
+pub fn long_polls_wait(url: &str) -> Result<()> {
+    let key = "/v1/data/gcounter/awaited";
+    let wait = ("prefer", "wait=20");
+    let changed = read_during_increment(url, key, key, &[wait, ("if-none-match", "\"absent\"")])?;
+    ensure!(json_of(&changed)["value"] == 1, "{changed:?}");
+    let reached = read_during_increment(url, key, &format!("{key}?until=2"), &[wait])?;
+    ensure!(json_of(&reached)["value"] == 2, "{reached:?}");
+
+    let written = increment(url, key, 1)?;
+    let after = ("dayfly-after", written.header("dayfly-context").context("a write has a token")?);
+    let read = send_request(url, "GET", key, &[wait, after], &Value::Null)?;
+    ensure!(json_of(&read)["value"] == 3, "{read:?}");
+
+    // Long polls that time out.
+    let (wait, etag) = (("prefer", "wait=2"), read.header("etag").context("a read has an etag")?);
+    let unchanged = send_request(url, "GET", key, &[wait, after, ("if-none-match", etag)], &Value::Null)?;
+    ensure!(unchanged.status == 304, "{unchanged:?}");
+    let unreached = send_request(url, "GET", &format!("{key}?until=4"), &[wait], &Value::Null)?;
+    ensure!(unreached.status == 503, "{unreached:?}");
+    Ok(())
+}
+
+/// Sends a read, increments `key` one second later, and returns the response to the read.
+fn read_during_increment(url: &str, key: &str, path: &str, headers: &[(&str, &str)]) -> Result<TestResponse> {
+    thread::scope(|threads| {
+        let reading = threads.spawn(|| send_request(url, "GET", path, headers, &Value::Null));
+        thread::sleep(Duration::from_secs(1));
+        increment(url, key, 1)?;
+        reading.join().expect("reading does not panic")
+    })
+}
+
+fn increment(url: &str, key: &str, by: u64) -> Result<TestResponse> {
+    expect(url, "POST", key, &json!({"increment": by}), 200)
+}

@@ -1,0 +1,793 @@
+//! The oracle observes every call, updates the reference model, and checks the replica's store,
+//! responses and frames against it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use anyhow::{Context, Result, bail, ensure};
+use dayfly_core::cell::{Cell, DataType};
+use dayfly_core::chunk::{Chunk, ChunkPart};
+use dayfly_core::config::{Config, FRAME_SLACK_BYTES};
+use dayfly_core::dot::{Dot, Seq, WriterId};
+use dayfly_core::effect::{Effects, FrameId, PublishOutcome, Receipt, Route};
+use dayfly_core::frame::{Frame, FrameBody, HEADER_MAX_BYTES, OverlayDelta, RepairQuery, RepairRequest};
+use dayfly_core::http::Response;
+use dayfly_core::store::Store;
+use dayfly_core::time::Timestamp;
+
+use super::history::{RecordedWrite, WriteHistory};
+use super::model::{DotModel, ExpectedState, ModelEntry};
+use super::shares::CombinerModel;
+use super::types::{EntryContent, ModelTransaction, SimOperation, UNKNOWN_STAMP};
+use super::value;
+
+/// The oracle's model of one node.
+#[derive(Clone, Debug, Default)]
+struct NodeModel {
+    view: ExpectedState,
+    writer: Option<WriterId>,
+    /// Dots that repair responses marked as removed. The replica may defer these removals, so the
+    /// model applies them only once the store has.
+    deferred_removals: BTreeSet<Dot>,
+    /// History indexes of the writes that no frame has carried yet.
+    unsent_writes: Vec<usize>,
+    /// The body and the writes of each unconfirmed frame that carries local writes.
+    carried: BTreeMap<FrameId, (Vec<u8>, Vec<usize>)>,
+    /// Unconfirmed writes of an earlier incarnation, which the replica must reapply.
+    to_reapply: Vec<usize>,
+    /// The node's state before a freeze longer than the retention. The replica restores it if no
+    /// peer has the database.
+    before_reset: Option<ExpectedState>,
+    /// The dots that the node sent to combiners. It may broadcast them itself if the combiner fails
+    /// to.
+    shared: BTreeSet<Dot>,
+    /// For each frame, the writes that are acknowledged once the frame is confirmed.
+    awaited: BTreeMap<FrameId, Vec<usize>>,
+    /// The ids of all frames that the node has emitted, to check that none is reused.
+    emitted: BTreeSet<FrameId>,
+    /// The shares that the node has received and forwarded as the combiner.
+    shares: CombinerModel,
+    /// The recipient of each frame that was addressed to a single replica.
+    addressed: BTreeMap<FrameId, String>,
+    /// Replicas whose inbox no longer exists. Retransmissions to them go to other replicas.
+    gone: BTreeSet<String>,
+    /// Combined frames with writers that the node did not know. It merges them later or receives
+    /// their contents through repair.
+    unresolved: Vec<Rc<[u8]>>,
+    /// The senders' states for the fast-path repair frames that the node has just received.
+    fast_path_states: Vec<Rc<ExpectedState>>,
+    /// Number of calls since the last full comparison with the store.
+    unchecked: u32,
+}
+
+impl NodeModel {
+    /// Returns whether a frame only broadcasts dots that were sent to a combiner before, and is not
+    /// a retransmission.
+    fn has_shared(&self, body: &[u8], chunk: &Chunk) -> bool {
+        context_dots(chunk).is_subset(&self.shared) && !self.carried.values().any(|(carried, _)| carried == body)
+    }
+}
+
+/// Checks every call of a run against the reference model.
+#[derive(Clone, Debug, Default)]
+pub struct SimOracle {
+    /// Every dot created in the run.
+    pub model: DotModel,
+    /// Every write applied in the run.
+    pub history: WriteHistory,
+    nodes: Vec<NodeModel>,
+    /// Number of writes reapplied after a freeze longer than the retention.
+    pub reapplied: u64,
+    /// Number of baselines in which a writer subtracted its own total after another replica deleted
+    /// it.
+    pub own_baselines: u64,
+    /// Number of baselines in which the deleting replica subtracted another writer's total.
+    pub baselines: u64,
+    /// The dots of shares that a combiner has broadcast, with the broker's confirmation.
+    broadcast_dots: BTreeSet<Dot>,
+    /// The expanded contents of combined frames with packed counter deltas, keyed by the encoded
+    /// frame. A receiver that knows different writers than the sender may be unable to expand them.
+    expanded: BTreeMap<Vec<u8>, Chunk>,
+    /// The sender's state for each fast-path repair frame, keyed by the encoded frame. Only the two
+    /// peers can decode these frames, so the oracle uses the sender's state instead.
+    fast_path_states: BTreeMap<Vec<u8>, Rc<ExpectedState>>,
+    /// Number of combiner frames that carried writes.
+    pub combined: u64,
+    /// Number of combiner frames received by a replica that did not know all of their writers.
+    pub unresolved: u64,
+    /// Number of overlay frames that carried writes.
+    pub overlay_frames: u64,
+    /// Number of snapshot frames written to the broker log.
+    pub snapshots: u64,
+    /// Whether any checkpoint part was loaded. If so, a newer part may have removed an entry whose
+    /// replacement is missing from an older part.
+    is_loaded: bool,
+}
+
+/// Number of calls between full checks of a store's contents and invariants.
+const FULL_CHECK_INTERVAL: u32 = 16;
+
+/// The node on which a call was made, as the oracle sees it after the call.
+#[derive(Clone, Copy)]
+pub struct ObservedCall<'a> {
+    /// The node's index.
+    pub node: usize,
+    /// The replica's name.
+    pub name: &'a str,
+    /// The replica's incarnation after the call.
+    pub incarnation: u64,
+    /// The replica's configuration.
+    pub config: &'a Config,
+    /// The replica's store after the call.
+    pub store: &'a Store,
+    /// The node's local time.
+    pub now: Timestamp,
+}
+
+impl SimOracle {
+    /// Adds an empty model for a newly started node.
+    pub fn add_node(&mut self) {
+        self.nodes.push(NodeModel::default());
+    }
+
+    /// Returns the expected state of a node.
+    pub fn view(&self, node: usize) -> &ExpectedState {
+        &self.nodes[node].view
+    }
+
+    /// Returns the combined frames that a node has received but could not expand yet.
+    pub fn unresolved_frames(&self, node: usize) -> &[Rc<[u8]>] {
+        &self.nodes[node].unresolved
+    }
+
+    /// Returns the number of writes that a node still has to reapply.
+    pub fn pending_reapplies(&self, node: usize) -> usize {
+        self.nodes[node].to_reapply.len()
+    }
+
+    /// Records that a node discarded its state after a freeze longer than the retention.
+    pub fn record_reset(&mut self, node: usize) {
+        let node_model = &mut self.nodes[node];
+        let carried = std::mem::take(&mut node_model.carried).into_values().flat_map(|(_, writes)| writes);
+        let mut unsettled: Vec<usize> = carried.collect();
+        unsettled.append(&mut node_model.unsent_writes);
+        node_model.to_reapply.append(&mut unsettled);
+        let before_reset = std::mem::take(&mut node_model.view);
+        if before_reset != ExpectedState::default() {
+            node_model.before_reset = Some(before_reset);
+        }
+        node_model.deferred_removals.clear();
+        node_model.writer = None;
+        node_model.awaited.clear();
+        node_model.shares = CombinerModel::default();
+        node_model.unresolved.clear();
+    }
+
+    /// Applies received frames to a node's model, skipping frames that do not decode.
+    pub fn received(&mut self, call: ObservedCall<'_>, bodies: &[Vec<u8>]) -> Result<()> {
+        for body in bodies {
+            let Ok(frame) = Frame::decode(body, &call.config.cluster) else { continue };
+            if let FrameBody::Share(chunk) = &frame.body {
+                let node_model = &mut self.nodes[call.node];
+                node_model.view.join(&self.model, chunk);
+                node_model.shares.add(chunk);
+                continue;
+            }
+            if frame.sender.name == call.name && frame.sender.incarnation == call.incarnation {
+                continue;
+            }
+            let node_model = &mut self.nodes[call.node];
+            // The chunks were already checked against the model when they were sent.
+            match &frame.body {
+                FrameBody::Delta(chunk) | FrameBody::Lease(chunk) => node_model.view.join(&self.model, chunk),
+                FrameBody::RepairResponse(response) => {
+                    node_model.deferred_removals.extend(node_model.view.join_live_entries(&self.model, &response.chunk))
+                }
+                FrameBody::Combined(combined) => {
+                    let carried_chunk =
+                        if combined.packed.is_empty() { Some(&combined.chunk) } else { self.expanded.get(body) };
+                    let carried_chunk = carried_chunk.context("the combined frame was never sent")?;
+                    if node_model.view.expand_combined(combined).is_some() {
+                        node_model.view.join(&self.model, carried_chunk);
+                    } else {
+                        node_model.view.join(&self.model, &combined.chunk);
+                        node_model.unresolved.push(body.as_slice().into());
+                        self.unresolved += 1;
+                    }
+                }
+                FrameBody::Link(link) => {
+                    if let Some(chunk) = resolve_overlay_delta(link, &node_model.view) {
+                        node_model.view.join(&self.model, &chunk);
+                    }
+                }
+                FrameBody::RepairRequest(_) | FrameBody::FastRepair(_) => {
+                    node_model.fast_path_states.extend(self.fast_path_states.get(body).cloned())
+                }
+                FrameBody::Share(_)
+                | FrameBody::Heartbeat
+                | FrameBody::Wake
+                | FrameBody::Members(_)
+                | FrameBody::SnapshotDue
+                | FrameBody::Probe(_)
+                | FrameBody::Fire(..)
+                | FrameBody::Handover(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies frames from the broker log to a node's model.
+    pub fn replayed(&mut self, call: ObservedCall<'_>, bodies: &[Vec<u8>]) -> Result<()> {
+        for body in bodies {
+            let frame = Frame::decode(body, &call.config.cluster);
+            let frame = frame.map_err(|error| anyhow::anyhow!("invalid frame in the log: {error:?}"))?;
+            match &frame.body {
+                FrameBody::Delta(chunk) => self.nodes[call.node].view.join(&self.model, chunk),
+                FrameBody::Combined(combined) => {
+                    ensure!(combined.packed.is_empty(), "a logged frame must not abbreviate writer ids");
+                    self.nodes[call.node].view.join(&self.model, &combined.chunk);
+                }
+                // The log receives every broadcast frame, including those without data.
+                FrameBody::Heartbeat | FrameBody::Wake | FrameBody::Probe(_) => {}
+                other => bail!("{other:?} does not belong in the log"),
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a share is only acknowledged after the broker has confirmed a broadcast of all
+    /// its dots.
+    pub fn acknowledged(&self, body: &[u8], cluster: &str) -> Result<()> {
+        let frame = Frame::decode(body, cluster).map_err(|error| anyhow::anyhow!("invalid share: {error:?}"))?;
+        let FrameBody::Share(chunk) = &frame.body else { return Ok(()) };
+        let unconfirmed: Vec<Dot> = context_dots(chunk).difference(&self.broadcast_dots).copied().collect();
+        ensure!(
+            unconfirmed.is_empty(),
+            "a share was acknowledged before the broadcast of {unconfirmed:?} was confirmed"
+        );
+        Ok(())
+    }
+
+    /// Applies a loaded checkpoint part to a node's model.
+    pub fn loaded(&mut self, node: usize, part: &[u8]) -> Result<()> {
+        let chunk = Chunk::decode(part).context("a loaded checkpoint part")?;
+        self.nodes[node].view.join(&self.model, &chunk);
+        self.is_loaded = true;
+        Ok(())
+    }
+
+    /// Checks a saved checkpoint part against the model.
+    pub fn saved(&self, part: &[u8]) -> Result<()> {
+        let chunk = Chunk::decode(part).context("a saved checkpoint part")?;
+        self.model.check(&chunk).context("a saved checkpoint part")
+    }
+
+    /// Records publish outcomes, and marks the writes in confirmed frames as acknowledged.
+    pub fn settled(&mut self, node: usize, receipts: &[Receipt]) {
+        let node_model = &mut self.nodes[node];
+        for receipt in receipts {
+            let awaited = node_model.awaited.remove(&receipt.id);
+            if receipt.verdict == PublishOutcome::Unroutable {
+                node_model.gone.extend(node_model.addressed.get(&receipt.id).cloned());
+            }
+            if receipt.verdict == PublishOutcome::Confirmed {
+                node_model.carried.remove(&receipt.id);
+                self.broadcast_dots.extend(node_model.shares.confirmed(receipt.id));
+                for write in awaited.into_iter().flatten() {
+                    self.history.writes[write].confirmed = true;
+                }
+            }
+        }
+    }
+
+    /// Applies a write request to the model and checks the response. Returns the write's index in
+    /// the history, or `None` if the request changed nothing.
+    pub fn check_write(
+        &mut self,
+        call: ObservedCall<'_>,
+        operations: &[SimOperation],
+        response: &Response,
+    ) -> Result<Option<usize>> {
+        if response.status >= 400 {
+            return self.check_rejection(call, operations, response).map(|()| None);
+        }
+        let write = self.perform(call, operations, true)?;
+        match (write, response.after) {
+            (None, None) => {}
+            // A no-op may still wait for a frame, if its result depends on unconfirmed writes.
+            (None, Some(_))
+                if {
+                    let node_model = &self.nodes[call.node];
+                    !node_model.unsent_writes.is_empty() || !node_model.carried.is_empty()
+                } => {}
+            (Some(write), Some(after)) => {
+                self.nodes[call.node].unsent_writes.push(write);
+                self.nodes[call.node].awaited.entry(after).or_default().push(write);
+            }
+            (wrote, after) => bail!("{operations:?} wrote {wrote:?}, and its response waits for {after:?}"),
+        }
+        if operations.len() == 1 && response.status == 200 {
+            let SimOperation { name, data_type, .. } = &operations[0];
+            let view = &self.nodes[call.node].view;
+            let expected = view.read(name, *data_type).unwrap_or_else(|| value::empty_value(*data_type));
+            self.compare_value(call.node, name, *data_type, response, &expected)?;
+        }
+        Ok(write)
+    }
+
+    fn check_rejection(
+        &mut self,
+        call: ObservedCall<'_>,
+        operations: &[SimOperation],
+        response: &Response,
+    ) -> Result<()> {
+        ensure!(response.after.is_none(), "an error response waits for a frame");
+        let node_model = &self.nodes[call.node];
+        // The later comparison with the store checks that the request changed nothing.
+        let Some(writer) = node_model.writer else { return Ok(()) };
+        // A session token with too many writers is rejected before the operations are evaluated.
+        if String::from_utf8_lossy(&response.body).contains("\"bad_context\"") {
+            return Ok(());
+        }
+        let mut transaction =
+            ModelTransaction::new(&node_model.view, writer, node_model.view.max_seq(writer) + 1, UNKNOWN_STAMP);
+        let overflows = operations.iter().any(|operation| transaction.perform(operation).is_err());
+        ensure!(overflows == (response.status == 409), "{operations:?} was rejected with {}", response.status);
+        Ok(())
+    }
+
+    /// Applies operations to a node's model. Returns the write's index in the history, or `None` if
+    /// nothing changed. `is_alone` means that the call performed no other write.
+    fn perform(
+        &mut self,
+        call: ObservedCall<'_>,
+        operations: &[SimOperation],
+        is_alone: bool,
+    ) -> Result<Option<usize>> {
+        let new = call.store.context().map(|(writer, _)| writer).filter(|writer| !self.model.knows_writer(*writer));
+        let new: Vec<WriterId> = new.collect();
+        ensure!(new.len() <= 1, "{} new writers in one write", new.len());
+        let node_model = &mut self.nodes[call.node];
+        let writer = match new.first().copied().or(node_model.writer) {
+            Some(writer) => writer,
+            // The node has no writer id yet. A check below fails if the operations should have
+            // written.
+            None => WriterId(0),
+        };
+        let first = node_model.view.max_seq(writer) + 1;
+        let transaction = |stamp: u64| -> Result<ModelTransaction<'_>> {
+            let mut transaction = ModelTransaction::new(&node_model.view, writer, first, stamp)
+                .with_restart_markers(&self.history.with_total, &self.history.markers);
+            for operation in operations {
+                ensure!(transaction.perform(operation).is_ok(), "{operation:?} should have been rejected");
+            }
+            transaction.end();
+            Ok(transaction)
+        };
+        // The model cannot predict the write's timestamp, so read it from the store and validate it
+        // below.
+        let stamp = stamp_of(call.store, writer, first..transaction(UNKNOWN_STAMP)?.next());
+        let done = transaction(stamp.unwrap_or(UNKNOWN_STAMP))?;
+        let (seqs, puts, drops) = (first..done.next(), done.puts, done.drops);
+        if seqs.is_empty() {
+            ensure!(new.is_empty() || !is_alone, "a new writer wrote nothing");
+            return Ok(None);
+        }
+        ensure!(writer != WriterId(0), "{operations:?} should have written");
+        node_model.writer = Some(writer);
+        if let Some(stamp) = stamp {
+            check_stamp(stamp, call.now, drops.iter().filter_map(|dot| self.model.fact(*dot)))?;
+        }
+        self.model.record_write(writer, seqs.clone(), &puts, &drops);
+        node_model.view.write(writer, seqs.clone(), &puts, &drops);
+        let operations = operations.to_vec();
+        let write = RecordedWrite { operations, writer, seqs, puts, drops, confirmed: false };
+        Ok(Some(self.history.add(write)))
+    }
+
+    /// Records the baselines that a node wrote during the call, and checks that each refers to a
+    /// counter total that was deleted.
+    fn record_baselines(&mut self, ObservedCall { node, store, .. }: ObservedCall<'_>) -> Result<()> {
+        let node_model = &mut self.nodes[node];
+        let new = store.context().map(|(writer, _)| writer).find(|writer| !self.model.knows_writer(*writer));
+        let Some(writer) = new.or(node_model.writer) else { return Ok(()) };
+        let last = store.seen(writer).map_or(0, |seen| seen.max());
+        for entry in (node_model.view.max_seq(writer) + 1..=last).flat_map(|seq| store.entries_within(writer, seq, seq))
+        {
+            let (dot, cell) = (store.dot(entry), store.cell_of(entry).clone());
+            let content = EntryContent::of_payload(cell.leaf, store.payload(entry));
+            let Some(content @ EntryContent::Baseline(leaf, up_to, amount)) = content else {
+                bail!("it wrote {content:?} into {cell:?} without a request");
+            };
+            let counter = Cell { leaf, ..cell.clone() };
+            ensure!(self.history.was_deleted(up_to, &counter, amount), "no write deleted {content:?} of {counter:?}");
+            let (seqs, drops) = (dot.seq.0..dot.seq.0 + 1, BTreeSet::new());
+            let puts = [(dot, Rc::new(ModelEntry { cell, content }))].into();
+            self.model.record_write(writer, seqs.clone(), &puts, &drops);
+            node_model.view.write(writer, seqs.clone(), &puts, &drops);
+            node_model.writer = Some(writer);
+            node_model.unsent_writes.push(self.history.add(RecordedWrite {
+                operations: Vec::new(),
+                writer,
+                seqs,
+                puts,
+                drops,
+                confirmed: false,
+            }));
+            *(if up_to.writer == writer { &mut self.own_baselines } else { &mut self.baselines }) += 1;
+        }
+        Ok(())
+    }
+
+    /// Checks the response to a read against the node's expected state.
+    pub fn read(&self, node: usize, name: &str, data_type: DataType, response: &Response) -> Result<()> {
+        let expected = self.nodes[node].view.read(name, data_type);
+        match (response.status, expected) {
+            (404, None) => Ok(()),
+            (200, Some(expected)) => self.compare_value(node, name, data_type, response, &expected),
+            (status, expected) => bail!("{name} of {} reads with {status}, not {expected:?}", data_type.name()),
+        }
+    }
+
+    fn compare_value(
+        &self,
+        node: usize,
+        name: &str,
+        data_type: DataType,
+        response: &Response,
+        expected: &serde_json::Value,
+    ) -> Result<()> {
+        let body: serde_json::Value = serde_json::from_slice(&response.body).context("a response is not JSON")?;
+        ensure!(
+            body["key"] == name && body["type"] == data_type.name() && body["value"] == *expected,
+            "{name} of {} reads {body}, not {expected}",
+            data_type.name()
+        );
+        if data_type.is_counter() && !expected.is_null() && !self.nodes[node].view.may_lack_a_restart(name, data_type) {
+            let value = expected.as_i64().map(i128::from).or(expected.as_u64().map(i128::from));
+            let (low, high) = self.history.bounds(name, data_type);
+            let within = value.is_some_and(|value| (low..=high).contains(&value));
+            ensure!(within, "{name} of {} reads {expected}, but from {low} to {high} was counted", data_type.name());
+        }
+        Ok(())
+    }
+
+    /// Finishes observing a call. Records the changes that the replica made without a request, then
+    /// checks its emitted frames and its store against the model.
+    pub fn finish_call(&mut self, call: ObservedCall<'_>, effects: &Effects) -> Result<()> {
+        let node_model = &mut self.nodes[call.node];
+        node_model
+            .fast_path_states
+            .drain(..)
+            .for_each(|sender_state| node_model.view.follow_view(&sender_state, call.store));
+        node_model.deferred_removals =
+            node_model.view.follow_removals(std::mem::take(&mut node_model.deferred_removals), call.store);
+        for body in node_model.unresolved.extract_if(.., |body| is_all_in(&self.expanded[&**body], call.store)) {
+            node_model.view.join(&self.model, &self.expanded[&*body]);
+        }
+        let is_restored = |before_reset: &mut ExpectedState| {
+            before_reset.dots().all(|dot| call.store.has_seen(dot))
+                && before_reset.dots().any(|dot| !node_model.view.has_seen(dot))
+        };
+        if let Some(before_reset) = node_model.before_reset.take_if(is_restored) {
+            node_model.view.join_view(&before_reset);
+        }
+        if effects.serve_anyone && !self.nodes[call.node].to_reapply.is_empty() {
+            self.reapply_writes(call)?;
+        }
+        self.record_baselines(call)?;
+        for frame in &effects.frames {
+            self.emitted(call, frame).with_context(|| format!("frame {:?} to {:?}", frame.id, frame.route))?;
+        }
+        let node_model = &mut self.nodes[call.node];
+        node_model.unchecked += 1;
+        node_model.view.check(&self.model, call.store)?;
+        if node_model.unchecked >= FULL_CHECK_INTERVAL {
+            node_model.unchecked = 0;
+            node_model.view.check_contents(call.store)?;
+            if !self.is_loaded {
+                node_model.view.check_removal_causes(&self.model)?;
+            }
+            call.store.assert_invariants();
+        }
+        if effects.quiet {
+            let unsettled = node_model.unsent_writes.len() + node_model.carried.len() + node_model.to_reapply.len();
+            ensure!(unsettled == 0, "the replica reports quiet with {unsettled} unconfirmed writes");
+        }
+        Ok(())
+    }
+
+    /// Returns the chunk that a frame carries, if it can be decoded without a receiver's state.
+    /// `bytes` is the encoded frame.
+    pub fn carried_chunk<'a>(&'a self, bytes: &[u8], body: &'a FrameBody) -> Option<&'a Chunk> {
+        match body {
+            FrameBody::Delta(chunk) | FrameBody::Lease(chunk) | FrameBody::Share(chunk) => Some(chunk),
+            FrameBody::RepairResponse(response) => Some(&response.chunk),
+            FrameBody::Combined(combined) if combined.packed.is_empty() => Some(&combined.chunk),
+            FrameBody::Combined(_) => self.expanded.get(bytes),
+            // These frames abbreviate writer ids, so decoding them needs the receiver's state.
+            FrameBody::Link(_) | FrameBody::FastRepair(_) => None,
+            FrameBody::Heartbeat
+            | FrameBody::Wake
+            | FrameBody::RepairRequest(_)
+            | FrameBody::Members(_)
+            | FrameBody::SnapshotDue
+            | FrameBody::Probe(_)
+            | FrameBody::Fire(..)
+            | FrameBody::Handover(_) => None,
+        }
+    }
+
+    fn reapply_writes(&mut self, call: ObservedCall<'_>) -> Result<()> {
+        for index in std::mem::take(&mut self.nodes[call.node].to_reapply) {
+            let view = &self.nodes[call.node].view;
+            let write = &self.history.writes[index];
+            if write.dots().iter().all(|dot| view.has_seen(*dot)) {
+                continue;
+            }
+            let operations = write.operations.clone();
+            let writer = self.nodes[call.node].writer.unwrap_or(WriterId(0));
+            let mut transaction = ModelTransaction::new(view, writer, view.max_seq(writer) + 1, UNKNOWN_STAMP);
+            if operations.iter().any(|operation| transaction.perform(operation).is_err()) {
+                continue;
+            }
+            if let Some(again) = self.perform(call, &operations, false).context("a reapplied write")? {
+                self.reapplied += 1;
+                self.nodes[call.node].unsent_writes.push(again);
+            }
+        }
+        Ok(())
+    }
+
+    fn emitted(&mut self, call: ObservedCall<'_>, frame: &dayfly_core::effect::Frame) -> Result<()> {
+        let bound = (call.config.frame_bytes + FRAME_SLACK_BYTES) as usize;
+        let length = frame.body.len();
+        ensure!(length <= bound, "it has {length} bytes, more than {bound}");
+        let decoded = Frame::decode(&frame.body, &call.config.cluster);
+        let decoded = decoded.map_err(|error| anyhow::anyhow!("invalid frame: {error:?}"))?;
+        ensure!(decoded.encode(&call.config.cluster) == frame.body, "its encoding is not canonical");
+        ensure!(HEADER_MAX_BYTES <= bound, "a header is longer than a frame");
+        let carries = match &decoded.body {
+            FrameBody::RepairResponse(response) => {
+                self.model.check(&response.chunk)?;
+                false
+            }
+            FrameBody::Delta(chunk) if frame.route == Route::Log => {
+                self.model.check(chunk)?;
+                self.snapshots += 1;
+                false
+            }
+            FrameBody::Delta(chunk) if self.nodes[call.node].has_shared(&frame.body, chunk) => {
+                self.model.check(chunk)?;
+                false
+            }
+            FrameBody::Delta(chunk) => {
+                ensure!(self.check_delta(call.node, frame, chunk, false)?, "it carries no write");
+                true
+            }
+            FrameBody::Share(chunk) => {
+                ensure!(
+                    self.check_delta(call.node, frame, chunk, false)? || chunk.is_empty(),
+                    "the share carries no local write"
+                );
+                self.nodes[call.node].shared.extend(context_dots(chunk));
+                true
+            }
+            FrameBody::Combined(combined) => {
+                self.combined += u64::from(combined.has_writes());
+                ensure!(
+                    combined.packed.is_empty() || call.config.log_bytes == 0,
+                    "a logged frame must not abbreviate writer ids"
+                );
+                let chunk = match self.carried_chunk(&frame.body, &decoded.body) {
+                    Some(carried_chunk) => carried_chunk.clone(),
+                    None => {
+                        let view = &self.nodes[call.node].view;
+                        view.expand_combined(combined).context("the sender cannot resolve its own frame")?
+                    }
+                };
+                self.check_delta(call.node, frame, &chunk, true)?;
+                if !combined.packed.is_empty() {
+                    self.expanded.insert(frame.body.clone(), chunk);
+                }
+                true
+            }
+            FrameBody::Lease(_) | FrameBody::Fire(..) => bail!("this workload uses no counter leases or triggers"),
+            FrameBody::Link(link) => self.check_overlay_frame(call, frame, link)?,
+            FrameBody::FastRepair(_)
+            | FrameBody::RepairRequest(RepairRequest {
+                query: RepairQuery::Missed(_) | RepairQuery::FastRepair { .. },
+                ..
+            }) => {
+                self.fast_path_states.insert(frame.body.clone(), self.nodes[call.node].view.clone().into());
+                false
+            }
+            FrameBody::Heartbeat
+            | FrameBody::Wake
+            | FrameBody::RepairRequest(_)
+            | FrameBody::Members(_)
+            | FrameBody::SnapshotDue
+            | FrameBody::Probe(_)
+            | FrameBody::Handover(_) => false,
+        };
+        let fits = matches!(
+            (&decoded.body, &frame.route),
+            (
+                FrameBody::RepairResponse(_) | FrameBody::FastRepair(_) | FrameBody::Members(_) | FrameBody::Link(_),
+                Route::One(_)
+            ) | (FrameBody::RepairRequest(_), Route::One(_) | Route::Anyone)
+                | (FrameBody::Probe(_), Route::One(_) | Route::Everyone)
+                | (FrameBody::Share(_) | FrameBody::SnapshotDue, Route::Combiner)
+                | (FrameBody::Delta(_), Route::Everyone | Route::Log)
+                | (FrameBody::Heartbeat | FrameBody::Wake | FrameBody::Combined(..), Route::Everyone)
+        );
+        ensure!(fits, "wrong route for this frame type");
+        let node_model = &mut self.nodes[call.node];
+        if let Route::One(name) = &frame.route {
+            node_model.addressed.insert(frame.id, name.clone());
+        }
+        ensure!(carries || !node_model.awaited.contains_key(&frame.id), "a response waits for a frame without writes");
+        ensure!(node_model.emitted.insert(frame.id), "the frame id was reused");
+        Ok(())
+    }
+
+    /// Checks an overlay frame: it may only contain dots that its sender has seen, and must carry
+    /// the writes that wait for it. Returns whether it carries any of the sender's own writes.
+    fn check_overlay_frame(
+        &mut self,
+        call: ObservedCall<'_>,
+        frame: &dayfly_core::effect::Frame,
+        link: &OverlayDelta,
+    ) -> Result<bool> {
+        let Route::One(to) = &frame.route else { bail!("an overlay frame must have one recipient") };
+        ensure!(to != call.name || !link.chunk.is_empty(), "an overlay heartbeat is addressed to its sender");
+        let node_model = &mut self.nodes[call.node];
+        let chunk = resolve_overlay_delta(link, &node_model.view).context("the sender cannot resolve its own frame")?;
+        self.model.check(&chunk)?;
+        let context_dots = context_dots(&chunk);
+        let unknown = context_dots.iter().find(|dot| !node_model.view.has_seen(**dot));
+        ensure!(unknown.is_none(), "the frame contains {unknown:?}, which its sender has not seen");
+        // The same body may be sent to several neighbours. It is a retransmission only if the
+        // recipient is the same, or the original recipient is gone.
+        let is_retransmission = |id: &FrameId, body: &Vec<u8>| {
+            let before = node_model.addressed.get(id);
+            *body == frame.body && before.is_some_and(|before| before == to || node_model.gone.contains(before))
+        };
+        let again = node_model.carried.iter().find(|(id, (body, _))| is_retransmission(id, body)).map(|(id, _)| *id);
+        let (writes, rest): (Vec<usize>, Vec<usize>) = match again {
+            Some(id) => {
+                (node_model.carried.remove(&id).expect("it was found").1, std::mem::take(&mut node_model.unsent_writes))
+            }
+            None => std::mem::take(&mut node_model.unsent_writes)
+                .into_iter()
+                .partition(|write| self.history.writes[*write].dots().is_subset(&context_dots)),
+        };
+        node_model.unsent_writes = rest;
+        for write in node_model.awaited.get(&frame.id).into_iter().flatten() {
+            ensure!(writes.contains(write), "a response waits for a frame that lacks its write");
+        }
+        self.overlay_frames += u64::from(!chunk.is_empty());
+        let has_own = !writes.is_empty();
+        if has_own {
+            node_model.carried.insert(frame.id, (frame.body.clone(), writes));
+        }
+        Ok(has_own)
+    }
+
+    /// Checks that a frame carries exactly the node's own writes and, if `combines`, the shares
+    /// that it received. Returns whether the frame carries any of the node's own writes.
+    fn check_delta(
+        &mut self,
+        node: usize,
+        frame: &dayfly_core::effect::Frame,
+        chunk: &Chunk,
+        combines: bool,
+    ) -> Result<bool> {
+        self.model.check(chunk)?;
+        let node_model = &mut self.nodes[node];
+        let again = node_model.carried.iter().find(|(_, (body, _))| *body == frame.body).map(|(id, _)| *id);
+        let writes = match again {
+            Some(id) => node_model.carried.remove(&id).expect("it was found").1,
+            None => std::mem::take(&mut node_model.unsent_writes),
+        };
+        let context_dots = context_dots(chunk);
+        // Shares may contain dots of this node's unsent writes, if another replica obtained them
+        // through repair.
+        let is_others = combines
+            && again.is_none()
+            && !node_model.awaited.contains_key(&frame.id)
+            && node_model.shares.clone().sent(frame, chunk, &BTreeSet::new(), &context_dots).is_ok();
+        let (carried, waiting): (Vec<usize>, Vec<usize>) = writes
+            .into_iter()
+            .partition(|write| !is_others && self.history.writes[*write].dots().is_subset(&context_dots));
+        let own_dots: BTreeSet<Dot> = carried.iter().flat_map(|write| self.history.writes[*write].dots()).collect();
+        if combines {
+            node_model
+                .shares
+                .sent(frame, chunk, &own_dots, &context_dots)
+                .with_context(|| format!("the local writes cover {own_dots:?}"))?;
+        } else {
+            // A reapplied write may also remove dots that a repair response had already marked as
+            // removed.
+            let is_extra = |dot: &&Dot| !own_dots.contains(dot) && !self.model.is_dropped(**dot);
+            let is_right = own_dots.is_subset(&context_dots) && !context_dots.iter().any(|dot| is_extra(&dot));
+            ensure!(
+                own_dots == context_dots || (is_right && self.reapplied > 0),
+                "the frame covers {context_dots:?}, but its writes cover {own_dots:?}"
+            );
+        }
+        node_model.unsent_writes = waiting.into_iter().chain(std::mem::take(&mut node_model.unsent_writes)).collect();
+        for write in node_model.awaited.get(&frame.id).into_iter().flatten() {
+            ensure!(carried.contains(write), "a response waits for a frame that lacks its write");
+        }
+        for (awaited, writes) in &node_model.awaited {
+            let is_elsewhere = again.is_none() && *awaited != frame.id;
+            let write = writes.iter().find(|write| is_elsewhere && carried.contains(write));
+            ensure!(write.is_none(), "the frame carries a write whose response waits for {awaited:?}");
+        }
+        let has_own = !carried.is_empty();
+        if has_own {
+            node_model.carried.insert(frame.id, (frame.body.clone(), carried));
+        }
+        Ok(has_own)
+    }
+}
+
+/// Resolves the abbreviated writer ids of an overlay delta against `view`. Returns `None` if an id
+/// is unknown or ambiguous.
+pub fn resolve_overlay_delta(link: &OverlayDelta, view: &ExpectedState) -> Option<Chunk> {
+    link.chunk.clone().resolve(|head| view.writer_with(head))
+}
+
+/// Returns all dots in a chunk's causal context, live or removed.
+pub fn context_dots(chunk: &Chunk) -> BTreeSet<Dot> {
+    let of = |part: &ChunkPart| {
+        let writer = part.writer;
+        let seqs = part.context.iter().flat_map(|(low, high)| low..=high);
+        seqs.map(move |seq| Dot { writer, seq: Seq(seq) }).collect::<Vec<_>>()
+    };
+    chunk.parts.iter().flat_map(of).collect()
+}
+
+/// Returns whether `store` already contains all of the chunk's dots and removals.
+fn is_all_in(chunk: &Chunk, store: &Store) -> bool {
+    context_dots(chunk).into_iter().all(|dot| {
+        let part = chunk.parts.iter().find(|part| part.writer == dot.writer).expect("the dot is from this chunk");
+        let is_live = part.entries.iter().any(|entry| entry.seq == dot.seq.0);
+        store.has_seen(dot) && (is_live || store.live(dot.writer).all(|seq| seq != dot.seq.0))
+    })
+}
+
+/// Returns the timestamp of the register entries that a request wrote, if any is still live. All
+/// entries of one request share a timestamp.
+fn stamp_of(store: &Store, writer: WriterId, seqs: std::ops::Range<u64>) -> Option<u64> {
+    if store.live(writer).next_back().is_none_or(|last| last < seqs.start) {
+        return None;
+    }
+    let registers = store
+        .cells_from(&Cell::of_key("", DataType::ALL[0]))
+        .filter(|(c, _)| matches!(c.leaf, DataType::LwwRegister | DataType::IVar));
+    registers.flat_map(|(_, found)| store.entries(found)).find_map(|entry| {
+        let dot = store.dot(entry);
+        match EntryContent::of_payload(DataType::LwwRegister, store.payload(entry)) {
+            Some(EntryContent::Stamped(stamp, _)) if dot.writer == writer && seqs.contains(&dot.seq.0) => Some(stamp),
+            _ => None,
+        }
+    })
+}
+
+/// Checks that a write's timestamp is not behind the wall clock, and is higher than the timestamps
+/// of the values that it replaces, so that it wins on every replica.
+fn check_stamp<'m>(
+    stamp: u64,
+    now: Timestamp,
+    replaced: impl Iterator<Item = &'m Rc<super::model::ModelEntry>>,
+) -> Result<()> {
+    ensure!(stamp >> 16 >= now.0, "the clock {stamp} is behind the wall clock {}", now.0);
+    for fact in replaced {
+        if let EntryContent::Stamped(other, value) = &fact.content {
+            ensure!(stamp > *other, "the clock {stamp} replaces {value} of the clock {other}");
+        }
+    }
+    Ok(())
+}

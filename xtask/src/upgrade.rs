@@ -1,0 +1,155 @@
+//! Builds and caches the replica components of earlier commits for the rolling upgrade tests.
+//! Sources come from git and are compiled with the current toolchain.
+
+use std::env;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::command;
+use crate::component::{self, BuiltComponent};
+use crate::program;
+use crate::toolchain::Toolchain;
+use crate::workspace::Workspace;
+
+/// Environment variable that passes the earlier components to tests, as a `PATH`-style list. Each
+/// file is in a directory named after its commit.
+const VARIABLE: &str = "DAYFLY_TEST_EARLIER";
+
+/// The file that lists the commits that are always tested.
+const PINS: &str = "tests/upgrade.toml";
+
+/// Path of the component built from an earlier commit.
+#[derive(Debug)]
+pub struct EarlierBuild(PathBuf);
+
+impl EarlierBuild {
+    /// Builds the components of the commits listed in [`PINS`].
+    pub fn build_pinned(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<Self>> {
+        let text = fs::read_to_string(workspace.root.join(PINS)).with_context(|| format!("cannot read {PINS}"))?;
+        let commits = commits(&text).with_context(|| format!("in {PINS}"))?;
+        commits.iter().map(|commit| Self::build(workspace, toolchain, commit)).collect()
+    }
+
+    /// Builds the component of a commit, unless it is already cached.
+    pub fn build(workspace: &Workspace, toolchain: &Toolchain, revision: &str) -> Result<Self> {
+        let path_of = |commit: &str| workspace.target.join("earlier").join(commit).join("dayfly-replica.wasm");
+        // A cached component that is named by its full hash needs no git history.
+        let commit = if path_of(revision).exists() { revision.to_owned() } else { resolve(workspace, revision)? };
+        let path = path_of(&commit);
+        if !path.exists() {
+            let earlier = check_out(workspace, &commit)?;
+            let bytes = component::build(&earlier, toolchain, "dayfly-replica", &[])
+                .with_context(|| format!("the component of {revision} does not compile"))?;
+            component::write_if_changed(&path, &bytes)?;
+        }
+        eprintln!("xtask: {} is the component of {revision}", workspace.display_path(&path));
+        Ok(Self(path))
+    }
+}
+
+/// Exports the paths of the earlier components to a test command.
+pub fn export_to(earlier: &[EarlierBuild], command: &mut Command) -> Result<()> {
+    let paths = env::join_paths(earlier.iter().map(|earlier| &earlier.0));
+    command.env(VARIABLE, paths.context("the path of the target directory contains a path list separator")?);
+    Ok(())
+}
+
+/// Runs the rolling upgrade tests against `revisions`, or against the commits in [`PINS`] if none
+/// are given.
+pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) -> Result<()> {
+    let earlier = match revisions {
+        [] => EarlierBuild::build_pinned(workspace, toolchain)?,
+        _ => revisions
+            .iter()
+            .map(|revision| EarlierBuild::build(workspace, toolchain, revision))
+            .collect::<Result<_>>()?,
+    };
+    let component = BuiltComponent::build(workspace, toolchain)?;
+    let mut test = program::cargo_on_hosts(workspace, &component, "test");
+    export_to(&earlier, &mut test)?;
+    command::run(test.args(["--release", "--test", "upgrade", "--", crate::harness::WITH_SERVICES]))
+}
+
+/// Parses the commit hashes from the contents of the pin file.
+fn commits(text: &str) -> Result<Vec<String>> {
+    let pins: toml::Table = text.parse()?;
+    let pins = pins.get("earlier").and_then(toml::Value::as_array).context("the array `earlier` is missing")?;
+    let commit = |pin: &toml::Value| pin.get("commit").and_then(toml::Value::as_str).map(str::to_owned);
+    let commits: Vec<String> =
+        pins.iter().map(|pin| commit(pin).context("a pin has no commit")).collect::<Result<_>>()?;
+    ensure!(!commits.is_empty(), "no commits are listed");
+    Ok(commits)
+}
+
+/// Resolves a revision to its full commit hash, fetching the history if the clone is shallow.
+fn resolve(workspace: &Workspace, revision: &str) -> Result<String> {
+    if let Some(commit) = find(workspace, revision)? {
+        return Ok(commit);
+    }
+    let shallow = command::capture(workspace.git().args(["rev-parse", "--is-shallow-repository"]))
+        .context("not a git repository: earlier components are built from git history")?;
+    if shallow.trim_end() == "true" {
+        command::run(workspace.git().args(["fetch", "--quiet", "--unshallow"])).with_context(|| {
+            format!("this clone is shallow and has no commit {revision}: run `git fetch --unshallow`")
+        })?;
+    }
+    find(workspace, revision)?.with_context(|| format!("commit {revision} not found: run `git fetch`"))
+}
+
+/// Returns the full hash of a revision, or `None` if the local repository lacks it.
+fn find(workspace: &Workspace, revision: &str) -> Result<Option<String>> {
+    let spec = format!("{revision}^{{commit}}");
+    let found = workspace
+        .git()
+        .args(["rev-parse", "--verify", "--quiet", "--end-of-options", &spec])
+        .output()
+        .context("cannot run git, which is needed to build earlier components")?;
+    let name = String::from_utf8(found.stdout)?.trim_end().to_owned();
+    Ok(found.status.success().then_some(name))
+}
+
+/// Checks out a commit into a directory that all earlier commits share, so that their dependencies
+/// are compiled once. Every file is recreated, or cargo could mistake the previous commit's build
+/// for up to date.
+fn check_out(workspace: &Workspace, commit: &str) -> Result<Workspace> {
+    let directory = workspace.target.join("earlier");
+    let (root, index) = (directory.join("source"), directory.join("index"));
+    if root.exists() {
+        fs::remove_dir_all(&root).with_context(|| format!("cannot remove {}", root.display()))?;
+    }
+    fs::create_dir_all(&root).with_context(|| format!("cannot create {}", root.display()))?;
+    // Use a separate index file, so that the user's index is not modified.
+    let with_index = |arguments: &[&str]| {
+        let mut git = workspace.git();
+        command::run(git.args(arguments).env("GIT_INDEX_FILE", &index))
+    };
+    with_index(&["read-tree", commit])?;
+    with_index(&["checkout-index", "--all", "--force", &format!("--prefix={}/", root.display())])?;
+    Ok(Workspace { root, target: directory.join("build") })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pins_are_parsed_and_an_empty_list_is_rejected() {
+        let text = "[[earlier]]\ncommit = \"a\"\nwire = 1\nwhy = \"b\"\n[[earlier]]\ncommit = \"c\"\n";
+        assert_eq!(commits(text).expect("two pins"), ["a", "c"]);
+        for text in ["", "earlier = []", "[[earlier]]\nwire = 1", "[[earlier]"] {
+            assert!(commits(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn pinned_commits_are_full_hashes() {
+        let workspace = Workspace::find().expect("a checkout");
+        let text = fs::read_to_string(workspace.root.join(PINS)).expect("the pins can be read");
+        for commit in commits(&text).expect("pins") {
+            assert!(commit.len() == 40 && commit.bytes().all(|byte| byte.is_ascii_hexdigit()), "{commit}");
+        }
+    }
+}
