@@ -54,9 +54,9 @@ impl SpinRuntime {
 /// A temporary directory for an application's key-value store. It survives restarts of the
 /// application, and is deleted on drop.
 #[derive(Debug)]
-pub struct StateFolder(ScratchPath);
+pub struct SpinStateDirectory(ScratchPath);
 
-impl StateFolder {
+impl SpinStateDirectory {
     /// Creates an empty state directory.
     pub fn new() -> Result<Self> {
         let directory = ScratchPath::new("spin");
@@ -88,7 +88,7 @@ impl SpinApplication {
     pub fn start(
         platform: SpinRuntime,
         cluster: &str,
-        state: &StateFolder,
+        state: &SpinStateDirectory,
         variables: &[(&str, &str)],
     ) -> Result<Self> {
         Self::start_in_cluster(platform, cluster, state, variables, &[])
@@ -98,7 +98,7 @@ impl SpinApplication {
     pub fn start_in_cluster(
         platform: SpinRuntime,
         cluster: &str,
-        state: &StateFolder,
+        state: &SpinStateDirectory,
         variables: &[(&str, &str)],
         arguments: &[&str],
     ) -> Result<Self> {
@@ -112,7 +112,7 @@ impl SpinApplication {
     /// it listens.
     pub fn start_with(
         platform: SpinRuntime,
-        state: &StateFolder,
+        state: &SpinStateDirectory,
         variables: &[(&str, &str)],
         arguments: &[&str],
     ) -> Result<Self> {

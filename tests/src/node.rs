@@ -69,8 +69,8 @@ impl NodeProcess {
         Ok(Self { process, name: name.to_owned() })
     }
 
-    /// Like [`Self::start`], but launches the node with `command`, as [`DayflyProcess::listening_in_process_group`]
-    /// does.
+    /// Like [`Self::start`], but launches the node with `command`, as
+    /// [`DayflyProcess::listening_in_process_group`] does.
     pub fn start_in_process_group(command: Command, cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
         let process = DayflyProcess::listening_in_process_group(
             command,

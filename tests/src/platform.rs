@@ -3,8 +3,8 @@
 //! configurable age.
 //!
 //! An invocation reuses a frozen environment, or else cold-starts a new one. An environment handles
-//! one invocation at a time, and stays busy while it lingers, until it is frozen again. [`LambdaUsage`]
-//! tracks what AWS would charge.
+//! one invocation at a time, and stays busy while it lingers, until it is frozen again.
+//! [`LambdaUsage`] tracks what AWS would charge.
 
 mod bill;
 mod environment;

@@ -13,7 +13,7 @@ use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_conformance::step::ScenarioStep;
 use serde_json::Value;
 
-use crate::application::{SpinApplication, SpinRuntime, StateFolder};
+use crate::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use crate::host_settings::HostSettingPair;
 use crate::node::fresh_cluster;
 use crate::serverless::{self, EnvironmentLauncher, FunctionStage, ServerlessEnvironment};
@@ -76,7 +76,7 @@ impl EnvironmentLauncher for SpinLauncher {
         let variables: Vec<(String, &str)> =
             settings.iter().map(|(name, value)| (name.replace('-', "_"), value.as_str())).collect();
         let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (name.as_str(), *value)).collect();
-        let state = StateFolder::new()?;
+        let state = SpinStateDirectory::new()?;
         let application = SpinApplication::start(self.platform, &self.cluster, &state, &variables)?;
         Ok(Box::new(SpinEnvironment { application, _state: state }))
     }
@@ -86,7 +86,7 @@ impl EnvironmentLauncher for SpinLauncher {
 struct SpinEnvironment {
     application: SpinApplication,
     /// Declared last, so that the directory is deleted after the application has stopped.
-    _state: StateFolder,
+    _state: SpinStateDirectory,
 }
 
 impl ServerlessEnvironment for SpinEnvironment {

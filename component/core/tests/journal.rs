@@ -2,7 +2,7 @@
 //! change: requests, peers, triggers, leases and folding.
 
 #[expect(dead_code, reason = "shared with tests that use all of it")]
-mod life;
+mod stepped;
 
 use std::collections::VecDeque;
 
@@ -14,8 +14,8 @@ use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
 use dayfly_host::Rng;
-use life::{BEGIN, CLUSTER, SteppedReplica};
 use serde_json::{Value, json};
+use stepped::{BEGIN, CLUSTER, SteppedReplica};
 
 const NAMES: [&str; 2] = ["a", "b"];
 const STEP_MS: u64 = 50;

@@ -1,7 +1,7 @@
 //! Checks incrementally maintained views against a reference model that recomputes each query from
 //! the same replica's keys.
 
-mod life;
+mod stepped;
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_core::time::Timestamp;
 use dayfly_host::Rng;
-use life::{BEGIN, CLUSTER, SteppedReplica, bodies};
 use serde_json::{Value, json};
+use stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
 
 fn awake(mut stepped: SteppedReplica) -> SteppedReplica {
     stepped.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 3_000_000), turn));

@@ -5,8 +5,8 @@
 //!
 //! A host drives a connection as follows:
 //!
-//! 1. Create a [`AmqpSession`] and open a socket to its [`BrokerAddress`].
-//! 2. Pass received bytes to [`AmqpSession::take_in`], in chunks of any size.
+//! 1. Create an [`AmqpSession`] and open a socket to its [`BrokerAddress`].
+//! 2. Pass received bytes to [`AmqpSession::receive`], in chunks of any size.
 //! 3. After *every* call, write the bytes from [`AmqpSession::outgoing`] to the socket.
 //! 4. Call [`AmqpSession::next_event`] until it returns `None`.
 //! 5. Call [`AmqpSession::tick`] at [`AmqpSession::next_tick_ms`], after reading any pending bytes.
@@ -99,8 +99,8 @@ pub struct AmqpSession {
     heartbeats: HeartbeatTimers,
     /// The requests that await a reply, per channel.
     pending_requests: [VecDeque<AmqpRequest>; CHANNELS],
-    /// For each queue that already exists with another type, the index into [`crate::Queue::declaration_variants`]
-    /// of the arguments to declare it with.
+    /// For each queue that already exists with another type, the index into
+    /// [`crate::Queue::declaration_variants`] of the arguments to declare it with.
     declaration_variants: BTreeMap<String, usize>,
     /// The delivery limit that means "unlimited" on this broker. Set from `connection.start`.
     unlimited: DeliveryLimit,
@@ -110,7 +110,8 @@ pub struct AmqpSession {
     contents: [MessageAssembly; CHANNELS],
     outbox: SessionOutbox,
     ack_tracker: AckTracker,
-    /// The number of acknowledgements deferred until the next write. `ack_deadline_ms` is their deadline.
+    /// The number of acknowledgements deferred until the next write. `ack_deadline_ms` is their
+    /// deadline.
     deferred_acks: u16,
     ack_deadline_ms: Option<u64>,
     /// The highest delivery tag received on the consuming channel. Higher tags must not be

@@ -74,14 +74,14 @@ struct ScenarioTable {
 #[serde(deny_unknown_fields)]
 struct Repeat {
     repeat: usize,
-    #[serde(rename = "as", default = "usual_index")]
+    #[serde(rename = "as", default = "default_index")]
     index: String,
     #[serde(default)]
     from: usize,
     steps: Vec<toml::Table>,
 }
 
-fn usual_index() -> String {
+fn default_index() -> String {
     "i".to_owned()
 }
 

@@ -18,4 +18,10 @@ impl<H: Host> Driver<H> {
     pub fn retain_answers(&mut self, is_wanted: impl FnMut(&H::Answer) -> bool) {
         self.retain_responses(is_wanted);
     }
+
+    /// The former name of [`Self::is_draining`].
+    #[deprecated(note = "renamed to `is_draining`")]
+    pub fn is_parting(&self) -> bool {
+        self.is_draining()
+    }
 }

@@ -545,7 +545,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Returns whether the replica is flushing its writes before it freezes or leaves.
-    pub fn is_parting(&self) -> bool {
+    pub fn is_draining(&self) -> bool {
         matches!(self.phase, DriverPhase::Draining(_))
     }
 

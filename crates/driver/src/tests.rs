@@ -392,7 +392,7 @@ fn suspended(unsent: usize) -> Rig {
 fn freeze_waits_for_writes_to_be_confirmed() {
     let mut rig = suspended(1);
     assert_eq!(rig.turn(), ["suspend", "publish [1]", "count unsent", "save all"]);
-    assert!(rig.driver.is_parting() && rig.driver.awake_until_ms().is_some());
+    assert!(rig.driver.is_draining() && rig.driver.awake_until_ms().is_some());
     // A message delivered during suspension is ignored; the broker redelivers it after the freeze.
     rig.driver.delivered(Source::Inbox, 0, "body", rig.now());
     assert_eq!(rig.turn(), ["count unsent"]);

@@ -232,7 +232,7 @@ impl EventLoop {
             self.storage.save_if_awaited(&mut self.component)?;
             self.watches.release(self.component.connection.name());
             self.publish_report();
-            if !self.component.driver.is_waking() && !self.component.driver.is_parting() {
+            if !self.component.driver.is_waking() && !self.component.driver.is_draining() {
                 self.notify_waiters();
             }
             let Some(due) = self.component.driver.due(self.component.clock.now()) else {
@@ -328,7 +328,7 @@ impl EventLoop {
                 self.component.driver.suspend(timeout, clock.now());
                 self.waiting.push(done);
             }
-            command if self.component.driver.is_parting() => {
+            command if self.component.driver.is_draining() => {
                 self.next_command = Some(command);
                 self.component.driver.hurry(clock.now());
             }

@@ -168,8 +168,8 @@ struct RunArgs {
 /// Runs a `dayfly experiment` subcommand. Replicas are instances of the WebAssembly `component`.
 ///
 /// # Errors
-/// Returns [`InvalidExperimentInput`] if the arguments, a scenario or a report are invalid, and other errors if the
-/// run or I/O fails.
+/// Returns [`InvalidExperimentInput`] if the arguments, a scenario or a report are invalid, and
+/// other errors if the run or I/O fails.
 pub fn experiment(args: &ExperimentArgs, component: &'static [u8]) -> anyhow::Result<ExitCode> {
     match &args.command {
         ExperimentCommand::Run(args) => return run_one(args, component),

@@ -5,8 +5,8 @@
 //! all calls that the driver requests, each of which takes some virtual time. Messages that arrive
 //! meanwhile are batched into one later call, as on a real host.
 //!
-//! A host never accesses another replica and only emits [`ModelHostOutput`] values, so hosts can take their
-//! turns in parallel.
+//! A host never accesses another replica and only emits [`ModelHostOutput`] values, so hosts can
+//! take their turns in parallel.
 
 mod counter;
 mod effects;

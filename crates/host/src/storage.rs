@@ -80,7 +80,8 @@ struct KnownValue {
 pub struct LoadedValues {
     /// Chunks for `checkpoint.load`, each with the key that it was read from.
     pub parts: Vec<(String, Vec<u8>)>,
-    /// Delta chunks with their keys. Load them after the parts and after [`KeyValueCheckpoints::note_version`].
+    /// Delta chunks with their keys. Load them after the parts and after
+    /// [`KeyValueCheckpoints::note_version`].
     pub deltas: Vec<(String, Vec<u8>)>,
     /// Write frames to pass to `checkpoint.replay` after the parts are loaded.
     pub writes: Vec<Vec<u8>>,

@@ -9,8 +9,9 @@
 //! 3. Frozen replicas are woken in turn, so they drain their inboxes and are not reclaimed.
 //! 4. An old replica is no longer woken once others are complete, so the platform reclaims it.
 //!
-//! Rule 3 takes the longest-frozen replica first, and reaches each within [`LocalKeeperPolicy::wake_within`].
-//! The database survives as long as one complete replica does, whether awake or frozen.
+//! Rule 3 takes the longest-frozen replica first, and reaches each within
+//! [`LocalKeeperPolicy::wake_within`]. The database survives as long as one complete replica does,
+//! whether awake or frozen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,8 +1,9 @@
 //! The cluster behind `dayfly up`: many replicas in one process, started, frozen and killed as a
 //! serverless platform would do it.
 //!
-//! [`LocalPlatform`] owns the replicas and dispatches requests to them. [`LocalKeeper`] keeps enough of
-//! them alive, [`ClusterDataDirectory`] manages their data directories, and [`StatusLinePrinter`] prints the status line.
+//! [`LocalPlatform`] owns the replicas and dispatches requests to them. [`LocalKeeper`] keeps
+//! enough of them alive, [`ClusterDataDirectory`] manages their data directories, and
+//! [`StatusLinePrinter`] prints the status line.
 
 mod backend;
 mod data_directory;

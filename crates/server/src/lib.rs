@@ -1,8 +1,8 @@
 //! The HTTP server of `dayfly node` and `dayfly up`.
 //!
-//! [`HttpServer`] routes requests to a [`ReplicaBackend`], which owns the replicas. [`connection`] accepts
-//! connections and enforces their limits. [`metrics`], [`lifecycle`] and [`clocks`] monitor the
-//! replicas.
+//! [`HttpServer`] routes requests to a [`ReplicaBackend`], which owns the replicas. [`connection`]
+//! accepts connections and enforces their limits. [`metrics`], [`lifecycle`] and [`clocks`] monitor
+//! the replicas.
 
 mod body;
 mod budget;

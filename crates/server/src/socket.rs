@@ -1,4 +1,5 @@
-//! A client socket with a write timeout, which can delegate small responses to a [`ResponseSender`].
+//! A client socket with a write timeout, which can delegate small responses to a
+//! [`ResponseSender`].
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -273,8 +273,8 @@ impl LambdaHost {
         }
     }
 
-    /// Records that [`LambdaHost::linger`] will freeze the replica after each response. Must be called
-    /// before the first event.
+    /// Records that [`LambdaHost::linger`] will freeze the replica after each response. Must be
+    /// called before the first event.
     pub fn enable_linger(&self) {
         self.lingers.store(true, Ordering::SeqCst);
     }

@@ -154,8 +154,8 @@ impl ReplicaManager {
     /// Returns the replica after waking it with `grant`. Starts a new replica if none is running.
     ///
     /// # Errors
-    /// [`ReplicaUnavailable::NoReplica`] if no replica is available by `deadline`, for example because the
-    /// broker is unreachable. The next event tries again.
+    /// [`ReplicaUnavailable::NoReplica`] if no replica is available by `deadline`, for example
+    /// because the broker is unreachable. The next event tries again.
     pub async fn ensure_awake(&self, grant: Grant, deadline: Instant) -> Result<RunningReplica, ReplicaUnavailable> {
         let too_late =
             |_| ReplicaUnavailable::NoReplica("timed out waiting for a broker connection and a replica".to_owned());
@@ -249,8 +249,8 @@ impl ReplicaManager {
         }
     }
 
-    /// Freezes the replica, if any, with [`RunningReplica::freeze`]. Uses a short timeout, because a
-    /// client is waiting for its response.
+    /// Freezes the replica, if any, with [`RunningReplica::freeze`]. Uses a short timeout, because
+    /// a client is waiting for its response.
     pub async fn freeze(&self, deadline: Instant) {
         if let Ok(Some(running)) = timeout_at(deadline, self.running()).await {
             running.finish_triggers(deadline).await;

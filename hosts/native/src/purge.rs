@@ -178,7 +178,7 @@ impl Management {
     /// Lists the cluster's inboxes as pairs of replica name and consumer count.
     fn inboxes(&self, cluster: &str) -> Result<Vec<(String, u64)>, Failure> {
         let url = format!("{}/api/queues/{}?columns=name,consumers", self.base, self.vhost);
-        let failed = |reason: String| Failure::NoAnswer { url: self.base.clone(), reason };
+        let failed = |reason: String| Failure::NoResponse { url: self.base.clone(), reason };
         let agent: ureq::Agent = ureq::Agent::config_builder()
             .timeout_global(Some(MANAGEMENT_MAX))
             .http_status_as_error(false)

@@ -139,8 +139,8 @@ impl BenchCluster {
     }
 
     /// Waits until all replicas report that they are idle, with no delayed announcements pending.
-    /// Returns the time taken, at a resolution of [`POLL_INTERVAL`], or `None` if it exceeds `within`.
-    /// Sends no requests to the replicas.
+    /// Returns the time taken, at a resolution of [`POLL_INTERVAL`], or `None` if it exceeds
+    /// `within`. Sends no requests to the replicas.
     pub async fn await_idle(&self, within: Duration) -> Option<Duration> {
         let begun = Instant::now();
         let mut idle_since = None;

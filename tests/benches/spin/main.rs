@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::bench::{BenchmarkArguments, load_average};
 use dayfly_tests::node::fresh_cluster;
 use serde::Serialize;
@@ -60,8 +60,8 @@ fn timed<T>(run: impl FnOnce() -> Result<T>) -> Result<(Duration, T)> {
 }
 
 /// Starts an application in a new cluster, and returns it along with its state directory.
-fn start_application(what: &str, variables: &[(&str, &str)]) -> Result<(SpinApplication, StateFolder)> {
-    let state = StateFolder::new()?;
+fn start_application(what: &str, variables: &[(&str, &str)]) -> Result<(SpinApplication, SpinStateDirectory)> {
+    let state = SpinStateDirectory::new()?;
     Ok((SpinApplication::start(SpinRuntime::Emulator, &fresh_cluster(what), &state, variables)?, state))
 }
 

@@ -12,7 +12,7 @@ use axum::Router;
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{self, SpinApplication, StateFolder};
+use dayfly_tests::application::{self, SpinApplication, SpinStateDirectory};
 use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::gateway::{self, Gateway};
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
@@ -125,7 +125,7 @@ fn functions_pass() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn spin_application_passes() -> Result<()> {
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application =
         SpinApplication::start(application::SpinRuntime::Emulator, &fresh_cluster("deployment"), &state, &[])?;
     expect_pass(application.url(), &["--wake", application.url()])?;

@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use anyhow::{Context, Result, ensure};
 use dayfly_host::aws::sigv4::{KeyPair, SignableRequest, sign};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{self, SpinApplication, StateFolder};
+use dayfly_tests::application::{self, SpinApplication, SpinStateDirectory};
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 use dayfly_tests::process::{DayflyProcess, program_file};
@@ -158,7 +158,7 @@ fn expect_awake_during_call(url: &str, hook: &Hook, await_sleep: impl Fn() -> Re
 }
 
 /// Returns a `dayfly` command that cannot find the AWS credentials of the test environment.
-fn program(directory: &StateFolder) -> Result<Command> {
+fn program(directory: &SpinStateDirectory) -> Result<Command> {
     let mut command = Command::new(program_file()?);
     for name in KEYS.map(|(name, _)| name).into_iter().chain(["AWS_PROFILE"]) {
         command.env_remove(name);
@@ -171,7 +171,7 @@ const UP: [&str; 4] = ["up", "--json", "--listen", "127.0.0.1:0"];
 
 #[test]
 fn local_cluster_passes_and_logs_no_call_secrets() -> Result<()> {
-    let (hooks, directory) = (Hooks::start()?, StateFolder::new()?);
+    let (hooks, directory) = (Hooks::start()?, SpinStateDirectory::new()?);
     let (mut command, log) = (program(&directory)?, directory.state().join("log"));
     command.envs(KEYS).env("DAYFLY_TRIGGER_HOSTS", hooks.listed()).stderr(File::create(&log)?);
     let cluster = DayflyProcess::listening_in_process_group(command, &[&UP[..], &["--log-level", "trace"]].concat())?;
@@ -195,7 +195,7 @@ fn local_cluster_passes_and_logs_no_call_secrets() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn node_passes_and_reports_metrics() -> Result<()> {
-    let (hooks, directory) = (Hooks::start()?, StateFolder::new()?);
+    let (hooks, directory) = (Hooks::start()?, SpinStateDirectory::new()?);
     let (mut command, file) = (program(&directory)?, directory.state().join("dayfly.toml"));
     command.envs(KEYS);
     fs::write(&file, format!("trigger-hosts = {}", json!([hooks.first.host(), hooks.second.host()])))?;
@@ -217,7 +217,7 @@ fn node_passes_and_reports_metrics() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn invoke_action_reports_missing_credentials() -> Result<()> {
-    let (hook, directory) = (Hook::start()?, StateFolder::new()?);
+    let (hook, directory) = (Hook::start()?, SpinStateDirectory::new()?);
     let cluster = DayflyProcess::listening_in_process_group(
         program(&directory)?,
         &[&UP[..], &["--trigger-hosts", &hook.host()]].concat(),
@@ -236,7 +236,7 @@ fn invoke_action_reports_missing_credentials() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn invalid_trigger_host_prevents_startup() -> Result<()> {
     const BAD: &str = "127.0.0.1:99999";
-    let directory = StateFolder::new()?;
+    let directory = SpinStateDirectory::new()?;
     let output =
         Command::new("timeout").arg("60").arg(program_file()?).args(UP).args(["--trigger-hosts", BAD]).output()?;
     let stderr = String::from_utf8_lossy(&output.stderr);
@@ -283,7 +283,7 @@ fn a_function_stays_awake_for_a_call() -> Result<()> {
 
 /// Starts a Spin application that may call any loopback port, unless `variables` sets
 /// `trigger_address`.
-fn application(state: &StateFolder, hosts: &str, variables: &[(&str, &str)]) -> Result<SpinApplication> {
+fn application(state: &SpinStateDirectory, hosts: &str, variables: &[(&str, &str)]) -> Result<SpinApplication> {
     let mut variables = [variables, &[("trigger_hosts", hosts)]].concat();
     if variables.iter().all(|(name, _)| *name != "trigger_address") {
         variables.push(("trigger_address", "127.0.0.1:*"));
@@ -294,7 +294,7 @@ fn application(state: &StateFolder, hosts: &str, variables: &[(&str, &str)]) -> 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn spin_passes_common_checks() -> Result<()> {
-    let (hooks, state) = (Hooks::start()?, StateFolder::new()?);
+    let (hooks, state) = (Hooks::start()?, SpinStateDirectory::new()?);
     let names = KEYS.map(|(name, _)| name.to_lowercase());
     let keys: Vec<_> = names.iter().zip(KEYS).map(|(name, (_, value))| (&**name, value)).collect();
     let application = application(&state, &hooks.listed(), &keys)?;
@@ -305,7 +305,7 @@ fn spin_passes_common_checks() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn spin_stays_awake_for_calls_and_reports_denied_hosts() -> Result<()> {
-    let (hooks, state) = (Hooks::start()?, StateFolder::new()?);
+    let (hooks, state) = (Hooks::start()?, SpinStateDirectory::new()?);
     let application = application(&state, &hooks.listed(), &[("trigger_address", &hooks.first.host())])?;
     let await_sleep = || await_that("no instance is left", || Ok(application.stats()?["instances"] == 0));
     expect_awake_during_call(application.url(), &hooks.first, await_sleep)?;
@@ -323,7 +323,7 @@ fn concurrent_retry_at_two_replicas_counts_once() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn concurrent_retry_at_several_hosts_counts_once() -> Result<()> {
-    let (cluster, state) = (fresh_cluster("repeats"), StateFolder::new()?);
+    let (cluster, state) = (fresh_cluster("repeats"), SpinStateDirectory::new()?);
     // Each host delays its frames, so the others apply the request too, even after a cold start.
     let delay_ms = "500";
     let node = NodeProcess::start(&cluster, "a", &["--burst-ms", delay_ms])?;

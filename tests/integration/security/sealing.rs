@@ -7,7 +7,7 @@ use std::{env, fs};
 use anyhow::{Result, ensure};
 use dayfly_engine::{AmqpBroker, AmqpConfig, Broker};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder, broker_address};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address};
 use dayfly_tests::function::{SimulatedFunction, tokio};
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::json;
@@ -54,7 +54,7 @@ fn await_value(url: &str, value: u64) -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
-    let (cluster, state) = (fresh_cluster("sealed"), StateFolder::new()?);
+    let (cluster, state) = (fresh_cluster("sealed"), SpinStateDirectory::new()?);
     let node = node(&cluster, "a", OLD, &["--log-mib", "16"])?;
     let function = SimulatedFunction::start(&cluster, &[("DAYFLY_CLUSTER_KEYS", OLD), ("DAYFLY_LOG_MIB", "16")])?;
     let application =
@@ -123,7 +123,7 @@ fn joiner_with_wrong_key_rejects_writes() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn data_directory_is_resealed_and_requires_its_key() -> Result<()> {
-    let directory = StateFolder::new()?;
+    let directory = SpinStateDirectory::new()?;
     let up = format!("up --json --listen 127.0.0.1:0 --data {} --cluster-keys", directory.state().display());
     let steps = [
         ("none".to_owned(), OLD),
@@ -146,7 +146,7 @@ fn data_directory_is_resealed_and_requires_its_key() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn spin_store_is_resealed_and_requires_its_key() -> Result<()> {
-    let (cluster, state) = (fresh_cluster("sealed_store"), StateFolder::new()?);
+    let (cluster, state) = (fresh_cluster("sealed_store"), SpinStateDirectory::new()?);
     let start = |keys: &str| SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &[("cluster_keys", keys)]);
     expect(start("")?.url(), WRITE, &[], 200, NAME)?;
     ensure!(contains_key_name(&contents(&state.state())?));
@@ -167,7 +167,7 @@ fn spin_store_is_resealed_and_requires_its_key() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn spin_connects_over_tls_with_a_trusted_certificate() -> Result<()> {
-    let (cluster, state) = (fresh_cluster("tls"), StateFolder::new()?);
+    let (cluster, state) = (fresh_cluster("tls"), SpinStateDirectory::new()?);
     let (url, authority) =
         (env::var("DAYFLY_TEST_BROKER_TLS")?, fs::read_to_string(env::var("DAYFLY_TEST_BROKER_CA")?)?);
     let address = broker_address(&url.replace("localhost", "127.0.0.1"))?;

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 use dayfly_engine::Rng;
-use dayfly_tests::application::StateFolder;
+use dayfly_tests::application::SpinStateDirectory;
 use dayfly_tests::node::broker_url;
 use dayfly_tests::process::{DayflyProcess, program_file};
 
@@ -30,7 +30,7 @@ fn non_loopback_listener_without_keys_warns() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn no_command_prints_valid_or_malformed_secrets() -> Result<()> {
-    let (mut rng, directory) = (Rng::new(24), StateFolder::new()?);
+    let (mut rng, directory) = (Rng::new(24), SpinStateDirectory::new()?);
     let (file, unused_port) = (directory.state().join("dayfly.toml"), dayfly_test_support::port::free_port()?);
     for _ in 0..40 {
         let marker = format!("{:016x}", rng.next_u64());
@@ -58,7 +58,8 @@ fn no_command_prints_valid_or_malformed_secrets() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn logs_and_responses_show_no_key_token_or_ticket() -> Result<()> {
-    let (key, sealing, directory) = (stdout_of("token key")?, stdout_of("token key cluster")?, StateFolder::new()?);
+    let (key, sealing, directory) =
+        (stdout_of("token key")?, stdout_of("token key cluster")?, SpinStateDirectory::new()?);
     let (log, mut command) = (directory.state().join("log"), Command::new(program_file()?));
     command.env("DAYFLY_TOKEN_KEYS", &key).env("DAYFLY_CLUSTER_KEYS", &sealing).stderr(File::create(&log)?);
     let cluster = DayflyProcess::listening_in_process_group(

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{self, SpinApplication, StateFolder};
+use dayfly_tests::application::{self, SpinApplication, SpinStateDirectory};
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 use dayfly_tests::process::DayflyProcess;
@@ -189,7 +189,7 @@ fn function_requires_tokens() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn spin_application_requires_tokens() -> Result<()> {
-    let (keys, state) = (TestTokenKeys::new()?, StateFolder::new()?);
+    let (keys, state) = (TestTokenKeys::new()?, SpinStateDirectory::new()?);
     let variables = [("token_keys", &*keys.setting), ("allow_origin", SHOP)];
     let application =
         SpinApplication::start(application::SpinRuntime::Emulator, &fresh_cluster("tokens"), &state, &variables)?;
@@ -224,7 +224,7 @@ fn allowed_origin_still_needs_token(url: &str) -> Result<()> {
 #[test]
 fn every_command_takes_a_token() -> Result<()> {
     let keys = TestTokenKeys::new()?;
-    let (cluster, all, directory) = (keys.up()?, token(&keys.secret, "--may all")?, StateFolder::new()?);
+    let (cluster, all, directory) = (keys.up()?, token(&keys.secret, "--may all")?, SpinStateDirectory::new()?);
     let (url, file) = (cluster.url(), directory.state().join("operations.jsonl"));
     std::fs::write(&file, r#"{"type":"gcounter","key":"k","increment":1}"#)?;
     let load = format!("load {}", file.display());

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::{Value, json};
 
@@ -154,12 +154,12 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
 struct SpinDeployment {
     platform: SpinRuntime,
     cluster: String,
-    state: StateFolder,
+    state: SpinStateDirectory,
 }
 
 impl SpinDeployment {
     fn new(platform: SpinRuntime) -> Result<Self> {
-        Ok(Self { platform, cluster: fresh_cluster("spin"), state: StateFolder::new()? })
+        Ok(Self { platform, cluster: fresh_cluster("spin"), state: SpinStateDirectory::new()? })
     }
 
     /// Starts the application, with instances that are recycled after `requests` requests.

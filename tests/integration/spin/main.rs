@@ -17,17 +17,17 @@ use dayfly_conformance::http::TestResponse;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::OutageProxy;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder, broker_address};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory, broker_address};
 use dayfly_tests::control::queues;
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::{Value, json};
 
-fn start(cluster: &str, state: &StateFolder, variables: &[(&str, &str)]) -> Result<SpinApplication> {
+fn start(cluster: &str, state: &SpinStateDirectory, variables: &[(&str, &str)]) -> Result<SpinApplication> {
     SpinApplication::start(SpinRuntime::Emulator, cluster, state, variables)
 }
 
 /// Starts an application with extra emulator flags that control instance recycling.
-fn start_with_flags(cluster: &str, state: &StateFolder, arguments: &[&str]) -> Result<SpinApplication> {
+fn start_with_flags(cluster: &str, state: &SpinStateDirectory, arguments: &[&str]) -> Result<SpinApplication> {
     SpinApplication::start_in_cluster(SpinRuntime::Emulator, cluster, state, &[], arguments)
 }
 
@@ -82,7 +82,7 @@ fn settle(applications: &[&SpinApplication], nodes: &[&NodeProcess]) -> Result<S
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn application_serves_long_polls_and_event_streams() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application = start(&cluster, &state, &[])?;
     let node = NodeProcess::start(&cluster, "writer", &[])?;
     let path = "/v1/data/gcounter/n";
@@ -116,7 +116,7 @@ fn application_serves_long_polls_and_event_streams() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn disallowed_origins_are_rejected() -> Result<()> {
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application = start(&fresh_cluster("spin"), &state, &[("allow_origin", "https://shop.example")])?;
     let send = |method: &str, headers: &[(&str, &str)]| {
         let headers: Vec<_> =
@@ -149,7 +149,7 @@ fn spin_and_native_replicas_form_one_cluster() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let first_node = NodeProcess::start(&cluster, "first", &[])?;
     first_node.await_ready()?;
-    let states = [StateFolder::new()?, StateFolder::new()?];
+    let states = [SpinStateDirectory::new()?, SpinStateDirectory::new()?];
     let applications: Vec<SpinApplication> =
         states.iter().map(|state| start(&cluster, state, &[("region", "eu")])).collect::<Result<_>>()?;
     let second_node = NodeProcess::start(&cluster, "second", &[])?;
@@ -193,7 +193,7 @@ fn spin_and_native_replicas_form_one_cluster() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn writes_survive_eviction_and_platform_restart() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application = start(&cluster, &state, &[])?;
     for number in 0..30 {
         add(&application, &format!("a{number}"))?.value()?;
@@ -218,7 +218,7 @@ fn writes_survive_eviction_and_platform_restart() -> Result<()> {
     ensure!(application.get("/v1/data/pncounter/n")?.value()? == json!(59));
 
     // A second application has a separate key-value store, so it can only get the data from a peer.
-    let other_state = StateFolder::new()?;
+    let other_state = SpinStateDirectory::new()?;
     let other = start(&cluster, &other_state, &[])?;
     settle(&[&application, &other], &[])?;
     ensure!(other.get("/v1/data/pncounter/n")?.value()? == json!(59));
@@ -232,7 +232,7 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
     const CLIENTS: usize = 32;
     const REQUESTS: usize = 20;
     let cluster = fresh_cluster("spin");
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     // Use low per-instance limits, so that instances are recycled during the test.
     let application = start_with_flags(&cluster, &state, &["--max-concurrent", "4", "--max-requests", "50"])?;
     let replicas: BTreeSet<String> = thread::scope(|scope| -> Result<_> {
@@ -262,7 +262,7 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn linger_request_keeps_an_instance_alive() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application = start(&cluster, &state, &[])?;
     let lines = application.linger(5)?;
     let replicas: BTreeSet<&str> = lines.iter().filter_map(|line| line["replica"].as_str()).collect();
@@ -300,8 +300,8 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
     variables.push(("cluster", cluster.as_str()));
     let node = NodeProcess::start(&cluster, "node", &[])?;
     node.await_ready()?;
-    let states = [StateFolder::new()?, StateFolder::new()?];
-    let with_confirm = |state: &StateFolder, confirm| {
+    let states = [SpinStateDirectory::new()?, SpinStateDirectory::new()?];
+    let with_confirm = |state: &SpinStateDirectory, confirm| {
         SpinApplication::start_with(
             SpinRuntime::Emulator,
             state,
@@ -351,7 +351,7 @@ fn write_stored_in_outage_is_published_by_another_instance() -> Result<()> {
     variables.extend([("cluster", cluster.as_str()), ("confirm", "store")]);
     let node = NodeProcess::start(&cluster, "node", &[])?;
     node.await_ready()?;
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let on_the_store = || SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[]);
     let (survivor, writer) = (on_the_store()?, on_the_store()?);
     survivor.begin_linger(120)?;
@@ -389,7 +389,7 @@ fn invalid_setting_error_names_the_variable() -> Result<()> {
         (vec![("log_mib", "many")], vec!["log_mib", "a number"]),
     ];
     for (wrong, parts) in cases {
-        let state = StateFolder::new()?;
+        let state = SpinStateDirectory::new()?;
         let defaults = [("broker", url.as_str()), ("broker_address", address.as_str()), ("cluster", cluster.as_str())];
         let mut variables = defaults.to_vec();
         variables.retain(|(name, _)| wrong.iter().all(|(other, _)| other != name));
@@ -412,7 +412,7 @@ fn invalid_setting_error_names_the_variable() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn log_enabled_later_receives_the_stored_state() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application = start(&cluster, &state, &[])?;
     add(&application, "x")?.value()?;
     application.kill()?;
@@ -430,7 +430,7 @@ fn log_enabled_later_receives_the_stored_state() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     let cluster = fresh_cluster("spin");
-    let states = [StateFolder::new()?, StateFolder::new()?];
+    let states = [SpinStateDirectory::new()?, SpinStateDirectory::new()?];
     // An idle instance shuts down gracefully, whether or not the platform drops background work.
     for (state, arguments) in states.iter().zip([&[][..], &["--drop-background-work"]]) {
         let application = start_with_flags(&cluster, state, arguments)?;
@@ -446,7 +446,7 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     }
     // An instance that is dropped without notice leaves its inbox behind until the retention
     // expires.
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application = start(&cluster, &state, &[("retention", "10")])?;
     add(&application, "y")?.value()?;
     application.evict()?;

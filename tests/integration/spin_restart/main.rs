@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::control::control;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::json;
@@ -17,7 +17,7 @@ fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     let cluster = fresh_cluster("spinrestart");
     let node = NodeProcess::start(&cluster, "node", &[])?;
     node.await_ready()?;
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let application = SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &[])?;
     let increment = || application.post("/v1/data/gcounter/n", &json!({"increment": 1}));
     // Keep one instance alive throughout, so that it has to reconnect.

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 use dayfly_engine::world::system_now_ms;
 use dayfly_spin_emulator::KeyValueStore;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::control::control;
 use dayfly_tests::node::NodeProcess;
@@ -67,7 +67,7 @@ pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
 
 fn directory(fixture: &Fixture) -> Result<()> {
     // Write to a temporary directory, and copy it into the checkout only when it is complete.
-    let state = StateFolder::new()?;
+    let state = SpinStateDirectory::new()?;
     let (directory, cluster) = (state.state(), fixture.cluster("data"));
     let data = directory.to_str().context("the temporary directory is not UTF-8")?;
     let proxy = BrokerProxy::start()?;
@@ -148,7 +148,7 @@ fn queue_arguments(queue: &str) -> Result<BTreeMap<String, Value>> {
 /// Writes the Spin fixture, with compacted state from the first phase and individual frames from
 /// the second.
 fn spin(fixture: &Fixture) -> Result<()> {
-    let (state, proxy, cluster) = (StateFolder::new()?, BrokerProxy::start()?, fixture.cluster("spin"));
+    let (state, proxy, cluster) = (SpinStateDirectory::new()?, BrokerProxy::start()?, fixture.cluster("spin"));
     let address = proxy.address.to_string();
     let mut variables: Vec<(&str, &str)> =
         vec![("broker", &*proxy.url), ("broker_address", &address), ("cluster", &cluster), ("retention", RETENTION)];

@@ -9,7 +9,7 @@ use dayfly_spin_emulator::KeyValueStore;
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
-use dayfly_tests::application::{SpinApplication, SpinRuntime, StateFolder};
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::process::DayflyProcess;
@@ -147,7 +147,7 @@ pub fn log(fixture: &Fixture, moment: OpenTime) -> Result<()> {
 
 /// Preloads Spin's key-value store, and verifies an application that starts from it.
 pub fn spin(fixture: &Fixture, moment: OpenTime) -> Result<()> {
-    let (state, pairs) = (StateFolder::new()?, fixture.pairs("spin.jsonl")?);
+    let (state, pairs) = (SpinStateDirectory::new()?, fixture.pairs("spin.jsonl")?);
     let first = pairs.first().context("an empty store")?;
     let cluster =
         first.key.split([':', '/']).nth(1).with_context(|| format!("no cluster in {}", first.key))?.to_owned();

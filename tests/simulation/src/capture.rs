@@ -56,8 +56,8 @@ impl SimCluster<'_> {
         published.map(|frame| (frame, decoded(frame))).collect()
     }
 
-    /// Counts the frames published since [`Self::start_capture`], except overlay heartbeats and snapshot
-    /// traffic (the request, the snapshot itself and the announcements that follow it).
+    /// Counts the frames published since [`Self::start_capture`], except overlay heartbeats and
+    /// snapshot traffic (the request, the snapshot itself and the announcements that follow it).
     pub fn count_foreground_frames(&self) -> usize {
         let mut is_written = false;
         let is_other = |(published, frame): &(&PublishedFrame, Frame)| {
@@ -86,8 +86,8 @@ impl SimCluster<'_> {
         self.captured().into_iter().filter(is_other).count()
     }
 
-    /// Measures the repair traffic since [`Self::start_capture`]. With `of`, counts only the repair sessions
-    /// that this node started.
+    /// Measures the repair traffic since [`Self::start_capture`]. With `of`, counts only the repair
+    /// sessions that this node started.
     pub fn repairs(&self, of: Option<SimNodeId>) -> RepairTraffic {
         let mut count = RepairTraffic::default();
         let mut sessions = BTreeSet::new();

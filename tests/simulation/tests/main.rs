@@ -7,7 +7,6 @@ mod combining;
 mod costs;
 mod features;
 mod folding;
-mod lives;
 mod log;
 mod membership;
 mod notice;
@@ -15,6 +14,7 @@ mod overlay;
 mod programs;
 mod random;
 mod search;
+mod short_lived;
 mod sleep;
 
 use std::collections::BTreeSet;

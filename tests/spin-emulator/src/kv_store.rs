@@ -27,7 +27,7 @@ pub struct KeyValueStore {
 #[derive(Debug)]
 enum KeyValueLocation {
     Memory(Mutex<BTreeMap<String, Vec<u8>>>),
-    Folder { path: PathBuf, written: AtomicU64 },
+    Directory { path: PathBuf, written: AtomicU64 },
 }
 
 /// The size of a key-value store.
@@ -59,7 +59,9 @@ impl KeyValueStore {
                 fs::remove_file(entry.path()).with_context(context)?;
             }
         }
-        Ok(Self { backend: Arc::new(KeyValueLocation::Folder { path: path.to_owned(), written: AtomicU64::new(0) }) })
+        Ok(Self {
+            backend: Arc::new(KeyValueLocation::Directory { path: path.to_owned(), written: AtomicU64::new(0) }),
+        })
     }
 
     /// Returns the value of `key`, or `None` if the key does not exist.
@@ -69,7 +71,7 @@ impl KeyValueStore {
     pub fn get(&self, key: &str) -> io::Result<Option<Vec<u8>>> {
         match &*self.backend {
             KeyValueLocation::Memory(values) => Ok(values.lock().unwrap().get(key).cloned()),
-            KeyValueLocation::Folder { path, .. } => unless_missing(fs::read(path.join(file_name(key)?))),
+            KeyValueLocation::Directory { path, .. } => unless_missing(fs::read(path.join(file_name(key)?))),
         }
     }
 
@@ -83,7 +85,7 @@ impl KeyValueStore {
                 values.lock().unwrap().insert(key.to_owned(), value);
                 Ok(())
             }
-            KeyValueLocation::Folder { path, written } => {
+            KeyValueLocation::Directory { path, written } => {
                 let target = path.join(file_name(key)?);
                 let number = written.fetch_add(1, Ordering::Relaxed);
                 let temporary = path.join(format!("{TEMPORARY_PREFIX}{}-{number}", std::process::id()));
@@ -103,7 +105,7 @@ impl KeyValueStore {
                 values.lock().unwrap().remove(key);
                 Ok(())
             }
-            KeyValueLocation::Folder { path, .. } => {
+            KeyValueLocation::Directory { path, .. } => {
                 unless_missing(fs::remove_file(path.join(file_name(key)?))).map(drop)
             }
         }
@@ -116,7 +118,7 @@ impl KeyValueStore {
     pub fn keys(&self) -> io::Result<Vec<String>> {
         match &*self.backend {
             KeyValueLocation::Memory(values) => Ok(values.lock().unwrap().keys().cloned().collect()),
-            KeyValueLocation::Folder { path, .. } => {
+            KeyValueLocation::Directory { path, .. } => {
                 let mut keys: Vec<_> = files(path)?.into_iter().map(|(key, _)| key).collect();
                 keys.sort_unstable();
                 Ok(keys)
@@ -133,7 +135,7 @@ impl KeyValueStore {
             KeyValueLocation::Memory(values) => {
                 values.lock().unwrap().values().map(|value| value.len() as u64).collect()
             }
-            KeyValueLocation::Folder { path, .. } => files(path)?.into_iter().map(|(_, bytes)| bytes).collect(),
+            KeyValueLocation::Directory { path, .. } => files(path)?.into_iter().map(|(_, bytes)| bytes).collect(),
         };
         Ok(KeyValueSize { keys: sizes.len() as u64, bytes: sizes.iter().sum() })
     }

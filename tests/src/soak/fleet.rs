@@ -29,7 +29,7 @@ use super::timeline::Timeline;
 use super::webhook::WebhookServer;
 use super::write::SoakHost;
 use super::{triggers, views};
-use crate::application::{self, SpinApplication, StateFolder, broker_address};
+use crate::application::{self, SpinApplication, SpinStateDirectory, broker_address};
 use crate::client::RawHttpClient;
 use crate::node::{NodeProcess, broker_url, fresh_cluster};
 use crate::platform::{self, LambdaPlatform};
@@ -127,7 +127,7 @@ pub struct NativeSlot {
     /// Whether the disk that holds the node's data directory is full.
     pub is_disk_full: bool,
     /// The node's data directory, which is removed when another node takes the slot.
-    pub directory: Option<StateFolder>,
+    pub directory: Option<SpinStateDirectory>,
 }
 
 /// A slot for one Spin application, whose key-value store survives restarts.
@@ -140,7 +140,7 @@ pub struct SpinSlot {
     /// The number of instances that earlier runtime processes in this slot started.
     pub former_instances: u64,
     /// Declared last, so that the directory is deleted after the application has stopped.
-    state: StateFolder,
+    state: SpinStateDirectory,
 }
 
 /// All replicas of a soak run, and the state that its threads share. Dropping it kills the
@@ -227,7 +227,7 @@ impl Fleet {
             fleet.start_native(slot)?;
         }
         for slot in 0..settings.applications {
-            let state = StateFolder::new()?;
+            let state = SpinStateDirectory::new()?;
             let slot_of = SpinSlot { application: None, is_frozen: false, former_instances: 0, state };
             fleet.spins.push(Mutex::new(slot_of));
             fleet.start_application(slot)?;

@@ -36,7 +36,7 @@ fuzz_target!(|input: &[u8]| {
     let Ok(frame) = Frame::decode(bytes, CLUSTER) else { return };
     assert_eq!(frame.encode(CLUSTER), bytes, "a frame has two encodings");
 
-    let mut replica = SeededReplica::start(0);
+    let mut replica = FuzzedReplica::start(0);
     for (data_type, operation) in LOCAL_WRITES {
         replica.request("POST", &format!("/v1/data/{data_type}/k"), operation);
     }
@@ -48,7 +48,7 @@ fuzz_target!(|input: &[u8]| {
     }
     replica.check();
     let saved = replica.call(|replica, _| replica.save(0));
-    let mut other = SeededReplica::start(1_000);
+    let mut other = FuzzedReplica::start(1_000);
     for part in saved.parts {
         let loaded = other.call(|replica, turn| replica.load(&part.chunk, turn));
         loaded.expect("what a replica saves can be loaded");
@@ -96,12 +96,12 @@ const LOCAL_WRITES: [(&str, &str); 11] = [
     ("map", r#"{"update":{"f":{"type":"minregister","set":1}}}"#),
 ];
 
-struct SeededReplica {
+struct FuzzedReplica {
     replica: Replica,
     seed: u64,
 }
 
-impl SeededReplica {
+impl FuzzedReplica {
     fn start(seed: u64) -> Self {
         static CONFIG: OnceLock<Config> = OnceLock::new();
         let config = CONFIG.get_or_init(|| Config { bootstrap_ms: 0, ..Config::default_value(CLUSTER) });

@@ -99,18 +99,18 @@ impl ApiResponse {
     /// each one changed the state.
     pub fn applied(operations: usize, changed: Option<&[bool]>) -> Self {
         #[derive(Serialize)]
-        struct ResponseBody<'c> {
+        struct BatchBody<'c> {
             applied: usize,
             #[serde(skip_serializing_if = "Option::is_none")]
             changed: Option<&'c [bool]>,
         }
-        Self::serialize(200, &ResponseBody { applied: operations, changed })
+        Self::serialize(200, &BatchBody { applied: operations, changed })
     }
 
     /// Builds one page of the member list. `members` must be sorted by name.
     pub fn members<'m>(members: impl IntoIterator<Item = MemberView<'m>>, page: &MembersPage) -> Self {
         #[derive(Serialize)]
-        struct ResponseBody<'m> {
+        struct MembersBody<'m> {
             members: Vec<MemberView<'m>>,
             #[serde(skip_serializing_if = "Option::is_none")]
             next: Option<&'m str>,
@@ -128,7 +128,7 @@ impl ApiResponse {
             (name, state, host, region, zone, incarnation).hash(&mut digest);
         }
         let etag = format!("W/\"{:016x}\"", digest.finish());
-        let mut response = Self::serialize(200, &ResponseBody { members: listed, next });
+        let mut response = Self::serialize(200, &MembersBody { members: listed, next });
         response.headers.push(("etag".into(), etag));
         response
     }
@@ -145,12 +145,12 @@ impl ApiResponse {
             message: String,
         }
         #[derive(Serialize)]
-        struct ResponseBody {
+        struct ErrorResponseBody {
             error: ErrorDetail,
         }
         let (status, code) = error.status_and_code();
         let mut response =
-            Self::serialize(status, &ResponseBody { error: ErrorDetail { code, message: error.message() } });
+            Self::serialize(status, &ErrorResponseBody { error: ErrorDetail { code, message: error.message() } });
         if let RequestError::BadMethod(allowed) = error {
             response.headers.push(("allow".to_owned(), allowed.clone()));
         }

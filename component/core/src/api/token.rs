@@ -55,8 +55,8 @@ impl SessionToken {
         Ok(())
     }
 
-    /// Checks that [`SessionToken::insert`] has room for `writer`. Call this before applying a write, so
-    /// that the response cannot fail afterwards.
+    /// Checks that [`SessionToken::insert`] has room for `writer`. Call this before applying a
+    /// write, so that the response cannot fail afterwards.
     pub fn check_room(&self, writer: WriterId) -> Result<(), RequestError> {
         self.check_room_for(usize::from(!self.writers.contains_key(&writer)))
     }
@@ -71,7 +71,8 @@ impl SessionToken {
         )))
     }
 
-    /// Records a write. Panics if `seq` is 0 or the token is full; see [`SessionToken::check_room`].
+    /// Records a write. Panics if `seq` is 0 or the token is full; see
+    /// [`SessionToken::check_room`].
     pub fn insert(&mut self, writer: WriterId, seq: Seq) {
         assert!(seq.0 > 0, "sequences begin at 1");
         self.raise(writer, seq);

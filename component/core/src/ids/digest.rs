@@ -31,8 +31,8 @@ impl Digest {
         hash_seq(seq).with_keys(DigestKeys::of(writer))
     }
 
-    /// Multiplies a hashed sequence number (see [`hash_seq`]) by writer keys, which yields the digest
-    /// of those writers' dots with that sequence number.
+    /// Multiplies a hashed sequence number (see [`hash_seq`]) by writer keys, which yields the
+    /// digest of those writers' dots with that sequence number.
     pub fn with_keys(self, keys: DigestKeys) -> Self {
         Self([self.0[0].wrapping_mul(keys.0[0]), self.0[1].wrapping_mul(keys.0[1])])
     }

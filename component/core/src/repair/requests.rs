@@ -10,8 +10,8 @@ use crate::store::{DotRange, DotRanges, Store};
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::{REQUEST_AHEAD_MS, RepairRequest};
 
-/// The share of the state that one description covers, in the units of [`Store::split_range`]. A unit takes
-/// at most three bytes, so the description fits in a frame.
+/// The share of the state that one description covers, in the units of [`Store::split_range`]. A
+/// unit takes at most three bytes, so the description fits in a frame.
 const DESCRIBED_WEIGHT: usize = 12_000;
 /// The upper limit for the exponential backoff of a request timeout.
 const TIMEOUT_MAX_MS: u64 = 8_000;

@@ -85,8 +85,8 @@ impl LeaseClaims {
 
     /// Acquires and attaches the counter leases that the decrements in `operations` need.
     ///
-    /// Returns [`RequestError::LeasePending`] while the leases are pending. After any other result, the
-    /// caller must end the claim whose number is in `number`.
+    /// Returns [`RequestError::LeasePending`] while the leases are pending. After any other result,
+    /// the caller must end the claim whose number is in `number`.
     pub fn acquire(
         &mut self,
         node: &mut Node,

@@ -268,7 +268,8 @@ impl OverlayState {
         self.links.values().all(|link| link.position.is_none() || link.differs_since.is_none())
     }
 
-    /// Returns when [`Self::update_tree`], [`Self::differing`] or [`Self::take`] next has work to do.
+    /// Returns when [`Self::update_tree`], [`Self::differing`] or [`Self::take`] next has work to
+    /// do.
     pub fn due(&self) -> Option<Timestamp> {
         let (silent_ms, stable_ms) = (SILENT_AFTER * self.interval_ms, STABLE_AFTER * self.interval_ms);
         let links = self.links.values().map(|link| link.due(silent_ms, stable_ms));

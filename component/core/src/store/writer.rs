@@ -323,8 +323,8 @@ impl Full {
         after.for_each(|(_, at)| *at = version);
     }
 
-    /// Returns the equivalent [`WriterRepr::Plain`], or `None` if this writer does not fit the compact
-    /// form.
+    /// Returns the equivalent [`WriterRepr::Plain`], or `None` if this writer does not fit the
+    /// compact form.
     fn as_plain(&self) -> Option<WriterRepr> {
         let newest = self.seen.max();
         let has_no_gaps = self.seen.is_empty() || self.seen.covers(1, newest);

@@ -1,10 +1,10 @@
 //! Binary encoding primitives. This is the only module that uses `bincode`, which is no longer
 //! maintained (RUSTSEC-2025-0141).
 //!
-//! Variable-length data is stored in columns: byte strings of numbers and text that a [`ByteReader`]
-//! consumes sequentially. Decoding thus allocates only for data that it has actually read, and a
-//! short malicious input cannot cause a huge allocation. Numbers use bincode 2's variable-length
-//! encoding. Overlong encodings are rejected, so each value has exactly one.
+//! Variable-length data is stored in columns: byte strings of numbers and text that a
+//! [`ByteReader`] consumes sequentially. Decoding thus allocates only for data that it has actually
+//! read, and a short malicious input cannot cause a huge allocation. Numbers use bincode 2's
+//! variable-length encoding. Overlong encodings are rejected, so each value has exactly one.
 
 use bincode::config::{Configuration, standard};
 use bincode::error::DecodeError;
@@ -211,8 +211,8 @@ impl ByteWriter {
 /// Maximum encoded length of a `u32`, in bytes.
 pub const U32_BYTES_MAX: usize = 5;
 
-/// Encodes a `u32` like [`ByteWriter`] does, but without allocating. Returns the encoded length and the
-/// bytes, padded with zeros.
+/// Encodes a `u32` like [`ByteWriter`] does, but without allocating. Returns the encoded length and
+/// the bytes, padded with zeros.
 #[inline]
 pub fn encode_u32(number: u32) -> (usize, [u8; U32_BYTES_MAX]) {
     match u8::try_from(number) {

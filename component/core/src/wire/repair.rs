@@ -25,8 +25,8 @@ pub struct RepairRequest {
     pub session: u64,
     /// The maximum size of the response in bytes. One frame is always allowed.
     pub budget_bytes: u32,
-    /// The send time on the sender's clock plus [`REQUEST_AHEAD_MS`]. The request's real expiry is a
-    /// broker TTL, since clocks differ.
+    /// The send time on the sender's clock plus [`REQUEST_AHEAD_MS`]. The request's real expiry is
+    /// a broker TTL, since clocks differ.
     pub until_ms: u64,
     /// The data that is requested.
     pub query: RepairQuery,
@@ -91,7 +91,8 @@ pub struct RepairResponse {
     pub chunk: Chunk,
 }
 
-/// A response to [`RepairQuery::Missed`] or [`RepairQuery::FastRepair`]. It holds either all missing writes or none.
+/// A response to [`RepairQuery::Missed`] or [`RepairQuery::FastRepair`]. It holds either all
+/// missing writes or none.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FastRepair {
     /// The session id from the request.

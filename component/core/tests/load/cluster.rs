@@ -10,7 +10,7 @@ use dayfly_core::replica::Replica;
 use dayfly_core::time::Timestamp;
 use serde_json::Value;
 
-use crate::life::{BEGIN, CLUSTER, SteppedReplica};
+use crate::stepped::{BEGIN, CLUSTER, SteppedReplica};
 
 const NAMES: [&str; 2] = ["a", "b"];
 const AWAKE_MS: u64 = 60_000;

@@ -5,10 +5,10 @@ mod cluster;
 mod deletion;
 mod expiry;
 mod keys;
-#[expect(dead_code, reason = "shared with tests that use all of it")]
-#[path = "../life/mod.rs"]
-mod life;
 mod paging;
+#[expect(dead_code, reason = "shared with tests that use all of it")]
+#[path = "../stepped/mod.rs"]
+mod stepped;
 mod triggers;
 mod views;
 mod watches;

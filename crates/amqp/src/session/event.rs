@@ -45,7 +45,7 @@ pub struct SessionFrame<'a> {
 /// A message that the broker delivered from a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SessionDelivery {
-    /// The delivery tag to pass to [`super::Session::acknowledge`]. Only valid in this session.
+    /// The delivery tag to pass to [`super::AmqpSession::acknowledge`]. Only valid in this session.
     pub tag: u64,
     /// The queue that the message came from.
     pub source: Source,
@@ -75,7 +75,7 @@ pub enum SessionEvent {
     /// [`LOG_BATCH_MESSAGES_MAX`] messages and, unless it has only one, [`LOG_BATCH_BYTES_MAX`]
     /// bytes.
     LogBatch(Vec<Vec<u8>>),
-    /// The log has been read up to where it ended when [`super::Session::read_log`] was called.
+    /// The log has been read up to where it ended when [`super::AmqpSession::read_log`] was called.
     LogEnd,
     /// Final event: the broker rejected a request. Retrying will not help until the cause in the
     /// message is fixed.
@@ -85,7 +85,7 @@ pub enum SessionEvent {
     /// Final event: a newer replica with the same name took over the inbox, so this replica must
     /// stop.
     TakenOver,
-    /// Final event: [`super::Session::close`] has completed.
+    /// Final event: [`super::AmqpSession::close`] has completed.
     Closed,
 }
 

@@ -68,7 +68,8 @@ const METHODS: [(u16, u16); 23] = [
 /// An incremental decoder of AMQP frames.
 #[derive(Debug)]
 pub(super) struct AmqpFrameReader {
-    /// Received bytes. After [`AmqpFrameReader::next`] returns `None`, less than one frame is unread.
+    /// Received bytes. After [`AmqpFrameReader::next`] returns `None`, less than one frame is
+    /// unread.
     buffer: Vec<u8>,
     /// The offset of the next frame in `buffer`.
     at: usize,

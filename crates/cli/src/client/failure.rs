@@ -14,7 +14,7 @@ pub enum Failure {
     Unreachable { url: String, reason: String },
     /// A read-only request received no response.
     #[error("no response from {url}: {reason}; nothing was changed")]
-    NoAnswer { url: String, reason: String },
+    NoResponse { url: String, reason: String },
     /// A write was sent, but the client cannot determine whether it was applied.
     #[error("the write was sent, but may or may not have been applied: {0}. Read the data before you retry")]
     InDoubt(String),
@@ -57,7 +57,7 @@ impl Failure {
             }
             Self::Rejected(_) | Self::InvalidResponse(_) | Self::Denied(_) | Self::BrokerRejected(_) => 1,
             Self::Usage(_) => 2,
-            Self::Unreachable { .. } | Self::NoAnswer { .. } | Self::NoBroker(_) => 3,
+            Self::Unreachable { .. } | Self::NoResponse { .. } | Self::NoBroker(_) => 3,
             Self::InDoubt(_) | Self::Unconfirmed(_) | Self::ResultUnreadable(_) => 5,
             Self::TakenOver(_) => 6,
         }

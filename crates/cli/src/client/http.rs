@@ -78,7 +78,7 @@ pub enum TransportError {
     NotSent(String),
     /// The request was at least partly sent, but no response arrived.
     #[error("{0}")]
-    NoAnswer(String),
+    NoResponse(String),
 }
 
 impl TransportError {
@@ -109,9 +109,9 @@ impl TransportError {
             ureq::Error::Http(_) | ureq::Error::BadUri(_) | ureq::Error::ConnectionFailed => {
                 Self::NotSent(error.to_string())
             }
-            ureq::Error::Timeout(_) => Self::NoAnswer(format!("timed out after {} s", timeout.as_secs_f64())),
-            ureq::Error::Io(io) => Self::NoAnswer(format!("the connection was lost: {io}")),
-            other => Self::NoAnswer(other.to_string()),
+            ureq::Error::Timeout(_) => Self::NoResponse(format!("timed out after {} s", timeout.as_secs_f64())),
+            ureq::Error::Io(io) => Self::NoResponse(format!("the connection was lost: {io}")),
+            other => Self::NoResponse(other.to_string()),
         }
     }
 
@@ -119,8 +119,8 @@ impl TransportError {
     pub fn failure(self, url: &str, is_write: bool) -> Failure {
         match self {
             Self::NotSent(reason) => Failure::Unreachable { url: masked(url), reason },
-            Self::NoAnswer(reason) if is_write => Failure::InDoubt(reason),
-            Self::NoAnswer(reason) => Failure::NoAnswer { url: masked(url), reason },
+            Self::NoResponse(reason) if is_write => Failure::InDoubt(reason),
+            Self::NoResponse(reason) => Failure::NoResponse { url: masked(url), reason },
         }
     }
 }

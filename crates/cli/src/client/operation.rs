@@ -16,8 +16,8 @@ use super::text::printable;
 /// - a complete operation as a JSON object
 ///
 /// A value is sent as JSON if it parses as JSON and `as_text` is false, and as a string otherwise.
-/// Numbers that would not read back as typed (see [`is_lossy_number`]) and field names removed from a
-/// map are always strings.
+/// Numbers that would not read back as typed (see [`is_lossy_number`]) and field names removed from
+/// a map are always strings.
 pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String, String> {
     let (verb, rest) = words.split_first().ok_or("missing operation, such as `increment 3`")?;
     if verb.trim_start().starts_with('{') {

@@ -124,7 +124,7 @@ pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
 /// Returns whether the failure is temporary, so that reconnecting may succeed.
 fn is_transient(failure: &Failure) -> bool {
     match failure {
-        Failure::Unreachable { .. } | Failure::NoAnswer { .. } => true,
+        Failure::Unreachable { .. } | Failure::NoResponse { .. } => true,
         Failure::Rejected(refusal) => refusal.status == 503,
         _ => false,
     }

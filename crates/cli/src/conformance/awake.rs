@@ -46,7 +46,7 @@ fn wake_repeatedly(caller: &WakeClient, target: &WakeTarget, results: &Sender<Re
                 WakeEvent::Responded(_) => Ok(()),
                 WakeEvent::Failed(error) => {
                     failed = true;
-                    Err(Failure::NoAnswer { url: target.to_string(), reason: error.message })
+                    Err(Failure::NoResponse { url: target.to_string(), reason: error.message })
                 }
                 WakeEvent::Ended => return,
             };

@@ -359,7 +359,7 @@ impl RemoteKeeper {
         self.reporter.report_event(false, Some(&text), &json!({ "event": "ended", "awake": awake }))?;
         match self.targets.iter().find_map(|state| Some((state, state.failure.as_ref()?))) {
             Some((state, failure)) if !self.targets.iter().any(|state| state.responded) => {
-                Err(Failure::NoAnswer { url: state.target.to_string(), reason: failure.message.clone() }.into())
+                Err(Failure::NoResponse { url: state.target.to_string(), reason: failure.message.clone() }.into())
             }
             _ => Ok(()),
         }

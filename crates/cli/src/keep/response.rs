@@ -75,7 +75,7 @@ impl WakeFailure {
     }
 
     pub fn from_transport(error: &ureq::Error) -> Self {
-        let was_sent = matches!(TransportError::of(error, Duration::ZERO), TransportError::NoAnswer(_));
+        let was_sent = matches!(TransportError::of(error, Duration::ZERO), TransportError::NoResponse(_));
         let is_tls_error = matches!(error, ureq::Error::Tls(_) | ureq::Error::Rustls(_));
         Self::new(
             if was_sent && !is_tls_error { WakeFailureKind::NoResponse } else { WakeFailureKind::Unreachable },

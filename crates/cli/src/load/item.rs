@@ -73,7 +73,8 @@ fn is_header(line: &str) -> bool {
     ["type", "key", "operation"].iter().all(|column| line.contains(column))
 }
 
-/// Computes [`LoadOperation::idempotent`]. Unknown types and operations are assumed not to be idempotent.
+/// Computes [`LoadOperation::idempotent`]. Unknown types and operations are assumed not to be
+/// idempotent.
 fn idempotent(type_name: &str, operation: &str) -> bool {
     matches!(
         (type_name, operation),

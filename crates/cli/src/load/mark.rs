@@ -33,7 +33,7 @@ pub struct ProgressMark {
 pub enum MarkError {
     Interrupted,
     /// No complete replica responded in time. Contains the reason.
-    NoAnswer(String),
+    NoResponse(String),
     /// The read was rejected, or the value is not a line number. Contains the reason.
     Invalid(String),
 }
@@ -84,11 +84,11 @@ impl ProgressMark {
                     String::new()
                 }
                 Ok(line) => format!("the mark went back from line {known} to line {line}"),
-                Err(MarkError::NoAnswer(reason)) => reason,
+                Err(MarkError::NoResponse(reason)) => reason,
                 Err(error) => return Err(error),
             };
             let now = Instant::now();
-            let Some(pause) = backoff.pause(now, None) else { return Err(MarkError::NoAnswer(problem)) };
+            let Some(pause) = backoff.pause(now, None) else { return Err(MarkError::NoResponse(problem)) };
             if !warned && now >= settled + WARN_AFTER {
                 warned = true;
                 warn(&format!("the mark cannot be read yet: {problem}"));
@@ -104,17 +104,17 @@ impl ProgressMark {
     fn read(&self, server: &ClusterClient, after: Option<&str>) -> Result<u64, MarkError> {
         let response =
             server.execute(ClusterRequest { method: "GET", path: &self.path, after, ..ClusterRequest::default() });
-        let response = response.map_err(|error| MarkError::NoAnswer(error.to_string()))?;
+        let response = response.map_err(|error| MarkError::NoResponse(error.to_string()))?;
         if response.incomplete {
-            return Err(MarkError::NoAnswer("the responding replica is still bootstrapping".to_owned()));
+            return Err(MarkError::NoResponse("the responding replica is still bootstrapping".to_owned()));
         }
         match response.error_response() {
             Some(error) if error.code.as_deref() == Some("no_such_key") => Ok(0),
             Some(error) if error.outcome() == FailedWriteOutcome::Rejected => {
                 Err(MarkError::Invalid(error.to_string()))
             }
-            Some(error) => Err(MarkError::NoAnswer(error.reason())),
-            None => line(&response.body.map_err(MarkError::NoAnswer)?),
+            Some(error) => Err(MarkError::NoResponse(error.reason())),
+            None => line(&response.body.map_err(MarkError::NoResponse)?),
         }
     }
 }

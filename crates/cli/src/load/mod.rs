@@ -237,7 +237,7 @@ fn read_initial_mark(mark: &ProgressMark, server: &ClusterClient) -> Result<u64,
             Ok(line)
         }
         Err(MarkError::Invalid(what)) => Err(Failure::Usage(format!("--mark {}: {what}", mark.name()))),
-        Err(MarkError::NoAnswer(reason)) => Err(TransportError::NoAnswer(reason).failure(&server.base, false)),
+        Err(MarkError::NoResponse(reason)) => Err(TransportError::NoResponse(reason).failure(&server.base, false)),
         Err(MarkError::Interrupted) => unreachable!("the stop flag cannot be raised before the load starts"),
     }
 }

@@ -42,7 +42,7 @@ pub fn classify(result: Result<ClusterResponse, TransportError>, operations: usi
         Err(TransportError::NotSent(reason)) => {
             return BatchOutcome::Retryable { reason, retry_after: None, reached: false };
         }
-        Err(TransportError::NoAnswer(reason)) => return BatchOutcome::InDoubt(reason),
+        Err(TransportError::NoResponse(reason)) => return BatchOutcome::InDoubt(reason),
     };
     let Some(error) = response.error_response() else { return BatchOutcome::Applied { token: response.context } };
     let reason = error.reason();

@@ -3,9 +3,10 @@
 //!
 //! A batch that was definitely not applied is always safe to resend. A batch with an unknown
 //! outcome is resent only if it is idempotent (see
-//! [`Item::is_idempotent`](super::item::Item::is_idempotent)) or `--retry-ambiguous` is set. An applied
-//! but unconfirmed batch is never resent, because the replica republishes it. With a
-//! [`mark`](super::mark), an unknown outcome is resolved by reading the mark.
+//! [`LoadOperation::idempotent`](super::item::LoadOperation::idempotent)) or
+//! `--retry-ambiguous` is set. An applied but unconfirmed batch is never resent, because the
+//! replica republishes it. With a [`mark`](super::mark), an unknown outcome is resolved by reading
+//! the mark.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -306,7 +307,7 @@ impl<'a> BatchSender<'a> {
                 format!("it is at line {line}, which has not been sent yet, so another client is writing to it")
             }
             Err(MarkError::Interrupted) => return Some(self.abandon(batch)),
-            Err(MarkError::NoAnswer(problem) | MarkError::Invalid(problem)) => problem,
+            Err(MarkError::NoResponse(problem) | MarkError::Invalid(problem)) => problem,
         };
         Some(self.give_up(batch, format!("{reason}; and the mark cannot resolve the outcome: {problem}"), true))
     }

@@ -51,8 +51,8 @@ impl LineTracker {
         self.in_flight.push(range);
     }
 
-    /// Marks `range` as no longer in flight. Its lines count as not applied unless [`LineTracker::done`]
-    /// or [`LineTracker::mark_in_doubt`] is also called.
+    /// Marks `range` as no longer in flight. Its lines count as not applied unless
+    /// [`LineTracker::done`] or [`LineTracker::mark_in_doubt`] is also called.
     pub fn clear_in_flight(&mut self, range: LineRange) {
         self.in_flight.retain(|&other| other != range);
     }

@@ -20,8 +20,8 @@ impl<H: Host> Driver<H> {
         match &self.phase {
             DriverPhase::Frozen | DriverPhase::Gone => None,
             DriverPhase::Waking { timeout, .. } => earliest([Some(*timeout), retry]),
-            DriverPhase::Draining(parting) => {
-                earliest([parting.deadline(), retry, self.tick_at(now), self.responses.next()])
+            DriverPhase::Draining(drain) => {
+                earliest([drain.deadline(), retry, self.tick_at(now), self.responses.next()])
             }
             DriverPhase::Awake if self.reload_deadline.is_some() => earliest([self.reload_deadline, retry]),
             DriverPhase::Awake => earliest([
@@ -45,9 +45,9 @@ impl<H: Host> Driver<H> {
         match &self.phase {
             DriverPhase::Frozen | DriverPhase::Gone => self.is_attached || !self.requests.is_empty(),
             DriverPhase::Waking { .. } => self.is_linked(),
-            DriverPhase::Draining(parting) => {
-                let is_over = parting.is_over(self.is_linked(), self.frames.are_settled(), now.steady);
-                has_input || !parting.is_notified || parting.stuck_since.is_none() || is_over
+            DriverPhase::Draining(drain) => {
+                let is_over = drain.is_over(self.is_linked(), self.frames.are_settled(), now.steady);
+                has_input || !drain.is_notified || drain.stuck_since.is_none() || is_over
             }
             DriverPhase::Awake if self.has_restarted => true,
             DriverPhase::Awake if self.reload_deadline.is_some() => self.is_linked(),

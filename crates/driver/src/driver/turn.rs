@@ -203,10 +203,10 @@ impl<H: Host> Driver<H> {
     }
 
     fn suspend_or_leave(&mut self, _: Now) -> StepOutcome<H> {
-        let DriverPhase::Draining(parting) = &mut self.phase else { return Next };
-        match std::mem::replace(&mut parting.is_notified, true) {
+        let DriverPhase::Draining(drain) = &mut self.phase else { return Next };
+        match std::mem::replace(&mut drain.is_notified, true) {
             true => Next,
-            false if parting.leaves => Once(Task::Leave),
+            false if drain.leaves => Once(Task::Leave),
             false => Once(Task::Suspend),
         }
     }
@@ -280,7 +280,7 @@ impl<H: Host> Driver<H> {
 
     fn send_write_batch(&mut self, now: Now) -> StepOutcome<H> {
         let is_due = self.policy.prompt && self.group_commit.is_due(&self.responses, &self.frames, now.steady);
-        if is_due && !self.is_parting() { Once(Task::SendBurst) } else { Next }
+        if is_due && !self.is_draining() { Once(Task::SendBurst) } else { Next }
     }
 
     fn read_log(&mut self, _: Now) -> StepOutcome<H> {
@@ -290,7 +290,7 @@ impl<H: Host> Driver<H> {
             self.is_reading_log = false;
         }
         let can_read = self.is_linked() || !self.policy.log_over_link;
-        if !self.wants_log || self.is_reading_log || !can_read || self.is_parting() {
+        if !self.wants_log || self.is_reading_log || !can_read || self.is_draining() {
             return Next;
         }
         self.is_reading_log = true;
@@ -298,7 +298,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn save(&mut self, now: Now) -> StepOutcome<H> {
-        if self.is_parting() || self.saves.next().is_none_or(|at| at > now.steady) {
+        if self.is_draining() || self.saves.next().is_none_or(|at| at > now.steady) {
             return Next;
         }
         self.saves.begin(now.steady);
@@ -322,30 +322,30 @@ impl<H: Host> Driver<H> {
                     return Last(self.awake_until(now.wall + Duration::from_millis(awake_ms), now));
                 }
                 self.begin_drain(false, self.policy.lease.freeze_patience(), now);
-                if let DriverPhase::Draining(parting) = &mut self.phase {
-                    parting.is_notified = true;
+                if let DriverPhase::Draining(drain) = &mut self.phase {
+                    drain.is_notified = true;
                 }
                 Last(Task::Suspend)
             }
-            DriverPhase::Draining(parting) => {
-                if !std::mem::replace(&mut parting.is_counted, true) {
+            DriverPhase::Draining(drain) => {
+                if !std::mem::replace(&mut drain.is_counted, true) {
                     return More(Task::CountUnsent);
                 }
-                if !parting.has_early_checkpoint && parting.unsent.is_some_and(|unsent| unsent > 0) {
-                    parting.has_early_checkpoint = true;
+                if !drain.has_early_checkpoint && drain.unsent.is_some_and(|unsent| unsent > 0) {
+                    drain.has_early_checkpoint = true;
                     return More(Task::SaveAll);
                 }
-                parting.stuck_since.get_or_insert(now.steady);
-                if !parting.is_over(self.link == ConnectionPhase::Up, self.frames.are_settled(), now.steady) {
+                drain.stuck_since.get_or_insert(now.steady);
+                if !drain.is_over(self.link == ConnectionPhase::Up, self.frames.are_settled(), now.steady) {
                     // The next event may change the number of unconfirmed writes, so count again
                     // next turn.
-                    parting.is_counted = false;
+                    drain.is_counted = false;
                     return EndTurn;
                 }
-                if !std::mem::replace(&mut parting.has_final_checkpoint, true) {
+                if !std::mem::replace(&mut drain.has_final_checkpoint, true) {
                     return More(Task::SaveAll);
                 }
-                self.phase = if parting.leaves { DriverPhase::Gone } else { DriverPhase::Frozen };
+                self.phase = if drain.leaves { DriverPhase::Gone } else { DriverPhase::Frozen };
                 self.end_awake_period();
                 Restart
             }

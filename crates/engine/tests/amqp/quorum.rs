@@ -82,7 +82,7 @@ async fn old_queues_attach_and_doctor_flags_finite_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
-async fn reject_publish_policy_is_reported() {
+async fn doctor_and_link_report_reject_publish_policy() {
     let cluster = AmqpTestCluster::with("overflow", |config| {
         (config.queue_type, config.inbox_bytes) = (QueueType::Quorum, 1 << 20)
     })

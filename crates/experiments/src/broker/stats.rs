@@ -54,7 +54,7 @@ impl<'a> Sum<&'a Flow> for Flow {
 /// [`ModelBrokerStats::accounts_for`] checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct ModelBrokerStats {
-    /// Frames received from replicas, indexed by [`crate::message::Way`].
+    /// Frames received from replicas, indexed by [`crate::message::ModelRouteKind`].
     pub published: [Flow; 5],
     /// Messages sent to replicas, including redeliveries, indexed by route kind.
     pub delivered: [Flow; 5],

@@ -101,8 +101,8 @@ pub enum AdvertisementSource {
     Set,
     /// Reads the view defined by [`ClientWorkload::Contract`] and increments a `gcounter`.
     Contracts,
-    /// Reads the view defined by [`ClientWorkload::Stock`] and decrements a `bcounter`. A rejected decrement
-    /// does not count as an impression.
+    /// Reads the view defined by [`ClientWorkload::Stock`] and decrements a `bcounter`. A rejected
+    /// decrement does not count as an impression.
     Stocks,
 }
 

@@ -128,8 +128,8 @@ pub fn event_if_changed(
     event_prefix_if_changed(status, headers, last).map(|start| [&start, body, EVENT_END].concat())
 }
 
-/// Like [`event_if_changed`], but returns only the prefix before the body, so that the host need not copy the
-/// body.
+/// Like [`event_if_changed`], but returns only the prefix before the body, so that the host need
+/// not copy the body.
 pub fn event_prefix_if_changed(
     status: u16,
     headers: &[(String, String)],

@@ -28,8 +28,8 @@ impl UpTestCluster {
         Self::start_as(Command::new(env!("CARGO_BIN_EXE_dayfly")), args)
     }
 
-    /// Starts a cluster like [`UpTestCluster::start`], but from a prepared command, such as one with
-    /// another user or stderr.
+    /// Starts a cluster like [`UpTestCluster::start`], but from a prepared command, such as one
+    /// with another user or stderr.
     pub fn start_as(mut program: Command, args: &[&str]) -> Self {
         let mut child = program
             .args(["up", "--json", "--listen", "127.0.0.1:0"])

@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context, Result};
 
 use super::{FaultContext, FaultGroup, SoakFaultKind, start};
-use crate::application::StateFolder;
+use crate::application::SpinStateDirectory;
 use crate::process::program_file;
 use crate::soak::fleet::Fleet;
 
@@ -25,7 +25,7 @@ const DOWN_MS: (u64, u64) = (5_000, 30_000);
 /// Replaces a node with one that saves its state, and schedules that node's kill and restart.
 fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     let (slot, runs, down) = (context.killable_slot(), context.between(RUNS_MS), context.between(DOWN_MS));
-    let directory = StateFolder::new()?;
+    let directory = SpinStateDirectory::new()?;
     let Some(previous) = context.take_awake(slot) else { return Ok(None) };
     previous.kill()?;
     let name = start_in(context.fleet, slot, &directory.state())?;

@@ -129,8 +129,8 @@ fn pack_seq_and_length(newest: u32, length: usize) -> u16 {
     newest as u16 | (length as u16) << NEWEST_BITS
 }
 
-/// Converts a sequence number and a payload to the fields of [`WriterRepr::Inline`], or returns `None` if
-/// they are too large.
+/// Converts a sequence number and a payload to the fields of [`WriterRepr::Inline`], or returns
+/// `None` if they are too large.
 fn inline_form(newest: u64, payload: &[u8]) -> Option<(u16, [u8; INLINE_BYTES_MAX])> {
     if newest >= SAVE_BLOCK || payload.len() > INLINE_BYTES_MAX {
         return None;

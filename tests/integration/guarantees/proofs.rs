@@ -1,5 +1,5 @@
 //! Collects the proofs of each guarantee from the scenarios' `proves` lists and from
-//! `tests/promises.toml`.
+//! `tests/guarantees.toml`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -23,7 +23,7 @@ pub struct Proof {
 /// Maps each guarantee id to its proofs.
 pub type Proofs = BTreeMap<String, Vec<Proof>>;
 
-/// The contents of `tests/promises.toml`.
+/// The contents of `tests/guarantees.toml`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GuaranteesFile {
@@ -33,7 +33,7 @@ struct GuaranteesFile {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Proven {
-    promises: Vec<String>,
+    guarantees: Vec<String>,
     tests: Vec<String>,
 }
 
@@ -47,14 +47,14 @@ pub fn read(root: &Path) -> Result<Proofs> {
             add(&mut proofs, id, Proof { name: scenario.name.clone(), path, is_scenario: true })?;
         }
     }
-    let file = fs::read_to_string(root.join("tests/promises.toml")).context("tests/promises.toml")?;
-    let file: GuaranteesFile = toml::from_str(&file).context("in tests/promises.toml")?;
+    let file = fs::read_to_string(root.join("tests/guarantees.toml")).context("tests/guarantees.toml")?;
+    let file: GuaranteesFile = toml::from_str(&file).context("in tests/guarantees.toml")?;
     for proven in file.proven {
         for test in &proven.tests {
             let (path, name) = test.split_once("::").with_context(|| format!("{test:?} is not like FILE::FUNCTION"))?;
             let text = fs::read_to_string(root.join(path)).with_context(|| path.to_owned())?;
             ensure!(has_test(&text, name), "{path} has no test {name}");
-            for id in &proven.promises {
+            for id in &proven.guarantees {
                 add(
                     &mut proofs,
                     id.clone(),

@@ -1,7 +1,7 @@
 //! Checks that a scenario or a named test proves each guarantee in docs/reference/guarantees.md,
 //! docs/reference/http-api.md and wit/. The guarantees are extracted from those files, so adding
 //! one without a proof fails this test. Scenarios list their guarantees in `proves`, and
-//! `tests/promises.toml` lists those of other tests.
+//! `tests/guarantees.toml` lists those of other tests.
 //!
 //! Each run writes all guarantees with their proofs to `target/tmp/guarantees.md`.
 
@@ -54,7 +54,7 @@ fn every_guarantee_is_proven() -> Result<()> {
     let unproven = listing::unproven(&chapters, &proofs);
     ensure!(
         unproven.is_empty(),
-        "these guarantees have no proof; add them to `proves` of a scenario or to tests/promises.toml:\n  {}",
+        "these guarantees have no proof; add them to `proves` of a scenario or to tests/guarantees.toml:\n  {}",
         unproven.join("\n  ")
     );
     Ok(())
@@ -66,7 +66,7 @@ fn every_proven_guarantee_is_documented() -> Result<()> {
     let undocumented = listing::undocumented(&chapters, &proofs);
     ensure!(
         undocumented.is_empty(),
-        "a scenario or tests/promises.toml names guarantees that no document states:\n  {}",
+        "a scenario or tests/guarantees.toml names guarantees that no document states:\n  {}",
         undocumented.join("\n  ")
     );
     Ok(())

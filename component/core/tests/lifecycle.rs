@@ -1,7 +1,7 @@
 //! Tests of a replica's lifecycle: rejoining after a graceful shutdown, replaying stored frames,
 //! bootstrap, instance recycling, mixed versions and sealed frames.
 
-mod life;
+mod stepped;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use dayfly_core::http::Request;
 use dayfly_core::keys::ClusterKeys;
 use dayfly_core::replica::Replica;
 use dayfly_core::time::Timestamp;
-use life::{BEGIN, CLUSTER, SteppedReplica, bodies};
+use stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
 
 impl SteppedReplica {
     /// Starts a replica that bootstraps from its peers.
