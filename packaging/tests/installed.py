@@ -53,12 +53,12 @@ def replicas(url: str) -> list[str]:
 
 
 def write_and_read(writer: str, *readers: str) -> None:
-    answer = httpx.post(f"{writer}/v1/data/gcounter/visits", json={"increment": 3}, timeout=120)
-    assert answer.is_success, answer.text
+    response = httpx.post(f"{writer}/v1/data/gcounter/visits", json={"increment": 3}, timeout=120)
+    assert response.is_success, response.text
     for reader in readers:
         read(reader)
 
 
 def read(url: str) -> None:
-    answer = httpx.get(f"{url}/v1/data/gcounter/visits?until=3", headers={"prefer": "wait=100"}, timeout=120)
-    assert answer.json().get("value") == 3, answer.text
+    response = httpx.get(f"{url}/v1/data/gcounter/visits?until=3", headers={"prefer": "wait=100"}, timeout=120)
+    assert response.json().get("value") == 3, response.text

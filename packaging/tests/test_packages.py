@@ -33,9 +33,9 @@ def test_debian_package(tmp_path: Path) -> None:
     for dependency in tmp_path.glob("*.deb"):
         # Extracted, since their scripts need a shell.
         run("dpkg-deb", "--extract", dependency, root)
-    for folder in ("lib", "lib64"):
-        if not (root / folder).exists():
-            (root / folder).symlink_to(f"usr/{folder}")
+    for directory in ("lib", "lib64"):
+        if not (root / directory).exists():
+            (root / directory).symlink_to(f"usr/{directory}")
     dpkg = ["dpkg", f"--root={root}", f"--log={tmp_path}/log", "--path-include=*"]
     run(*dpkg, "--force-depends", "--install", deb)
     assert run(*dpkg, "--verify", "dayfly") == ""
@@ -58,10 +58,10 @@ def test_debian_package(tmp_path: Path) -> None:
     assert list(root.rglob("*dayfly*")) == []
 
 
-def install_wheel(wheel: Path, folder: Path) -> Path:
-    run(sys.executable, "-m", "venv", "--without-pip", folder)
-    run(sys.executable, "-m", "pip", "--python", folder / "bin/python", "install", "--no-compile", wheel)
-    return folder / "bin"
+def install_wheel(wheel: Path, directory: Path) -> Path:
+    run(sys.executable, "-m", "venv", "--without-pip", directory)
+    run(sys.executable, "-m", "pip", "--python", directory / "bin/python", "install", "--no-compile", wheel)
+    return directory / "bin"
 
 
 def test_wheels(tmp_path: Path) -> None:
@@ -75,8 +75,8 @@ def test_wheels(tmp_path: Path) -> None:
 
 def test_auditwheel_agrees_with_the_platform_tag() -> None:
     wheel = package("dayfly-VERSION-py3-none-manylinux*.whl")
-    verdict = " ".join(run(sys.executable, "-m", "auditwheel", "show", wheel).split())
-    assert f'consistent with the following platform tag: "{wheel.stem.split("-")[-1]}"' in verdict
+    report = " ".join(run(sys.executable, "-m", "auditwheel", "show", wheel).split())
+    assert f'consistent with the following platform tag: "{wheel.stem.split("-")[-1]}"' in report
 
 
 def test_npm_tarballs(tmp_path: Path) -> None:

@@ -24,16 +24,18 @@ KEY = "cart/ä b+c%"
 
 class Gateway(http.server.BaseHTTPRequestHandler):
     def is_signed(self, body):
-        told = re.search(r"SignedHeaders=(\S+), Signature=(\w+)", self.headers.get("authorization", ""))
-        if not told:
+        authorization = re.search(r"SignedHeaders=(\S+), Signature=(\w+)", self.headers.get("authorization", ""))
+        if not authorization:
             return False
-        headers = {name: self.headers[name] for name in told[1].split(";")}
+        headers = {name: self.headers[name] for name in authorization[1].split(";")}
         target = urlsplit(self.path)
         query = parse_qsl(target.query, keep_blank_values=True)
         request = AWSRequest(self.command, f"https://{headers['host']}{target.path}", headers, body, query)
         request.context["timestamp"] = headers["x-amz-date"]
         signer = SigV4Auth(Credentials(*AWS.values()), "lambda", "eu-west-1")
-        return told[2] == signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
+        return authorization[2] == signer.signature(
+            signer.string_to_sign(request, signer.canonical_request(request)), request
+        )
 
     def forward(self):
         body = self.rfile.read(int(self.headers.get("content-length", 0)))
@@ -41,14 +43,14 @@ class Gateway(http.server.BaseHTTPRequestHandler):
             return self.send_error(403)
         cluster = http.client.HTTPConnection(self.server.cluster, timeout=60)
         cluster.request(self.command, self.path, body, dict(self.headers))
-        answer = cluster.getresponse()
-        self.send_response(answer.status)
-        for name, value in answer.getheaders():
+        response = cluster.getresponse()
+        self.send_response(response.status)
+        for name, value in response.getheaders():
             if name != "transfer-encoding":
                 self.send_header(name, value)
         self.send_header("connection", "close")
         self.end_headers()
-        while piece := answer.read1():
+        while piece := response.read1():
             self.wfile.write(piece)
 
     do_GET = do_POST = do_PUT = do_DELETE = forward
@@ -148,7 +150,7 @@ def test_triggers(run):
     run("trigger", "get", KEY, *SIGNED, code=4)
 
 
-def test_what_is_missing_is_named(run):
+def test_errors_name_the_missing_setting(run):
     write = ["update", "gcounter", "never", "increment", "1"]
     assert "--aws-iam" in run(*write, code=1)
     assert "403" in run(*write, *SIGNED, AWS_SECRET_ACCESS_KEY="another", code=1)

@@ -4,18 +4,19 @@ use std::fs;
 
 use clap::Parser;
 
-/// How a benchmark is run; `cargo xtask bench` passes this on.
+/// Benchmark options, passed on by `cargo xtask bench`.
 #[derive(Debug, Parser)]
 pub struct BenchmarkArguments {
-    /// Only measurements whose name contains this. A name begins with the benchmark's own.
+    /// Run only measurements whose name contains this text. Each name starts with the name of its
+    /// benchmark.
     filter: Option<String>,
-    /// Measure less: to see whether all works, not how fast.
+    /// Take fewer measurements, to check that the benchmark works rather than to time it.
     #[arg(long)]
     pub quick: bool,
-    /// Print JSON in place of the table.
+    /// Print JSON instead of the table.
     #[arg(long)]
     pub json: bool,
-    /// What cargo gives every benchmark.
+    /// The flag that cargo passes to every benchmark.
     #[arg(long, hide = true)]
     bench: bool,
 }

@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { chromium } from "playwright-core";
-import { eventually, PATIENCE_MS, serve, setting } from "../../clients/js/test/servers.js";
+import { eventually, TEST_TIMEOUT_MS, serve, setting } from "../../clients/js/test/servers.js";
 
 export const ROOT = fileURLToPath(new URL("../..", import.meta.url));
 
@@ -13,7 +13,7 @@ export async function browse(t) {
   t.after(() => browser.close());
   async function open(url, options) {
     const page = await browser.newPage(options);
-    page.setDefaultTimeout(PATIENCE_MS);
+    page.setDefaultTimeout(TEST_TIMEOUT_MS);
     page.on("pageerror", (error) => open.faults.push(error.stack));
     page.on("console", (line) => /Security Policy|Trusted/.test(line.text()) && open.faults.push(line.text()));
     await page.goto(url);
@@ -31,10 +31,10 @@ export function shows(page, selector, expected) {
   );
 }
 
-export function serveFolder(t, folder) {
+export function serveDirectory(t, directory) {
   return serve(t, async (request, response) => {
     const path = new URL(request.url, "http://localhost").pathname.replace(/\/$/, "/index.html");
-    const body = await readFile(join(folder, path)).catch(() => undefined);
+    const body = await readFile(join(directory, path)).catch(() => undefined);
     response.writeHead(body ? 200 : 404, { "content-type": path.endsWith(".js") ? "text/javascript" : "text/html" });
     response.end(body ?? "not found");
   });

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { makeToken, nodes, TOKEN_KEYS, up } from "../../clients/js/test/servers.js";
-import { browse, ROOT, serveFolder } from "./browser.js";
+import { browse, ROOT, serveDirectory } from "./browser.js";
 
 for (const [place, signal] of [
   ["page", "SIGKILL"],
@@ -9,7 +9,7 @@ for (const [place, signal] of [
 ]) {
   test(`the client in a ${place} of another origin counts and watches through a ${signal}`, async (t) => {
     const servers = await nodes(t, 2, "--token-keys", TOKEN_KEYS);
-    const site = await serveFolder(t, `${ROOT}/clients/js/src`);
+    const site = await serveDirectory(t, `${ROOT}/clients/js/src`);
     let scope = await (await browse(t))(site);
     if (place === "worker") {
       const spawn = () => void (self.worker = new Worker("/index.js", { type: "module" }));
@@ -36,7 +36,7 @@ for (const [place, signal] of [
 
 test("the client in a page of another origin reports lost writes once", async (t) => {
   const server = await up(t);
-  const site = await serveFolder(t, `${ROOT}/clients/js/src`);
+  const site = await serveDirectory(t, `${ROOT}/clients/js/src`);
   const page = await (await browse(t))(site);
   const write = async ([site, url]) => {
     const { Dayfly } = await import(`${site}/index.js`);

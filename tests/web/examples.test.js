@@ -9,7 +9,7 @@ import { after, test } from "node:test";
 import { promisify } from "node:util";
 import { Dayfly } from "../../clients/js/src/index.js";
 import { clusterName, eventually, nodes, setting, start, up } from "../../clients/js/test/servers.js";
-import { browse, ROOT, serveFolder, shows } from "./browser.js";
+import { browse, ROOT, serveDirectory, shows } from "./browser.js";
 
 const cwd = await mkdtemp(join(tmpdir(), "dayfly-examples-"));
 after(() => rm(cwd, { recursive: true }));
@@ -55,9 +55,9 @@ test("advertisements are withdrawn at their bound, at three nodes", async (t) =>
   assert.deepEqual(await shown("bounded"), [10, 10, 10, 0]);
 });
 
-test("the presence page outlives a replica, and drops who has left", async (t) => {
+test("the presence page outlives a replica, and drops users who left", async (t) => {
   const [first, second] = await nodes(t, 2);
-  const [site, open] = [await serveFolder(t, cwd), await browse(t)];
+  const [site, open] = [await serveDirectory(t, cwd), await browse(t)];
   const anna = await open(`${site}/presence/?name=anna&replicas=${first.url},${second.url}`);
   const ben = await open(`${site}/presence/?name=<i>ben&replicas=${second.url}`);
   for (const page of [anna, ben]) await shows(page, "li", "<i>ben|anna");

@@ -15,7 +15,7 @@ async function apply(page, type, key, operation, argument) {
   await page.waitForSelector("#done:text('Applied.'), #editor-error:not(:empty)");
 }
 
-test("the page", async (t) => {
+test("the web console", async (t) => {
   const open = await browse(t);
   const server = await up(t);
   const db = new Dayfly(server.url);
@@ -82,7 +82,7 @@ test("the page", async (t) => {
     await shows(page, "#live", /^expires .*watching/);
   });
 
-  await t.test("turns pages", async () => {
+  await t.test("paginates", async () => {
     await db.batch(Array.from({ length: 52 }, (_, at) => ({ type: "gcounter", key: `p${at + 10}`, increment: 1 })));
     await page.fill("#prefix", "p");
     await shows(page, "#keys bdi", /^p10.*p59$/);
@@ -137,7 +137,7 @@ test("the page", async (t) => {
     }
   });
 
-  await t.test("says when its server is gone", async () => {
+  await t.test("reports that its server is unreachable", async () => {
     await server.kill();
     await shows(page, "#warnings", /out of date/);
     await page.close();
@@ -163,7 +163,7 @@ test("the page", async (t) => {
   assert.deepEqual(open.faults, []);
 });
 
-test("the page has the program's prices", () => {
+test("the web console uses the same prices as the binary", () => {
   const prices = (path) =>
     readFileSync(`${ROOT}/${path}`, "utf8")
       .match(/(?<=const (X86_64_GB_S|USD_GB_S|\w*MILLION_REQUESTS)\b.*= )[\d._]+/g)

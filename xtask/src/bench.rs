@@ -41,18 +41,18 @@ const ZIP_VARIABLE: &str = "DAYFLY_BENCH_ZIP";
 
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct BenchArgs {
-    /// Only benchmarks whose name contains this. Those over a RabbitMQ, which is started for them,
-    /// are run if it begins with "dissemination", as in `dissemination/direct/8`, with "lambda", as
-    /// in `lambda/start`, with "spin", as in `spin/cold/1MB`, or with "http"; the others if it does
-    /// not, that of clients that follow a value with "watches", that of views with "views", and
-    /// that of small changes to large data with "costs"; without it those of operations and of
-    /// dissemination, since the others take long.
+    /// Run only benchmarks whose name contains this text. A filter that starts with "dissemination"
+    /// (as in `dissemination/direct/8`), "lambda" (`lambda/start`), "spin" (`spin/cold/1MB`) or
+    /// "http" selects benchmarks that need RabbitMQ, which is started for them. Any other filter
+    /// selects among the rest: "watches" for clients that watch a value, "views" for views, and
+    /// "costs" for small changes to large data. By default, only the operation and dissemination
+    /// benchmarks run, because the others are slow.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
-    /// Measure less, in less time.
+    /// Take fewer measurements, to finish sooner.
     #[arg(long)]
     quick: bool,
-    /// Print what was measured over RabbitMQ as JSON, and run none of the others.
+    /// Run only the RabbitMQ benchmarks, and print their results as JSON.
     #[arg(long)]
     json: bool,
 }

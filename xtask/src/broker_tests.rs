@@ -21,7 +21,7 @@ pub struct BrokerTestArgs {
     /// Use the current RabbitMQ, installed from conda-forge, instead of the system's.
     #[arg(long)]
     current: bool,
-    /// Only tests whose name contains one of these.
+    /// Run only tests whose name contains one of these strings.
     filters: Vec<String>,
 }
 

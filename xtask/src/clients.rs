@@ -46,7 +46,7 @@ pub enum ClientSuite {
     /// clients/python, the client commands behind a gateway (tests/api), and the lints of
     /// packaging/tests
     Python,
-    /// tests/web: the page and the examples, in Chromium
+    /// tests/web: the web console and the examples, in Chromium
     Web,
     /// Requests that are generated from /v1/openapi.json
     Schemathesis,

@@ -16,7 +16,7 @@ use crate::workspace::Workspace;
 
 #[derive(Args)]
 pub struct BinaryArgs {
-    /// Take this `dayfly`, built for this machine, and compile nothing.
+    /// Use this `dayfly` binary, built for this machine, instead of compiling one.
     #[arg(long, value_name = "PATH")]
     pub program: Option<PathBuf>,
 }

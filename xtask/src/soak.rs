@@ -17,14 +17,14 @@ use crate::workspace::Workspace;
 
 #[derive(Args, Clone, Debug, PartialEq, Eq)]
 pub struct XtaskSoakArgs {
-    /// For how many minutes there is load; starting and the last comparison come on top.
+    /// Duration of the load in minutes, excluding startup and the final comparison.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
-    /// Draw the same operations and faults again; without it, others each time. The report names
+    /// Seed for reproducing the same operations and faults; random by default. The report includes
     /// the seed.
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
-    /// Only these kinds of faults, as the report calls them.
+    /// Inject only these kinds of faults, named as in the report.
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     only: Vec<String>,
     /// Print the report as JSON, with all samples.

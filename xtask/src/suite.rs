@@ -67,12 +67,12 @@ const SLOW_BINARIES: [&str; 14] = [
 
 #[derive(Args, Clone, Copy)]
 pub struct TestArgs {
-    /// Also all that needs the packages for Lambda and Spin, an earlier component or restarts of
-    /// the broker, and the lints.
+    /// Also run the lints, and the tests that need the Lambda and Spin packages, an earlier
+    /// component or broker restarts.
     #[arg(long)]
     all: bool,
-    /// Run all, and write the golden files anew instead of comparing with them. Look at the
-    /// difference before you commit it.
+    /// Run everything, and regenerate the golden files instead of comparing with them. Review the
+    /// diff before you commit it.
     #[arg(long)]
     bless: bool,
 }

@@ -28,7 +28,7 @@ const TARGET_ADD_LIMIT_WITH_FALLBACK: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ToolchainKind {
-    /// The Rust in use, with the target as rustup brings it.
+    /// The active Rust toolchain, with the target installed by rustup.
     Rustup,
     /// Debian's packages rustc-web, cargo-web and rust-web-src.
     Debian,

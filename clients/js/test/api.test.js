@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Dayfly } from "dayfly";
-import { eventually, makeToken, PATIENCE_MS, TOKEN_KEYS, up } from "./servers.js";
+import { eventually, makeToken, TEST_TIMEOUT_MS, TOKEN_KEYS, up } from "./servers.js";
 
 async function all(items) {
   const found = [];
@@ -11,7 +11,7 @@ async function all(items) {
 
 test("a cluster", async (t) => {
   const { url } = await up(t);
-  const db = new Dayfly(url, { deadlineMs: PATIENCE_MS });
+  const db = new Dayfly(url, { deadlineMs: TEST_TIMEOUT_MS });
 
   const field = { a: { type: "gcounter", increment: 2, expiresIn: 600 } };
   for (const [type, empty, write, value, goal = value] of [
@@ -60,9 +60,9 @@ test("a cluster", async (t) => {
     assert.deepEqual((await db.read([db.gcounter("l +2"), db.orset("none")])).values, [2, undefined]);
   });
 
-  await t.test("sells no more than there is", async () => {
+  await t.test("never oversells a bounded counter", async () => {
     await db.bcounter("stock").increment(5);
-    const [session, deadlineMs] = [db.session.export(), PATIENCE_MS];
+    const [session, deadlineMs] = [db.session.export(), TEST_TIMEOUT_MS];
     const shops = [1, 2, 3].map((at) => new Dayfly(`${url}/replicas/local-${at}`, { session, deadlineMs }));
     const sell = (shop) =>
       shop
@@ -129,7 +129,7 @@ test("a cluster", async (t) => {
     assert.deepEqual((await db.read([key])).values, [1]);
   });
 
-  await t.test("removes only what was read, also if that was nothing", async () => {
+  await t.test("removes only observed elements, even if there were none", async () => {
     const cart = db.orset("cart");
     for (const fruit of ["apples", "pears"]) {
       const { observed } = await cart.read();
@@ -159,7 +159,7 @@ test("a cluster", async (t) => {
     await assert.rejects(db.gcounter("never").until(1, { deadlineMs: 200 }), { code: /^(timeout|not_yet)$/ });
   });
 
-  await t.test("refuses bad input", async () => {
+  await t.test("rejects bad input", async () => {
     for (const bad of [[], "localhost:1", "http://a:b@c", undefined]) assert.throws(() => new Dayfly(bad), TypeError);
     for (const key of ["", 1, "\ud800"]) assert.throws(() => db.orset(key), TypeError);
     assert.throws(() => new Dayfly(url, { timeoutMs: NaN }), /above 0/);
@@ -168,7 +168,7 @@ test("a cluster", async (t) => {
     await assert.rejects(db.gcounter("n").increment(-1), { status: 422, code: "bad_value", outcome: "refused" });
   });
 
-  await t.test("has a way out of a damaged session", async () => {
+  await t.test("recovers from a corrupt session", async () => {
     const other = new Dayfly(url, { session: "damaged" });
     await assert.rejects(other.gcounter("n").get(), { code: "bad_context", message: /session.clear/ });
     other.session.clear();

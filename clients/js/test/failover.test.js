@@ -1,21 +1,21 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Dayfly } from "dayfly";
-import { eventually, nodes, PATIENCE_MS } from "./servers.js";
+import { eventually, nodes, TEST_TIMEOUT_MS } from "./servers.js";
 
 const client = (servers, options) =>
   new Dayfly(
     servers.map(({ url }) => url),
-    { deadlineMs: PATIENCE_MS, ...options },
+    { deadlineMs: TEST_TIMEOUT_MS, ...options },
   );
 
-test("counts are exact although answers are lost and a node is killed", async (t) => {
+test("counts are exact although responses are lost and a node is killed", async (t) => {
   const servers = await nodes(t, 2);
-  let answers = 0;
+  let responses = 0;
   const lossy = async (url, init) => {
     const response = await fetch(url, init);
-    if (++answers === 150) servers[0].kill();
-    if (answers % 7 === 0) throw new Error("the answer was lost");
+    if (++responses === 150) servers[0].kill();
+    if (responses % 7 === 0) throw new Error("the response was lost");
     return response;
   };
   const counter = client(servers, { fetch: lossy }).gcounter("n");

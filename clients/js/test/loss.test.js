@@ -6,10 +6,10 @@ import { tmpdir } from "node:os";
 import { test } from "node:test";
 import { Dayfly } from "dayfly";
 import { link } from "./link.js";
-import { clusterName, dayfly, eventually, makeToken, PATIENCE_MS, setting, TOKEN_KEYS, up } from "./servers.js";
+import { clusterName, dayfly, eventually, makeToken, TEST_TIMEOUT_MS, setting, TOKEN_KEYS, up } from "./servers.js";
 
 /** The loss timeout is longer than the deadline, so only evidence can lead to a report. */
-const BY_EVIDENCE = { timeoutMs: PATIENCE_MS, deadlineMs: PATIENCE_MS, lossTimeoutMs: 10 * PATIENCE_MS };
+const BY_EVIDENCE = { timeoutMs: TEST_TIMEOUT_MS, deadlineMs: TEST_TIMEOUT_MS, lossTimeoutMs: 10 * TEST_TIMEOUT_MS };
 /** The token of an unknown writer. Its id is from the far future, so it never expires. */
 const LOST = `01${"ab".repeat(16)}01`;
 const REPORT = { code: "session_lost", outcome: "refused" };
@@ -57,7 +57,7 @@ test("a loss is reported once", { concurrency: true }, async (t) => {
     ["a batch", (db) => db.batch(batch).then(() => db.gcounter("batched").get()), 1],
     ["a listing", (db) => first(db.keys({ prefix: "absent" })), undefined],
     ["until", (db) => db.gcounter("present").until(1), 1],
-    ["a watch", (db) => first(db.gcounter("absent").watch({ signal: AbortSignal.timeout(PATIENCE_MS) })), 0],
+    ["a watch", (db) => first(db.gcounter("absent").watch({ signal: AbortSignal.timeout(TEST_TIMEOUT_MS) })), 0],
   ];
   await Promise.all([
     ...kinds.map(([name, call, result]) =>
@@ -112,7 +112,7 @@ for (const fault of ["cut", "stall"]) {
     await db.gcounter("n").increment();
     const session = db.session.export();
     // A replica that knows that it is disconnected even stops the loss timeout.
-    const lossTimeoutMs = fault === "cut" ? 100 : PATIENCE_MS;
+    const lossTimeoutMs = fault === "cut" ? 100 : TEST_TIMEOUT_MS;
     const hasty = new Dayfly(isolated.url, { session, deadlineMs: 6000, lossTimeoutMs });
     await assert.rejects(hasty.gcounter("n").get(), { code: "not_yet" });
     assert.equal(hasty.session.export(), session);
@@ -133,6 +133,6 @@ for (let state of ["bootstrapping", "repairing"]) {
     await assert.rejects(db.count({}, { deadlineMs: 2000 }), { code: "not_yet" });
     assert.equal(db.session.export(), LOST);
     state = "up to date";
-    await assert.rejects(db.count({}, { deadlineMs: PATIENCE_MS }), REPORT);
+    await assert.rejects(db.count({}, { deadlineMs: TEST_TIMEOUT_MS }), REPORT);
   });
 }

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Dayfly } from "dayfly";
-import { PATIENCE_MS, up } from "./servers.js";
+import { TEST_TIMEOUT_MS, up } from "./servers.js";
 
 test("values beyond the response limit are read whole", async (t) => {
-  const db = new Dayfly((await up(t)).url, { deadlineMs: PATIENCE_MS });
+  const db = new Dayfly((await up(t)).url, { deadlineMs: TEST_TIMEOUT_MS });
   const elements = Array.from({ length: 80 }, (_, number) => `${100 + number}${"x".repeat(60_000)}`);
   // Short enough for a URL.
   elements.unshift("0");

@@ -61,7 +61,7 @@ property("damaged JSON is refused, or means what it means to the platform", () =
   );
 });
 
-test("what JSON cannot hold is refused", () => {
+test("values that JSON cannot represent are rejected", () => {
   const cycle = [];
   cycle.push(cycle);
   for (const value of [NaN, Infinity, [undefined], new Set([1]), { a: () => 1 }, Symbol(), cycle]) {

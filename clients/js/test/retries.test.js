@@ -5,34 +5,46 @@ import { test } from "node:test";
 import { Dayfly } from "dayfly";
 
 const ok = (headers) => Response.json({ value: 1 }, { headers });
-const refusal = (status, code, headers) => Response.json({ error: { code, message: code } }, { status, headers });
-const upgrade = () => refusal(409, "needs_upgrade");
+const errorResponse = (status, code, headers) => Response.json({ error: { code, message: code } }, { status, headers });
+const upgrade = () => errorResponse(409, "needs_upgrade");
 const LOST = undefined;
 
-function scripted(answers, options) {
+function scripted(responses, options) {
   const sent = [];
-  const fetch = async (_, { headers }) => answers[sent.push(headers) - 1] ?? Promise.reject(new Error("reset"));
+  const fetch = async (_, { headers }) => responses[sent.push(headers) - 1] ?? Promise.reject(new Error("reset"));
   return { sent, counter: new Dayfly(["http://a.invalid", "http://b.invalid"], { fetch, ...options }).gcounter("n") };
 }
 
 const keyless = { idempotencyKey: false };
 // `keys` has a character for each attempt: "k" with the first attempt's key, "-" without a key.
-for (const [name, options, answers, keys, outcome] of [
-  ["keeps its key", {}, [LOST, refusal(503, "unconfirmed"), new Response("", { status: 502 }), ok()], "kkkk", 1],
-  ["stays in doubt after a refusal", {}, [LOST, refusal(401, "bad_token")], "kk", "unknown"],
-  ["is not repeated at a full store", {}, [refusal(507, "store_full")], "k", "refused"],
-  ["is in doubt after a foreign answer", {}, [new Response("<html>")], "k", "unknown"],
-  ["without a key stops in doubt", keyless, [refusal(503, "busy"), refusal(503, "no_replica")], "--", "unknown"],
-  ["without a key goes on if refused", keyless, [refusal(503, "no_replica", { "retry-after": "1" }), ok()], "--", 1],
-  ["without a key waits for rights", keyless, [refusal(503, "no_rights"), ok()], "--", 1],
-  ["is not repeated without stock", {}, [refusal(409, "insufficient"), ok()], "k", "refused"],
+for (const [name, options, responses, keys, outcome] of [
+  ["keeps its key", {}, [LOST, errorResponse(503, "unconfirmed"), new Response("", { status: 502 }), ok()], "kkkk", 1],
+  ["stays in doubt after a rejection", {}, [LOST, errorResponse(401, "bad_token")], "kk", "unknown"],
+  ["is not repeated at a full store", {}, [errorResponse(507, "store_full")], "k", "refused"],
+  ["is in doubt after a non-Dayfly response", {}, [new Response("<html>")], "k", "unknown"],
+  [
+    "without a key stops in doubt",
+    keyless,
+    [errorResponse(503, "busy"), errorResponse(503, "no_replica")],
+    "--",
+    "unknown",
+  ],
+  [
+    "without a key is retried if rejected",
+    keyless,
+    [errorResponse(503, "no_replica", { "retry-after": "1" }), ok()],
+    "--",
+    1,
+  ],
+  ["without a key waits for rights", keyless, [errorResponse(503, "no_rights"), ok()], "--", 1],
+  ["is not repeated without stock", {}, [errorResponse(409, "insufficient"), ok()], "k", "refused"],
   ["drops its key for an old member", {}, [upgrade(), ok()], "k-", 1],
   ["that dropped its key stops in doubt", {}, [upgrade(), LOST], "k-", "unknown"],
   ["in doubt never drops its key", {}, [LOST, upgrade()], "kk", "unknown"],
   ["never drops the caller's key", { idempotencyKey: "mine" }, [upgrade()], "k", "refused"],
 ]) {
   test(`a write ${name}`, async () => {
-    const { sent, counter } = scripted(answers);
+    const { sent, counter } = scripted(responses);
     assert.equal(await counter.increment(1, options).catch((error) => error.outcome), outcome);
     const used = sent.map((headers) => headers["idempotency-key"]);
     assert.equal(used.map((key) => (!key ? "-" : key === used[0] ? "k" : "?")).join(""), keys);
@@ -53,13 +65,13 @@ test("a client id is used again only after a write that needed no retry", async 
   assert.deepEqual(attempts, ["0:1", "0:2", "0:2r", "1:1", "2:1", "0:2r"]);
 });
 
-test("a replica that is being filled is passed over", async () => {
-  const answers = () => [refusal(404, "no_such_key", { "dayfly-complete": "false" }), ok()];
-  assert.equal(await scripted(answers()).counter.get(), 1);
-  assert.equal(await scripted(answers(), { acceptIncomplete: true }).counter.get(), 0);
+test("a bootstrapping replica is skipped", async () => {
+  const responses = () => [errorResponse(404, "no_such_key", { "dayfly-complete": "false" }), ok()];
+  assert.equal(await scripted(responses()).counter.get(), 1);
+  assert.equal(await scripted(responses(), { acceptIncomplete: true }).counter.get(), 0);
 });
 
-test("a read tells what is locked", async () => {
+test("a read reports the locked amount", async () => {
   const fetch = async () => Response.json({ value: 5, locked: 2 });
   assert.equal((await new Dayfly("http://a.invalid", { fetch }).bcounter("n").read()).locked, 2);
 });
@@ -84,7 +96,7 @@ test("the deadline ends a call whose fetch or token never comes", async () => {
 
 test("a session without a loss timeout can be cleared or turned off", async () => {
   const context = { "dayfly-context": `01${"ab".repeat(16)}01` };
-  const fetch = async (_, { headers }) => (headers["dayfly-after"] ? refusal(503, "not_yet") : ok(context));
+  const fetch = async (_, { headers }) => (headers["dayfly-after"] ? errorResponse(503, "not_yet") : ok(context));
   const [db, without] = [undefined, false].map(
     (session) => new Dayfly("http://a.invalid", { fetch, session, lossTimeoutMs: Infinity }),
   );
@@ -101,10 +113,10 @@ test("an exception after a write was sent leaves its outcome unknown", async () 
   const unknown = { code: "client_error", outcome: "unknown", idempotencyKey: /^dayfly-seq:\w{24}:1$/ };
   await assert.rejects(scripted([LOST], { onRetry }).counter.increment(), unknown);
   await assert.rejects(scripted([ok({ "dayfly-context": "not a token" })]).counter.increment(), unknown);
-  await assert.rejects(scripted([refusal(503, "busy")], { onRetry }).counter.increment(), RangeError);
+  await assert.rejects(scripted([errorResponse(503, "busy")], { onRetry }).counter.increment(), RangeError);
 });
 
-test("a watch whose answer is held back asks afresh, and repeats nothing", async () => {
+test("a watch whose response is buffered reconnects, and repeats nothing", async () => {
   const event = (id) =>
     new Response(`id: ${id}\ndata: {"value":${id}}\n\n`, { headers: { "content-type": "text/event-stream" } });
   const { sent, counter } = scripted([event(1), new Promise(() => {}), event(1), event(2)], { timeoutMs: 200 });

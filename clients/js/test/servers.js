@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { createServer } from "node:http";
 import { setTimeout as sleep } from "node:timers/promises";
 
-export const PATIENCE_MS = 90_000;
+export const TEST_TIMEOUT_MS = 90_000;
 export const TOKEN_KEYS = `test:hs256:${randomUUID()}`;
 
 export function setting(name) {
@@ -16,7 +16,7 @@ export function setting(name) {
 
 /** Repeats a check until it does not throw. */
 export async function eventually(check) {
-  for (const end = performance.now() + PATIENCE_MS; ; await sleep(50)) {
+  for (const end = performance.now() + TEST_TIMEOUT_MS; ; await sleep(50)) {
     try {
       return await check();
     } catch (error) {

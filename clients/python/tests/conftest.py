@@ -2,7 +2,7 @@ from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
-from nodes import PATIENCE, cluster
+from nodes import TEST_TIMEOUT, cluster
 
 from dayfly import Client
 
@@ -20,5 +20,5 @@ def urls() -> Iterator[list[str]]:
 
 @pytest.fixture
 def db(urls: list[str]) -> Iterator[Client]:
-    with Client(urls, timeout=PATIENCE, deadline=PATIENCE) as client:
+    with Client(urls, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as client:
         yield client

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import httpx
 
 # Timeout for operations that must succeed even on a heavily loaded machine.
-PATIENCE = 120
+TEST_TIMEOUT = 120
 
 
 @dataclass
@@ -27,7 +27,7 @@ def variable(name: str) -> str:
 
 
 def wait_for(condition: Callable[[], object]) -> None:
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TEST_TIMEOUT
     while not condition():
         assert time.monotonic() < end, "the condition did not come true"
         time.sleep(0.05)
@@ -51,7 +51,7 @@ def launch(*arguments: str, listen: str = "127.0.0.1:0") -> Iterator[Node]:
 
 
 def is_ready(node: Node) -> bool:
-    return httpx.get(f"{node.url}/readyz", timeout=PATIENCE).is_success
+    return httpx.get(f"{node.url}/readyz", timeout=TEST_TIMEOUT).is_success
 
 
 @contextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from nodes import PATIENCE, cluster, variable, wait_for
+from nodes import TEST_TIMEOUT, cluster, variable, wait_for
 from typing_extensions import assert_type
 
 from dayfly import AsyncClient, Client, Item, NotReached, Refused, SessionAhead, op
@@ -38,18 +38,18 @@ def test_every_type(db: Client) -> None:
     for flag in (db.ewflag("t"), db.dwflag("t")):
         assert (flag.get(), flag.enable(), flag.disable()) == (False, True, False)
     db.ivar("t").set(1)
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Refused) as rejection:
         db.ivar("t").set(2)
-    assert (refusal.value.status, refusal.value.code) == (409, "already_set")
+    assert (rejection.value.status, rejection.value.code) == (409, "already_set")
 
 
-def test_no_more_is_sold_than_there_is(db: Client, urls: list[str]) -> None:
+def test_a_bounded_counter_never_oversells(db: Client, urls: list[str]) -> None:
     async def sell(url: str) -> bool:
-        async with AsyncClient(url, timeout=PATIENCE, deadline=PATIENCE) as shop:
+        async with AsyncClient(url, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as shop:
             try:
                 await shop.with_session(db.session).bcounter("tickets").decrement()
-            except Refused as refusal:
-                assert refusal.code == "insufficient"
+            except Refused as rejection:
+                assert rejection.code == "insufficient"
                 return False
             return True
 
@@ -151,7 +151,7 @@ def test_expiry(db: Client) -> None:
     wait_for(lambda: not lease.read().exists)
 
 
-def test_only_what_was_read_is_removed(db: Client) -> None:
+def test_only_observed_elements_are_removed(db: Client) -> None:
     cart = db.orset("observed")
     nothing = cart.read()
     cart.add(["apples"])
@@ -163,7 +163,7 @@ def test_only_what_was_read_is_removed(db: Client) -> None:
     assert cart.get() == ["pears"]
 
 
-def test_a_key_of_the_caller_counts_once(db: Client) -> None:
+def test_a_caller_supplied_idempotency_key_counts_once(db: Client) -> None:
     assert [db.gcounter("paid").increment(idempotency_key="order-1") for _ in range(2)] == [1, 1]
 
 
@@ -200,7 +200,7 @@ def test_a_session_without_a_loss_timeout_can_be_reset(db: Client) -> None:
 
 def test_asyncio(urls: list[str]) -> None:
     async def main() -> None:
-        async with AsyncClient(urls, timeout=PATIENCE, deadline=PATIENCE) as db:
+        async with AsyncClient(urls, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as db:
             votes = db.gcounter("votes")
             async with aclosing(votes.watch()) as values:
                 assert assert_type(await anext(values), int) == 0

@@ -9,7 +9,7 @@ from signal import SIGCONT, SIGKILL, SIGSTOP
 
 import httpx
 import pytest
-from nodes import PATIENCE, Node, cluster, wait_for
+from nodes import TEST_TIMEOUT, Node, cluster, wait_for
 
 from dayfly import AsyncClient, Client, OutcomeUnknown, Unavailable
 
@@ -23,7 +23,7 @@ def blocking(urls: list[str], fault: Callable[[], None]) -> None:
                 fault()
             assert db.gcounter("n").increment() > done
 
-    with Client(urls, timeout=3, silence=3, deadline=PATIENCE) as db, closing(db.ewflag("done").watch()) as flags:
+    with Client(urls, timeout=3, silence=3, deadline=TEST_TIMEOUT) as db, closing(db.ewflag("done").watch()) as flags:
         assert next(flags) is False
         with ThreadPoolExecutor(WRITERS) as pool:
             list(pool.map(count, range(WRITERS)))
@@ -40,7 +40,7 @@ def with_asyncio(urls: list[str], fault: Callable[[], None]) -> None:
 
     async def main() -> None:
         async with (
-            AsyncClient(urls, timeout=3, silence=3, deadline=PATIENCE) as db,
+            AsyncClient(urls, timeout=3, silence=3, deadline=TEST_TIMEOUT) as db,
             aclosing(db.ewflag("done").watch()) as flags,
         ):
             assert await anext(flags) is False
@@ -54,7 +54,7 @@ def with_asyncio(urls: list[str], fault: Callable[[], None]) -> None:
 def agree_on(urls: list[str], key: str, total: int) -> bool:
     states = set()
     for url in urls:
-        with Client(url, deadline=PATIENCE) as db:
+        with Client(url, deadline=TEST_TIMEOUT) as db:
             states.add((db.status()["root"], db.gcounter(key).get()))
     return [value for _, value in states] == [total]
 
@@ -75,19 +75,19 @@ def test_writes_and_watches_outlive_their_node(load: Callable[..., None], signal
         wait_for(lambda: agree_on(urls if signal == SIGSTOP else urls[1:], "n", WRITERS * WRITES))
 
 
-def test_a_write_whose_answer_is_lost_counts_once(urls: list[str]) -> None:
-    answered = []
+def test_a_write_whose_response_is_lost_counts_once(urls: list[str]) -> None:
+    statuses = []
 
     def lose_every_other(response: httpx.Response) -> None:
-        answered.append(response.status_code)
-        if len(answered) % 2:
+        statuses.append(response.status_code)
+        if len(statuses) % 2:
             raise httpx.ReadError("lost")
 
     with httpx.Client(event_hooks={"response": [lose_every_other]}) as http:
-        db = Client(urls, http=http, deadline=PATIENCE)
+        db = Client(urls, http=http, deadline=TEST_TIMEOUT)
         for _ in range(10):
             db.gcounter("lost").increment()
-    assert len(answered) >= 20
+    assert len(statuses) >= 20
     wait_for(lambda: agree_on(urls, "lost", 10))
 
 
@@ -97,7 +97,7 @@ def test_errors_say_whether_a_write_may_have_been_applied() -> None:
         with pytest.raises(OutcomeUnknown) as unknown:
             hasty.gcounter("n").increment()
         node.process.send_signal(SIGCONT)
-        with Client(node.url, deadline=PATIENCE) as db:
+        with Client(node.url, deadline=TEST_TIMEOUT) as db:
             assert db.gcounter("n").increment(idempotency_key=unknown.value.idempotency_key) == 1
         node.process.kill()
         node.process.wait()

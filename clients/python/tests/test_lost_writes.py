@@ -12,12 +12,12 @@ from typing import Any
 import httpx
 import pytest
 from link import Link
-from nodes import PATIENCE, is_ready, node_command, serve, variable, wait_for
+from nodes import TEST_TIMEOUT, is_ready, node_command, serve, variable, wait_for
 
 from dayfly import AsyncClient, Client, OutcomeUnknown, SessionAhead, SessionLost, op
 
 # The loss timeout is longer than the deadline, so only evidence can lead to a report.
-BY_EVIDENCE: dict[str, Any] = {"timeout": PATIENCE, "deadline": PATIENCE, "loss_timeout": 10 * PATIENCE}
+BY_EVIDENCE: dict[str, Any] = {"timeout": TEST_TIMEOUT, "deadline": TEST_TIMEOUT, "loss_timeout": 10 * TEST_TIMEOUT}
 # The token of an unknown writer. Its id is from the far future, so it never expires.
 LOST = "01" + "ab" * 16 + "01"
 
@@ -157,7 +157,7 @@ def test_a_replica_without_the_broker_is_no_evidence_of_loss(fault: str) -> None
         serve(*command, "--broker", link.url) as isolated,
         Client(writer.url, **BY_EVIDENCE) as db,
         # A replica that knows that it is disconnected even stops the loss timeout.
-        Client(isolated.url, deadline=6, loss_timeout=0.1 if fault == "cut" else PATIENCE) as hasty,
+        Client(isolated.url, deadline=6, loss_timeout=0.1 if fault == "cut" else TEST_TIMEOUT) as hasty,
         Client(isolated.url, **BY_EVIDENCE) as patient,
     ):
         if fault == "cut":

@@ -1,6 +1,6 @@
 """Values beyond the response limit."""
 
-from nodes import PATIENCE, cluster
+from nodes import TEST_TIMEOUT, cluster
 
 from dayfly import Client, Item, op
 
@@ -8,7 +8,7 @@ from dayfly import Client, Item, op
 def test_large_values_are_read_whole() -> None:
     # The first is short enough for a URL.
     elements = ["0", *(f"{100 + number}{'x' * 60_000}" for number in range(80))]
-    with cluster(1) as nodes, Client(nodes[0].url, timeout=PATIENCE, deadline=PATIENCE) as db:
+    with cluster(1) as nodes, Client(nodes[0].url, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as db:
         large, fields = db.orset("large"), db.map("large")
         for element in elements:
             db.batch([op.orset("large").add([element])])

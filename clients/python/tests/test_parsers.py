@@ -54,7 +54,9 @@ def parse(stream: bytes, cuts: list[int]) -> list[tuple[bytes, bytes]]:
     st.sampled_from([b"\n", b"\r", b"\r\n"]),
     st.lists(st.integers(0, 150)),
 )
-def test_events_survive_any_cuts(events: list[tuple[bytes, list[bytes]]], newline: bytes, cuts: list[int]) -> None:
+def test_events_parse_across_any_chunk_boundaries(
+    events: list[tuple[bytes, list[bytes]]], newline: bytes, cuts: list[int]
+) -> None:
     lines = [b"retry: 1000", b""]
     for event_id, data in events:
         lines += [b"id: " + event_id, *(b"data: " + line for line in data), b"", b":", b""]

@@ -11,11 +11,11 @@ from functools import partial
 
 import httpx
 import pytest
-from nodes import PATIENCE
+from nodes import TEST_TIMEOUT
 
 from dayfly import AsyncClient, Client
 
-# Python 3.12 warns about a fork beside other threads, which these tests do on purpose.
+# Python 3.12 warns about forking with other threads running, which these tests do on purpose.
 pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 
 
@@ -25,7 +25,7 @@ def in_children(tasks: Sequence[Callable[[], object]]) -> None:
         child.start()
     try:
         for child in children:
-            child.join(PATIENCE)
+            child.join(TEST_TIMEOUT)
             assert child.exitcode == 0
     finally:
         for child in children:
@@ -42,7 +42,7 @@ def test_each_process_gets_its_own_responses(urls: list[str], http: type[httpx.C
         db.close()
 
     users = ["anna", "bert", "cleo", "dirk"]
-    with Client(urls[0], http=http, deadline=PATIENCE) as db:
+    with Client(urls[0], http=http, deadline=TEST_TIMEOUT) as db:
         for user in users:
             db.lwwregister(f"fork/{user}").set(user)
         forks = db.gcounter(f"forks/{http}")
@@ -66,7 +66,7 @@ def test_an_async_client_survives_a_fork(urls: list[str]) -> None:
             in_children([partial(child, user) for user in ("anna", "bert")])
             await work("parent")
 
-    db = AsyncClient(urls[0], timeout=PATIENCE, deadline=PATIENCE, idempotency=False)
+    db = AsyncClient(urls[0], timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT, idempotency=False)
     asyncio.run(main())
 
 
@@ -82,7 +82,7 @@ def test_a_child_reopens_an_inherited_watch(db: Client) -> None:
         assert next(values) == 1
 
 
-def test_a_fork_beside_busy_threads_inherits_no_held_lock(db: Client) -> None:
+def test_a_fork_with_busy_threads_inherits_no_held_lock(db: Client) -> None:
     def use_session() -> None:
         while not done.is_set():
             db.session.export()
@@ -103,7 +103,7 @@ def test_the_callers_httpx_client_is_not_shared_with_a_child(urls: list[str]) ->
             db.gcounter("borrowed").increment()
 
     with httpx.Client() as http:
-        db = Client(urls[0], http=http, deadline=PATIENCE)
+        db = Client(urls[0], http=http, deadline=TEST_TIMEOUT)
         # It has no connections before its first use.
         in_children([db.gcounter("borrowed").increment])
         assert db.gcounter("borrowed").get() == 1
@@ -120,14 +120,14 @@ def test_an_async_client_works_in_successive_and_parallel_loops(urls: list[str])
         await asyncio.gather(*(counter.increment() for _ in range(5)))
 
     # Without idempotency keys, no retry can hide a connection of another loop.
-    counter = AsyncClient(urls[0], timeout=PATIENCE, deadline=PATIENCE, idempotency=False).gcounter("loops")
+    counter = AsyncClient(urls[0], timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT, idempotency=False).gcounter("loops")
     assert [asyncio.run(counter.increment()) for _ in range(3)] == [1, 2, 3]
     with ThreadPoolExecutor(4) as pool:
         list(pool.map(lambda _: asyncio.run(work()), range(8)))
     assert asyncio.run(counter.get()) == 43
 
     created: list[httpx.AsyncClient] = []
-    counter = AsyncClient(urls[0], http=create, deadline=PATIENCE).gcounter("loops")
+    counter = AsyncClient(urls[0], http=create, deadline=TEST_TIMEOUT).gcounter("loops")
     for _ in range(2):
         asyncio.run(counter.get())
     assert [http.is_closed for http in created] == [True, True]

@@ -13,15 +13,15 @@ from dayfly import AsyncClient, Client, OutcomeUnknown, Refused
 
 
 class Script:
-    def __init__(self, *answers: Response, **settings: Any) -> None:
-        self.answers, self.requests = answers, list[httpx.Request]()
-        http = httpx.Client(transport=httpx.MockTransport(self.answer))
+    def __init__(self, *responses: Response, **settings: Any) -> None:
+        self.responses, self.requests = responses, list[httpx.Request]()
+        http = httpx.Client(transport=httpx.MockTransport(self.respond))
         self.db = Client(["http://a.invalid", "http://b.invalid"], http=http, **settings)
         self.counter = self.db.gcounter("n")
 
-    def answer(self, request: httpx.Request) -> Response:
+    def respond(self, request: httpx.Request) -> Response:
         self.requests.append(request)
-        return self.answers[len(self.requests) - 1]
+        return self.responses[len(self.requests) - 1]
 
     def sent(self, header: str) -> list[str | None]:
         return [request.headers.get(header) for request in self.requests]
@@ -65,7 +65,7 @@ def test_a_client_id_is_used_again_only_after_a_write_that_needed_no_retry() -> 
 @pytest.mark.parametrize(
     "doubt", [error(503, "no_replica"), error(503, "unconfirmed"), Response(504), Response(200, json={})]
 )
-def test_without_keys_only_what_was_not_applied_is_retried(doubt: Response) -> None:
+def test_without_keys_only_unapplied_writes_are_retried(doubt: Response) -> None:
     script = Script(error(503, "busy", retry=True), Response(429), doubt, idempotency=False)
     with pytest.raises(OutcomeUnknown):
         script.counter.increment()
@@ -79,12 +79,12 @@ def test_a_decrement_waits_for_rights_and_not_for_stock() -> None:
     assert script.hosts() == "ab"
 
 
-def test_a_read_tells_what_is_locked() -> None:
-    answer = Response(200, json={"value": 5, "locked": 2}, headers={"dayfly-replica": "r"})
-    assert Script(answer).db.bcounter("n").locked() == 2
+def test_a_read_reports_the_locked_amount() -> None:
+    response = Response(200, json={"value": 5, "locked": 2}, headers={"dayfly-replica": "r"})
+    assert Script(response).db.bcounter("n").locked() == 2
 
 
-def test_a_view_that_is_too_large_is_not_asked_for_again() -> None:
+def test_an_oversized_view_is_not_retried() -> None:
     with pytest.raises(Refused, match="view_too_large"):
         Script(error(507, "view_too_large"), ok()).db.view("v").get()
 
@@ -97,7 +97,7 @@ def test_an_old_cluster_gets_the_write_without_a_key_and_only_once() -> None:
     assert unknown.value.idempotency_key is None
 
 
-def test_a_key_is_not_dropped_if_it_is_the_callers_or_after_doubt() -> None:
+def test_a_key_is_kept_if_caller_supplied_or_the_outcome_is_unknown() -> None:
     with pytest.raises(Refused):
         Script(error(409, "needs_upgrade")).counter.increment(idempotency_key="mine")
     with pytest.raises(OutcomeUnknown):
@@ -110,7 +110,7 @@ def test_an_unconfirmed_write_stays_at_its_replica() -> None:
     assert script.hosts() == "aaa"
 
 
-def test_an_incomplete_replica_is_not_believed() -> None:
+def test_an_incomplete_replica_is_not_trusted() -> None:
     assert Script(ok(1, complete="false"), ok(2)).counter.get() == 2
 
 

@@ -10,37 +10,37 @@ use clap::Parser;
 use dayfly_spin_emulator::{EmulatorSettings, ReusePolicy, start};
 use serde_json::json;
 
-/// A Spin application on this machine, as by `spin up`: instances come with requests and go when
-/// they are idle
+/// Run a Spin application locally, like `spin up`: instances start on demand and are dropped when
+/// idle
 ///
-/// The first line that it prints is JSON: `listening`, where the application is, and `control`,
-/// where to ask what was counted (GET /stats) and to drop all instances (POST /evict). What the
-/// component writes is on stderr. Ctrl-C ends it.
+/// The first line of output is JSON. `listening` is the application's address, and `control` is the
+/// address for reading statistics (GET /stats) and dropping all instances (POST /evict). The
+/// component's output goes to stderr. Ctrl-C stops the emulator.
 #[derive(Debug, Parser)]
 #[command(name = "spin-emulator", max_term_width = 100)]
 struct EmulatorArguments {
-    /// The folder with the application's spin.toml
-    #[arg(long, value_name = "FOLDER")]
+    /// The directory that contains the application's spin.toml
+    #[arg(long, value_name = "DIR")]
     from: PathBuf,
-    /// Where the application is served; port 0 is a free one
+    /// Listen address for the application; port 0 picks a free port
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:0")]
     listen: SocketAddr,
-    /// A variable of the application
+    /// Set an application variable
     #[arg(long = "variable", value_name = "NAME=VALUE", value_parser = variable)]
     variables: Vec<(String, String)>,
-    /// Where the key-value store is kept; without it, in memory
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for the key-value store; in memory by default
+    #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Where the compiled application is kept, for a faster start the next time
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for caching the compiled application, to speed up later starts
+    #[arg(long, value_name = "DIR")]
     compiled: Option<PathBuf>,
-    /// After how many milliseconds without a request an instance is dropped
+    /// Idle time in milliseconds after which an instance is dropped
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     idle_ms: u64,
-    /// How many requests one instance answers
+    /// Maximum number of requests that one instance handles
     #[arg(long, value_name = "N", default_value_t = 128, value_parser = clap::value_parser!(u32).range(1..))]
     max_requests: u32,
-    /// How many of them at a time
+    /// Maximum number of concurrent requests per instance
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..))]
     max_concurrent: u32,
     /// Drop an instance when it is idle or has sent its last response, even if it is still working

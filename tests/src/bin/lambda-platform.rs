@@ -9,21 +9,22 @@ use dayfly_tests::function::{bootstrap_file, tokio};
 use dayfly_tests::node::BROKER_VARIABLE;
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 
-/// Functions on this machine, as on AWS Lambda: Invoke API, function URL, frozen environments
+/// Emulate AWS Lambda locally, with the Invoke API, a function URL and frozen environments
 ///
-/// Each execution environment is a process `bootstrap`, stopped (SIGSTOP) between its invocations.
-/// It needs the program `bootstrap` beside this one, or in DAYFLY_BOOTSTRAP. Ctrl-C ends it.
+/// Each execution environment is a `bootstrap` process, suspended with SIGSTOP between invocations.
+/// The `bootstrap` binary must be next to this one, or its path must be in DAYFLY_BOOTSTRAP. Ctrl-C
+/// stops the emulator.
 #[derive(Debug, Parser)]
 #[command(name = "lambda-platform", max_term_width = 100)]
 struct LambdaPlatformArguments {
-    /// The RabbitMQ that replicas talk through
+    /// URL of the RabbitMQ broker that the replicas use
     #[arg(long, value_name = "URL", env = BROKER_VARIABLE)]
     broker: String,
-    /// The cluster of the replicas
+    /// Name of the cluster that the replicas join
     #[arg(long, default_value = "local")]
     cluster: String,
-    /// Where it serves the Invoke API, the function's URL (all other paths) and /platform (what was
-    /// counted)
+    /// Listen address for the Invoke API, /platform (usage counters) and the function URL (all
+    /// other paths)
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:9000")]
     listen: SocketAddr,
     /// The function's name
@@ -32,13 +33,13 @@ struct LambdaPlatformArguments {
     /// Kill an environment at this age, as soon as it is frozen
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     reclaim_after: Option<u64>,
-    /// How many invocations there may be at a time; further ones are throttled (429)
+    /// Maximum number of concurrent invocations; further ones are throttled (429)
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     concurrency: u16,
-    /// The function's memory in MB: told to it, and counted; not a limit here
+    /// The function's memory in MB; reported to the function and used for billing, but not enforced
     #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(128..=10_240))]
     memory_mb: u32,
-    /// A variable of the function, as in DAYFLY_LINGER=10
+    /// An environment variable for the function, such as DAYFLY_LINGER=10
     #[arg(long = "env", value_name = "NAME=VALUE", value_parser = variable)]
     variables: Vec<(String, String)>,
 }

@@ -11,10 +11,10 @@ use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::package_index::{Package, changes, generate, operations, read};
 use dayfly_tests::sequential_model::SequentialModel;
 
-/// Real operations for `dayfly load`, from the package index that apt keeps
+/// Generate realistic operations for `dayfly load` from apt's package index
 ///
-/// Three a package: a counter a section, an orset of packages a maintainer, an lwwregister of the
-/// version a package.
+/// Each package produces three operations: on its section's counter, on its maintainer's orset of
+/// packages, and on an lwwregister that holds its version.
 #[derive(Debug, Parser)]
 #[command(name = "package-index")]
 struct PackageIndexArguments {
@@ -24,28 +24,29 @@ struct PackageIndexArguments {
 
 #[derive(Debug, Subcommand)]
 enum PackageIndexCommand {
-    /// Write the operations, one JSON object a line
+    /// Write the operations, one JSON object per line
     Make {
         /// The file to write
         file: PathBuf,
-        /// In place of apt's index, one of so many made-up packages, with changes to them
+        /// Generate this many synthetic packages, and updates to them, instead of reading apt's
+        /// index
         #[arg(long, value_name = "PACKAGES")]
         made_up: Option<usize>,
-        /// Of which seed they are made up
+        /// Random seed for the synthetic packages
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
-    /// Compare a cluster with what the operations of a file, applied one after the other, amount to
+    /// Compare a cluster with the result of applying a file's operations in order
     Verify {
         /// The file that was loaded
         file: PathBuf,
-        /// Where the cluster, or one replica of it, is
+        /// URL of the cluster or of one replica
         #[arg(long, env = "DAYFLY_URL", default_value = "http://127.0.0.1:8080")]
         url: String,
-        /// The mark that the load was told to set, if it was
+        /// The key of the mark that `dayfly load` was configured to set, if any
         #[arg(long, value_name = "KEY")]
         mark: Option<String>,
-        /// How many differences to tell at most
+        /// Maximum number of differences to report
         #[arg(long, default_value_t = 10)]
         at_most: usize,
     },

@@ -15,20 +15,21 @@ use dayfly_tests::soak::faults::SoakFaultKind;
 use dayfly_tests::soak::run::{SoakProgress, run};
 use dayfly_tests::soak::settings::SoakSettings;
 
-/// A cluster of native replicas, functions and applications for Spin under load and faults
+/// Run a cluster of native, Lambda and Spin replicas under load and injected faults
 ///
-/// It needs a RabbitMQ, the programs and the packages: `cargo xtask soak` brings them. Ctrl-C ends
-/// it with the report. The exit code is 1 if anything was lost, wrong or growing.
+/// Requires RabbitMQ, the binaries and the packages, which `cargo xtask soak` provides. Ctrl-C
+/// stops the test and prints the report. Exits with 1 if it finds lost data, wrong values or
+/// resource growth.
 #[derive(Debug, Parser)]
 #[command(name = "soak", max_term_width = 100)]
 struct SoakArguments {
-    /// For how many minutes there is load
+    /// Duration of the load in minutes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=10_000))]
     minutes: u64,
-    /// Draws the same operations and faults again; without it, another one each time
+    /// Seed for reproducing the same operations and faults; random by default
     #[arg(long, value_name = "S")]
     seed: Option<u64>,
-    /// Only these kinds of faults, as the report calls them
+    /// Inject only these kinds of faults, named as in the report
     #[arg(long, value_name = "KIND", value_delimiter = ',', value_parser = SoakFaultKind::named)]
     only: Vec<&'static SoakFaultKind>,
     /// Print the report as JSON, with all samples

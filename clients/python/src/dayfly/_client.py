@@ -37,7 +37,7 @@ from ._values import (
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
 
-_USUAL_URL = "http://127.0.0.1:8080"
+_DEFAULT_URL = "http://127.0.0.1:8080"
 
 
 class _Database(Handles[M]):
@@ -83,10 +83,10 @@ class _Database(Handles[M]):
         """
         handles = list(handles)
         keys = [{"type": handle.type, "key": handle.key} for handle in handles]
-        answer = yield from self._requester.send(Request("POST", "/v1/read", body=to_json(keys)))
-        items = answer.body["values"]
+        response = yield from self._requester.send(Request("POST", "/v1/read", body=to_json(keys)))
+        items = response.body["values"]
         values = [handle._value(item) for handle, item in zip(handles, items, strict=True)]
-        return Reading(values, all("value" in item for item in items), answer.headers.get("dayfly-context"))
+        return Reading(values, all("value" in item for item in items), response.headers.get("dayfly-context"))
 
     @stream
     def items(self, prefix: str = "", *, type: str | None = None, page_size: int = 100) -> StreamPlan[Item]:
@@ -179,7 +179,7 @@ class Client(_Database[Blocking]):
 
     def __init__(
         self,
-        urls: str | Sequence[str] = _USUAL_URL,
+        urls: str | Sequence[str] = _DEFAULT_URL,
         *,
         http: httpx.Client | Callable[[], httpx.Client] | None = None,
         **settings: Unpack[Settings],
@@ -206,7 +206,7 @@ class AsyncClient(_Database[Asyncio]):
 
     def __init__(
         self,
-        urls: str | Sequence[str] = _USUAL_URL,
+        urls: str | Sequence[str] = _DEFAULT_URL,
         *,
         http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None = None,
         **settings: Unpack[Settings],

@@ -49,7 +49,7 @@ class Request:
 
 
 @dataclass
-class Answer:
+class Success:
     headers: httpx.Headers
     # Empty for a stream, a deletion, and a key that does not exist.
     body: dict[str, Any]
@@ -104,7 +104,7 @@ class Cluster:
             self.preferred = following
         return following
 
-    def attempt(self, index: int, request: Request, headers: dict[str, str], limit: float) -> Plan[Answer | Failure]:
+    def attempt(self, index: int, request: Request, headers: dict[str, str], limit: float) -> Plan[Success | Failure]:
         """Sends a request to one replica with a timeout of `limit` seconds.
 
         The body of a stream is left unread.
@@ -128,11 +128,11 @@ class Cluster:
             request.in_doubt = was_in_doubt
         return outcome
 
-    def _exchange(self, request: Request, send: Open, end: float) -> Plan[Answer | Failure]:
+    def _exchange(self, request: Request, send: Open, end: float) -> Plan[Success | Failure]:
         try:
             response: httpx.Response = yield send
             if request.is_stream and response.is_success and EVENTS in response.headers.get("content-type", ""):
-                return Answer(response.headers, {})
+                return Success(response.headers, {})
             content = bytearray()
             while (chunk := (yield Receive())) is not None:
                 content += chunk
@@ -142,7 +142,7 @@ class Cluster:
         except CONNECTION_ERRORS as error:
             is_down = isinstance(error, httpx.ConnectError)
             return Failure(repr(error), in_doubt=not isinstance(error, _NOT_SENT), is_down=is_down)
-        outcome = _judge(request, response, bytes(content))
+        outcome = _classify(request, response, bytes(content))
         if isinstance(outcome, Failure):
             outcome.replica = response.headers.get("dayfly-replica")
             outcome.is_complete = response.headers.get("dayfly-complete") != "false"
@@ -164,7 +164,7 @@ class Cluster:
         return headers
 
 
-def _judge(request: Request, response: httpx.Response, content: bytes) -> Answer | Failure:
+def _classify(request: Request, response: httpx.Response, content: bytes) -> Success | Failure:
     status, headers = response.status_code, response.headers
     is_unmodified = status == 304 and "if-none-match" in request.headers
     body = {} if status == 204 or is_unmodified else parse_object(content)
@@ -178,12 +178,12 @@ def _judge(request: Request, response: httpx.Response, content: bytes) -> Answer
     if body is not None and (is_success or code == "no_such_key"):
         if headers.get("dayfly-complete") == "false" and not request.is_write and request.path != "/v1/status":
             return Failure("the replica is still bootstrapping or backfilling the view")
-        return Answer(headers, body if is_success else {})
+        return Success(headers, body if is_success else {})
     invites_retry = code in ("too_many_waits", "no_rights") or (code and status == 503 and "retry-after" in headers)
     if status in (408, 429) or invites_retry:
         return Failure(message, status, code)
-    is_refusal = 300 <= status < 500 or code in ("store_full", "view_too_large")
-    return Failure(message, status, code, is_transient=not is_refusal, in_doubt=not is_refusal)
+    is_rejection = 300 <= status < 500 or code in ("store_full", "view_too_large")
+    return Failure(message, status, code, is_transient=not is_rejection, in_doubt=not is_rejection)
 
 
 def parse_object(content: bytes) -> dict[str, Any] | None:

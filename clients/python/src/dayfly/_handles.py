@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Generic
 from urllib.parse import quote
 
-from ._cluster import Answer, Request, check_seconds
+from ._cluster import Request, Success, check_seconds
 from ._drivers import Plan, StreamPlan, T
 from ._errors import OutcomeUnknown
 from ._methods import Bound, M, call, stream, write
@@ -45,9 +45,11 @@ class Handle(Bound[M], Generic[M, V]):
         """Returns the value, whether the key exists, its expiry, and the context for `observed`."""
         # Use /v1/read: unlike a 404, its response has a context even if the key does not exist.
         request = Request("POST", "/v1/read", body=to_json([{"type": self.type, "key": self.key}]))
-        answer = yield from read_whole(self._requester, self._path, self._requester.send(request))
-        [item] = answer.body.get("values", [answer.body])
-        return Reading(self._value(item), "value" in item, answer.headers.get("dayfly-context"), item.get("expires_at"))
+        response = yield from read_whole(self._requester, self._path, self._requester.send(request))
+        [item] = response.body.get("values", [response.body])
+        return Reading(
+            self._value(item), "value" in item, response.headers.get("dayfly-context"), item.get("expires_at")
+        )
 
     @call
     def until(self, bound: Any, *, timeout: float | None = None) -> Plan[V]:
@@ -86,7 +88,7 @@ class Handle(Bound[M], Generic[M, V]):
             raise OutcomeUnknown(f"the write was applied, but reading the new value failed: {error}") from error
         return self._value(body)
 
-    def _read_value(self, attempt: Plan[Answer], fields: str | None = None) -> Plan[V]:
+    def _read_value(self, attempt: Plan[Success], fields: str | None = None) -> Plan[V]:
         return self._value((yield from read_whole(self._requester, self._path, attempt, fields)).body)
 
     def _value(self, body: Mapping[str, V]) -> V:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from urllib.parse import quote
 
-from ._cluster import Answer, Cluster, Failure, Request
+from ._cluster import Cluster, Failure, Request, Success
 from ._drivers import Plan
 from ._lock import LOCK
 from ._session import EMPTY_TOKEN, Session
@@ -74,7 +74,7 @@ class LossDetector:
         # Any access token may read this path, and `if-none-match` avoids transferring the document.
         request = Request("GET", "/v1/openapi.json", headers={"dayfly-after": token, "if-none-match": "*"}, base=base)
         outcome = yield from self._cluster.attempt(index, request, {}, limit)
-        return None if isinstance(outcome, Answer) else outcome
+        return None if isinstance(outcome, Success) else outcome
 
     def check(self, session: Session, token: str, index: int, end: float) -> Plan[Finding]:
         """Finds out why a replica responded `not_yet` to this token. Stops at the time `end`."""
@@ -158,7 +158,7 @@ class LossDetector:
             return False
         request = Request("GET", "/readyz", base=self._root(index))
         ready = yield from self._cluster.attempt(index, request, {}, self._limit(end))
-        if isinstance(ready, Answer) or ready.status == 200 or ready.code == "not_stored":
+        if isinstance(ready, Success) or ready.status == 200 or ready.code == "not_stored":
             return True
         if ready.status == 503:
             survey.is_behind = True

@@ -2,13 +2,13 @@
 
 from typing import Any
 
-from ._cluster import Answer, Request
+from ._cluster import Request, Success
 from ._drivers import Plan
 from ._errors import Refused
 from ._retries import Requester
 
 
-def read_whole(requester: Requester, path: str, attempt: Plan[Answer], fields: str | None = None) -> Plan[Answer]:
+def read_whole(requester: Requester, path: str, attempt: Plan[Success], fields: str | None = None) -> Plan[Success]:
     """Runs a read of one key, and reads it in pages instead if its value is too large."""
     try:
         return (yield from attempt)
@@ -18,7 +18,7 @@ def read_whole(requester: Requester, path: str, attempt: Plan[Answer], fields: s
     return (yield from read_pages(requester, path, fields))
 
 
-def read_pages(requester: Requester, path: str, fields: str | None = None) -> Plan[Answer]:
+def read_pages(requester: Requester, path: str, fields: str | None = None) -> Plan[Success]:
     """Returns a response with the whole value, and the headers of the first page."""
     first = yield from requester.send(Request("GET", path, {"fields": fields, "after": ""}))
     yield from read_rest(requester, path, first.body, fields)

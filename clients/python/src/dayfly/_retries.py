@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from ._cluster import CONNECTION_ERRORS, EVENTS, Answer, Cluster, Failure, Request, parse_object
+from ._cluster import CONNECTION_ERRORS, EVENTS, Cluster, Failure, Request, Success, parse_object
 from ._drivers import Emit, Plan, Receive, Sleep, StreamPlan, T
 from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAhead, SessionLost, Unavailable
 from ._events import EventParser
@@ -34,7 +34,7 @@ class Requester:
     session: Session
     losses: LossDetector
 
-    def write(self, request: Request, options: RequestOptions) -> Plan[Answer]:
+    def write(self, request: Request, options: RequestOptions) -> Plan[Success]:
         if unknown := options.keys() - RequestOptions.__annotations__.keys():
             raise TypeError(f"unknown option: {', '.join(sorted(unknown))}")
         request.is_write = True
@@ -53,8 +53,8 @@ class Requester:
             _mark_retry(request)
         try:
             # Never drop a caller-supplied key: the caller may retry the call with it.
-            answer = yield from self._send_write(request, may_drop_key="idempotency_key" not in options)
-            self.session._join(answer.headers.get("dayfly-context"), answer.headers.get("dayfly-replica"))
+            response = yield from self._send_write(request, may_drop_key="idempotency_key" not in options)
+            self.session._join(response.headers.get("dayfly-context"), response.headers.get("dayfly-replica"))
         except Exception as error:
             # This includes errors of the caller's token callback, event hooks and transport.
             if request.in_doubt and not isinstance(error, OutcomeUnknown):
@@ -62,18 +62,18 @@ class Requester:
             raise
         if own and _RETRY not in request.headers:
             self.cluster.keys.release(own)
-        return answer
+        return response
 
-    def _send_write(self, request: Request, may_drop_key: bool) -> Plan[Answer]:
+    def _send_write(self, request: Request, may_drop_key: bool) -> Plan[Success]:
         try:
             return (yield from self.send(request))
-        except Refused as refusal:
-            if refusal.code != "needs_upgrade" or _KEY not in request.headers or not may_drop_key:
+        except Refused as rejection:
+            if rejection.code != "needs_upgrade" or _KEY not in request.headers or not may_drop_key:
                 raise
         del request.headers[_KEY]
         return (yield from self.send(request))
 
-    def until(self, path: str, bound: object, seconds: float) -> Plan[Answer]:
+    def until(self, path: str, bound: object, seconds: float) -> Plan[Success]:
         try:
             return (yield from self.send(Request("GET", path, {"until": to_json(bound)}), seconds))
         except Unavailable as error:
@@ -100,7 +100,7 @@ class Requester:
             self.cluster.leave(index)
             yield _backoff(empty_streams)
 
-    def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Answer]:
+    def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Success]:
         """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""
         cluster = self.cluster
         end = time.monotonic() + (cluster.deadline if poll_seconds is None else poll_seconds)
@@ -115,7 +115,7 @@ class Requester:
             if after and finding is not Finding.PRESENT:
                 wait = min(wait, _SESSION_WAIT_SECONDS)
             outcome = yield from self._attempt(index, request, after, wait, limit)
-            if isinstance(outcome, Answer):
+            if isinstance(outcome, Success):
                 cluster.preferred = index
                 self.losses.dismiss(after)
                 return outcome
@@ -155,7 +155,7 @@ class Requester:
         is_ahead = finding is Finding.MISSING or (finding is Finding.UNKNOWN and poll_seconds is None)
         raise _error(request, failures, bool(after), is_ahead)
 
-    def _attempt(self, index: int, request: Request, after: str, wait: int, limit: float) -> Plan[Answer | Failure]:
+    def _attempt(self, index: int, request: Request, after: str, wait: int, limit: float) -> Plan[Success | Failure]:
         if request.is_stream and after:
             # A replica that lacks the session's writes would open the stream and stay silent.
             failure = yield from self.losses.probe(index, after, self.cluster.timeout)

@@ -10,7 +10,8 @@ WRITERS_MAX = 16
 _VERSION = b"\x01"
 EMPTY_TOKEN = _VERSION.hex()
 _ID_BYTES = 16
-# A number up to 250 is one byte. A greater first byte gives the width of the little-endian number after it.
+# A number up to 250 is one byte. A larger first byte encodes the width of the little-endian number
+# that follows.
 _WIDTHS = {251: 2, 252: 4, 253: 8}
 
 
