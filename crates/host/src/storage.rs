@@ -31,7 +31,8 @@ use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_
 const SEPARATORS: [char; 2] = [':', '/'];
 /// The key suffix that marks a delta.
 const DELTA_SUFFIX: &str = "-delta";
-/// How many deltas and write frames may accumulate before a checkpoint replaces them.
+/// How many deltas (or write frames stored by older versions) may accumulate before a checkpoint
+/// replaces them.
 pub const WRITES_MAX: usize = 32;
 
 /// An asynchronous key-value store. Errors are human-readable messages.
@@ -61,7 +62,8 @@ pub struct KeyValueCheckpoints<V> {
     /// A unique instance id, which keeps this instance's keys distinct from all others.
     instance: String,
     next: Cell<u64>,
-    /// The stored values whose content this instance has merged. Only these may be deleted.
+    /// The stored values whose content this instance has merged into its state. Only these may be
+    /// deleted, because only their data is in this instance's checkpoints.
     known: RefCell<BTreeMap<String, KnownValue>>,
     /// The component's state version at the last checkpoint.
     version: Cell<u64>,
@@ -71,7 +73,8 @@ pub struct KeyValueCheckpoints<V> {
 
 struct KnownValue {
     bytes: usize,
-    /// The writers whose parts a checkpoint bundle contains. `None` for a delta or a write frame.
+    /// The ids of the writers whose data the value contains, if the value is part of a checkpoint.
+    /// `None` for a delta or a stored frame of writes.
     writers: Option<Writers>,
 }
 
@@ -83,7 +86,8 @@ pub struct LoadedValues {
     /// Delta chunks with their keys. Load them after the parts and after
     /// [`KeyValueCheckpoints::note_version`].
     pub deltas: Vec<(String, Vec<u8>)>,
-    /// Write frames to pass to `checkpoint.replay` after the parts are loaded.
+    /// Frames of writes, which older versions stored instead of deltas. Pass them to
+    /// `checkpoint.replay` after the parts are loaded.
     pub writes: Vec<Vec<u8>>,
     /// The keys of values that could not be decoded. They are never deleted.
     pub broken: Vec<String>,
@@ -147,8 +151,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         }
     }
 
-    /// Protects a value from compaction because the component rejected one of its parts, which may
-    /// come from a newer version.
+    /// Prevents compaction from deleting the value at `key`. Call this when the component rejects
+    /// part of the value, which may come from a newer version.
     pub fn preserve(&self, key: &str) {
         self.known.borrow_mut().remove(key);
     }
@@ -163,8 +167,9 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         self.replaces_all.set(true);
     }
 
-    /// Records the component's state version after the parts were loaded. Later changes, including
-    /// loaded deltas and replayed frames, count as missing from the checkpoint bundles.
+    /// Records the component's state version after the checkpoint parts were loaded. The next
+    /// checkpoint stores all changes after this version, including deltas and frames that are
+    /// loaded later.
     pub fn note_version(&self, version: u64) {
         self.version.set(version);
     }
@@ -187,13 +192,13 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         self.known.borrow().values().filter(|value| value.writers.is_none()).count() >= WRITES_MAX
     }
 
-    /// Returns whether a stored bundle contains a retired writer. `retired` calls the component's
-    /// `folding.retired`.
+    /// Returns whether a stored checkpoint value contains data of a retired (garbage-collected)
+    /// writer, and so needs rewriting. `retired` calls the component's `folding.retired`.
     pub fn has_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> bool {
         !self.retired_writers(retired).is_empty()
     }
 
-    /// Returns the retired writers that appear in known bundles.
+    /// Returns the garbage-collected writers that still appear in the known checkpoint values.
     fn retired_writers(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Writers {
         let named: Writers = self.known.borrow().values().filter_map(|value| value.writers.clone()).flatten().collect();
         retired(&Vec::from_iter(named)).into_iter().collect()
@@ -201,12 +206,9 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
 
     /// Writes a checkpoint, and returns the number of bytes stored.
     ///
-    /// Stores the changes since the last checkpoint, and compacts bundles that are small or contain
-    /// a retired writer. `save` and `retired` call the component's `checkpoint.save` and
-    /// `folding.retired`.
-    ///
-    /// # Errors
-    /// Fails if the store does. No data is lost, since the next call stores the remaining changes.
+    /// Stores the changes since the last checkpoint, and compacts stored values that are small or
+    /// contain data of a garbage-collected writer. `save` and `retired` call the component's
+    /// `checkpoint.save` and `folding.retired`.
     pub async fn bundle(
         &self,
         mut save: impl FnMut(u64) -> SavedParts,
@@ -219,7 +221,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
             self.version.set(changed.version);
             return Ok(0);
         }
-        // Both saves see the same state, because there is no `await` between them.
+        // Get the whole state (the changes since version 0). It is consistent with `changed`,
+        // because no `await` lies between the two `save` calls.
         let SavedParts { version, parts } = save(0);
         let part_bytes = parts.iter().map(|part| (part.key.clone(), part.stored_bytes())).collect();
         let unsaved_bytes = changed.parts.iter().map(BundlePart::stored_bytes).sum();
@@ -242,8 +245,9 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         Ok(stored)
     }
 
-    /// Returns what a checkpoint rewrites, and the keys of the values that it replaces. These
-    /// include all deltas and frames, whose changes are in the unsaved parts.
+    /// Returns the writers whose data the next checkpoint rewrites, and the keys of the stored
+    /// values that can then be deleted. These include all deltas and write frames, because the
+    /// checkpoint contains their changes.
     fn plan(&self, state: &LiveState<'_>) -> (Rewrite, Vec<String>) {
         let known = self.known.borrow();
         let blobs = known.iter().map(|(key, value)| Blob { key, bytes: value.bytes, writers: value.writers.as_ref() });
@@ -267,8 +271,9 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         format!("dayfly{separator}{}{separator}{kind}{separator}", self.cluster)
     }
 
-    /// Returns `Some(true)` for the key of a write frame, `Some(false)` for a bundle, and `None`
-    /// for a key that does not belong to this cluster.
+    /// Classifies a store key: `Some(true)` for a frame of writes from an older version,
+    /// `Some(false)` for a checkpoint or delta, and `None` for a key that does not belong to this
+    /// cluster.
     fn is_write(&self, key: &str) -> Option<bool> {
         let has_prefix =
             |kind: &str| SEPARATORS.iter().any(|separator| key.starts_with(&self.prefix(kind, *separator)));

@@ -19,8 +19,8 @@ use dayfly_engine::{CheckpointError, CheckpointStore, DirectoryLock, DirectorySt
 use dayfly_host::settings::is_name;
 use tracing::{info, warn};
 
-/// Separates the replica name from a unique suffix in an adopted directory's name. Replica names
-/// cannot contain this character.
+/// Separates the replica name from a unique suffix when a stopped replica's directory is renamed
+/// for adoption by a new replica. Replica names cannot contain this character.
 const ADOPTED_SEPARATOR: char = '~';
 /// The maximum length of a replica name.
 const NAME_MAX: usize = 64;
@@ -30,8 +30,9 @@ const NAME_MAX: usize = 64;
 #[derive(Debug)]
 pub struct ClusterDataDirectory {
     lock: DirectoryLock,
-    /// The copied directories whose state this process has already saved. The lock also serializes
-    /// adoption, so that no other replica can claim a directory between its check and its rename.
+    /// The user-made copies of replica directories whose state this process has already loaded and
+    /// saved. The mutex also serializes taking over abandoned directories, so that two replicas
+    /// cannot claim the same one.
     adoption: Mutex<BTreeSet<PathBuf>>,
 }
 
@@ -55,8 +56,9 @@ impl ClusterDataDirectory {
         lock.try_writing()?;
         let data_directory = Self { lock, adoption: Mutex::default() };
         for path in replicas_in(data_directory.lock.path())? {
-            // `dayfly node` and older versions lock only the subdirectory. If it is locked, `take`
-            // produces the error that names the owner.
+            // `dayfly node` and older versions lock only a replica's subdirectory, so check each
+            // one. If a subdirectory is locked, call `take` to get an error that names the lock's
+            // owner.
             if let Ok(None) = DirectoryLock::try_take(&path) {
                 DirectoryLock::take(path)?;
             }
@@ -64,8 +66,8 @@ impl ClusterDataDirectory {
         Ok(data_directory)
     }
 
-    /// Returns the checkpoint store for a new replica: its own subdirectory plus all abandoned
-    /// ones. Blocks on disk I/O.
+    /// Returns the checkpoint store for a new replica, which saves to the replica's own
+    /// subdirectory and also loads those left by stopped replicas. Blocks on disk I/O.
     pub fn checkpoint_store(self: &Arc<Self>, name: &str) -> AdoptingStore {
         let known = locked(&self.adoption);
         let mut directories = AdoptedDirectories::default();
@@ -165,7 +167,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The checkpoint store of one replica, which also loads the directories that it has adopted.
+/// The checkpoint store of one replica. Besides the replica's own directory, it loads the
+/// directories taken over (adopted) from stopped replicas.
 #[derive(Debug)]
 pub struct AdoptingStore {
     data_directory: Arc<ClusterDataDirectory>,
@@ -177,11 +180,13 @@ pub struct AdoptingStore {
 struct AdoptedDirectories {
     /// The replica's own directory, or `None` if it could not be created yet.
     own: Option<DirectoryStore>,
-    /// Abandoned directories, which are deleted once their state is saved in `own`.
+    /// Directories taken over from stopped replicas, which are deleted once their state is saved in
+    /// `own`.
     adopted: Vec<DirectoryStore>,
-    /// Copied directories, which are loaded but never modified. Cleared after the first save.
+    /// User-made copies of replica directories, which are loaded but never modified. The list is
+    /// cleared after the first save.
     copies: Vec<DirectoryStore>,
-    /// The errors for directories that could not be adopted.
+    /// The errors for stopped replicas' directories, or copies of them, that could not be opened.
     unread: Vec<CheckpointError>,
 }
 
@@ -230,8 +235,8 @@ impl CheckpointStore for AdoptingStore {
     fn store(&self, parts: Vec<Part>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(async move {
             let own = self.own().await?;
-            // The first save after a load contains the whole state (`checkpoint.save` from version
-            // 0), including the adopted data, so the adopted directories can be deleted with it.
+            // The first save after a load contains the whole state, including the data loaded from
+            // stopped replicas' directories, so those directories can be deleted once it is stored.
             let adopted = locked(&self.directories).adopted.clone();
             for error in own.store_all(parts, adopted).await? {
                 warn!("{} (its contents are now saved elsewhere)", error.0);
@@ -249,7 +254,8 @@ impl CheckpointStore for AdoptingStore {
         })
     }
 
-    // Only our own keys are listed, because adopted directories are deleted as a whole.
+    // List only the keys in the replica's own directory. Directories taken over from stopped
+    // replicas are deleted as a whole, not key by key.
     fn keys(&self) -> Vec<String> {
         locked(&self.directories).own.as_ref().map(CheckpointStore::keys).unwrap_or_default()
     }
@@ -297,7 +303,8 @@ mod tests {
         let directory = ScratchPath::new("inherited");
         let data_directory = Arc::new(ClusterDataDirectory::open(&*directory).expect("it can be made"));
         {
-            // Both replicas are alive at the same time, so neither adopts the other's directory.
+            // Open both stores at once, so that neither replica treats the other's directory as
+            // abandoned and takes it over.
             let stores = ["a-1", "a-2"].map(|name| (data_directory.checkpoint_store(name), name));
             for (store, name) in &stores {
                 store.store(vec![part(name)]).await.expect("it can be written");
@@ -306,7 +313,8 @@ mod tests {
         let short_lived = data_directory.checkpoint_store("a-1");
         assert_eq!(keys(&short_lived.load().await.expect("it can be read")), ["a-1", "a-2"]);
         drop(short_lived);
-        // The adopting replica died before its first save, so the next replica adopts the data.
+        // `short_lived` took over both directories but was dropped before saving, so the next
+        // replica must still find their data.
         let store = data_directory.checkpoint_store("a-3");
         let loaded = store.load().await.expect("it can be read");
         assert_eq!(keys(&loaded), ["a-1", "a-2"]);

@@ -117,8 +117,8 @@ impl LocalPlatform {
             (assigned, self.begin_for_queue(&mut state))
         };
         for (waiter, replica) in assigned {
-            // If the waiter has just gone, the permit is dropped here and passes to the next
-            // request.
+            // If the request was cancelled meanwhile, the send fails and the permit is dropped,
+            // which frees the replica for the next request.
             drop(waiter.sender.send(Ok(ReplicaPermit { platform: Arc::clone(self), replica })));
         }
         for start in starts {
@@ -176,11 +176,11 @@ impl LocalPlatformState {
         assigned
     }
 
-    /// Chooses a replica for a request that names none, and returns its key in `free`.
+    /// Chooses a replica for a request that may go to any replica, and returns its key in `free`.
     ///
-    /// Prefers the most recently used complete replica, and an awake one over a frozen one. A
-    /// bootstrapping replica would report existing keys as missing, so it is only chosen if no
-    /// complete replica is alive.
+    /// Prefers the most recently used complete (fully bootstrapped) replica, and an awake one over
+    /// a frozen one. A bootstrapping replica would report existing keys as missing, so it is only
+    /// chosen if no complete replica is alive.
     fn choose_replica(&self) -> Option<i64> {
         let (mut frozen, mut bootstrapping, mut bootstrapping_frozen) = (None, None, None);
         for (used, name) in self.free.iter().rev() {
@@ -201,7 +201,8 @@ impl LocalPlatformState {
         }
     }
 
-    /// Returns a permit and marks the replica as most recently used, unless it has stopped.
+    /// Frees one request slot of the named replica and marks the replica as most recently used.
+    /// Does nothing if the replica has stopped.
     pub(crate) fn release(&mut self, name: &str) {
         let Some(slot) = self.slots.get_mut(name).filter(|slot| slot.kill_reason.is_none() && !slot.has_ended()) else {
             return;
@@ -302,7 +303,8 @@ mod tests {
             let mut second = Box::pin(platform.acquire_permit(None, deadline));
             let mut third = pin!(platform.acquire_permit(name, deadline));
             assert!(!is_done(second.as_mut()).await && !is_done(third.as_mut()).await);
-            // The second request receives the permit, but is dropped before it is polled again.
+            // Releasing the permit hands it to `second`. Cancel `second` before it can use the
+            // permit, which must then pass on to `third`.
             drop(permit);
             drop(second);
             assert!(timeout_at(deadline, third).await.is_ok_and(|permit| permit.is_ok()));

@@ -24,12 +24,13 @@ use tracing::warn;
 use super::platform::LocalPlatform;
 use super::stats::RosterEntry;
 
-/// How a keeper maintains an ephemeral cluster.
+/// Settings for the keeper, the scheduler that wakes frozen replicas and replaces old ones.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LocalKeeperPolicy {
     /// The approximate interval at which each frozen replica is woken.
     pub wake_within: Duration,
-    /// The minimum number of complete replicas to keep awake.
+    /// The minimum number of fully bootstrapped replicas to keep awake, so that new replicas can
+    /// copy the database from them.
     pub awake_min: usize,
     /// The age at which a replica is no longer woken, so that the platform reclaims it.
     pub renew_age: Duration,
@@ -38,25 +39,30 @@ pub struct LocalKeeperPolicy {
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time for which a bootstrapping replica is kept awake.
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
-/// At most one in this many of a region's replicas is retired at a time.
+/// Limits how many replicas are replaced at once: with a value of N, one in N of a region's
+/// replicas, rounded up.
 const RENEWED_AT_ONCE: usize = 4;
 
 /// Starts and wakes replicas, so that the database outlives each of them.
 pub struct LocalKeeper {
     platform: Arc<LocalPlatform>,
-    /// The wake policy. With `None`, the keeper only replaces lost replicas.
+    /// When to wake frozen replicas. With `None`, no replica is woken, and lost replicas are only
+    /// replaced.
     policy: Option<LocalKeeperPolicy>,
-    /// The replicas that have reported being complete.
+    /// The replicas that have reported that they finished bootstrapping.
     complete: BTreeSet<String>,
-    /// The replicas that are no longer woken, so that they get reclaimed.
+    /// The old replicas that are deliberately left frozen, so that the platform reclaims them as
+    /// idle.
     retired: BTreeSet<String>,
-    /// The fractional number of wakes per region that is carried over to the next round.
+    /// The fraction of a wake-up that each region has accrued, carried over to the next scheduling
+    /// pass.
     due: Vec<f64>,
     last_round: Instant,
 }
 
 impl LocalKeeper {
-    /// Creates a keeper. Only ephemeral clusters have a policy.
+    /// Creates the scheduler that keeps the platform's replicas alive. `policy` is `None` if
+    /// replicas are never frozen.
     pub fn new(platform: Arc<LocalPlatform>, policy: Option<LocalKeeperPolicy>) -> Self {
         let due = vec![0.0; platform.settings.regions.len()];
         Self { platform, policy, complete: BTreeSet::new(), retired: BTreeSet::new(), due, last_round: Instant::now() }
@@ -87,7 +93,8 @@ impl LocalKeeper {
         self.start_missing(&roster);
     }
 
-    /// Retires the oldest replica of each region if enough others are complete (rule 4).
+    /// Stops waking the oldest replica of each region once it reaches `renew_age`, provided that
+    /// enough other replicas hold the whole database.
     fn retire(&mut self, roster: &[RosterEntry], policy: LocalKeeperPolicy) {
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let here = || roster.iter().filter(move |entry| entry.region == region);
@@ -103,8 +110,8 @@ impl LocalKeeper {
         }
     }
 
-    /// Wakes bootstrapping replicas, enough complete ones, and those whose turn has come (rules 1
-    /// to 3).
+    /// Wakes replicas that are still bootstrapping, enough bootstrapped ones to reach `awake_min`,
+    /// and the longest-frozen ones in rotation.
     async fn wake(&mut self, roster: &[RosterEntry], policy: LocalKeeperPolicy) {
         let mut wake: BTreeSet<&str> = BTreeSet::new();
         let kept = || roster.iter().filter(|entry| !self.retired.contains(&entry.name));
@@ -115,7 +122,8 @@ impl LocalKeeper {
             }
         }
         let is_complete = |entry: &&RosterEntry| self.complete.contains(&entry.name);
-        // Retired replicas count too, since they can serve a bootstrap while they are awake.
+        // Count replicas that are being phased out too, since new replicas can copy the database
+        // from them while they are awake.
         let awake = roster.iter().filter(is_complete).filter(|entry| entry.frozen_for.is_none()).count();
         let longest_frozen = |mut entries: Vec<&'_ RosterEntry>| -> Vec<String> {
             entries.retain(|entry| entry.frozen_for.is_some());
@@ -125,8 +133,8 @@ impl LocalKeeper {
         let mut chosen: Vec<String> = Vec::new();
         let frozen = longest_frozen(kept().filter(is_complete).collect());
         chosen.extend(frozen.into_iter().take(policy.awake_min.saturating_sub(awake)));
-        // As a last resort, wake any replica, even a retired one, so that new replicas can
-        // bootstrap.
+        // No bootstrapped replica is awake or about to be. Wake any replica, even one that is being
+        // phased out, so that new replicas have a peer to copy the database from.
         if awake == 0 && chosen.is_empty() {
             let complete: Vec<&RosterEntry> = roster.iter().filter(is_complete).collect();
             let candidates = if complete.is_empty() { roster.iter().collect() } else { complete };
@@ -151,8 +159,8 @@ impl LocalKeeper {
         woken.join_all().await;
     }
 
-    /// Starts replicas in regions below their target (rule 1). Starts run in the background, and a
-    /// failed one is retried in the next round.
+    /// Starts replicas in regions that are below their target count. Starts run in the background,
+    /// and a failed one is retried on the next call.
     fn start_missing(&self, roster: &[RosterEntry]) {
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let stays = |entry: &&RosterEntry| !entry.is_overdue && !self.retired.contains(&entry.name);

@@ -91,17 +91,19 @@ pub struct LocalPlatform {
 
 pub(crate) struct LocalPlatformState {
     pub(crate) slots: BTreeMap<String, ReplicaSlot>,
-    /// The replicas that can accept a request, keyed by their `used` value.
+    /// The names of the replicas that can accept a request, keyed by their most-recently-used rank
+    /// (`ReplicaSlot::used`).
     pub(crate) free: BTreeMap<i64, String>,
     /// The requests waiting for a replica, keyed by ticket number in arrival order.
     pub(crate) queue: BTreeMap<u64, QueuedRequest>,
     /// The last ticket number that was issued.
     pub(crate) last_ticket: u64,
-    /// The number of replicas per region that are starting and have no slot yet.
+    /// The number of replicas per region that are starting and are not in `slots` yet.
     pub(crate) starting: Vec<usize>,
-    /// The last `used` value assigned after a request. Counts up from zero.
+    /// The latest most-recently-used rank given to a replica after a request. Counts up from zero.
     pub(crate) uses: i64,
-    /// The last `used` value assigned to a new replica. Counts down from zero.
+    /// The latest rank given to a new replica. Counts down from zero, so that new replicas rank
+    /// below all that have served a request.
     pub(crate) unused: i64,
     pub(crate) names: u64,
     pub(crate) rng: Rng,
@@ -115,7 +117,7 @@ pub(crate) struct LocalPlatformState {
 }
 
 impl LocalPlatform {
-    /// Creates a platform without replicas. [`Self::found`] starts them.
+    /// Creates a platform without replicas. Call `start_cluster` to start them.
     pub fn new(
         runtime: Runtime,
         broker: Arc<dyn Broker>,
@@ -161,25 +163,28 @@ impl LocalPlatform {
         Some(Arc::new(checkpoint_store))
     }
 
-    /// Records whether an awake replica is complete, so that this is still known when it is frozen.
+    /// Caches whether an awake replica has finished bootstrapping, so that this is still known
+    /// while the replica is frozen.
     pub(crate) fn note_report(self: &Arc<Self>, name: &str, report: &Report) {
         let mut state = self.lock();
         let Some(slot) = state.slots.get_mut(name) else { return };
         let was_complete = slot.complete;
         match report.phase {
             Phase::Awake { .. } => slot.complete = report.complete,
-            // A frozen replica keeps its last value, and `remove_stopped` handles stopped replicas.
+            // Keep the cached flag while the replica is frozen. `remove_stopped` handles stopped
+            // replicas.
             Phase::Frozen | Phase::Ended(_) => {}
         }
         let has_changed = slot.complete != was_complete;
         drop(state);
-        // Queued requests may be waiting for a complete replica.
+        // Queued requests may be waiting for a replica to finish bootstrapping, so dispatch again.
         if has_changed {
             self.dispatch();
         }
     }
 
-    /// Removes a stopped replica from the platform, updates the statistics and notifies the keeper.
+    /// Removes a stopped replica from the platform, updates the statistics and notifies the
+    /// scheduler that starts replacements.
     pub(crate) fn remove_stopped(self: &Arc<Self>, name: &str, ended: &Ended) {
         let mut state = self.lock();
         let Some(slot) = state.slots.remove(name) else { return };
@@ -196,7 +201,8 @@ impl LocalPlatform {
                 error!(replica = name, "replica lost: {ended}");
             }
         }
-        // Use the replicas' live reports, as the reaper does, because the cached flags may lag.
+        // Check whether this was the last replica with the whole database. `is_complete` reads the
+        // other replicas' live reports, because their cached `complete` flags may lag.
         let was_last = slot.complete && !state.slots.values().any(ReplicaSlot::is_complete) && !state.closed;
         state.stats.complete_losses += u64::from(was_last);
         if state.slots.is_empty() && !state.closed {

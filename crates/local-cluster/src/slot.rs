@@ -23,8 +23,8 @@ pub struct ReplicaSlot {
     pub dies_at: Option<Instant>,
     /// When the replica was first observed to be frozen, or `None` while it is awake.
     pub frozen_since: Option<Instant>,
-    /// The end of the period reserved by `POST /v1/wake`. Until then, other wake requests prefer a
-    /// different replica.
+    /// Until when a `POST /v1/wake` request keeps this replica awake. Until then, other wake
+    /// requests prefer a different replica.
     pub kept_until: Option<Instant>,
     /// Whether the replica has loaded the stored state and woken once, so that it can serve
     /// requests.

@@ -14,11 +14,13 @@ use super::slot::ReplicaSlot;
 const STARTS_AT_ONCE: usize = 32;
 /// How long the first replica may take to start before waiting clients are notified of the delay.
 pub const STARTUP_NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// How long to wait for the first replica to become complete, as a multiple of the bootstrap
-/// timeout. If it takes longer, it is bootstrapping from remote peers, and the others start anyway.
+/// How long to wait for the first replica to finish bootstrapping, as a multiple of the bootstrap
+/// timeout. A replica that takes longer is copying from remote peers, and the other replicas start
+/// without waiting.
 const FIRST_REPLICA_TIMEOUT_FACTOR: u32 = 3;
 
-/// A replica start in progress. It counts in `starting` until it gets a slot or is dropped.
+/// A replica start in progress. It is counted in `LocalPlatformState::starting` until the replica
+/// is registered or this value is dropped.
 pub(crate) struct PendingReplicaStart {
     platform: Arc<LocalPlatform>,
     region: usize,
@@ -63,7 +65,8 @@ impl LocalPlatform {
         }
         let mut state = self.lock();
         state.is_started = true;
-        // Start the lifetimes only now, so that a slow startup does not count against them.
+        // Start the countdowns to the random kills only now, so that a slow startup does not
+        // shorten the replicas' lives.
         let LocalPlatformState { slots, rng, .. } = &mut *state;
         slots.values_mut().for_each(|slot| slot.set_lifetime(self.lifetime(rng)));
         drop(state);
@@ -131,8 +134,8 @@ impl LocalPlatform {
         if founder {
             config.bootstrap_ms = 0;
         } else if state.slots.values().any(|slot| slot.complete) {
-            // A complete replica exists but may be frozen or busy, so use the longer bootstrap
-            // timeout.
+            // A local replica has the whole database, but may be frozen or busy, so wait longer for
+            // it to serve the bootstrap.
             config.bootstrap_ms = SERVED_MS;
         }
         PendingReplicaStart { platform: Arc::clone(self), region, options, is_enrolled: false }
@@ -177,8 +180,8 @@ impl PendingReplicaStart {
             }
         });
         platform.wake(&name).await;
-        // Wait until the stored state is loaded. If the replica stops instead, the task above
-        // removes it.
+        // Wait for the first wake-up, which means that the stored state is loaded. If the replica
+        // stops instead, the task that awaits `ended` removes it from the platform.
         let _ = replica.watch().wait_for(|report| report.wakes > 0 || matches!(report.phase, Phase::Ended(_))).await;
         platform.admit(&name);
         platform.dispatch();

@@ -18,8 +18,8 @@ pub struct ClusterStats {
     pub lost: u64,
     /// Live replicas that had finished bootstrapping when they were last awake.
     pub complete: usize,
-    /// How often the last complete replica stopped. Data that no other replica had received was
-    /// then lost, unless it was in a checkpoint or the broker log.
+    /// How often the last replica with the whole database stopped. Data that no other replica had
+    /// received was then lost, unless it was in a checkpoint or the broker log.
     pub complete_losses: u64,
     pub extinctions: u64,
 }
@@ -70,7 +70,8 @@ impl ClientTrafficCounters {
     }
 }
 
-/// A snapshot of one live replica, as input for the keeper.
+/// A snapshot of one live replica, from which `LocalKeeper` decides which replicas to wake or
+/// replace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RosterEntry {
     pub name: String,

@@ -27,7 +27,8 @@ impl LocalPlatform {
         mean_life.map(|mean| lifetime(mean, random.next_f64()))
     }
 
-    /// Kills idle and expired replicas until the platform is closed. It never calls into a replica.
+    /// Kills replicas that have been frozen too long or have reached the end of their random
+    /// lifetime. Runs until the platform is closed.
     pub async fn reap(self: Arc<Self>) {
         let Some(mortality) = self.settings.kill_policy else { return };
         let mut last = std::time::Instant::now();
@@ -85,8 +86,9 @@ impl LocalPlatform {
     /// Describes the data that would be lost if the process exited now, or returns `None` if no
     /// loss is known.
     pub async fn data_at_risk(&self) -> Option<String> {
-        // Both sources are needed: the report counts unsent writes only once a replica starts to
-        // leave, and a replica that is saving does not respond to status requests.
+        // Prefer each replica's live status, since its report counts unsent writes only once
+        // shutdown has begun. Fall back to the report, since a replica that is saving does not
+        // respond to status requests.
         let statuses: BTreeMap<String, StatusMetrics> = self.statuses().await.into_iter().collect();
         let (stores, is_leaving) = (self.settings.stores(), self.lock().closed);
         let (mut unstored, mut unsent) = (0, 0);
@@ -138,10 +140,10 @@ impl LocalPlatformState {
         living.filter_map(|(name, slot)| Some((name.clone(), reason(slot)?))).collect()
     }
 
-    /// Kills a replica, unless it is complete and no other complete replica is awake.
+    /// Kills a replica, unless it has the whole database and no other awake replica does.
     ///
-    /// In that case it lives until another replica has bootstrapped from it. Frozen replicas do not
-    /// count, because their inboxes may have overflowed since they froze.
+    /// Such a replica is spared until another has copied the database from it. Frozen replicas do
+    /// not count as copies, because their inboxes may have overflowed since they froze.
     fn end(&mut self, name: &str, reason: KillReason) {
         let is_complete = |slot: &ReplicaSlot| slot.kill_reason.is_none() && slot.is_complete();
         let is_needed = self.slots.get(name).is_some_and(is_complete)

@@ -91,8 +91,8 @@ impl LocalPlatform {
                 }
                 state.slots.values_mut().for_each(|slot| slot.update_frozen_since(now));
                 let has_room = state.slots.len() + state.starting.iter().sum::<usize>() < self.settings.replicas_max;
-                // Rank unreserved replicas first, longest-frozen first, then reserved ones by
-                // reservation end.
+                // Prefer replicas that no other wake request has reserved, longest-frozen first.
+                // Among reserved replicas, prefer the one whose reservation ends first.
                 let rank = |slot: &&mut ReplicaSlot| {
                     let held = slot.kept_until.filter(|until| *until > now);
                     (held, slot.frozen_since.is_none(), slot.frozen_since)

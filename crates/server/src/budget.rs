@@ -12,13 +12,14 @@ use hyper::body::Bytes;
 
 use super::HttpServerError;
 
-/// A body up to this size is not charged.
+/// A body up to this size does not count against the memory budget.
 pub const FREE_BYTES: usize = 16 * 1024;
 
 pub struct Budget {
     limit: usize,
     used: AtomicUsize,
-    /// The watch responses that are currently charged, keyed by their memory address.
+    /// The watch responses that currently count against the budget, keyed by memory address so that
+    /// a response shared by many watchers counts once.
     shared: Mutex<HashMap<usize, Weak<SharedResponse>>>,
 }
 
@@ -57,7 +58,8 @@ impl Budget {
         Charge { budget: Arc::clone(self), bytes }
     }
 
-    /// Keeps a body charged until it has been sent.
+    /// Wraps a response body so that its size counts against the budget until the returned `Bytes`
+    /// is dropped.
     pub fn hold(self: &Arc<Self>, body: Vec<u8>) -> Bytes {
         if body.len() <= FREE_BYTES {
             return body.into();
@@ -111,7 +113,8 @@ impl Drop for Charge {
 impl Drop for SharedResponse {
     fn drop(&mut self) {
         let (mut all, address) = (self.charge.budget.lock(), address(&self.response));
-        // Another watcher may have shared the same response again meanwhile.
+        // Remove the map entry only if it is dead: another watcher may have registered the same
+        // response again before the lock was taken.
         if all.get(&address).is_some_and(|shared| shared.strong_count() == 0) {
             all.remove(&address);
         }

@@ -79,7 +79,7 @@ fn is_awake(report: &Report) -> bool {
 pub async fn follow(replica: Replica, mut on_report: impl FnMut(&Report)) {
     let name = replica.name().to_owned();
     let mut reports = replica.news();
-    // Holding the handle would keep the replica alive.
+    // Drop the replica handle, or this task would keep the replica alive.
     drop(replica);
     let mut last = Report { connected: true, ..Report::default() };
     loop {
@@ -99,7 +99,8 @@ pub async fn follow(replica: Replica, mut on_report: impl FnMut(&Report)) {
 fn log_changes(replica: &str, last: &Report, now: &Report) {
     log_storage_changes(replica, last, now);
     match &now.phase {
-        // The caller that requested the graceful shutdown logs it.
+        // Log nothing for a graceful shutdown, because the code that requested the shutdown logs
+        // it.
         Phase::Ended(Ended::Left) => return,
         Phase::Ended(ended) => {
             info!(replica, "stopped: {ended}");
@@ -109,8 +110,8 @@ fn log_changes(replica: &str, last: &Report, now: &Report) {
         Phase::Awake { .. } | Phase::Frozen => {}
     }
     if now.freeze_gaps > last.freeze_gaps {
-        // Only the maximum is reported, so the pause's length is known only if it set a new
-        // maximum.
+        // The report contains only the longest pause so far, so the length of this pause is known
+        // only if that maximum has grown.
         if now.freeze_gap_ms_max > last.freeze_gap_ms_max {
             info!(replica, "the process was paused for {:.1} s", now.freeze_gap_ms_max as f64 / 1_000.0);
         } else {
@@ -168,7 +169,8 @@ fn log_storage_changes(replica: &str, last: &Report, now: &Report) {
         None => {}
     }
     if !is_awake(now) {
-        // A frozen replica does not retry, so it must not hold back the recovery message.
+        // Recovery is logged only when `failing` is empty. A frozen replica does not retry its
+        // save, so remove it from the set.
         storage_log.failing.remove(replica);
     }
 }

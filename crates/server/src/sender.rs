@@ -28,10 +28,11 @@ pub struct ResponseSender {
 }
 
 impl ResponseSender {
-    /// Starts the sender thread.
+    /// Starts the thread that writes responses to sockets.
     ///
-    /// `takes_writes` should be false if writes wait for the broker. Their responses become ready
-    /// when the main thread is mostly idle, so batching them would only add latency.
+    /// `takes_writes` selects whether the thread also sends responses to write requests. Pass
+    /// `false` if those wait for the broker: they become ready when the main thread is mostly idle,
+    /// so batching them would only add latency.
     pub fn start(takes_writes: bool) -> io::Result<Self> {
         let send = |batch: Batch| batch.iter().for_each(|outgoing| outgoing.send());
         let (to_thread, batches) = sync_channel(1);
@@ -59,8 +60,9 @@ impl ResponseSender {
 /// The write half of a socket, shared between its connection task and the sender thread.
 pub struct SharedWriteHalf {
     state: Mutex<WriteHalfState>,
-    /// Set when the sender could not write everything, so the connection must write the rest. It is
-    /// outside the mutex because the sender holds that while writing.
+    /// Set when the sender thread could not write all bytes, so the connection task must write the
+    /// rest. The flag is outside the mutex so that it can be read while the sender thread is
+    /// writing.
     is_stuck: AtomicBool,
     is_write_response: AtomicBool,
 }
@@ -84,7 +86,8 @@ impl SharedWriteHalf {
         self.is_write_response.store(!method.is_safe(), Ordering::Relaxed);
     }
 
-    /// Queues `bytes` for the sender, or writes them directly if no sender takes them.
+    /// Queues `bytes` for the sender thread. Writes them directly if there is no such thread, or if
+    /// it does not handle this kind of response.
     pub fn poll_write(
         self: &Arc<Self>,
         cx: &mut Context<'_>,
@@ -132,8 +135,8 @@ impl SharedWriteHalf {
         Poll::Ready(Ok(guard))
     }
 
-    /// Makes one non-blocking write attempt. On failure the connection task is woken to retry, and
-    /// sees any error itself.
+    /// Makes one non-blocking attempt to write the buffered bytes. If some remain, wakes the
+    /// connection task, which retries and handles any socket error.
     fn send(&self) {
         let WriteHalfState { half, unsent, connection } = &mut *self.lock();
         if unsent.is_empty() {

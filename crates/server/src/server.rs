@@ -46,15 +46,16 @@ pub trait ReplicaBackend: Clone + Send + Sync + 'static {
         request: contract::Request,
     ) -> impl Future<Output = Result<Watched, HttpServerError>> + Send;
 
-    /// Keeps the named replica awake for `period`. Without a name, it chooses a replica that no
-    /// other wake request holds, or starts one.
+    /// Keeps the named replica awake for `period`. Without a name, chooses a replica that no other
+    /// wake request is keeping awake, or starts a new one.
     fn wake(&self, name: Option<&str>, period: Duration)
     -> impl Future<Output = Result<Woken, HttpServerError>> + Send;
 
     /// Returns whether any replica is alive, for `/healthz`.
     fn is_alive(&self) -> bool;
 
-    /// Returns whether a complete, connected replica can serve requests, for `/readyz`.
+    /// Returns whether a bootstrapped replica with a broker connection can serve requests, for
+    /// `/readyz`.
     fn readiness(&self) -> Readiness;
 
     /// Renders the body of `/metrics`.

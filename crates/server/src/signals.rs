@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Identical signals within this window count as one, because `timeout` signals both the process
-/// and its process group.
+/// Identical signals within this window count as one. The `timeout` command signals both the
+/// process and its process group, which must not look like a second Ctrl-C.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
 /// Listens for SIGINT (Ctrl-C) and SIGTERM.

@@ -86,8 +86,9 @@ impl AsyncWrite for Socket {
         true
     }
 
-    /// Flushes only if the sender failed to write everything. hyper flushes on every wakeup, so an
-    /// unconditional flush would bypass the sender.
+    /// Flushes only if the sender thread failed to write everything. hyper flushes on every wakeup,
+    /// so an unconditional flush would write the buffered bytes here before the sender thread
+    /// could.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.outgoing.is_stuck() {
             return Poll::Ready(Ok(()));
@@ -169,7 +170,8 @@ mod tests {
         for _ in 0..64 {
             pairs.push(pair().await);
         }
-        // Serve all clients at once, so that the batch is large enough for the sender thread.
+        // Serve all clients at once, so that enough responses are ready together to be passed to
+        // the sender thread instead of being written directly.
         let mut clients = Vec::new();
         for (mut client, stream) in pairs {
             client.write_all(requests.as_bytes()).unwrap();

@@ -40,7 +40,8 @@ pub async fn respond(woken: Woken, period: Duration) -> Result<Response<ServerBo
     let Woken { replica, started, always_awake } = woken;
     let mut report = replica.watch();
     let settled = report.wait_for(|report| report.complete || matches!(report.phase, Phase::Ended(_)));
-    // A timeout or a stopped replica shows in the report that is read below.
+    // Ignore the result: after a timeout or a stop, the replica's current report still determines
+    // the response.
     let _ = timeout(period / 2, settled).await;
     let bootstrap_time = started.map(|started| started.elapsed());
     let report = replica.report();

@@ -21,7 +21,8 @@ use super::{HttpServerError, ReplicaBackend, ServerBody};
 
 /// The delay before watching another replica after the previous one froze or stopped.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
-/// The retry interval for a write that depends on data that has not arrived yet.
+/// The retry interval for a write that depends on data that has not been replicated to this replica
+/// yet.
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of consecutive failures to find a replica after which a stream ends, leaving the
 /// client to reconnect.
@@ -57,16 +58,16 @@ async fn retry<H: ReplicaBackend>(
     let _permit = slot.wait()?;
     let is_read = is_read(&request.method, &request.path);
     if !is_read && !request.headers.iter().any(is_after) {
-        // This is a removal whose observed entries have not arrived yet. Their arrival may not
-        // trigger any watch, so poll instead.
+        // A write that waits without a session token is a removal of entries that have not reached
+        // this replica yet. Their arrival may not trigger any watch, so poll instead.
         while is_not_yet(response.status, &response.body) && Instant::now() < until && !slot.is_shutting_down() {
             sleep(WRITE_RETRY_INTERVAL).await;
             response = backend.invoke(name, request.clone()).await?;
         }
         return Ok(response);
     }
-    // A watch re-evaluates its request, which is unsafe for a write. Watch a read with the same
-    // session token instead.
+    // A watch evaluates its request repeatedly, which could apply a write twice. For a write, watch
+    // a harmless read that waits for the same session token (`dayfly-after`) instead.
     let watched_read = if is_read { request.clone() } else { read_after(&request) };
     while Instant::now() < until && !slot.is_shutting_down() {
         let mut watched = match backend.watch(name, watched_read.clone()).await {

@@ -11,12 +11,13 @@ use dayfly_host::settings::{
     LAMBDA, ReplicaSettings, SettingError, SettingOrigin, SettingValues, environment_variable, table,
 };
 
-/// Allowed range of the linger time after a response. A Lambda invocation lasts 900 s at most.
+/// Allowed range, in seconds, of how long the replica stays awake after a response. A Lambda
+/// invocation lasts 900 s at most.
 const LINGER_SECONDS: (f64, f64) = (0.0, 900.0);
 const QUIET_SECONDS: (f64, f64) = (0.05, 60.0);
-/// Default idle time before the replica is frozen. A replica only counts as idle (`effects.quiet`)
-/// after it has broadcast its state digest. A peer that is missing data then needs one broker round
-/// trip to request repair, which takes less than this within a continent.
+/// Default idle time before the replica is frozen. The idle time starts after the replica has
+/// broadcast its state digest, and must let a peer request any missing data. That takes one broker
+/// round trip, which is shorter than this within a continent.
 const QUIET_DEFAULT: Duration = Duration::from_millis(250);
 /// Timeout for connecting to the broker. It is short because a client is waiting.
 const CONNECT_MS: u64 = 5_000;

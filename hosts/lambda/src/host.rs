@@ -24,8 +24,9 @@ use crate::lifecycle::{DEADLINE_MARGIN_MS, ReplicaManager, ReplicaUnavailable, i
 use crate::platform::{Extension, InvokeEvent};
 use crate::response;
 
-/// Minimum length of an announced awake period. It leaves time to start, respond and get writes
-/// confirmed even with a linger time of zero, in which case the period is ended early.
+/// Minimum time for which the replica announces to its peers that it is awake. This leaves time to
+/// start, respond and get writes confirmed. If the `linger` setting is shorter, the replica freezes
+/// early.
 const MIN_AWAKE_MS: u64 = 5_000;
 /// Time reserved before the invocation's deadline for sending the response to a long poll.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
@@ -34,7 +35,8 @@ const STREAM_MAX: Duration = Duration::from_secs(25);
 /// SSE directive that makes a browser reconnect immediately, since each connection delivers only
 /// one event.
 const RETRY_AT_ONCE: &[u8] = b"retry: 10\n\n";
-/// How long before the end of the linger time the host checks for pending triggers.
+/// The host checks for pending triggers this long before the replica is due to freeze after a
+/// response.
 const TRIGGERS_AHEAD: Duration = Duration::from_millis(400);
 /// Number of completed request ids that are remembered. Lambda runs one invocation at a time.
 const COMPLETED_IDS_MAX: usize = 64;
@@ -46,10 +48,10 @@ pub struct LambdaHost {
     manager: ReplicaManager,
     gate: Option<Gate>,
     linger: Linger,
-    /// Whether the extension is running. It stops Lambda from freezing the process right after a
-    /// response.
+    /// Whether the Lambda extension is running, which stops Lambda from freezing the process right
+    /// after a response.
     lingers: AtomicBool,
-    /// Unix time in milliseconds before which the extension must not end the awake period.
+    /// Unix time in milliseconds before which the Lambda extension must not freeze the replica.
     lingers_until_ms: AtomicU64,
     completed_ids: watch::Sender<VecDeque<String>>,
 }
@@ -257,7 +259,7 @@ impl LambdaHost {
         }
     }
 
-    /// Returns the awake period to grant the replica for one invocation.
+    /// Returns how long the replica may stay awake for an invocation that ends at `deadline_ms`.
     fn grant(&self, deadline_ms: u64) -> Grant {
         let now_ms = now_ms();
         match self.linger {
@@ -273,8 +275,8 @@ impl LambdaHost {
         }
     }
 
-    /// Records that [`LambdaHost::linger`] will freeze the replica after each response. Must be
-    /// called before the first event.
+    /// Records that the Lambda extension task ([`LambdaHost::linger`]) freezes the replica after
+    /// each response, so the event handler need not. Must be called before the first event.
     pub fn enable_linger(&self) {
         self.lingers.store(true, Ordering::SeqCst);
     }
@@ -309,7 +311,8 @@ impl LambdaHost {
         let Ok(Some(running)) = timeout_at(deadline, self.manager.running()).await else { return };
         if let Linger::For(_) = self.linger {
             let until = instant(self.lingers_until_ms.load(Ordering::SeqCst)).min(deadline);
-            // Check for pending triggers before the replica starts to freeze by itself.
+            // Check for pending triggers shortly before `until`, when the replica would freeze
+            // automatically, so that it can be kept awake to finish them.
             if !running.wait_frozen(until.checked_sub(TRIGGERS_AHEAD).unwrap_or(until)).await {
                 running.finish_triggers(deadline).await;
             }

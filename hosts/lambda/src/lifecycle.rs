@@ -75,8 +75,8 @@ impl RunningReplica {
     pub async fn freeze(&self, stall_timeout: Duration, deadline: Instant) {
         let stall_timeout =
             stall_timeout.min(deadline.saturating_duration_since(Instant::now()).saturating_sub(DETACH_MAX));
-        // If the deadline passes, Lambda freezes the process mid-suspend, and the suspend continues
-        // after the thaw.
+        // Ignore a timeout: Lambda then freezes the process while the replica is suspending, and
+        // the replica finishes suspending when the process resumes.
         let _ = timeout_at(deadline, self.replica.suspend_within(stall_timeout)).await;
     }
 
@@ -151,7 +151,8 @@ impl ReplicaManager {
         self.running.lock().await.clone()
     }
 
-    /// Returns the replica after waking it with `grant`. Starts a new replica if none is running.
+    /// Returns the replica after waking it for the period in `grant`. Starts a new replica if none
+    /// is running.
     ///
     /// # Errors
     /// [`ReplicaUnavailable::NoReplica`] if no replica is available by `deadline`, for example
@@ -161,8 +162,8 @@ impl ReplicaManager {
             |_| ReplicaUnavailable::NoReplica("timed out waiting for a broker connection and a replica".to_owned());
         let mut running = timeout_at(deadline, self.running.lock()).await.map_err(too_late)?;
         if let Some(existing) = running.clone() {
-            // `grant` waits a bounded time for the broker. If the deadline passes first, it
-            // continues after the next thaw.
+            // Waking the replica may wait for the broker. If the invocation's deadline passes
+            // first, the wake-up continues when Lambda next resumes the process.
             if timeout_at(deadline, existing.replica.grant(grant)).await.map_err(too_late)? {
                 return Ok(existing);
             }
@@ -206,23 +207,24 @@ impl ReplicaManager {
                 bootstrap_ms.get_or_init(|| u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX));
             }
         });
-        // The first awake period starts with the replica. Repeating the grant waits until it has
-        // begun.
+        // The replica was already started with this `grant`. Sending it again only serves to wait
+        // until the replica is awake.
         if !running.replica.grant(grant).await {
             return Err(ReplicaUnavailable::NoReplica(running.replica.ended().await.to_string()));
         }
         Ok(running)
     }
 
-    /// Wakes the replica with `grant` and runs a request on it. A new replica first gets some time
-    /// to bootstrap.
+    /// Wakes the replica for the period in `grant` and runs a request on it. A new replica first
+    /// gets some time to bootstrap.
     pub async fn invoke(
         &self,
         request: &Request,
         grant: Grant,
         deadline: Instant,
     ) -> Result<Response, ReplicaUnavailable> {
-        // The replica may stop or go idle between the grant and the request, so retry once.
+        // The replica may stop or freeze between being woken and receiving the request, so retry
+        // once.
         for _ in 0..2 {
             let running = self.ensure_awake(grant, deadline).await?;
             // Wait for the bootstrap, so that the response includes the peers' data. After the
@@ -232,8 +234,9 @@ impl ReplicaManager {
             running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
             match timeout_at(deadline, running.replica.invoke(request.clone())).await {
                 Ok(Ok(response)) => return Ok(response),
-                // The awake period ended while the request waited for a counter lease. A retry
-                // would be cut off with an unknown outcome.
+                // The replica's time ran out while the request waited for a counter lease (an
+                // exclusive right to decrement a bounded counter). Do not retry: the deadline would
+                // interrupt the retry and leave its outcome unknown.
                 Ok(Err(InvokeError::NotTaken)) if now_ms() + 2 * FREEZE_MARGIN_MS >= grant.until_ms => break,
                 Ok(Err(InvokeError::NotTaken)) => {}
                 Ok(Err(InvokeError::InDoubt)) | Err(_) => return Err(ReplicaUnavailable::InDoubt),

@@ -21,8 +21,8 @@ pub fn start(logging: &Logging) {
     let targets = Targets::new()
         .with_default(others)
         .with_target("lapin", amqp)
-        // This layer logs each failed invocation without its request id. The host logs the same
-        // error with the id.
+        // Silence this `lambda_runtime` layer, which logs each failed invocation without its
+        // request id. The host logs the same error with the id.
         .with_target("lambda_runtime::layers::api_response", amqp)
         // At `trace`, ureq would log the paths and headers of webhook calls, which may be secret.
         .with_target("ureq", LevelFilter::OFF)

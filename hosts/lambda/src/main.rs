@@ -36,8 +36,8 @@ const API_VARIABLE: &str = "AWS_LAMBDA_RUNTIME_API";
 /// Other variables that Lambda sets and `lambda_runtime` requires.
 const LAMBDA_VARIABLES: [&str; 3] =
     ["AWS_LAMBDA_FUNCTION_NAME", "AWS_LAMBDA_FUNCTION_MEMORY_SIZE", "AWS_LAMBDA_FUNCTION_VERSION"];
-/// Component instances: the current replica, a failed replica that may not be dropped yet, and the
-/// instance that checks access tokens.
+/// The maximum number of WebAssembly instances: the current replica, a failed replica that has not
+/// been dropped yet, and the instance that checks access tokens.
 const INSTANCES: u32 = 3;
 /// Tokio worker threads: one calls the component while the other does broker and Lambda I/O.
 const WORKERS: usize = 2;
@@ -111,8 +111,8 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
 /// Shuts down gracefully on SIGTERM, which Lambda sends to a function with an extension 500 ms
 /// before it terminates the environment.
 async fn shut_down_on_sigterm(host: Arc<LambdaHost>) {
-    // Without a signal handler the replica cannot announce that it leaves, and peers treat it as
-    // dormant.
+    // If the handler cannot be installed, carry on without it. The replica then exits without a
+    // leave message, and peers treat it as frozen.
     let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return };
     sigterm.recv().await;
     host.leave(tokio::time::Instant::now() + SHUTDOWN_TIMEOUT).await;
@@ -131,8 +131,9 @@ fn prepare() -> Result<LambdaHost, InitError> {
     }
     let environment = LambdaSettings::read(variable).map_err(bad)?;
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
-    // The hard memory limit covers the worst case. Four times the store size is enough for a full
-    // store with its views.
+    // Warn if the function has less than four times the store size in memory, which is enough for a
+    // full store with its views. The instance's hard limit is sized for the worst case, so it is
+    // not used here.
     let memory_bytes = 4 * environment.config.store_bytes;
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());
     if let Some(given_mib) = given_mib.filter(|mib| *mib < memory_bytes >> 20) {

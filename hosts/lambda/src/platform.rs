@@ -38,7 +38,8 @@ impl RuntimeApi {
     /// Registers the internal extension. Must be called before the runtime polls for the first
     /// event.
     pub async fn register(self) -> Result<Extension, String> {
-        // Internal extensions may not subscribe to the `SHUTDOWN_GRACE` event.
+        // Subscribe only to `INVOKE`, because Lambda does not let internal extensions subscribe to
+        // `SHUTDOWN`.
         let body = json!({ "events": ["INVOKE"] });
         let headers = [("lambda-extension-name", NAME)];
         let (identifier, _) = self.call(Method::POST, "/2020-01-01/extension/register", &headers, Some(&body)).await?;
@@ -72,8 +73,8 @@ impl RuntimeApi {
     }
 }
 
-/// The registered internal extension. Lambda freezes the function only while it waits in
-/// [`Extension::next`].
+/// The registered internal Lambda extension. Lambda freezes the function only while the extension
+/// waits in [`Extension::next`].
 #[derive(Debug)]
 pub struct Extension {
     platform: RuntimeApi,

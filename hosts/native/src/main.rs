@@ -107,7 +107,8 @@ enum DayflyCommand {
 
 /// Runs a subcommand. Commands that return `()` exit with code 0 on success.
 fn run(command: DayflyCommand) -> anyhow::Result<ExitCode> {
-    // `up` and `node` report these warnings through their logger, which may write JSON.
+    // Print warnings about unknown `DAYFLY_*` variables. `up` and `node` instead report them
+    // through their logger, which may write JSON.
     if !matches!(command, DayflyCommand::Up(_) | DayflyCommand::Node(_)) {
         settings::warnings().iter().for_each(|warning| eprintln!("dayfly: {warning}"));
     }

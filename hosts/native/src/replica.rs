@@ -29,7 +29,8 @@ use crate::settings::table::{
 use crate::settings::{SettingError, SettingValues};
 
 /// Default write batching delay when responses do not wait for the broker (`confirm=local`).
-/// Batching pays off because one frame costs as much as dozens of responses.
+/// Batching pays off because publishing one message to the broker costs as much as dozens of HTTP
+/// responses.
 const LOCAL_CONFIRM_BATCH_MS: u32 = 20;
 const AWAKE_SECONDS_MIN: f64 = 1.0;
 /// How long remaining tasks get to finish when a tokio runtime shuts down.
@@ -100,8 +101,8 @@ pub fn memory_only_notice(values: &SettingValues) -> Option<&'static str> {
             "data is in memory only and is lost when the last replica stops, unless another replica stores it; \
              use --data or --broker-log to keep it",
         ),
-        // The in-process broker's log is also in memory, so `--broker-log` does not persist data
-        // here.
+        // Without `--broker`, the broker runs in this process and keeps its log in memory, so do
+        // not suggest `--broker-log`.
         (None, None) => Some("data is in memory only and is lost when this process stops; use --data to keep it"),
     }
 }

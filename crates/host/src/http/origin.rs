@@ -14,7 +14,8 @@ pub struct OriginPolicy {
     pub origins: Vec<String>,
     /// Additional host names under which this server may be addressed.
     pub hosts: Vec<String>,
-    /// Whether to reject unknown `Host` values as DNS rebinding, as when listening on loopback.
+    /// Whether to reject unknown `Host` values, which indicate a DNS rebinding attack. Enabled, for
+    /// example, when the server listens on a loopback address.
     pub check_host: bool,
 }
 

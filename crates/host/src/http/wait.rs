@@ -56,8 +56,8 @@ impl WaitOptions {
         self.stream && path != "/v1/status"
     }
 
-    /// Limits the wait to the expiry of the access token, if there is one. Times are Unix
-    /// milliseconds.
+    /// Caps the wait at the access token's expiry, if any, so that a client receives no data after
+    /// its token has expired. Times are Unix milliseconds.
     pub fn until(self, expiry_ms: Option<u64>, now_ms: impl FnOnce() -> u64) -> Self {
         let Some(expiry_ms) = expiry_ms else { return self };
         let left = Duration::from_millis(expiry_ms.saturating_sub(now_ms()));
@@ -85,9 +85,11 @@ pub fn is_not_yet(status: u16, body: &[u8]) -> bool {
     status == 304 || status == 503 && body.windows(code.len()).any(|part| part == code)
 }
 
-/// Returns whether a response ends an event stream. Temporary errors do not, since a browser never
-/// reconnects after a status other than 200, and a bootstrapping replica may still receive a
-/// missing view.
+/// Returns whether a response is a permanent error, which ends an event stream.
+///
+/// Temporary errors keep the stream open, because a browser never reconnects after a status other
+/// than 200. These are a 503 and any error from a bootstrapping replica (marked by
+/// `dayfly-complete`), which may not have received the requested data yet.
 pub fn ends_stream(status: u16, headers: &[(String, String)]) -> bool {
     !matches!(status, 200 | 503) && headers.iter().all(|(name, _)| name != "dayfly-complete")
 }

@@ -7,8 +7,9 @@ use serde_json::{Value, json};
 
 /// The path of the wake route.
 pub const PATH: &str = "/v1/wake";
-/// The content type of a response that stays open for the whole awake period, with one
-/// [`WakeStatus`] per line. Spin keeps an instance alive only while it has an open response.
+/// The content type of a wake response that streams one [`WakeStatus`] per line for as long as the
+/// replica should stay awake. Spin needs this, because it keeps an instance alive only while a
+/// response is open.
 pub const STREAM_TYPE: &str = "application/x-ndjson";
 
 /// Parses the requested awake period. Returns `None` if it is missing or outside the host's limits.

@@ -40,7 +40,8 @@ pub struct MessageCounts {
     pub expired_inboxes: u64,
 }
 
-/// The queues that a replica consumes, indexed by `Source as usize`.
+/// The three queues that a replica consumes, indexed by `Source as usize`: its own inbox, and two
+/// queues that all replicas share.
 const SOURCES: [Source; 3] = [Source::Inbox, Source::Anyone, Source::Combiner];
 
 /// One replica's consumer state for one queue.
@@ -90,7 +91,8 @@ pub struct MemoryBroker<N, B> {
     /// The broker log, which stays empty if it is disabled.
     pub log: MemoryLog<B>,
     inboxes: BTreeMap<N, MemoryInbox<B>>,
-    /// The `anyone` and `combiner` queues.
+    /// The two queues that replicas share: `anyone`, which delivers round-robin, and `combiner`,
+    /// which delivers only to its first consumer.
     shared: BTreeMap<Source, SharedQueue<N, B>>,
     /// A lower bound on the next inbox expiry, which avoids scanning all inboxes on each call.
     next_expiry: Duration,
@@ -161,8 +163,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         self.counts.vanished += inbox.map_or(0, |inbox| inbox.queue.len() as u64);
     }
 
-    /// Starts or stops an attached replica's consumer on `anyone` or `combiner`. Messages already
-    /// delivered to it stay unacknowledged.
+    /// Subscribes a connected replica to the shared queue `source`, or unsubscribes it if `serves`
+    /// is false. Messages already delivered to the replica stay unacknowledged.
     pub fn serve(&mut self, name: &N, source: Source, serves: bool, now: Duration) {
         let consumer = self.inboxes.get_mut(name).and_then(|inbox| inbox.consumer.as_mut());
         let (Some(consumer), Some(shared)) = (consumer, self.shared.get_mut(&source)) else { return };
@@ -263,8 +265,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         outcome
     }
 
-    /// Assigns the queued messages of `anyone` or `combiner` to consumers with room in their
-    /// prefetch window.
+    /// Assigns the messages of the shared queue `source` to consumers with room in their prefetch
+    /// window.
     fn assign(&mut self, source: Source, now: Duration) {
         let Some(SharedQueue { queue, consumers }) = self.shared.get_mut(&source) else { return };
         let (prefetch, active) = match source {
@@ -349,7 +351,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         self.inboxes.len()
     }
 
-    /// Returns the number of consumers on `anyone` or `combiner`.
+    /// Returns the number of consumers on the shared queue `source`.
     pub fn consumers(&self, source: Source) -> usize {
         self.shared.get(&source).map_or(0, |shared| shared.consumers.len())
     }
@@ -359,7 +361,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         self.inboxes.get(name).map(|inbox| inbox.queue.iter())
     }
 
-    /// Returns the undelivered messages of `anyone`, of `combiner`, or of all inboxes.
+    /// Returns the undelivered messages of the shared queue `source`, or of all inboxes for
+    /// `Source::Inbox`.
     pub fn waiting(&self, source: Source) -> impl Iterator<Item = &QueuedMessage<B>> {
         let inboxes = self.inboxes.values().filter(move |_| source == Source::Inbox).map(|inbox| &inbox.queue);
         let shared = self.shared.get(&source).map(|shared| &shared.queue);
@@ -367,8 +370,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         inboxes.chain(shared).chain(assigned).flat_map(MemoryQueue::iter)
     }
 
-    /// Returns the delivered but unacknowledged messages of `anyone`, of `combiner`, or of all
-    /// inboxes.
+    /// Returns the delivered but unacknowledged messages of the shared queue `source`, or of all
+    /// inboxes for `Source::Inbox`.
     pub fn taken(&self, source: Source) -> impl Iterator<Item = &QueuedMessage<B>> {
         self.consumer_states(source).flat_map(|state| state.taken.values())
     }

@@ -6,19 +6,20 @@ use dayfly_amqp::ANYONE_PREFETCH;
 /// [`crate::memory_broker::MESSAGE_OVERHEAD_BYTES`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemoryBrokerLimits {
-    /// The capacity of an inbox in bytes. A full inbox drops its oldest messages, and recovering
-    /// them by repair costs more than a larger inbox would.
+    /// The capacity of a replica's inbox queue in bytes. A full inbox drops its oldest messages,
+    /// and recovering them through anti-entropy costs more than a larger inbox would.
     pub inbox_bytes: usize,
-    /// The capacity of the `anyone` queue in bytes. When it is full, a publish fails, or is
-    /// unroutable if the queue has no consumer.
+    /// The capacity in bytes of the `anyone` queue, which delivers each message to one arbitrary
+    /// replica. When the queue is full, a publish fails, or is unroutable if there is no consumer.
     pub anyone_bytes: usize,
-    /// The capacity of the `combiner` queue in bytes. Publishing fails while it is full.
+    /// The capacity in bytes of the queue for the combiner, the replica that merges all deltas into
+    /// one broadcast. Publishing fails while the queue is full.
     pub combiner_bytes: usize,
     /// The maximum unacknowledged messages per consumer of `anyone`. It is small so that a busy
     /// replica does not hold requests that another could serve.
     pub anyone_prefetch: usize,
-    /// The maximum unacknowledged messages per replica, separately for its inbox and for
-    /// `combiner`.
+    /// The maximum number of unacknowledged messages per replica. The limit applies separately to
+    /// the replica's inbox and to the shared `combiner` queue.
     pub prefetch: usize,
     /// The capacity of the log in bytes, beyond which the oldest entries are dropped. An entry's
     /// size is its body plus [`crate::memory_broker::ENTRY_OVERHEAD_BYTES`]. The default of 0

@@ -61,8 +61,8 @@ impl ReplicaSettings {
 /// Returns the size of the broker log in MiB, or 0 if the log is disabled.
 pub fn log_mib(values: &SettingValues) -> u64 {
     let is_on = values.switch(&table::LOG);
-    // On native hosts, a flag that disables the log must override a size in the settings file.
-    // Other hosts have only one source of settings.
+    // On native hosts, `--broker-log=false` must disable the log even if the settings file sets a
+    // log size, which would otherwise enable it. Other hosts have only one source of settings.
     let is_turned_off = values.host == NATIVE && !is_on && values.is_given(&table::LOG);
     match values.number_given(&table::LOG_MIB) {
         Some(mib @ 1..) if !is_turned_off => mib,

@@ -2,11 +2,12 @@
 
 use super::SettingKind;
 
-/// The Lambda host, in [`Setting::users`].
+/// The name that identifies the Lambda host in [`Setting::users`].
 pub const LAMBDA: &str = "lambda";
-/// The Spin host, in [`Setting::users`].
+/// The name that identifies the Spin host in [`Setting::users`].
 pub const SPIN: &str = "spin";
-/// Matches every command of the `dayfly` binary.
+/// The name that stands for all subcommands of the `dayfly` binary when settings are selected by
+/// host.
 pub const NATIVE: &str = "native";
 
 /// The default of a setting.

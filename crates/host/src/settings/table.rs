@@ -7,7 +7,8 @@ use super::SettingDefault::{Described, Is};
 use super::SettingKind::*;
 use super::{LAMBDA, SPIN, Setting};
 
-/// The default of [`RETENTION`], except in an ephemeral cluster.
+/// The default of [`RETENTION`]: how long the cluster waits for a silent replica. `dayfly up
+/// --ephemeral` uses a shorter default.
 pub const RETENTION_SECONDS: u64 = 7_200;
 
 /// Returns the settings that a command or host reads.

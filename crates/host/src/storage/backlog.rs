@@ -11,12 +11,14 @@ const BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// The changes taken from the component's journal that are not stored yet, numbered from 1.
 #[derive(Default)]
 pub struct Backlog {
-    /// The unstored deltas, oldest first. The last has the number `recorded`.
+    /// The unstored deltas, oldest first. Changes are numbered consecutively, and `self.recorded`
+    /// is the number of the newest.
     deltas: VecDeque<Vec<BundlePart>>,
     recorded: u64,
     /// All changes up to this number are stored.
     stored: u64,
-    /// The changes up to this number have no delta, so only a checkpoint can store them.
+    /// The number of the latest change whose delta is unavailable or was dropped. Only a checkpoint
+    /// can store the changes up to this number.
     needs_checkpoint: u64,
 }
 

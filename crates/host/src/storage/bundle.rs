@@ -3,8 +3,9 @@
 
 use std::collections::BTreeSet;
 
-/// The maximum size of a bundle, unless a single part is larger. DynamoDB has the lowest limit of
-/// Spin's stores, at 400 KB including the key.
+/// The maximum size of a bundle (several checkpoint parts packed into one value), unless a single
+/// part is larger. The size fits DynamoDB's limit of 400 KB including the key, the lowest among
+/// Spin's stores.
 pub const BUNDLE_BYTES_MAX: usize = 384 << 10;
 
 /// The format version, stored in the first byte of a bundle.
@@ -37,7 +38,7 @@ impl BundlePart {
     }
 }
 
-/// An encoded bundle, with the writers whose parts it contains.
+/// Checkpoint parts encoded as one value, with the ids of the writers that the parts belong to.
 pub(super) struct Bundle {
     pub(super) bytes: Vec<u8>,
     pub(super) writers: BTreeSet<String>,

@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::bundle::{BUNDLE_BYTES_MAX, BundlePart};
 
-/// How many small blobs may accumulate. Each costs a starting replica one request.
+/// How many small blobs may accumulate before they are merged. A starting replica needs one request
+/// per blob, so many small blobs slow down startup.
 const SMALL_MAX: usize = 16;
 /// A blob below this size always counts as small, regardless of the size of the state.
 const SMALL_BYTES_MIN: usize = 16 << 10;
-/// Small blobs are concatenated if rewriting their writers would upload this many times as much.
+/// Small blobs are concatenated instead of rewritten if a rewrite, which uploads all data of the
+/// writers in those blobs, would exceed this multiple of their total size.
 const REWRITE_FACTOR_MAX: usize = 4;
 
 /// Writer ids, as they appear in the keys of parts.
@@ -61,7 +63,8 @@ pub struct LiveState<'a> {
     pub part_bytes: &'a BTreeMap<String, usize>,
     /// The size of the changes that the caller is about to store in any case.
     pub unsaved_bytes: usize,
-    /// The writers that folding has retired.
+    /// The ids of dead writers that have been garbage collected. Blobs that contain their data are
+    /// outdated.
     pub retired: &'a Writers,
 }
 
@@ -70,8 +73,8 @@ pub struct LiveState<'a> {
 pub struct Compaction<K> {
     /// The parts to store again from the replica's state, which drops outdated entries.
     pub rewrite: Rewrite,
-    /// A much cheaper alternative for stores without a size limit: replace these blobs, given with
-    /// their sizes, by their concatenation.
+    /// The blobs (key and size) to replace by their concatenation, if that is much cheaper than
+    /// `rewrite`. Only stores without a size limit can use this.
     pub concatenate: Option<Vec<(K, usize)>>,
 }
 
@@ -88,8 +91,8 @@ impl<K: Clone + Ord> Compaction<K> {
     /// A full compaction, which replaces every loaded blob.
     pub const FULL: Self = Self { rewrite: Rewrite::All, concatenate: None };
 
-    /// Returns a compaction if there is too much waste, if small blobs should be merged, or if a
-    /// blob names a retired writer.
+    /// Returns a compaction plan if the store holds too many outdated bytes, small blobs that
+    /// should be merged, or data of a garbage-collected writer.
     pub fn due(tuning: Tuning, blobs: &[Blob<'_, K>], state: &LiveState<'_>) -> Option<Self> {
         let live: usize = state.part_bytes.values().sum();
         let stored: usize = blobs.iter().map(|blob| blob.bytes).sum();
@@ -97,8 +100,9 @@ impl<K: Clone + Ord> Compaction<K> {
             return Some(Self::FULL);
         }
         let (small, tolerated) = match tuning.blob_bytes_max {
-            // Splitting itself produces small blobs, so a limit on their number might never be met.
-            // Use size tiers instead.
+            // With a size limit, a rewrite is split into blobs that may be small themselves, so a
+            // cap on the number of small blobs could trigger compaction forever. Merge by size tier
+            // instead.
             Some(bytes_max) => (lowest_tiers(blobs, state.unsaved_bytes, bytes_max / 2), 0),
             None => {
                 let small_bytes = (live / SMALL_MAX).max(SMALL_BYTES_MIN);
@@ -122,8 +126,9 @@ impl<K: Clone + Ord> Compaction<K> {
 }
 
 impl Rewrite {
-    /// Selects the parts to store from all parts of the state. Unsaved parts are always included:
-    /// another part may lack an entry whose replacement is in one of them.
+    /// Selects the parts to store: those of the writers being rewritten, plus all unsaved parts.
+    /// Without the unsaved parts, a rewritten part could drop an overwritten entry whose
+    /// replacement is not stored anywhere yet.
     pub fn select(
         &self,
         mut parts: Vec<BundlePart>,
@@ -151,8 +156,9 @@ impl Rewrite {
     }
 }
 
-/// Picks the smaller half of the blobs, and each further one that is no larger than those before it
-/// together, so that a byte is copied a logarithmic number of times. Returns them in key order.
+/// Picks the blobs to concatenate, and returns them in key order. Takes the `SMALL_MAX / 2`
+/// smallest, then each next blob that is no larger than the total so far, so that a byte is copied
+/// only a logarithmic number of times.
 fn smallest<K: Clone + Ord>(mut blobs: Vec<&Blob<'_, K>>) -> Vec<(K, usize)> {
     blobs.sort_by_key(|blob| blob.bytes);
     let (mut picked, mut total) = (Vec::new(), 0);

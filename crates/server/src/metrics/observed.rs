@@ -30,9 +30,11 @@ pub struct StatusMetrics {
     pub dropped: BTreeMap<String, u64>,
     /// The peers whose clock skew from this replica exceeds the tolerance.
     pub clocks_off: Vec<SkewedPeer>,
-    /// Folding statistics, or `None` if the component predates folding.
+    /// Statistics on folding (garbage collection of dead writers), or `None` if the component is
+    /// too old to report them.
     pub folding: Option<FoldingMetrics>,
-    /// View statistics. This and the next two fields are `None` if the component predates views.
+    /// Statistics on materialized views. `views`, `triggers` and `leases` are `None` if the
+    /// component is too old to report them.
     pub views: Option<ViewMetrics>,
     pub triggers: Option<TriggerMetrics>,
     pub leases: Option<LeaseMetrics>,
@@ -81,8 +83,8 @@ pub struct FoldingMetrics {
     inherited: u64,
 }
 
-/// The reasons for which folding can be blocked. Each always has a series, so that an alert can
-/// check how long it has been 1.
+/// The reasons for which folding (garbage collection of dead writers) can be blocked. Every reason
+/// is always exported, as 0 or 1, so that an alert can check how long it has applied.
 const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreement", "stored_state"];
 
 /// A peer whose clock differs by more than the allowed skew.

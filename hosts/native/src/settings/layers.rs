@@ -20,7 +20,8 @@ pub fn warnings() -> Vec<String> {
 
 fn load_with<S: SettingsScope>(given: &SettingsArgs<S>, path: Option<&Path>) -> Result<SettingValues, SettingError> {
     let file = path.map(file::read).transpose()?.unwrap_or_default();
-    // The whole file is checked, so that any command reports a mistake in it.
+    // Validate the settings of all subcommands, not only this one's, so that any command reports a
+    // mistake in the settings file.
     let values = SettingValues::read(NATIVE, |key| given.values.get(key).or_else(|| file.get(key)).cloned())?;
     if let Some(keys) = values.secret_given(&table::TOKEN_KEYS) {
         TokenKeys::parse(keys.expose()).map_err(|reason| values.reject(&table::TOKEN_KEYS, &reason))?;

@@ -16,25 +16,27 @@ use crate::settings::{SettingError, SettingValues};
 
 pub struct UpPlan {
     pub settings: LocalClusterSettings,
-    /// The keeper's policy, or `None` without `--ephemeral`, when replicas are never frozen.
+    /// When to wake and replace frozen replicas. `None` without `--ephemeral`, since replicas are
+    /// then never frozen.
     pub policy: Option<LocalKeeperPolicy>,
     pub limits: Limits,
     pub broker: BrokerChoice,
 }
 
-/// Default retention with `--ephemeral`. It is short so that the inboxes of dead replicas expire
-/// quickly.
+/// How long the cluster waits for a silent replica by default with `--ephemeral`. The time is short
+/// so that the inboxes of killed replicas expire quickly.
 const EPHEMERAL_RETENTION_MS: u64 = 60_000;
 const EPHEMERAL_AWAKE_S: f64 = 3.0;
 /// Extra instance slots for replicas that have stopped but have not been cleaned up yet.
 const INSTANCES_SPARE: usize = 32;
-/// Minimum number of complete replicas that the keeper keeps awake.
+/// Minimum number of fully bootstrapped replicas to keep awake, so that new replicas can copy the
+/// database from them.
 const AWAKE_MIN: usize = 2;
 /// An ephemeral replica that is idle for this long is frozen before its awake period ends.
 const QUIET_MS: u64 = 500;
 const AWAKE_MS_RANGE: (u64, u64) = (60_000, 3_600_000);
-/// The default awake period grows by this much per replica, which limits the cluster-wide rate of
-/// renewal announcements.
+/// Each replica periodically announces that it is still awake. The default period grows by this
+/// much per replica, which bounds the cluster-wide rate of those announcements.
 const AWAKE_MS_PER_REPLICA: u64 = 600;
 
 impl UpPlan {

@@ -20,8 +20,9 @@ use super::tls::Tls;
 const CONNECT_MS: u64 = 2_000;
 /// Size of the socket read buffer.
 const READ_BYTES: usize = 64 << 10;
-/// How long the broker keeps an unused inbox, in milliseconds. Spin drops instances instead of
-/// freezing them, so the inbox only has to survive a reconnect. Repair covers longer gaps.
+/// How long the broker keeps a replica's unused inbox queue, in milliseconds. Spin drops instances
+/// instead of freezing them, so the inbox only has to survive a reconnect. Anti-entropy recovers
+/// messages lost in longer gaps.
 const INBOX_MS: u64 = 60_000;
 /// AMQP heartbeat interval, in seconds.
 const HEARTBEAT_S: u16 = 20;
@@ -205,8 +206,8 @@ impl HostState {
         false
     }
 
-    /// Drops the broker connection and notifies the driver. If the handshake had not finished, the
-    /// connecting task notifies it instead.
+    /// Drops the broker connection and notifies the driver. If the handshake had not finished,
+    /// `connect_to_broker` notifies the driver instead.
     pub fn drop_connection(&mut self) {
         if self.connection.take().is_some_and(|link| link.is_ready) {
             self.had_outage = true;

@@ -52,7 +52,8 @@ impl SpinHost {
         state.perform_actions();
     }
 
-    /// Runs the driver's tasks until none is left or an exclusive task has to finish first.
+    /// Runs the driver's tasks until none is left, or until one starts that must finish before any
+    /// other (loading, the final save, or closing the connection).
     pub fn run_tasks(self: &Rc<Self>) {
         while let Some(task) = self.next_task() {
             let effects = match task {
@@ -112,7 +113,8 @@ impl SpinHost {
                     spawn(run_exclusive(ExclusiveTask(Rc::clone(self)), task));
                     break;
                 }
-                // Spin never freezes an instance, and this host batches writes with a fixed delay.
+                // Neither task applies here: Spin never freezes an instance, and this host sends
+                // write batches after a fixed delay instead of on demand.
                 Task::Suspend | Task::SendBurst => continue,
             };
             self.apply_effects(effects);

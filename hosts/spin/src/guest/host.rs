@@ -50,7 +50,8 @@ pub struct HostState {
     pub is_starting: bool,
     /// Whether the background task that services timers is running.
     pub has_timer_task: bool,
-    /// Whether an exclusive task is running. The driver is not polled until it finishes.
+    /// Whether a task that must not overlap with others, such as loading the stored state, is
+    /// running. The driver is not polled until that task finishes.
     pub in_exclusive_task: bool,
     /// Whether a task is writing a checkpoint.
     pub is_checkpointing: bool,
@@ -119,7 +120,8 @@ impl Default for HostState {
 }
 
 impl HostState {
-    /// Fails all tasks that wait for the store. The changes are retried later.
+    /// Records a key-value store failure, which makes all tasks that wait for the store return
+    /// `reason`. Storing the changes is retried later.
     pub fn fail_storing(&mut self, reason: String) {
         if reason != self.store_failures.1 {
             log_line(&reason);
@@ -206,8 +208,9 @@ impl SpinHost {
         }
     }
 
-    /// Publishes the replica's own writes before a response reveals them. Running peers do not read
-    /// the store, and this instance may be dropped before its write batch is due.
+    /// Publishes pending writes that no request is waiting for, before a response reveals them.
+    /// Otherwise running peers, which do not read the key-value store, could miss the writes if
+    /// Spin drops this instance before the batch is sent.
     fn send_unawaited_writes(&self) {
         let is_needed =
             Some(self.state.borrow()).is_some_and(|it| !it.backlog.is_empty() && !it.writes.is_batch_open());

@@ -1,5 +1,5 @@
-//! Passes requests to the component. A request that needs a counter lease is parked in the driver,
-//! and its task polls for the response.
+//! Passes requests to the component. A request that needs a counter lease (an exclusive right to
+//! decrement a bounded counter) is parked in the driver, and its task polls for the response.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -14,7 +14,7 @@ use super::policy::{InvokeOutput, SpinParkedRequest};
 
 impl SpinHost {
     /// Runs a request on the component. Returns `None` if the request was dropped, without being
-    /// applied, while it waited for a counter lease.
+    /// applied, while it waited for the right to decrement a bounded counter.
     pub async fn invoke(self: &Rc<Self>, request: &api::Request) -> Option<InvokeOutput> {
         let mut lease = Vec::new();
         let invoked = self.invoke_once(request);
@@ -29,7 +29,8 @@ impl SpinHost {
         parked.response.take()
     }
 
-    /// Retries a parked request, unless Spin has cancelled the task that waits for its response.
+    /// Retries a request that was waiting for the right to decrement a bounded counter, unless Spin
+    /// has cancelled the task that awaits the response.
     pub fn invoke_parked(&self, parked: Rc<SpinParkedRequest>) {
         if Rc::strong_count(&parked) == 1 {
             return;
@@ -44,7 +45,8 @@ impl SpinHost {
 
     fn invoke_once(&self, request: &api::Request) -> InvokeOutput {
         let mut response = api::invoke(request);
-        // Register the frame before applying the effects, which may already publish it.
+        // Start tracking the frame that carries this write before applying the effects, because
+        // applying them may already publish the frame.
         let write = response.after.map(|id| self.state.borrow_mut().writes.expect(id));
         self.apply_effects(std::mem::replace(&mut response.effects, no_effects()));
         self.flush();

@@ -50,8 +50,8 @@ fn period_ms(request: &api::Request) -> Result<u64, SpinResponse> {
     let accepts_stream =
         request.headers.iter().any(|(name, value)| name == "accept" && value.contains(wake::STREAM_TYPE));
     if request.path == wake::PATH && !accepts_stream {
-        // Keepers from earlier releases cannot read a stream from this route. A 404 makes them fall
-        // back to `/v1/linger`.
+        // Older versions of `dayfly keep` do not send this `accept` header and cannot read a stream
+        // from this route. A 404 makes them fall back to `/v1/linger`.
         let text = format!("on Spin this route responds with a stream: send `accept: {}`", wake::STREAM_TYPE);
         return Err(error_response(404, "no_such_path", &text));
     }
@@ -70,7 +70,8 @@ pub async fn handle_wake(host: &Rc<SpinHost>, request: &api::Request) -> WakeRes
     if let Err(rejection) = host.ensure_awake().await {
         return WakeResponse::Rejected(rejection);
     }
-    // Announce the whole period once, instead of renewing it every few seconds.
+    // Announce to peers once that the replica is awake for the whole requested period, instead of
+    // renewing a short announcement every few seconds.
     if host.state.borrow().driver.awake_until_ms().is_none_or(|awake_until_ms| awake_until_ms < until_ms) {
         host.state.borrow_mut().driver.wake(Some(until_ms + AWAKE_PERIOD_MS / 2), now());
         host.run_tasks();

@@ -15,8 +15,8 @@ use super::writes::FrameProgress;
 /// Length of the awake period that a replica announces, in milliseconds. A graceful shutdown ends
 /// it early.
 pub const AWAKE_PERIOD_MS: u64 = 10_000;
-/// How long a shutdown waits for frames without writes to be confirmed, and again for the
-/// connection to close.
+/// How long a shutdown waits for the broker to confirm messages that carry no writes. The same
+/// timeout then applies to closing the connection.
 pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checkpoints while the replica is awake.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
@@ -24,15 +24,16 @@ const SAVE_EVERY: Duration = Duration::from_secs(10);
 /// The component's response and, for a write, the progress of the frame that carries it.
 pub type InvokeOutput = (api::Response, Option<Rc<FrameProgress>>);
 
-/// A request that waits for a counter lease, shared by its task and the driver. A reference count
-/// of one means that the other side has dropped it.
+/// A request that waits for the right to decrement a bounded counter. The request's task and the
+/// driver each hold an `Rc` to it, so a count of one means that the other holder has dropped the
+/// request.
 pub struct SpinParkedRequest {
     pub request: RefCell<api::Request>,
     pub response: Cell<Option<InvokeOutput>>,
 }
 
 /// The driver's host types for Spin. Each request is handled by its own task, so the driver only
-/// sees requests that wait for a counter lease.
+/// sees requests that must wait for the right to decrement a bounded counter.
 pub struct SpinDriverTypes;
 
 impl dayfly_driver::Host for SpinDriverTypes {

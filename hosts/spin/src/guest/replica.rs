@@ -26,8 +26,9 @@ use crate::settings::SpinSettings;
 const BOOTSTRAP_MS: u32 = 1_000;
 /// Assumed maximum clock skew between replicas, in milliseconds.
 const SKEW_MS: u64 = 2_000;
-/// How long a shutdown keeps trying to send unconfirmed writes. They are already stored, and Spin
-/// may drop the instance at any time.
+/// How long a shutdown keeps trying to send unconfirmed writes to the broker. The time is short
+/// because the writes are already in the key-value store, and Spin may drop the instance at any
+/// moment.
 const SEND_MAX: Duration = Duration::from_secs(5);
 /// How long pending triggers can keep an idle instance awake, in milliseconds: enough for a webhook
 /// call and one retry.
@@ -146,7 +147,9 @@ impl SpinHost {
             log_line(&format!("skipped the stored value {key}, which is corrupt"));
         }
         self.load_chunks(&loaded.parts);
-        // A running replica may already have changes that no checkpoint contains.
+        // Record the version after which the next checkpoint must store changes. A running replica
+        // may already have changes that no checkpoint contains, so it uses version 0 to store
+        // everything.
         let is_started = self.state.borrow().is_started;
         replica.checkpoints.note_version(if is_started { 0 } else { checkpoint::save(u64::MAX).version });
         self.load_chunks(&loaded.deltas);
@@ -176,17 +179,18 @@ impl SpinHost {
         }
     }
 
-    /// Reloads the stored state. The component drops its state after a pause longer than the
-    /// retention.
+    /// Reloads the state from the key-value store. This is needed after a pause longer than the
+    /// `retention` setting, which makes the component drop its state.
     pub async fn load(&self) {
-        // Store the backlog first, since its changes can only return to the component through the
-        // store. On failure the error is logged, and the clients that made them have received an
-        // error.
+        // Store the pending changes first: the component has dropped them, so it can only get them
+        // back by loading them. A failure can be ignored, because it is logged and the clients that
+        // made the changes have received an error.
         let _ = self.store_backlog().await;
         let replica = self.replica();
         match replica.checkpoints.load().await {
             Ok(loaded) => self.merge_loaded(loaded),
-            // The data can still be recovered from peers or by the next instance.
+            // A failed load is only logged, because the data can still be recovered from peers or
+            // by the next instance.
             Err(reason) => {
                 replica.checkpoints.note_version(0);
                 log_line(&reason);
@@ -221,16 +225,16 @@ impl SpinHost {
         let awake_until_ms =
             Some(self.state.borrow()).filter(|it| it.is_ready()).and_then(|it| it.driver.awake_until_ms());
         if let Some(until_ms) = awake_until_ms {
-            // Announcing the awake period again sends a heartbeat with the new state digest, which
-            // prompts peers to request repair.
+            // Call `wake` again to send a heartbeat with the new state digest, which prompts peers
+            // to fetch the data that was just loaded.
             self.apply_effects(lifecycle::wake(until_ms));
             self.flush();
         }
         Ok(())
     }
 
-    /// Returns whether a checkpoint is due, because the store may lack changes from peers or
-    /// contains data of retired writers.
+    /// Returns whether a checkpoint is due, because the key-value store may lack changes from peers
+    /// or contains data of garbage-collected writers.
     pub fn is_store_outdated(&self) -> bool {
         self.state.borrow().needs_checkpoint || self.replica().checkpoints.has_retired(folding::retired)
     }

@@ -59,7 +59,8 @@ pub fn no_replica(reason: &str) -> SpinResponse {
     error_response(503, "no_replica", &text).with_header("retry-after", "1")
 }
 
-/// Fails if a cluster key that is needed to decrypt the stored state or the broker log is missing.
+/// Fails if an encryption key that is needed to decrypt the stored state or the broker log is not
+/// configured.
 pub fn check_cluster_keys() -> Result<(), SpinResponse> {
     access::needs_resealing().map(drop).map_err(|reason| no_replica(&reason))
 }

@@ -67,8 +67,8 @@ async fn run_call(guard: CallGuard, wakes: u64, call: Call) {
     if let Err(reason) = &outcome {
         log_line(&format!("trigger call failed: {reason}"));
     }
-    // Discard the result if the replica has left since the call began, because it belongs to an
-    // earlier incarnation.
+    // Discard the result if the replica has shut down since the call began, even if it has woken
+    // again, because the call belongs to the earlier run.
     let is_wanted = Some(host.state.borrow()).is_some_and(|it| it.driver.is_awake() && it.driver.wakes() == wakes);
     if is_wanted {
         host.apply_effects(calls::settle(id, outcome.as_ref().map_err(String::as_str)));

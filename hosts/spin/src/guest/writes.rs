@@ -13,7 +13,8 @@ pub struct PendingFrames(BTreeMap<u64, Rc<FrameProgress>>);
 /// The progress of one frame. Several requests may share it.
 #[derive(Default)]
 pub struct FrameProgress {
-    /// Whether the component has emitted the frame. Until then, its write batch is still open.
+    /// Whether the component has emitted the frame. Until then, it is still batching writes into
+    /// the frame.
     pub is_sent: Cell<bool>,
     /// The publish outcome, once known. The component resends a failed frame under a new id.
     pub outcome: Cell<Option<Verdict>>,
@@ -37,7 +38,8 @@ impl PendingFrames {
         }
     }
 
-    /// Returns whether a request is waiting for a frame whose write batch is still open.
+    /// Returns whether a request is waiting for a frame that the component has not emitted yet,
+    /// because it is still batching writes.
     pub fn is_batch_open(&self) -> bool {
         self.0.values().any(|write| !write.is_sent.get())
     }

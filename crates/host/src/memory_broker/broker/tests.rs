@@ -69,7 +69,8 @@ struct BrokerHarness {
     seen: BTreeSet<u64>,
     /// The numbers of the copies that are queued or unacknowledged.
     present: BTreeSet<u64>,
-    /// The number of the latest first-time delivery from each inbox and from `combiner`.
+    /// The sequence number of the latest first-time delivery from each ordered queue, used to check
+    /// that delivery is FIFO.
     last: BTreeMap<(Source, u8), u64>,
     /// The replicas that the broker has reported as possibly having messages.
     ready: BTreeSet<u8>,
@@ -105,7 +106,8 @@ impl BrokerHarness {
             BrokerCall::Serve(name, source, serves) => self.broker.serve(&name, source, serves, self.now),
             BrokerCall::Publish { route, bytes, ttl_ms, copies } => {
                 let expires = ttl_ms.map(|ttl_ms| self.now + Duration::from_millis(ttl_ms));
-                // Requeued messages may exceed the size limit, but new ones must not.
+                // Check that a publish never pushes a shared queue over its size limit. The queue
+                // may already be over the limit, because requeued messages are always accepted.
                 let is_within = |broker: &MemoryBroker<_, _>| {
                     broker.shared.values().all(|shared| shared.queue.bytes() <= BOUNDS.anyone_bytes)
                 };
