@@ -1,4 +1,4 @@
-//! Estimates the cost of running replicas on AWS Lambda. Used by the keeper and by experiments.
+//! Estimates the cost of running replicas on AWS Lambda, for `dayfly keep` and `dayfly experiment`.
 
 mod bill;
 mod price;

@@ -23,8 +23,8 @@ use super::virtual_time::VirtualMicros;
 
 /// Approximate size of the batches in which the broker log is sent to a replica.
 const LOG_BATCH_BYTES: usize = 1 << 20;
-/// Destination for frames addressed to an unknown replica name. It has no inbox, so those frames
-/// are unroutable.
+/// Placeholder destination for frames addressed to an unknown replica name. No queue exists for
+/// this id, so the broker reports those frames as unroutable.
 const UNKNOWN_NODE: ModelNodeId = ModelNodeId(u32::MAX);
 
 /// The broker's connection state for one replica.
@@ -167,8 +167,8 @@ impl ModelBroker {
             let expires = ttl_ms.map(|ms| (now + VirtualMicros(u64::from(ms) * 1_000)).into());
             let message =
                 dayfly_host::memory_broker::QueuedMessage::new(ModelMessage { body, from, route_kind: way }, expires);
-            // The `combiner` queue never loses a confirmed message, so only duplication is
-            // simulated for it.
+            // The queue of the combiner (the replica that merges all deltas into one broadcast)
+            // never loses a confirmed message, so simulate duplication but no loss on that route.
             let loss = if way == ModelRouteKind::Combiner { 0.0 } else { self.settings.loss };
             let arrived = self.queues.publish(&route, &message, now.into(), |_| {
                 let is_lost = self.rng.happens(loss);

@@ -38,7 +38,8 @@ pub enum ResponseAction {
     /// The response is an advertisement's impression count. The client removes the advertisement if
     /// it has reached its limit.
     CheckLimit { advertisement: String },
-    /// The request decrements the bounded counter `stock`. Success counts as one impression.
+    /// The request decrements the bounded counter `stock`, which holds an advertisement's remaining
+    /// impressions. Success counts as one impression.
     Count { stock: String },
     /// The response lists the followers of `user`. The client writes a post to their timelines.
     Post { user: u32, action: u64 },

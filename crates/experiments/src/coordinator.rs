@@ -25,12 +25,12 @@ use super::virtual_time::VirtualMicros;
 
 #[derive(Debug)]
 enum ModelEvent {
-    /// An action that a host took at the given time reaches the broker, platform, clients or
-    /// metrics.
+    /// An action that a host took at the given time has crossed the simulated network and must now
+    /// be handled.
     Done(ModelNodeId, VirtualMicros, ModelHostAction),
     Client(usize),
     Fill(usize),
-    /// Reclaims the environment if it has stayed frozen since the given time.
+    /// Kills the replica's serverless environment if it has stayed frozen since the given time.
     Reclaim(ModelNodeId, VirtualMicros),
     Keep,
     Outage(usize, bool),
@@ -73,7 +73,8 @@ pub struct RunMetrics {
     pub visibility: VisibilityTracker,
     /// Bootstrap times, from the start of a replica until it has the whole database.
     pub bootstraps: DurationSamples,
-    /// The largest number of awake periods that a replica needed to bootstrap.
+    /// The largest number of times that any replica had to be woken before it finished
+    /// bootstrapping.
     pub bootstrap_periods_max: u32,
     pub lost_reasons: Vec<String>,
     pub series: Vec<Interval>,
@@ -139,8 +140,8 @@ impl ModelCoordinator {
     }
 
     fn schedule_initial_events(&mut self) {
-        // Schedule `Begin` first, so that other events at the same instant are included in the
-        // metrics.
+        // `Begin` ends the warm-up and starts measurement. Events with equal times run in insertion
+        // order, so schedule it first to have the others measured.
         self.schedule(self.begin, ModelEvent::Begin);
         for (slot, at) in self.platform.first_starts().into_iter().enumerate() {
             self.schedule(at, ModelEvent::Fill(slot));
@@ -190,8 +191,9 @@ impl ModelCoordinator {
             | ModelHostAction::Complete { .. }
             | ModelHostAction::Frozen
             | ModelHostAction::Ended(_) => at + self.distances.to_client,
-            // Observations have no real latency, but handling them sooner than the lookahead would
-            // put them into a window that has already been simulated.
+            // These reports are only measurements and cross no network. Delay them by the minimum
+            // latency anyway, because the coordinator runs up to that far ahead of the hosts and
+            // cannot handle an event in its past.
             ModelHostAction::Seen { .. } | ModelHostAction::Gone { .. } => at + self.distances.min_latency(),
         };
         self.schedule(handled_at, ModelEvent::Done(from, at, what));

@@ -99,7 +99,7 @@ pub struct VisibilityTracker {
     pub staleness: DurationSamples,
     /// Number of times that a replica was frozen or stopped before it saw a tracked write.
     pub gone: u64,
-    /// The `staleness` samples, grouped by the interval in which the write was applied.
+    /// The `staleness` samples, grouped by the time-series interval in which the write was applied.
     by_interval: BTreeMap<u64, DurationSamples>,
     interval: VirtualMicros,
     begun: VirtualMicros,
@@ -179,8 +179,8 @@ pub struct Interval {
     pub succeeded: u64,
     pub published: Flow,
     pub delivered: Flow,
-    /// The part of `delivered` that was addressed to one replica or to the `anyone` queue, which is
-    /// repair and bootstrap traffic.
+    /// The part of `delivered` that was not broadcast but sent to a single replica, named or
+    /// arbitrary. This is anti-entropy and bootstrap traffic.
     pub repair: Flow,
     #[serde(default)]
     pub delivered_bytes: BTreeMap<String, u64>,

@@ -17,8 +17,8 @@ impl ModelNodeId {
     }
 }
 
-/// The kind of route that a frame takes. Frames are opaque to hosts, so repair traffic is
-/// recognized by its routes, `One` and `Anyone`.
+/// The kind of destination of a frame. Hosts cannot decode frames, so the metrics count everything
+/// sent to `One` or `Anyone` as anti-entropy (repair) traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ModelRouteKind {
     Everyone,
@@ -26,7 +26,7 @@ pub enum ModelRouteKind {
     One,
     /// To any one replica: repair requests.
     Anyone,
-    /// To the combiner: deltas that it merges and broadcasts.
+    /// To the combiner, the replica that merges the deltas of all others into one broadcast.
     Combiner,
     /// To the broker log: snapshots.
     Log,
@@ -60,7 +60,7 @@ impl ModelRouteKind {
 #[derive(Debug)]
 pub struct ModelFrameBody {
     pub bytes: Vec<u8>,
-    /// Hash of `bytes`, used in the run's trace.
+    /// Hash of `bytes`, which is mixed into the hash that checks a run for determinism.
     pub digest: u64,
     pub elements: u64,
 }
@@ -140,7 +140,8 @@ pub enum ModelHostAction {
     Detach,
     /// Publishes a frame on connection `link`.
     Publish { link: u32, frame: ModelFrame },
-    /// Starts (`true`) or stops (`false`) consuming the `anyone` queue.
+    /// Starts (`true`) or stops (`false`) consuming the shared `anyone` queue, which carries
+    /// requests that any one replica may serve.
     Serve(bool),
     /// Acknowledges the messages with these delivery tags.
     Acknowledge(Vec<u64>),
@@ -148,15 +149,17 @@ pub enum ModelHostAction {
     ReadLog { link: u32 },
     /// Responds to an invocation.
     ModelResponse(Box<ModelResponse>),
-    /// The replica finished its first bootstrap, after beginning `periods` awake periods.
+    /// The replica finished bootstrapping for the first time. `periods` is the number of times it
+    /// had been woken by then.
     Complete { periods: u32 },
     /// The replica is now frozen.
     Frozen,
     /// The replica has stopped permanently.
     Ended(ModelExitReason),
-    /// The replica has seen a tracked write.
+    /// The replica has received a write whose propagation time is being measured.
     Seen { write: u64 },
-    /// The replica was frozen or stopped before it saw a tracked write.
+    /// The replica was frozen or stopped before it received a write whose propagation time is being
+    /// measured.
     Gone { write: u64 },
 }
 
@@ -169,7 +172,7 @@ pub struct ModelResponse {
     pub body: Vec<u8>,
     /// The time at which the replica applied the request.
     pub applied: VirtualMicros,
-    /// The write's session token, if the write is tracked.
+    /// The write's session token, if the write's propagation time is being measured.
     pub token: Option<Arc<str>>,
 }
 

@@ -37,8 +37,8 @@ const METRICS: [(&str, &str); 9] = [
     ("read_ms", "popular counter: read time"),
 ];
 
-/// The baseline hour that the last hour is compared with. With the default retention, the first
-/// writers have been garbage collected by then.
+/// The hour whose metrics are the baseline for the last hour's. With default settings, garbage
+/// collection of dead writers has begun by then.
 const SETTLED_HOUR: u64 = 6;
 
 /// A scenario with a `[month]` table. `scenarios/month.toml` documents the fields.
@@ -70,12 +70,12 @@ struct MonthReport {
     runs: Vec<MonthHistory>,
 }
 
-/// The measurements of one run, with or without folding.
+/// The measurements of one run, with or without folding (garbage collection of dead writers).
 #[derive(Serialize)]
 struct MonthHistory {
     name: &'static str,
-    /// Total confirmed increments. The run fails if a counter's value differs from its confirmed
-    /// increments.
+    /// Total number of counter increments that the broker confirmed. The run fails if any counter's
+    /// value differs from the increments confirmed for it.
     increments: u64,
     /// The mean of each metric in [`METRICS`], by hour.
     hours: BTreeMap<u64, BTreeMap<&'static str, f64>>,

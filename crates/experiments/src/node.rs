@@ -50,8 +50,8 @@ pub struct Neighbours {
     pub interval_ms: u32,
 }
 
-/// How long a client waits for the broker's confirmation. This timeout and `SETTLE_MAX`, the wait
-/// for pending publishes before a freeze, match those in `crates/engine`.
+/// How long a write waits for the broker to confirm it. This timeout and `SETTLE_MAX` (the wait for
+/// pending publishes before a freeze) match those in `crates/engine`.
 const CONFIRM_MAX: Duration = Duration::from_secs(10);
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 
@@ -65,7 +65,7 @@ enum ModelNodeState {
 pub struct ModelNode {
     id: ModelNodeId,
     config: Config,
-    /// The replica's overlay neighbours, or `None` if it broadcasts to all replicas.
+    /// The peers that this replica gossips with, or `None` if it broadcasts to all replicas.
     overlay: Option<Arc<Neighbours>>,
     settings: Arc<ModelHostSettings>,
     runtime: Runtime,
@@ -80,7 +80,8 @@ pub struct ModelNode {
     inputs: TimedQueue<ModelHostInput>,
     /// The virtual time at which the host's current calls finish.
     busy_until: VirtualMicros,
-    /// Tracked writes that this replica has not seen yet, as pairs of write id and session token.
+    /// Writes whose propagation time is being measured and that this replica has not seen yet, as
+    /// pairs of write id and session token.
     watches: Vec<(u64, Arc<str>)>,
     /// Whether a check of `watches` is already queued in the driver.
     is_check_queued: bool,

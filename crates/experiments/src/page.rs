@@ -207,8 +207,8 @@ fn published(out: &mut String, sheets: &[PageReport]) {
             theirs.replicas.is_none_or(|replicas| replicas == sheet.scenario.replicas())
                 && sheet.report.published.contains(theirs)
         };
-        // If several runs reference this result, prefer the one with the fewest references. It is
-        // the most specific match, because it names the same overlay.
+        // Several of our runs may cite this published result. Use the run that cites the fewest
+        // results: its citation is the most specific, because it names the same gossip topology.
         let ours = sheets.iter().filter(is_comparable).min_by_key(|sheet| sheet.report.published.len());
         let ours = ours.and_then(|sheet| sheet.report.figures.get(&theirs.figure));
         let ratio = ours.filter(|ours| **ours > 0.0).map(|ours| format!("{:.2}", theirs.value / ours));
@@ -230,7 +230,8 @@ fn published(out: &mut String, sheets: &[PageReport]) {
 /// Writes a table of the report's remaining fields, one row per value.
 fn rest(out: &mut String, sheet: &PageReport) {
     out.push_str("<h2>Other report fields</h2>\n");
-    // Omit `wall`, which differs between runs, so that the page is reproducible.
+    // Omit the `wall` section (real time and memory use), which differs between runs, so that the
+    // page is reproducible.
     let report = sheet.report.rest.iter().filter(|(name, _)| *name != "wall");
     table(out, &["name", "value"], report.flat_map(|(name, value)| values(name, value)));
 }

@@ -22,7 +22,8 @@ use super::virtual_time::VirtualMicros;
 
 pub const KEEPER_INTERVAL: VirtualMicros = VirtualMicros(1_000_000);
 const LIFETIME_FACTOR_MAX: f64 = 3.0;
-/// The period to which the `platform.ramp` limit on new environments applies.
+/// The time window in which at most `platform.ramp` serverless environments may be started on
+/// demand.
 const RAMP: VirtualMicros = VirtualMicros(10_000_000);
 
 #[derive(Default)]
@@ -50,7 +51,8 @@ pub enum InvocationTarget {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoutingError {
     NoReplica,
-    /// All environments are busy, and the concurrency or ramp limit prevents starting another.
+    /// All serverless environments are busy, and the limit on their number or start rate prevents
+    /// starting another.
     Throttled,
 }
 
@@ -59,7 +61,8 @@ pub enum RoutingError {
 struct PlatformSlot {
     place: usize,
     node: Option<ModelNodeId>,
-    /// Whether the slot's start time has passed. The keeper ignores the slot until then.
+    /// Whether the slot's configured start time has passed. Until then, no replica is started or
+    /// woken in this slot.
     is_started: bool,
 }
 
@@ -80,7 +83,7 @@ pub struct PlatformStats {
     pub killed: u64,
     pub reclaimed: u64,
     pub lost: u64,
-    /// All invocations, including the keeper's.
+    /// Number of invocations, both client requests and those that only wake a replica.
     pub invocations: u64,
     pub cold_starts: u64,
     pub throttled: u64,
@@ -356,7 +359,8 @@ impl PlatformModel {
     pub fn frozen(&mut self, id: ModelNodeId, at: VirtualMicros, outputs: &mut PlatformOutputs) {
         let idle = VirtualMicros::from_s(self.scenario.platform.idle_s);
         if let Some(environment) = self.environments.get_mut(&id)
-            // An invocation that is already in flight will wake the replica again.
+            // Mark the environment as idle only if no invocation is in flight, because such an
+            // invocation is about to wake the replica again.
             && environment.open.is_empty()
         {
             environment.life.idle_since = Some(at);

@@ -176,7 +176,8 @@ pub mod tests {
         let most = lasp.iter().map(|figure| figure.value).fold(0.0, f64::max);
         // The paper has three curves with six cluster sizes each, and two of those runs failed.
         assert_eq!((lasp.len(), most), (16, 41.6e9));
-        // The lower bound for any overlay is the number of updates times the number of other nodes.
+        // The smallest published count must be the theoretical minimum of 21,000 elements, reached
+        // when each update is delivered exactly once to every other node.
         let tree = named("enes-icde19: gset tree").expect("it is there");
         let elements = tree.iter().filter(|figure| figure.figure == "delivered_to_others_elements");
         assert_eq!(elements.map(|figure| figure.value).fold(f64::MAX, f64::min), 21_000.0);

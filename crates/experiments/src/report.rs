@@ -129,9 +129,9 @@ fn final_replica_metrics(run: &mut CompletedRun) -> ReportMetrics {
     figures
 }
 
-/// Returns the impression limit and each advertisement's final impression count, read from a
-/// bootstrapped replica. A bounded counter's value would hide an overcount, so for those the
-/// clients' successful decrements are used instead.
+/// Returns the impression limit and each advertisement's final impression count. Grow-only counters
+/// are read from a bootstrapped replica. With bounded counters, the clients' successful decrements
+/// are counted instead, because the counter's value would hide any excess over the limit.
 fn advertisements(run: &mut CompletedRun) -> (u64, Vec<u64>) {
     let Some((count, limit)) = run.coordinator.clients.advertised() else { return (0, Vec::new()) };
     let sold = &run.coordinator.clients.decrements;
@@ -183,8 +183,8 @@ pub fn report(run: &mut CompletedRun, note: Option<&str>) -> anyhow::Result<Expe
         ("delivered_to_others", others),
     ];
     if run.scenario.active_overlay().is_none() {
-        // In an overlay, deltas are also addressed to single replicas, so repair traffic cannot be
-        // identified by its route.
+        // Anti-entropy traffic is recognized by being addressed to single replicas. With a gossip
+        // overlay, ordinary deltas are too, so the metric is reported only without one.
         flows.push((
             "repair_delivered",
             sum(&stats.delivered[ModelRouteKind::One as usize..=ModelRouteKind::Anyone as usize]),
@@ -234,7 +234,8 @@ pub fn report(run: &mut CompletedRun, note: Option<&str>) -> anyhow::Result<Expe
     let rest = json!({
         "requests": requests.collect::<BTreeMap<_, _>>(),
         "broker": stats,
-        // Unlike `broker`, these counts cover the whole run, including the warm-up.
+        // These message counts cover the whole run, whereas the `broker` section excludes the
+        // warm-up.
         "copies": { "accounted": accounted, "waiting": waiting, "unacknowledged": unacknowledged },
         "platform": platform.stats,
         "cost": cost,

@@ -44,7 +44,8 @@ pub struct CompletedRun {
     /// Wall-clock duration of the run.
     pub took: Duration,
     pub threads: usize,
-    /// The number of time windows, and the total number of host turns in them.
+    /// The number of time windows that the main loop simulated, and the total number of times that
+    /// a host was run in them.
     pub windows: (u64, u64),
 }
 

@@ -75,7 +75,8 @@ pub struct ExperimentScenario {
     pub places: Vec<ScenarioLocation>,
     #[serde(default)]
     pub replica: ReplicaPart,
-    /// The name of the entry in `overlays` to use, or `None` if replicas broadcast to all peers.
+    /// The name of the gossip topology in `overlays` to use, or `None` if replicas broadcast to all
+    /// peers.
     pub overlay: Option<String>,
     /// The overlay topologies that the scenario can run with, by name.
     #[serde(default)]
@@ -126,7 +127,8 @@ part! {
     ReplicaPart {
         /// Target size of a frame, in KiB.
         frame_kib: u32 = 64, 4.0..=1_024.0;
-        /// How long the cluster keeps a dormant replica and its inbox, in seconds.
+        /// How long the cluster remembers a frozen or dead replica and keeps its broker queue, in
+        /// seconds.
         retention_s: f64 = 7_200.0, 1.0..=604_800.0;
         /// The clock skew that replicas tolerate, in milliseconds. Simulated clocks have no skew.
         skew_ms: u64 = 2_000, 0.0..=60_000.0;
@@ -139,14 +141,16 @@ part! {
         bootstrap_ms: u32 = 1_000, 1.0..=60_000.0;
         /// Size limit of the store, in MiB.
         store_mib: u64 = 64, 1.0..=1_024.0;
-        /// A combiner is used when more than this number of replicas are awake.
+        /// When more than this many replicas are awake, they send their deltas to one replica (the
+        /// combiner), which merges them into one broadcast.
         combine_above: u32 = 32, 0.0..=100_000.0;
-        /// How long the combiner collects deltas before broadcasting them, in milliseconds.
+        /// How long the combiner (the replica that merges all deltas into one broadcast) collects
+        /// deltas before sending them, in milliseconds.
         combine_ms: u32 = 100, 1.0..=60_000.0;
         /// Size limit of the broker log, in MiB. 0 disables the log.
         log_mib: u64 = 0;
-        /// The awake period that a long-running replica announces, in seconds. It is renewed
-        /// halfway through.
+        /// How far ahead a long-running replica announces that it will be awake, in seconds. The
+        /// announcement is renewed after half this time.
         lease_s: f64 = 60.0, 1.0..=3_600.0;
         /// Memory limit per instance, in MiB. Defaults to four times `store_mib`.
         memory_mib: Option<u64> = None;
@@ -198,13 +202,16 @@ part! {
         zone: Option<String> = None;
         /// Capacity of an inbox, in KiB. A full inbox drops its oldest message.
         inbox_kib: u64 = 16 << 10, 1.0..=16_777_216.0;
-        /// Capacity of the `anyone` queue, in KiB. Publishing to a full queue fails.
+        /// Capacity of the shared queue for requests that any one replica may serve, in KiB.
+        /// Publishing to a full queue fails.
         anyone_kib: u64 = 4 << 10, 1.0..=16_777_216.0;
-        /// Capacity of the `combiner` queue, in KiB. Publishing to a full queue fails.
+        /// Capacity of the queue of deltas waiting to be merged into one broadcast by the combiner
+        /// replica, in KiB. Publishing to a full queue fails.
         combiner_kib: u64 = 64 << 10, 1.0..=16_777_216.0;
         /// Maximum number of unacknowledged messages per consumer.
         prefetch: u32 = 4_096, 1.0..=65_535.0;
-        /// Maximum number of unacknowledged messages per consumer of the `anyone` queue.
+        /// Maximum number of unacknowledged messages per consumer of the shared `anyone` queue,
+        /// whose requests any one replica may serve.
         anyone_prefetch: u32 = 16, 1.0..=65_535.0;
         /// The probability that a message is lost, drawn separately for each destination queue.
         loss: f64 = 0.0, 0.0..=1.0;
@@ -256,8 +263,8 @@ part! {
         /// Idle time after which a replica is frozen early, in milliseconds. If unset, it stays
         /// awake for all of `awake_s`.
         quiet_ms: Option<f64> = None, 0.0..=3_600_000.0;
-        /// Whether an awake replica accepts further requests, as on `dayfly up` and Spin. Otherwise
-        /// it accepts the next one only after it is frozen, as on Lambda.
+        /// Whether an awake replica accepts further requests, as on `dayfly up` and Spin. If false,
+        /// a replica accepts its next request only after it has been frozen, as on Lambda.
         shares: bool = false;
         /// How long an environment may stay frozen before it is reclaimed, in seconds.
         idle_s: f64 = 420.0, 0.1..=604_800.0;
@@ -266,15 +273,15 @@ part! {
         mean_life_s: Option<f64> = None, 0.1..=2_678_400.0;
         /// Fixed lifetime of every replica, in seconds.
         life_s: Option<f64> = None, 0.1..=2_678_400.0;
-        /// The keeper wakes a replica that has been frozen for this many seconds. If unset, the
-        /// keeper never wakes frozen replicas.
+        /// How long a replica stays frozen before the simulated `dayfly keep` wakes it, in seconds.
+        /// If unset, only client requests wake frozen replicas.
         wake_every_s: Option<f64> = None, 0.1..=604_800.0;
         /// Whether stopped replicas are replaced with new ones.
         replaces: bool = true;
         /// Maximum number of concurrent environments.
         environments: u32 = 1_000;
-        /// Maximum number of environments started on demand per ten seconds, not counting those
-        /// that the keeper starts.
+        /// Maximum number of serverless environments started for client requests per ten seconds.
+        /// Those started to maintain the configured replica count are exempt.
         ramp: u32 = 1_000, 0.0..=1_000_000.0;
         /// Billed memory per environment, in MiB.
         memory_mib: u32 = 128, 128.0..=10_240.0;
@@ -308,8 +315,8 @@ part! {
         /// Minimum interval between writes whose staleness and convergence are measured, in
         /// milliseconds. 0 tracks every write, and `None` disables tracking.
         follow_every_ms: Option<f64> = Some(1_000.0), 0.0..=86_400_000.0;
-        /// Whether to count the elements in frames. Each frame is decoded by a separate component
-        /// instance to do so.
+        /// Whether to count the CRDT entries in each frame, which requires decoding the frame in a
+        /// separate component instance.
         elements: bool = true;
         /// Length of each interval in the report's time series, in seconds.
         series_s: f64 = 10.0, 0.001..=86_400.0;

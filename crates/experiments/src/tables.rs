@@ -77,7 +77,8 @@ pub fn tables(args: &TablesArgs, component: &'static [u8]) -> anyhow::Result<Exi
     let stop = Arc::new(AtomicBool::new(false));
     ctrlc::set_handler({
         let stop = Arc::clone(&stop);
-        // The child process also receives Ctrl-C and stops by itself.
+        // Only set a flag. The child process that performs the current run receives the same Ctrl-C
+        // and stops without being killed.
         move || stop.store(true, Ordering::Relaxed)
     })
     .context("cannot install the Ctrl-C handler")?;
@@ -185,8 +186,8 @@ fn single_run_table(
     (vec!["figure".to_owned(), "value".to_owned()], rows)
 }
 
-/// Builds a table with one row per run and one column per metric. If `towards` is set, two
-/// extrapolation rows follow.
+/// Builds a table with one row per run and one column per metric. If `table.towards` is set,
+/// appends two rows that extrapolate the results to a larger cluster.
 fn multi_run_table(table: &ResultTable, reports: &Reports) -> (Vec<String>, Vec<MarkdownRow>) {
     let mut head = vec!["`dayfly experiment run` …".to_owned()];
     head.extend(table.figures.iter().map(|metric| title(metric)));

@@ -286,8 +286,8 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
         None => operation,
     };
     let (response, token) = args.write.send(&server, "POST", &args.key.path(), Some(&operation))?;
-    // The write has been applied. If fetching the remaining pages fails, the error must not suggest
-    // a retry.
+    // The write has already been applied, so a failure to fetch the remaining pages of the new
+    // value is reported as `ResultUnreadable`, whose message warns against repeating the write.
     let body = paging::complete(&server, &args.key.path(), response.context.as_deref(), &response);
     let body = body.map_err(|failure| Failure::ResultUnreadable(failure.to_string()))?;
     print(&response, &body, args.write.print.json, token.as_deref())
@@ -306,7 +306,8 @@ struct KeyResponse<'a> {
     type_name: Cow<'a, str>,
     #[serde(borrow)]
     value: ExactJson<'a>,
-    /// For a `bcounter`, the amount that is leased to dead or stalled replicas.
+    /// For a bounded counter, the part of the value that cannot be decremented because a dead or
+    /// stalled replica has reserved it.
     locked: Option<u64>,
 }
 

@@ -27,7 +27,8 @@ pub enum FailedWriteOutcome {
     Rejected,
     /// The write was not applied, and a retry may succeed.
     Retryable,
-    /// A replica applied the write and will republish it. The client must not retry.
+    /// A replica applied the write and will keep publishing it until the broker confirms it. The
+    /// client must not retry, or the write could be applied twice.
     Applied,
     /// The write may or may not have been applied.
     Unknown,

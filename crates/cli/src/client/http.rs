@@ -308,7 +308,8 @@ impl ClusterClient {
             let Some(error_response) = response.error_response() else { return Ok(response) };
             let is_transient = match error_response.code.as_deref() {
                 Some("busy" | "no_rights") => true,
-                // Stop retrying once the wait requested with `prefer: wait` has elapsed.
+                // The replica cannot satisfy the request yet. Retry, unless the long-poll time
+                // requested with `prefer: wait` has already elapsed.
                 Some("not_yet") => waits_until.is_none_or(|until| Instant::now() < until),
                 _ => false,
             };

@@ -33,7 +33,8 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
     let value = |word: &String| {
         let text = Value::from(word.as_str()).to_string();
         match is_json(word) && !as_text {
-            // The element may have been added as a string or as a number, so remove both forms.
+            // `add` sends a number like `8.10` as a string, but the set may also contain it as a
+            // number, so remove both forms.
             true if is_lossy_number(type_name, word)
                 && verb == "remove"
                 && serde_json::from_str::<Number>(word).is_ok() =>
@@ -131,7 +132,8 @@ fn is_json(text: &str) -> bool {
 }
 
 fn raw(text: &str) -> Result<String, String> {
-    // Expiry fields accompany the operation and do not count as a second one.
+    // An object must contain exactly one operation. `expires_in` and `expires_at` only set that
+    // operation's TTL, so they are not counted.
     let is_operation = |(name, _): &&(String, _)| !matches!(&**name, "expires_in" | "expires_at");
     match serde_json::from_str::<JsonFields<'_>>(text)
         .map(|JsonFields(members)| members.iter().filter(is_operation).count())
@@ -160,7 +162,7 @@ mod tests {
             ("pncounter", &["decrement", "0"], r#"{"decrement":0}"#),
             (
                 "orset",
-                &["add", "a", "7", "\"7\"", "null", "[1, 2]", "two words"], // The last argument is not valid JSON.
+                &["add", "a", "7", "\"7\"", "null", "[1, 2]", "two words"],
                 r#"{"add":["a",7,"7",null,[1, 2],"two words"]}"#,
             ),
             ("orset", &["remove", "a"], r#"{"remove":["a"]}"#),

@@ -26,8 +26,8 @@ pub fn quoted(text: &str) -> String {
 pub fn escaped(json: &str) -> String {
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
-        // JSON already escapes ASCII control characters except DEL. The remaining ones are all in
-        // the Basic Multilingual Plane, so four hex digits suffice.
+        // `\u` with four hex digits is enough, because every character that `is_control` matches is
+        // below U+10000.
         if is_control(c) && c != '\n' { escaped.push_str(&format!("\\u{:04x}", u32::from(c))) } else { escaped.push(c) }
     }
     escaped

@@ -50,8 +50,8 @@ fn wake_repeatedly(caller: &WakeClient, target: &WakeTarget, results: &Sender<Re
                 }
                 WakeEvent::Ended => return,
             };
-            // The receiver is dropped after the first results. Later wake failures show up as
-            // failed scenarios.
+            // `keep_awake` drops the receiver once it has one result per target, so a send error is
+            // expected. Later wake failures show up as failed scenarios.
             results.send(first).unwrap_or_default();
         });
         let until = if failed { PAUSE } else { Duration::from_secs(SECONDS) - OVERLAP };

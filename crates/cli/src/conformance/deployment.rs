@@ -24,16 +24,18 @@ use crate::client::http::{Agents, TransportError, send};
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long to wait for earlier writes to propagate when the session token has too many writers to
-/// be used.
+/// How long to sleep so that earlier writes reach all replicas. Used when the session token, which
+/// normally provides read-your-writes, is rejected for listing too many writers.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
-/// Scenarios with a longer `advance` step are skipped, since it would sleep in real time.
+/// Longest `advance` (move the clock forward) step that is run. A live deployment's clock cannot be
+/// advanced, so the step has to sleep, and scenarios with a longer one are skipped.
 const ADVANCE_MS_MAX: u64 = 6_000;
 /// Scenarios that send a longer header are skipped, because HTTP servers limit header sizes.
 const HEADER_BYTES_MAX: usize = 8 << 10;
 /// The largest request body that every server is assumed to read fully before it responds.
 const BODY_BYTES_MAX: usize = 1 << 20;
-/// Scenarios that start more replicas are skipped, because they test the cluster size itself.
+/// Maximum number of replicas that a scenario may start. Scenarios with more depend on the cluster
+/// size, which a client cannot control, and are skipped.
 const REPLICAS_MAX: usize = 8;
 /// Page size for listing keys during cleanup.
 const LIST_PAGE_KEYS: usize = 1_000;
@@ -161,8 +163,8 @@ impl TestedDeployment {
                     token = None;
                     continue;
                 }
-                // Accept 503, such as an unconfirmed deletion. The next listing finds any remaining
-                // keys.
+                // Tolerate a 503, such as a deletion that the broker has not confirmed yet: any
+                // keys that survive appear in the next listing and are deleted again.
                 let text = String::from_utf8_lossy(&response.body);
                 ensure!(matches!(response.status, 200 | 503), "{}: {text}", delete.path);
                 token = response.header("dayfly-context").map(str::to_owned).or(token);
@@ -246,7 +248,8 @@ fn skip_reason(step: &ScenarioStep) -> Option<&'static str> {
         ScenarioStep::CheckResponse(check) if has_header(check, |value| value.len() > HEADER_BYTES_MAX) => {
             return Some("sends a header that exceeds the limits of HTTP servers");
         }
-        // For example, Lambda passes headers in a JSON event, which cannot carry arbitrary bytes.
+        // Gateways may not forward non-ASCII headers. Lambda, for example, passes headers in a JSON
+        // event, which cannot carry arbitrary bytes.
         ScenarioStep::CheckResponse(check) if has_header(check, |value| !value.is_ascii()) => {
             return Some("sends a non-ASCII header, which gateways do not forward");
         }
@@ -326,7 +329,7 @@ fn with_token(request: &TestRequest, token: Option<&str>) -> TestRequest {
 }
 
 /// Returns whether a write was rejected with `bad_context`, which happens when its session token
-/// would exceed the writer limit.
+/// would list more writer ids than a token can hold.
 fn is_token_full(response: &TestResponse) -> bool {
     response.status == 400 && response.code().is_ok_and(|code| code == "bad_context")
 }

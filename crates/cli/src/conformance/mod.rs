@@ -130,7 +130,8 @@ pub fn run(args: &ConformanceArgs) -> anyhow::Result<ExitCode> {
         }
         report.add(run_and_clean_up(&runner, scenario))?;
     }
-    // Also retries the cleanup, in case an earlier one failed during a temporary outage.
+    // Finishing the report deletes all keys of this run once more, in case a scenario's own cleanup
+    // failed during a temporary outage.
     report.end(&deployment, stop.load(Ordering::Relaxed));
     if let Some(file) = &args.junit {
         fs::write(file, junit::document(&report)?).with_context(|| format!("cannot write {}", file.display()))?;

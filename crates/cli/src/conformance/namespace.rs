@@ -91,8 +91,9 @@ impl KeyNamespace {
             Some(key) if key.is_empty() => segment.to_owned(),
             Some(key) => {
                 let prefixed = self.prefix_key(&key);
-                // Keep the scenario's percent-encoding, unless the prefix overwrote part of the
-                // name.
+                // If the prefix was simply prepended, keep the scenario's own percent-encoding of
+                // the key. A key near the length limit has its start overwritten instead, and must
+                // be re-encoded.
                 let is_prefixed = prefixed.strip_prefix(&self.prefix) == Some(&key);
                 if is_prefixed { format!("{}{segment}", self.prefix) } else { percent_encode(&prefixed) }
             }

@@ -6,19 +6,21 @@ use dayfly_host::Rng;
 
 /// Maximum delay after the first failure. It doubles with each further failure.
 const FIRST: Duration = Duration::from_millis(500);
-/// Upper limit of the backoff delay. Kept short so that a retry can still succeed before the
-/// current awake period ends.
+/// Upper limit of the backoff delay. Kept short so that a retry can still wake a successor before
+/// the currently awake replica freezes.
 const LONGEST: Duration = Duration::from_secs(10);
 /// Upper limit for a delay that the target requests with `retry-after`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// The backoff state of one target. Times are relative to the keeper's start.
+/// The backoff state of one target (a function or URL to wake). Times are relative to the start of
+/// `dayfly keep`.
 #[derive(Clone, Debug, Default)]
 pub struct WakeBackoff {
     failures: u32,
     /// Earliest time at which the next request may be sent.
     until: Duration,
-    /// When the current delay began. Failures of requests sent before this do not increase it.
+    /// When the current delay began. A request that was sent before this time and fails later does
+    /// not lengthen the delay.
     set: Duration,
 }
 
@@ -103,7 +105,8 @@ mod tests {
             backoff.failed(ms(at), ms(1), None, &mut rng);
         }
         assert!(backoff.until() <= ms(519), "{:?}", backoff.until());
-        // While the target is failing, sending one request blocks the others for a full interval.
+        // After a failure, starting one request postpones the next by a full backoff interval (500
+        // ms), so a failing target gets one request at a time.
         let now = backoff.until();
         backoff.begun(now);
         assert_eq!(backoff.until(), now + ms(500));

@@ -35,8 +35,8 @@ impl WakeClient {
     /// Wakes a replica and passes each resulting event to `on_event`. For a streaming request,
     /// blocks until the stream ends.
     ///
-    /// `uses_linger` is per-target state that records whether the target supports only
-    /// `/v1/linger`.
+    /// `uses_linger` remembers whether the target lacks `/v1/wake` and needs `/v1/linger`, a
+    /// streaming request that keeps the replica awake while it is open.
     pub fn wake(&self, target: &WakeTarget, uses_linger: &Arc<AtomicBool>, mut on_event: impl FnMut(WakeEvent)) {
         match target {
             WakeTarget::Lambda { function, region } => {

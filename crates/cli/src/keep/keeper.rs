@@ -1,5 +1,5 @@
-//! The keeper's event loop. Drives the planner in real time, sends the wake requests that it
-//! schedules, and handles responses, signals and commands from stdin.
+//! The event loop of `dayfly keep`, which keeps serverless replicas awake. Sends the wake requests
+//! that the planner schedules, and handles responses, signals and commands from stdin.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
@@ -25,7 +25,7 @@ use crate::client::text::{excerpt, printable};
 /// Stack size of a wake thread. Kept small because there is one thread per pending request.
 const STACK_BYTES: usize = 512 * 1_024;
 const SLEEP_MAX: Duration = Duration::from_secs(3_600);
-/// How often to repeat the warning that no complete replica is awake.
+/// How often to repeat the warning that no replica with a full copy of the data is awake.
 const AT_RISK_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 pub enum KeeperEvent {
@@ -154,7 +154,8 @@ impl RemoteKeeper {
         let sender = sender.clone();
         thread::Builder::new().name("wake".to_owned()).stack_size(STACK_BYTES).spawn(move || {
             caller.wake(&target, &uses_linger, |outcome| {
-                // Sending fails only if the keeper has already stopped.
+                // Sending fails only if the event loop has already exited, and then the result is
+                // not needed.
                 let _ = sender.send(KeeperEvent::Outcome { id: wake.id, outcome });
             });
         })?;
@@ -193,8 +194,8 @@ impl RemoteKeeper {
         response: &WakeResult,
     ) -> io::Result<()> {
         let until = self.until(begun, now, response)?;
-        // Ignore the reported `filled_ms`: a thawed replica still reports the duration of its
-        // original bootstrap.
+        // Do not pass the response's bootstrap duration (`filled_ms`) to the planner: a replica
+        // that resumes after a freeze still reports how long its original bootstrap took.
         let handed_over =
             self.planner.responded(id, now, AwakeReport { until, complete: response.complete, bootstrap_time: None });
         let state = &mut self.targets[target];
@@ -202,7 +203,8 @@ impl RemoteKeeper {
         state.responded = true;
         state.failure = None;
         if !state.uses_linger.load(std::sync::atomic::Ordering::Relaxed) && self.calls.contains_key(&id) {
-            // Only a linger request is tracked further, until its `Ended` event arrives.
+            // An ordinary wake request is finished once it has a response. A streaming `/v1/linger`
+            // request stays in `calls` until its `Ended` event arrives.
             self.calls.remove(&id);
         }
         let took_ms = (now - begun).as_millis() as u64;
@@ -229,10 +231,11 @@ impl RemoteKeeper {
         self.reporter.report_event(true, Some(&text), &object)
     }
 
-    /// Returns the end of a replica's awake period, relative to the keeper's start.
+    /// Returns the time until which a replica will stay awake, relative to the start of `dayfly
+    /// keep`.
     ///
-    /// This is the earlier of the requested end and the end that the replica reports. A reported
-    /// end in the past indicates clock skew, and is ignored with a one-time warning.
+    /// This is the earlier of the requested time and the time that the replica reports. A reported
+    /// time in the past indicates clock skew, and is ignored with a one-time warning.
     fn until(&mut self, begun: Duration, now: Duration, response: &WakeResult) -> io::Result<Duration> {
         let requested_end = begun + self.options.policy.awake;
         let Some(reported_ms) = response.awake_until else { return Ok(requested_end) };
@@ -318,7 +321,8 @@ impl RemoteKeeper {
         }
     }
 
-    /// Warns periodically while no complete replica is awake, and reports when one is awake again.
+    /// Warns periodically while no replica with a full copy of the data is awake, and reports when
+    /// one is awake again.
     fn warn_if_at_risk(&mut self, now: Duration) -> io::Result<()> {
         let has_complete_replica = self.planner.has_complete_replica(now);
         if has_complete_replica {

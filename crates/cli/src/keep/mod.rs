@@ -170,7 +170,7 @@ pub fn run(args: &KeepArgs) -> anyhow::Result<()> {
     let (sender, events) = mpsc::channel();
     ctrlc::set_handler({
         let sender = sender.clone();
-        // Sending fails only if the keeper has already stopped.
+        // Sending fails only if the event loop has already exited, so the signal can be ignored.
         move || drop(sender.send(KeeperEvent::Signal))
     })?;
     let reporter = KeeperReporter::new(args.json, args.every);

@@ -49,7 +49,8 @@ pub struct TargetCounts {
     /// Number of awake replicas. During an overlap, both predecessor and successor count.
     pub awake: usize,
     pub waking: usize,
-    /// Number of successors that finished bootstrapping while their predecessor was still awake.
+    /// Number of replicas that finished bootstrapping while the replica that they replace was still
+    /// awake.
     pub handed_over: u64,
     pub paused_until: Option<Duration>,
 }
@@ -65,7 +66,8 @@ pub struct Planner {
 
 #[derive(Clone, Debug, Default)]
 struct TargetPlan {
-    /// The first `wanted` chains are renewed. Any others are left to expire.
+    /// One chain (a sequence of overlapping awake periods) per replica to keep awake. Only the
+    /// first `wanted` chains are renewed, and the rest are left to expire.
     chains: Vec<PeriodChain>,
     wanted: usize,
     backoff: WakeBackoff,
@@ -77,7 +79,7 @@ struct TargetPlan {
 struct PeriodChain {
     /// The id and start time of the wake request in flight, if any.
     in_flight: Option<(u64, Duration)>,
-    /// Awake periods that have not been pruned as expired yet.
+    /// The awake periods of this chain's replicas. `Planner::due` removes those that have ended.
     periods: Vec<Period>,
 }
 
@@ -153,8 +155,8 @@ impl Planner {
         wakes.chain(ends.filter(|end| *end > now)).min()
     }
 
-    /// Returns `(target, chain index, renewal time)` for each wanted chain that has no request in
-    /// flight.
+    /// Returns when to wake the next replica of each chain (sequence of awake periods), as
+    /// `(target, chain index, time)`. Omits surplus chains and those with a request in flight.
     fn schedule(&self) -> Vec<(usize, usize, Duration)> {
         let overlap = self.overlap();
         let round = self.policy.awake - overlap;
@@ -163,7 +165,8 @@ impl Planner {
             plan.flat_map(|(target, plan)| (0..plan.wanted).map(move |index| (target, index, &plan.chains[index])))
         };
         let number = wanted().count() as u32;
-        // The first chain's renewal is the reference point. The others are evenly offset from it.
+        // To spread wake requests evenly over time, take the first chain's next wake time as the
+        // reference. The loop below gives every other chain an evenly spaced offset from that time.
         let pace = wanted().next().and_then(|(_, _, first)| match first.in_flight {
             Some((_, begun)) => Some(begun + round),
             None => first.end().map(|end| end.saturating_sub(overlap)),
@@ -194,8 +197,9 @@ impl Planner {
         self.targets.iter().flat_map(|plan| &plan.chains)
     }
 
-    /// Records a wake response and the bootstrap time that it implies. Returns whether this was a
-    /// successful handover: the replica is complete, and a complete predecessor is still awake.
+    /// Records a wake response and the bootstrap time that it implies. Returns whether the data was
+    /// handed over, meaning that the new replica finished bootstrapping while a predecessor with
+    /// all the data was still awake.
     pub fn responded(&mut self, id: u64, now: Duration, awake: AwakeReport) -> bool {
         let Some((target, index, begun)) = self.finish_request(id) else { return false };
         let bootstrap = (now - begun).max(awake.bootstrap_time.unwrap_or_default());
@@ -273,13 +277,14 @@ impl Planner {
     }
 }
 
-/// Returns how far to advance a renewal due at `at`, so that it moves towards the time `ideal`
-/// modulo `round`.
+/// Returns how much earlier to send a wake request that is due at `at`, so that it moves towards
+/// its evenly spaced time, `ideal` modulo `round`. `round` is the interval between two wake
+/// requests for the same replica slot, and `distance` the ideal gap between requests for different
+/// slots.
 ///
-/// The shift is capped at a quarter of a round, to limit the cost of correcting timing noise. It is
-/// zero if `at` is at most an eighth of `distance`, the gap between renewals, after the ideal time.
-/// It is also zero up to half of `distance` before the ideal time, where a correction would cost
-/// nearly a full round.
+/// Waking early costs billed time, so the shift is capped at `round / 4`. No shift is made if `at`
+/// is at most `distance / 8` after the ideal time, or at most `distance / 2` before it, where a
+/// correction would cost nearly a full `round`.
 fn renewal_shift(at: Duration, ideal: Duration, round: Duration, distance: Duration) -> Duration {
     let (at, ideal, round_ns) = (at.as_nanos(), ideal.as_nanos(), round.as_nanos());
     // Compute `(at - ideal) mod round` without unsigned underflow.

@@ -1,4 +1,5 @@
-//! The keeper's output: a live table on a terminal, plain lines when redirected, or JSON lines.
+//! The output of `dayfly keep`: a live table on a terminal, plain lines when redirected, or JSON
+//! lines.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;

@@ -48,7 +48,7 @@ impl DryRunSchedule {
             for wake in due {
                 planner.responded(wake.id, now, awake);
             }
-            // The schedule is empty if every target has a replica count of zero.
+            // The planner has no next event only if every target has a replica count of zero.
             let Some(next) = planner.next(now) else { break };
             now = next.max(now + Duration::from_nanos(1));
         }

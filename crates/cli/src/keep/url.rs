@@ -65,7 +65,8 @@ fn send(agent: &Agent, request: http::Result<Request<impl AsSendBody>>) -> Resul
     sent.map_err(|error| WakeFailure::from_transport(&error))
 }
 
-/// Keeps a replica awake with `GET /v1/linger`, the only such route in older Spin applications.
+/// Keeps a replica awake by holding a streaming `GET /v1/linger` request open. Older Spin
+/// applications have no `/v1/wake` and support only this route.
 fn linger(
     agent: &Agent,
     base: &str,
@@ -91,8 +92,8 @@ fn linger(
     follow(response, base, begun + Duration::from_secs(seconds) / 2, on_event)
 }
 
-/// Reads a stream of status lines until it ends. The wake response is the first line that reports a
-/// complete replica or arrives after `deadline`.
+/// Reads a stream of status lines until it ends. Reports one line as the wake response: the first
+/// that shows a finished bootstrap or arrives after `deadline`.
 fn follow(
     mut response: Response<Body>,
     base: &str,

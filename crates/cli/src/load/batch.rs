@@ -8,9 +8,9 @@ pub const MAX_OPERATIONS: i64 = 10_000;
 
 /// Initial size limit of a batch, in bytes of JSON.
 ///
-/// The delta of a batch must fit in one frame, which is 72 KiB by default. It is smaller than the
-/// JSON unless the operations overwrite many entries. If the server rejects a batch as too large,
-/// both the batch and the limit are halved.
+/// The delta that a batch produces must fit in one broker message, which is 72 KiB by default. A
+/// delta is smaller than its JSON unless the operations overwrite many entries. If the server
+/// rejects a batch as too large, both the batch and this limit are halved.
 pub const BATCH_BYTES: usize = 56 * 1024;
 
 /// The operations from a range of input lines. Blank and invalid lines in the range count as done
@@ -43,7 +43,8 @@ impl Batch {
         assert!(0 < index && index < self.items.len(), "both parts of a batch have operations");
         let items = self.items.split_off(index);
         let cut = items[0].line - 1;
-        // Approximate: the bytes of lines without an operation are attributed to the second half.
+        // Divide the batch's input bytes between the halves. The result is approximate, because
+        // blank and invalid lines are all counted towards the second half.
         let front_bytes = self.items.iter().map(|item| item.json.len() as u64 + 1).sum::<u64>().min(self.bytes);
         let bytes = self.bytes - front_bytes;
         let back =

@@ -18,7 +18,8 @@ use super::stop::LoadStopReason;
 use crate::client::backoff::ClientBackoff;
 use crate::client::http::ClusterRequest;
 
-/// The sentinel: a JSON value that no server version accepts as an operation.
+/// A JSON value that no server version accepts as an operation. Appending it to a batch makes the
+/// server validate the other operations without applying them.
 const INVALID_OPERATION: &str = "null";
 
 /// Bytes of JSON per validation request, which is half of the API's body limit.

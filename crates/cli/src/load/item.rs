@@ -41,7 +41,8 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<LoadOperation>, String>
         let field: &mut Option<String> = match name.as_str() {
             "type" => &mut type_name,
             "key" => &mut key,
-            // Expiry fields accompany the operation and do not count as a second one.
+            // A line must contain exactly one operation. These fields only set that operation's
+            // TTL, so skip them.
             "expires_in" | "expires_at" => continue,
             _ => {
                 if let Some(first) = &operation {

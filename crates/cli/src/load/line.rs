@@ -2,7 +2,8 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-/// Maximum line length in bytes, excluding the newline. This is 16 times the payload limit.
+/// Maximum length of an input line in bytes, excluding the newline. This is 16 times the size limit
+/// of a stored value.
 pub const LINE_BYTES: usize = 1 << 20;
 
 const BUFFER_BYTES: usize = 64 * 1024;

@@ -16,7 +16,8 @@ use crate::client::http::{ClusterClient, ClusterRequest};
 use crate::client::path;
 use crate::client::text;
 
-/// How long after the settle time to warn that the mark cannot be read.
+/// How long to keep polling after the `--settle` time before warning that the progress mark (the
+/// key that records the last loaded line) cannot be read.
 const WARN_AFTER: Duration = Duration::from_secs(2);
 
 const TYPE: &str = "maxregister";
@@ -32,7 +33,7 @@ pub struct ProgressMark {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MarkError {
     Interrupted,
-    /// No complete replica responded in time. Contains the reason.
+    /// No fully bootstrapped replica responded in time. Contains the reason.
     NoResponse(String),
     /// The read was rejected, or the value is not a line number. Contains the reason.
     Invalid(String),
@@ -55,11 +56,12 @@ impl ProgressMark {
         json!({"type": TYPE, "key": self.key, "set": line}).to_string()
     }
 
-    /// Polls the mark until it reaches `goal` or the settle time has passed, and returns its value.
+    /// Polls the progress mark (the last loaded line number) until it reaches `goal` or the
+    /// `--settle` time has passed, and returns its value.
     ///
-    /// A value is accepted only from a complete replica that has seen the session token `after`,
-    /// and only if it is at least `known`, the highest value seen so far. `warn` is called once if
-    /// the mark stays unreadable.
+    /// A value is accepted only from a fully bootstrapped replica that has seen the session token
+    /// `after`, and only if it is at least `known`, the highest value seen so far. `warn` is called
+    /// once if the mark stays unreadable.
     pub fn poll(
         &self,
         server: &ClusterClient,
@@ -76,8 +78,8 @@ impl ProgressMark {
             let requested_at = Instant::now();
             let problem = match self.read(server, after) {
                 Ok(line) if line >= goal => return Ok(line),
-                // Only a read that started after the settle time is conclusive. An earlier one
-                // could have missed a batch in flight.
+                // A value below `goal` is final only if the read started after `settled`. Before
+                // that time, a batch that would raise the value may still be in flight.
                 Ok(line) if line >= known && requested_at >= settled => return Ok(line),
                 Ok(line) if line >= known => {
                     known = line;
@@ -100,7 +102,8 @@ impl ProgressMark {
         }
     }
 
-    /// Reads the mark once. Returns 0 if the key does not exist.
+    /// Reads the stored number of the last loaded line, without retrying. Returns 0 if the key does
+    /// not exist.
     fn read(&self, server: &ClusterClient, after: Option<&str>) -> Result<u64, MarkError> {
         let response =
             server.execute(ClusterRequest { method: "GET", path: &self.path, after, ..ClusterRequest::default() });

@@ -179,7 +179,8 @@ pub fn run(args: &LoadArgs) -> anyhow::Result<ExitCode> {
                 .progress
                 .print_line("interrupted: waiting for pending responses; press Ctrl-C again to exit immediately");
         } else {
-            // Exiting without cleanup is safe: the report lists the batches in flight as in doubt.
+            // A second Ctrl-C exits without waiting for responses. The report lists the batches
+            // still in flight as possibly applied, so the user can still resume.
             std::process::exit(i32::from(report(&for_signals, Some(LoadStopReason::Interrupted))));
         }
     })?;
@@ -227,7 +228,8 @@ fn check_reachable(server: &ClusterClient) -> Result<(), Failure> {
     }
 }
 
-/// Returns the line at which an earlier load left the mark, or 0 if the mark does not exist.
+/// Returns the last line that an earlier load recorded in the `--mark` key, or 0 if that key does
+/// not exist.
 fn read_initial_mark(mark: &ProgressMark, server: &ClusterClient) -> Result<u64, Failure> {
     let warn = |problem: &str| eprintln!("dayfly: {problem}");
     match mark.poll(server, &StopFlag::default(), warn, None, 0, u64::MAX) {
@@ -307,8 +309,9 @@ fn batch_all(
                 None
             }
             Ok(ReaderMessage::End(lines)) => {
-                // If reading stopped at `--to-line`, `lines` is not the length of the file and
-                // cannot be compared with the mark.
+                // A `--mark` value beyond the last line means that the mark belongs to another
+                // file. Check this only if the whole file was read, since `lines` is otherwise not
+                // the file's length.
                 let read_to_end = run.args.to_line.is_none_or(|to_line| lines < to_line);
                 if run.mark.is_some() && read_to_end && lines + 1 < run.first_line {
                     return Some(LoadStopReason::MarkPastEnd { line: run.first_line - 1, lines });

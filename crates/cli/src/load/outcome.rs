@@ -28,14 +28,15 @@ pub enum BatchOutcome {
     Split { reason: String, too_large: bool },
     /// The operation at `index` was rejected, so the batch was not applied.
     BadOperation { index: usize, reason: String },
-    /// The session token is invalid or has reached its writer limit.
+    /// The server rejected the session token, because it is invalid or cannot hold any more writer
+    /// ids.
     TokenRejected,
     /// A permanent error that no particular operation caused. The load must stop.
     Fatal(String),
 }
 
-/// Classifies the result of sending a batch of `operations` operations. `marked` means that an
-/// update of the progress mark follows them.
+/// Classifies the result of sending a batch of `operations` operations. `marked` means that the
+/// batch ends with one extra operation, which records the load's progress in the `--mark` key.
 pub fn classify(result: Result<ClusterResponse, TransportError>, operations: usize, marked: bool) -> BatchOutcome {
     let response = match result {
         Ok(response) => response,
@@ -54,8 +55,8 @@ pub fn classify(result: Result<ClusterResponse, TransportError>, operations: usi
         FailedWriteOutcome::Applied => BatchOutcome::Unconfirmed(error),
         FailedWriteOutcome::Unknown => BatchOutcome::InDoubt(reason),
         FailedWriteOutcome::Retryable => {
-            // `not_yet` means that only this replica lags. Ignore `retry-after`, since the next
-            // request may reach another replica.
+            // `not_yet` means that the responding replica has not received the earlier batches.
+            // Ignore its `retry-after`, since the next request may reach a replica that has.
             let retry_after = response.retry_after.filter(|_| error.code.as_deref() != Some("not_yet"));
             BatchOutcome::Retryable { reason, retry_after, reached: true }
         }

@@ -31,8 +31,8 @@ const SMALLEST_BATCH_BYTES: usize = 1024;
 
 const WARN_AFTER: Duration = Duration::from_secs(2);
 
-/// How long to wait for writes to propagate when the session token cannot order them, because the
-/// token is full or the response that carried it was lost.
+/// How long to sleep so that earlier batches reach all replicas. Used when the session token cannot
+/// enforce their order, because it has no room for more writer ids or its response was lost.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,11 +70,11 @@ impl LoadState {
         self.written.lock().unwrap_or_else(PoisonError::into_inner).extend(written);
     }
 
-    /// Verifies, after all lines are sent, that a complete replica has every write. Returns a stop
-    /// reason if this cannot be confirmed.
+    /// Verifies, after all lines are sent, that a fully bootstrapped replica has every write.
+    /// Returns a stop reason if this cannot be confirmed.
     ///
     /// An acknowledgement means only that the broker has the write. The write can still be lost if
-    /// all complete replicas die before a new one has bootstrapped.
+    /// all replicas that hold the data die before a new one has bootstrapped.
     pub fn verify_writes(&self) -> Option<LoadStopReason> {
         let written = std::mem::take(&mut *self.written.lock().unwrap_or_else(PoisonError::into_inner));
         written.iter().find_map(|written| self.confirm(written))
@@ -116,7 +116,7 @@ pub struct BatchSender<'a> {
     run: &'a LoadState,
     /// The session token and line range of this sender's earlier batches.
     written: Option<WrittenRange>,
-    /// A known lower bound for the value of the progress mark.
+    /// A lower bound for the last line number recorded in the `--mark` key.
     marked: u64,
 }
 
@@ -214,9 +214,10 @@ impl<'a> BatchSender<'a> {
                         true,
                     );
                 }
-                // The session token is full, or invalid after a restart. Retry without merging it
-                // into the new token. This batch still waits for the old token, but later batches
-                // wait only for this one, so pause to let the earlier writes propagate.
+                // The session token of the earlier batches has no room for more writer ids, or is
+                // invalid after a restart, so retry and start a new token. Later batches will then
+                // wait only for this batch, not for the earlier ones. To keep the order, pause
+                // until the earlier writes have propagated.
                 BatchOutcome::TokenRejected => {
                     if !joins {
                         run.remember(self.written.take());
@@ -289,8 +290,9 @@ impl<'a> BatchSender<'a> {
         self.run.server.execute(ClusterRequest { context, after, ..ClusterRequest::batch(&body) })
     }
 
-    /// Reads the progress mark to resolve a batch with an unknown outcome. Returns `None` if the
-    /// batch was not applied and should be resent, and otherwise the next action.
+    /// Finds out whether a batch whose response was lost was applied, by reading the last loaded
+    /// line number from the `--mark` key. Returns `None` if the batch was not applied and should be
+    /// resent, and otherwise the next action.
     fn resolve(&mut self, mark: &ProgressMark, batch: &Batch, reason: &str) -> Option<SendAction> {
         let LoadState { server, flag, progress, .. } = self.run;
         let warn = |problem: &str| progress.print_line(problem);
@@ -338,8 +340,8 @@ impl<'a> BatchSender<'a> {
         let before = if index > 0 {
             self.split(batch, index).into_iter().next()
         } else {
-            // Only lines without an operation precede the bad line. An empty batch marks them as
-            // done.
+            // The batch's first operation is the bad one, so any lines before it are blank or
+            // comments. Return them as an empty batch, so that they are recorded as done.
             let range = LineRange { first: batch.range.first, last: line - 1 };
             (range.last >= range.first).then(|| Batch { range, bytes: 0, items: Vec::new(), ..batch })
         };
@@ -347,7 +349,8 @@ impl<'a> BatchSender<'a> {
         Err(SendAction::End(before, LoadStopReason::BadLine { line, reason }))
     }
 
-    /// Splits a batch at `index`. If it is in doubt, the tracker records both halves as in flight.
+    /// Splits a batch at `index`. If an earlier attempt may have applied the batch, both halves are
+    /// recorded as in flight, so that they are still reported as possibly applied.
     fn split(&self, batch: Batch, index: usize) -> [Batch; 2] {
         let whole = batch.range;
         let (front, back) = batch.split(index);

@@ -19,12 +19,13 @@ pub enum LoadStopReason {
     InDoubt { range: LineRange, reason: String },
     /// The cluster was unreachable for longer than `--retry`.
     Unreachable(String),
-    /// The progress mark points past the end of the file. No batch was sent.
+    /// The line number stored in the `--mark` key is past the end of the file. No batch was sent.
     MarkPastEnd { line: u64, lines: u64 },
     /// Validation found invalid lines, so no batch was applied. `more` is set if validation stopped
     /// at its error limit.
     BadFile { more: bool },
-    /// The lines were applied, but no complete replica confirmed that it has all of their writes.
+    /// The lines were applied, but no fully bootstrapped replica confirmed that it has all of their
+    /// writes.
     Unverified { range: LineRange, reason: String },
     /// Reading the input failed.
     Input(String),

@@ -19,8 +19,8 @@ impl fmt::Display for LineRange {
     }
 }
 
-/// Records which line ranges are done, in flight or in doubt. Its size is proportional to the
-/// number of concurrent batches, not to the input.
+/// Records which line ranges are done, in flight or in doubt (sent, with an unknown outcome).
+/// Memory use is proportional to the number of concurrent batches, not to the input.
 #[derive(Clone, Debug)]
 pub struct LineTracker {
     start: u64,

@@ -97,8 +97,8 @@ mod tests {
         assert_eq!(month, BillableUsage { gb_s: 324_000.0, requests: 86_400.0 });
         assert_eq!(format!("{:.4}", prices.cost(month)), "5.4173");
         assert_eq!(prices.cost_beyond_free(month), 0.0);
-        // Four such functions exceed the free tier by 896,000 GB-s, but stay within its request
-        // limit.
+        // Four always-on 128 MiB functions use 1,296,000 GB-s a month, of which 896,000 exceed the
+        // free tier. Their requests are all free.
         assert_eq!(format!("{:.4}", prices.cost_beyond_free(month.times(4.0))), "14.9334");
         let own = Prices::new(LambdaArchitecture::Arm, None, Some(1.0));
         assert_eq!(own, Prices { gb_s: 0.000_013_333_4, million_requests: 1.0 });

@@ -11,7 +11,8 @@ pub struct Flow {
     pub messages: u64,
     /// Total size of the message bodies.
     pub bytes: u64,
-    /// Number of entries in the messages, or 0 if the scenario does not count elements.
+    /// Number of CRDT entries in the messages, or 0 if the scenario disables counting them
+    /// (`measure.elements`).
     pub elements: u64,
 }
 
@@ -58,7 +59,8 @@ pub struct ModelBrokerStats {
     pub published: [Flow; 5],
     /// Messages sent to replicas, including redeliveries, indexed by route kind.
     pub delivered: [Flow; 5],
-    /// The part of `delivered` that replicas received back from their own publishes.
+    /// The part of `delivered` that was sent back to the replica that published it, since a
+    /// broadcast also reaches its sender.
     pub delivered_own: Flow,
     pub confirmed: u64,
     /// Frames that could not be routed because the inbox did not exist or the queue had no

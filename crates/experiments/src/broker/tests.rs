@@ -219,7 +219,8 @@ fn faults_occur_at_configured_rates() {
     };
     let published = stats.published[ModelRouteKind::Everyone as usize].messages as f64;
     assert_near(stats.failed, published, 0.1);
-    // Half of the 10 % of publishes that fail are still delivered, so 95 % arrive.
+    // 10 % of publishes are reported as failed, but half of those are still routed, so 95 % reach
+    // the three replicas' queues.
     let wanted = (stats.copies - stats.duplicated) as f64;
     assert_near(wanted as u64, published * 3.0, 0.95);
     assert_near(stats.lost, wanted, 0.2);

@@ -80,7 +80,8 @@ fn advertisements_are_shown_and_removed_at_limit() {
     assert_eq!(shown[0].request.body, br#"{"increment":1}"#);
     assert!(viewers.follow_up(0, ResponseAction::Show, false, b"", now).is_empty(), "none is left");
 
-    // The limit is 3 replicas times 2.5 impressions, rounded to 8.
+    // An advertisement's impression limit is `shown_per_replica` (2.5) times the 3 replicas,
+    // rounded to 8.
     let mut watch = clients("every_ms = 10\ndoes.take-down = { advertisements = 2, shown_per_replica = 2.5 }");
     assert_eq!(watch.advertised(), Some((2, 8)));
     let looks = watch.follow_up(0, ResponseAction::ReadCounters, true, br#"{"value":["0","1"]}"#, now);
@@ -95,7 +96,8 @@ fn advertisements_are_shown_and_removed_at_limit() {
 fn client_changes_only_its_own_map_keys() {
     let mut clients = clients("every_ms = 10\ndoes.change-map = { keys = 10, percent = 50 }");
     let (_, _, body) = next_request(&mut clients, 1);
-    // The second of three clients owns keys 1, 4 and 7. Half of three keys rounds to two.
+    // The 10 map keys are dealt out to three clients, so client 1 owns keys 1, 4 and 7. It updates
+    // 50 % of them, which rounds to two.
     let fields = body["update"].as_object().expect("an object");
     assert_eq!(fields.len(), 2);
     assert!(fields.keys().all(|key| ["k1", "k4", "k7"].contains(&key.as_str())), "{fields:?}");

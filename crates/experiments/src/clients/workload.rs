@@ -15,7 +15,8 @@ use super::{ClientPool, ModelClient, PlannedRequest, ResponseAction, VIEW_PATH, 
 use crate::scenario::{AdvertisementSource, Campaign, ClientWorkload, RequestTemplate, Retwis};
 use crate::virtual_time::VirtualMicros;
 
-/// Maximum number of timelines written by one request. A batch must fit into one frame.
+/// Maximum number of follower timelines that one batch request writes, so that the batch's delta
+/// fits into one broker message.
 const TIMELINES_MAX: usize = 400;
 
 impl ClientPool {

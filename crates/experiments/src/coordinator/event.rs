@@ -155,7 +155,8 @@ impl ModelCoordinator {
     fn handle_response(&mut self, from: ModelNodeId, response: ModelResponse, now: VirtualMicros) {
         self.platform.complete_invocation(from, response.id);
         self.trace.add(now.0 ^ u64::from(response.status) << 48);
-        // The keeper's invocations have no client and therefore no pending entry.
+        // An invocation that only wakes a replica comes from the platform, not from a client, so it
+        // has no entry in `pending`.
         let Some(PendingClientRequest { client, sent_at, follow_up: then }) = self.pending.remove(&response.id) else {
             return;
         };
@@ -173,7 +174,8 @@ impl ModelCoordinator {
             let others: Vec<ModelNodeId> =
                 (0..self.uplinks.len()).filter(alive).map(|index| ModelNodeId(index as u32)).collect();
             let write = self.metrics.visibility.track(response.applied, others.iter().copied());
-            // Start watching at the earliest time at which a frame could arrive.
+            // Make the other replicas report when they see this write, starting at the earliest
+            // time at which it could reach them.
             let at = now + self.distances.min_latency();
             for id in others {
                 self.output.inputs.push((at, id, ModelHostInput::Watch { write, token: Arc::clone(&token) }));

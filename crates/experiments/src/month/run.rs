@@ -1,5 +1,5 @@
-//! The main loop of the `month` experiment, which replaces replicas in rounds and samples the
-//! metrics between rounds.
+//! The main loop of the `month` experiment, which repeatedly replaces every replica and samples the
+//! metrics after each such round.
 
 use std::time::{Duration, Instant};
 
@@ -14,7 +14,8 @@ use super::{METRICS, Month};
 /// Lifetime of a replica. Every replica is replaced once per round of this length.
 const LIFETIME_MS: u64 = 600_000;
 const ROUNDS_AN_HOUR: u64 = 3_600_000 / LIFETIME_MS;
-/// Long enough for a new replica to bootstrap or for a snapshot to be written.
+/// Virtual time to let the cluster run after a step, long enough for a new replica to bootstrap or
+/// for a snapshot to be written.
 const PAUSE_MS: u64 = 5_000;
 /// The slot whose replicas load and save checkpoints.
 const CHECKPOINT_SLOT: MonthSlot = 0;
@@ -48,11 +49,14 @@ impl<'a> MonthRun<'a> {
         self.workload.increments()
     }
 
-    /// Simulates one hour and returns its samples. With folding, sizes follow a sawtooth, so every
-    /// round is sampled. Without folding, only the middle round is.
+    /// Simulates one hour, in which every replica is replaced several times, and returns the
+    /// samples. With folding (garbage collection of dead writers), sizes follow a sawtooth, so a
+    /// sample is taken after every round of replacements. Otherwise one is taken in the middle of
+    /// the hour.
     pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<MonthSample>> {
-        // Bootstrapping dominates the run time. Without folding, bootstrapping every replica would
-        // make the run time quadratic in the simulated duration.
+        // Bootstrapping dominates the run time, so most replacements keep their predecessor's
+        // state. Without garbage collection the state keeps growing, and bootstrapping every
+        // replica would make the run time quadratic in the simulated duration.
         let all_are_new = self.folds && (is_measured || self.month.all_newcomers || self.month.orderly);
         let mut samples = Vec::new();
         for round in 0..ROUNDS_AN_HOUR {
@@ -70,8 +74,9 @@ impl<'a> MonthRun<'a> {
         Ok(samples)
     }
 
-    /// Replaces the replica in a slot, either with a new one that must bootstrap or with a new
-    /// incarnation (and writer) that keeps the state.
+    /// Replaces the replica in a slot. If `bootstraps` is set, an empty replica takes over and
+    /// copies the data. Otherwise the existing instance keeps its state and restarts with a new
+    /// writer id.
     fn replace(&mut self, slot: MonthSlot, bootstraps: bool) -> anyhow::Result<()> {
         self.cluster.run_until(self.next_start_ms)?;
         let lease_ms = self.next_start_ms + LIFETIME_MS + PAUSE_MS;
@@ -81,7 +86,8 @@ impl<'a> MonthRun<'a> {
             if bootstraps {
                 self.cluster.stop(slot, self.folds && self.month.orderly)?;
             } else {
-                // Discard the leave message, so that peers see this as a crash.
+                // Restart the instance in place. Its leave message is not published, so peers see
+                // the restart as a crash.
                 self.cluster.instance(slot).leave()?;
             }
         }

@@ -13,9 +13,10 @@ use super::cluster::{MonthCluster, MonthSlot};
 
 pub struct MonthStorage {
     values: MemoryValues,
-    /// The checkpoint store of the replica that loaded most recently.
+    /// The checkpoint store opened for the replica that most recently loaded a checkpoint.
     store: KeyValueCheckpoints<MemoryValues>,
-    /// Keys of the checkpoint parts that have been saved and not retired.
+    /// Keys of the saved checkpoint parts that are not obsolete yet. Each would be one file in a
+    /// data directory.
     parts: BTreeSet<String>,
 }
 
@@ -37,8 +38,8 @@ impl MonthStorage {
     }
 
     pub fn save(&mut self, instance: &mut Instance) -> anyhow::Result<()> {
-        // The store's callbacks cannot return errors. A failed instance stays failed, so its error
-        // is reported at the end of this function.
+        // The callbacks passed to the checkpoint store cannot return errors, so they ignore them.
+        // An instance remembers its failure, and the last line of this function reports it.
         let instance = RefCell::new(instance);
         let retired = |keys: &[String]| instance.borrow_mut().retired(keys).unwrap_or_default();
         let save = |since| {

@@ -9,7 +9,8 @@ use dayfly_engine::Rng;
 use super::cluster::{MonthCluster, MonthSlot};
 
 const KEYS: u64 = 1_000;
-/// Number of popular keys. They come first, and are counters that every batch increments.
+/// Number of hot keys. Keys `0..POPULAR` are counters that every call to `Workload::write`
+/// increments.
 const POPULAR: u64 = 20;
 pub const POPULAR_PATH: &str = "/v1/data/pncounter/key-0";
 /// Maximum operations per batch, chosen so that a batch fits into one frame.

@@ -1,5 +1,5 @@
-//! Counts the elements in frames. Frames are opaque to hosts, so the counting is done by separate
-//! component instances (`overlay.elements`) that are not part of the cluster.
+//! Counts the CRDT entries in frames, for the traffic metrics. Hosts cannot decode frames, so
+//! separate component instances that are not part of the cluster do the counting.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -13,7 +13,7 @@ use crate::message::{ModelFrame, ModelFrameBody, ModelHostAction, ModelHostOutpu
 use crate::trace::digest;
 use crate::virtual_time::VirtualMicros;
 
-/// Identifies the kind of component call in the run's trace.
+/// The kind of a component call, as mixed into the hash that checks a run for determinism.
 #[derive(Clone, Copy)]
 pub(super) enum TracedCall {
     Start = 1,

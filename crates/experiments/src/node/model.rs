@@ -11,7 +11,7 @@ pub(super) struct ModelHostTypes;
 
 pub(super) enum ModelRequest {
     Invocation(Box<ModelInvocation>),
-    /// Checks which tracked writes the replica has seen.
+    /// Checks which of the writes sampled for latency measurement have reached the replica.
     CheckWatches,
 }
 

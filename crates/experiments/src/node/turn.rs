@@ -32,7 +32,8 @@ impl ModelNode {
                     self.driver.linked(backlog, now.into());
                 }
             }
-            // Ignore deliveries from an earlier connection, because the broker has requeued them.
+            // Accept deliveries only on the current connection. The broker has requeued those of an
+            // earlier connection and will deliver them again.
             ModelHostInput::Deliver { link, source, tag, body } if is_current_link(link) => {
                 self.driver.delivered(source, tag, body, now.into());
             }
@@ -43,7 +44,8 @@ impl ModelNode {
             ModelHostInput::Deliver { .. } | ModelHostInput::Settled { .. } | ModelHostInput::Log { .. } => {}
             ModelHostInput::Cut => {
                 (self.link, self.serves_anyone) = (None, false);
-                // Real hosts draw a random backoff jitter. Use its mean here.
+                // A real host passes a random number from 0 to 1 as jitter for the reconnect
+                // backoff. The simulation uses the mean, 0.5.
                 self.driver.unlinked(0.5, now.into());
             }
             ModelHostInput::Invoke(invocation) => self.driver.ask(ModelRequest::Invocation(invocation)),
@@ -127,9 +129,11 @@ impl ModelNode {
             }
             Task::Invoke(ModelRequest::Invocation(invocation)) => return self.handle_invocation(*invocation, counter),
             Task::Invoke(ModelRequest::CheckWatches) => return self.check_watches(counter),
-            // This notification takes no virtual time and is not traced.
+            // Notify the replica of the new connection directly instead of through `self.call`, so
+            // the call takes no virtual time and is not hashed into the run's trace.
             Task::Reconnected => return self.instance.as_mut().map_or(Ok(()), Instance::reconnected),
-            // The simulated broker never loses its log.
+            // This task warns the replica that the broker may have lost its log. The simulated
+            // broker never does, so there is nothing to do.
             Task::DoubtLog => return Ok(()),
             Task::Connect => {
                 self.links += 1;
@@ -160,8 +164,8 @@ impl ModelNode {
                 self.driver.unsent(status["unsettled"].as_u64().unwrap_or(0) as usize, self.busy_until.into());
                 return Ok(());
             }
-            // Simulated hosts have no checkpoints or graceful shutdown, and leave the timing of
-            // write batches to the component.
+            // These tasks do not apply: simulated hosts have no checkpoints or graceful shutdown,
+            // and let the component's own timer flush batched writes.
             Task::Load | Task::Save | Task::SaveAll | Task::Leave | Task::Retire | Task::SendBurst => {
                 return Ok(());
             }
@@ -210,8 +214,8 @@ impl ModelNode {
         self.apply_effects(response.effects, counter)
     }
 
-    /// Queues a check of the tracked writes, unless there are none or a check is already queued.
-    /// The check runs in this turn or the next.
+    /// Queues a check of which writes in `watches` have reached the replica, unless there are none
+    /// or a check is already queued.
     fn queue_watch_check(&mut self) {
         if !self.watches.is_empty() && !std::mem::replace(&mut self.is_check_queued, true) {
             self.driver.look(ModelRequest::CheckWatches);

@@ -29,7 +29,8 @@ pub struct Account {
     memory_mib: u32,
     prices: Prices,
     is_billed: bool,
-    /// The id of each running environment's open billing period.
+    /// For each awake replica, the id of the invocation in `bill` that is charged for its running
+    /// time.
     periods: BTreeMap<ModelNodeId, u64>,
     next: u64,
     /// The time at which measurement began, and the usage up to then.
@@ -117,8 +118,8 @@ mod tests {
         account.frozen(id, VirtualMicros::from_s(32.0));
         let cost = account.cost(VirtualMicros::from_s(60.0)).expect("functions are billed");
         assert_eq!((cost.requests, cost.gb_s), (2.0, 30.0));
-        // A month has 43,200 minutes, so usage is 1,296,000 GB-s and 86,400 requests. The free tier
-        // covers all of the requests and all but 896,000 GB-s.
+        // The measured minute used 30 GB-s and 2 requests. Over a month of 43,200 minutes, that is
+        // 1,296,000 GB-s and 86,400 requests, of which only 896,000 GB-s exceed the free tier.
         assert_eq!(format!("{:.3} {:.3}", cost.usd_a_month, cost.usd_a_month_beyond_free), "21.617 14.933");
         // `begin` excludes all earlier usage.
         account.begin(VirtualMicros::from_s(60.0));

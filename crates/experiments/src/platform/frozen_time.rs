@@ -6,8 +6,8 @@ use crate::virtual_time::VirtualMicros;
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Frozen {
     pub percent: f64,
-    /// The minimum and maximum among replicas whose whole lifetime was measured, or `None` if there
-    /// were no such replicas.
+    /// The lowest and highest frozen percentage among replicas that both started and stopped during
+    /// measurement, or `None` if there were no such replicas.
     pub of_whole_lives: Option<(f64, f64)>,
 }
 
@@ -96,16 +96,16 @@ mod tests {
         // The replica is frozen for 5 s of the first 10 measured seconds.
         assert!(old.wake(at(15.0)) && !old.wake(at(16.0)));
         assert_eq!(tracker.frozen([&old].into_iter(), at(20.0)).percent, 50.0);
-        // A second replica lives for 40 s and is frozen for 10 s and then for its last 20 s. The
-        // first replica stays awake throughout.
+        // Add `young`, which lives from 20 s to 60 s and is frozen for 30 of those 40 s. `old`
+        // stays awake meanwhile.
         let mut young = ReplicaLifetime::new(at(20.0));
         young.idle_since = Some(at(20.0));
         young.wake(at(30.0));
         young.idle_since = Some(at(40.0));
         tracker.end(&young, at(60.0));
         let frozen = tracker.frozen([&old].into_iter(), at(60.0));
-        // The replicas were frozen for 5 of 50 s and 30 of 40 s. Only the second one's whole
-        // lifetime was measured.
+        // `old` was frozen for 5 of 50 measured seconds and `young` for 30 of 40, so 35 of 90 in
+        // total. Only `young` started during measurement, so its 75 % is both minimum and maximum.
         assert_eq!((frozen.percent, frozen.of_whole_lives), (38.889, Some((75.0, 75.0))));
         tracker.end(&old, at(60.0));
         assert_eq!(tracker.frozen([].into_iter(), at(60.0)), frozen);

@@ -96,8 +96,8 @@ fn functions_scale_out_until_throttled() {
     let stats = platform.stats;
     assert_eq!((stats.cold_starts, stats.throttled, stats.invocations), (2, 1, 6));
     let cost = platform.cost(at(4.0)).expect("functions are billed");
-    // Two finished periods of 1 s and 2 s, plus four environments running for 1 s each, are 7 s at
-    // 128 MiB.
+    // Replicas 0 and 1 ran for 1 s and 2 s before freezing, and four replicas have run for 1 s
+    // since. That makes 7 s at 128 MiB, or 7/8 GB-s.
     assert_eq!((cost.requests, cost.gb_s), (6.0, 7.0 / 8.0));
 }
 
@@ -125,8 +125,8 @@ fn idle_environments_are_woken_or_reclaimed() {
     assert_eq!(invoked(&mut outputs), []);
     platform.keep(at(30.0), &mut outputs);
     assert_eq!(invoked(&mut outputs), [ModelNodeId(0)]);
-    // The replica is woken and frozen again, so the idle check for its first freeze must not
-    // reclaim it.
+    // The replica froze at 10 s, was woken, and freezes again at 41 s. The idle check scheduled for
+    // the freeze at 10 s is therefore stale and must not kill it.
     platform.frozen(ModelNodeId(0), at(40.0), &mut outputs);
     platform.complete_invocation(ModelNodeId(0), 2);
     platform.frozen(ModelNodeId(0), at(41.0), &mut outputs);

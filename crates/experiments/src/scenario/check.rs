@@ -147,8 +147,9 @@ impl ExperimentScenario {
         self.replica.memory_mib.unwrap_or(4 * self.replica.store_mib)
     }
 
-    /// Returns the maximum number of concurrent instances: the replicas, replacements that overlap
-    /// with stopping replicas, and the instances that count elements.
+    /// Returns the maximum number of concurrent component instances: the replicas, replacements
+    /// that overlap with stopping replicas, and the helper instances that decode frames for the
+    /// metrics.
     pub fn instances(&self) -> u32 {
         let grown = if self.platform.kind == super::PlatformKind::Functions { self.platform.environments } else { 0 };
         let replicas = self.replicas().max(grown);

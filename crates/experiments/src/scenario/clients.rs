@@ -32,8 +32,8 @@ pub enum ArrivalPattern {
 pub struct ClientGroup {
     /// The name of the client group in the report.
     pub name: String,
-    /// The replicas that each get one client. With functions, this only sets the number and
-    /// location of clients, whose requests go to any replica in their region.
+    /// The replicas that each get one client. On a serverless platform, this only sets the number
+    /// and location of clients, whose requests go to any replica in their region.
     #[serde(default)]
     pub at: ClientPlacement,
     /// Restricts the clients to this region. If unset, they run in all regions.

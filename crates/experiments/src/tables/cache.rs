@@ -55,7 +55,8 @@ impl ReportCache {
         match status.code() {
             Some(0) => {}
             Some(130) => return Ok(false),
-            // If there is no exit code, the likely cause is the out-of-memory killer.
+            // No exit code means that a signal killed the child, most likely from the out-of-memory
+            // killer.
             Some(_) | None => bail!("`dayfly experiment run {}` failed with {status}", run.line),
         }
         fs::rename(&part, &path).with_context(|| format!("cannot write {}", path.display()))?;

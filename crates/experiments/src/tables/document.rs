@@ -139,8 +139,8 @@ mod tests {
         let first = with_sections(&document(""), &[section(vec![a, b("7")])]).expect("the document has markers");
         let rows = "| a | 5 | 4 | 1.25 |\n| b | 7 | not run | – |\n";
         assert_eq!(first, document(&format!("\n{head}{rows}\n")));
-        // Now only `b` has a report. Row `a` keeps its measured values, while its published value
-        // changes.
+        // Update the document with a report for row `b` only. Row `a` must keep its earlier
+        // measured values, but show its new published value (6).
         let a = vec![known("a"), known("6"), MarkdownCell::Measured(None), MarkdownCell::Measured(None)];
         let b = vec![known("b"), known("7"), ours("3"), ours("2.33")];
         let second = with_sections(&first, &[section(vec![b, a.clone()])]).expect("the document has markers");

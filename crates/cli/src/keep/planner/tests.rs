@@ -34,13 +34,13 @@ enum SimulatedEvent {
     Refused { id: u64 },
 }
 
-/// Simulates the planner for `duration`. Asserts that a complete replica is awake at all times
-/// after the first response, since a successor needs one to bootstrap from.
+/// Simulates the planner for `duration`. Asserts that a replica with all the data is awake at all
+/// times after the first response, since a successor needs one to bootstrap from.
 fn run(planner: &mut Planner, world: &mut SimulatedTargets, duration: Duration) -> PlannerRunStats {
     let mut stats = PlannerRunStats::default();
     let mut now = Duration::ZERO;
     let mut events: BTreeMap<(Duration, u64), SimulatedEvent> = BTreeMap::new();
-    // The latest end of any complete replica's awake period.
+    // The time until which at least one replica with all the data is awake.
     let mut held_until = None;
     let mut refused_in_a_row = 0;
     while now < duration {
@@ -106,7 +106,9 @@ fn a_complete_replica_is_always_awake() {
         let mut planner = planner(&wanted, seed);
         let stats = run(&mut planner, &mut world, ms(600_000));
         let chains: usize = wanted.iter().sum();
-        // Every finished wake request is a handover, except the first of each chain.
+        // Every finished wake request must have taken over the data from a predecessor that was
+        // still awake. The exception is the first request for each wanted replica, which has no
+        // predecessor.
         let waking = planner.waking() as u64;
         assert_eq!(stats.handed_over, stats.wakes - chains as u64 - waking, "{wanted:?} {bootstrap_ms} {cut_ms}");
         for (target, wanted) in wanted.iter().enumerate() {
@@ -133,7 +135,8 @@ fn the_overlap_follows_the_longest_bootstrap_seen() {
     let mut now = ms(0);
     let mut wake_taking = |planner: &mut Planner, took: Duration| {
         let wake = loop {
-            // `next` also returns the ends of awake periods, when no request may be due.
+            // Advance the clock until a wake request is due. This can take several steps, because
+            // `next` also stops at the end of each awake period.
             if let Some(wake) = planner.due(now).pop() {
                 break wake;
             }
