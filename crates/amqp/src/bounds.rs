@@ -31,12 +31,14 @@ impl QueueType {
 /// with different arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
-    /// The capacity of an inbox. A full inbox drops its oldest messages, which repair must then
-    /// recover.
+    /// The capacity of each replica's inbox queue. A full inbox drops its oldest messages, which
+    /// the replica must then recover through anti-entropy repair.
     pub inbox_bytes: u64,
-    /// The capacity of the `anyone` queue. Publishing fails while it is full.
+    /// The capacity of the `anyone` queue, which holds requests that any replica may serve.
+    /// Publishing fails while the queue is full.
     pub anyone_bytes: u64,
-    /// The capacity of the `combiner` queue. Publishing fails while it is full.
+    /// The capacity of the `combiner` queue, which holds deltas for one replica to merge into a
+    /// single broadcast. Publishing fails while the queue is full.
     pub combiner_bytes: u64,
     /// The capacity of the broker log, or 0 to disable it. Must match the replicas'
     /// `config.log-bytes`. The broker trims the log in segments of a sixteenth of this size.

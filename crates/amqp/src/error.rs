@@ -75,9 +75,9 @@ impl Hints {
     /// `doing` describes the request, such as "declaring the queue x".
     pub fn of_request(&self, doing: &str, code: u16, reply_text: &str) -> Refusal {
         match code {
-            // Match on the text, because this code also covers transient errors (a limit was
-            // reached, or an ack timed out). Do not suggest a purge for the log: it may hold the
-            // only copy of the data.
+            // `PRECONDITION_FAILED` also covers transient errors (a limit was reached, or an ack
+            // timed out), so the reply text decides. A size mismatch of the broker log gets its own
+            // advice, because a purge could delete the only copy of the data.
             code::PRECONDITION_FAILED if is_log_size_mismatch(reply_text) => Refusal::Refused(format!(
                 "{doing}: the broker log already exists with a different size ({reply_text}); set log-mib to its current \
                  size in bytes divided by 1048576"

@@ -6,9 +6,9 @@ pub struct Names {
     prefix: String,
     /// The fan-out exchange to which every inbox is bound.
     pub everyone: String,
-    /// The queue with competing consumers.
+    /// The queue for requests that any one replica may serve. Its consumers compete for messages.
     pub anyone: String,
-    /// The queue with a single active consumer.
+    /// The queue of deltas to merge into one broadcast. Only one consumer is active at a time.
     pub combiner: String,
     /// The stream that retains broadcast frames.
     pub log: String,

@@ -6,8 +6,8 @@
 /// The prefetch count for an inbox and for `combiner`: 20 MiB if each message has 64 KiB.
 pub const PREFETCH: u16 = 320;
 
-/// The prefetch count for `anyone`. It is small so that a busy replica does not hold requests that
-/// another replica could serve.
+/// The prefetch count for the shared `anyone` request queue. It is small so that a busy replica
+/// does not hold requests that another replica could serve.
 pub const ANYONE_PREFETCH: u16 = 16;
 
 /// The prefetch count for the broker log, which lets the broker send more than one batch ahead.

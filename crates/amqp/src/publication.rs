@@ -12,9 +12,9 @@ pub enum Route<N> {
     One(N),
     /// Any one replica that consumes the `anyone` queue.
     Anyone,
-    /// The replica that currently acts as the combiner.
+    /// The combiner: the replica that currently merges its peers' deltas into one broadcast.
     Combiner,
-    /// The broker log.
+    /// The broker log, a stream that retains frames for later replay.
     Log,
 }
 

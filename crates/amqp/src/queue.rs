@@ -101,7 +101,8 @@ impl Queue {
     /// `unlimited` is [`DeliveryLimit::unlimited_on`] the broker.
     pub fn ways(&self, unlimited: DeliveryLimit) -> Vec<Arguments> {
         let classic = [&self.arguments[..], &[("x-queue-type", Argument::Word("classic"))]].concat();
-        // Earlier versions declared no type, which selects the vhost's default.
+        // Earlier Dayfly versions declared queues without `x-queue-type`, which selects the vhost's
+        // default type. This variant matches the queues that they created.
         let untyped = self.arguments.clone();
         let (quorum, limited) = (self.quorum_arguments(unlimited), self.quorum_arguments(unlimited.other()));
         match self.queue_type {

@@ -99,12 +99,12 @@ pub struct AmqpSession {
     heartbeats: HeartbeatTimers,
     /// The requests that await a reply, per channel.
     pending_requests: [VecDeque<AmqpRequest>; CHANNELS],
-    /// For each queue that already exists with another type, the index into
-    /// [`crate::Queue::declaration_variants`] of the arguments to declare it with.
+    /// For each queue that already exists with another type, which of the candidate argument lists
+    /// from [`crate::Queue::ways`] to declare it with, as an index.
     declaration_variants: BTreeMap<String, usize>,
     /// The delivery limit that means "unlimited" on this broker. Set from `connection.start`.
     unlimited: DeliveryLimit,
-    /// Set if the broker log did not exist at connection time, until the host has queried this.
+    /// Whether the broker log was missing at connection time. `take_absent_log` clears the flag.
     log_was_absent: bool,
     /// The partially received message, per channel.
     contents: [MessageAssembly; CHANNELS],
@@ -114,8 +114,8 @@ pub struct AmqpSession {
     /// deadline.
     deferred_acks: u16,
     ack_deadline_ms: Option<u64>,
-    /// The highest delivery tag received on the consuming channel. Higher tags must not be
-    /// acknowledged.
+    /// The highest delivery tag received on the consuming channel. Acknowledging a higher tag would
+    /// make the broker close the channel.
     last_tag: u64,
     anyone: AnyoneConsumer,
     log_read: LogReadState,

@@ -5,10 +5,10 @@
 pub enum Source {
     /// The replica's own inbox.
     Inbox,
-    /// The shared `anyone` queue, which has competing consumers.
+    /// The shared `anyone` queue, which holds requests that any one replica may serve.
     Anyone,
-    /// The shared `combiner` queue, which has a single active consumer. Its messages are
-    /// acknowledged only after the combined frame is confirmed, so a crash of the consumer loses
-    /// nothing.
+    /// The shared `combiner` queue, whose single active consumer merges the queued deltas into one
+    /// broadcast. Messages are acknowledged only after that broadcast is confirmed, so a crash of
+    /// the consumer loses nothing.
     Combiner,
 }

@@ -39,7 +39,8 @@ pub fn has_bare_separator(url: &str) -> bool {
     let rest = url.split_once(SLASHES).map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let behind = rest[authority.len()..].rsplit_once('@').map(|(_, host)| host);
-    // A vhost may contain an `@` too, but then no port or path follows it.
+    // An `@` after the authority may also belong to the vhost. Treat it as the end of the
+    // credentials only if a port or path follows it.
     !authority.contains('@') && authority.contains(':') && behind.is_some_and(|host| host.contains([':', '/']))
 }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 /// confirm writes that clients are waiting for.
 const WAKE_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The progress of the drain at the end of an awake period.
+/// The progress of a drain: flushing unconfirmed writes to the broker before the replica freezes or
+/// leaves the cluster.
 #[derive(Debug)]
 pub(crate) struct DrainProgress {
     /// Whether the replica leaves the cluster instead of freezing.
@@ -19,15 +20,16 @@ pub(crate) struct DrainProgress {
     pub(crate) timeout: Duration,
     /// How long to wait for the outcomes of frames that contain no writes.
     settle: Duration,
-    /// Whether `suspend` or `leave` has been called since the last reconnection.
+    /// Whether the component's `suspend` or `leave` function has been called since the last
+    /// reconnection.
     pub(crate) is_notified: bool,
     /// Whether to wait for one connection attempt in order to send the leave message, even if there
     /// are no writes to flush.
     pub(crate) needs_leave_message: bool,
-    /// Whether the replica had finished bootstrapping when the drain began. It no longer serves
-    /// peers, but still counts as holding a full copy of the data.
+    /// Whether the replica had finished bootstrapping when the drain began. A draining replica
+    /// stops serving peers, so this flag remembers that it holds a full copy of the data.
     pub(crate) was_complete: bool,
-    /// Whether `unsent` has been refreshed in this turn.
+    /// Whether `unsent` has been refreshed in the current pass over the driver's steps.
     pub(crate) is_counted: bool,
     /// Number of writes that the broker has not confirmed, or `None` before the first count.
     pub(crate) unsent: Option<usize>,

@@ -150,18 +150,19 @@ pub struct Driver<H: Host> {
     tick_after: Duration,
     /// Announced end of the awake period (wall clock), or `None` while frozen.
     awake_until: Option<Duration>,
-    /// Whether the last `wake` call happened while disconnected, so that no peer received it.
+    /// Whether the component's last `wake` call happened while disconnected, so that no peer
+    /// learned how long this replica stays awake.
     is_unannounced: bool,
     /// Requested new end of the awake period, not yet passed to the component.
     extend_until: Option<Duration>,
     /// Idle time after which an awake period granted by the platform ends early.
     idle_timeout: Option<Duration>,
-    /// Wall-clock time before which idleness does not end the awake period.
+    /// Wall-clock time until which the replica stays awake even if it is idle.
     held_until: Duration,
     /// Time of the most recent request or incoming message.
     idle_since: Duration,
-    /// After a component restart, how long to wait for a connection before reloading the
-    /// checkpoint, as a deadline.
+    /// After a component restart, the time at which the checkpoint is reloaded even if the broker
+    /// is still not connected.
     reload_deadline: Option<Duration>,
     catch_up: Option<CatchUp>,
     is_reading_log: bool,
@@ -250,15 +251,17 @@ impl<H: Host> Driver<H> {
     /// here.
     pub fn take(&mut self, effects: Effects<H::Frame>, now: Now) {
         self.next_tick = effects.next_tick.map(Duration::from_millis);
-        // Rate-limit only ticks that were requested by another tick.
+        // Delay the next tick only if these effects came from a tick, so that a component that
+        // always requests an immediate tick cannot cause a busy loop.
         let ticked = std::mem::take(&mut self.is_ticking);
         self.tick_after = if ticked { now.steady + TICK_MIN } else { Duration::ZERO };
         self.is_quiet = effects.quiet;
         self.wants_log = effects.replay;
         if effects.started_anew {
             self.has_restarted = true;
-            // The previous incarnation never forwarded these messages. The broker requeues them
-            // when the connection closes.
+            // The component restarted with empty state before it forwarded the pending messages.
+            // Drop them unacknowledged, so that the broker requeues them when the connection
+            // closes.
             self.messages.clear();
         }
         let done = self.messages.note_done(effects.done_with);
@@ -270,7 +273,8 @@ impl<H: Host> Driver<H> {
         for frame in &effects.frames {
             self.frames.add(H::frame_id(frame), is_linked.then_some(now.steady));
         }
-        // Frames produced while disconnected are reported as failed after reconnecting.
+        // Nothing can be published or acknowledged while disconnected. The frames recorded above
+        // are reported to the component as failed after reconnecting.
         if !is_linked {
             return;
         }
@@ -309,8 +313,9 @@ impl<H: Host> Driver<H> {
             self.actions.push_back(Action::ServeAnyone(true));
         }
         if let DriverPhase::Draining(drain) = &mut self.phase {
-            // Repeat `suspend` or `leave`, so that the component immediately resends failed frames
-            // and the announcement that no peer received.
+            // The connection came back during the drain. Call `suspend` or `leave` again, so that
+            // the component immediately resends its failed frames and its freeze or leave
+            // announcement.
             (drain.is_notified, drain.needs_leave_message) = (false, false);
         }
     }
@@ -335,9 +340,9 @@ impl<H: Host> Driver<H> {
         self.has_lost_link = true;
     }
 
-    /// Reports that the broker log may lack data that the replica has. This is the case if the log
-    /// or the replica's previous inbox was missing on connect, or if the state was loaded from a
-    /// directory.
+    /// Reports that the broker log (the stream of past broadcasts) may lack data that the replica
+    /// has. This is the case if the log or the replica's previous inbox was missing on connect, or
+    /// if the state was loaded from a checkpoint directory.
     pub fn doubt_log(&mut self) {
         self.log_may_be_lost = true;
     }
@@ -413,8 +418,9 @@ impl<H: Host> Driver<H> {
         self.group_commit.note_write();
     }
 
-    /// Parks a request that [awaits a counter lease](crate::awaits_lease), to be retried whenever
-    /// the component's state may have changed.
+    /// Sets aside a request that [awaits a counter lease](crate::awaits_lease), an exclusive claim
+    /// on a bounded counter's remaining amount. It is retried whenever the component's state may
+    /// have changed.
     ///
     /// The request is dropped when the awake period ends, or after 10 s. The host then reports to
     /// the client that nothing was applied.
@@ -436,8 +442,9 @@ impl<H: Host> Driver<H> {
         self.responses.retain(is_wanted);
     }
 
-    /// Queues messages that the host received outside the driver's connection, and returns the
-    /// response as an action once the component is done with them. A frozen replica drops them.
+    /// Queues messages that reached the host by another path than the driver's broker connection.
+    /// Once the component has processed them, `response` is emitted as an `Action::Answer`. A
+    /// frozen replica drops the messages.
     pub fn hand_in(&mut self, bodies: Vec<H::Body>, response: H::Answer, now: Now) {
         if self.awake_until.is_some() {
             self.idle_since = now.steady;
@@ -474,7 +481,8 @@ impl<H: Host> Driver<H> {
         if self.awake_until.is_none_or(|awake_until| awake_until < until) {
             self.wake(Some(grant.until_ms), now);
         }
-        // The event that caused the grant is about to arrive, so restart the idle timer.
+        // The platform grants time because an invocation is about to arrive. Restart the idle
+        // timer, so that the replica does not freeze before then.
         self.idle_since = now.steady;
     }
 
@@ -498,7 +506,8 @@ impl<H: Host> Driver<H> {
         let was_complete = self.awake_until.is_some() && self.serves_anyone;
         let drain = DrainProgress::new(leaves, timeout, self.policy.settle, self.is_linked(), was_complete);
         self.phase = DriverPhase::Draining(drain);
-        // The component abandons the counter leases of parked requests when it is suspended.
+        // Drop the requests that are waiting for a counter lease, because the component abandons
+        // those leases when it is suspended.
         self.parked = ParkedRequests::default();
         if !self.is_linked() {
             // Reconnect immediately, because the current backoff delay may be long.

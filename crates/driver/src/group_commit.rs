@@ -14,8 +14,8 @@ use crate::responses::PendingResponses;
 const DELAY_PER_WRITE: Duration = Duration::from_micros(40);
 /// A batch with this many writes is sent even if an earlier frame is still in flight.
 const FULL_BATCH_WRITES: usize = 60;
-/// Scales the wait for just-acknowledged clients: this many clients get one confirm latency to send
-/// their next writes.
+/// Sets how long a batch waits for clients that just got a response to write again: one broker
+/// confirm latency for every this many clients.
 const CLIENTS_PER_CONFIRM: u32 = 16;
 /// Above this number of clients, a batch does not wait for more writes. It is faster to let the
 /// broker process one group while the replica responds to another.
@@ -64,12 +64,14 @@ impl GroupCommit {
     /// one frame while the next batch is being filled.
     pub(crate) fn is_due<A>(&self, responses: &PendingResponses<A>, frames: &Frames, now: Duration) -> bool {
         let has_frame = |id: FrameId| frames.published(id).is_some() || frames.is_stale(id);
-        // Frame ids increase, so the open batch has the highest id.
+        // Find the batch that has not been sent yet. Frame ids increase, so it can only be the
+        // highest id that a response waits for.
         let Some((_, writes)) = responses.awaited().next_back().filter(|(id, _)| !has_frame(*id)) else { return false };
         let batch_delay =
             (frames.confirm_time / 2).max(DELAY_PER_WRITE * u32::try_from(responses.len()).unwrap_or(u32::MAX));
         let has_waited = |since| writes >= FULL_BATCH_WRITES || now.saturating_sub(since) >= batch_delay;
-        // Stale frames mean that the connection is down, so sending another frame would not help.
+        // A stale frame (one produced or lost while disconnected) means that the connection is
+        // down, so sending another frame would not help.
         self.expects_until(now).is_none()
             && responses.awaited().all(|(id, _)| !frames.is_stale(id) && frames.published(id).is_none_or(has_waited))
     }

@@ -31,11 +31,14 @@ pub(crate) struct IncomingMessages<H: Host> {
     arrived: VecDeque<IncomingMessage<H>>,
     /// Total number of messages passed to the component, across all connections.
     count: u64,
-    /// Unacknowledged `combiner` messages as (1-based message number, delivery tag), in order.
+    /// Unacknowledged messages from the `combiner` queue (deltas to merge and rebroadcast), in
+    /// order, as (1-based message number, delivery tag).
     combining: VecDeque<(u64, u64)>,
-    /// Delivery tags from other queues, acknowledged after the effects of their batch are applied.
+    /// Delivery tags of inbox and `anyone` messages. They are acknowledged as soon as the effects
+    /// of their batch are applied.
     pending_acks: Vec<u64>,
-    /// Pending responses, each with the `done_with` count that releases it, in ascending order.
+    /// Pending responses in ascending order, each with the number of messages that the component
+    /// must have finished before the response is sent.
     waiting: VecDeque<(u64, H::Answer)>,
     /// Number of messages that the component has finished with.
     done_with: u64,

@@ -1,13 +1,15 @@
-//! Requests that are waiting for a counter lease (`wit/leases.wit`). They have not applied anything
-//! yet, so they can be dropped at any time.
+//! Parked requests: those waiting for a counter lease, a replica's exclusive claim on a bounded
+//! counter's remaining amount (`wit/leases.wit`). They have not applied anything yet, so they can
+//! be dropped at any time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// In a response, this header means that the request must be parked. In the retried request, it
-/// identifies the counter lease.
+/// In a response, this header means that the request must wait for a lease on a bounded counter and
+/// then be retried. In the retried request, it identifies that lease.
 const HEADER: &str = "dayfly-lease";
-/// Maximum time that a request stays parked: twice the component's own timeout for a lease.
+/// Maximum time that a request waits for a lease on a bounded counter: twice the component's own
+/// timeout for acquiring one.
 const PARKED_MAX: Duration = Duration::from_secs(10);
 /// Retry interval for parked requests. The component considers a lease abandoned after one second
 /// without a retry.
@@ -34,9 +36,9 @@ pub fn forget_lease(request: &mut Vec<(String, String)>) {
 /// Parked requests in arrival order, each with its deadline.
 pub(crate) struct ParkedRequests<R> {
     requests: VecDeque<(Duration, R)>,
-    /// Number of requests at the front of the queue still to be retried in this round.
+    /// Number of requests at the front of the queue that the current retry pass has yet to visit.
     round: usize,
-    /// Start time of the next round of retries.
+    /// Time at which the next retry pass over all waiting requests starts.
     due: Duration,
     /// Deadline of the request currently being retried, kept in case it is parked again.
     retry_deadline: Option<Duration>,

@@ -39,7 +39,8 @@ struct Rig {
     unsent: usize,
     /// The frame that the next response must wait for.
     after: Option<FrameId>,
-    /// Requests that are parked because their counter lease is not granted yet.
+    /// Requests for which the mock component reports that they must wait for a lease on a bounded
+    /// counter.
     awaiting_lease: Vec<&'static str>,
 }
 
@@ -270,7 +271,8 @@ fn batch_waits_for_recently_acknowledged_clients() {
         (0..clients).for_each(|_| drop(write(&mut rig, 1)));
         rig.effects.frames = vec![1];
         assert_eq!(rig.turn(), ["send burst", "publish [1]"]);
-        // A 16 ms sample brings the smoothed confirm latency to 2 ms.
+        // Confirm the frame after 16 ms. The moving average weights a sample by 1/8, so the
+        // driver's estimate of the confirm latency becomes 2 ms.
         rig.now_ms += 16;
         assert_eq!(rig.settle(1, BrokerOutcome::Confirmed).len(), clients + 1);
         for _ in 1..awaited {
@@ -295,7 +297,8 @@ fn messages_are_acknowledged_after_their_effects() {
     assert_eq!(rig.turn(), ["receive 3", "publish [1]", "acknowledge [1]"]);
     rig.effects.done_with = 1;
     assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["settle 1", "acknowledge [0]"]);
-    // Messages supplied by the host count towards `done_with` and get a response once processed.
+    // Inject 300 messages directly from the host. They must be split into batches, and their
+    // response must wait until the component's `done_with` count covers them.
     rig.driver.hand_in(vec!["body"; 300], "bringer", rig.now());
     assert_eq!(rig.turn(), ["receive 256", "receive 44"]);
     (rig.effects.done_with, rig.effects.next_tick) = (303, Some(0));
@@ -329,7 +332,8 @@ fn in_flight_frames_fail_after_reconnect() {
     rig.driver.unlinked(1.0, rig.now());
     assert!(rig.advance(199).is_empty());
     assert_eq!(rig.advance(1), ["connect"]);
-    // An awake period renewed while disconnected is announced again after reconnecting.
+    // Let the awake period be renewed while disconnected. No peer received that announcement, so
+    // the driver must repeat `wake` after reconnecting.
     assert_eq!(rig.advance(5_000), ["wake 1015300"]);
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["wake 1015300", "reconnected", "unconfirmed one", "settle 1"]);
@@ -406,14 +410,16 @@ fn drain_times_out_without_broker_progress() {
     let mut rig = suspended(2);
     rig.turn();
     rig.advance(4_999);
-    // Confirming one write counts as progress and restarts the timeout.
+    // Just before the 5 s drain timeout, report one of two writes as confirmed. This progress must
+    // restart the timeout.
     rig.unsent = 1;
     rig.turn();
     assert!(!rig.advance(4_999).contains(&"disconnect".to_owned()));
     assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
     assert_eq!(rig.driver.unsent_writes(), 1);
 
-    // Frames without writes use the shorter `settle` timeout.
+    // With no unconfirmed writes, the drain waits for frames in flight only for the 2 s `settle`
+    // timeout.
     let mut rig = suspended(0);
     rig.turn();
     assert!(!rig.advance(1_999).contains(&"disconnect".to_owned()));
@@ -428,7 +434,8 @@ fn freeze_reconnects_only_for_unsent_writes() {
     assert_eq!(rig.advance(100)[0], "connect");
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["reconnected", "settle 1", "suspend", "count unsent"]);
-    // A wake request limits the remaining drain to 500 ms.
+    // Request a wake while the replica is still flushing writes. It must give up and disconnect
+    // after 500 ms.
     rig.driver.hurry(rig.now());
     assert!(!rig.advance(499).contains(&"disconnect".to_owned()));
     assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
@@ -465,8 +472,8 @@ fn pending_responses_are_released_on_freeze_and_leave() {
     rig.driver.suspend(Duration::from_secs(1), rig.now());
     rig.turn();
     assert_eq!(rig.advance(1_000), ["count unsent", "save all", "unconfirmed one", "disconnect"]);
-    // A frozen replica resends the write after waking. A leaving replica cannot, so it drops the
-    // response instead.
+    // Repeat the scenario with a replica that leaves instead of freezing. It will never resend the
+    // write, so the response must be dropped instead of reported as unconfirmed.
     let mut rig = Rig::started(STANDING);
     waiting(&mut rig);
     rig.driver.leave(Duration::from_secs(1), rig.now());

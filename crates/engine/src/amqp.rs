@@ -56,7 +56,8 @@ struct AmqpContext {
     config: AmqpConfig,
     names: Names,
     endpoint: Arc<Endpoint>,
-    /// Connections that never publish, so the broker keeps reading from them during an alarm.
+    /// Connections that only consume. During a memory or disk alarm, RabbitMQ stops reading from
+    /// connections that publish, but acknowledgements on these still get through.
     consuming: Pool,
     publishing: Pool,
 }
@@ -132,8 +133,8 @@ impl Broker for AmqpBroker {
             if shared.config.log_bytes == 0 {
                 return Err(BrokerError::Refused("this cluster has no broker log".to_owned()));
             }
-            // A log reader starts by publishing its end marker, which is impossible during an
-            // alarm.
+            // A log reader starts by publishing a marker that shows where to stop reading. Fail
+            // early if a resource alarm makes the broker block publishing.
             if let Some(reason) = shared.publishing.blocked().await {
                 return Err(Refusal::blocked(&reason).into());
             }
@@ -163,8 +164,8 @@ impl AmqpContext {
             tokio::select! {
                 biased;
                 channel = open => return Ok(PublishChannel { channel: channel?, connection }),
-                // Another link has just published on this connection and got it blocked. Try
-                // another.
+                // The broker blocked this shared connection because another replica published on it
+                // during a resource alarm. Retry with another connection.
                 _ = connection.until_blocked() => {}
             }
         }

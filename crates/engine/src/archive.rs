@@ -59,8 +59,8 @@ pub trait Objects: fmt::Display + Send + Sync {
 /// # Errors
 /// Returns the error of the first request that fails.
 pub async fn probe(objects: &dyn Objects) -> Result<(), CheckpointError> {
-    // Use an expired compaction claim as the test object, so that replicas delete it if it is left
-    // behind.
+    // Name the test object like an expired compaction claim (a marker that a replica is
+    // compacting). Replicas delete expired claims, so a leftover test object is cleaned up.
     let key = object::claim(0);
     objects.list().await?;
     objects.put(key.clone(), Bytes::new()).await?;
@@ -73,7 +73,7 @@ pub async fn probe(objects: &dyn Objects) -> Result<(), CheckpointError> {
 pub(crate) trait ReplicaAccess {
     /// Joins checkpoint parts into the state. Returns the reason if the replica rejected one.
     async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError>;
-    /// Returns the subset of `writers` that folding has retired.
+    /// Returns the subset of `writers` that have been garbage-collected as dead.
     async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, CheckpointError>;
     /// Returns all parts of the state, and the keys of those changed since the last successful
     /// save.
@@ -112,8 +112,9 @@ impl ObjectCheckpoints {
         )))
     }
 
-    /// Stores the parts that changed since the last successful save, or a delta with the same
-    /// changes if that saves enough. Deltas lengthen every later load until they are merged.
+    /// Stores the checkpoint parts that changed since the last successful save. Stores `delta`
+    /// instead if it is less than half their size; a smaller gain would not justify the extra work
+    /// that deltas add to every later load.
     pub(crate) async fn append(
         &self,
         parts: Vec<BundlePart>,
@@ -141,8 +142,9 @@ impl ObjectCheckpoints {
     /// Deletes superseded objects, and compacts if that is due and no other replica has claimed it.
     /// Returns `true` if no cleanup remains.
     pub(crate) async fn clean_up(&self, replica: &impl ReplicaAccess) -> Result<bool, CheckpointError> {
-        // Start a new chain. A compaction may have replaced the old one, and extending it would
-        // bring back outdated data.
+        // Start a new chain (a series of objects in which each repeats and supersedes the previous
+        // one). A compaction may have replaced the old chain, and extending it would bring back
+        // outdated data.
         *self.chain() = SaveChain::default();
         self.catalog().added_bytes = 0;
         let listing = self.list().await?;
@@ -152,8 +154,9 @@ impl ObjectCheckpoints {
             return Ok(is_clean);
         }
         if listing.claims.is_empty() {
-            // The claim only avoids duplicate work. Concurrent compactions are both correct, and
-            // their outputs are merged later.
+            // Upload a claim, an empty object that asks other replicas not to compact. It only
+            // avoids duplicate work: concurrent compactions are both correct, and their outputs are
+            // merged later.
             let claim = object::claim(system_now_ms());
             self.objects.put(claim.clone(), Bytes::new()).await?;
             let merged = self.merge(&claim, replica).await;

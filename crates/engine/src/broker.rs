@@ -27,7 +27,8 @@ pub trait Broker: Send + Sync {
     /// [`BrokerError::TakenOver`].
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>>;
 
-    /// Returns the number of complete replicas consuming the `anyone` queue, or `None` if unknown.
+    /// Returns the number of fully bootstrapped replicas that consume the shared `anyone` request
+    /// queue, or `None` if unknown.
     fn servers(&self) -> BoxFuture<'_, Option<usize>> {
         Box::pin(std::future::ready(None))
     }

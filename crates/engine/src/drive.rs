@@ -245,8 +245,8 @@ impl EventLoop {
                 self.handle_command(command.ok_or(LoopExit(Ended::Killed))?).await?;
                 continue;
             };
-            // Check for a stall twice per iteration: here for the work just done, and below for the
-            // wait.
+            // Check whether the process was paused during the work above, since a pause may have
+            // killed the broker connection. The check is repeated after the wait below.
             self.component.connection.check_for_stall(&mut self.component.driver).await;
             let wait_until = self.component.clock.at(due).min(Instant::now() + WAIT_MAX);
             let wait_until = self.watches.due().map_or(wait_until, |due| due.min(wait_until));
@@ -322,7 +322,8 @@ impl EventLoop {
                 reply: ResponseChannel::Once(responder),
                 taken: None,
             }),
-            // Dropping the command closes its channel, which signals that it was not executed.
+            // A replica that is shutting down ignores commands. Dropping the command closes its
+            // reply channel, which signals to the caller that it was not executed.
             _ if self.component.driver.is_leaving() => {}
             LoopCommand::Suspend { timeout, done } => {
                 self.component.driver.suspend(timeout, clock.now());
@@ -397,8 +398,9 @@ impl EventLoop {
                 Task::Settle(receipts) => {
                     self.counters.settled(&receipts);
                     if has_responded && self.component.driver.unanswered() == 0 {
-                        // If HTTP I/O shares this thread, let it send the responses first. No other
-                        // client is waiting for the call below.
+                        // Responses were just queued and no other client is waiting. Yield before
+                        // calling the component, so that HTTP I/O on the same thread can send them
+                        // first.
                         tokio::task::yield_now().await;
                     }
                     let receipts: Vec<Receipt> = receipts.into_iter().map(Receipt::from).collect();
@@ -550,9 +552,12 @@ impl EventLoop {
             }
             self.run_tasks().await?;
         }
-        // A save in progress refers to version numbers that only the current instance knows.
+        // Do not replace the instance during a save, because the save refers to state version
+        // numbers that only the current instance knows.
         let is_busy = self.storage.is_saving() || self.replay.is_reading() || self.component.driver.is_waking();
-        // Pending counter leases and webhook calls cannot be transferred to a new instance.
+        // Also keep the instance while requests or webhook calls are pending, because a request's
+        // lease on a bounded counter and a call in progress cannot be transferred to a new
+        // instance.
         if is_busy
             || self.component.driver.unanswered() > 0
             || !self.webhooks.is_idle(self.component.epoch)

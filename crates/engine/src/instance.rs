@@ -197,26 +197,29 @@ impl Instance {
         .map_err(CallError::Refused)
     }
 
-    /// Looks up an export of `moving`. It is not cached, since recycling is rare.
+    /// Looks up an export of the `moving` interface. It is not cached, since a replica rarely moves
+    /// to a new instance.
     fn moving_export(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/moving@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// Calls `folding.hold` to prevent folding. Must precede [`Self::start`] or [`Self::unpack`].
-    /// Does nothing for an older component, which never folds.
+    /// Calls `folding.hold` to prevent the garbage collection of dead writers. Must precede
+    /// [`Self::start`] or [`Self::unpack`]. Does nothing for an older component, which never
+    /// collects them.
     pub fn hold_folding(&mut self) -> Result<(), Lost> {
         let Some(hold) = self.folding_export("hold") else { return Ok(()) };
         self.call(|store, _| hold.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
-    /// Calls `folding.generation`. Returns 0 for a component without folding.
+    /// Calls `folding.generation`, whose result changes when dead writers are garbage-collected.
+    /// Returns 0 for a component without that feature.
     pub fn folding_generation(&mut self) -> Result<u64, Lost> {
         let Some(generation) = self.folding_export("generation") else { return Ok(0) };
         self.call(|store, _| Ok(generation.typed::<(), (u64,)>(&*store)?.call(store, ())?.0))
     }
 
-    /// Calls `folding.retired`, which returns the part keys in `keys` that belong to retired
-    /// writers.
+    /// Calls `folding.retired`, which returns the checkpoint part keys in `keys` that belong to
+    /// garbage-collected writers.
     pub fn retired(&mut self, keys: &[String]) -> Result<Vec<String>, Lost> {
         let Some(export) = self.folding_export("retired") else { return Ok(Vec::new()) };
         self.call(|store, _| {
@@ -267,8 +270,8 @@ impl Instance {
         function(&mut self.store, &self.instance, "dayfly:replica/changes@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// Calls `leases.reconnected` after a lost broker connection. Does nothing for a component
-    /// without counter leases.
+    /// Calls `leases.reconnected` to report that a lost broker connection is back. Does nothing for
+    /// a component that does not support leases on bounded counters.
     pub fn reconnected(&mut self) -> Result<(), Lost> {
         let reconnected = function(&mut self.store, &self.instance, "dayfly:replica/leases@0.1.0", "reconnected");
         let Some(reconnected) = reconnected else { return Ok(()) };
@@ -376,8 +379,8 @@ impl Instance {
         self.call(|store, _| reset.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
-    /// Calls `journal.take`. Returns `None` if the changes are too large or the component has no
-    /// journal.
+    /// Calls `journal.take`, which returns the changes since the previous call as deltas. Returns
+    /// `None` if the changes are too large or the component has no journal.
     pub(crate) fn take_journal(&mut self) -> Result<Option<Vec<Part>>, Lost> {
         let Some(take) = function(&mut self.store, &self.instance, JOURNAL, "take") else { return Ok(None) };
         self.call(|store, _| Ok(take.typed::<(), (Option<Vec<Part>>,)>(&*store)?.call(store, ())?.0))

@@ -196,8 +196,8 @@ impl fmt::Display for MemoryLayout {
 mod tests {
     use super::*;
 
-    /// A workspace build enables wasmtime's concurrency feature, but the standalone Lambda build
-    /// does not.
+    /// Precompiled code must load in every build. A workspace build enables wasmtime's concurrency
+    /// feature and the standalone Lambda build does not, so the engine must always turn it off.
     #[test]
     fn machine_code_fits_builds_without_concurrency() {
         let engine = Limits::default().engine().expect("the default limits fit the address space");

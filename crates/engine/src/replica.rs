@@ -25,7 +25,8 @@ use crate::world::World;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvokeError {
     /// Nothing was applied. The replica stopped before accepting the request, is frozen and cannot
-    /// be woken by requests, or froze while the request waited for a counter lease.
+    /// be woken by requests, or froze while the request waited for exclusive access to a bounded
+    /// counter.
     #[error("the replica stopped or was frozen before it accepted the request")]
     NotTaken,
     /// The replica stopped after accepting the request, so a write may or may not have been
@@ -48,9 +49,9 @@ pub enum StartError {
     Broker(BrokerError),
 }
 
-/// Bootstrap timeout in milliseconds for a long-running replica when a complete peer is known to
-/// exist. A peer on a busy machine may take seconds to respond, so silence does not mean that the
-/// database is empty.
+/// Bootstrap timeout in milliseconds for a long-running replica when a peer with a full copy of the
+/// data is known to exist. A peer on a busy machine may take seconds to respond, so silence does
+/// not mean that the database is empty.
 pub const SERVED_MS: u32 = 30_000;
 
 /// Capacity of the command queue. Senders wait while it is full.
@@ -118,8 +119,8 @@ impl Replica {
         let started = instance.start(&options.config).map_err(failed)?;
         let attachment = Attachment { name: started.name.clone(), retention_ms: options.config.retention_ms };
         let log_may_be_lost = broker.may_have_lost_log(None).await.map_err(StartError::Broker)?;
-        // Attach before publishing the first frame, so that the inbox buffers messages sent during
-        // bootstrap.
+        // Create the inbox before publishing the first frame, so that it buffers the messages that
+        // peers send while this replica bootstraps.
         let link = broker.attach(attachment.clone()).await.map_err(StartError::Broker)?;
         let (commands, receiver) = mpsc::channel(COMMANDS_MAX);
         let (name, incarnation) = (started.name, started.incarnation);

@@ -25,13 +25,13 @@ pub enum Phase {
 /// The reason why a replica stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ended {
-    /// It was stopped by [`crate::Replica::kill`] or by the shutdown of the tokio runtime.
+    /// The replica was stopped by [`crate::Replica::kill`] or by the shutdown of the tokio runtime.
     Killed,
-    /// It left the cluster gracefully through [`crate::Replica::leave`].
+    /// The replica left the cluster gracefully through [`crate::Replica::leave`].
     Left,
-    /// Its component instance failed.
+    /// The replica's component instance failed.
     Lost(Lost),
-    /// The broker rejected it at startup, or another replica took over its name.
+    /// The broker rejected the replica at startup, or another replica took over its name.
     Refused(BrokerError),
 }
 

@@ -46,12 +46,12 @@ impl BrokerAddress {
             )
         };
         let Some((scheme, rest)) = url.split_once("://") else {
-            return Err(invalid("it does not begin with `amqp://`"));
+            return Err(invalid("the URL does not begin with `amqp://`"));
         };
         let is_tls = match scheme.to_ascii_lowercase().as_str() {
             "amqp" => false,
             "amqps" => true,
-            _ => return Err(invalid("it does not begin with `amqp://` or `amqps://`")),
+            _ => return Err(invalid("the URL does not begin with `amqp://` or `amqps://`")),
         };
         if has_bare_separator(url) {
             return Err(invalid("the password seems to contain an unescaped /; write it as %2F"));

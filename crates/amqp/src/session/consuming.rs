@@ -10,7 +10,8 @@ use super::reader::AmqpProtocolError;
 use super::request::{ANYONE_TAG, AmqpRequest, COMBINER_TAG, INBOX_TAG, queue_of};
 use super::{AmqpSession, CONSUME, SessionDelivery, SessionEvent};
 
-/// The state of the consumer on the `anyone` queue. `wanted` is the host's latest request.
+/// The state of the consumer on the shared `anyone` request queue. `wanted` is whether the host
+/// last asked for that queue to be consumed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum AnyoneConsumer {
     Idle { wanted: bool },
@@ -96,7 +97,7 @@ impl AmqpSession {
     pub(super) fn on_cancelled(&mut self, tag: &str) {
         let expected = match tag {
             INBOX_TAG => self.deleting_inbox,
-            // We are cancelling this consumer ourselves.
+            // The broker's cancel is harmless if we are already cancelling this consumer.
             ANYONE_TAG => matches!(self.anyone, AnyoneConsumer::Cancelling { .. }),
             _ => false,
         };

@@ -30,8 +30,8 @@ pub(super) enum SessionPhase {
     Declaring {
         deadline_ms: u64,
     },
-    /// An older session has been asked to release the inbox. We poll the consumer count at
-    /// `poll_ms`, and stop waiting at `until_ms`.
+    /// Waiting for an older session to release the inbox after our takeover message. We poll the
+    /// inbox's consumer count at `poll_ms`, and stop waiting at `until_ms`.
     TakingOver {
         deadline_ms: u64,
         until_ms: u64,
@@ -313,8 +313,8 @@ impl AmqpSession {
             }
             SessionPhase::Consuming { .. } => {
                 self.phase = SessionPhase::Ready;
-                // `Ready` must come first, although one consumer may have delivered messages while
-                // the other was still starting.
+                // Queue `Ready` at the front, because it must be the first event and one consumer
+                // may have delivered messages while the other was still starting.
                 self.events.push_front(SessionEvent::Ready { backlog: self.backlog, servers: self.servers });
                 self.write_frames();
             }

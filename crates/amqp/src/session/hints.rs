@@ -10,7 +10,7 @@ pub const HINTS: Hints = Hints {
                      the cluster's other replicas use",
     credentials: "check the user and password in the variable `broker`",
     vhost: "check the path of the URL in the variable `broker`",
-    perhaps_tls: "put a proxy beside it that ends TLS, as stunnel does: TLS is not available inside Spin",
+    perhaps_tls: "connect through a proxy that handles TLS, such as stunnel: TLS is not available inside Spin",
 };
 
 /// Builds the error for a connection that Spin's outbound host policy denied.

@@ -15,7 +15,8 @@ use super::{AmqpSession, BrokerOutcome, LOG, LOG_BATCH_BYTES_MAX, LOG_BATCH_MESS
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogReadState {
     Closed,
-    /// The end marker has been published and awaits its confirm.
+    /// The end marker, a message that shows this reader where to stop, has been published to the
+    /// log and awaits the broker's confirm.
     Marking(LogMark),
     /// The log is being consumed. `upto` is the tag of the latest delivery.
     Reading {
@@ -84,8 +85,9 @@ impl AmqpSession {
         match mark.tell(header.kind.as_deref(), header.id.as_deref()) {
             Logged::Message => self.add_logged(body),
             Logged::ForeignMark => {
-                // Acks are normally sent when the host takes a batch. If no batch is queued,
-                // acknowledge the skipped marker now.
+                // Log messages are normally acknowledged when the host takes a batch. Another
+                // reader's end marker is in no batch, so acknowledge it now unless a queued batch
+                // will cover it.
                 if !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {
                     self.acknowledge_log();
                 }

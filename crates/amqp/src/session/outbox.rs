@@ -33,7 +33,7 @@ struct QueuedPublish {
 
 #[derive(Debug)]
 struct InFlightPublish {
-    /// The host's frame id, or `None` for an internal takeover message.
+    /// The host's frame id, or `None` for the session's own request to take over the inbox.
     id: Option<u64>,
     /// The confirm sequence number. A frame that was never written reuses its predecessor's number.
     number: u64,
@@ -71,7 +71,8 @@ impl SessionOutbox {
                 properties = properties.with_expiration(ms.to_string().into());
             }
             if publication.mandatory {
-                // A `basic.return` has no sequence number, so carry it in the message id.
+                // The broker returns unroutable messages without their confirm sequence number. Put
+                // the number in the message id, so that a return can be matched to its frame.
                 properties = properties.with_message_id(number.to_string().into());
             }
             let publish = Publish {
@@ -125,8 +126,9 @@ impl SessionOutbox {
     pub(super) fn settled(&mut self) -> Vec<(u64, BrokerOutcome)> {
         let mut settled = Vec::new();
         while let Some(InFlightPublish { id, number, outcome: Some(outcome) }) = self.in_flight.front() {
-            // An unwritten frame shares its predecessor's number, but the predecessor has already
-            // removed that number from `returned`.
+            // A frame that was never written reuses the previous frame's number. It cannot be
+            // mistaken for a returned frame, because the previous frame has already removed that
+            // number from `returned`.
             let outcome = if self.returned.remove(number) { BrokerOutcome::Unroutable } else { *outcome };
             settled.extend(id.map(|id| (id, outcome)));
             self.in_flight.pop_front();

@@ -210,7 +210,8 @@ fn oversized_frame_is_rejected_from_its_header() {
     let actual = events(&mut session);
     assert!(matches!(actual.as_slice(), [SessionEvent::Broken(reason)] if reason.contains("exceeds")), "{actual:?}");
 
-    // A header may declare any body size, because no memory is reserved for it.
+    // A content header that declares a huge body is accepted, because no memory is reserved for the
+    // declared size.
     let mut session = ready();
     let deliver = basic::Deliver { consumer_tag: "inbox".into(), delivery_tag: 1, ..Default::default() };
     session.receive(&method(CONSUME, AMQPClass::Basic(Basic::Deliver(deliver))), 0);
@@ -259,7 +260,8 @@ fn queued_frames_are_split_and_published_when_ready() {
     assert_eq!(pieces.len(), 3);
     assert!(pieces.iter().all(|piece| piece.len() <= 4_096 - FRAME_OVERHEAD));
     assert_eq!(pieces.into_iter().flatten().copied().collect::<Vec<u8>>(), body);
-    // An empty message has no body frames. It is mandatory, so its id is its sequence number.
+    // The last message has an empty body, so its header is the final frame. Being published as
+    // `mandatory`, it carries its confirm sequence number (2) as its message id.
     let Some(AMQPFrame::Header(_, _, last)) = frames.last() else { panic!("expected a header frame last") };
     assert_eq!(last.properties.message_id().as_ref().map(|id| id.as_str()), Some("2"));
     assert_eq!(session.in_flight(), 2);
@@ -389,7 +391,8 @@ fn newer_session_takes_over_inbox() {
         _ => None,
     });
     assert_eq!(id.as_deref(), Some("1000-5"));
-    // The session polls the consumer count repeatedly until the takeover timeout.
+    // Simulate an old consumer that never releases the inbox. The session must keep polling the
+    // consumer count until the takeover times out.
     let mut now_ms = 100;
     let mut polls = 0;
     loop {
@@ -406,7 +409,8 @@ fn newer_session_takes_over_inbox() {
     session.receive(&both_consuming(), now_ms);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 7, servers: 0 }]);
 
-    // The session ignores a takeover from an older session, but yields to a newer one.
+    // Takeover messages carry the sender's creation stamp, and this session's is `1000-5`. It must
+    // ignore an older sender (`1000-4`) and yield the inbox to a newer one (`1000-6`).
     let actual = |id: &str| AMQPProperties::default().with_type("dayfly.take-over".into()).with_message_id(id.into());
     session.receive(&delivery(CONSUME, "inbox", 1, actual("1000-4"), b"x"), now_ms);
     assert_eq!(events(&mut session), []);
@@ -438,14 +442,16 @@ fn untaken_anyone_deliveries_are_requeued() {
     assert_eq!(nacked, [3, 4]);
     let rest = events(&mut session);
     assert!(matches!(rest.as_slice(), [SessionEvent::Delivered(SessionDelivery { tag: 2, .. })]), "{rest:?}");
-    // Unknown tags are ignored, since acknowledging one would make the broker close the channel.
+    // Tag 99 was never delivered. The session must ignore it, since acknowledging it would make the
+    // broker close the channel.
     session.acknowledge(&[1, 2, 99]);
     let ack = basic::Ack { delivery_tag: 2, multiple: true };
     assert_eq!(session.outgoing(), b"", "the ack is deferred");
     let due_ms = session.next_tick_ms().expect("the ack has a deadline");
     session.tick(due_ms);
     assert_eq!(sent(&mut session), [AMQPFrame::Method(CONSUME, AMQPClass::Basic(Basic::Ack(ack)))]);
-    // The consumer restarts only after the broker has confirmed its cancellation.
+    // Resume consuming `anyone` while the earlier cancel is still unconfirmed. The session must
+    // send nothing until `cancel-ok` arrives.
     session.serve_anyone(true);
     assert_eq!(session.outgoing(), b"");
     let ok = basic::CancelOk { consumer_tag: "anyone".into() };
@@ -530,7 +536,8 @@ fn log_is_read_in_batches_up_to_marker() {
     session.receive(&delivery(LOG, "log", 301, mark(LOG_RANDOM), b"end"), 0);
     session.receive(&delivery(LOG, "log", 302, none(), b"later"), 0);
     assert_eq!(events(&mut session), [SessionEvent::LogEnd]);
-    // A second read starts as soon as the first read's channel has closed.
+    // Request another log read while the previous read's channel is still closing. The new read
+    // must start only after `close-ok` arrives.
     session.outgoing();
     session.read_log(LOG_RANDOM);
     assert_eq!(session.outgoing(), b"");
@@ -554,7 +561,8 @@ fn graceful_close_discards_deliveries() {
     assert_eq!(events(&mut session), []);
 }
 
-/// If the ack were sent alone, Nagle's algorithm would delay the frame that follows it.
+/// An ack must be held back and written together with the next publish. If it were sent alone,
+/// Nagle's algorithm would delay that publish.
 #[test]
 fn deferred_ack_precedes_next_publish() {
     let mut session = ready();

@@ -125,7 +125,8 @@ impl<H: Host> Driver<H> {
     /// Returns the task that announces a new or extended awake period.
     fn awake_until(&mut self, until: Duration, now: Now) -> Task<H> {
         self.is_unannounced = !self.is_linked();
-        // Apply the component's cap, so that the host freezes by the time that peers were promised.
+        // The component never announces more than `AWAKE_MAX` to its peers. Apply the same cap
+        // here, so that the replica freezes by the announced time.
         self.awake_until = Some(until.min(now.wall + AWAKE_MAX));
         Task::Wake(millis(until))
     }
@@ -137,7 +138,8 @@ impl<H: Host> Driver<H> {
             self.reload_deadline = Some(now.steady + BROKER_WAIT);
             self.forget_link(now.steady);
             self.stop_reading();
-            // The replica is a new incarnation, which peers may not know about yet.
+            // Peers may not know about the restarted replica yet, so announce it again after
+            // reconnecting.
             self.is_unannounced = true;
             return Last(Task::Disconnect);
         }
@@ -241,13 +243,15 @@ impl<H: Host> Driver<H> {
             return Next;
         }
         if self.catch_up.take().is_some() {
-            // The request that woke the replica is only served now, so restart the idle timer.
+            // Catching up on the inbox backlog has just ended. Restart the idle timer, so that the
+            // time spent on it does not count as idle.
             self.idle_since = now.steady;
         }
         if self.requests.is_empty() {
             return Next;
         }
-        // Every extension is broadcast, so extend only when less than half of the period remains.
+        // A request keeps the replica awake for longer. Each extension costs a broadcast, so extend
+        // only when less than half of the awake period remains.
         if let Lease::Invoked { awake_ms, .. } = self.policy.lease {
             let span = Duration::from_millis(awake_ms);
             if self.awake_until.is_none_or(|until| until < now.wall + span / 2) {
@@ -285,8 +289,8 @@ impl<H: Host> Driver<H> {
 
     fn read_log(&mut self, _: Now) -> StepOutcome<H> {
         if !self.wants_log {
-            // The component no longer needs the log, for example because a peer has bootstrapped
-            // it.
+            // Stop reading the broker log once the component no longer needs it, for example
+            // because a peer has supplied the data.
             self.is_reading_log = false;
         }
         let can_read = self.is_linked() || !self.policy.log_over_link;
@@ -359,8 +363,9 @@ impl<H: Host> Driver<H> {
         self.extend_until = None;
         self.next_tick = None;
         let pending = self.responses.take_all();
-        // A replica that has left never resends its writes. Dropping their responses signals to the
-        // clients that the outcome is unknown.
+        // A frozen replica resends its writes after waking, so its clients get an "unconfirmed"
+        // error. A replica that has left never resends, so its responses are dropped to signal an
+        // unknown outcome.
         if matches!(self.phase, DriverPhase::Frozen) {
             self.actions.extend(pending.map(Action::Unconfirmed));
         }

@@ -18,9 +18,11 @@ pub struct AmqpConfig {
     /// Capacity of an inbox in bytes of message bodies. A full inbox drops its oldest message,
     /// which repair must then recover.
     pub inbox_bytes: u64,
-    /// Capacity of the `anyone` queue in bytes. Publishing fails while the queue is full.
+    /// Capacity in bytes of the `anyone` queue, which holds requests that any replica may serve.
+    /// Publishing fails while the queue is full.
     pub anyone_bytes: u64,
-    /// Capacity of the `combiner` queue in bytes. Publishing fails while the queue is full.
+    /// Capacity in bytes of the `combiner` queue, which holds deltas for one replica to merge into
+    /// a single broadcast. Publishing fails while the queue is full.
     pub combiner_bytes: u64,
     /// Capacity of the broker log in bytes, or 0 to disable it. Must match the replicas'
     /// `config.log-bytes`. The broker drops old data in segments of one sixteenth of this size.

@@ -73,7 +73,8 @@ impl ConfirmTracker {
             };
             NumberedConfirm { number, is_broadcast, result }
         });
-        // The first poll enqueues the message. Polling here preserves the order of `publish` calls.
+        // lapin enqueues the message on the future's first poll. Poll it now, so that messages are
+        // sent in the order of the `publish` calls.
         match sending.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Pending => self.pending.push(sending),
             Poll::Ready(outcome) => self.pending.push(Box::pin(std::future::ready(outcome))),

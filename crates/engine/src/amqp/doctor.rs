@@ -138,7 +138,8 @@ pub async fn inspect_with_inboxes(
             }
         }
         let mut permissions = permissions(&connection, names, config.log_bytes > 0).await?;
-        // Only quorum queues need this check: on a classic queue, the `overflow` argument overrides
+        // A broker policy can override a quorum queue's overflow setting, so that a full inbox
+        // rejects writes. Classic queues need no check, because their `overflow` argument wins over
         // any policy.
         if config.queue_type == QueueType::Quorum {
             permissions.push(overflow(&connection, names, greeting.unlimited()).await?);
@@ -253,7 +254,8 @@ async fn flaw_of(
     unlimited: DeliveryLimit,
 ) -> Result<Option<Flaw>, BrokerError> {
     let declared = redeclare(connection, &queue.name, queue.ways(unlimited).swap_remove(0)).await?;
-    // Missing permissions are reported separately, and other mismatches by the replica that starts.
+    // Report only a type mismatch. The permission checks cover missing permissions, and a starting
+    // replica reports any other mismatched argument.
     Ok(declared.is_err_and(|error| is_type_mismatch(&error)).then_some(Flaw::OtherType))
 }
 
@@ -344,7 +346,8 @@ async fn permissions(connection: &Connection, names: &Names, logs: bool) -> Resu
         });
         note("declare a stream for the broker log", declared.await?);
     }
-    // Deleting a missing queue succeeds, so the stream need not have been created.
+    // The test stream exists only if `logs` is set. Deleting it regardless is safe, because
+    // deleting a missing queue succeeds.
     for queue in [&stream, &name] {
         let delete =
             async |channel: &Channel| channel.queue_delete(queue.as_str().into(), QueueDeleteOptions::default()).await;

@@ -10,7 +10,7 @@ use crate::broker::BrokerError;
 
 /// Advice that native hosts append to broker errors.
 const HINTS: Hints = Hints {
-    other_settings: "use the settings that it was created with",
+    other_settings: "use the settings that the cluster was created with",
     credentials: "check the user and password in the URL, where / @ : # ? and % must be percent-encoded",
     vhost: "check the URL's path",
     perhaps_tls: "use `amqps://`",

@@ -61,7 +61,8 @@ pub(super) struct AmqpLink {
     /// The open channels, or `None` once the link is broken or closed.
     channels: Option<LinkChannels>,
     outcomes: ConfirmTracker,
-    /// Until this timer fires, deliveries do not wake the task. See [`CONFIRM_FIRST_MAX`].
+    /// Until this timer fires, incoming messages do not wake the task, so that a pending publish
+    /// confirm is handled first. See [`CONFIRM_FIRST_MAX`].
     confirm_first_until: Option<Pin<Box<Sleep>>>,
     ack_tracker: AckTracker,
     /// Delivery tags of processed messages whose acknowledgement has not been sent yet.
@@ -121,8 +122,9 @@ pub(super) async fn open(
         tokio::select! {
             biased;
             left = take_over(&publisher.channel, &consume, &queue, &birth) => messages = left?,
-            // Publishing is blocked, so the older link is notified later. Consumer priority already
-            // routes the inbox to this link.
+            // The broker blocks publishing, so the takeover message cannot reach the older consumer
+            // yet. Do not wait: this newer consumer has higher priority and already receives the
+            // inbox's messages.
             _ = publisher.connection.until_blocked() => {}
         }
     }
@@ -195,8 +197,8 @@ impl AmqpLink {
             let all = self.held.len() >= awaited || self.channels.is_none();
             if all { Poll::Ready(()) } else { Poll::Pending }
         });
-        // A timeout is harmless: the backlog may include takeover messages or messages that have
-        // since expired.
+        // Ignore a timeout. The reported backlog may count takeover messages or messages that have
+        // since expired, so the expected number may never arrive.
         let _ = timeout(BACKLOG_MAX, arrived).await;
     }
 
@@ -395,8 +397,8 @@ impl LinkChannels {
                         Poll::Pending => false,
                         Poll::Ready(outcome) => outcome.map(|()| true)?,
                     };
-                    // Requeue late deliveries. None can follow the broker's confirmation of the
-                    // cancel.
+                    // Requeue messages that arrive while the consumer is being cancelled. None
+                    // arrive after the broker confirms the cancel, so none are missed.
                     while let Poll::Ready(Some(delivery)) = consumer.poll_next_unpin(cx) {
                         requeue(&self.consume, ack_tracker, delivery?.delivery_tag);
                     }
@@ -488,8 +490,8 @@ impl Link for AmqpLink {
             let publishes = async {
                 tokio::select! {
                     probed = publishing.probe() => probed,
-                    // A blocked connection cannot be probed, so rely on heartbeats to detect its
-                    // failure.
+                    // The broker reads no requests from a blocked connection, so skip the liveness
+                    // check and rely on heartbeats to detect a failure.
                     _ = publishing.until_blocked() => Ok(()),
                 }
             };

@@ -88,7 +88,8 @@ pub(super) async fn until_blocked(mut reason: impl FnMut() -> Option<String>) ->
     }
 }
 
-/// A link uses one channel per connection, and briefly a second one to probe the connection.
+/// A replica uses one channel per connection, and briefly a second one to check that the connection
+/// is alive.
 const CHANNELS_PER_LINK: usize = 2;
 
 impl Pool {
@@ -120,7 +121,8 @@ impl Pool {
     async fn take_any(&self) -> Result<(ConnectionHandle, bool), BrokerError> {
         let requested_at = Instant::now();
         let mut connections = self.connections.lock().await;
-        // Drop unused blocked connections. Otherwise every attempt during an alarm would leak one.
+        // Drop dead connections, and blocked ones that no replica uses. Otherwise every connection
+        // attempt during a broker resource alarm would leak a connection.
         let is_used = |shared: &Arc<PooledConnection>| Arc::strong_count(shared) > 1;
         connections.live.retain(|shared| shared.is_usable() && (shared.blocked().is_none() || is_used(shared)));
         // The reference count is the number of handles, plus one for this list.
@@ -189,7 +191,8 @@ impl ConnectionHandle {
             let _ = channel.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into()).await;
             Ok(())
         };
-        // A request that is made while lapin closes a broken connection may never complete.
+        // Also watch the connection's status, because a request made while lapin closes a broken
+        // connection may never complete.
         let closed = async {
             while self.shared.connection.status().connected() {
                 sleep(POLL_INTERVAL).await;

@@ -9,18 +9,20 @@ use dayfly_host::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tun
 use super::object::{self, ObjectName};
 use crate::checkpoint::CheckpointError;
 
-/// How long a claim stops other replicas from compacting, in milliseconds. It expires because its
-/// owner may have crashed.
+/// How long a claim (a marker object for a compaction in progress) stops other replicas from
+/// compacting, in milliseconds. Claims expire because their owner may have crashed.
 const CLAIM_MS: u64 = 30_000;
 
 /// The keys of an object store, classified by kind. Unrecognized keys are ignored and never
 /// deleted.
 #[derive(Debug, Default)]
 pub(super) struct ObjectListing {
-    /// The newest object of each chain with its size, oldest chain first.
+    /// The newest object of each chain (a series of saves that supersede one another) with its
+    /// size, oldest chain first.
     heads: Vec<(ObjectName, usize)>,
     superseded: Vec<ObjectName>,
-    /// Unexpired compaction claims, oldest first.
+    /// Keys of the unexpired marker objects with which replicas announce a compaction, oldest
+    /// first.
     pub(super) claims: Vec<String>,
     stale_claims: Vec<String>,
 }
@@ -75,8 +77,8 @@ pub(super) struct ObjectCatalog {
 }
 
 impl ObjectCatalog {
-    /// Records the sizes of parts of the current state. Deltas count as waste until compaction
-    /// rewrites them.
+    /// Records the sizes of checkpoint parts, to estimate the size of the live state. Deltas are
+    /// left out, so they count as wasted space until compaction rewrites them.
     pub(super) fn note_parts(&mut self, parts: &[BundlePart]) {
         let whole = parts.iter().filter(|part| !part.is_delta());
         self.lengths.extend(whole.map(|part| (part.key.clone(), part.stored_bytes())));
@@ -156,8 +158,9 @@ impl ObjectCatalog {
     /// Returns the compaction that is due, if any.
     pub(super) fn due(&self, listing: &ObjectListing, retired: &Writers) -> Option<Compaction<ObjectName>> {
         let stored = listing.bytes(|name| !self.unread.contains_key(name));
-        // The store is much smaller than the state: objects were deleted externally, or writers
-        // were retired since the sizes were recorded.
+        // Rewrite everything if the store holds less than half of the estimated state. Either
+        // objects were deleted externally, or dead writers were garbage-collected since the sizes
+        // were recorded.
         let is_short = stored < self.lengths.values().sum::<usize>() / 2;
         if self.replaces_all || is_short {
             return Some(Compaction::FULL);

@@ -16,8 +16,8 @@ use crate::world::{SystemWorld, World, system_now_ms};
 const MAGIC: &[u8] = b"dayfly-object-1\n";
 const HASH_LEN: usize = 32;
 
-/// The key of a state object. An object supersedes all lower-numbered objects of its chain, so
-/// readers skip those.
+/// The key of a checkpoint object. Consecutive saves form a numbered chain in which each object
+/// supersedes all lower-numbered ones, so readers skip those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ObjectName {
     /// The chain id: its start time in milliseconds since the Unix epoch, and a random number.
@@ -48,7 +48,7 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// Returns the key for a new compaction claim.
+/// Returns the key for a new claim, the marker object with which a replica announces a compaction.
 pub(super) fn claim(now_ms: u64) -> String {
     claim_key([now_ms, SystemWorld.random_u64()])
 }

@@ -68,9 +68,9 @@ impl DirectoryStore {
         Ok(Self(Arc::new(directory)))
     }
 
-    /// Returns whether a directory is a checkpoint store, without modifying it. It must contain a
-    /// lock file with parts or no other data, or valid parts that were copied without the lock
-    /// file.
+    /// Returns whether a directory is a checkpoint store, without modifying it. A store has a lock
+    /// file and either part files or no other data. Valid part files without a lock file also
+    /// count, since they may have been copied.
     pub fn is_at(path: &Path) -> bool {
         let is_metadata = |path: PathBuf| {
             path.ends_with(LOCK) || path.ends_with(COMMIT) || path.extension().is_some_and(|found| found == TEMPORARY)
@@ -192,7 +192,8 @@ impl PartDirectory {
 
     fn load(&self) -> Result<Loaded, CheckpointError> {
         let mut contained = self.contained();
-        // The caller starts from an empty state, which covers no file yet.
+        // The replica loads into an empty state, so no file may be replaced until it has been read
+        // again.
         contained.clear();
         let mut loaded = Loaded::default();
         for path in self.files(PART)? {

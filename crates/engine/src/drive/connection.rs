@@ -178,8 +178,9 @@ impl ConnectionManager {
         match link {
             Ok(link) => {
                 self.counters.attached(link.backlog(), std::mem::take(&mut self.broke));
-                // Only a waking replica delays requests for its backlog. One that stayed awake has
-                // been serving requests all along.
+                // A replica waking from a freeze processes its inbox backlog before serving
+                // requests. One that merely reconnected has been serving all along, so report no
+                // backlog for it.
                 let backlog = if driver.is_waking() { link.backlog() } else { 0 };
                 self.link = Some(link);
                 self.last_error = None;

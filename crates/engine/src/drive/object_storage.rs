@@ -17,7 +17,8 @@ use crate::instance::not_started;
 use crate::lost::CallError;
 
 /// Listings are billed like uploads, so cleanup lists the store only after this many bytes of
-/// changes or this many rounds. Otherwise it just deletes the replica's own superseded objects.
+/// changes or `UNLISTED_ROUNDS_MAX` cleanups. Other cleanups just delete the replica's own
+/// superseded objects.
 const UNLISTED_BYTES_MAX: usize = 64 << 10;
 const UNLISTED_ROUNDS_MAX: u32 = 60;
 /// Number of saves after which cleanup runs even if no periodic save is due.
@@ -37,9 +38,11 @@ pub(super) struct ObjectStoreSession {
     is_cleanup_due: bool,
     /// Number of saves since the last cleanup began.
     saves: u32,
-    /// Number of cleanup rounds since the first save that followed the last listing.
+    /// Number of cleanups that skipped listing the store, counted from the first save after the
+    /// last listing.
     unlisted_rounds: u32,
-    /// The value of `folding.generation` at the last listing.
+    /// The value of `folding.generation` at the last listing. A change means that dead writers were
+    /// garbage-collected, so the store must be listed again.
     generation: u64,
 }
 
@@ -156,8 +159,9 @@ impl ObjectStoreSession {
         if parts.is_empty() {
             return Ok(None);
         }
-        // After a failed save or instance recycling, the delta would miss unsaved changes, so it is
-        // not used.
+        // The component's delta covers only the changes since `journal_version`. After a failed
+        // save or an instance replacement, that differs from the saved version, so the delta would
+        // miss changes and is discarded.
         let is_contiguous = self.journal_version.replace(version) == Some(saved_version);
         let delta = component.instance.take_journal()?.filter(|_| is_contiguous).map(to_storage_parts);
         self.saves += 1;

@@ -123,8 +123,9 @@ impl LogReplayer {
             // Treat a cluster without a broker log like an empty log.
             LogReadResult::End | LogReadResult::Failed(BrokerError::Refused(_)) => {
                 let LogPassStats { dropped, bytes } = std::mem::take(&mut self.log_read);
-                // A full log loses only its oldest sixteenth, so a much smaller log was trimmed by
-                // something else.
+                // At its size limit, the broker log drops only its oldest sixteenth. If messages
+                // were dropped and less than half of the limit remains, something else trimmed the
+                // log, so report its size.
                 self.log_cut_at = (dropped > 0 && bytes < component.options.config.log_bytes / 2).then_some(bytes);
                 self.pause = self.backoff.pause(self.rng.next_f64());
                 component.driver.log(Vec::new(), true);

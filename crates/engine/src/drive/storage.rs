@@ -46,7 +46,8 @@ pub(super) struct Checkpointer {
     saved_version: u64,
     /// The result of the last save, or `None` before the first.
     outcome: Option<Result<(), CheckpointError>>,
-    /// The `folding.generation` whose retired parts were removed from the store.
+    /// The `folding.generation` (garbage collection of dead writers) for which obsolete parts were
+    /// last removed from the store.
     generation: Option<u64>,
     /// The stored parts that could not be loaded.
     unread: Arc<[CheckpointError]>,
@@ -191,8 +192,9 @@ impl Checkpointer {
         component.instance.check_cluster_keys()?;
         self.note_unread(unread);
         if !parts.is_empty() {
-            // The broker log may lack this state: a replica without it could have recreated the
-            // log, and the broker would show no sign of that.
+            // Have the component check that the broker log contains the loaded state. A replica
+            // that lacked this state could have recreated the log, and the broker would show no
+            // sign of that.
             component.driver.doubt_log();
         }
         Ok(())
@@ -238,8 +240,8 @@ impl Checkpointer {
             let response = match (timeout_at(until, stored).await, disclosure) {
                 (Ok(Ok(Ok(()))), _) => response,
                 (Ok(Ok(Err(CheckpointError(reason)))), _) => error(&reason),
-                // The replica stopped or restarted. Dropping `client` reports the write as in
-                // doubt.
+                // The replica stopped or restarted before the save finished. Dropping `client`
+                // signals that the write's outcome is unknown.
                 (Ok(Err(_)), Disclosure::Acknowledgement) => return,
                 (Ok(Err(_)), Disclosure::Observation) => error("the replica has stopped"),
                 (Err(_), _) => match objects.and_then(|objects| objects.outage()) {
@@ -284,8 +286,8 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Returns a future that stores the changed parts and then removes those of retired writers, or
-    /// `None` if there is nothing to do.
+    /// Returns a future that stores the changed parts and then removes those of garbage-collected
+    /// writers, or `None` if there is nothing to do.
     fn store_parts(
         &mut self,
         component: &mut DrivenInstance,
@@ -357,12 +359,13 @@ impl Checkpointer {
         component: &mut DrivenInstance,
         objects: &Arc<dyn Objects>,
     ) -> Result<(), LoopExit> {
-        // An always-awake replica is only suspended in order to shut down while keeping its inbox.
+        // An always-awake replica (`Lease::Standing`) never freezes. Suspending it means a shutdown
+        // that keeps its inbox, so it gets the shutdown timeout too.
         let is_shutdown = component.driver.is_leaving() || matches!(component.options.lease, Lease::Standing { .. });
         let time_limit = match &self.outcome {
             _ if is_shutdown => LEAVE_TIMEOUT,
-            // Clients are waiting for the next save, which a frozen replica would not start, so use
-            // their timeout.
+            // Clients are waiting for this save, and a frozen replica could not finish it for them.
+            // Delay the freeze for as long as those clients wait.
             _ if self.session.get(component.epoch).waiting.iter().any(|waiting| !waiting.is_closed()) => {
                 Duration::from_millis(component.options.confirm_ms)
             }
@@ -384,8 +387,8 @@ impl Checkpointer {
             .iter_mut()
             .for_each(|archived| archived.schedule_cleanup(is_shutdown));
         if !is_shutdown && objects.outage().is_some() {
-            // Skip cleanup during an outage. It can run later, and the next request waits for this
-            // freeze.
+            // Skip cleanup while the object store is down. Cleanup can run later, and waiting for
+            // it would prolong the freeze, which the next request has to wait for.
             return Ok(());
         }
         loop {

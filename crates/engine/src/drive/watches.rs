@@ -28,7 +28,8 @@ use crate::lost::Lost;
 
 /// How often all reads are evaluated if the component does not report changes.
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How often an idle component is checked for changes, since the member list depends on the time.
+/// How often an idle component is checked for changes. The member list can change without any
+/// event, merely because time passes.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Minimum time between two responses of a read, multiplied by its number of subscribers. This
 /// bounds the cost of sending.
@@ -46,7 +47,7 @@ struct WatchedRead {
     subscribers: u32,
     evaluations: u64,
     /// Whether the result may have changed since the last evaluation. A stale read is either
-    /// scheduled or held.
+    /// scheduled for evaluation or waiting for its previous response to be saved.
     is_stale: bool,
     not_before: Instant,
     /// The duration of the last evaluation.
@@ -57,8 +58,9 @@ struct WatchedRead {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SharingKey {
     request: String,
-    /// Whether the key omits the session token, because the request is a stream whose token was
-    /// already satisfied.
+    /// Whether the key omits the client's read-your-writes session token. It does for an event
+    /// stream whose token the replica has already caught up with, so that such clients can share
+    /// the read.
     omits_token: bool,
 }
 
@@ -82,7 +84,8 @@ pub(super) struct WatchedReads {
     /// use.
     unsubscribed: Option<(mpsc::UnboundedSender<ReadId>, mpsc::UnboundedReceiver<ReadId>)>,
     checked_at: Instant,
-    /// The epoch in which session tokens were checked.
+    /// The `DrivenInstance::epoch` (count of state resets) in which session tokens were checked. A
+    /// reset invalidates those checks.
     epoch: u64,
 }
 
@@ -288,7 +291,8 @@ impl WatchedReads {
         let began = Instant::now();
         let response = component.query(&request)?;
         let (cost, must_store) = (began.elapsed(), component.disclosure(&request, &response).is_some());
-        // The query may have made the replica discard its state.
+        // The query may have made the replica discard its state. If so, close the subscriptions
+        // whose session tokens were checked against the old state.
         self.reset_sessions(component.epoch);
         let Some(read) = self.reads.get_mut(&id) else { return Ok(cost) };
         read.evaluations += 1;
@@ -310,9 +314,9 @@ impl WatchedReads {
 
 /// Returns the key under which a request can share a read with other clients.
 ///
-/// Each client has a different session token, but stream events do not depend on a token that is
-/// already satisfied, so it is left out. Other responses extend the token, so their keys include
-/// it.
+/// Every client has its own read-your-writes session token, which would prevent sharing. An event
+/// stream no longer depends on the token once the replica has caught up with it, so its key omits
+/// the token. Other responses return an extended token, so their keys must include it.
 fn sharing_key(component: &mut DrivenInstance, request: &Request) -> Result<SharingKey, LoopExit> {
     let Request { method, path, query, headers, body } = request;
     let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);

@@ -13,7 +13,8 @@ use crate::options::Confirm;
 pub(super) type WebhookResult = (u64, Result<CallReply, String>);
 
 /// The webhook calls in flight. A call that finishes during a freeze is reported after the replica
-/// wakes. Calls are tracked per epoch, because a restarted component may reuse their ids.
+/// wakes. The set is cleared when the component restarts, because the component may then reuse call
+/// ids.
 #[derive(Default)]
 pub(super) struct Webhooks(PerEpoch<JoinSet<WebhookResult>>);
 
@@ -39,8 +40,8 @@ impl Webhooks {
         let Some(post) = component.options.calls.as_ref().map(|calls| calls.post) else { return Ok(()) };
         if component.driver.is_awake() && !component.driver.is_quiet() {
             for call in component.instance.take_calls()? {
-                // Like a response, the call reveals the write that fired the trigger, so it must
-                // wait for that write to be stored.
+                // A webhook call reveals the write that fired its trigger. Under `Confirm::Stored`,
+                // delay the call until that write is in a checkpoint, as for client responses.
                 let stored = (component.options.confirm == Confirm::Stored).then(|| storage.request_save(component));
                 self.0.get(component.epoch).spawn_blocking(move || match stored.map(SaveOutcome::blocking_recv) {
                     None | Some(Ok(Ok(()))) => (call.id, post(&call)),
