@@ -87,8 +87,8 @@ pub struct Store {
     save_version: u32,
     deadlines: Deadlines,
     records: Records,
-    /// Number of cells with a non-zero generation (counters with a TTL). While it is 0, reads skip
-    /// the lookup of such cells.
+    /// Number of generation cells, which each hold a counter's totals for one TTL period. While
+    /// there are none, reads skip looking for them.
     generation_count: usize,
     /// The format in which new TTLs are written. The replica sets it according to the versions of
     /// its peers.
@@ -104,8 +104,8 @@ pub struct Store {
     fold_count: usize,
     sums: SumIndex,
     retired: Retired,
-    /// Slots of the session-token dependency entries whose writes are not yet known to have
-    /// arrived.
+    /// Table slots of the dependency entries whose writes may not have arrived yet. A dependency
+    /// entry names writes that were left out of a session token to keep the token short.
     unmet_dependencies: BTreeSet<u32>,
     /// Local writes that may reach peers only after their writer has been garbage-collected. Not
     /// replicated.

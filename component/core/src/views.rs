@@ -28,8 +28,9 @@ pub use view::View;
 
 /// Maximum number of views. It is limited because every view inspects every change.
 pub const VIEWS_MAX: usize = 256;
-/// Work budgets in rows: after any call into the replica, in a tick, and before a client reads the
-/// view. The read budget is enough for the largest batch.
+/// Number of rows that views may process at a time: `TURN_ROWS` after any call into the replica,
+/// `TICK_ROWS` on a timer tick, and `READ_ROWS` before a client reads a view. `READ_ROWS` is enough
+/// for the largest batch.
 pub const TURN_ROWS: usize = 200;
 pub const TICK_ROWS: usize = 4_000;
 const READ_ROWS: usize = 100_000;

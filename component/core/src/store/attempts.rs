@@ -29,8 +29,8 @@ pub struct RetriedRequest {
 pub(super) struct RetryIndex {
     /// Idempotency keys whose attempts need to be reconciled.
     due: BTreeSet<String>,
-    /// Maps the dot of an attempt's record to the attempt's first sequence number and its
-    /// idempotency key.
+    /// Maps the dot of an attempt's idempotency record to the first sequence number that the
+    /// attempt wrote, and to its idempotency key.
     attempts: BTreeMap<Dot, (u64, String)>,
     /// For each counter and writer, the idempotency keys of the retried increments, by sequence
     /// number.
@@ -42,8 +42,9 @@ pub(super) struct RetryIndex {
 }
 
 impl Store {
-    /// Schedules the idempotency key of a new record for reconciliation if a record adjacent to
-    /// `place` may have the same key.
+    /// Detects a request that was applied twice. Records are sorted by idempotency key, so if a
+    /// neighbour of the new record at `place` may have the same key, that key is queued for
+    /// deduplication.
     pub(super) fn note_request(&mut self, cell: CellRef, place: BlockPosition, payload: &[u8]) {
         let index = &self.cells[cell.0 as usize].entries;
         let neighbours = [index.range(index.start(), place).next_back(), index.get(place)];

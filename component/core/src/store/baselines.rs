@@ -94,8 +94,9 @@ impl Store {
         std::mem::take(&mut self.deleted_totals.reappeared)
     }
 
-    /// Returns whether writing `baseline` would change the counter's value: it must apply, and no
-    /// applicable baseline of the same writer may be as recent.
+    /// Returns whether `baseline`, a record of how much of a writer's total was deleted, still
+    /// needs to be written. That is the case if it applies to the writer's current total and no
+    /// equally recent or newer baseline does.
     pub fn lacks_baseline(&self, counter: &Cell, baseline: Baseline) -> bool {
         let mut others = self.baselines(counter).filter(|(_, other)| other.up_to.writer == baseline.up_to.writer);
         self.applies(counter, baseline)
@@ -112,8 +113,9 @@ impl Store {
         }
     }
 
-    /// Records the local writer's restart markers that will be left behind when the totals in
-    /// `removed` are deleted. This happens if the deleting replica had not received the marker.
+    /// Records the local writer's restart markers (zero totals written when its count restarts)
+    /// that outlive the deletion of the totals in `removed`. A marker is left behind if the
+    /// deleting replica had not received it.
     pub(super) fn note_bare_markers(&mut self, removed: &[u32]) {
         for &slot in removed {
             let (cell, writer) = (CellRef(self.entry(slot).cell), self.dot(EntryRef(slot)).writer);
@@ -127,22 +129,23 @@ impl Store {
         }
     }
 
-    /// Returns whether `entry`, the local writer's newest entry in a counter, is a leftover restart
-    /// marker rather than a real total of 0.
+    /// Returns whether `entry`, the local writer's newest entry in a counter, is a zero that only
+    /// marks a restart of the count and was left behind by a deletion, rather than a real total of
+    /// 0.
     pub fn is_bare_marker(&self, entry: EntryRef) -> bool {
         self.marker_hash(entry).is_some_and(|hash| self.removed_totals.cells.contains(&hash))
     }
 
-    /// Returns the hash that identifies a restart marker in [`RemovedTotals`], or `None` if the
-    /// entry's total is not 0.
+    /// Returns the hash under which [`RemovedTotals`] lists `entry` as a restart marker (a zero
+    /// total written when a count restarts), or `None` if the entry's total is not 0.
     fn marker_hash(&self, entry: EntryRef) -> Option<u32> {
         let cell = self.cell_of(entry);
         let is_zero = total::amount(cell.leaf, self.payload(entry)) == 0;
         is_zero.then(|| cell.hash().wrapping_add(self.dot(entry).seq.0 as u32))
     }
 
-    /// Returns the value of a counter: the writers' totals and folded sums, minus deleted amounts
-    /// (baselines) and duplicate increments (repeats).
+    /// Returns the value of a counter: each writer's running total plus the combined totals of
+    /// garbage-collected writers, minus partial deletions and duplicate increments.
     pub fn count(&self, counter: CellRef) -> i128 {
         if self.baseline_count == 0 && self.repeats.is_empty() && self.sums.is_unused() {
             return self.total(counter);
@@ -150,8 +153,9 @@ impl Store {
         let cell = &self.cells[counter.0 as usize].cell;
         let folded: i128 = self.effective_sums(cell).iter().map(|sum| sum.totals - sum.deducted).sum();
         let count = self.total(counter) + folded - self.deductions(cell).values().sum::<i128>();
-        // Clamp at 0: a baseline can subtract too much while the writer's restart marker is still
-        // in transit.
+        // A grow-only counter must not read as negative. That could happen briefly if a writer
+        // restarted from zero and the entry that invalidates its earlier deleted amount is still in
+        // transit.
         if cell.leaf == DataType::GCounter { count.max(0) } else { count }
     }
 
@@ -166,8 +170,8 @@ impl Store {
         if counter.leaf == DataType::GCounter { count.max(0) } else { count }
     }
 
-    /// Returns all entries of a counter that concern the selected writers: totals, baselines,
-    /// repeats and folded sums.
+    /// Returns all entries of a counter that concern the selected writers: their running totals,
+    /// partial deletions, cancelled duplicate increments and garbage-collection sums.
     pub(super) fn entries_of_counter(&self, counter: &Cell, is_selected: impl Fn(WriterId) -> bool) -> Vec<EntryRef> {
         let totals = self.find(counter).into_iter().flat_map(|found| self.entries(found));
         let totals = totals.map(|entry| (entry, self.dot(entry).writer));
@@ -177,9 +181,9 @@ impl Store {
         all.filter(|(_, writer)| is_selected(*writer)).map(|(entry, _)| entry).collect()
     }
 
-    /// Returns the sequence number up to which a writer's increments have been deleted, according
-    /// to its restart marker or baseline. Returns `u64::MAX` if the writer has no total in the
-    /// counter.
+    /// Returns the sequence number up to which a writer's increments have been deleted, either by a
+    /// restart from zero or by a partial deletion (baseline). Returns `u64::MAX` if the writer has
+    /// no total in the counter.
     pub fn deleted_up_to(&self, counter: &Cell, writer: WriterId) -> u64 {
         let mut totals = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, writer));
         if totals.next().is_none() {
@@ -203,14 +207,16 @@ impl Store {
         all
     }
 
-    /// Returns the effective baseline of each writer: the applicable one with the highest dot.
+    /// Returns, for each writer, the partial deletion (baseline) that reads subtract from its
+    /// total: the applicable one with the highest dot.
     pub fn effective_baselines(&self, counter: &Cell) -> BTreeMap<WriterId, (EntryRef, Baseline)> {
         let mut valid: Vec<_> = self.baselines(counter).filter(|(_, it)| self.applies(counter, *it)).collect();
         valid.sort_by_key(|(entry, baseline)| (baseline.up_to, self.dot(*entry)));
         valid.into_iter().map(|(entry, baseline)| (baseline.up_to.writer, (entry, baseline))).collect()
     }
 
-    /// Iterates over all baselines of a counter, including those that no longer apply.
+    /// Iterates over all baselines (records of partial deletions) of a counter, including those
+    /// that no longer apply.
     pub fn baselines(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, Baseline)> + use<'_> {
         let (leaf, found) = (counter.leaf, (self.baseline_count > 0).then(|| self.find(&counter.baselines())));
         let parse = |entry| (entry, Baseline::parse(self.payload(entry)).expect("payloads are checked on decoding"));
@@ -218,14 +224,15 @@ impl Store {
         entries.map(parse).filter(move |(_, baseline)| baseline.leaf == leaf)
     }
 
-    /// Returns whether a baseline applies, that is, whether its writer has a later total and has
-    /// not restarted from zero since.
+    /// Returns whether a baseline (a deleted amount) must be subtracted from its writer's total. It
+    /// must if the writer has a later total and has not restarted from zero since.
     pub fn applies(&self, counter: &Cell, Baseline { leaf, up_to, total }: Baseline) -> bool {
         let entries = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, up_to.writer));
         let later = entries.take_while(|entry| self.dot(*entry) > up_to);
         let mut totals = later.map(|entry| total::amount(leaf, self.payload(entry)));
-        // Ignore a baseline that would make a `gcounter` negative: the restart marker must still be
-        // in transit.
+        // A `gcounter` total only grows, so a deleted amount above the newest total means that the
+        // writer restarted from zero and the entry that says so is still in transit. Ignore such a
+        // baseline.
         let can_continue = |newest| leaf != DataType::GCounter || (0..=newest).contains(&total);
         totals.next().is_some_and(can_continue) && totals.all(|older| older != 0)
     }

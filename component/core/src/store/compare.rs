@@ -98,7 +98,8 @@ impl Store {
         let mut their_tails: BTreeMap<u32, u64> = BTreeMap::new();
         for item in difference.theirs.iter().map(|word| layout.item(*word)) {
             if item.is_tail {
-                // If writers share a tag, use the lowest tail: sending extra dots is harmless.
+                // Writers can share a tag (short id). Keep the lowest of their last sequence
+                // numbers, which at worst sends the peer dots that it already has.
                 their_tails.entry(item.tag).and_modify(|tail| *tail = item.seq.min(*tail)).or_insert(item.seq);
                 missing.peer_has_more |= !of_tag(item.tag).any(|writer| self.tail(writer) >= item.seq);
             } else {
@@ -113,7 +114,8 @@ impl Store {
             }
         }
         let mine = || difference.mine.iter().map(|word| layout.item(*word));
-        // If the peer's sketch has no tail for this writer, the peer is missing all of the writer's
+        // A writer's last sequence number (tail) appears only in our sketch. Unless the peer listed
+        // a different one, it does not know the writer, so assume 0 and send all of the writer's
         // dots.
         mine().filter(|item| item.is_tail).for_each(|item| {
             their_tails.entry(item.tag).or_insert(0);

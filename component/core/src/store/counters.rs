@@ -3,9 +3,9 @@
 //! index, and with 32 bytes of memory per writer.
 //!
 //! The rest of the store calls [`Store::put_count`], which either joins a chunk part completely or
-//! changes nothing, and [`Store::hold`] and [`Store::release`], which move an entry from the table
-//! into its writer's record and back. The tests check that the general join produces the same
-//! state.
+//! changes nothing, and `Store::move_inline` and `Store::move_to_table`, which move an entry from
+//! the table into its writer's record and back. The tests check that the general join produces the
+//! same state.
 
 mod advance;
 mod inline;

@@ -27,31 +27,34 @@ pub type ItemKey = (Cell, Vec<u8>);
 /// members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TtlFormat {
-    /// Member format 6, with lifetime spans, covers and generation cells.
+    /// The current format (version 6), which tracks each period between an item's first write and
+    /// its deadline separately.
     #[default]
     Generations,
-    /// Expiry entries without a lifetime span, because some member cannot decode the newer format.
+    /// The older format, which stores only a deadline. Used while some replica cannot decode the
+    /// current format.
     Plain,
-    /// Expiry entries without a lifetime span, because this replica is bootstrapping and does not
-    /// know all members yet.
+    /// The older format, which stores only a deadline. Used while this replica is bootstrapping and
+    /// does not know the versions of all peers yet.
     Undecided,
 }
 
-/// Local indexes over expiry entries and covers, keyed by deadline and table slot.
+/// Local indexes over the entries that hold TTL metadata, keyed by deadline and table slot.
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     /// The current time. Reads hide entries whose deadline is at or before it.
     now: Timestamp,
-    /// Expiry entries and covers, ordered by deadline. Every expired lifetime has at least one here
+    /// TTL metadata entries, ordered by deadline. Every expired item has at least one entry here
     /// that is due at or before `now`.
     pending: BTreeSet<(Timestamp, u32)>,
     /// Slots removed from `pending` because their deadline passed without the item expiring. They
     /// move back when an expiry entry of that item is added or removed.
     outlived: BTreeSet<u32>,
-    /// Maps the slots whose values have been collected to the time of that collection. That time
-    /// replaces their deadline in `pending`.
+    /// For each TTL metadata entry whose expired values have been garbage-collected, the time of
+    /// that collection. The entry is rescheduled in `pending` under this time instead of its
+    /// deadline.
     emptied: BTreeMap<u32, Timestamp>,
-    /// Number of expiry entries and covers that require member format 6.
+    /// Number of TTL metadata entries that require version 6 of the data format.
     with_generations: usize,
     /// The earliest deadline added to `pending` since the last call to
     /// `take_earliest_added_deadline`.
@@ -86,8 +89,8 @@ impl Store {
         !self.deadlines.pending.is_empty() || !self.deadlines.outlived.is_empty()
     }
 
-    /// Returns whether any TTL is stored in member format 6, which implies that the whole cluster
-    /// has been upgraded.
+    /// Returns whether any TTL is stored in version 6 of the data format, which is written only
+    /// once the whole cluster has been upgraded.
     pub fn has_ttls_with_generations(&self) -> bool {
         self.deadlines.with_generations > 0
     }
@@ -105,7 +108,7 @@ impl Store {
         self.deadlines.pending.first().map(|(at, _)| *at).into_iter().chain(self.oldest_sequenced_deadline()).min()
     }
 
-    /// Returns the earliest deadline among the expiry entries and covers added since the last call.
+    /// Returns the earliest deadline among the TTL metadata entries added since the last call.
     pub fn take_earliest_added_deadline(&mut self) -> Option<Timestamp> {
         self.deadlines.earliest_added.take()
     }
@@ -115,8 +118,9 @@ impl Store {
         self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
     }
 
-    /// Removes the expired entries and sequenced idempotency keys whose deadline is at or before
-    /// `horizon`, at most `COLLECTED_MAX` items of each kind. Returns whether the state changed.
+    /// Removes expired entries and the expired idempotency keys of client libraries, up to the
+    /// deadline `horizon` and at most `COLLECTED_MAX` of each kind. Returns whether the state
+    /// changed.
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
         let due = self.deadlines.pending.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX);
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
@@ -127,8 +131,8 @@ impl Store {
                 item.obsolete_covers().filter(|it| !item.is_marker_after(*it, horizon)).collect();
             for lifetime in item.lifetimes().iter().filter(|lifetime| lifetime.expiry.at <= horizon) {
                 let values = if lifetime.expiry.is_lifted { Vec::new() } else { item.values_of(lifetime) };
-                // An `ivar` loses its metadata together with its values, because its deadline
-                // depends on the competing values and would change without them.
+                // A write-once register (`ivar`) loses its TTL metadata together with its values,
+                // because its deadline depends on which value wins and would change without them.
                 let is_final = cell.leaf == DataType::IVar || self.may_remove_metadata(lifetime, &values, horizon);
                 let metadata = if is_final { &mut entries } else { &mut kept };
                 metadata.extend(item.metadata_of(lifetime));
@@ -142,8 +146,8 @@ impl Store {
         let has_changed = self.remove(removed).changed() | self.collect_sequenced_keys(horizon);
         items.iter().for_each(|item| self.mark_outlived(item, horizon));
         let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
-        // Reschedule the metadata that was kept. Metadata kept by an earlier collection is still in
-        // `pending`, and is skipped.
+        // Schedule the TTL metadata whose values were just removed for a later collection. Metadata
+        // that an earlier collection scheduled is still in `pending`, and is skipped.
         for EntryRef(slot) in kept.into_iter().filter(|entry| outlived.remove(&entry.0)) {
             emptied.insert(slot, *now);
             pending.insert((*now, slot));
@@ -151,8 +155,8 @@ impl Store {
         has_changed
     }
 
-    /// Moves an item's expiry entries and covers that are due but survived collection from
-    /// `pending` to `outlived`.
+    /// Moves an item's TTL metadata entries that are due but survived garbage collection from
+    /// `pending` to `outlived`, so that later collections do not revisit them.
     fn mark_outlived(&mut self, (cell, element): &ItemKey, horizon: Timestamp) {
         let Some(expiry_entries) = self.find(&cell.expiry()) else { return };
         let left: Vec<EntryRef> = self.entries_of_element(expiry_entries, &target(cell.leaf, element)).collect();
@@ -167,13 +171,15 @@ impl Store {
         }
     }
 
-    /// Returns whether the expiry entries and covers of an expired lifetime can be removed in the
-    /// same collection as `values`.
+    /// Returns whether the TTL metadata of an expired item can be removed together with its
+    /// `values`. Otherwise it must wait, since a snapshot with a value but no deadline would
+    /// resurrect the value.
     fn may_remove_metadata(&self, lifetime: &Lifetime, values: &[EntryRef], horizon: Timestamp) -> bool {
         let expiry_entries: Vec<EntryRef> = lifetime.expiry_entries().collect();
-        // A snapshot reads a writer's newest entries first, so if it contains a value it also
-        // contains that writer's later expiry entry. This does not help if there are no values: a
-        // peer may have collected them a moment ago.
+        // Snapshots read a writer's newest entries first. If the only expiry entry was written
+        // after all values by the same writer, a snapshot that has a value therefore has the
+        // deadline too. An empty `values` proves nothing, since a peer may have collected them a
+        // moment ago.
         let follows_values =
             |expiry_entry| values.iter().all(|value| precedes(self.dot(*value), self.dot(expiry_entry)));
         let is_self_contained = matches!(expiry_entries[..], [only] if !values.is_empty() && follows_values(only));
@@ -182,7 +188,7 @@ impl Store {
         lifetime.expiry.is_lifted || is_self_contained || expiry_entries.iter().any(has_waited)
     }
 
-    /// Returns the item that an expiry entry or cover applies to.
+    /// Returns the item (cell and set element) that a TTL metadata entry applies to.
     pub fn item_key(&self, expiry_entry: EntryRef) -> ItemKey {
         let (leaf, element) =
             of_target(target_of(self.payload(expiry_entry))).expect("payloads are checked on decoding");

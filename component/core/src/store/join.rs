@@ -255,8 +255,8 @@ mod tests {
         assert_eq!((total(&store, "k"), total(&store, "l"), store.entry_count()), (0, 6, 1));
     }
 
-    /// The second total arrives without the removal of the first, and the third removes only one of
-    /// the two. Only the newest total may count.
+    /// Repair can deliver a writer's new total without the removal of its previous one, leaving two
+    /// totals of one writer in the counter. Only the newest may count.
     #[test]
     fn totals_from_separate_pieces_count_once() {
         let store = joined(&[count("k", &[1], 5), count("k", &[2], 6), count("k", &[1, 3], 9)]);

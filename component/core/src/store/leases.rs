@@ -15,7 +15,7 @@ pub struct CounterLease {
     /// The time by which the holder must have used or returned the amount.
     pub until: Timestamp,
     /// When the lease was acquired, or `until` if that was not recorded. If the counter has a TTL,
-    /// the lease expires with the lifetime that includes this time.
+    /// this time identifies the TTL period with which the lease expires.
     pub taken: Timestamp,
 }
 

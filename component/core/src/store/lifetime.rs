@@ -78,8 +78,8 @@ pub struct TtlItem<'s> {
     /// The item's lifetimes in chronological order. They do not overlap.
     lifetimes: Vec<Lifetime>,
     covers: Vec<(EntryRef, Cover)>,
-    /// Maps `(is_weak, dot)` to the index of the lifetime to which weak or strong covers assign
-    /// that dot.
+    /// Maps `(is_weak, dot)` to an index in `lifetimes`, for entries that a cover (a metadata
+    /// entry) explicitly assigns to a lifetime. Weak covers are those added without a client write.
     covered: BTreeMap<(bool, Dot), usize>,
 }
 
@@ -92,13 +92,14 @@ impl Lifetime {
     fn add(&mut self, expiry_entry: ExpiryEntry) {
         self.expiry_entries.push(expiry_entry);
         let written = self.span.written.max(expiry_entry.span.written);
-        // Applying a deadline that precedes a write would lose that write.
+        // Prefer deadlines that lie after the latest write. An earlier deadline was set
+        // concurrently with that write, and applying it would lose the write.
         let outlasts_writes =
             |it: &ExpiryEntry| it.expiry.is_lifted || it.expiry.at > written || it.span.written == written;
         let ignored = self.expiry_entries.iter().filter(|it| !outlasts_writes(it)).map(|it| it.expiry);
         let ignored = ignored.max_by_key(|it| (it.stamp, it.at));
-        // An ignored TTL still overrides earlier TTLs, unless the item was written under them after
-        // the ignored deadline.
+        // A TTL that is ignored because its deadline precedes the latest write still overrides TTLs
+        // set before it, unless the item was written under those after the ignored deadline.
         let is_overruled =
             |it: &ExpiryEntry| ignored.is_some_and(|by| it.expiry.stamp < by.stamp && it.span.written < by.at);
         let order = |it: &&ExpiryEntry| {
@@ -118,9 +119,9 @@ impl Lifetime {
         !self.expiry.is_lifted && self.expiry.at <= now
     }
 
-    /// Returns whether the lifetime's values may have been garbage-collected on this replica but
-    /// not on others. A write must then keep the lifetime's expiry entries and covers, since
-    /// removing them would resurrect those values at a peer.
+    /// Returns whether this lifetime expired so long ago that some replicas may have
+    /// garbage-collected its values while others still hold them. A write must then keep the TTL
+    /// metadata, since removing it would resurrect those values at a peer.
     pub fn may_be_half_collected(&self, now: Timestamp) -> bool {
         may_be_collected(self.expiry, now)
             && self
@@ -173,9 +174,10 @@ impl Store {
         let claims = (cell.leaf == DataType::IVar).then(|| self.find(cell)).flatten().into_iter();
         let mut claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
         let claim = claims.next_back().map(|claim| Stamp::of_payload(self.payload(claim)));
-        // Older formats have a single lifetime per item, starting at time 0. A bootstrapping
-        // replica of format 6 also writes entries without a span. Their lifetime starts at the
-        // write, so that it cannot revive values that expired earlier.
+        // Derive a time span for entries that store none. Writers of older versions have a single
+        // lifetime per item, starting at time 0. Current writers omit the span only while
+        // bootstrapping; their lifetime starts at the write, so that it cannot revive values that
+        // expired earlier.
         let written = expiry.stamp.time().min(Timestamp(expiry.at.0.saturating_sub(1)));
         let born = if dot.writer.has_generations() { written } else { Timestamp(0) };
         ExpiryEntry {
@@ -188,8 +190,8 @@ impl Store {
         }
     }
 
-    /// Iterates over the cells of a counter in order of generation, starting with the base cell if
-    /// it exists.
+    /// Iterates over the cells of a counter, oldest first: the base cell if it exists, then the
+    /// generation cells, which each hold the totals of one TTL period.
     pub fn generations<'s>(&'s self, counter: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
         let base = counter.base();
         self.cells_from(&base).take_while(move |(cell, _)| cell.has_base(&base))
@@ -229,8 +231,8 @@ impl TtlItem<'_> {
         self.expiry_entries().map(|(_, it)| it.expiry).filter(|it| it.stamp < stamp).max_by_key(|it| it.stamp)
     }
 
-    /// Returns whether any of the item's expiry entries has a lifetime span, which requires member
-    /// format 6.
+    /// Returns whether any of the item's expiry entries records the times of the first and latest
+    /// write, which requires version 6 of the data format.
     pub fn has_spans(&self) -> bool {
         self.expiry_entries().any(|(_, expiry_entry)| expiry_entry.has_span)
     }
@@ -258,8 +260,9 @@ impl TtlItem<'_> {
         cells.filter(|(cell, _)| cell.generation > 0).map(|(cell, _)| ItemPiece::Generation(cell.generation))
     }
 
-    /// Returns the dot that identifies a piece in a cover. A generation is encoded with writer id
-    /// 0, which no real writer has.
+    /// Returns the dot under which TTL metadata refers to `piece`. A counter generation has no dot
+    /// of its own, so it is encoded as its creation time with writer id 0, which no real writer
+    /// has.
     pub fn dot_of(&self, piece: ItemPiece) -> Dot {
         match piece {
             ItemPiece::Entry(entry) => self.store.dot(entry),
@@ -279,9 +282,9 @@ impl TtlItem<'_> {
         covered(false).or_else(|| own().into_iter().chain(weak()).min_by_key(|lifetime| lifetime.span.born))
     }
 
-    /// Returns whether an `ivar` value is older than, and so wins against, every value that set a
-    /// TTL in this lifetime. Its weak cover must then have been created for an earlier winner that
-    /// has since been deleted.
+    /// Returns whether a value of a first-writer-wins register (`ivar`) is older than every value
+    /// that set a TTL in `lifetime`. If so, it does not expire with that lifetime: any automatic
+    /// assignment to it (weak cover) was made for an earlier winner that has since been deleted.
     fn wins_against_claims(&self, piece: ItemPiece, lifetime: &Lifetime) -> bool {
         let (DataType::IVar, ItemPiece::Entry(entry)) = (self.cell.leaf, piece) else { return false };
         let stamp = Stamp::of_payload(self.store.payload(entry));
@@ -310,15 +313,16 @@ impl TtlItem<'_> {
         pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.dot_of(piece)).collect()
     }
 
-    /// Returns whether an entry without a lifetime should be assigned to `lifetime` by a weak
-    /// cover. It should not if such a cover already exists, or if a marker shows that the entry was
-    /// written after the deadline.
+    /// Returns whether an entry written without knowledge of the TTL still needs a weak cover, the
+    /// metadata entry that makes it expire with `lifetime`. It does not if it already has one, or
+    /// if it is recorded as written after the deadline.
     pub fn needs_weak_cover(&self, dot: Dot, lifetime: &Lifetime) -> bool {
         let mut covers = self.covers.iter().map(|(_, cover)| cover).filter(|cover| cover.dots.contains(&dot));
         !covers.any(|it| if it.is_marker() { it.time >= lifetime.expiry.at } else { lifetime.includes(it.time) })
     }
 
-    /// Returns whether `entry` is a marker cover that records a write after `time`.
+    /// Returns whether `entry` is a marker (TTL metadata that only records when a value was
+    /// written) for a write after `time`.
     pub(super) fn is_marker_after(&self, entry: EntryRef, time: Timestamp) -> bool {
         self.covers.iter().any(|(it, cover)| *it == entry && cover.is_marker() && cover.time > time)
     }
@@ -341,16 +345,16 @@ impl TtlItem<'_> {
         };
         let pieces = self.pieces_of(lifetime);
         if pieces.is_empty() && lifetime.may_be_half_collected(self.store.now()) {
-            // Keep the entry. Otherwise an older TTL that it overrides would apply to the next
-            // write.
+            // The expired values may have been garbage-collected already, but keep their expiry
+            // entry. Otherwise an older TTL that it overrides would apply to the next write.
             return false;
         }
-        // An expired entry is left to garbage collection, since the values that it applies to may
-        // still be in transit.
+        // An expiry entry without values is removable only before its deadline. Afterwards it is
+        // left to garbage collection, since values that it must hide may still be in transit.
         let is_idle = was_seen && pieces.is_empty() && !lifetime.has_expired(self.store.now());
         let follows_own = |piece: &ItemPiece| precedes(self.dot_of(*piece), own.dot);
-        // Skip substitutes that a peer may already have collected, since the pieces would never
-        // expire at that peer.
+        // Look for another expiry entry that can take over. Skip those that a peer may already have
+        // garbage-collected, since the values would then never expire at that peer.
         let others = lifetime.expiry_entries.iter().filter(|other| other.entry != expiry_entry);
         let mut others = others.filter(|other| !may_be_collected(other.expiry, self.store.now()));
         let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
@@ -360,11 +364,12 @@ impl TtlItem<'_> {
         is_idle || (sets_ttl && !pieces.iter().any(follows_own) && (is_unused || is_replaceable))
     }
 
-    /// Returns the covers that lie in no lifetime or list only removed entries.
+    /// Returns the covers (metadata entries that assign values to a lifetime) that are no longer
+    /// needed, because their lifetime does not exist or all of their values were removed.
     ///
-    /// Unseen dots do not count as removed, since a cover can arrive before its entries. Neither do
-    /// generations, since a missing generation may be deleted or still in transit. The covers of an
-    /// expired lifetime are collected with its expiry entries instead.
+    /// Unseen dots do not count as removed, since a cover can arrive before its values. Neither do
+    /// missing counter generations, which may still be in transit. The covers of an expired
+    /// lifetime are left to garbage collection.
     pub fn obsolete_covers(&self) -> impl Iterator<Item = EntryRef> + '_ {
         let is_removed =
             |dot: &Dot| dot.writer != WriterId(0) && self.store.has_seen(*dot) && !self.store.is_live(*dot);
@@ -375,7 +380,8 @@ impl TtlItem<'_> {
         obsolete.map(|(entry, ..)| *entry)
     }
 
-    /// Iterates over the expiry entries and covers of `lifetime`.
+    /// Iterates over the TTL metadata of `lifetime`: the entries that set its deadline, and the
+    /// covers that assign values to it.
     pub fn metadata_of<'a>(&'a self, lifetime: &'a Lifetime) -> impl Iterator<Item = EntryRef> + 'a {
         let covers = self.covers.iter().filter(|(_, cover)| lifetime.includes(cover.time));
         lifetime.expiry_entries().chain(covers.map(|(entry, ..)| *entry))
@@ -393,7 +399,7 @@ impl TtlItem<'_> {
         self.metadata_of(lifetime).chain(self.values_of(lifetime)).collect()
     }
 
-    /// Returns the entries that expire with `lifetime`, excluding its expiry entries and covers.
+    /// Returns the entries that expire with `lifetime`, excluding the TTL metadata.
     pub fn values_of(&self, lifetime: &Lifetime) -> Vec<EntryRef> {
         let (store, mut entries) = (self.store, Vec::new());
         for piece in self.pieces_of(lifetime) {
@@ -409,8 +415,8 @@ impl TtlItem<'_> {
             }
         }
         if self.cell.leaf.is_counter() {
-            // Concurrent deletions can leave baselines and repeats whose total no longer exists.
-            // Remove those too.
+            // Concurrent deletions can leave deduction entries (partial deletions and cancelled
+            // duplicate increments) for a writer that no longer has a total. Remove those too.
             entries.extend(store.entries_of_counter(&self.cell, |writer| !store.has_total(&self.cell, writer)));
         }
         if self.cell.leaf == DataType::BCounter {

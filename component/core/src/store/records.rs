@@ -25,8 +25,8 @@ pub(super) const COLLECTED_MAX: usize = 500;
 pub(super) struct Records {
     /// Deadlines and slots of the records that are removed as soon as their deadline passes.
     expiring: BTreeSet<(Timestamp, u32)>,
-    /// Deadlines and slots of the records of sequenced idempotency keys, which wait for garbage
-    /// collection.
+    /// Deadlines and slots of the idempotency records of client libraries (sequenced keys). They
+    /// outlive their deadline until garbage collection, since a retry may still be in the inbox.
     sequenced: BTreeSet<(Timestamp, u32)>,
     /// Slots in `sequenced` whose removal is postponed, with the later deadline of another record
     /// that has the same key.
@@ -59,26 +59,27 @@ impl Store {
         self.bytes() - self.records.caller_bytes
     }
 
-    /// Returns the earliest deadline of any internal record, excluding sequenced idempotency keys.
+    /// Returns the earliest deadline of any internal record, excluding the idempotency keys that
+    /// client libraries generate.
     pub fn next_record_deadline(&self) -> Option<Timestamp> {
         self.records.expiring.first().map(|(at, _)| *at)
     }
 
-    /// Returns the earliest deadline among the records of sequenced idempotency keys.
+    /// Returns the earliest deadline among the idempotency keys that client libraries generate.
     pub(super) fn oldest_sequenced_deadline(&self) -> Option<Timestamp> {
         self.records.sequenced.first().map(|(at, _)| *at)
     }
 
-    /// Removes up to `COLLECTED_MAX` expired records, oldest first, excluding sequenced idempotency
-    /// keys. Returns whether any were removed.
+    /// Removes up to `COLLECTED_MAX` expired records, oldest first, excluding the idempotency keys
+    /// that client libraries generate. Returns whether any were removed.
     pub fn remove_expired_records(&mut self) -> bool {
         let expired = self.records.expiring.range(..=(self.now(), u32::MAX)).take(COLLECTED_MAX);
         let removed: DotSet = expired.map(|(_, slot)| self.dot(EntryRef(*slot))).collect();
         self.remove(removed).changed()
     }
 
-    /// Removes the oldest sequenced idempotency keys whose records have all expired by `horizon`.
-    /// Returns whether any were removed.
+    /// Removes the oldest library-generated (sequenced) idempotency keys whose records have all
+    /// expired by `horizon`. Returns whether any were removed.
     pub(super) fn collect_sequenced_keys(&mut self, horizon: Timestamp) -> bool {
         let due: Vec<_> = self.records.sequenced.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX).copied().collect();
         let mut removed = Vec::new();

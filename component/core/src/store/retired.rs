@@ -18,18 +18,20 @@ use crate::wire::chunk::{ChunkEntry, ChunkPart};
 /// entries of the folding cell.
 #[derive(Clone, Debug, Default)]
 pub struct FoldState {
-    /// The pending proposals to fold old writers, each with the dot of its entry.
+    /// The pending proposals to garbage-collect old writers, each with the dot of its entry.
     pub proposals: Vec<(Dot, CutoffProposal)>,
-    /// How far folding has advanced. Among concurrent progress entries, the most advanced wins.
+    /// How far garbage collection has advanced. Among concurrent progress entries, the most
+    /// advanced wins.
     pub progress: GcProgress,
-    /// The last sequence numbers of the most recently folded writers.
+    /// The last sequence numbers of the most recently garbage-collected writers.
     pub tails: Tails,
-    /// The rank of the database's first writer, or `None` if no writer has been retired yet.
+    /// The rank (position in age order) of the database's first writer, which identifies the
+    /// database. `None` until a writer has been removed from the causal context.
     pub origin: Option<Rank>,
-    /// The ranks of the writers that have been removed from the causal context.
+    /// The writers that have been removed from the causal context, by rank (position in age order).
     pub retired: Intervals,
-    /// Writers below this rank are folded or proposed for folding, and must stop writing. It is 0
-    /// before the first proposal.
+    /// Writers below this rank (position in age order) must stop writing, because their garbage
+    /// collection is done or proposed. 0 before the first proposal.
     pub closed: Rank,
     /// The dots of the entries from which `progress`, `tails` and `retired` were merged.
     pub results: Vec<Dot>,
@@ -48,12 +50,14 @@ pub(super) struct Retired {
 pub struct LateWrites {
     /// The dots of the writes that are at risk.
     pub dots: DotSet,
-    /// The entries of these writes that folding has removed from the local store.
+    /// The entries of the writes in `dots` that garbage collection has removed from the local
+    /// store, saved so that they can be reapplied.
     pub dropped: Vec<(Dot, Cell, Payload)>,
 }
 
 impl Store {
-    /// Returns the folding state as of the last call to [`Self::apply_fold_state`].
+    /// Returns the state of writer garbage collection (folding) as of the last call to
+    /// [`Self::apply_fold_state`].
     pub fn fold_state(&self) -> &FoldState {
         &self.retired.fold_state
     }
@@ -64,22 +68,24 @@ impl Store {
         !self.fold_state().retired.is_empty() && self.fold_state().retired.contains(writer.rank())
     }
 
-    /// Returns whether a join must skip this chunk part because its writer is retired. Retirement
-    /// entries from a different database are accepted even from a retired writer.
+    /// Returns whether a join must skip this chunk part because its writer has been
+    /// garbage-collected (retired). A part with another database's list of retired writers is
+    /// accepted anyway.
     #[inline]
     pub(super) fn ignores(&self, part: &ChunkPart) -> bool {
         let is_foreign = |entry: &ChunkEntry| matches!(Fold::parse(&entry.payload), Ok(Fold::Retired { origin, .. }) if Some(origin) != self.fold_state().origin);
         self.is_retired(part.writer) && !(part.writer.is_for_folding() && part.entries.iter().any(is_foreign))
     }
 
-    /// Recomputes the folding state, and removes retired writers together with their remaining
-    /// entries. Returns whether the folding state changed.
+    /// Recomputes the state of writer garbage collection (folding), and removes the writers that it
+    /// lists as retired, with their remaining entries. Returns whether that state changed.
     ///
     /// This is separate from the join because it removes entries, which must wait until a running
     /// repair has delivered all replacements.
     pub fn apply_fold_state(&mut self) -> bool {
         let has_changed = self.retired.is_outdated;
-        // Loop, because the entries removed below may themselves be part of the folding state.
+        // Removing a writer's entries can remove entries from which the garbage collection state is
+        // computed, so repeat until that state is stable.
         while std::mem::take(&mut self.retired.is_outdated) {
             let fold_state = self.read_fold_state();
             let is_kept = |writer: WriterId| !fold_state.retired.contains(writer.rank());
@@ -87,7 +93,8 @@ impl Store {
             if !removed.is_empty() {
                 let entries: Vec<_> =
                     removed.iter().flat_map(|writer| self.entries_within(*writer, 0, u64::MAX)).collect();
-                // Clear the list of retired writers first, since `remove` skips their dots.
+                // `Store::remove` ignores writers that are listed as retired, so clear the list
+                // while their entries are removed.
                 self.retired.fold_state = FoldState::default();
                 self.drop_folded(&entries);
                 self.root.subtract(self.seen_digest(|writer| !is_kept(writer)));
@@ -132,8 +139,8 @@ impl Store {
         fold_state
     }
 
-    /// Removes entries of folded writers and returns how many were removed. Local writes that may
-    /// need to be reapplied are saved in `late_writes`.
+    /// Removes entries of garbage-collected writers and returns how many were removed. Local writes
+    /// that may need to be reapplied are saved in `late_writes`.
     pub(super) fn drop_folded(&mut self, entries: &[EntryRef]) -> usize {
         if entries.is_empty() {
             return 0;

@@ -13,14 +13,17 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::fold::{CounterSum, Fold};
 
-/// Local state for removing counter totals that a folded sum already includes.
+/// Local state for removing a dead writer's counter total once garbage collection has included it
+/// in a sum, so that it does not count twice.
 ///
 /// Invariant between joins: no counter has a total that one of its effective sums covers.
 #[derive(Debug, Default)]
 pub(super) struct SumIndex {
-    /// The greatest rank of any sum's anchor writer so far, or 0 if there has been no sum.
+    /// The rank (position in age order) of the newest writer that any sum has involved so far, or 0
+    /// if there has been no sum.
     newest: Rank,
-    /// Another replica may fold the totals of writers below this rank into a sum at any moment.
+    /// Another replica may at any moment combine the counter totals of writers below this rank
+    /// (position in age order) into one sum.
     imminent: Rank,
     /// Counters in which the current join may have left a total that a sum already includes.
     to_check: BTreeSet<Cell>,
@@ -44,8 +47,8 @@ impl SumIndex {
 }
 
 impl Store {
-    /// Records that a folding entry was inserted or removed, so that the affected counter or the
-    /// folding state is checked again.
+    /// Records that an entry of writer garbage collection was inserted or removed, so that the
+    /// affected counter or the garbage collection state is checked again.
     pub(super) fn note_fold(&mut self, cell: u32, payload: &[u8]) {
         if let Ok(Fold::CounterSum(sum)) = Fold::parse(payload) {
             self.sums.newest = self.sums.newest.max(sum.anchor.rank());
@@ -55,19 +58,20 @@ impl Store {
         }
     }
 
-    /// Records that another replica may fold the totals of writers below rank `until` into a sum at
-    /// any moment.
+    /// Records that another replica may at any moment combine the counter totals of writers below
+    /// `until` (in age order) into one sum.
     pub fn expect_sums(&mut self, until: Rank) {
         self.sums.imminent = until;
     }
 
-    /// Returns whether the counter totals of `writer` may have been folded into a sum, or are about
-    /// to be.
+    /// Returns whether garbage collection may have replaced the counter totals of `writer` with a
+    /// sum over several dead writers, or is about to.
     pub fn is_being_summed(&self, writer: WriterId) -> bool {
         self.sums.may_cover(writer) || writer.rank() < self.sums.imminent
     }
 
-    /// Iterates over all folded sums of a counter, including those that no longer count.
+    /// Iterates over all sums that replace dead writers' totals in a counter, including sums that
+    /// no longer count.
     pub fn sums(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, CounterSum)> + use<'_> {
         let (leaf, found) = (counter.leaf, (!self.sums.is_unused()).then(|| self.find(&counter.sums())));
         let entries = found.flatten().into_iter().flat_map(|found| self.entries(found));
@@ -77,8 +81,9 @@ impl Store {
         })
     }
 
-    /// Returns the sums that contribute to a counter: the widest sum of each anchor writer whose
-    /// total is still present.
+    /// Returns the sums of dead writers' totals that contribute to a counter. A sum counts only
+    /// while its anchor, the newest of those writers, still has its own total. Of several sums with
+    /// one anchor, the one that covers the most writers counts.
     pub fn effective_sums(&self, counter: &Cell) -> Vec<CounterSum> {
         let mut sums: Vec<CounterSum> = self.sums(counter).map(|(_, sum)| sum).collect();
         sums.retain(|sum| self.has_total(counter, sum.anchor));
@@ -91,8 +96,9 @@ impl Store {
         self.find(counter).is_some_and(|found| self.entry_of_writer(found, writer).is_some())
     }
 
-    /// Removes the totals that a folded sum already includes, and returns how many. They would
-    /// count twice, and occur if a total arrives after the sum or its removal is delayed.
+    /// Removes per-writer totals that a garbage-collection sum already includes, since they would
+    /// count twice, and returns how many. This happens if a total arrives after the sum or its
+    /// removal is delayed.
     pub(super) fn drop_summed_totals(&mut self) -> usize {
         let mut summed = Vec::new();
         while let Some(counter) = self.sums.to_check.pop_first() {
@@ -126,8 +132,8 @@ impl Store {
         counters.into_iter().map(|(index, all)| (cell(index), all.into_iter().map(|(_, it)| it).collect())).collect()
     }
 
-    /// Returns the dots of the sums, baselines and repeats that refer to a removed total of a
-    /// writer below rank `until`.
+    /// Returns the dots of counter metadata (sums, partial deletions and cancelled duplicates) that
+    /// refers to a removed total of a writer below `until` in age order.
     pub fn orphaned_metadata(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
         let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
         let metadata_cells =

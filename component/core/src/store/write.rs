@@ -117,8 +117,8 @@ impl<'s> Write<'s> {
         !self.pieces.is_empty()
     }
 
-    /// Starts a new piece before the given entry is removed, if the current piece is full. A
-    /// counter total is never separated from its restart marker or its metadata.
+    /// Starts a new piece of the delta before the given entry is removed, if the current piece is
+    /// full. A writer's entries in one counter and their metadata always stay in the same piece.
     fn split_before(&mut self, dot: Dot, cell: &Rc<Cell>) {
         let is_same_total = |undo: &UndoEntry| matches!(undo, UndoEntry::Dropped { dot: last, cell: other, .. } if last.writer == dot.writer && other == cell);
         if self.wire_bytes > self.piece_bytes
@@ -301,11 +301,13 @@ impl<'s> Write<'s> {
         dot.writer == self.writer && dot.seq.0 >= self.first
     }
 
-    /// Removes all entries of `writer` from a counter: its total and any restart marker.
+    /// Removes all entries of `writer` from a counter: its running total, and any zero entry that
+    /// marks a restart of its count.
     pub fn drop_total(&mut self, cell: &Cell, writer: WriterId) {
         while let Some(entry) = self.store.find(cell).and_then(|found| self.store.entry_of_writer(found, writer)) {
-            // A total that this transaction started from zero cannot have been read, so its removal
-            // needs no restart marker later.
+            // Record the removal so that the writer's next increment is marked as a restart from
+            // zero. That is unnecessary for a total that this transaction started, since no client
+            // can have read it.
             let continues = |count: &CounterChange| count.former.is_some() && count.cell == *cell;
             if !self.has_created(self.store.dot(entry)) || self.counts.iter().any(continues) {
                 self.store.note_removal(entry);

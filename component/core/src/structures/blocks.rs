@@ -138,8 +138,8 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         self.search_block(number, order)
     }
 
-    /// Works like `search`, but is faster if the result lies shortly after the hint `near`. The
-    /// hint may be a stale position.
+    /// Works like `search`, but is faster if the result lies shortly after `hint`, which may be a
+    /// stale position.
     pub fn search_near(
         &self,
         hint: BlockPosition,

@@ -47,8 +47,8 @@ fn is_within_bounds(cell: &Cell, total: i128) -> bool {
     if cell.leaf == DataType::GCounter { u64::try_from(total).is_ok() } else { i64::try_from(total).is_ok() }
 }
 
-/// Writes a zero total to mark that this writer's count restarts, which makes its earlier baselines
-/// obsolete (see `store/baselines.rs`).
+/// Writes a zero total to mark that this writer's count restarts, so that amounts deleted from its
+/// earlier total are no longer subtracted (see `store/baselines.rs`).
 fn mark_restart(write: &mut Write<'_>, cell: &Cell) -> Result<(), RequestError> {
     Ok(write.put(cell, &total::payload(cell.leaf, 0))?)
 }
@@ -80,9 +80,9 @@ pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&ObservedCont
     Ok(())
 }
 
-/// Returns whether a deletion must keep the totals that have been folded into a sum, or are about
-/// to be. They can only be deleted together, so this fails if the client observed just some of
-/// them.
+/// Returns whether a deletion must keep the totals of dead writers that garbage collection has
+/// combined into one sum, or is about to. Those totals can only be deleted together, so this fails
+/// if the client observed just some of them.
 fn keeps_folded(
     store: &Store,
     cell: &Cell,
@@ -109,8 +109,8 @@ fn keeps_folded(
     ))
 }
 
-/// Folds the totals of `writers` (oldest first) into one sum. The last writer keeps its total and
-/// becomes the sum's anchor.
+/// Replaces the totals of the dead `writers` (oldest first) with one sum. The last writer, the
+/// anchor, keeps its own total, and the sum counts only while that total exists.
 pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> Result<(), RequestError> {
     let (&anchor, others) = writers.split_last().expect("writers is not empty");
     let total =
@@ -128,7 +128,8 @@ pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> 
         sum.deducted += deductions.get(writer).unwrap_or(&0);
         write.drop_total(cell, *writer);
     }
-    // Include the anchor in the delta, so that no replica receives the sum without it.
+    // The sum counts only while the anchor writer's total exists, so send that total in the same
+    // delta.
     write.cover_dot(write.store().dot(total(write, anchor).0));
     Ok(write.put(&cell.sums(), &Fold::CounterSum(sum).payload())?)
 }
@@ -138,12 +139,13 @@ fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
     sums.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
-/// Removes a counter's deduction entries (baselines and repeats) that no longer affect its value.
+/// Removes a counter's records of partial deletions (baselines) and cancelled duplicate increments
+/// (repeats) that no longer affect its value.
 pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     let in_force = write.store().effective_baselines(cell);
     let all = write.store().baselines(cell);
-    // A baseline can arrive before the total that it applies to, so keep it until that writer's
-    // dots have arrived.
+    // A partial deletion (baseline) can arrive before the total that it applies to, and then only
+    // looks obsolete. Keep it until that writer's dots have arrived.
     let is_settled = |Dot { writer, seq }: Dot| {
         let store = write.store();
         store.is_retired(writer) || store.has_seen_up_to(writer, seq.max(Seq(store.tail(writer))))
@@ -157,21 +159,22 @@ pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
 }
 
 /// Subtracts from the local writer's total an earlier total, written at `seq`, that another replica
-/// deleted concurrently. Restarts the total instead of writing a baseline, which older members
-/// could not decode.
+/// deleted concurrently. Restarts the total at the remainder instead of recording a partial
+/// deletion, which older replicas could not decode.
 pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64, i128)) -> Result<(), RequestError> {
     let writer = write.writer();
     let Some((own, total)) = total_of(write.store(), cell, writer) else { return Ok(()) };
     let higher = write.store().effective_baselines(cell).remove(&writer).filter(|(_, it)| it.up_to.seq.0 > seq);
     let (seq, deducted) = higher.map_or((seq, deleted), |(_, baseline)| (baseline.up_to.seq.0, baseline.total));
-    // Subtract cancelled duplicate increments now, because their repeat entries stop applying after
-    // the restart below.
+    // Subtract duplicate increments from retries now, because the entries that cancel them stop
+    // applying once the total is restarted below.
     let left = total - deducted - write.store().repeated_after(cell, writer, seq);
     if !is_within_bounds(cell, left) {
         return Err(RequestError::Overflow);
     }
-    // The caller has reduced its history of earlier totals by `deleted`. That history is invalid if
-    // a different amount was subtracted here.
+    // The caller keeps a history of this writer's earlier totals and has reduced them by `deleted`.
+    // Report the new total as continuing that history only if exactly `deleted` was subtracted
+    // here.
     write.note_count(cell, (left != 0 && higher.is_none() && left == total - deleted).then_some((own, left)));
     write.drop_total(cell, writer);
     drop_obsolete_deductions(write, cell);
@@ -192,7 +195,8 @@ pub fn total_of(store: &Store, cell: &Cell, writer: WriterId) -> Option<(EntryRe
 /// expired.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> bool {
     let Some(count) = store.visible_count(cell) else { return false };
-    // Clamp at zero, since a decrement may arrive before the increment that provided its rights.
+    // A bounded counter never reads as negative, but a decrement may arrive before the increment
+    // that allowed it, so clamp at zero.
     let count = if leaf == DataType::BCounter { count.max(0) } else { count };
     // Format as `i64` when possible, because WebAssembly emulates 128-bit division in software.
     json.push_str(&i64::try_from(count).map_or_else(|_| count.to_string(), |count| count.to_string()));
@@ -327,7 +331,8 @@ mod tests {
         let (leaf, cell) = (DataType::PnCounter, Cell::of_key("key", DataType::PnCounter));
         let (mut writer, mut deleter) = (TestReplica::new(1), TestReplica::new(2));
         run(&mut writer, leaf, &[r#"{"increment":1}"#, r#"{"delete":true}"#, r#"{"increment":2}"#]).unwrap();
-        // The deleting replica receives the last increment but not the earlier restart marker.
+        // Send the deleting replica only the last increment. It lacks the earlier zero entry that
+        // marks the count's restart, so its deletion leaves that marker behind.
         let last = writer.run(leaf, r#"{"increment":4}"#).unwrap();
         deleter.store.join(&writer.store.chunk(DotRange::ALL, Some(&last)));
         deleter.run(leaf, r#"{"delete":true}"#).unwrap();

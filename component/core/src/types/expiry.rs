@@ -102,7 +102,8 @@ pub fn write_item(
         written: span.written.max(now),
         ..span
     });
-    // Keep expired entries that this write would merge with, in case a peer has extended their TTL.
+    // For types whose value combines several entries, such as counters, keep the expired entries: a
+    // peer may have extended their TTL, and they would then count again.
     let keeps_expired = has_spans && cell.leaf.merges_entries();
     // A write without a TTL still needs an expiry entry, to record that it came after the previous
     // deadline. Stamp 0 makes it lose against a TTL extension that is still in flight.
@@ -136,8 +137,8 @@ fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> 
     put_cover(write, (cell, element), &Cover::marker(now, dots))
 }
 
-/// Returns the counter generation to increment: the oldest one of the current lifetime, or else a
-/// new one.
+/// Returns the generation (the cell for one TTL period) of the counter to increment: the oldest
+/// that has not expired, or else a new one.
 fn generation(item: &TtlItem<'_>, span: LifetimeSpan) -> u64 {
     let mut pieces = item.current().into_iter().flat_map(|lifetime| item.pieces_of(lifetime));
     let oldest = pieces.find_map(|piece| match piece {
@@ -177,8 +178,8 @@ fn superseded(
     Ok(entries)
 }
 
-/// Replaces the expiry entries of the current lifetime, and writes a cover that assigns the entries
-/// that depended on them to that lifetime.
+/// Writes an item's deadline, replacing the expiry entries of its current lifetime. Values that
+/// relied on the replaced entries are listed in a cover entry, so that they still expire.
 fn write_expiry_entry(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
@@ -191,8 +192,9 @@ fn write_expiry_entry(
         // counter.
         return Ok(());
     }
-    // An old-format expiry entry (without a span) can replace only those with the same writer and
-    // deadline.
+    // Without a time span (the older format), this write cannot reassign other values to its
+    // deadline. While the format is undecided, it therefore replaces only expiry entries with the
+    // same writer and deadline.
     let store = write.store();
     let lacks_covers = span.is_none() && store.ttl_format == TtlFormat::Undecided && cell.leaf.merges_entries();
     let is_repeated = |entry: &EntryRef| {
@@ -220,14 +222,15 @@ fn write_expiry_entry(
     }
 }
 
-/// Writes a cover entry, unless it is empty. Dots that do not fit in one cover are handled by a
-/// later correction.
+/// Writes a cover (a metadata entry that assigns values to a TTL period), unless it lists no dots.
+/// Dots that do not fit in one cover are handled by a later correction.
 fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), RequestError> {
     if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
 
-/// Removes an item's observed expiry entries and covers, after its observed values were removed.
-/// Keeps those that the remaining values need, which would otherwise lose their TTL.
+/// Removes the TTL metadata of an item that the client has observed, after the observed values were
+/// removed. Keeps the metadata that remaining values need, since they would otherwise lose their
+/// TTL.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (store, target) = (write.store(), target(cell.leaf, element));
     if !has_expiry_entries(store, cell) {
@@ -268,19 +271,20 @@ pub fn remove_all(write: &mut Write<'_>, expiry_cell: &Cell) {
 pub struct Uncovered(Cover);
 
 impl Uncovered {
-    /// Returns the uncovered entries of an item, if there are any and its deadline has not passed.
+    /// Returns the entries of an item that were written without knowledge of its TTL, if there are
+    /// any and the deadline has not passed.
     pub fn find(store: &Store, (cell, element): &ItemKey) -> Option<Self> {
         let item = store.item(cell, element);
         let lifetime = governing_lifetime(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
         let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
         dots.retain(|dot| item.needs_weak_cover(*dot, lifetime));
-        // The cover is weak because an expiry entry that already expired these entries may still be
-        // in flight.
+        // Make the assignment weak, so that an earlier deadline wins over it: an expiry entry that
+        // already expired these entries may still be in flight.
         (!dots.is_empty()).then_some(Self(Cover { time, review_at, is_weak: true, dots }))
     }
 
-    /// Writes a cover that assigns the entries to the item's lifetime, skipping any that were
-    /// covered since `find`.
+    /// Writes a metadata entry (cover) that makes the entries expire with the item, skipping any
+    /// that have received a TTL since `find`.
     pub fn cover(&self, write: &mut Write<'_>, (cell, element): &ItemKey) -> Result<(), RequestError> {
         let item = write.store().item(cell, element);
         let mut dots = item.lifetime_at(self.0.time).map(|_| item.uncovered()).unwrap_or_default();

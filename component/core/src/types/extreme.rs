@@ -20,8 +20,9 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
     if renews {
         for entry in &unbeaten {
             let payload = write.store().payload(*entry).to_vec();
-            // Rewriting a different value would make it survive a concurrent removal. A cover
-            // extends its TTL instead, except in the plain TTL format, which has no covers.
+            // Rewriting a value that the client did not send would make it survive a concurrent
+            // removal. Its TTL is extended through metadata instead, except in the older TTL
+            // format, which cannot express that.
             if payload == value.as_bytes() || write.store().ttl_format == TtlFormat::Plain {
                 write.drop_entry(*entry);
                 write.put(cell, &payload)?;

@@ -95,16 +95,18 @@ pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), Req
 fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), RequestError> {
     match cell.leaf {
         leaf if leaf.is_counter() => return counter::delete(write, cell, write.observed()),
-        // Baselines and repeats can outlive a counter that was deleted concurrently, so clean them
-        // up here.
+        // Records of partial deletions (baselines) and cancelled duplicate increments (repeats) can
+        // outlive a counter that was deleted concurrently, so clean them up here.
         DataType::Baseline | DataType::Repeat => {
             for leaf in DataType::ALL.into_iter().filter(|leaf| leaf.is_counter()) {
                 counter::drop_obsolete_deductions(write, &Cell { leaf, ..cell.clone() });
             }
         }
-        // A folded sum is removed together with its anchor total, in `counter::delete`.
+        // Sums of garbage-collected writers need no action here: `counter::delete` removes them
+        // together with the counter's totals.
         DataType::Fold => {}
-        // Catalog records are not part of a user's map that has the same name.
+        // Internal records (such as view definitions) are stored as maps with reserved names.
+        // Deleting a user's map of the same name must not remove them.
         DataType::Catalog => {}
         DataType::Expiry => expiry::remove_all(write, cell),
         _ => write.remove_cell(cell),

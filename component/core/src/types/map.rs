@@ -79,8 +79,8 @@ pub(super) fn under_from<'s>(
     })
 }
 
-/// Filters `cells` to those that hold values. Yields only the first generation of a counter, since
-/// reading it includes the others.
+/// Filters `cells` to those that hold values. A counter with a TTL can have several cells
+/// (generations); only the first is yielded, since reading it includes the others.
 pub(super) fn leaves<'s>(
     cells: impl Iterator<Item = (&'s Cell, CellRef)>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> {

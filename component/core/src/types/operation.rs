@@ -22,10 +22,10 @@ pub enum Operation {
     Increment(u64),
     /// Decrements a counter.
     Decrement(u64),
-    /// Decrements a `bcounter` using the counter lease with this dot. Replaces `Decrement` once the
-    /// lease is held.
+    /// Decrements a bounded counter using the lease (reserved amount) with this dot. Replaces
+    /// `Decrement` once the amount has been reserved.
     Spend(u64, Dot),
-    /// Releases the rights of a `bcounter` that are locked by expired leases.
+    /// Frees the amounts of a bounded counter that are still reserved by expired leases.
     Unlock,
     /// Writes a JSON record to a catalog (such as a view definition), or deletes it if `None`.
     Record(SystemCatalog, Option<String>),
@@ -79,7 +79,8 @@ impl Operation {
         }
     }
 
-    /// Returns the lowest member format that can decode the entries that this operation writes.
+    /// Returns the lowest data format version that a replica must support to decode the entries
+    /// that this operation writes.
     pub fn formats(&self, data_type: DataType) -> Formats {
         match self {
             _ if data_type >= DataType::BCounter => Formats::WITH_PROGRAMS,

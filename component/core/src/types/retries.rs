@@ -49,7 +49,8 @@ pub struct Cancellation {
 enum IncrementState {
     Counting,
     Cancelled,
-    /// The increment has been folded into a sum and can no longer be cancelled.
+    /// Garbage collection has merged the increment into a sum over dead writers, so it can no
+    /// longer be cancelled.
     Folded,
     Deleted,
 }
@@ -83,7 +84,8 @@ impl WriteAttempt {
         entry(self.first_seq())..=entry(self.record.seq.0)
     }
 
-    /// Returns whether the attempt arrived after its writer was folded, so that no sum includes it.
+    /// Returns whether the attempt arrived after its writer was garbage-collected, so that the sum
+    /// that replaced the writer's totals does not include it.
     fn is_late(&self, store: &Store) -> bool {
         store.fold_state().tails.of(self.record.writer).is_some_and(|last| last < self.record.seq.0)
     }
@@ -217,8 +219,8 @@ impl Retried {
                 let ((cell, element), true) = item_of(store, entry) else { continue };
                 let item = store.item(&cell, element);
                 let own = Expiry::of_payload(store.payload(entry));
-                // The retry may have replaced a TTL extension, so falling back to the older TTL
-                // would expire the item too early.
+                // If this retry replaced a TTL extension, removing its expiry entry would fall back
+                // to an older, shorter TTL and expire the item too early.
                 let may_be_outdated = item
                     .ttl_before(own.stamp)
                     .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.expires_before(own));
@@ -226,8 +228,8 @@ impl Retried {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
-                // If every attempt still has its expiry entry, the value was replaced without
-                // knowledge of the TTL, which then still applies.
+                // If every attempt still has its expiry entry, any write that replaced the value
+                // did not know about the TTL, so the TTL must still apply.
                 let was_seen = !expiring_items.iter().all(|items| items.contains(&(cell.clone(), element)));
                 if item.is_removable(entry, own.stamp == attempt.stamp, was_seen, overrules) {
                     stale.insert(store.dot(entry));
@@ -237,16 +239,17 @@ impl Retried {
         stale
     }
 
-    /// Returns the attempts in order of precedence. The increments of the first one count.
+    /// Returns the attempts in order of precedence. Only the first attempt's increments count; the
+    /// others are duplicates to cancel.
     fn by_precedence(&self, store: &Store) -> Vec<&WriteAttempt> {
         let mut attempts: Vec<&WriteAttempt> = self.0.iter().collect();
         if self.has_generations() {
-            // Prefer the oldest writer: it is folded first, and a folded increment cannot be
-            // cancelled.
+            // Keep the oldest writer's increment: that writer is garbage-collected first, and its
+            // increment can no longer be cancelled afterwards.
             attempts.sort_by_key(|it| (it.is_late(store), it.record.writer.rank()));
         } else {
-            // Match the choice of older members, which keep the earliest attempt that was made
-            // online.
+            // Some attempt comes from a replica running an older version. Those keep the earliest
+            // attempt that was made online, so make the same choice.
             let is_folded = |it: &WriteAttempt| {
                 it.increments()
                     .any(|(cell, added)| increment_state(store, &cell, added.up_to) == IncrementState::Folded)
@@ -284,9 +287,9 @@ impl Retried {
         all
     }
 
-    /// Returns the idempotency records to remove once the cancellations are written. Keeping them
-    /// could lead to a different decision later, because folding forgets which attempts were late.
-    /// Older members also expect their removal.
+    /// Returns the idempotency records of duplicate attempts to remove once their increments are
+    /// cancelled. Keeping them could change the winning attempt later, because garbage collection
+    /// forgets which attempts arrived late. Older replicas also expect their removal.
     pub fn settled_records(&self, store: &Store) -> Vec<Dot> {
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
@@ -294,8 +297,8 @@ impl Retried {
 }
 
 impl Cancellation {
-    /// Returns whether the increment was deleted, so that reads show a wrong value until it is
-    /// cancelled.
+    /// Returns whether another copy of the increment was deleted, so that reads show a wrong value
+    /// until this copy is cancelled.
     pub fn is_urgent(&self) -> bool {
         self.is_deleted
     }
@@ -320,7 +323,8 @@ impl Cancellation {
             && counter::total_of(store, counter, writer).is_some_and(is_whole_total)
             && store.sums(counter).next().is_none()
         {
-            // Remove the total as well, or the deleted key would reappear with the value 0.
+            // The counter was deleted and this duplicate is the writer's whole total. Remove the
+            // total, or the deleted key would reappear with the value 0.
             write.drop_total(counter, writer);
             if write.store().find_value(&counter.base()).is_none() {
                 super::expiry::remove(write, counter, &[]);

@@ -20,21 +20,23 @@ use crate::values::cell::{Cell, DataType};
 /// The rights that one decrement requires: the counter's name and the amount.
 pub type Need = (String, u64);
 
-/// Returns a counter's leases, excluding those taken in a lifetime of the counter that has expired.
+/// Returns a bounded counter's leases (amounts reserved for pending decrements), excluding those
+/// taken before the counter last expired.
 fn leases<'s>(store: &'s Store, name: &str) -> impl Iterator<Item = CounterLease> + use<'s> {
     let item = store.item(&Cell::of_key(name, DataType::BCounter), &[]);
     store.leases(name).filter(move |lease| !item.lifetime_at(lease.taken).is_some_and(|it| it.has_expired(store.now())))
 }
 
-/// Returns the counter's value minus the amounts of the leases selected by `counts`.
+/// Returns how far a bounded counter may still be decremented: its value minus the reserved amounts
+/// (leases) selected by `counts`.
 fn remaining_rights(store: &Store, name: &str, counts: impl Fn(&CounterLease) -> bool) -> i128 {
     let found = store.find_value(&Cell::of_key(name, DataType::BCounter));
     let all = found.and_then(|found| store.visible_count(found)).unwrap_or(0);
     all - leases(store, name).filter(counts).map(|lease| lease.amount).sum::<i128>()
 }
 
-/// Returns the amount held by expired leases. These rights stay locked, because the holder's
-/// decrement may still arrive.
+/// Returns the amount reserved by expired leases. It stays unavailable to other decrements, because
+/// the lease holder's decrement may still arrive.
 pub fn locked(store: &Store, name: &str, now: Timestamp) -> i128 {
     leases(store, name).filter(|lease| lease.until < now).map(|lease| lease.amount).sum()
 }
@@ -60,9 +62,9 @@ fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
     sums
 }
 
-/// Fails if a counter has too few rights, so that waiting for a lease would be pointless. `is_own`
-/// identifies leases of requests pending at this replica, which will be spent or released even if
-/// they have expired.
+/// Fails if a bounded counter's value is too low for `needs`, so that waiting to reserve the amount
+/// (a lease) would be pointless. `is_own` identifies leases of requests pending at this replica,
+/// which will be spent or released even if they have expired.
 pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot) -> bool) -> Result<(), RequestError> {
     let is_locked = |lease: &CounterLease| lease.until < now && !is_own(store.dot(lease.entry));
     for (name, needed) in by_counter(needs) {
@@ -82,24 +84,28 @@ pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot)
     Ok(())
 }
 
-/// Returns whether each counter has enough unleased rights for `needs`.
+/// Returns whether each counter's value, minus the amounts reserved for other decrements, is enough
+/// for `needs`.
 pub fn are_free(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_iter().all(|(name, needed)| remaining_rights(store, name, |_| true) >= needed)
 }
 
-/// Returns whether each counter's value is at least the sum of its leases.
+/// Returns whether each counter's value is at least the sum of its leases (amounts reserved for
+/// pending decrements).
 pub fn are_covered(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_keys().all(|name| remaining_rights(store, name, |_| true) >= 0)
 }
 
-/// Returns whether the leases in `own` must be released, because a counter would be overcommitted
-/// even if all later leases were. Expired leases are never released, so they always count.
+/// Returns whether the reservations (leases) in `own` must be released, because a counter would be
+/// overcommitted even if all leases with greater dots were released. Expired leases are never
+/// released, so they always count.
 pub fn must_release(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) -> bool {
     let stays = |lease: &CounterLease| lease.until < now || Some(&store.dot(lease.entry)) <= own.last();
     by_counter(needs).into_keys().any(|name| remaining_rights(store, name, stays) < 0)
 }
 
-/// Writes a lease entry and returns its dot.
+/// Writes a lease, which reserves `amount` of a bounded counter for one decrement, and returns the
+/// lease's dot.
 pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> Result<Dot, RequestError> {
     let dot = Dot { writer: write.writer(), seq: Seq(write.first() + write.created_dots()) };
     let has_generations = write.store().ttl_format == TtlFormat::Generations;
@@ -128,7 +134,8 @@ pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Res
     counter::add(write, cell, 0, amount)
 }
 
-/// Removes the expired leases of a counter, which makes their rights available again.
+/// Removes a bounded counter's expired leases (reservations for decrements), which makes the
+/// reserved amounts available again.
 pub fn unlock(write: &mut Write<'_>, name: &str, now: Timestamp) {
     let expired: Vec<_> = leases(write.store(), name).filter(|lease| lease.until < now).collect();
     expired.into_iter().for_each(|lease| write.drop_entry(lease.entry));

@@ -84,8 +84,9 @@ struct SeqStep {
     keys: DigestKeys,
 }
 
-/// Number of digest groups in a large batch. It avoids collisions between writers that started
-/// within ten minutes of each other and increment every ten seconds.
+/// Number of slots in which a large batch groups writers by sequence number. With 64, writers that
+/// increment every ten seconds and started within ten minutes of each other never evict each
+/// other's group.
 const BATCH_STEPS: usize = 64;
 
 impl<const STEPS: usize> AdvanceBatch<STEPS> {

@@ -47,8 +47,8 @@ impl Store {
         Some(slot)
     }
 
-    /// Iterates over the slots of a counter's inline entries. This scans all writers, but reading
-    /// the counter's value does not need it.
+    /// Iterates over the slots of a counter's entries that are stored inline in writer records.
+    /// This scans all writers, which is acceptable because reads use the cached sum instead.
     pub(in crate::store) fn inline_entries(&self, cell: u32) -> impl DoubleEndedIterator<Item = u32> + '_ {
         let some = (self.cells[cell as usize].inline_count > 0).then(|| self.writers.iter());
         let inline_entry = some

@@ -120,7 +120,7 @@ impl Store {
     }
 
     /// Returns how many random id bits (1 to 33) are needed to distinguish `writer` from all other
-    /// known writers of its era.
+    /// known writers created in the same hour (era).
     pub fn head_bits(&self, writer: WriterId) -> u32 {
         let common_bits = |other: WriterId| ((other.0 ^ writer.0) << 32).leading_zeros().min(u32::BITS);
         let neighbours = self.writers.neighbours(writer).into_iter().flatten();
@@ -158,8 +158,8 @@ fn resolve_many(heads: &mut [u32; WINDOW], head_bits: u8, run: &[Writer], first:
         next = select_unpredictable(is_match, heads[place + 2], next);
         found += usize::from(is_match);
     }
-    // Restore the first unresolved prefix, which the loop overwrote. Its writer may be in the next
-    // run.
+    // The loop stores an index even without a match, so it overwrote the first unresolved prefix.
+    // Restore that prefix, since its writer may be in the next slice of writers.
     heads[found] = head;
     (found, check)
 }

@@ -124,7 +124,9 @@ impl Store {
         let mut replaced = new.spans.iter().flat_map(|(low, high)| state.live_within(*low, *high));
         let (Some(old), None) = (replaced.next(), replaced.next()) else { return false };
         drop(replaced);
-        // The old entry may still be inline, if there is a gap between the old and the new dot.
+        // The old entry is still stored inline in the writer's record if the inline update was not
+        // possible, for example because dots were skipped. Move it to the table, where it can be
+        // overwritten.
         let slot = self.move_to_table(writer).unwrap_or(old.slot(writer));
         let old = LiveRef::new(old.seq(), slot);
         if !self.replace_entry(slot, new, cells) {

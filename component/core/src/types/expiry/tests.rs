@@ -84,7 +84,8 @@ fn write_between_gc_phases_revives_nothing_at_peer() {
         second.store.collect_expired(Timestamp(START + 5_000));
         run(&mut second, counter, operation);
 
-        // The peer receives the write's changes, but not the removals made by garbage collection.
+        // Send `first` only the changes of writer 2, so that it still holds the expired total that
+        // `second` has garbage-collected. That total must stay hidden.
         first.store.join(&writer_chunk(&second, 2));
         assert_eq!(first.read(counter), second.read(counter), "{operation}");
     }

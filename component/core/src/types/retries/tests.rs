@@ -137,8 +137,8 @@ fn retry_ignores_ttl_collected_by_peer() {
     cut_off.run(counter, r#"{"increment":100,"expires_in":10}"#).unwrap();
     cut_off.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
 
-    // The peer's writes arrive through the inbox first. Its garbage collection is seen only later,
-    // through repair.
+    // Merge the writes of `first` into `cut_off` before `first` garbage-collects them. This mimics
+    // real delivery, where writes arrive through the inbox and removals only later, through repair.
     cut_off.set_clock(start.plus_ms(60_000));
     cut_off.merge_from(&first);
     cut_off.merge_attempts();

@@ -57,7 +57,8 @@ pub struct LifetimeSpan {
 pub enum ExpiryPayload {
     /// An expiry entry, which sets a deadline. The span is `None` in member formats before 6.
     Deadline(Expiry, Option<LifetimeSpan>),
-    /// A cover, which assigns other entries to a lifetime.
+    /// A cover, which lists other entries that expire together with one TTL period (lifetime) of
+    /// the item.
     Cover(Cover),
 }
 
@@ -104,8 +105,8 @@ impl Expiry {
 }
 
 impl Cover {
-    /// Creates a marker: a cover that only records when the given entries were written, and assigns
-    /// them to no lifetime.
+    /// Creates a marker: a metadata entry that only records when the given entries were written,
+    /// without making them expire.
     pub fn marker(time: Timestamp, dots: Vec<Dot>) -> Self {
         Self { time, review_at: time, is_weak: false, dots }
     }
@@ -161,8 +162,8 @@ fn number(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |all, byte| all << 8 | u64::from(*byte))
 }
 
-/// Returns whether a validated payload is an expiry entry without a span, which every member format
-/// since 1 can decode.
+/// Returns whether a validated payload is an expiry entry in the older format, which has only a
+/// deadline and which replicas of format version 1 and later can decode.
 pub fn is_plain(payload: &[u8]) -> bool {
     payload[HEAD_BYTES] < SPAN
 }

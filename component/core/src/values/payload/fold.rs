@@ -11,7 +11,8 @@ use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 
-/// Returns the reserved cell that holds the replicated state of folding.
+/// Returns the reserved cell that holds the replicated state of folding (garbage collection of dead
+/// writers).
 pub fn state_cell() -> Cell {
     Cell::of_key("\0folding", DataType::GCounter).sums()
 }
@@ -21,18 +22,19 @@ pub fn state_cell() -> Cell {
 pub enum Fold {
     /// The combined totals of dead writers in one counter.
     CounterSum(CounterSum),
-    /// A proposal to fold all writers below a rank.
+    /// A proposal to garbage-collect all writers older than a cutoff.
     CutoffProposal(CutoffProposal),
-    /// A record of how far folding has advanced.
+    /// A record of how far garbage collection has advanced.
     GcProgress(GcProgress),
-    /// The last sequence numbers of recently folded writers.
+    /// The last sequence numbers of recently garbage-collected writers.
     Tails(Tails),
     /// Writers that have been removed from the causal context. All of their dots count as seen and
     /// removed.
     Retired {
-        /// The rank of the database's first writer, which distinguishes this database from others.
+        /// The rank (position in age order) of the database's first writer, which distinguishes
+        /// this database from others.
         origin: Rank,
-        /// The ranks of the retired writers.
+        /// The removed writers, identified by rank (position in age order).
         ranks: Intervals,
     },
 }
@@ -47,8 +49,8 @@ pub struct CounterSum {
     /// The writer whose total must exist for this sum to count. That total is not included in the
     /// sum.
     pub anchor: WriterId,
-    /// The sum replaces the totals of all writers from this rank up to, but excluding, the anchor's
-    /// rank.
+    /// The sum replaces the totals of all writers from this rank (position in age order) up to, but
+    /// excluding, the writer `anchor`.
     pub from: Rank,
     /// The sum of the replaced totals.
     pub totals: i128,
@@ -57,24 +59,26 @@ pub struct CounterSum {
     pub deducted: i128,
 }
 
-/// A proposal to fold old writers. It takes effect after one retention period, unless a replica
-/// withdraws it.
+/// A proposal to garbage-collect old writers. It takes effect after the retention period (how long
+/// the cluster waits for an absent replica), unless a replica withdraws it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutoffProposal {
     /// The time at which the proposal was made.
     pub at: Timestamp,
-    /// The counter totals of writers below this rank will be replaced by sums.
+    /// The counter totals of writers below this rank (position in age order) will be replaced by
+    /// one sum per counter.
     pub until: Rank,
     /// The proposer's digest of the causal context of the writers below `until`.
     pub seen: Digest,
-    /// Ranks whose writers have no live entry, and will be removed from the causal context.
+    /// The writers, by rank, that have no live entry and will be removed from the causal context.
     pub empty: Intervals,
 }
 
 /// Records how far the garbage collection of dead writers has advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GcProgress {
-    /// The counter totals of writers below this rank have been replaced by sums.
+    /// The counter totals of writers below this rank (position in age order) have been replaced by
+    /// one sum per counter.
     pub until: Rank,
     /// The number of writers removed from the causal context so far.
     pub retired: u64,
@@ -82,8 +86,8 @@ pub struct GcProgress {
     pub seen: Digest,
 }
 
-/// The last sequence numbers of the most recently folded writers. A replica that was disconnected
-/// uses them to find out which of its writes had arrived.
+/// The last sequence numbers of the most recently garbage-collected writers. A replica that was
+/// disconnected uses them to find out which of its writes had arrived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tails {
     /// Inclusive lower bound of the writer ranks that this record covers.
