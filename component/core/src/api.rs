@@ -66,8 +66,8 @@ pub(crate) struct ApiCall {
     pub idempotency_key: Option<IdempotencyKey>,
     /// Namespace of the idempotency key, set if the access token has a subject.
     pub scope: Option<String>,
-    /// Id of the pending request for bounded-counter rights, from `dayfly-lease`. The host sets it
-    /// when it retries a write.
+    /// Id of the write's pending request for the right to decrement a bounded counter, from the
+    /// `dayfly-lease` header. The host sets the header when it retries the write.
     pub claim: Option<u64>,
     pub kind: CallKind,
 }

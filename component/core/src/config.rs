@@ -37,10 +37,11 @@ pub struct Config {
     pub bootstrap_ms: u32,
     /// The store size at which writes are rejected, from 1 MiB to 2 GiB.
     pub store_bytes: u64,
-    /// The number of awake replicas above which broadcasts go through the combiner. With 0 they
-    /// always do.
+    /// The number of awake replicas above which writes go through the combiner, the replica that
+    /// merges all deltas into one broadcast. With 0 they always do.
     pub combine_above: u32,
-    /// How long the combiner collects shares before it broadcasts them, from 1 ms to 1 min.
+    /// How long the combiner (the replica that merges all deltas into one broadcast) collects
+    /// deltas before it sends them, from 1 ms to 1 min.
     pub combine_ms: u32,
     /// The capacity of the broker log, from 16 MiB to 1 TiB. 0 disables the log.
     pub log_bytes: u64,
@@ -155,13 +156,14 @@ pub(crate) const WRITER_MAX_MS: u64 = 3_600_000;
 /// The time intervals of folding (garbage collection of dead writers), in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FoldTiming {
-    /// How long a fold proposal must go unopposed before it is executed.
+    /// How long a proposal to garbage-collect dead writers must go unopposed before it is executed.
     pub wait_ms: u64,
-    /// The interval between two fold proposals.
+    /// The interval between two proposals to garbage-collect dead writers.
     pub round_ms: u64,
     /// How long a replica writes under one writer id.
     pub writer_ms: u64,
-    /// The minimum age of a writer in a fold proposal. Its last writes have replicated by then.
+    /// The minimum age of a writer id before it may be garbage-collected, so that its last writes
+    /// have replicated.
     pub age_ms: u64,
 }
 

@@ -11,9 +11,11 @@ pub enum Route {
     Everyone,
     /// The inbox of the named replica.
     One(String),
-    /// The shared queue `anyone`, from which the broker delivers to one complete replica.
+    /// The shared queue `anyone`, from which the broker delivers each frame to one replica that has
+    /// finished bootstrapping.
     Anyone,
-    /// The queue `combiner`, which one replica at a time consumes.
+    /// The queue `combiner`. One replica at a time consumes it and merges its deltas into one
+    /// broadcast.
     Combiner,
     /// The broker log.
     Log,
@@ -43,7 +45,8 @@ pub struct Effects {
     pub frames: Vec<Frame>,
     /// The deadline for the next call of `tick`, or `None` if no timer is pending.
     pub next_tick: Option<Timestamp>,
-    /// Whether the host should consume the shared queue `anyone` for this replica.
+    /// Whether the host should deliver frames from the shared queue `anyone`, such as bootstrap
+    /// requests, to this replica.
     pub serve_anyone: bool,
     /// Whether the replica has no unfinished work.
     pub quiet: bool,

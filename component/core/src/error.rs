@@ -60,9 +60,10 @@ pub enum RequestError {
     AlreadySet(String),
     /// The decrement exceeds the value of a bounded counter.
     Insufficient(String),
-    /// The replica cannot currently acquire the rights to decrement a bounded counter.
+    /// The replica cannot currently reserve enough of a bounded counter's value for the decrement.
     NoRights,
-    /// The counter lease for a decrement is still pending. Holds the number of the claim.
+    /// A bounded-counter decrement is still waiting for its lease (an exclusive reservation of the
+    /// amount). Holds the id with which the host retries the request.
     LeasePending(u64),
     /// No view has this name.
     NoSuchView,
@@ -74,7 +75,8 @@ pub enum RequestError {
     ViewTooLarge,
     /// The idempotency key was used for another request.
     KeyReused,
-    /// The client of a sequenced key has already used a higher number.
+    /// The idempotency key has a lower sequence number than one that the same client has already
+    /// used.
     KeyOutdated,
     /// The write needs a format that a member cannot decode. Holds that member's name.
     NeedsUpgrade(String),

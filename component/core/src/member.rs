@@ -48,7 +48,8 @@ struct PeerSyncState {
     reported: Option<Digest>,
     /// The member's latest digest whose state is known to be included in the local state.
     included: Option<Digest>,
-    /// Whether the member sent its latest digest in its role as combiner.
+    /// Whether the member sent its latest digest as the combiner, the replica that merges all
+    /// deltas into one broadcast.
     is_combiner: bool,
     /// Whether the member failed to respond to a request and has sent nothing since.
     is_unresponsive: bool,
@@ -63,8 +64,8 @@ struct PeerSyncState {
 #[derive(Clone, Debug)]
 pub struct Members {
     table: MemberDirectory,
-    /// The sync state of each member that has sent a digest, by name. With a combiner, few members
-    /// do.
+    /// The sync state of each member that has sent a digest, by name. Few members do when one
+    /// replica (the combiner) broadcasts for all.
     sync_states: BTreeMap<String, PeerSyncState>,
     retention_ms: u64,
     skew_ms: u64,
@@ -112,8 +113,8 @@ impl Members {
         self.join(name, member, true, now)
     }
 
-    /// Merges a record into the table. `reports_complete` is true if `member.complete` is
-    /// meaningful.
+    /// Merges a record into the table, and returns whether it was newer. `reports_complete` is true
+    /// if the record states whether the member has finished bootstrapping.
     ///
     /// This dominates the cost of bootstrap in a large cluster, so the table is searched only once.
     fn join(&mut self, name: &str, member: Member<'_>, reports_complete: bool, now: Timestamp) -> bool {
@@ -127,8 +128,9 @@ impl Members {
             Ok(at) => {
                 let known = self.table.at(at);
                 let is_newer = !is_expired && member.order() > known.order();
-                // Prefer the member's own report of `complete` to a relayed one. The lookup is lazy
-                // because it only matters if the two differ.
+                // Trust a relayed `complete` flag (bootstrap finished) only if the member has not
+                // reported to this replica directly. That lookup runs only if the flag would
+                // change.
                 let has_reported = || self.sync_states.get(name).is_some_and(|source| source.reported.is_some());
                 let is_believed = reports_complete && member.complete != known.complete && !has_reported();
                 let complete = if is_believed { member.complete } else { known.complete };
@@ -150,8 +152,8 @@ impl Members {
         }
     }
 
-    /// Records a frame from a member: whether the member is complete, and its digest if that is
-    /// comparable.
+    /// Records a frame from a member: whether the member has finished bootstrapping, and its state
+    /// digest if the frame has an up-to-date one.
     pub fn record_frame(&mut self, name: &str, complete: bool, root: Option<Digest>, now: Timestamp) {
         if let Ok(at) = self.table.find(name) {
             self.table.set_complete(at, complete);
@@ -182,16 +184,16 @@ impl Members {
 
     /// Records that the local state includes the state that the member had at digest `root`.
     pub fn include(&mut self, name: &str, root: Digest) {
-        // Also store the digest as the latest reported, since with a combiner the member may not
-        // send another.
+        // Also store the digest as the latest reported one. A member whose writes are relayed by
+        // the combiner may never send another digest directly.
         self.update_sync_state(name, |source| PeerSyncState { reported: Some(root), included: Some(root), ..source });
     }
 
-    /// Records that the member sent its latest digest as combiner.
+    /// Records that the member sent its latest digest as the combiner, the replica that merges all
+    /// deltas into one broadcast.
     ///
-    /// A combiner does not compare the digests of others, so only a repair request shows it that it
-    /// is missing writes. It must get one while its digest differs, even if the local state
-    /// includes its state.
+    /// The combiner does not compare digests, so it learns of missing writes only from repair
+    /// requests. Clearing `included` ensures that this replica sends one while the digests differ.
     pub fn mark_combiner(&mut self, name: &str) {
         self.update_sync_state(name, |source| PeerSyncState { included: None, is_combiner: true, ..source });
     }
@@ -218,7 +220,8 @@ impl Members {
         }
     }
 
-    /// Returns whether the member sent its latest digest in its role as combiner.
+    /// Returns whether the member sent its latest digest as the combiner, the replica that merges
+    /// all deltas into one broadcast.
     pub fn is_combiner(&self, name: &str) -> bool {
         self.sync_states.get(name).is_some_and(|source| source.is_combiner)
     }

@@ -45,10 +45,10 @@ const INITIAL_TIMEOUT_MS: u64 = 1_000;
 /// How long a session delays retries after a freeze, since the response may be waiting in the
 /// inbox.
 const DRAIN_MS: u64 = 250;
-/// The maximum time by which an awake replica lags behind its inbox.
+/// The maximum time for which an awake replica is assumed to leave a frame unread in its inbox.
 ///
-/// Once a bootstrapping replica's inbox is older than this, equal digests prove that it is missing
-/// nothing: any frame that the peer has yet to read is in both inboxes.
+/// Once a bootstrapping replica has had an inbox for this long, a digest equal to a peer's proves
+/// that nothing is missing: any frame that the peer has not read yet was delivered to both inboxes.
 const BEHIND_MS: u64 = 10_000;
 /// The maximum number of peers remembered as not supporting fast-path repair.
 const LEGACY_PEERS_MAX: usize = 64;
@@ -85,14 +85,15 @@ pub struct Repair {
     /// The peers that responded only to the full form of a request, because their version lacks
     /// fast-path repair. Holds at most [`LEGACY_PEERS_MAX`].
     legacy_peers: BTreeSet<String>,
-    /// Whether to prompt the combiner to broadcast its digest. Set when a peer differs but there is
-    /// no single candidate to repair from.
+    /// Whether to prompt the combiner (the replica that broadcasts for all) to send its digest. Set
+    /// when digests differ but there is no single peer to repair from.
     wants_combiner_root: bool,
-    /// Whether the combiner was already prompted for the latest digest mismatch.
+    /// Whether the combiner (the replica that broadcasts for all) was already prompted to send its
+    /// digest for the latest mismatch.
     has_prompted_combiner: bool,
-    /// The search for a complete replica to bootstrap from.
+    /// The search for a peer that has the whole database, to bootstrap from.
     search: BootstrapSearch,
-    /// Whether the search ended without finding a complete replica.
+    /// Whether the search ended without finding a peer that has the whole database.
     found_no_peer: bool,
     /// The ranges that bootstrap has not yet confirmed by a request through the inbox of a complete
     /// replica.
@@ -107,7 +108,8 @@ pub struct Repair {
     has_removed_all: bool,
     /// When this replica first woke. Its inbox has existed at least since then.
     joined_at: Option<Timestamp>,
-    /// The complete peer to query next through its inbox, in order to confirm the bootstrap.
+    /// The fully bootstrapped peer to query next, through its inbox, to confirm that this replica's
+    /// bootstrap missed nothing.
     to_confirm: Option<String>,
     /// Whether only some pieces of a response have been applied, because the rest is pending or
     /// lost.
@@ -139,8 +141,8 @@ impl Repair {
         Self { complete: false, wants_replay: false, ..Self::founder(limits) }
     }
 
-    /// Creates the repair state for a replica that was already complete before its instance was
-    /// recycled.
+    /// Creates the repair state for a replica that had already finished bootstrapping before it
+    /// moved to a fresh WebAssembly instance.
     pub fn complete(limits: RepairLimits) -> Self {
         Self { complete: true, wants_replay: false, ..Self::founder(limits) }
     }
@@ -247,8 +249,8 @@ impl Repair {
         self.divergence.agree(peer);
     }
 
-    /// Records that a peer has the same digest, which may finish bootstrap if the peer is
-    /// `complete`.
+    /// Records that a peer has the same digest. If the peer has finished bootstrapping
+    /// (`complete`), this may finish the local bootstrap too.
     pub fn agree(&mut self, peer: &str, complete: bool, now: Timestamp) {
         self.divergence.agree(peer);
         if complete && !self.complete && self.joined_at.is_some_and(|at| now.since_ms(at) >= BEHIND_MS) {
@@ -303,8 +305,8 @@ impl Repair {
         std::mem::take(&mut self.unresponsive)
     }
 
-    /// Returns and clears the flag that prompts the combiner to broadcast its digest, which reveals
-    /// the peers that really differ.
+    /// Returns and clears the flag that prompts the combiner (the replica that broadcasts for all)
+    /// to send its digest, which reveals the peers that really differ.
     pub fn take_wants_combiner_root(&mut self) -> bool {
         std::mem::take(&mut self.wants_combiner_root)
     }

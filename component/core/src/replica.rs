@@ -192,8 +192,9 @@ impl Replica {
         self.node.announce(body, turn);
         if is_new_period {
             self.node.repair.wake(turn, &self.node.store);
-            // Broadcast the digest once the inbox is drained and the digest is comparable. With a
-            // combiner this is unnecessary, since the combiner sends its own.
+            // Schedule a heartbeat with the state digest for when the inbox backlog has been read.
+            // This is needed only with direct broadcasts; otherwise another replica's frames supply
+            // a digest to compare with.
             self.node.broadcast.heartbeat_at =
                 self.node.is_direct(turn.now).then(|| turn.now.plus_ms(WAKE_HEARTBEAT_MS));
         }
@@ -236,9 +237,10 @@ impl Replica {
     fn send_pending(&mut self, turn: &mut Turn<'_>) {
         // Resend failed frames without waiting for their backoff.
         self.node.resend_failed(Timestamp(u64::MAX), turn);
-        // If this replica is the combiner, publish the collected shares.
+        // If this replica merges its peers' deltas (as the combiner), broadcast those collected so
+        // far.
         self.combiner.send_combined(&mut self.node, turn);
-        // Release counter leases, so that no rights stay locked.
+        // Release the reservations on bounded counters, so that other replicas can decrement them.
         self.claims.end_claims(&mut self.node, true, turn);
         // Request due triggers, since no other replica may have seen their thresholds reached.
         self.triggers.request_due_triggers(&mut self.node, &self.views, &self.corrections, true, turn);
@@ -359,8 +361,8 @@ impl Replica {
         self.journal = DeltaJournal::default();
         self.views = ViewRegistry::new(self.node.config.store_bytes);
         self.triggers.restart();
-        // The collected shares were never acknowledged, so the broker redelivers them to the next
-        // combiner.
+        // Discard the deltas collected for merging. They were never acknowledged, so the broker
+        // redelivers them to the replica that takes over as combiner.
         self.combiner = Combiner::default();
         self.anti_entropy.restart();
         if !self.log_check.is_done() {

@@ -39,7 +39,8 @@ pub fn token<'k>(
         let sums = if cell.leaf.is_counter() { store.effective_sums(cell) } else { Vec::new() };
         for entry in store.entries(found) {
             let dot = store.dot(entry);
-            // A token covers all earlier dots of a writer, so dots after a gap must be left out.
+            // A token entry claims that all earlier dots of the writer were seen too, so leave out
+            // any dot whose predecessors have not all arrived.
             if !observed.covers(dot) && store.has_seen_up_to(dot.writer, dot.seq) {
                 observed.writers.insert(dot.writer, dot.seq);
             }

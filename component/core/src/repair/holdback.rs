@@ -67,8 +67,9 @@ struct PieceOrigin {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReleasedRemovals {
     pub removals: Removals,
-    /// Removals from later states of the same responder. If such an entry is still live here, its
-    /// removal and replacement are already being broadcast. Older removals may never be sent again.
+    /// Removals from pieces that the same responder built after its state had changed. If such an
+    /// entry is still live here, a broadcast with its removal and replacement is already on the
+    /// way.
     pub later: Removals,
 }
 
@@ -78,8 +79,8 @@ pub struct Holdback {
     held: ReleasedRemovals,
     /// The state from which the first piece was taken.
     origin: Option<PieceOrigin>,
-    /// Whether a piece came from another replica with a different state, which may lack the
-    /// replacements.
+    /// Whether a piece came from a second responder with a different state, which may lack the
+    /// entries that replace the removed ones.
     is_mixed: bool,
     /// Whether removals were discarded because their piece came from another replica's state.
     has_discarded: bool,
@@ -122,9 +123,8 @@ impl Holdback {
         if held.is_mixed { ReleasedRemovals::default() } else { held.held }
     }
 
-    /// Like `release`, but returns no removals if the pieces came from several states. A
-    /// replacement may itself have been replaced meanwhile, by an entry in a range that was already
-    /// sent.
+    /// Like `release`, but returns no removals if the responder's state changed between pieces. The
+    /// entry that replaces a removed one could then be missing from all pieces.
     pub fn release_if_consistent(&mut self) -> ReleasedRemovals {
         if !self.is_consistent() {
             self.forget();

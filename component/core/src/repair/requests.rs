@@ -10,8 +10,8 @@ use crate::store::{DotRange, DotRanges, Store};
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::{REQUEST_AHEAD_MS, RepairRequest};
 
-/// The share of the state that one description covers, in the units of [`Store::split_range`]. A
-/// unit takes at most three bytes, so the description fits in a frame.
+/// The size of the part of the state that one `Describe` request covers, in the units of
+/// [`Store::split_range`]. A unit takes at most three bytes, so the request fits in a frame.
 const DESCRIBED_WEIGHT: usize = 12_000;
 /// The upper limit for the exponential backoff of a request timeout.
 const TIMEOUT_MAX_MS: u64 = 8_000;
@@ -34,7 +34,8 @@ pub struct RepairPeers<'a> {
     /// Whether peers that are still bootstrapping may be queried too.
     pub include_incomplete: bool,
     pub now: Timestamp,
-    /// Whether writes currently go through the combiner.
+    /// Whether writes currently go through the combiner, the replica that merges all deltas into
+    /// one broadcast.
     pub are_combining: bool,
 }
 
@@ -44,7 +45,7 @@ impl<'a> RepairPeers<'a> {
         awake.filter(move |(_, member)| member.complete == complete).map(|(name, _)| name)
     }
 
-    /// Picks a random awake peer, preferring complete ones.
+    /// Picks a random awake peer, preferring those that have finished bootstrapping.
     fn pick(&self, turn: &mut Turn<'_>) -> Option<String> {
         let random = (turn.chance)();
         let pick = |complete| {
@@ -78,9 +79,9 @@ impl Repair {
             let count = divergent_peers().count();
             let nth = (turn.chance)().checked_rem(count as u64);
             let peer = nth.and_then(|nth| divergent_peers().nth(nth as usize)).map(|(name, _)| name.to_owned());
-            // Comparing with each peer would be slow, and most differ only by writes in flight. So
-            // prompt the combiner to broadcast its digest first. The peers that really differ then
-            // send requests, and are queried in the next round.
+            // Repairing with each peer would be slow, and most differ only by writes in flight. So
+            // first prompt the combiner (the replica that broadcasts for all) to send its digest.
+            // Peers that really differ then send repair requests, which identifies them.
             self.has_prompted_combiner = peers.are_combining && count > 1 && !self.has_prompted_combiner;
             if self.has_prompted_combiner {
                 self.wants_combiner_root = true;
@@ -98,8 +99,8 @@ impl Repair {
         while self.sessions.len() < SESSIONS_MAX
             && let Some((kind, range, peer)) = self.backlog.pop_front()
         {
-            // During bootstrap, send to `anyone`: the known members may be dead, and the broker
-            // balances the load.
+            // During bootstrap, leave the peer unset, so that the request goes to the shared queue
+            // `anyone`. The known members may be dead, and the broker picks a live one.
             let peer = peer.or_else(|| self.complete.then(|| peers.pick(turn)).flatten());
             self.open(kind, DotRanges::from_iter([range]), peer, turn);
         }
@@ -107,7 +108,8 @@ impl Repair {
         let complete = self.complete;
         let (was_abandoned, unresponsive) = (&mut self.was_abandoned, &mut self.unresponsive);
         self.sessions.retain(|session| {
-            // A sketch session cannot move to another peer, which may lack the missing writes.
+            // A sketch session targets writes that one particular peer has. It cannot be retried
+            // with another peer, so it gives up sooner.
             let tries_max = if session.kind == RepairKind::Sketch { SKETCH_TRIES_MAX } else { TRIES_MAX };
             let is_abandoned = session.retry_at <= now && session.tries >= tries_max && complete;
             if is_abandoned {
@@ -157,14 +159,16 @@ impl Repair {
         requests
     }
 
-    /// Ends the bootstrap search if no complete replica seems to exist or none responds.
+    /// Ends the bootstrap search if no peer with the whole database seems to exist or none
+    /// responds.
     fn end_search_if_futile(&mut self, now: Timestamp, peers: RepairPeers<'_>) {
         if self.complete || self.wants_replay || self.search.ends_at().is_none_or(|at| at > now) {
             return;
         }
         let complete_peer = peers.awake(true).next();
         if !self.search.has_failed(complete_peer.is_some(), now) {
-            // If only bootstrapping replicas have responded, no request is open any more.
+            // If only peers that are themselves bootstrapping have responded, no request is open
+            // any more. Query a peer that has the whole database next.
             if self.is_idle() && self.to_confirm.is_none() {
                 self.to_confirm = complete_peer.map(str::to_owned);
             }
@@ -190,7 +194,8 @@ impl Repair {
         if store.is_empty() {
             self.open(RepairKind::Fetch, DotRanges::all(), Some(peer), turn);
         } else if session::has_too_many_gaps(store) {
-            // A sketch cannot show differences within gaps that the request does not list.
+            // The request cannot list this many gaps in the causal context, and a sketch would miss
+            // differences in the unlisted ones. Send an exact description of the state instead.
             self.describe(&peer, store);
         } else {
             let is_fast_path = self.complete && !self.legacy_peers.contains(&peer);

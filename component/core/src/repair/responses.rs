@@ -32,7 +32,8 @@ impl Repair {
         root: Digest,
         removals: Removals,
     ) -> ReleasedRemovals {
-        // A single-piece response also holds the replacements, so its removals are safe to apply.
+        // A response that fits in one piece holds both the removals and the entries that replace
+        // them, so its removals can be applied at once.
         self.has_removed_all = response.covers == DotRange::ALL && !response.undecoded;
         if self.has_removed_all {
             return ReleasedRemovals { removals, later: Removals::default() };
@@ -49,9 +50,9 @@ impl Repair {
         if !is_end || self.was_abandoned {
             return ReleasedRemovals::default();
         }
-        // A fetch is always followed by a comparison, so it can be strict. A description cannot:
-        // under steady writes, the response for a large state may never come from a single state,
-        // and its removals must be applied eventually.
+        // A `Fetch` session drops its removals unless all pieces came from one state, since a
+        // follow-up repair fetches them again. Other sessions must accept pieces from a changing
+        // state, or their removals might never be applied under steady writes.
         let is_fetch = session.kind == RepairKind::Fetch;
         self.has_removed_all = if is_fetch { self.held.is_consistent() } else { !self.held.is_torn() };
         self.note_skipped_removals(!self.has_removed_all);
@@ -137,14 +138,15 @@ impl Repair {
             });
             self.divergence.note_repair_finished(session.useful);
             if session.kind == RepairKind::Fetch && self.is_idle() && self.was_abandoned {
-                // All entries have arrived, but from several states, so their removals were
-                // skipped. Fetch the removals from one peer before serving other replicas.
+                // All entries have arrived, but the pieces came from different peer states, so
+                // their removals were unsafe to apply. Fetch the removals again from a single peer.
                 self.was_abandoned = false;
                 self.describe(info.from, store);
             }
         } else if response.undecoded && response.last {
             self.sessions.swap_remove(at);
-            // The sketch was too small. The response to a description includes the removals again.
+            // The peer could not decode the sketch because the difference is too large. Send an
+            // exact description of the local state instead.
             self.describe(info.from, store);
         } else if session.kind == RepairKind::Fetch && !response.outline.is_empty() {
             self.split(at, &response.outline);

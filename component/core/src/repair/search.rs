@@ -25,11 +25,11 @@ pub(super) struct BootstrapSearch {
     wait_ms: u64,
     /// The end of the current wait period, or `None` if no search is running.
     ends_at: Option<Timestamp>,
-    /// The number of wait periods since a complete replica last responded.
+    /// The number of wait periods since a peer with the whole database last responded.
     waits: u32,
     responded_at: Option<Timestamp>,
-    /// Whether any complete replica has responded. Its awake period may seem over only because the
-    /// renewal is queued behind its responses.
+    /// Whether any peer with the whole database has responded. If so, the search waits longer even
+    /// if that peer seems dormant, since its heartbeat may be queued behind its responses.
     was_served: bool,
     /// The frame id and send time of the first request since the broker last confirmed one.
     unconfirmed: Option<(FrameId, Timestamp)>,
@@ -82,7 +82,7 @@ impl BootstrapSearch {
         }
     }
 
-    /// Records a response. `complete` is true if it came from a complete replica.
+    /// Records a response. `complete` is true if the responder has finished bootstrapping.
     pub fn note_response(&mut self, complete: bool, now: Timestamp) {
         self.responded_at = Some(now);
         if complete {
@@ -101,7 +101,7 @@ impl BootstrapSearch {
     }
 
     /// Returns whether the search has failed, or starts another wait period if a response may still
-    /// come. `is_known` is true if an awake member is listed as complete.
+    /// come. `is_known` is true if an awake member is known to have the whole database.
     pub fn has_failed(&mut self, is_known: bool, now: Timestamp) -> bool {
         if self.ends_at.is_none_or(|at| at > now) {
             return false;

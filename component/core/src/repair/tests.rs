@@ -123,7 +123,7 @@ fn bootstrap_retries_if_only_an_incomplete_peer_responded() {
         RepairPieceInfo { from: "peer", complete: false, root: store.root(), changed: false, equal: true, bytes: 9 };
     repair.handle_response(&response(request.session, false), reply, turn, &store);
 
-    // A combiner forwards member records but not their digests.
+    // Simulate a member that is known only from a relayed record, which carries no state digest.
     let mut members = members(&["server"]);
     members.forget_roots();
     let requests = tick(&mut repair, BOUNDS.bootstrap_ms, peers(&members));
@@ -296,7 +296,8 @@ fn many_divergent_peers_prompt_the_combiner_first() {
     let due = suspect(&mut repair, Timestamp(0));
     assert!(tick(&mut repair, due.0, peers).is_empty());
     assert!(repair.take_wants_combiner_root() && !repair.take_wants_combiner_root());
-    // The combiner has broadcast its digest, and a peer still differs.
+    // Report a second mismatch after the combiner (the replica that broadcasts for all) was
+    // prompted for its digest. This time a repair request must be sent.
     let due = suspect(&mut repair, due);
     assert_eq!(tick(&mut repair, due.0, peers).len(), 1);
     assert!(!repair.take_wants_combiner_root());

@@ -15,19 +15,19 @@ pub struct Combiner {
 }
 
 impl Combiner {
-    /// Returns when to publish the shares collected so far.
+    /// Returns when to broadcast the deltas collected so far.
     pub fn due(&self) -> Option<Timestamp> {
         self.batch.due()
     }
 
-    /// Returns the number of the oldest collected message, which must stay unacknowledged until its
-    /// share is published.
+    /// Returns the number of the oldest collected broker message, which must stay unacknowledged
+    /// until its delta has been broadcast.
     pub fn first_message(&self) -> Option<u64> {
         self.batch.first_message()
     }
 
-    /// Adds a share to the next combined frame and joins it locally. The share may be this
-    /// replica's own.
+    /// Adds a replica's delta (a share) to the next merged broadcast and joins it into the local
+    /// store. The sender may be this replica.
     pub fn take_share(
         &mut self,
         node: &mut Node,
@@ -47,8 +47,8 @@ impl Combiner {
             self.batch.add_member(sender.clone(), complete);
         }
         if sender.name != node.name {
-            // Ignore the digest in a share, which is stale. The sender compares its digest with the
-            // next combined frame instead.
+            // Do not record the sender's digest, which is already stale. The sender detects
+            // divergence by comparing its state with the next merged broadcast.
             node.members.record_frame(&sender.name, complete, None, turn.now);
             node.repair.note_peer_alive(&sender.name, turn.now);
         }
@@ -62,8 +62,8 @@ impl Combiner {
         }
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
-            // A combiner normally compares no digests, so only this match can show that an
-            // abandoned repair left nothing missing.
+            // The replica that merges deltas normally compares no digests. This match is therefore
+            // its only proof that an abandoned repair left nothing missing.
             node.repair.agree(from.name(), from.complete, turn.now);
         }
     }

@@ -24,8 +24,8 @@ use crate::wire::formats::Formats;
 /// Replicas other than the affected writer wait a random time between this and twice this, so that
 /// usually only one of them writes the correction.
 const WAIT_MS: u64 = 250;
-/// How many times a baseline is postponed while dots of its writer are missing, since one of them
-/// may be a restart marker.
+/// How many times the correction for a deleted counter total is postponed while dots of its writer
+/// are missing. A missing dot may show that the writer has already restarted its total.
 const TRIES: u8 = 16;
 
 /// The pending corrections and the time at which they are due.

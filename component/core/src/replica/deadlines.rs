@@ -13,13 +13,14 @@ use crate::wire::frame::FrameBody;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Deadline {
-    /// Publish the shares that this replica has collected as combiner.
+    /// Broadcast the peers' deltas that this replica has collected for merging.
     Combined,
     /// Send the batch of local writes.
     WriteBatch,
     /// Resend the frames whose publish failed.
     Resend,
-    /// Broadcast directly, because the combiner has been silent for too long after a share.
+    /// Broadcast directly, because the combiner (the replica that merges and relays deltas) has
+    /// been silent for too long.
     CombinerSilent,
     /// Send or retry repair requests, or end the bootstrap search.
     Repair,
@@ -39,15 +40,17 @@ pub enum Deadline {
     Collect,
     /// Write the pending corrections for races between writes.
     Correct,
-    /// Check whether a folding step is due.
+    /// Check whether a step in the garbage collection of dead writers (folding) is due.
     Fold,
     /// Continue evaluating views that lag behind the store.
     Views,
     /// Request a trigger attempt, or time out one that was assigned to this replica.
     Trigger,
-    /// Time out a counter lease claim or a delayed rejection, or retry the inbox check.
+    /// Time out a request that waits for a bounded-counter lease or for a delayed rejection, or
+    /// retry the check for missed frames.
     Claim,
-    /// Resend a probe that has not come back through the inbox.
+    /// Resend a probe, a message to this replica's own inbox that shows when earlier frames have
+    /// been read.
     Probe,
     /// Request a call with no work to do, so that an idle replica does not mistake the pause for a
     /// freeze.
@@ -135,12 +138,14 @@ impl Replica {
                 if !self.triggers.fire_next(&mut self.node, turn) {
                     break;
                 }
-                // The same trigger may have been requested under a second id.
+                // Process the run record just written before the next attempt, since the same
+                // trigger may also be queued under another id.
                 self.follow_changes(0, turn);
             }
             self.follow_changes(TURN_ROWS, turn);
         }
-        // Advance the inbox check before the triggers, since no timer fires when the check ends.
+        // Advance the check for missed frames first. Triggers wait for that check, and no timer
+        // would wake them if it finished later in this call.
         if self.node.inbox_check.is_pending() {
             self.node.check_inbox(turn);
         }

@@ -12,7 +12,7 @@ use crate::time::{Timestamp, Turn};
 /// Collections are aligned to multiples of this interval, so that replicas pass through the same
 /// state digests.
 const ROUND_MS: u64 = 5_000;
-/// How long a collection waits for its probe and for the inbox check.
+/// How long a collection waits for confirmation that the inbox is drained and no frame was missed.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 
 /// The state of garbage collection for expired entries.
@@ -23,7 +23,8 @@ pub struct Collector {
     /// How far the local clock may be ahead. Collection cannot be undone, so it waits that much
     /// longer.
     suspected_ahead_ms: u64,
-    /// The probe that the current collection waits for, and the time at which the collection began.
+    /// The inbox position that the current collection must read up to, and the time at which the
+    /// collection began.
     waiting: Option<(BarrierMark, Timestamp)>,
     /// Whether the current collection has run one step and has more entries to remove.
     is_in_progress: bool,
@@ -68,9 +69,9 @@ impl Collector {
 
     /// Returns how long after its deadline an item is collected.
     fn grace_ms(&self, node: &Node, now: Timestamp) -> u64 {
-        // Wait a full retention in two cases. Peers with a newer checkpoint may still start.
-        // Members with an older version remove expired entries on their own, and their later writes
-        // can look expired too.
+        // Use the much longer retention period if the item may still be live elsewhere. Either this
+        // replica is alone after loading a checkpoint, so a peer with a newer one may still start,
+        // or a member runs an older version, whose later writes to the item can look expired.
         let is_unsure = (self.has_loaded && node.members.len() <= 1) || node.has_older_members(now);
         if is_unsure && !is_short_of_memory(node) { node.config.retention_ms.max(GRACE_MS) } else { GRACE_MS }
     }

@@ -22,28 +22,30 @@ use crate::values::payload::fold::Fold;
 use rescue::Rescue;
 use round::FoldRound;
 
-/// The maximum number of folding transactions per call. The rest runs after the next probe, so that
-/// clients are served in between.
+/// The maximum number of garbage collection transactions per call. The rest run in a later call, so
+/// that clients are served in between.
 const STEPS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct FoldScheduler {
     pub rescue: Rescue,
-    /// When to next check for a due folding step.
+    /// When to next check whether a garbage collection step is due.
     check_at: Timestamp,
-    /// The number and send time of the probe in flight.
+    /// The number and send time of the pending probe, a message to this replica's own inbox that
+    /// shows when earlier frames have been read.
     probe: Option<(u64, Timestamp)>,
     has_lost_probe: bool,
-    /// When this replica last withdrew proposals.
+    /// When this replica last vetoed proposals to garbage-collect dead writers.
     withdrew_at: Option<Timestamp>,
     /// The node's `fold_generation` at the time `check_at` was set.
     generation: u64,
 }
 
 impl FoldScheduler {
-    /// Returns when to next check for a due folding step.
+    /// Returns when to next check whether a garbage collection step is due.
     pub fn due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
-        // Check a new proposal immediately, since an objection after a freeze would come too late.
+        // If the garbage collection state has changed, check immediately. A new proposal may need a
+        // veto, which would come too late if this replica were frozen first.
         let at = if self.generation == node.fold_generation { self.check_at } else { Timestamp(0) };
         // A clock that jumps back must not postpone the check.
         let is_far = at.since_ms(now) > node.config.retention_ms + WRITER_MAX_MS;
@@ -59,15 +61,16 @@ impl FoldScheduler {
     }
 
     fn has_work(&self, node: &Node, now: Timestamp) -> bool {
-        // Pause after a withdrawal, so that two replicas that keep disagreeing take turns.
+        // Pause after vetoing a proposal, so that two replicas that keep disagreeing take turns.
         let pauses = self.withdrew_at.is_some_and(|at| now.0.abs_diff(at.0) < node.fold_timing().round_ms / 8);
         let round = round(node, now);
         let has_room = !node.outbox.is_busy() && !node.log.is_full();
         has_room && !pauses && if blocker(node, now).is_some() { round.disagrees() } else { round.is_due() }
     }
 
-    /// Sends a probe if a folding step is due. The step waits for the probe because the inbox may
-    /// hold a withdrawal, and because a disconnected replica must not fold.
+    /// If a garbage collection step is due, sends a probe message to this replica's own inbox. The
+    /// step runs when the probe returns, which proves that the broker is reachable and no veto is
+    /// left unread.
     pub fn tick(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         let FoldTiming { round_ms, age_ms, .. } = node.fold_timing();
         if let Some((_, sent)) = self.probe
@@ -90,15 +93,16 @@ impl FoldScheduler {
         }
     }
 
-    /// Runs the due folding step if `number` is the probe that `tick` sent.
+    /// Runs the due garbage collection step if `number` identifies the probe message that `tick`
+    /// sent to this replica's inbox.
     pub fn take_probe(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
         if !barrier::take_if_awaited(&mut self.probe, number, turn.now) {
             return;
         }
         self.has_lost_probe = false;
         node.apply_folds();
-        // After an outage the inbox may have expired, losing writes that other replicas have
-        // folded.
+        // Do not act until the replica has caught up after an outage. Its inbox may have expired,
+        // so it may lack writes that peers have already garbage-collected.
         let is_current = !node.outage.is_active() && !node.inbox_check.is_pending();
         if is_current && node.can_decide() && self.has_work(node, turn.now) {
             self.fold(node, turn);
@@ -154,19 +158,21 @@ fn round(node: &Node, now: Timestamp) -> FoldRound<'_> {
     FoldRound { store: &node.store, pace: node.fold_timing(), since: Timestamp(node.incarnation), now }
 }
 
-/// Returns the reason and the name of a member that blocks folding, if there is one.
+/// Returns the reason and the name of a member that blocks the garbage collection of dead writers,
+/// if there is one.
 fn blocker(node: &Node, now: Timestamp) -> Option<(&'static str, &str)> {
     let own = node.holds_folding.then_some(&*node.name);
     let member = own.or_else(|| node.members.member_blocking_folding(now)).map(|name| ("member", name));
     member.or_else(|| node.clocks.recently_skewed(node.fold_timing().wait_ms / 2, now).map(|name| ("clock", name)))
 }
 
-/// Replaces old counter totals by sums, up to the limit for one call. Returns whether it finished.
+/// Merges the per-writer totals of dead writers into one sum per counter, up to the limit for one
+/// call. Returns whether all were merged.
 fn sum_counters(node: &mut Node, writer: WriterId, turn: &mut Turn<'_>) -> bool {
     let until = round(node, turn.now).until(node.fold_timing().wait_ms);
     let counters = node.store.counters_to_sum(until, STEPS_MAX);
-    // The slices overlap by one writer, so that each step starts with the anchor of the previous
-    // sum.
+    // Split each counter's writers into slices that fit in one transaction. The slices overlap by
+    // one writer, the one that holds the previous slice's sum, so that the sum carries over.
     let steps = counters.iter().flat_map(|(cell, all)| {
         (0..all.len() - 1).step_by(REMOVALS_MAX).map(move |at| (cell, &all[at..all.len().min(at + REMOVALS_MAX + 1)]))
     });
@@ -188,8 +194,9 @@ fn write_fold_entries(node: &mut Node, writer: WriterId, entries: Vec<Fold>, tur
     }
 }
 
-/// Prepares the store for a deletion with `dayfly-observed`, which has half a retention to reach
-/// the replica that sums the totals.
+/// Prepares the store for a counter deletion with `dayfly-observed`. Dead writers' totals may be
+/// merged into a sum before the deletion replicates, which is assumed to take at most half the
+/// retention period.
 pub fn expect_sums(node: &mut Node, now: Timestamp) {
     node.store.expect_sums(round(node, now).until(node.fold_timing().wait_ms / 2));
 }

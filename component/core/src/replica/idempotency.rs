@@ -16,8 +16,8 @@ use crate::types::idempotency::IdempotencyKey;
 use crate::types::retries::Retried;
 use crate::wire::formats::Formats;
 
-/// The claim number that marks a request held by this module. Claims for counter leases use random
-/// numbers.
+/// The `dayfly-lease` id that marks a request whose rejection is being delayed. Real
+/// bounded-counter leases use random ids.
 pub const HELD: u64 = 0;
 /// How long a rejection is delayed at most. After that, the client gets a retryable error.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
@@ -25,8 +25,8 @@ const WAITING_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub struct Idempotency {
-    /// The writes whose rejection is waiting for a probe, by idempotency key, with the start of the
-    /// wait.
+    /// The writes whose rejection is delayed until the inbox is drained, by idempotency key, with
+    /// the start of the wait.
     held: BTreeMap<String, (BarrierMark, Timestamp)>,
     /// The idempotency keys with a duplicate attempt that still has to be cancelled by a write.
     duplicated: BTreeSet<String>,
@@ -80,8 +80,9 @@ impl Idempotency {
         RequestError::LeasePending(HELD)
     }
 
-    /// Removes stale entries at once, so that no read shows them. Cancelling an increment is a
-    /// write, which is only planned. Returns whether that write is urgent.
+    /// Resolves requests that two replicas have both applied. Duplicate entries are removed at
+    /// once, so that no read shows them. Cancelling a duplicate increment needs a write, which is
+    /// only scheduled. Returns whether that write is urgent.
     pub fn merge_attempts(&mut self, node: &mut Node) -> bool {
         let (before, mut is_urgent) = (node.store.root(), false);
         for (key, retried) in Retried::take_due(&mut node.store) {

@@ -91,8 +91,8 @@ impl Replica {
         }
     }
 
-    /// Handles a frame with counter leases. Its digest is not compared, because it differs from
-    /// every receiver's when other writes go through the combiner.
+    /// Handles a frame with reservations (leases) on bounded counters. Such a frame can overtake
+    /// the sender's other writes, so its digest would not match and is not compared.
     fn handle_lease(&mut self, from: FrameSender<'_>, writes: EncodedWrites<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
         if self.node.observe_sender(from, DigestFreshness::Stale, turn) {
@@ -110,7 +110,8 @@ impl Replica {
         }
     }
 
-    /// Handles a peer's inbox check, or its response to ours.
+    /// Handles a peer's digest request, sent to check for missed frames, or the peer's response to
+    /// such a request from this replica.
     fn handle_peer_probe(&mut self, from: FrameSender<'_>, number: u64, turn: &mut Turn<'_>) {
         if from.complete && self.node.inbox_check.take_response(from.name(), number, turn.now) {
             self.node.observe_sender(from, DigestFreshness::Current, turn);

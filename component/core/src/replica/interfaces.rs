@@ -27,7 +27,8 @@ impl Replica {
         self.node.inbox_check.invalidate();
     }
 
-    /// Prevents the cluster from folding while this replica is a member.
+    /// Disables the garbage collection of dead writers (folding) in the whole cluster while this
+    /// replica is a member.
     pub fn hold_folding(&mut self) {
         self.node.holds_folding = true;
     }
@@ -38,8 +39,8 @@ impl Replica {
         self.node.fold_generation
     }
 
-    /// Returns whether the checkpoint part with this key belongs to a retired writer and can be
-    /// deleted.
+    /// Returns whether the checkpoint part with this key belongs to a garbage-collected writer and
+    /// can be deleted.
     pub fn is_part_retired(&self, key: &str) -> bool {
         let writer = key.split('-').next().and_then(|id| u128::from_str_radix(id, 16).ok());
         writer.is_some_and(|writer| self.node.store.is_retired(WriterId(writer)))
@@ -117,8 +118,8 @@ impl Replica {
         self.journal.reset(&mut self.node);
     }
 
-    /// Returns the changes since the last call as one unsealed part per writer, or `None` if they
-    /// are so large that the host should store a checkpoint instead.
+    /// Returns the changes since the last call as one unencrypted part per writer, or `None` if
+    /// they are so large that the host should store a checkpoint instead.
     pub fn take_journal(&mut self) -> Option<Vec<Part>> {
         self.journal.take(&mut self.node)
     }

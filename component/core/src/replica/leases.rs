@@ -25,7 +25,8 @@ use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 use crate::wire::frame::FrameBody;
 
-/// How long a decrement waits for its counter lease.
+/// How long a bounded-counter decrement waits for its lease, the exclusive reservation of the
+/// amount.
 const TIMEOUT_MS: u64 = 5_000;
 /// A host retries a pending request immediately. If it has not done so within this time, an
 /// identical client request may take over the claim.
@@ -34,8 +35,8 @@ const CLAIMS_MAX: usize = 1_000;
 
 #[derive(Debug, Default)]
 pub struct LeaseClaims {
-    /// The requests that are waiting for a counter lease, by the number in their `dayfly-lease`
-    /// header.
+    /// The requests that are waiting to reserve part of a bounded counter, by the id in their
+    /// `dayfly-lease` header.
     open: BTreeMap<u64, LeaseClaim>,
     /// Dots that include the leases of an earlier incarnation, which peers may still consider held.
     orphans: DotSet,
@@ -53,11 +54,12 @@ struct LeaseClaim {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaseClaimStage {
-    /// The claim holds no leases and is waiting for the rights to become free.
+    /// The request has reserved nothing yet, and waits for other reservations on the counter to be
+    /// released.
     Waiting,
     Publishing(FrameId),
-    /// The broker has confirmed the leases. Once this probe returns, any replica with a lease that
-    /// is unknown here has seen ours.
+    /// The broker has confirmed the lease entries. Once the inbox is drained up to this mark, every
+    /// competing lease is either known here or belongs to a replica that has seen ours.
     Confirmed(BarrierMark),
 }
 
@@ -70,8 +72,9 @@ impl LeaseClaims {
         self.open.is_empty()
     }
 
-    /// Drops all claims after a freeze longer than the retention. Their leases and the unconfirmed
-    /// writes in `unsettled` become orphans.
+    /// Drops all pending lease requests after a freeze longer than the retention. Their dots and
+    /// those of the unconfirmed writes in `unsettled` are kept in `orphans`, so that the leases can
+    /// be released later.
     pub fn reset(&mut self, unsettled: &[PendingWrite]) {
         let leases = std::mem::take(&mut self.open).into_values().flat_map(|claim| claim.leases);
         self.orphans.extend(&leases.collect());
@@ -83,7 +86,8 @@ impl LeaseClaims {
         self.open.values().map(|claim| claim.began.plus_ms(TIMEOUT_MS)).min()
     }
 
-    /// Acquires and attaches the counter leases that the decrements in `operations` need.
+    /// Acquires a lease (an exclusive reservation of the amount) for each bounded-counter decrement
+    /// in `operations`, and attaches it to the operation.
     ///
     /// Returns [`RequestError::LeasePending`] while the leases are pending. After any other result,
     /// the caller must end the claim whose number is in `number`.
@@ -239,7 +243,8 @@ fn drop_leases(node: &mut Node, leases: &[Dot], turn: &mut Turn<'_>) {
     if !leases.is_empty() {
         let writer = node.own_writer(turn);
         node.drop_entries(writer, leases, turn);
-        // Flush immediately, since other replicas may be waiting for these rights.
+        // Send the removal immediately, since other replicas may be waiting to reserve the same
+        // amount.
         node.flush(turn);
     }
 }

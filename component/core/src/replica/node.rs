@@ -40,11 +40,12 @@ pub struct Node {
     pub awake_until: Timestamp,
     pub is_awake: bool,
     pub has_left: bool,
-    /// Whether the host has disabled folding for the cluster.
+    /// Whether the host has disabled the garbage collection of dead writers (folding) for the
+    /// cluster.
     pub holds_folding: bool,
     pub store: Store,
     pub recent_roots: RecentRoots,
-    /// Counts the changes to the set of retired writers.
+    /// Counts the changes to the set of garbage-collected writers.
     pub fold_generation: u64,
     pub loading: Loading,
     pub members: Members,
@@ -148,7 +149,8 @@ impl Node {
         self.members = Members::new(self.config.retention_ms, self.config.skew_ms);
         self.writer.id = None;
         self.inbox_check.invalidate();
-        // Even the founder of the database has to bootstrap now.
+        // The store is empty now, so force a bootstrap even if this replica originally created the
+        // database (`bootstrap_ms` of 0).
         let bootstrap_ms = self.config.bootstrap_ms.max(1000);
         self.repair = Self::new_repair(&Config { bootstrap_ms, ..self.config.clone() });
         self.broadcast.share_watch = ShareWatch::default();
@@ -183,8 +185,9 @@ impl Node {
         FoldTiming::of(&self.config)
     }
 
-    /// Applies new fold entries to the store. Waits while a repair is partial, since it may still
-    /// bring replacements for the entries that folding removes.
+    /// Applies new records of garbage-collected writers to the store. Does nothing while a repair
+    /// is half applied, since the repair may still bring replacements for the entries that would be
+    /// removed.
     pub fn apply_folds(&mut self) {
         if !self.repair.is_partial() && self.store.apply_fold_state() {
             self.recent_roots.note(self.store.root());
@@ -197,8 +200,8 @@ impl Node {
         self.outage.caught_up_at(self.fold_timing())
     }
 
-    /// Returns whether the dot's writer was folded before the dot arrived, or `None` if that is no
-    /// longer known.
+    /// Returns whether the dot's writer was garbage-collected before the dot reached the cluster,
+    /// or `None` if that is no longer known.
     pub fn was_folded_without(&self, dot: Dot) -> Option<bool> {
         self.store.fold_state().tails.of(dot.writer).map(|last| last < dot.seq.0)
     }

@@ -151,7 +151,7 @@ impl Replica {
             }
             self.node.repair.suspect(name, turn);
         }
-        // The previous instance may have had an inbox check pending.
+        // The previous instance may have been checking for missed frames, so repeat that check.
         self.node.inbox_check.invalidate();
         self.node.is_awake = true;
         self.anti_entropy = AntiEntropy::new(true);

@@ -35,7 +35,8 @@ const UNRESOLVED_MAX: usize = 65_536;
 pub struct AntiEntropy {
     /// Whether repair has changed the state since it was last idle.
     has_changed_state: bool,
-    /// Whether the replica has announced that it is complete. Until then peers ignore its digest.
+    /// Whether the replica has announced that it finished bootstrapping. Until then peers ignore
+    /// its digest.
     has_announced_complete: bool,
     /// Packed counter deltas with unknown writers, kept until repair has fetched those writers.
     unresolved: Vec<PackedCounters>,
@@ -65,8 +66,8 @@ impl AntiEntropy {
                 overlay.skip(turn.now);
             }
             if node.is_awake && node.overlay.is_none() {
-                // No peer had our previous digest, so each would start a repair unless we announce
-                // the new one. With a combiner, only the combiner receives it.
+                // Repair has changed the digest. Announce the new one, or peers that remember the
+                // old one would start needless repairs.
                 node.broadcast.heartbeat_at = Some(turn.now.plus_ms(CLOSING_HEARTBEAT_MS));
             }
         }
@@ -153,8 +154,9 @@ impl AntiEntropy {
         self.end_piece(node, from, response, changed, removals, turn);
     }
 
-    /// Finishes a response piece whose entries have been joined: applies the released removals and
-    /// updates the session. `changed` is true if the entries changed the state.
+    /// Finishes a response piece whose entries have been joined: applies the held-back removals
+    /// that are now safe, and updates the session. `changed` is true if the entries changed the
+    /// state.
     pub fn end_piece(
         &mut self,
         node: &mut Node,
@@ -192,8 +194,8 @@ impl AntiEntropy {
         if node.store.join_packed(&packed).is_some() {
             return node.recent_roots.note(node.store.root());
         }
-        // The unapplied delta may hold the decrement of a counter lease that has already been
-        // released.
+        // The delta could not be applied and may hold a bounded-counter decrement. Treat it as a
+        // missed frame, so that no decrement is granted from the stale value.
         node.inbox_check.invalidate();
         if packed.entry_count() + self.unresolved.iter().map(PackedCounters::entry_count).sum::<usize>()
             <= UNRESOLVED_MAX
@@ -238,8 +240,9 @@ fn send_due_requests(node: &mut Node, turn: &mut Turn<'_>) {
         node.repair.note_request_sent(frame, turn.now);
     }
     if node.repair.take_wants_combiner_root() {
-        // The heartbeat prompts the combiner to broadcast its digest, and replicas that differ then
-        // send requests again.
+        // The heartbeat prompts the combiner (the replica that broadcasts for all) to send its
+        // digest. Replicas that differ from it then send repair requests, so the old digests can be
+        // dropped.
         node.members.forget_roots();
         node.announce(FrameBody::Heartbeat, turn);
     }

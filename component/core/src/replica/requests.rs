@@ -44,8 +44,8 @@ impl Replica {
         result
     }
 
-    /// Executes a request. `claim` holds the number of the request's counter lease claim, and is
-    /// set if the request starts one.
+    /// Executes a request. `claim` holds the id of the request's pending reservation on a bounded
+    /// counter, and is set if the request starts one.
     fn execute_call(
         &mut self,
         call: ApiCall,

@@ -49,8 +49,8 @@ pub struct Sealing {
 enum LogCoverage {
     #[default]
     Unread,
-    /// The start of the log cannot be decrypted. Holds the cause, and the latest snapshot known to
-    /// the first complete sender after that point.
+    /// The start of the log cannot be decrypted. Holds the cause, and the latest snapshot id in the
+    /// first readable frame from a fully bootstrapped sender.
     Lacking(UnsealError, Option<u64>),
     Covered,
 }
@@ -98,8 +98,8 @@ impl Sealing {
             self.locked_out_until = turn.now.plus_ms(LOCKED_OUT_MS);
             node.repair.note_loading(UNKNOWN_SENDER, true, self.locked_out_until);
         } else if may_be_request && self.reply_at <= turn.now {
-            // The bootstrapping sender cannot decrypt this heartbeat either, which shows it that
-            // the cluster is not empty.
+            // Reply with a heartbeat. A bootstrapping sender with the wrong key cannot decrypt it,
+            // but learns that a cluster exists and does not create an empty database.
             self.reply_at = turn.now.plus_ms(REPLY_EVERY_MS);
             node.send(Route::Everyone, FrameBody::Heartbeat, None, turn);
         }

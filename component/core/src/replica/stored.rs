@@ -64,8 +64,8 @@ impl Replica {
                     self.log_check.note(&chunk);
                     self.node.join(&chunk, None, turn);
                 }
-                // Shares never appear in the log, but a host may have stored some with its
-                // checkpoint.
+                // Deltas sent for merging (`Share`) never appear in the broker log, but a host may
+                // have stored some with its checkpoint.
                 FrameBody::Delta(_) | FrameBody::Share(_) | FrameBody::Lease(_) => self.node.join_writes(writes, turn),
                 FrameBody::Combined(Combined { members: _, packed, chunk: _ }) => {
                     self.node.join_writes(writes, turn);
@@ -138,7 +138,8 @@ impl Replica {
         // Appear awake for as long as the announcement is valid. A replica that is really awake
         // already has a later deadline.
         self.node.awake_until = self.node.awake_until.max(turn.now.plus_ms(LOADING_MS));
-        // Broadcast directly, since the combiner would forward only the member record.
+        // Broadcast directly. The combiner, which normally relays announcements, would drop the
+        // digest that marks this replica as loading.
         self.node.send(Route::Everyone, FrameBody::Wake, None, turn);
     }
 

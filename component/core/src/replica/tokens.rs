@@ -16,7 +16,8 @@ use crate::values::cell::DataType;
 use crate::values::payload::dependency;
 use crate::values::payload::expiry::Expiry;
 
-/// The reserved writer id that marks a session token as abridged.
+/// The reserved writer id that marks a session token as abridged, meaning that some of its writers
+/// were moved into the store.
 const ABRIDGED: WriterId = WriterId(0);
 
 /// Tokens with more writers are abridged. The other half of the capacity is left for writes on
@@ -36,8 +37,8 @@ pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Se
     })
 }
 
-/// Returns whether no more writes can arrive from a writer, because it is retired or its last
-/// frames have expired.
+/// Returns whether no more writes can arrive from a writer, because it was garbage-collected or its
+/// last frames have expired.
 fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
     let span_ms = WRITER_MAX_MS + node.config.retention_ms + node.config.skew_ms;
     node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now

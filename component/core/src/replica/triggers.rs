@@ -45,8 +45,8 @@ const CALLS_MAX: usize = 192;
 /// between.
 pub const ATTEMPTS_MAX: usize = 64;
 const ERROR_MAX_CHARS: usize = 300;
-/// The maximum random delay of a trigger request per awake peer. In a large cluster, most replicas
-/// then see the run before they request it.
+/// The maximum random delay before requesting that a trigger fire, per awake peer. In a large
+/// cluster, most replicas then see that it has fired and send no request.
 const DELAY_MS: u64 = 10;
 const DELAY_PEERS_MAX: usize = 500;
 

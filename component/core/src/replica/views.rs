@@ -1,4 +1,4 @@
-//! Handles HTTP requests for views. [`Views`] owns their state.
+//! Handles HTTP requests for views. `ViewRegistry` owns their state.
 
 use std::rc::Rc;
 

@@ -21,16 +21,17 @@ use crate::wire::packed::{self, COUNT_BYTES, PackedCounters};
 /// been added.
 const REMEASURE_DIVISOR: usize = 8;
 
-/// The shares that the combiner has collected in the current interval.
+/// The deltas (shares) that this replica has collected from its peers for the next merged
+/// broadcast.
 #[derive(Default)]
 pub struct ShareBatch {
-    /// The join of the shares, kept apart from the combiner's state. Each share holds a removal
-    /// together with its replacement, and so does their join. The combiner's state may hold
-    /// removals whose replacements are unpublished.
+    /// The join of the collected deltas. It is kept apart from the replica's own state, which may
+    /// hold removals whose replacing entries have not been published. Each delta holds both, and so
+    /// does their join.
     store: Store,
-    /// The writers to exclude from the packed counter delta. These are new writers, which receivers
-    /// cannot resolve yet, and writers in multi-writer shares, whose entries must appear
-    /// atomically.
+    /// The writers whose counter updates must not use the packed encoding: new writers, whose
+    /// abbreviated ids receivers cannot resolve, and writers in multi-writer deltas, whose entries
+    /// must appear atomically.
     unpacked_writers: BTreeSet<WriterId>,
     /// The updated member records of the senders, each with its `complete` flag.
     records: BTreeMap<String, (MemberRecord, bool)>,
@@ -63,8 +64,9 @@ impl ShareBatch {
     /// `known`.
     pub fn is_full_for(&mut self, bytes: usize, fill_bytes: usize, known: Option<&Store>) -> bool {
         let is_full = |now: &Self| now.pending.is_some() && now.bytes + bytes > fill_bytes;
-        // The estimate is too high, since a small share is mostly header and a later counter total
-        // replaces an earlier one. Measuring costs as much as encoding the frame, so do it rarely.
+        // `self.bytes` overestimates, since it counts each delta's header and counter totals that
+        // were later replaced. Measure the real size, but rarely, because that costs as much as
+        // encoding the frame.
         if is_full(self) && self.added_bytes > fill_bytes / REMEASURE_DIVISOR {
             let mut out = ByteWriter::new();
             let (due, _) = self.pending.expect("a full batch is not empty");
@@ -99,14 +101,14 @@ impl ShareBatch {
         Combined { members: Roster::of(self.records.values()), packed, chunk }
     }
 
-    /// Adds a share that must be sent within `wait_ms`. `known` is the combiner's state before it
-    /// joins the share.
+    /// Adds a received delta that must be broadcast within `wait_ms`. `known` is this replica's
+    /// state before it joins the delta.
     pub fn add(&mut self, share: ReceivedShare<'_>, known: &Store, wait_ms: u32, now: Timestamp) {
         let ReceivedShare { chunk, bytes, message } = share;
         let bytes = match &chunk.parts[..] {
             [part] if known.seen(part.writer).is_some() => {
-                // Use the packed size only for a writer's first share, since several totals of one
-                // writer may not be packable.
+                // Assume the small packed size only for a writer's first delta in the batch, since
+                // several counter totals of one writer may not be packable.
                 let is_count = packed::can_pack(chunk, part) && self.store.seen(part.writer).is_none();
                 if is_count { COUNT_BYTES } else { bytes }
             }
@@ -176,7 +178,8 @@ mod tests {
     #[test]
     fn batch_is_full_near_the_limit_but_never_when_empty() {
         const FILL_BYTES: usize = 2_000;
-        // The size of a share including its frame header. A combined frame has only one header.
+        // The size of one received delta including its frame header. The merged frame has only one
+        // header.
         const MESSAGE_BYTES: usize = 130;
         let mut batch = ShareBatch::default();
         assert!(!batch.is_full_for(FILL_BYTES + 1, FILL_BYTES, None));

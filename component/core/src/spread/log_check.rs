@@ -10,11 +10,11 @@ use crate::store::{DotRange, Store};
 use crate::time::Timestamp;
 use crate::wire::chunk::Chunk;
 
-/// The minimum delay before the second replay. It doubles each round, since a log that is too small
-/// never holds the whole state.
+/// The minimum delay before the second replay. It doubles after each replay, since a log that is
+/// too small never holds the whole state.
 const PAUSE_MS: u64 = 1_000;
 const PAUSE_MAX_MS: u64 = 600_000;
-/// For this many rounds the replica reports unfinished work, so that its host keeps it awake.
+/// For this many replays the replica reports unfinished work, so that its host keeps it awake.
 const URGENT_ROUNDS: u32 = 3;
 /// The size of the pieces in which the store is scanned.
 const PIECE_BYTES: usize = 64 << 10;
@@ -64,8 +64,8 @@ impl DotSummary {
         }
     }
 
-    /// Removes the dots in `read`. Also drops writers that the store has since folded, which no
-    /// snapshot will contain.
+    /// Removes the dots in `read`. Also drops writers that the store has since garbage-collected,
+    /// which no snapshot will contain.
     fn subtract(&mut self, read: &Self, store: &Store) {
         for (own, read) in [(&mut self.context, &read.context), (&mut self.removed, &read.removed)] {
             let kept = std::mem::take(own).into_iter().filter(|(writer, _)| store.seen(*writer).is_some());

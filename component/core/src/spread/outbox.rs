@@ -66,7 +66,8 @@ struct UnconfirmedFrame {
     first_id: FrameId,
     route: Route,
     body: Vec<u8>,
-    /// For a combined frame, the number of the first received message that it includes.
+    /// For a frame that merges peers' deltas, the number of the first broker message that it
+    /// includes.
     first_message: Option<u64>,
     writes: Vec<PendingWrite>,
     /// When to resend the frame, or `None` if its publish has not failed.
@@ -176,8 +177,8 @@ impl Outbox {
         self.send(batch.id, route, body, batch.writes, None)
     }
 
-    /// Creates a combined frame that is kept until it is confirmed. It includes the received
-    /// messages from `first_message` on.
+    /// Creates a frame of merged peer deltas that is kept until it is confirmed. It includes the
+    /// broker messages from `first_message` on.
     pub fn send_combined(&mut self, body: Vec<u8>, first_message: u64) -> Frame {
         let id = self.next_id();
         self.send(id, Route::Everyone, body, Vec::new(), Some(first_message))
@@ -221,7 +222,8 @@ impl Outbox {
         frame
     }
 
-    /// Returns the number of the first received message whose combined frame is still unconfirmed.
+    /// Returns the number of the first broker message whose delta is in a merged broadcast that is
+    /// still unconfirmed.
     pub fn first_message(&self) -> Option<u64> {
         self.unsettled.values().filter_map(|unsettled| unsettled.first_message).min()
     }

@@ -209,7 +209,7 @@ impl OverlayState {
         }
     }
 
-    /// Returns whether a neighbour is complete, and its latest state digest.
+    /// Returns whether a neighbour has finished bootstrapping, and its latest state digest.
     pub fn reported_state(&self, name: &str) -> Option<(bool, Digest)> {
         let link = self.links.get(name)?;
         Some((link.complete, link.root?))

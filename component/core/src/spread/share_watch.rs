@@ -12,28 +12,30 @@ use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 
-/// How long to wait for a combined frame after sending a share, in addition to the combiner's
-/// interval.
+/// How long to wait for a merged broadcast after sending a delta to the combiner (the replica that
+/// merges deltas), in addition to its batching interval.
 const SILENCE_MAX_MS: u64 = 3_000;
-/// A share younger than this may still be in flight, and so be missing from a combined frame.
+/// A delta sent less than this long ago may still be in flight, and so be missing from a merged
+/// broadcast.
 const IN_FLIGHT_MS: u64 = 1_000;
-/// How long writes are broadcast directly if no combined frame arrives.
+/// How long writes are broadcast directly if no merged broadcast arrives.
 const DIRECT_MS: u64 = 60_000;
-/// The maximum number of shares remembered. If the combiner hangs, older ones are delivered late.
+/// The maximum number of sent deltas remembered for rebroadcast. If the replica that relays them
+/// hangs, older ones are delivered late.
 const SHARES_MAX: usize = 1_024;
 
 #[derive(Clone, Debug)]
 struct SentShare {
     sent: Timestamp,
     dots: DotSet,
-    /// The dots that were live when the share was sent.
+    /// The dots that were live when the delta was sent.
     live: DotSet,
     wire_bytes: usize,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct ShareWatch {
-    /// Shares that may not have been published, oldest first.
+    /// Deltas sent for merging that may not have been broadcast yet, oldest first.
     shares: VecDeque<SentShare>,
     /// Since when this replica has been waiting for a combined frame, or `None` if it is not
     /// waiting.
@@ -42,7 +44,8 @@ pub struct ShareWatch {
 }
 
 impl ShareWatch {
-    /// Records that a share was sent. `dots` is empty for a share without writes.
+    /// Records that a delta was sent to the combiner for merging. `dots` is empty for a heartbeat
+    /// without writes.
     pub fn note_share_sent(&mut self, dots: DotSet, live: DotSet, wire_bytes: usize, now: Timestamp) {
         self.silent_since.get_or_insert(now);
         if dots.is_empty() {
@@ -54,8 +57,8 @@ impl ShareWatch {
         self.shares.push_back(SentShare { sent: now, dots, live, wire_bytes });
     }
 
-    /// Records the arrival of a combined frame. `is_equal` is true if its digest matches ours,
-    /// which means that all shares were published.
+    /// Records the arrival of a merged broadcast. `is_equal` is true if its digest matches ours,
+    /// which means that all local deltas were relayed.
     pub fn note_combined_frame(&mut self, is_equal: bool, now: Timestamp) {
         self.direct_until = None;
         if is_equal {
@@ -75,7 +78,8 @@ impl ShareWatch {
         self.direct_until.is_some_and(|until| now < until)
     }
 
-    /// Returns when the combiner will be considered hung, given its interval `combine_ms`.
+    /// Returns when the combiner (the replica that merges and relays deltas) will be considered
+    /// hung, given its batching interval `combine_ms`.
     pub fn due(&self, combine_ms: u32) -> Option<Timestamp> {
         self.silent_since.map(|since| since.plus_ms(SILENCE_MAX_MS + u64::from(combine_ms)))
     }

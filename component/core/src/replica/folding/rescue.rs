@@ -45,12 +45,14 @@ impl Rescue {
         }
     }
 
-    /// Stops tracking, once any later fold will include the late writes.
+    /// Stops tracking the writes from an outage. Called once peers have received them, so that
+    /// garbage collection can no longer drop them.
     pub fn forget_unconfirmed(&mut self, node: &mut Node) {
         (*self, node.store.late_writes) = (Self::default(), LateWrites::default());
     }
 
-    /// Rewrites the entries that folding has removed.
+    /// Writes again the local entries that were dropped because peers garbage-collected their
+    /// writer before the entries arrived.
     ///
     /// If it is unknown whether a write arrived, a value is rewritten, because its late frame
     /// removes the entries that it replaced. An increment is not, because it could count twice.
@@ -89,8 +91,8 @@ impl Rescue {
             .is_some_and(|once| once.is_applied_by_another(&node.store, dot.writer))
     }
 
-    /// Returns the part of a counter total that is neither included in a sum nor was retried on
-    /// another replica.
+    /// Returns the amount that a counter lost when its writer was garbage-collected: the increments
+    /// that peers had not received and that no client retried elsewhere.
     fn missing_amount(&self, node: &Node, last: Dot, counter: &Cell, mut total: i128) -> i128 {
         let newest_first = self.increments.get(counter).into_iter().flat_map(|all| all.range(..=last).rev());
         let is_missing = |dot: Dot| dot.writer == last.writer && node.was_folded_without(dot) == Some(true);

@@ -14,17 +14,18 @@ use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::payload::fold::{CutoffProposal, Fold, GcProgress, Tails};
 
-/// The number of retention periods that folding waits after a possible cluster downtime, in case a
-/// newer checkpoint is loaded.
+/// The number of retention periods that garbage collection of dead writers waits after a possible
+/// cluster downtime, in case a newer checkpoint is loaded.
 const RETURN_RETENTIONS: u64 = 12;
 
-/// The maximum number of intervals in one fold entry, so that it fits in the smallest frame.
+/// The maximum number of intervals in one garbage collection record, so that it fits in the
+/// smallest frame.
 const INTERVALS_MAX: usize = 200;
 
-/// The number of folded writers whose last dot is kept, at about 7 bytes each.
+/// The number of garbage-collected writers whose last dot is kept, at about 7 bytes each.
 const TAILS_MAX: usize = 256;
 
-/// The inputs for deciding on a folding step at one point in time.
+/// The inputs for deciding on the next step in garbage-collecting dead writers.
 #[derive(Clone, Copy)]
 pub struct FoldRound<'s> {
     pub store: &'s Store,
@@ -35,7 +36,8 @@ pub struct FoldRound<'s> {
 }
 
 impl FoldRound<'_> {
-    /// Returns whether a proposal must be withdrawn, executed or made.
+    /// Returns whether a proposal to garbage-collect dead writers must be withdrawn, executed or
+    /// made.
     pub fn is_due(self) -> bool {
         self.disagrees() || self.proposed_for(self.pace.wait_ms).next().is_some() || self.is_proposal_due()
     }
@@ -44,8 +46,8 @@ impl FoldRound<'_> {
     /// comes from a clock that is far ahead.
     pub fn disagrees(self) -> bool {
         let fold_state = self.store.fold_state();
-        // Skip proposals below the folded rank. A replica that had not received them has already
-        // folded past them.
+        // Skip proposals whose cutoff lies below the writers already garbage-collected. A replica
+        // that had not received those proposals has overtaken them.
         let mut open = fold_state.proposals.iter().filter(|(_, it)| it.until >= fold_state.progress.until);
         open.any(|(_, it)| it.seen != self.seen_below(it.until))
             || fold_state.proposals.iter().any(|(_, it)| {
@@ -54,8 +56,8 @@ impl FoldRound<'_> {
             })
     }
 
-    /// Returns the digest of the causal context below rank `until`. It includes retired writers, so
-    /// retiring them does not change it.
+    /// Returns the digest of the causal context of all writers ranked below `until`. Writers
+    /// already garbage-collected are included, so collecting more does not change the digest.
     fn seen_below(self, until: Rank) -> Digest {
         let mut seen = self.store.seen_digest(|writer| writer.rank() < until);
         seen.add(self.store.fold_state().progress.seen);
@@ -71,14 +73,14 @@ impl FoldRound<'_> {
         self.store.fold_state().proposals.iter().filter(move |(_, it)| self.now.since_ms(it.at) >= ms).cloned()
     }
 
-    /// Returns the rank up to which totals are summed once the proposals that are at least `ms` old
-    /// are executed.
+    /// Returns the writer rank (an age order) below which counter totals are merged into one sum,
+    /// once the proposals at least `ms` old are executed.
     pub fn until(self, ms: u64) -> Rank {
         self.proposed_for(ms).map(|(_, it)| it.until).fold(self.store.fold_state().progress.until, Rank::max)
     }
 
-    /// Returns whether there are client writers left to fold and the last proposal is at least one
-    /// round old.
+    /// Returns whether to propose a garbage collection: writers of client data remain to be
+    /// collected, and the last proposal is at least `round_ms` old.
     pub fn is_proposal_due(self) -> bool {
         let (fold_state, FoldTiming { round_ms, age_ms, .. }) = (self.store.fold_state(), self.pace);
         let mut writers =
@@ -108,7 +110,8 @@ impl FoldRound<'_> {
         pairs.find(|pair| pair[1].since_ms(pair[0]) > self.pace.wait_ms && is_recent(pair[1])).map(|pair| pair[0])
     }
 
-    /// Returns the rank below which writers may be included in a proposal.
+    /// Returns the rank (an age order) below which writers are old enough to be proposed for
+    /// garbage collection.
     fn horizon(self) -> Rank {
         let known_until = self.recent_idle_period().unwrap_or(self.now);
         first_rank(Timestamp(known_until.0.saturating_sub(self.pace.age_ms))).max(self.store.fold_state().closed)

@@ -3,10 +3,12 @@
 
 use crate::time::Timestamp;
 
-/// The probe timeout. A slower probe does not prove that this replica is up to date.
+/// How long a probe (a message to this replica's own inbox) may take to come back. A slower one
+/// does not prove that this replica is up to date.
 pub const PROBE_MS: u32 = 2_000;
 
-/// A ticket for the first probe that is sent after the ticket was taken.
+/// A point in time up to which the inbox must be drained. It is passed when a probe message sent
+/// after that point comes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BarrierMark(u64);
 

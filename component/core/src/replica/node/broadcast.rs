@@ -103,8 +103,8 @@ impl Node {
         if self.overlay.is_some() { self.flush_overlay(turn) } else { self.flush(turn) }
     }
 
-    /// Bypasses an unresponsive combiner by broadcasting the latest shares and a heartbeat
-    /// directly.
+    /// Bypasses an unresponsive combiner (the replica that merges and relays deltas) by
+    /// broadcasting the latest local deltas and a heartbeat directly.
     pub fn bypass_combiner(&mut self, turn: &Turn<'_>) {
         let is_live = |dot| self.store.is_live(dot);
         for dots in self.broadcast.share_watch.bypass(self.config.frame_bytes as usize, is_live, turn.now) {
@@ -169,7 +169,8 @@ impl Node {
         number
     }
 
-    /// Sends a probe if one is due.
+    /// Sends a probe message to this replica's own inbox if one is due. Its return shows that all
+    /// earlier frames have been read.
     pub fn send_probe_if_due(&mut self, turn: &mut Turn<'_>) {
         if self.barrier.is_due(turn.now) {
             let number = self.send_probe(Route::One(self.name.clone()), turn);
@@ -177,7 +178,7 @@ impl Node {
         }
     }
 
-    /// Takes the next step of the inbox check.
+    /// Takes the next step in checking that this replica has missed no frames.
     pub fn check_inbox(&mut self, turn: &mut Turn<'_>) {
         match self.inbox_check.advance(&mut self.barrier, &self.members, &self.name, turn) {
             CheckStep::Wait => {}

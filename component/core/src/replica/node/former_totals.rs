@@ -114,8 +114,8 @@ impl FormerTotals {
     /// Records the former totals that a delta removes: those whose dots are in `context` but not in
     /// `live`.
     fn note_deleted(&mut self, writer: WriterId, context: &Intervals, live: &Intervals, store: &Store) {
-        // Fast path: most remote writes replace other entries, such as a client's previous
-        // idempotency record.
+        // Fast path: skip the scan if the delta covers none of the tracked totals. Most remote
+        // writes replace other entries, such as idempotency records.
         if context.iter().all(|(low, high)| self.seqs.range(low..=high).next().is_none()) {
             return;
         }

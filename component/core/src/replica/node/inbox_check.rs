@@ -37,7 +37,8 @@ pub struct InboxCheck {
     /// Whether this replica has caught up with some peer since the check began, so that it may
     /// proceed if no other peer responds.
     has_compared: bool,
-    /// Whether triggers and folding must also wait for the check to finish.
+    /// Whether triggers and the garbage collection of dead writers must wait for the check to
+    /// finish.
     is_required: bool,
 }
 
@@ -46,7 +47,7 @@ enum InboxCheckState {
     /// No frame was missed.
     Verified,
     Unverified,
-    /// Waiting for a probe to drain the inbox, after which the set of awake peers is known.
+    /// Waiting until the inbox backlog has been read, after which the set of awake peers is known.
     Draining(BarrierMark),
     /// No peer is known to be awake, so a request was broadcast at this time. Peers may have joined
     /// while this replica was disconnected.
@@ -92,8 +93,8 @@ impl InboxCheck {
         };
     }
 
-    /// Starts a check without which the replica neither folds nor fires triggers, because its state
-    /// may be far behind or lack a part of some change.
+    /// Starts a check that blocks triggers and the garbage collection of dead writers, because the
+    /// local state may be far behind or lack part of a change.
     pub fn require(&mut self) {
         self.invalidate();
         self.is_required = true;
@@ -106,7 +107,8 @@ impl InboxCheck {
 
     pub fn count(&mut self, bytes: usize) {
         self.received = self.received.saturating_add(bytes);
-        // A running check need not restart, since its probes are queued behind these frames.
+        // After this many bytes the inbox may have overflowed, so a new check is needed. A running
+        // check need not restart, since its responses are queued behind these frames.
         if self.received >= SAFE_BYTES && matches!(self.state, InboxCheckState::Verified | InboxCheckState::Unverified)
         {
             self.invalidate();
@@ -208,7 +210,8 @@ impl InboxCheck {
         CheckStep::Probe(*number, peers.keys().cloned().map(Route::One).collect())
     }
 
-    /// Handles a probe from a complete peer. Returns whether it is a response to the current check.
+    /// Handles a probe message from a peer that has finished bootstrapping. Returns whether it is a
+    /// response to the current check.
     pub fn take_response(&mut self, from: &str, number: u64, now: Timestamp) -> bool {
         let InboxCheckState::Querying { number: expected, peers, .. } = &mut self.state else { return false };
         let Some(peer) = peers.get_mut(from).filter(|_| number & !IS_VERIFIED == *expected | IS_RESPONSE) else {

@@ -38,8 +38,8 @@ impl<'a> FrameSender<'a> {
 pub enum DigestFreshness {
     /// The digest predates a freeze or is otherwise not comparable.
     Stale,
-    /// The digest was sent during a repair. It is ignored when a combiner is in use, since the
-    /// sender would not send a newer one soon.
+    /// The digest was sent during a repair, so it is about to change. It is ignored when one
+    /// replica (the combiner) broadcasts for all, since the sender would not send a newer one soon.
     Transient,
     Current,
 }

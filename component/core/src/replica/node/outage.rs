@@ -7,8 +7,8 @@ use crate::time::Timestamp;
 /// silently.
 const SILENCE_MS: u64 = 3_000;
 
-/// How long corrections wait after a long outage, so that the fold entries and idempotency records
-/// of peers arrive first.
+/// How long corrective writes wait after a long outage, so that the peers' garbage collection and
+/// idempotency records arrive first.
 const CATCH_UP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
@@ -17,7 +17,8 @@ pub struct BrokerOutage {
     published_at: Option<Timestamp>,
     /// When the current outage began, or `None` if the broker is reachable.
     began: Option<Timestamp>,
-    /// The end of the last outage that was long enough for peers to fold.
+    /// The end of the last outage that was long enough for peers to garbage-collect this replica's
+    /// writer id.
     long_ended: Option<Timestamp>,
     /// Whether a member ran an older version when this replica was last connected to the cluster.
     pub had_older_members: bool,
@@ -25,9 +26,11 @@ pub struct BrokerOutage {
 
 /// The state of recovery from past outages, as of a successful publish.
 pub enum Recovery {
-    /// An outage has just ended that was long enough for peers to fold.
+    /// An outage has just ended that was long enough for peers to garbage-collect this replica's
+    /// writer id.
     AfterLongOutage,
-    /// A long outage ended recently, so folding may still remove late writes.
+    /// A long outage ended recently, so garbage collection may still drop writes that reached the
+    /// peers late.
     CatchingUp,
     Complete,
 }

@@ -24,8 +24,8 @@ const ACCEPTED_MAX: usize = 1_024;
 /// fit in the smallest frame.
 const COUNTERS_MAX: usize = 2_000;
 
-/// The minimum time for which an offline id is used, so that a flapping connection does not create
-/// many ids.
+/// The minimum time for which a writer id created during a broker outage stays in use, so that a
+/// flapping connection does not create many ids.
 const OFFLINE_MIN_MS: u64 = 10_000;
 
 /// Inherited writer ids that this replica may use or pass on.
@@ -81,8 +81,8 @@ impl Node {
         *self.writer.id.insert(id)
     }
 
-    /// Generates a writer id that is newer than all ids being folded, even if the local clock is
-    /// behind.
+    /// Generates a writer id that is newer than all ids being garbage-collected, even if the local
+    /// clock is behind.
     pub fn fresh_writer(&self, turn: &mut Turn<'_>) -> WriterId {
         let id = WriterId::generate(turn.now.max(time_of_rank(self.store.fold_state().closed)), turn.chance);
         if self.has_older_members(turn.now) { id } else { id.with_generations() }

@@ -100,8 +100,9 @@ impl Node {
                 changed.push(write.changes() > changes);
             }
             if is_partial && once.is_some() && write.dropped_values().any(|(dot, ..)| dot.writer != write.writer()) {
-                // The replaced value may be newer than a first attempt whose idempotency record has
-                // not arrived yet.
+                // Reject the write while a repair is half applied. It may be a retry whose
+                // idempotency record has not arrived yet, and would then overwrite a value written
+                // after the first attempt.
                 return Err(RequestError::NotYet);
             }
             once.as_ref().map_or(Ok(()), |once| once.write_record(write, stamp, retention))?;
@@ -213,8 +214,8 @@ impl Node {
                 self.writer.former_totals.subtract(&cell, total);
                 self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
             } else if self.store.lacks_baseline(&cell, baseline) {
-                // Write the same baseline as the deleting replica would, so that the amount is
-                // subtracted only once.
+                // Record the deleted amount in the same entry (a baseline) that the deleting
+                // replica would write, so that it is subtracted only once.
                 self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
             }
         }

@@ -6,8 +6,8 @@ use crate::replica::node::Node;
 use crate::replica::node::members::FrameSender;
 use crate::time::{Timestamp, Turn};
 
-/// The time allowed for a write to reach the combiner and be broadcast, in addition to the
-/// combiner's interval.
+/// The time allowed for a write to be relayed by the combiner (the replica that merges all deltas
+/// into one broadcast), in addition to its batching interval.
 const SHARE_MS: u32 = 5_000;
 
 pub fn with_peer(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
@@ -35,8 +35,8 @@ pub fn with_combiner(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'
         node.include(from, root);
         return node.repair.agree(from, complete, turn.now);
     }
-    // A combiner does not compare digests, so only a repair request shows it that it is missing
-    // writes.
+    // The sender is the combiner, which merges and relays all deltas but never compares digests.
+    // Mark it, so that it gets the repair request from which it learns of missing writes.
     node.members.mark_combiner(from);
     let round_trip_ms = node.config.combine_ms + SHARE_MS;
     if node.recent_roots.matches_without_own_writes(root, Timestamp(turn.now.0.saturating_sub(round_trip_ms.into()))) {
