@@ -81,7 +81,7 @@ impl HttpAction {
 
     fn redirect(&mut self, location: &str, hosts: &TriggerHosts) -> Result<(), String> {
         if self.redirects == REDIRECTS_MAX {
-            return Err(format!("{REDIRECTS_MAX} were followed already"));
+            return Err(format!("the limit of {REDIRECTS_MAX} redirects was reached"));
         }
         let next = self.url.follow(location)?;
         hosts.check(&next)?;

@@ -64,7 +64,11 @@ impl Url {
             [b'?', ..] => format!("{}{path}{location}", self.origin()),
             _ => format!("{}{}{location}", self.origin(), path.trim_end_matches(|letter| letter != '/')),
         })?;
-        if self.is_secure && !next.is_secure { Err("it leads from https to http".into()) } else { Ok(next) }
+        if self.is_secure && !next.is_secure {
+            Err("the new location leads from https to http".into())
+        } else {
+            Ok(next)
+        }
     }
 
     /// Returns the path without the query string.

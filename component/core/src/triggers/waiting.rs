@@ -92,7 +92,8 @@ impl WaitingTriggers {
         for group in changed.iter().map(|subject| &self.groups[subject]) {
             let ascending = group.by_threshold.iter().map(|(_, name)| name);
             reached.extend(ascending.clone().take_while(is_reached).cloned());
-            // A minimum decreases, so it reaches the highest thresholds first.
+            // Also scan from the highest threshold down, for values that only decrease, such as a
+            // min register.
             reached.extend(ascending.rev().take_while(is_reached).cloned());
             reached.extend(group.others.iter().filter(is_reached).cloned());
         }

@@ -379,12 +379,13 @@ fn read_interval(reader: &mut ByteReader<'_>, least: u64) -> Result<(u64, u64), 
 /// The flag in the key type byte for a cell with expiry entries. Types with fields encode their
 /// leaf type separately instead.
 const EXPIRY: u8 = 0x80;
-/// The flag in the key type byte for a cell with counter baselines.
+/// The flag in the key type byte for a cell with counter baselines, which record the amounts that
+/// deletions subtract.
 const BASELINE: u8 = 0x40;
 /// The flags in the key type byte for a cell with entries that cancel retried increments.
 const REPEAT: u8 = EXPIRY | BASELINE;
 
-/// The flag in the key type byte for a cell with fold entries.
+/// The flag in the key type byte for a cell with records of garbage-collected writers (folding).
 const FOLD: u8 = 0x20;
 
 /// The marker byte that precedes a nonzero cell generation. No data type has this number.

@@ -22,7 +22,7 @@ const PREFIX_BYTES: usize = PREFIX_BITS as usize / 8;
 /// The size of a full writer id's random part in bytes.
 const FULL_BYTES: usize = 12;
 
-/// A prefix of a writer id: its era and its first 24 random bits.
+/// A prefix of a writer id: its era (the hour of its creation) and its first 24 random bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriterPrefix(pub u64);
 
@@ -118,7 +118,8 @@ impl CompactDelta {
         (is_verified && is_in_order).then_some(Chunk { cells: self.cells, parts })
     }
 
-    /// Appends the canonical encoding for a frame of the given era.
+    /// Appends the canonical encoding. Writer ids are encoded relative to `era`, the hour in which
+    /// the frame is sent.
     pub fn write(&self, era: Era, out: &mut ByteWriter) {
         let (mut names, mut spans, mut cells) = (ByteWriter::new(), ByteWriter::new(), ByteWriter::new());
         let (mut numbers, mut lengths) = (CellRuns::default(), ByteWriter::new());
@@ -254,8 +255,8 @@ pub fn writers_checksum(writers: impl Iterator<Item = WriterId>) -> u32 {
     (all.0[0] ^ all.0[1]) as u32
 }
 
-/// Encodes a writer as a tag followed by its random bits. The tag is twice the distance from the
-/// frame's era to the writer's, plus one for a full id.
+/// Encodes a writer as a tag followed by its random bits. The tag is twice the writer's age in eras
+/// (hours) relative to the frame, plus one for a full id.
 fn write_name(out: &mut ByteWriter, era: Era, name: WriterRef) {
     let tag = |of: Era, is_full: bool| u64::from(era.0.wrapping_sub(of.0)) << 1 | u64::from(is_full);
     match name {

@@ -10,22 +10,26 @@ pub struct Formats(u8);
 
 /// The maximum length of a host string in bytes, including the suffix.
 const HOST_MAX_BYTES: usize = 32;
-/// A second suffix that marks a replica that has disabled folding. Older versions parse only this
-/// suffix, and read it as the last format without folding.
+/// A second suffix that marks a replica that has disabled folding (garbage collection of dead
+/// writers). Older versions parse only this suffix, and read it as format 3, which predates
+/// folding.
 const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
     /// Adds expiry entries and write-once registers.
     pub const WITH_EXPIRY: Self = Self(1);
-    /// Adds counter baselines and the `dayfly-observed` header, which earlier versions ignore.
+    /// Adds the `dayfly-observed` header, which earlier versions ignore, and counter baselines
+    /// (records of deleted amounts).
     pub const WITH_OBSERVED: Self = Self(2);
     /// Adds the `idempotency-key` header and the entries that cancel a retried increment.
     pub const WITH_IDEMPOTENCY: Self = Self(3);
-    /// Adds folding, writer id handovers and abridged session tokens.
+    /// Adds garbage collection of dead writers, transfers of writer ids and shortened session
+    /// tokens.
     pub const WITH_FOLDING: Self = Self(4);
     /// Adds views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
     pub const WITH_PROGRAMS: Self = Self(5);
-    /// Adds TTLs with spans, covers and generation cells, and scoped idempotency keys.
+    /// Adds the TTL encoding that separates an item's successive lifetimes (generations), and
+    /// idempotency keys scoped to an access token's subject.
     pub const WITH_GENERATIONS: Self = Self(6);
     /// The format of this build.
     pub const OWN: Self = Self::WITH_GENERATIONS;
@@ -37,7 +41,8 @@ impl Formats {
         if tagged.len() <= HOST_MAX_BYTES { tagged } else { host.to_owned() }
     }
 
-    /// Returns whether the replica with this host string supports folding and has not disabled it.
+    /// Returns whether the replica with this host string supports the garbage collection of dead
+    /// writers and has not disabled it.
     pub fn allows_folding(tagged: &str) -> bool {
         Self::split_suffix(tagged).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
     }

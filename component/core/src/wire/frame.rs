@@ -69,11 +69,13 @@ pub enum FrameBody {
     RepairResponse(RepairResponse),
     /// A list of members, for a bootstrapping replica or an overlay neighbour.
     Members(Roster),
-    /// A possibly empty delta for the combiner to broadcast.
+    /// A possibly empty delta for the combiner, the replica that merges all deltas into one
+    /// broadcast.
     Share(Chunk),
-    /// The combiner's broadcast of the shares from one interval.
+    /// The merged broadcast of all deltas that the combiner replica received in one interval.
     Combined(Combined),
-    /// A request for the combiner to write a snapshot to the broker log.
+    /// A request to write a snapshot to the broker log, sent to the replica that currently merges
+    /// deltas (the combiner).
     SnapshotDue,
     /// A frame for an overlay neighbour. Versions without overlays drop it as malformed.
     Link(OverlayDelta),
@@ -84,7 +86,8 @@ pub enum FrameBody {
     Probe(u64),
     /// Transfers a writer id to the recipient.
     Handover(Handover),
-    /// A broadcast of counter leases. Receivers ignore the digest in its header.
+    /// A broadcast of leases, which reserve amounts of bounded counters. Receivers ignore the
+    /// digest in its header.
     Lease(Chunk),
     /// Requests that the recipient, which the broker picks, fire the trigger with this name and id.
     Fire(String, u64),
@@ -111,7 +114,7 @@ impl FrameBody {
     }
 }
 
-/// The join of several shares, with the updated member records of their senders.
+/// The join of several replicas' deltas, with the updated member records of their senders.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Combined {
     /// The members whose records have changed.
@@ -325,7 +328,8 @@ impl Combined {
         !self.packed.is_empty() || !self.chunk.is_empty()
     }
 
-    /// Appends the whole body for a frame of the given era.
+    /// Appends the whole body. Writer ids are encoded relative to `era`, the hour in which the
+    /// frame is sent.
     pub fn write(&self, era: Era, out: &mut ByteWriter) {
         self.write_head(out);
         self.write_chunk(era, out);

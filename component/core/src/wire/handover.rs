@@ -16,8 +16,8 @@ pub struct Handover {
     pub number: u64,
     /// The last dot created under the id.
     pub last: Dot,
-    /// The hashes of the counters in which the writer has or had a total. Starting a new total in
-    /// one of them requires a restart marker.
+    /// The hashes of the counters that the writer has incremented. If the recipient starts one of
+    /// these from zero again, it must mark the restart.
     pub counters: BTreeSet<u32>,
 }
 

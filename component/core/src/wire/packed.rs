@@ -21,14 +21,14 @@ use crate::wire::chunk::{Chunk, ChunkPart, read_cell, write_cell};
 pub struct PackedCounters {
     /// The counter cells that the totals refer to, at most [`CELLS_MAX`].
     pub cells: Vec<Cell>,
-    /// The totals, grouped by the era and prefix length of their writers.
+    /// The totals, grouped by the era (creation hour) and prefix length of their writer ids.
     pub groups: Vec<PackedGroup>,
 }
 
-/// The totals of writers that share an era and a prefix length.
+/// The counter totals of writers whose ids share an era (creation hour) and a prefix length.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackedGroup {
-    /// The era of all writers in the group.
+    /// The hour in which all writer ids in the group were created.
     pub era: Era,
     /// The length of each writer prefix in bits, from 1 to 32.
     pub prefix_bits: u8,

@@ -18,7 +18,7 @@ pub struct MemberRecord {
     pub left: bool,
     /// The end of the replica's awake period.
     pub awake_until: Timestamp,
-    /// The kind of host, with the member format as a suffix.
+    /// The kind of host, with the replica's feature version as a suffix, as in `native+6`.
     pub host: Rc<str>,
     /// The region in which the replica runs.
     pub region: Rc<str>,
@@ -27,7 +27,8 @@ pub struct MemberRecord {
 }
 
 impl MemberRecord {
-    /// Appends the encoding of the record for a frame of the given era.
+    /// Appends the encoding of the record. Times are relative to `era`, the hour in which the frame
+    /// is sent.
     pub fn write(&self, era: Era, out: &mut ByteWriter) {
         out.text(&self.name);
         out.number(zigzag_diff(era.start().0, self.incarnation));
@@ -71,7 +72,7 @@ pub struct Member<'a> {
     pub awake_until: Timestamp,
     /// Whether the member had finished bootstrapping, as last reported.
     pub complete: bool,
-    /// The kind of host, with the member format as a suffix.
+    /// The kind of host, with the member's feature version as a suffix, as in `native+6`.
     pub host: &'a str,
     /// The region in which the member runs.
     pub region: &'a str,

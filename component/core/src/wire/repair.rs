@@ -14,8 +14,8 @@ use crate::wire::short_dots::{ShortDotLayout, ShortDots};
 /// The offset added to the send time in a repair request. Older versions treat that time as a
 /// deadline on their own clock, so adding a day makes them respond despite any skew.
 pub const REQUEST_AHEAD_MS: u64 = 24 * 3_600_000;
-/// Older versions set the time at most 16 s ahead. A time within this distance of now is taken to
-/// come from one, and does not reveal the sender's clock.
+/// Older versions set a request's `until_ms` at most 16 s ahead. A value within this distance of
+/// now is assumed to come from such a version, and is not used to measure clock skew.
 const LEGACY_AHEAD_MAX_MS: u64 = 600_000;
 
 /// A repair request. The responder keeps no state for it.
@@ -80,7 +80,8 @@ pub struct RepairResponse {
     pub covers: DotRange,
     /// Whether this is the last piece. Ranges that were not covered must be requested again.
     pub last: bool,
-    /// Whether the sketch was too small for the difference: a description is needed.
+    /// Whether the difference was too large to decode from the sketch, so the requester must send
+    /// an exact description of its state.
     pub undecoded: bool,
     /// The number of live entries in the responder's store, used to show progress.
     pub entries: u64,
@@ -137,8 +138,8 @@ impl RepairRequest {
     pub fn clock_ahead_ms(&self, now: Timestamp, formats: Formats) -> Option<i64> {
         let until = Timestamp(self.until_ms);
         let is_near = until.since_ms(now).max(now.since_ms(until)) <= LEGACY_AHEAD_MAX_MS;
-        // Check the format too: a newer sender whose clock is a day behind also sends a time close
-        // to now.
+        // An `until_ms` close to now suggests an old sender, but a current sender whose clock is a
+        // day behind produces the same value. The sender's format distinguishes the two.
         if is_near && formats < Formats::WITH_EXPIRY {
             return None;
         }

@@ -40,8 +40,8 @@ impl<'a> EncodedWrites<'a> {
         Self::begin(cells, RemainingParts::Chunk(parts), count)
     }
 
-    /// Validates a [`crate::wire::compact::Compact`] in the rest of `reader`. Fails if any writer
-    /// id is abbreviated.
+    /// Validates an encoded `CompactDelta` in the rest of `reader`. Fails if any writer id is
+    /// abbreviated.
     pub fn of_compact(era: Era, reader: &mut ByteReader<'a>) -> Result<Self, CodecError> {
         let (cells, parts) = CompactPartReader::of(era, reader)?;
         let count = parts.count();
