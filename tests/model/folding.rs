@@ -15,8 +15,9 @@ use stateright::{Checker, HasDiscoveries, Model, Property};
 /// A bit set of dots or of replicas.
 type Set = u8;
 
-/// The dots of the three writers' totals, oldest first. The higher bits are the dots of the two
-/// folding replicas' sums, and of the entry that retires the first writer.
+/// The dots of the three dead writers' counter entries, oldest first. `SUMS` are the dots of the
+/// sums with which two replicas replace those entries. `RETIREMENT` is the dot of the entry that
+/// makes replicas forget the oldest writer.
 const TOTALS: Set = 0b111;
 const SUMS: [Set; 2] = [1 << 3, 1 << 4];
 const RETIREMENT: Set = 1 << 5;
@@ -45,7 +46,8 @@ struct ModelProposal {
     writers: Set,
     /// The dots of `writers` that the proposer has seen.
     seen: Set,
-    /// The replicas that have checked the proposal and not withdrawn it.
+    /// The replicas that have checked this proposal to garbage-collect `writers`, and have not
+    /// withdrawn it.
     agreed: Set,
 }
 
@@ -60,14 +62,16 @@ enum ModelConnectivity {
 struct FoldingModelState {
     replicas: [ModelChunk; 3],
     third: ModelConnectivity,
-    /// The proposal to fold the two oldest writers, and the proposal to fold all three.
+    /// The proposal to garbage-collect the two oldest writers, and the proposal to garbage-collect
+    /// all three.
     proposals: [Option<ModelProposal>; 2],
     sums: [ModelSum; 2],
     /// Frames in the network, indexed by the constants below. An empty frame has not been sent yet.
     frames: [ModelChunk; 6],
 }
 
-/// Index in `frames` of the second writer's delayed total. Indexes 0 and 1 hold the two folds.
+/// Index in `frames` of the delayed counter entry of the second dead writer. Indexes 0 and 1 hold
+/// the frames in which replicas 0 and 1 publish their sums.
 const LATE_TOTAL: usize = 2;
 const DELETION: usize = 3;
 const RETIRING: usize = 4;
@@ -79,7 +83,8 @@ enum FoldingModelAction {
         at: usize,
         frame: usize,
     },
-    /// The replica creates a proposal, agrees with it, or withdraws it.
+    /// The replica proposes to garbage-collect some writers, agrees with such a proposal, or
+    /// withdraws it.
     CheckProposal {
         at: usize,
         proposal: usize,
@@ -140,7 +145,8 @@ impl ProtocolVariant {
     }
 }
 
-/// Returns the dots of `writers` that the replica has seen. A retired writer's dot counts as seen.
+/// Returns the dots of `writers` that the replica has seen. The dot of a garbage-collected writer
+/// counts as seen, although it has left the causal context.
 fn seen_of(replica: ModelChunk, writers: Set) -> Set {
     (replica.seen | Set::from(replica.live & RETIREMENT != 0)) & writers
 }
@@ -203,7 +209,8 @@ impl Model for ProtocolVariant {
                 self.write(&mut state, at, at, replaced, SUMS[at] | anchor)?;
             }
             FoldingModelAction::Retire => {
-                // A replica that still has a live entry of this writer would withdraw the proposal.
+                // Forget the oldest writer only if no replica still has its entry live. In the real
+                // protocol, such a replica would withdraw the proposal to forget it.
                 before.replicas.iter().all(|replica| replica.live & 1 == 0).then_some(())?;
                 self.write(&mut state, 0, RETIRING, 0, RETIREMENT)?;
             }

@@ -193,8 +193,9 @@ fn kind(bytes: &[u8]) -> (usize, usize) {
     }
 }
 
-/// Re-encodes the deltas in `frames` as the frame kinds of large clusters: shares, combined frames
-/// and overlay deltas.
+/// Re-encodes the deltas in `frames` as the frame kinds that only large clusters use: deltas sent
+/// to a merging replica (`Share`), its merged broadcasts (`Combined`), and deltas sent between
+/// neighbours (`Link`).
 fn combining_frames(frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
     use dayfly_core::compact::CompactDelta;
     use dayfly_core::frame::{Combined, FrameBody, OverlayDelta};
@@ -354,7 +355,8 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
         members.text("m");
         (0..2).for_each(|_| members.number(0));
     }
-    // A combined frame without members, whose packed counter delta uses two bits per writer.
+    // Craft the densest possible `Combined` frame (a merged broadcast): no member records, and
+    // counter updates packed into two bits per writer.
     let mut counts = ByteWriter::new();
     counts.number(0);
     counts.byte(32);
@@ -665,7 +667,8 @@ mod temporary_memory {
         let (bytes, _) = temporary_bytes_of(|| replica.call(NOW_MS, |replica, turn| replica.receive(&frames, turn)));
         known.join(&counter_state(COUNT as u64, 2));
         assert_eq!(replica.replica.store().root(), known.root());
-        // The budget covers each writer's decoded total and its resolved id.
+        // Allow 17 bytes per writer, because the receiver temporarily holds each writer's decoded
+        // counter value and the result of looking up its abbreviated id.
         assert!(bytes <= 17 * COUNT, "{bytes} bytes");
     }
 
@@ -734,7 +737,9 @@ mod temporary_memory {
         check_bootstrap(1, [25, 6]);
     }
 
-    /// The limit is higher here because removals are buffered until all pieces have arrived.
+    /// Nine increments per writer leave eight removed dots each. The bootstrapping replica buffers
+    /// removals until the whole state has arrived, so its limit is higher than with live entries
+    /// only.
     #[test]
     fn bootstrap_with_removed_entries() {
         check_bootstrap(9, [25, 140]);

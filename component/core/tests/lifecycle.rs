@@ -1,5 +1,6 @@
 //! Tests of a replica's lifecycle: rejoining after a graceful shutdown, replaying stored frames,
-//! bootstrap, instance recycling, mixed versions and sealed frames.
+//! bootstrap, moving the state to a fresh instance (recycling), mixed versions and encrypted
+//! frames.
 
 mod stepped;
 
@@ -42,7 +43,8 @@ fn new_features_are_rejected_while_old_member_exists() {
     let mut earlier = SteppedReplica::start("old", 32, 2);
     let mut announcement =
         earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
-    // Imitate the first release, whose frames have no member format suffix after the host name.
+    // Make the frame look like one from the first release, by removing the `+6` after the host
+    // name. That suffix announces which features the sender can decode.
     let host = announcement.windows(9).position(|part| part == b"\x08native+6").expect("the frame names its host");
     announcement.splice(host..host + 9, *b"\x06native");
     subject.call(1, |replica, turn| replica.receive(&[announcement], turn));
@@ -68,7 +70,8 @@ fn new_features_are_rejected_while_old_member_exists() {
         200,
         "other writes still work"
     );
-    // The old member is upgraded and wakes under the same name.
+    // Simulate upgrading the old member: it announces itself again with an unmodified frame, so the
+    // write with a TTL must now be accepted.
     let woken = earlier.call(5, |replica, turn| replica.wake(Timestamp(BEGIN + 20_000), turn));
     subject.call(6, |replica, turn| replica.receive(&bodies(&woken), turn));
     assert_eq!(subject.request(7, "POST", "/v1/data/orset/k", with_ttl).status, 200);
@@ -122,8 +125,8 @@ fn replaying_stored_frames_restores_state() {
     }
 }
 
-/// Every replica increments the counter, and the first one combines the deltas. Delivers the
-/// combined frame to all replicas, including the combiner, and returns it.
+/// Increments the counter at every replica. `all[0]` acts as the combiner, which merges their
+/// deltas into one broadcast frame. Delivers that frame to all replicas and returns it.
 fn increment_and_combine(at: u64, all: &mut [SteppedReplica]) -> Vec<u8> {
     let written =
         all.iter_mut().map(|stepped| stepped.request(at, "POST", "/v1/data/gcounter/k", r#"{"increment":1}"#));
@@ -144,7 +147,8 @@ fn totals_of_unknown_writers_apply_after_repair() {
     for stepped in known.iter_mut().chain([&mut behind]) {
         stepped.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn));
     }
-    // `behind` misses the first combined frame, which introduces the writers.
+    // Withhold the first merged broadcast from `behind`. Only that frame has the full writer ids,
+    // so `behind` cannot decode the abbreviated ids in the next one and must request a repair.
     increment_and_combine(1_000, &mut known);
     let second = increment_and_combine(2_000, &mut known);
     behind.call(2_200, |replica, turn| replica.receive(&[second], turn));
@@ -228,7 +232,8 @@ fn recycled_instance_keeps_identity_and_state() {
     );
     let again = subject.request(7, "POST", "/v1/data/gcounter/k", r#"{"increment":3}"#);
     assert!(again.after.expect("a write names its frame").0 > receipt.id.0 + first - 1, "frame ids are not reused");
-    // The recycled replica keeps its writer id instead of creating a new one.
+    // The replica wrote both before and after moving to a fresh instance. A single writer in the
+    // store proves that it kept its writer id.
     assert_eq!(subject.replica.store().writer_count(), 1);
     assert_eq!(String::from_utf8_lossy(&again.body), r#"{"key":"k","type":"gcounter","value":5}"#);
 }
@@ -241,7 +246,8 @@ fn recycled_instance_resumes_pending_repair() {
         .map(|stepped| bodies(&stepped.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn))));
     subject.call(1, |replica, turn| replica.receive(&woken[0], turn));
     peer.call(1, |replica, turn| replica.receive(&woken[1], turn));
-    // The frame with the first write is lost.
+    // Make two writes at `peer` but deliver only the second, so that `subject` sees a gap and
+    // schedules a repair.
     let [_lost, second] = ["a", "b"].map(|element| {
         let written = peer.request(2, "POST", "/v1/data/gset/k", &format!(r#"{{"add":["{element}"]}}"#));
         let id = written.after.expect("a write names its frame");

@@ -80,8 +80,8 @@ impl BulkSet {
 }
 
 impl SimCluster<'_> {
-    /// Starts a founding replica preloaded with `set`, without waking it. Disables the oracle,
-    /// which does not scale to this many entries.
+    /// Starts a replica preloaded with `set` that does not bootstrap from peers, without waking it.
+    /// Disables the oracle, which does not scale to this many entries.
     pub fn start_preloaded(
         &mut self,
         name: &str,
@@ -111,7 +111,8 @@ pub enum DivergenceKind {
 /// Runs repair between two replicas whose copies of `set` differ in `differences` scattered
 /// entries. Returns the repair traffic.
 pub fn reconcile(set: BulkSet, kind: DivergenceKind, differences: u64) -> Result<RepairTraffic> {
-    // Keep folding enabled, as by default. Disabling it would add a flag to every frame.
+    // Keep garbage collection of dead writers (`folds`) enabled, as by default. Disabling it would
+    // add a flag to every frame and distort the byte counts.
     let mut cluster = SimCluster::new(1, SimPlan { folds: true, ..SimPlan::fault_free() }, &CoreFactory);
     let none = BTreeSet::new();
     let half = differences / 2;

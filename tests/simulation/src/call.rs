@@ -121,7 +121,8 @@ impl SimCluster<'_> {
         Ok(effects)
     }
 
-    /// Ends a node's awake period and stops it from consuming the `combiner` queue.
+    /// Ends a node's awake period. The node also stops consuming the `combiner` queue, so that
+    /// another replica takes over merging the cluster's deltas.
     pub fn suspend(&mut self, id: SimNodeId) -> Result<()> {
         self.log(|| format!("{} is suspended", self.node(id).name));
         let effects = self.call(id, "suspend", |instance, now| instance.suspend(now))?;
@@ -143,7 +144,8 @@ impl SimCluster<'_> {
         self.apply_effects(id, &effects)
     }
 
-    /// Sets a node's overlay neighbours. Fails if the replica rejects them.
+    /// Sets the peers to which a node sends deltas directly instead of broadcasting (its overlay
+    /// neighbours). Fails if the replica rejects them.
     pub fn set_neighbours(&mut self, id: SimNodeId, names: &[String], interval_ms: u32) -> Result<()> {
         self.log(|| format!("{} gets the neighbours {names:?}", self.node(id).name));
         let set = self.call(id, "set-neighbours", |instance, now| instance.set_neighbours(now, names, interval_ms))?;

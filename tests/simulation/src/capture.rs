@@ -68,10 +68,11 @@ impl SimCluster<'_> {
                 FrameBody::Share(chunk) => !(is_written && chunk.is_empty()),
                 FrameBody::Combined(combined) => !is_written || combined.has_writes(),
                 FrameBody::Delta(_) => published.route != Route::Log,
-                // Overlay members send empty frames as heartbeats.
+                // Replicas that send deltas to neighbours (an overlay) use empty frames as
+                // heartbeats, so count only frames with data.
                 FrameBody::Link(link) => !link.chunk.is_empty(),
-                // A late heartbeat makes the overlay rebuild its tree, and re-attached nodes are
-                // sent the member list.
+                // Ignore member lists if replicas send along a tree of neighbours (an overlay): a
+                // late heartbeat rebuilds the tree, which resends the list even in an idle cluster.
                 FrameBody::Members(_) => self.plan.overlay_ms.is_none(),
                 FrameBody::Wake
                 | FrameBody::RepairRequest(_)

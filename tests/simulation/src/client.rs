@@ -233,9 +233,10 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Returns whether the run has no lost or reordered frames, kills, checkpoints or combiners.
-    /// Only then is a replica sure to learn a write's removals together with its dot. Otherwise the
-    /// dot can arrive first, in a later write that removed it or in a repair response.
+    /// Returns whether the run has no lost or reordered frames, kills, checkpoints or merged
+    /// broadcasts. Only then is a replica sure to learn a write's removals together with its dot.
+    /// Otherwise the dot can arrive first, in a later write that removed it or in a repair
+    /// response.
     fn has_causal_delivery(&self) -> bool {
         let plan = &self.plan;
         let is_orderly = plan.loss == 0 && plan.lateness == 0 && plan.failure == 0 && self.broker.counts().dropped == 0;
@@ -246,7 +247,8 @@ impl SimCluster<'_> {
         let response = self.query(id, &Request { query: "limit=1000".into(), ..get_request("/v1/keys") })?;
         let Some(oracle) = &self.oracle else { return Ok(()) };
         let view = oracle.view(id.0);
-        // A deleted counter that has only a baseline entry left is not listed.
+        // Skip keys without a value. A deleted counter can leave a bookkeeping entry (a baseline)
+        // behind, but must not be listed.
         let cells = view.cells().filter(|cell| view.read(&cell.name, cell.key_type).is_some());
         let mut keys: Vec<(String, &str)> = cells.map(|cell| (cell.name.to_string(), cell.key_type.name())).collect();
         keys.sort_by_key(|(name, data_type)| (name.clone(), DataType::from_name(data_type)));

@@ -23,7 +23,8 @@ pub type SimMessage = dayfly_host::memory_broker::QueuedMessage<Rc<[u8]>>;
 /// An event in the simulation's queue, scheduled for a point in virtual time.
 #[derive(Debug)]
 pub enum SimEvent {
-    /// A message arrives in an inbox or in the `anyone` queue.
+    /// A message arrives in a replica's inbox, or in the shared `anyone` queue, from which any one
+    /// replica consumes it.
     Arrive(dayfly_host::memory_broker::Route<String>, SimMessage),
     /// The host consumes messages from the node's queues.
     Poll(SimNodeId),
@@ -53,7 +54,7 @@ pub enum SimEvent {
 pub struct FrameInTransit<'a> {
     /// The sending node.
     pub from: SimNodeId,
-    /// The name of the destination inbox, or `None` for the `anyone` queue.
+    /// The name of the destination inbox, or `None` for the `anyone` queue that all replicas share.
     pub to: Option<&'a str>,
     /// The encoded frame.
     pub body: &'a [u8],
@@ -92,8 +93,8 @@ pub struct SimCluster<'m> {
     pub rng: SimRng,
     /// The simulated clients and their sessions.
     pub client: SimClients,
-    /// Checks each call against the reference model. `None` in runs that the model cannot follow,
-    /// such as runs with folding or with replicas whose store is not accessible.
+    /// Checks each call against the reference model. `None` if the model cannot follow the run,
+    /// because dead writers are garbage-collected or the replicas' stores are not accessible.
     pub oracle: Option<SimOracle>,
     /// A hash of all calls so far, used to check determinism.
     pub trace: RunTrace,
@@ -112,8 +113,8 @@ pub struct SimCluster<'m> {
     /// Whether the next broadcast frame also appends filler to the broker log, to trigger a
     /// snapshot.
     pub(super) should_pad_log: bool,
-    /// Number of writes before the last cluster-wide kill that lost no confirmed write. The
-    /// confirmed ones among them must be in the final state.
+    /// Length of the write history when all nodes were last killed at once without losing a
+    /// confirmed write. Every confirmed write before this index must be in the final state.
     pub(super) writes_before_outage: usize,
     /// Number of times all nodes were killed at once.
     pub outages: u64,
@@ -240,8 +241,8 @@ impl<'m> SimCluster<'m> {
     fn handle_event(&mut self, event: SimEvent) -> Result<()> {
         match event {
             SimEvent::Arrive(to, message) => {
-                // Ignore the outcome: a queue that rejects the message is just another way to lose
-                // it.
+                // Ignore the publish outcome: if the queue rejects the message, that simulates one
+                // more lost frame.
                 self.broker.publish(&to, &message, self.time(), |_| 1);
                 self.schedule_polls();
             }
@@ -281,7 +282,8 @@ impl<'m> SimCluster<'m> {
         without_ttl.map(|message| message.body.clone()).collect()
     }
 
-    /// Returns the frames in the `combiner` queue, including delivered but unacknowledged ones.
+    /// Returns the deltas queued for the combiner (the replica that merges them into one
+    /// broadcast), including delivered but unacknowledged ones.
     pub fn pending_shares(&self) -> impl Iterator<Item = &Rc<[u8]>> + '_ {
         let (waiting, taken) = (self.broker.waiting(Source::Combiner), self.broker.taken(Source::Combiner));
         waiting.chain(taken).map(|message| &message.body)

@@ -60,7 +60,8 @@ impl SimCluster<'_> {
         self.with_oracle(id, |oracle, context| oracle.finish_call(context, effects))?;
         let node = &mut self.nodes[id.0];
         if effects.started_anew {
-            // The old connection closed during the long freeze, so its unsent frames are lost.
+            // The replica reset itself after a very long freeze. A real host's broker connection
+            // would have closed meanwhile, so drop the frames that it had not sent.
             node.outgoing.clear();
             let key = (node.name.clone(), node.instance.incarnation());
             let last = self.announced.iter().filter(|((name, _), _)| *name == key.0).filter_map(|(_, at)| at.last());
@@ -164,7 +165,8 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Acknowledges the node's messages from the `combiner` queue up to number `done_with`.
+    /// Acknowledges to the broker the deltas that this node took from the `combiner` queue for
+    /// merging, up to its `done_with`-th received frame.
     fn acknowledge(&mut self, id: SimNodeId, done_with: u64) -> Result<()> {
         let now = self.time();
         let node = &mut self.nodes[id.0];
@@ -203,7 +205,8 @@ impl SimCluster<'_> {
         self.schedule_polls();
     }
 
-    /// Starts or stops the node's consumer on the `combiner` queue.
+    /// Starts or stops the node's consumer on the `combiner` queue, whose active consumer merges
+    /// all deltas into one broadcast.
     pub(super) fn set_combining(&mut self, id: SimNodeId, combines: bool) {
         self.broker.serve(&self.nodes[id.0].name, Source::Combiner, combines, self.time());
         self.schedule_polls();
@@ -292,8 +295,9 @@ impl SimCluster<'_> {
                 Route::Combiner => dayfly_host::memory_broker::Route::Combiner,
                 Route::Log => dayfly_host::memory_broker::Route::Log,
             };
-            // The `combiner` queue receives messages immediately and never loses them. Messages for
-            // other queues go through `transmit`, which may delay or lose them.
+            // Deltas sent for merging (shares) enter the `combiner` queue immediately and are never
+            // lost, though they may be duplicated. Messages for other queues go through `transmit`,
+            // which may delay or lose them.
             let is_share = frame.route == Route::Combiner;
             let shares = usize::from(is_share) + usize::from(is_share && self.happens(self.plan.duplication));
             let mut in_transit = Vec::new();
@@ -318,16 +322,17 @@ impl SimCluster<'_> {
         self.schedule(after_ms, SimEvent::PublishOutcome(id, receipt));
     }
 
-    /// Records the frame's log mark and returns the body to deliver. If padding was requested,
-    /// appends filler to the broker log and adds its size to the frame's mark.
+    /// Records the frame's log mark (the last snapshot and the bytes logged since), and returns the
+    /// body to deliver. If padding was requested, appends filler to the broker log and adds its
+    /// size to the mark.
     fn track_log_mark(&mut self, route: &Route, body: Rc<[u8]>) -> Rc<[u8]> {
         let log_bytes = self.broker.bounds.log_bytes;
         if log_bytes == 0 {
             return body;
         }
         let mut frame = decoded(&body, &self.plan.config.cluster);
-        // Only pad a frame that refers to the latest snapshot. Replicas would ignore a mark with an
-        // older snapshot, and not notice that the log has grown.
+        // Report the filler only in a frame that refers to the latest snapshot. Replicas ignore a
+        // log size that is counted from an older snapshot, so they would not notice the growth.
         let has_latest_snapshot = frame.log.snapshot >= self.log_mark.snapshot;
         if *route == Route::Everyone && has_latest_snapshot && std::mem::take(&mut self.should_pad_log) {
             self.broker.log.push(vec![0; FILLER_BYTES].into(), log_bytes);

@@ -13,8 +13,8 @@ use super::model::ExpectedState;
 use super::node::{SimNodeId, SimNodePhase};
 use super::oracle::resolve_overlay_delta;
 
-/// Time limit in milliseconds for all replicas to become complete, converged and quiet after the
-/// faults stop.
+/// Time limit in milliseconds, after the faults stop, for all replicas to finish bootstrapping,
+/// converge and have no pending work.
 pub const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 /// How long the converged cluster is observed to check that it sends no more frames.
 const SILENCE_MS: u64 = 60_000;
@@ -26,7 +26,8 @@ const FINAL_AWAKE_MS: u64 = 3_000_000;
 /// Statistics of a successful run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunStats {
-    /// Milliseconds from the end of the faults until all replicas were converged and quiet.
+    /// Milliseconds from the end of the faults until all replicas had converged and had no pending
+    /// work.
     pub convergence_ms: u64,
     /// Number of frames sent while converging.
     pub convergence_frames: u64,
@@ -40,23 +41,28 @@ pub struct RunStats {
     pub lost: usize,
     /// Number of writes that survived only partially.
     pub torn: usize,
-    /// Number of final reads that differ from the history, in runs that may load outdated
-    /// checkpoint parts.
+    /// Number of final reads that differed from the value computed from the write history. This is
+    /// tolerated only in runs that may load outdated checkpoint parts.
     pub holes: u64,
-    /// Number of writes reapplied after a freeze longer than the retention.
+    /// Number of unconfirmed writes that replicas applied again after a long freeze made them
+    /// discard their state.
     pub reapplied: u64,
-    /// Number of baselines in which a writer subtracted its own total after another replica deleted
-    /// it.
+    /// Number of baselines (entries that subtract a deleted counter amount) written by the writer
+    /// whose amount another replica had deleted.
     pub own_baselines: u64,
-    /// Number of baselines in which the deleting replica subtracted another writer's total.
+    /// Number of baselines (entries that subtract a deleted counter amount) written by the deleting
+    /// replica for another writer's amount.
     pub baselines: u64,
     /// Number of times all replicas were killed at once.
     pub outages: u64,
-    /// Number of combiner frames that carried writes.
+    /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
+    /// writes.
     pub combined: u64,
-    /// Number of combiner frames received by a replica that did not know all of their writers.
+    /// Number of times a replica received a merged broadcast with abbreviated writer ids that it
+    /// could not resolve.
     pub unresolved: u64,
-    /// Number of overlay frames that carried writes.
+    /// Number of frames with writes that were sent between neighbours (the overlay) instead of
+    /// being broadcast.
     pub overlay_frames: u64,
     /// Number of snapshot frames written to the broker log.
     pub snapshots: u64,
@@ -153,13 +159,15 @@ impl SimCluster<'_> {
     }
 
     fn is_quiescent(&mut self, since_ms: u64) -> Result<bool> {
-        // An overlay with a short interval always has a heartbeat in transit, so eventually stop
-        // waiting for an idle network.
+        // Replicas that send to neighbours (an overlay) at a short interval always have a heartbeat
+        // in transit. The network is then never idle, so stop requiring that after half the
+        // timeout.
         let has_waited_enough = self.plan.overlay_ms.is_some() && since_ms > CONVERGENCE_TIMEOUT_MS / 2;
         Ok((self.is_network_idle() || has_waited_enough) && self.has_converged()?)
     }
 
-    /// Returns whether all living replicas are complete and quiet, and have the same state digest.
+    /// Returns whether all living replicas have finished bootstrapping, have no pending work, and
+    /// have the same state digest.
     fn has_converged(&mut self) -> Result<bool> {
         let living = self.living();
         if !living.iter().all(|id| self.node(*id).quiet && self.node(*id).serve_anyone) {
@@ -206,7 +214,8 @@ impl SimCluster<'_> {
         self.start_capture();
         self.run_for(SILENCE_MS)?;
         let sent = self.count_foreground_frames();
-        // An overlay may still have a heartbeat in transit.
+        // Require an idle network only without an overlay, since overlay neighbours exchange
+        // heartbeats forever.
         let quiet = self.has_converged()? && (self.plan.overlay_ms.is_some() || self.is_network_idle());
         self.published = None;
         ensure!(sent == 0 && quiet, "after all were quiet, {sent} frames were sent; still converged: {quiet}");
@@ -274,8 +283,9 @@ impl SimCluster<'_> {
                 let value = (response.status == 200).then(|| body["value"].clone());
                 let kind = data_type.name();
                 if value != expected && self.plan.checkpoints {
-                    // With checkpoint parts of different ages, a newer part may remove an entry
-                    // whose replacement is missing from an older part.
+                    // Count the mismatch instead of failing. If a replica loaded checkpoint parts
+                    // of different ages, a newer part may have removed an entry whose replacement
+                    // is missing from an older part.
                     stats.holes += 1;
                     continue;
                 }

@@ -52,7 +52,7 @@ pub trait SimInstance {
         interval_ms: u32,
     ) -> Result<Result<Effects, String>>;
 
-    /// Calls the `folding.hold` export, which disables folding.
+    /// Calls the `folding.hold` export, which disables garbage collection of dead writers.
     fn hold_folding(&mut self) -> Result<()>;
 
     /// Reports a new connection to the broker, if the instance supports that.
@@ -67,8 +67,8 @@ pub trait SimInstance {
         None
     }
 
-    /// Returns the native replica, for the `calls` and `leases` interfaces. `None` for a
-    /// WebAssembly instance.
+    /// Returns the native replica, so that tests can call methods that this trait lacks. `None` for
+    /// a WebAssembly instance.
     fn replica(&mut self) -> Option<&mut Replica> {
         None
     }

@@ -29,7 +29,7 @@
 //!
 //! At the end, after the faults have stopped and every surviving replica has been woken:
 //!
-//! - All replicas are complete, converged and quiet within [`finish::CONVERGENCE_TIMEOUT_MS`], then
+//! - All replicas bootstrap, converge and go idle within [`finish::CONVERGENCE_TIMEOUT_MS`], then
 //!   send nothing.
 //! - The final state includes each survivor's state and the frames that were queued for it.
 //! - The final values follow from the history of requests alone.

@@ -146,9 +146,9 @@ impl ExpectedState {
         found.next().filter(|_| found.next().is_none())
     }
 
-    /// Expands a combined frame into a chunk, as a replica with this state would. Each id prefix
-    /// resolves to the first known writer that matches. Returns `None` if a prefix is unknown or
-    /// the checksum shows a wrong match.
+    /// Expands a combined frame (a merged broadcast with abbreviated writer ids) into a chunk, as a
+    /// replica with this state would. Each id prefix resolves to the first known writer that
+    /// matches. Returns `None` if a prefix is unknown or the checksum shows a wrong match.
     pub fn expand_combined(&self, combined: &Combined) -> Option<Chunk> {
         let Combined { members: _, packed: tally, chunk } = combined;
         let mut expanded = Chunk { cells: [&chunk.cells[..], &tally.cells].concat(), parts: chunk.parts.clone() };
@@ -207,8 +207,9 @@ impl ExpectedState {
         value::of_key(data_type, &cells)
     }
 
-    /// Returns whether a baseline may be wrongly subtracted from this counter. That can happen if
-    /// the writer has restarted its total and the restart marker is among its missing dots.
+    /// Returns whether this counter may read too low because a deleted amount (a baseline) is
+    /// wrongly subtracted. That can happen if the writer has since restarted counting from zero,
+    /// and the entry that marks the restart has not arrived.
     pub fn may_lack_a_restart(&self, name: &str, data_type: DataType) -> bool {
         self.of_cell(&Cell::of_key(name, data_type).baselines()).any(|(_, fact)| match fact.content {
             EntryContent::Baseline(_, Dot { writer, seq }, _) => {

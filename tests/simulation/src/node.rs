@@ -48,7 +48,8 @@ pub struct SimNode {
     pub tick_at: Option<Timestamp>,
     /// Incremented whenever the tick is rescheduled, so that stale tick events can be ignored.
     pub timer_generation: u64,
-    /// Whether the replica wants to consume the `anyone` queue, according to its latest effects.
+    /// Whether the replica wants to consume the shared `anyone` queue, which carries peers'
+    /// bootstrap requests. Tests use this as the sign that it has finished bootstrapping.
     pub serve_anyone: bool,
     /// Whether the replica has no pending work, according to its latest effects.
     pub quiet: bool,
@@ -64,8 +65,8 @@ pub struct SimNode {
     pub late_receipts: Vec<Receipt>,
     /// Number of frames passed to `receive` since the node started.
     pub received: u64,
-    /// Unacknowledged messages from the `combiner` queue, each with its position in the `received`
-    /// count.
+    /// Deltas that this node took from the `combiner` queue for merging and has not acknowledged,
+    /// each with its position in the `received` count.
     pub unacked_shares: VecDeque<(u64, MemoryDelivery<Rc<[u8]>>)>,
     /// Whether the node has lost its broker connection and not reconnected yet.
     pub is_detached: bool,
@@ -75,7 +76,7 @@ pub struct SimNode {
     pub replaying: Option<Range<usize>>,
     /// The version of the node's last saved checkpoint.
     pub saved: u64,
-    /// The names of the node's overlay neighbours.
+    /// The names of the peers to which this node sends deltas directly instead of broadcasting.
     pub neighbours: Vec<String>,
 }
 

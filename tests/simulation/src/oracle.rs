@@ -38,31 +38,32 @@ struct NodeModel {
     /// The node's state before a freeze longer than the retention. The replica restores it if no
     /// peer has the database.
     before_reset: Option<ExpectedState>,
-    /// The dots that the node sent to combiners. It may broadcast them itself if the combiner fails
-    /// to.
+    /// The dots that the node sent to the combiner, the replica that merges all deltas into one
+    /// broadcast. The node may broadcast them directly if the combiner does not.
     shared: BTreeSet<Dot>,
     /// For each frame, the writes that are acknowledged once the frame is confirmed.
     awaited: BTreeMap<FrameId, Vec<usize>>,
     /// The ids of all frames that the node has emitted, to check that none is reused.
     emitted: BTreeSet<FrameId>,
-    /// The shares that the node has received and forwarded as the combiner.
+    /// The deltas that this node has received from peers and forwarded in merged broadcasts.
     shares: CombinerModel,
     /// The recipient of each frame that was addressed to a single replica.
     addressed: BTreeMap<FrameId, String>,
     /// Replicas whose inbox no longer exists. Retransmissions to them go to other replicas.
     gone: BTreeSet<String>,
-    /// Combined frames with writers that the node did not know. It merges them later or receives
-    /// their contents through repair.
+    /// Merged broadcasts whose abbreviated writer ids the node could not resolve. The node merges
+    /// them later or receives their contents through repair.
     unresolved: Vec<Rc<[u8]>>,
-    /// The senders' states for the fast-path repair frames that the node has just received.
+    /// For each compact (fast-path) repair frame just received, the sender's state. The oracle
+    /// cannot decode these frames, so it accepts any change that matches that state.
     fast_path_states: Vec<Rc<ExpectedState>>,
     /// Number of calls since the last full comparison with the store.
     unchecked: u32,
 }
 
 impl NodeModel {
-    /// Returns whether a frame only broadcasts dots that were sent to a combiner before, and is not
-    /// a retransmission.
+    /// Returns whether a frame is a fallback broadcast: it holds only dots that the node had
+    /// earlier sent to another replica for merging, and is not a retransmission.
     fn has_shared(&self, body: &[u8], chunk: &Chunk) -> bool {
         context_dots(chunk).is_subset(&self.shared) && !self.carried.values().any(|(carried, _)| carried == body)
     }
@@ -76,26 +77,32 @@ pub struct SimOracle {
     /// Every write applied in the run.
     pub history: WriteHistory,
     nodes: Vec<NodeModel>,
-    /// Number of writes reapplied after a freeze longer than the retention.
+    /// Number of unconfirmed writes that replicas applied again after a long freeze made them
+    /// discard their state.
     pub reapplied: u64,
-    /// Number of baselines in which a writer subtracted its own total after another replica deleted
-    /// it.
+    /// Number of baselines (entries that subtract a deleted counter amount) written by the writer
+    /// whose amount another replica had deleted.
     pub own_baselines: u64,
-    /// Number of baselines in which the deleting replica subtracted another writer's total.
+    /// Number of baselines (entries that subtract a deleted counter amount) written by the deleting
+    /// replica for another writer's amount.
     pub baselines: u64,
-    /// The dots of shares that a combiner has broadcast, with the broker's confirmation.
+    /// The dots that have been forwarded in a merged broadcast that the broker confirmed.
     broadcast_dots: BTreeSet<Dot>,
-    /// The expanded contents of combined frames with packed counter deltas, keyed by the encoded
-    /// frame. A receiver that knows different writers than the sender may be unable to expand them.
+    /// The full contents of merged broadcasts that abbreviate writer ids, keyed by the encoded
+    /// frame. Recorded at the sender, because a receiver that knows different writers may be unable
+    /// to expand them.
     expanded: BTreeMap<Vec<u8>, Chunk>,
     /// The sender's state for each fast-path repair frame, keyed by the encoded frame. Only the two
     /// peers can decode these frames, so the oracle uses the sender's state instead.
     fast_path_states: BTreeMap<Vec<u8>, Rc<ExpectedState>>,
-    /// Number of combiner frames that carried writes.
+    /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
+    /// writes.
     pub combined: u64,
-    /// Number of combiner frames received by a replica that did not know all of their writers.
+    /// Number of times a replica received a merged broadcast with abbreviated writer ids that it
+    /// could not resolve.
     pub unresolved: u64,
-    /// Number of overlay frames that carried writes.
+    /// Number of frames with writes that were sent between neighbours (the overlay) instead of
+    /// being broadcast.
     pub overlay_frames: u64,
     /// Number of snapshot frames written to the broker log.
     pub snapshots: u64,
@@ -135,7 +142,8 @@ impl SimOracle {
         &self.nodes[node].view
     }
 
-    /// Returns the combined frames that a node has received but could not expand yet.
+    /// Returns the merged broadcasts that a node has received but cannot decode yet, because it
+    /// does not know all of their writers.
     pub fn unresolved_frames(&self, node: usize) -> &[Rc<[u8]>] {
         &self.nodes[node].unresolved
     }
@@ -235,8 +243,9 @@ impl SimOracle {
         Ok(())
     }
 
-    /// Checks that a share is only acknowledged after the broker has confirmed a broadcast of all
-    /// its dots.
+    /// Checks that a share (a delta queued for merging into one broadcast) is acknowledged only
+    /// after the broker has confirmed a broadcast of all its dots. Otherwise a crash could lose the
+    /// share.
     pub fn acknowledged(&self, body: &[u8], cluster: &str) -> Result<()> {
         let frame = Frame::decode(body, cluster).map_err(|error| anyhow::anyhow!("invalid share: {error:?}"))?;
         let FrameBody::Share(chunk) = &frame.body else { return Ok(()) };
@@ -323,7 +332,8 @@ impl SimOracle {
     ) -> Result<()> {
         ensure!(response.after.is_none(), "an error response waits for a frame");
         let node_model = &self.nodes[call.node];
-        // The later comparison with the store checks that the request changed nothing.
+        // The model cannot evaluate the request before the node has a writer id, so accept the
+        // rejection. `finish_call` still checks that the store did not change.
         let Some(writer) = node_model.writer else { return Ok(()) };
         // A session token with too many writers is rejected before the operations are evaluated.
         if String::from_utf8_lossy(&response.body).contains("\"bad_context\"") {
@@ -350,8 +360,8 @@ impl SimOracle {
         let node_model = &mut self.nodes[call.node];
         let writer = match new.first().copied().or(node_model.writer) {
             Some(writer) => writer,
-            // The node has no writer id yet. A check below fails if the operations should have
-            // written.
+            // The node has no writer id yet, so use a placeholder. A check below fails if the
+            // operations should have written anything.
             None => WriterId(0),
         };
         let first = node_model.view.max_seq(writer) + 1;
@@ -385,8 +395,8 @@ impl SimOracle {
         Ok(Some(self.history.add(write)))
     }
 
-    /// Records the baselines that a node wrote during the call, and checks that each refers to a
-    /// counter total that was deleted.
+    /// Records the baselines (entries that subtract a deleted counter amount) that a node wrote
+    /// during the call, and checks that some write really deleted each amount.
     fn record_baselines(&mut self, ObservedCall { node, store, .. }: ObservedCall<'_>) -> Result<()> {
         let node_model = &mut self.nodes[node];
         let new = store.context().map(|(writer, _)| writer).find(|writer| !self.model.knows_writer(*writer));
@@ -674,8 +684,9 @@ impl SimOracle {
         Ok(has_own)
     }
 
-    /// Checks that a frame carries exactly the node's own writes and, if `combines`, the shares
-    /// that it received. Returns whether the frame carries any of the node's own writes.
+    /// Checks that a frame carries exactly the node's own writes and, if `combines` is set, the
+    /// deltas that peers sent it for merging. Returns whether the frame carries any of the node's
+    /// own writes.
     fn check_delta(
         &mut self,
         node: usize,
@@ -691,8 +702,9 @@ impl SimOracle {
             None => std::mem::take(&mut node_model.unsent_writes),
         };
         let context_dots = context_dots(chunk);
-        // Shares may contain dots of this node's unsent writes, if another replica obtained them
-        // through repair.
+        // Detect a merged broadcast that consists only of peers' deltas. Those can contain dots of
+        // this node's unsent writes, obtained through repair, but the writes must not count as sent
+        // then.
         let is_others = combines
             && again.is_none()
             && !node_model.awaited.contains_key(&frame.id)
@@ -707,8 +719,9 @@ impl SimOracle {
                 .sent(frame, chunk, &own_dots, &context_dots)
                 .with_context(|| format!("the local writes cover {own_dots:?}"))?;
         } else {
-            // A reapplied write may also remove dots that a repair response had already marked as
-            // removed.
+            // The frame must cover exactly its writes' dots. Tolerate extra removed dots once a
+            // write was reapplied after a reset, since that write may also remove dots that a
+            // repair response had marked as removed.
             let is_extra = |dot: &&Dot| !own_dots.contains(dot) && !self.model.is_dropped(**dot);
             let is_right = own_dots.is_subset(&context_dots) && !context_dots.iter().any(|dot| is_extra(&dot));
             ensure!(

@@ -22,7 +22,8 @@ pub struct SimPlan {
     pub request_ms: u64,
     /// Whether clients delete keys and remove map fields.
     pub deletes: bool,
-    /// Whether clients mostly write counters, which exercises the combiners' packed counter deltas.
+    /// Whether clients mostly write counters, which exercises the compact counter encoding in
+    /// merged broadcasts.
     pub counts: bool,
     /// Mean interval between platform actions, such as starting or freezing a node.
     pub platform_ms: u64,
@@ -34,7 +35,8 @@ pub struct SimPlan {
     pub kills: bool,
     /// Whether replicas are frozen.
     pub freezes: bool,
-    /// Whether some freezes last longer than the retention.
+    /// Whether some freezes outlast the retention period, which makes the replica discard its
+    /// state.
     pub long_sleeps: bool,
     /// Whether replicas' clocks jump within the allowed skew.
     pub jumps: bool,
@@ -62,8 +64,8 @@ pub struct SimPlan {
     pub batch: u64,
     /// Maximum delay before a host polls its inbox.
     pub poll_ms: u64,
-    /// Whether folding is enabled. The oracle tracks every dot and cannot model folding, so it is
-    /// disabled in such runs.
+    /// Whether dead writers are garbage-collected (folded). The oracle tracks every dot and cannot
+    /// model that, so such runs have no oracle.
     pub folds: bool,
     /// Whether the broker provides the guarantees that bounded counters need: it keeps each
     /// sender's frames in order, and confirms a frame only once it is in every inbox. Hosts then
@@ -119,7 +121,8 @@ impl SimPlan {
             folds: false,
             is_broker_ordered: false,
         };
-        // Draw these last, so that they do not change a seed's other parameters.
+        // Draw the remaining parameters last, so that they do not shift the random numbers from
+        // which a seed's earlier parameters are drawn.
         if pick(&[0, 0, 1]) == 1 {
             plan.config.combine_above = pick(&[0, 1, 2, 3]) as u32;
             plan.config.combine_ms = pick(&[20, 50, 200]) as u32;
@@ -130,7 +133,8 @@ impl SimPlan {
             plan.pads_log = pick(&[0, 1]) == 1;
         }
         let overlay_ms = pick(&[0, 0, 0, 20, 100, 300]) as u32;
-        // Overlay frames bypass the broker log, so the two cannot be used together.
+        // Frames sent between neighbours (the overlay) bypass the broker log, so enable the overlay
+        // only in runs without a log.
         plan.overlay_ms = (overlay_ms > 0 && plan.config.log_bytes == 0).then_some(overlay_ms);
         if pick(&[0, 0, 0, 1]) == 1 {
             // Simulate an overloaded machine, whose hosts poll rarely and receive large batches.
@@ -175,7 +179,8 @@ impl SimPlan {
         }
     }
 
-    /// Returns whether enough replicas can be awake for broadcasts to go through a combiner.
+    /// Returns whether the cluster can grow large enough to send its deltas through a combiner, the
+    /// replica that merges them into one broadcast.
     pub fn combines(&self) -> bool {
         (self.config.combine_above as usize) < self.nodes_max
     }

@@ -140,7 +140,8 @@ impl SimCluster<'_> {
         let (due, now) = (self.node(id).tick_at, self.node(id).clock(self.now));
         let effects = self.tick(id)?;
         ensure!(
-            // After a backward clock jump, other timers may be due.
+            // Skip the check if clocks jump: after a backward jump, timers other than the requested
+            // tick may be due.
             effects.frames.is_empty() || due.is_some_and(|due| due <= now) || self.plan.jumps,
             "node {} was ticked at {now:?}, before {due:?}, and sent {:?}",
             id.0,
@@ -264,8 +265,8 @@ impl SimCluster<'_> {
         self.detach(id);
     }
 
-    /// Kills all nodes, and checks that the confirmed writes are in the broker log or the
-    /// `combiner` queue.
+    /// Kills all nodes, and checks that the broker still has every confirmed write, either in its
+    /// log or in the queue of deltas that await merging.
     pub fn kill_all(&mut self) -> Result<()> {
         let dying = self.living();
         dying.iter().for_each(|id| self.kill(*id));
@@ -279,8 +280,8 @@ impl SimCluster<'_> {
         let writes = &oracle.history.writes;
         let missing = writes.iter().filter(|write| write.confirmed && !write.is_known_to(&kept));
         let missing: Vec<_> = missing.collect();
-        // A write whose only holders died earlier is in no snapshot, so trimming the log may have
-        // lost it.
+        // Once the log has been trimmed, require only the writes that every dying node had. A write
+        // whose only holders died earlier is in no snapshot, so trimming may have lost it.
         let is_common = |write: &RecordedWrite| dying.iter().all(|id| write.is_known_to(oracle.view(id.0)));
         let due = missing.iter().find(|write| !self.broker.log.is_trimmed() || is_common(write));
         ensure!(due.is_none(), "all are dead, and neither the log nor the queue `combiner` has {due:?}");

@@ -1,5 +1,6 @@
-//! The oracle's model of a combiner. A combined frame does not list the shares that it merges, so
-//! the model checks that it equals the join of some prefix of the pending shares.
+//! The oracle's model of the combiner, the replica that merges its peers' deltas (shares) into one
+//! broadcast (a combined frame). That frame does not list its shares, so the model checks that it
+//! equals the join of some prefix of the pending shares.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,21 +11,22 @@ use dayfly_core::effect::{Frame, FrameId};
 
 use super::oracle::context_dots;
 
-/// The shares that one combiner has received, and the frames that it has sent.
+/// The deltas (shares) that one replica has received for merging, and the merged frames that it has
+/// broadcast.
 #[derive(Clone, Debug, Default)]
 pub struct CombinerModel {
-    /// The shares that may not have been forwarded yet, in arrival order. Each is its causal
-    /// context and its live dots.
+    /// The received deltas that may not have been forwarded yet, in arrival order. Each is stored
+    /// as its causal context and its live dots.
     gathered: VecDeque<(BTreeSet<Dot>, BTreeSet<Dot>)>,
-    /// The possible counts of shares in `gathered` that were already forwarded. A frame often
-    /// matches more than one prefix.
+    /// The possible numbers of deltas at the front of `gathered` that were already forwarded. There
+    /// can be several, because a merged frame often matches more than one prefix.
     sent: BTreeSet<usize>,
-    /// The body and causal context of each unconfirmed combined frame.
+    /// The body and causal context of each merged frame that the broker has not confirmed.
     unsettled: BTreeMap<FrameId, (Vec<u8>, BTreeSet<Dot>)>,
 }
 
 impl CombinerModel {
-    /// Records a share that the combiner received.
+    /// Records a delta that a peer sent to this replica for merging.
     pub fn add(&mut self, share: &Chunk) {
         if self.sent.is_empty() {
             self.sent.insert(0);
@@ -39,8 +41,9 @@ impl CombinerModel {
     /// Fails if the rest of the frame is not the join of a prefix of the pending shares.
     pub fn sent(&mut self, frame: &Frame, chunk: &Chunk, own: &BTreeSet<Dot>, all: &BTreeSet<Dot>) -> Result<()> {
         let (mut ends, mut is_live_wrong) = (BTreeSet::new(), false);
-        // Identical shares produce identical frames, so this frame may be either a retransmission
-        // or new.
+        // A frame equal to an unconfirmed one may be a retransmission, which forwards nothing new,
+        // or a merge of identical deltas. Keep the current positions as candidates, and search for
+        // new ones too.
         if self.unsettled.values().any(|(body, _)| *body == frame.body) {
             ends.extend(&self.sent);
         }

@@ -105,8 +105,8 @@ pub const UNKNOWN_STAMP: u64 = 0;
 pub enum EntryContent {
     /// One writer's running total in a counter.
     Total(i128),
-    /// A deleted total, to be subtracted from its writer's later totals. Holds the counter's type,
-    /// and the dot and amount of the deleted total.
+    /// An amount that was deleted from a counter, and must be subtracted from its writer's later
+    /// running totals. Holds the counter's type, and the dot and amount of the deleted entry.
     Baseline(DataType, Dot, i128),
     /// An element of a `gset` or `orset`.
     Element(String),
@@ -209,8 +209,9 @@ impl<'v> ModelTransaction<'v> {
         Self { view, writer, next, stamp, counted: None, markers: None, puts: BTreeMap::new(), drops: BTreeSet::new() }
     }
 
-    /// Enables restart markers. A writer that had a total in a counter (`counted`), but now has
-    /// none or only one of the `markers`, writes a marker before its new total.
+    /// Enables restart markers: entries of 0 which show that a writer counts from zero again after
+    /// a deletion. A writer adds one if it has written to the counter before (`counted`), but now
+    /// has no entry there other than one of the `markers`.
     pub fn with_restart_markers(self, counted: &'v BTreeSet<(WriterId, Cell)>, markers: &'v BTreeSet<Dot>) -> Self {
         Self { counted: Some(counted), markers: Some(markers), ..self }
     }
@@ -368,8 +369,9 @@ impl<'v> ModelTransaction<'v> {
         cells.into_iter().cloned().collect()
     }
 
-    /// Removes the entries of a cell. A baseline is kept while dots of its writer are missing,
-    /// since one of them may be a total that it must be subtracted from.
+    /// Removes the entries of a cell. A baseline (a deleted counter amount) is kept while dots of
+    /// its writer are missing, since one of them may be a running total that still includes that
+    /// amount.
     fn delete(&mut self, cell: &Cell) {
         let view = self.view;
         self.drop_where(cell, |_, content| match *content {

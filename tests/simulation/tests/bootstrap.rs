@@ -177,8 +177,8 @@ fn partial_bootstrap_survives_loss_of_only_server() {
     let kept = status(&mut cluster, joiner, "entries").as_u64().expect("a number");
     assert!((5_000..BULK_SET.len()).contains(&kept), "it has {kept} entries");
     assert_eq!(status(&mut cluster, joiner, "complete"), false, "it knows that there is more");
-    // The killed peer's awake period has not ended, so the new replica waits for it. It gives up
-    // well before that period ends.
+    // The only peer was killed but still counts as awake, so the new replica waits for it. Within
+    // 30 seconds it must give up and finish with the data that it has.
     cluster.run_for(30_000).expect("a run");
     assert_eq!(status(&mut cluster, joiner, "complete"), true, "no other replica has the database");
     let third = join(&mut cluster, "third", false);
@@ -218,7 +218,8 @@ fn set_all(cluster: &mut SimCluster<'_>, id: SimNodeId, names: &[String], value:
 #[test]
 fn interrupted_repair_never_leaves_a_register_empty() {
     let mut partial_runs = 0;
-    // The order of the two writer ids is random. These seeds cover both orders.
+    // Repair sends entries in writer id order, and the two writer ids are random. Four seeds cover
+    // both orders.
     for (seed, killed_after) in (1..=4).flat_map(|seed| (1..8).map(move |frames| (seed, frames))) {
         let mut cluster = SimCluster::new(seed, small_frames(), &CoreFactory);
         let server = join(&mut cluster, "server", true);
@@ -264,7 +265,8 @@ fn removals_from_unfinished_repair_do_not_spread() {
     let holder = join(&mut cluster, "holder", false);
     operate(&mut cluster, server, "k", DataType::GCounter, KeyAction::Count(2));
     converge(&mut cluster);
-    // Drop all frames, so that no other replica receives the total that replaces the first one.
+    // Drop all frames, so that the next increment never leaves `server`. That increment removes the
+    // counter entry that `holder` still has.
     cluster.filter = Some(Box::new(|_| false));
     operate(&mut cluster, server, "k", DataType::GCounter, KeyAction::Count(9));
     cluster.run_for(100).expect("a run");

@@ -1,5 +1,6 @@
-//! Tests combining, in which one replica merges all deltas into a single broadcast, including
-//! combiners that die or freeze at any point.
+//! Tests combining. Replicas send their deltas (shares) to one replica (the combiner), which merges
+//! those of each interval (a round) into a single broadcast (a combined frame). Includes combiners
+//! that die or freeze at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +19,8 @@ use dayfly_simulation::types::{KeyAction, SimOperation};
 
 use crate::{cluster, converge, join, operate, start_preloaded, status, value};
 
-/// Returns a plan in which every broadcast goes through the combiner.
+/// Returns a plan in which all deltas go to one replica (the combiner), which broadcasts them
+/// merged every 50 ms.
 fn combining() -> SimPlan {
     let mut plan = SimPlan::fault_free();
     plan.config.combine_above = 0;
@@ -26,7 +28,8 @@ fn combining() -> SimPlan {
     plan
 }
 
-/// Starts a converged cluster of `count` replicas. The first one is the combiner.
+/// Starts a converged cluster of `count` replicas. The replica at index 0 is the combiner, which
+/// merges the others' deltas.
 fn members(plan: SimPlan, count: usize) -> (SimCluster<'static>, Vec<SimNodeId>) {
     let mut cluster = cluster(plan);
     let mut ids = Vec::new();
@@ -44,8 +47,8 @@ fn all_write(cluster: &mut SimCluster<'_>, ids: &[SimNodeId]) {
     }
 }
 
-/// Returns the numbers of captured shares with writes, combined frames with writes, and repair
-/// requests. Panics if a delta bypassed the combiner.
+/// Counts the captured frames: non-empty deltas sent for merging, merged broadcasts with writes,
+/// and repair requests. Panics if a delta was broadcast directly.
 fn counts(cluster: &SimCluster<'_>) -> (usize, usize, usize) {
     let (mut shares, mut combined, mut requests) = (0, 0, 0);
     for (published, frame) in cluster.captured() {
@@ -86,8 +89,8 @@ fn combining_alone_starts_no_repair_in_a_large_cluster() {
     cluster.run_for(10_000).expect("a run");
     cluster.start_capture();
     for round in 0..20 {
-        // A third of the replicas write in each round, so that new shares arrive while combined
-        // frames are still in transit.
+        // Write at a different third of the replicas in each iteration, so that new deltas are sent
+        // while merged broadcasts are still in transit.
         for id in ids.iter().skip(round % 3).step_by(3) {
             operate(&mut cluster, *id, "all", DataType::GCounter, KeyAction::Count(1));
         }
@@ -100,8 +103,9 @@ fn combining_alone_starts_no_repair_in_a_large_cluster() {
     assert_eq!(requests, 0, "requests for repair");
 }
 
-/// A replica that writes while a combined frame is in transit differs from that frame's state
-/// digest until its own write is broadcast, seconds later. This must not trigger repair.
+/// Deltas are merged and broadcast only every three seconds here. A replica that writes while such
+/// a broadcast is in transit differs from its state digest until the next one. This must not
+/// trigger repair.
 #[test]
 fn long_rounds_start_no_repair() {
     const ROUND_MS: u64 = 3_000;
@@ -112,12 +116,13 @@ fn long_rounds_start_no_repair() {
     cluster.run_for(30_000).expect("a run");
     cluster.start_capture();
     operate(&mut cluster, ids[1], "all", DataType::GCounter, KeyAction::Count(1));
-    // Wait, so that the combiner does not write just before it sends its frame. The frame's state
-    // digest would then cover more than its contents.
+    // Wait until just before the write above is broadcast. Otherwise the merging replica could
+    // write just before it sends its frame, whose state digest would then cover more than its
+    // contents.
     cluster.run_for(ROUND_MS - 60).expect("a run");
     for _ in 0..6 {
-        // Write while the round ends and its frame is in transit, so that many replicas have writes
-        // that the frame lacks. The first write after the end starts the next round.
+        // Write continuously for 120 ms around each merged broadcast, so that many replicas have
+        // writes that it lacks. The first write after the broadcast starts the next merge interval.
         for nth in 0..120 {
             operate(&mut cluster, ids[nth % COUNT], "all", DataType::GCounter, KeyAction::Count(1));
             cluster.run_for(1).expect("a run");
@@ -132,15 +137,16 @@ fn long_rounds_start_no_repair() {
 
 #[test]
 fn lost_share_is_recovered() {
-    // The writer republishes a recent share itself. If a combined frame arrives more than a second
-    // after the share, only comparing state digests can detect the loss.
+    // Cover both ways to recover a delta that was lost on its way to the merging replica. If the
+    // next merged broadcast arrives within a second, the writer republishes the delta. After that,
+    // only comparing state digests reveals the loss.
     for delay_ms in [0, 1_500] {
         recovers_lost_share(delay_ms);
     }
 }
 
-/// Drops one share, writes at another replica `delay_ms` later, and expects the cluster to
-/// converge.
+/// Drops one delta on its way to the merging replica, writes at another replica `delay_ms` later,
+/// and expects the cluster to converge.
 fn recovers_lost_share(delay_ms: u64) {
     let (mut cluster, ids) = members(combining(), 4);
     cluster.run_for(10_000).expect("a run");
@@ -163,7 +169,8 @@ fn recovers_lost_share(delay_ms: u64) {
     }
 }
 
-/// Runs until `combiner` holds `shares` unacknowledged shares.
+/// Runs until the replica `combiner` has taken `shares` deltas for merging without acknowledging
+/// them.
 fn run_until_taken(cluster: &mut SimCluster<'_>, combiner: SimNodeId, shares: usize) {
     let until = cluster.now + 1_000;
     while cluster.node(combiner).unacked_shares.len() < shares {
@@ -193,7 +200,8 @@ fn a_combiner_killed_before_it_sends_loses_nothing() {
     cluster.start_capture();
     all_write(&mut cluster, &ids[1..]);
     run_until_taken(&mut cluster, ids[0], 3);
-    // Kill all replicas, so that the confirmed writes exist only in the `combiner` queue.
+    // Kill all replicas, so that the confirmed writes exist only in the broker's queue of deltas
+    // that await merging.
     ids.iter().for_each(|id| cluster.kill(*id));
     assert_eq!(cluster.pending_shares().count(), 3);
     let successor = join(&mut cluster, "successor", false);
@@ -210,7 +218,8 @@ fn killed_combiner_duplicates_at_most_one_round() {
     let (mut cluster, ids) = members(plan, 4);
     cluster.start_capture();
     all_write(&mut cluster, &ids[1..]);
-    // Let the combiner broadcast one round and collect the shares of the next.
+    // Run until the merging replica (`ids[0]`) has broadcast the first three writes. Then give it
+    // three more, and kill it while all six are unacknowledged.
     let until = cluster.now + 1_000;
     while broadcast_counts(&cluster).is_empty() {
         assert!(cluster.step(until).expect("a step"), "it sends");
@@ -222,8 +231,9 @@ fn killed_combiner_duplicates_at_most_one_round() {
     for id in &ids[1..] {
         assert_eq!(value(&mut cluster, *id, "all", DataType::GCounter), 6);
     }
-    // A write of the first round is broadcast at most three times: by the combiner, by its
-    // successor, and as a removed dot in the same writer's second increment.
+    // Each of the first three writes may be broadcast at most three times: by the killed replica,
+    // by the replica that takes over merging, and as a removed dot in the same writer's second
+    // increment.
     let broadcast_counts = broadcast_counts(&cluster);
     assert_eq!(broadcast_counts.len(), 6);
     assert!(broadcast_counts.iter().all(|times| *times <= 3), "{broadcast_counts:?}");
@@ -255,14 +265,16 @@ fn writes_bypass_a_stalled_combiner() {
     cluster.run_for(4_000).expect("a run");
     let seen = |cluster: &mut SimCluster<'_>| [1, 2, 3].map(|at| value(cluster, ids[at], "all", DataType::GCounter));
     assert_eq!(seen(&mut cluster), [6, 6, 6].map(serde_json::Value::from));
-    // Later writes bypass the stalled combiner without any delay.
+    // The writers have now noticed that the merging replica (`ids[0]`) is stalled, so further
+    // writes must be broadcast directly, without another timeout.
     all_write(&mut cluster, &ids[1..]);
     cluster.run_for(200).expect("a run");
     assert_eq!(seen(&mut cluster), [9, 9, 9].map(serde_json::Value::from));
     cluster.thaw(ids[0]).expect("a thaw");
     converge(&mut cluster);
     assert_eq!(value(&mut cluster, ids[0], "all", DataType::GCounter), 9);
-    // Once the combiner has resumed, writes go through it again.
+    // The merging replica (`ids[0]`) has resumed, so writes must go through it again and none may
+    // be broadcast directly.
     cluster.start_capture();
     all_write(&mut cluster, &ids);
     converge(&mut cluster);
@@ -276,8 +288,8 @@ fn combiner_forwards_a_share_it_already_has() {
     cluster.run_for(40).expect("a run");
     let share = cluster.node(ids[0]).unacked_shares.front().expect("it has the share").1.message.clone();
     let name = cluster.plan.config.cluster.clone();
-    // Drop the combined frame. Then deliver the share again to the combiner, which already has its
-    // contents.
+    // Drop the merged broadcast, then redeliver the same delta to the merging replica. It must
+    // forward the delta again even though it already has the contents.
     cluster.filter = Some(Box::new(|_| false));
     cluster.run_for(1_000).expect("a run");
     cluster.filter = None;
@@ -294,8 +306,7 @@ fn combiner_forwards_a_share_it_already_has() {
 #[test]
 fn unpublished_write_reaches_all_members_by_repair() {
     let (mut cluster, ids) = members(combining(), 4);
-    // Fail all of one replica's publishes, so that its write reaches neither its peers nor the
-    // `combiner` queue.
+    // Fail all publishes of one replica, so that its write can only spread through repair.
     let isolated = ids[3];
     cluster.publish_filter = Some(Box::new(move |id, _| id != isolated));
     operate(&mut cluster, isolated, "alone", DataType::GSet, KeyAction::Add(vec!["1".into()]));
@@ -459,8 +470,8 @@ fn direct_writes_are_not_rebroadcast_in_the_next_round() {
     let mut plan = combining();
     plan.config.combine_above = 2;
     let (mut cluster, ids) = members(plan, 3);
-    // With too few members for combining, the combiner broadcasts its own write batch directly when
-    // it suspends.
+    // Shrink the cluster to two members, too few for merged broadcasts. `ids[0]` then broadcasts
+    // its pending writes directly when it suspends, and must not repeat them once merging resumes.
     cluster.leave(ids[1]).expect("a leave");
     cluster.run_for(1_000).expect("a run");
     cluster.kill(ids[1]);
@@ -471,7 +482,8 @@ fn direct_writes_are_not_rebroadcast_in_the_next_round() {
     cluster.wake(ids[0], crate::AWAKE_MS).expect("a wake");
     let third = join(&mut cluster, "third", false);
     converge(&mut cluster);
-    // Suspend the replica that took over, so that the first replica becomes the combiner again.
+    // `ids[2]` took over merging deltas while `ids[0]` was suspended. Suspend it briefly to return
+    // that role to `ids[0]`.
     cluster.suspend(ids[2]).expect("a suspension");
     cluster.wake(ids[2], crate::AWAKE_MS).expect("a wake");
     converge(&mut cluster);

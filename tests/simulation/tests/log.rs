@@ -172,8 +172,8 @@ fn successor_rewrites_an_interrupted_snapshot() {
     });
     add(&mut cluster, ids[1], 0..600);
     cluster.run_for(1_000).expect("a run");
-    // Slow confirmations stretch out the snapshot, so that the combiner can be killed partway
-    // through it.
+    // Slow down confirmations, so that the replica that writes the snapshot (`ids[0]`) can be
+    // killed partway through it.
     cluster.plan.confirm_ms = 500;
     cluster.start_capture();
     trigger_snapshot(&mut cluster, ids[1], 600);
@@ -195,7 +195,8 @@ fn successor_rewrites_an_interrupted_snapshot() {
     let all = snapshot_frames(&cluster) - begun;
     assert!(begun < all, "{begun} pieces before it was killed, {all} after: the snapshot was not interrupted");
     assert_eq!(cluster.pending_shares().count(), 0);
-    // The successor's snapshot alone must contain the whole database.
+    // `ids[1]` took over after the kill and wrote a new snapshot. Replay only its frames into a
+    // fresh replica, to check that they hold the whole database.
     let snapshot_frames = cluster.captured().into_iter().filter(|(published, _)| published.from == ids[1]);
     let bodies: Vec<Vec<u8>> = snapshot_frames
         .filter(|(published, _)| published.route == Route::Log)

@@ -106,7 +106,8 @@ fn member_state(cluster: &mut SimCluster<'_>, id: SimNodeId, name: &str) -> Opti
     Some(member["state"].as_str().expect("a state is a text").to_owned())
 }
 
-/// Runs until all replicas have converged and are quiet. Returns the elapsed milliseconds.
+/// Runs until all replicas have converged and have no pending work. Returns the elapsed
+/// milliseconds.
 fn converge(cluster: &mut SimCluster<'_>) -> u64 {
     cluster.converge().expect("the replicas converge")
 }

@@ -65,8 +65,8 @@ fn frozen_member_changes_state_at_exact_times() {
 fn old_gossip_does_not_resurrect_an_expired_member() {
     let (mut cluster, ids, sleeper) = cluster_with_sleeper();
     let mut gossip = published(&cluster, sleeper);
-    // A new replica requests the member list while it still includes the sleeper, so the list is
-    // captured too.
+    // Start another replica, so that a peer sends it a member list that still includes `sleeper`.
+    // That list is replayed below as stale gossip.
     join(&mut cluster, "three", false);
     converge(&mut cluster);
     let lists = cluster.captured().into_iter().filter(|(_, frame)| matches!(frame.body, FrameBody::Members(_)));

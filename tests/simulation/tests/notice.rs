@@ -103,8 +103,9 @@ fn loss_is_repaired_even_if_other_peers_share_it() {
     }));
     count(&mut cluster, first);
     cluster.filter = None;
-    // Make the second and third replica exchange their equal state digests just after the first
-    // one's closing heartbeat.
+    // `second` and `third` both missed the write. Make them announce their equal state digests
+    // around the heartbeat that `first` sends after writing. Agreeing with each other must not stop
+    // them from repairing.
     cluster.run_for(480).expect("a run");
     for id in [second, third] {
         cluster.wake(id, crate::AWAKE_MS).expect("a wake");
@@ -168,8 +169,8 @@ fn retransmission_is_not_mistaken_for_current_state() {
     while !cluster.node(joiner).serve_anyone {
         assert!(cluster.step(until).expect("a step"), "the new replica has bootstrapped");
     }
-    // The founder first learns that the new replica is complete and has more data. Only then does
-    // it receive the retransmitted frame, whose header is outdated.
+    // Let the founder learn that the new replica has finished bootstrapping and has more data. Only
+    // then allow the failed delta to be retransmitted, so that its outdated header arrives last.
     cluster.run_for(100).expect("a run");
     assert!(!cluster.node(founder).quiet, "it has noticed");
     cluster.filter = None;
@@ -233,8 +234,8 @@ fn confirmed_write_survives_loss_of_the_next_frame() {
     ];
     let (response, _) = cluster.operate(writer, &write_request(&batch), &batch).expect("a batch");
     assert_eq!(response.status, 200);
-    // The frame with the first increment of `k` has been published, but the frame with the batch
-    // has not.
+    // Kill the writer after it has published the increment of `k` by 2, but before it publishes the
+    // batch that replaces that entry. The reader must keep the value 2.
     cluster.run_for(100).expect("a run");
     cluster.kill(writer);
     converge(&mut cluster);
@@ -247,7 +248,8 @@ fn pending_write_is_published_before_a_repair_response() {
     plan.config.burst_ms = 1_000;
     let (mut cluster, first, second) = pair(plan);
     count(&mut cluster, first);
-    // This second write is held back for the next write batch.
+    // Write again within `burst_ms` of the previous write, so that this delta is still unpublished
+    // when the repair request arrives.
     count(&mut cluster, first);
     cluster.start_capture();
     let want = RepairQuery::All { ranges: DotRanges::all(), members: false };

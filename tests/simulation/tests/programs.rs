@@ -22,7 +22,8 @@ use crate::config;
 
 /// The allowlist of hosts for trigger calls.
 const HOSTS: &str = "hooks.example,other.example";
-/// Time after which a counter lease has expired, as has the awake period of a stopped replica.
+/// Time after which a stopped replica no longer counts as awake, and its leases (exclusive claims
+/// on a bounded counter's amount) have expired.
 const LEASE_EXPIRY_MS: u64 = 15_000;
 
 fn plan() -> SimPlan {
@@ -41,16 +42,19 @@ fn plan() -> SimPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RequestTicket(u64);
 
-/// A request that the host holds while it waits for a counter lease (see `wit/leases.wit`).
+/// A bounded counter decrement that the host holds until the replica acquires a lease, an exclusive
+/// claim on the amount (see `wit/leases.wit`).
 struct LeaseWaiter {
     node: SimNodeId,
     request: Request,
     /// The node's `timer_generation` when the request was last sent. Every call into the node
-    /// changes it, which signals that the request should be sent again.
+    /// increments that counter, so a different value means that the node's state may have changed
+    /// and the request should be resent.
     sent_generation: u64,
 }
 
-/// A simulated cluster whose hosts also hold requests for counter leases and collect trigger calls.
+/// A simulated cluster whose hosts also resend waiting bounded counter decrements, and collect the
+/// HTTP calls that triggers make.
 struct ProgramHarness {
     cluster: SimCluster<'static>,
     tickets: u64,
@@ -61,7 +65,8 @@ struct ProgramHarness {
 }
 
 impl ProgramHarness {
-    /// Creates a cluster of `N` replicas. The first one is the combiner.
+    /// Creates a cluster of `N` replicas. The replica at index 0 is the combiner, which merges
+    /// deltas in large clusters and fires triggers.
     fn new<const N: usize>(seed: u64, plan: SimPlan) -> (Self, [SimNodeId; N]) {
         let cluster = SimCluster::new(seed, plan, &CoreFactory);
         let mut harness =
@@ -105,7 +110,8 @@ impl ProgramHarness {
         for (ticket, held) in self.held.extract_if(.., is_due).collect::<Vec<_>>() {
             self.dispatch(ticket, held.node, held.request);
         }
-        // Resending one held request must not cause another to be resent.
+        // The resends above advanced `timer_generation`. Record the new value, or held requests
+        // would keep triggering each other's resends.
         for held in self.held.values_mut().filter(|held| self.cluster.node(held.node).phase == SimNodePhase::Awake) {
             held.sent_generation = self.cluster.node(held.node).timer_generation;
         }
@@ -173,7 +179,8 @@ impl ProgramHarness {
         serde_json::from_slice(&self.cluster.query(node, &get_request(path)).expect("a response").body).expect("JSON")
     }
 
-    /// Returns the value of a bounded counter and the amount that is locked by counter leases.
+    /// Returns the value of a bounded counter, and the part of it that is reserved for decrements
+    /// with an unknown outcome.
     fn stock(&mut self, node: SimNodeId, name: &str) -> [i64; 2] {
         let body = self.read(node, &format!("/v1/data/bcounter/{name}"));
         ["value", "locked"].map(|member| body[member].as_i64().unwrap_or(0))

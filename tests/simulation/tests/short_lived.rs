@@ -30,8 +30,9 @@ fn complete(cluster: &SimCluster<'_>) -> Vec<SimNodeId> {
     cluster.in_phase(SimNodePhase::Awake).into_iter().filter(|id| cluster.node(*id).serve_anyone).collect()
 }
 
-/// Runs one seed, then kills all replicas but a complete one and checks that it has every confirmed
-/// write. Returns the numbers of started replicas and of confirmed writes.
+/// Runs one seed, then kills all replicas except one that has finished bootstrapping, and checks
+/// that it has every confirmed write. Returns the numbers of started replicas and of confirmed
+/// writes.
 fn run_seed(seed: u64) -> Result<(usize, usize)> {
     let mut cluster = SimCluster::new(seed, plan(), &CoreFactory);
     cluster.spawn_node(true)?;

@@ -117,6 +117,7 @@ fn writer_id_is_rotated_after_an_hour() {
         operate(&mut cluster, id, "k", DataType::GCounter, KeyAction::Count(1));
     }
     assert_eq!(value(&mut cluster, id, "k", DataType::GCounter), 7);
-    // The 6,000 elapsed seconds are between one and two hours, so two writer ids were used.
+    // A replica switches to a new writer id every hour. The test ran for 100 minutes, so it must
+    // have used two.
     assert_eq!(status(&mut cluster, id, "writers"), 2);
 }

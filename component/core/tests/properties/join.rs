@@ -100,7 +100,8 @@ fn counter_pieces_join_in_any_order() {
     let all = orders.map(|order| Contents::of(&store_of(order.map(|at| pieces[at]))));
     assert!(all.iter().all(|contents| *contents == all[0]), "{all:#?}");
     assert_eq!(all[0].entries.len(), 1);
-    // Without the deletion, only the writer's newer total counts.
+    // Joining only the two increments must read 2, not 3: each entry holds the writer's running
+    // total, so the newer one supersedes the older.
     let counted = Contents::of(&store_of([&second, &first])).reads;
     assert_eq!(counted.into_values().collect::<Vec<_>>(), ["2"]);
 }

@@ -1,6 +1,6 @@
-//! Tests packed counter deltas. For a receiver that knows the writers, the packed delta plus the
-//! rest of the chunk is equivalent to the original chunk. For any other receiver, the packed delta
-//! has no effect.
+//! Tests packed counter deltas, a compact encoding of counter updates that abbreviates writer ids.
+//! For a receiver that knows the writers, the packed delta plus the rest of the chunk is equivalent
+//! to the original chunk. For any other receiver, the packed delta has no effect.
 
 use std::collections::BTreeSet;
 
@@ -106,8 +106,9 @@ proptest! {
     fn any_chunk_equals_packed_delta_plus_rest(history in any_history(), order in any::<u64>()) {
         let (mut apart, mut together) = (Store::new(), Store::new());
         for chunk in Rng::new(order).shuffled(Execution::of(&history).chunks()) {
-            // Like a combiner, leave new writers in the chunk with full ids, and choose id prefixes
-            // that also distinguish them from the known writers.
+            // Pack as the sender of a merged broadcast does: writers that are new to the receiver
+            // stay in `rest` with full ids. Known writers get id prefixes long enough to differ
+            // from the new ones too.
             let known: BTreeSet<WriterId> = together.context().map(|(writer, _)| writer).collect();
             together.join(&chunk);
             let mut rest = chunk;
@@ -155,8 +156,8 @@ fn id_prefix_collision_is_detected() {
     assert_eq!(other.join_packed(&packed), None);
 }
 
-/// With 10,000 writers on one counter, a round in which half of them increment packs into under two
-/// bytes per update.
+/// If half of a counter's 10,000 writers increment it, the packed delta takes under two bytes per
+/// increment.
 #[test]
 fn packed_total_takes_two_bytes() {
     let mut rng = Rng::new(5);

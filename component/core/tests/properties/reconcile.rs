@@ -193,8 +193,9 @@ fn difference(here: &Store, there: &Store) -> StateDifference {
     difference
 }
 
-/// If the only difference is a removal that the responder missed, it must still learn that it is
-/// behind. Otherwise it would never request a repair.
+/// If the only difference is a removal that the responder missed, the requester's sketch (a compact
+/// state summary) must show the responder that it is behind. Otherwise the responder would never
+/// request a repair.
 #[test]
 fn sketch_detects_removal_missed_by_responder() {
     let mut execution = Execution::new();

@@ -31,7 +31,8 @@ use crate::render;
 use crate::vectors::to_hex;
 
 const CLUSTER: &str = "a-cluster";
-/// Fixed writer ids: two from the same era, and one from the next.
+/// Fixed writer ids: two from the same era (the time period encoded in an id), and one from the
+/// next.
 const FIRST: WriterId = WriterId(0x0000_ec38_0123_4567_89ab_cdef_0011_2233);
 const SECOND: WriterId = WriterId(0x0000_ec38_fedc_ba98_7654_3210_ffee_ddcc);
 const THIRD: WriterId = WriterId(0x0000_ec39_0000_0000_0000_0000_0000_0007);
@@ -105,7 +106,8 @@ fn whole(store: &Store) -> Chunk {
     store.walk_down(DotRange::ALL, None, usize::MAX).next().map(|piece| piece.chunk).unwrap_or_default()
 }
 
-/// Builds an overlay delta for a receiver that already knows the writers in `known`.
+/// Builds a delta as sent between neighbours, for a receiver that already knows the writers in
+/// `known`.
 fn overlay_delta(number: u64, claim: Option<TreePosition>, chunk: &Chunk, known: &[WriterId]) -> FrameBody {
     FrameBody::Link(OverlayDelta {
         number,
@@ -190,8 +192,8 @@ fn concurrent() -> Store {
     left
 }
 
-/// Returns a combined frame whose writers cover different packing cases: one counter, many
-/// increments, a decrement, two counters, a large total, and a register write.
+/// Returns a merged broadcast whose writers exercise each case of the compact counter encoding: one
+/// counter, many increments, a decrement, two counters, a large value, and a register write.
 fn packed_counters() -> Combined {
     let (mut known, mut included) = (Store::new(), DotSet::default());
     for number in 0..24_u128 {
@@ -429,7 +431,8 @@ fn frames() -> Vec<(&'static str, Frame)> {
     ]
 }
 
-/// Returns a chunk with every kind of entry that folding writes.
+/// Returns a chunk with every kind of entry that garbage collection of dead writers (folding)
+/// creates.
 fn folding() -> Chunk {
     let (until, seen, leaf) = (SECOND.rank(), Digest([1, u64::MAX]), DataType::PnCounter);
     let ranks = || [(1, 7), (9, FIRST.rank())].into_iter().collect();
@@ -452,7 +455,8 @@ fn folding() -> Chunk {
     whole(&store)
 }
 
-/// Returns a chunk with the data types taken from Lasp, and a view, a trigger and a run record.
+/// Returns a chunk with the data types adopted from the Lasp language, plus the entries that store
+/// a view, a trigger and a trigger's run.
 fn programs() -> Chunk {
     let record = |catalog, text: &str| (DataType::Catalog, Operation::Record(catalog, Some(text.to_owned())));
     let in_pair = vec![("fst".to_owned(), DataType::LexCounter, Operation::Decrement(2))];
@@ -473,8 +477,8 @@ fn programs() -> Chunk {
     whole(&store)
 }
 
-/// Returns a chunk with the features of member format 6: generation cells, expiry entries with
-/// spans, and a cover.
+/// Returns a chunk with the TTL encodings added in member format 6: cells with a generation number,
+/// deadlines with a time span, and a `Cover` entry.
 fn generations() -> Chunk {
     let expiring = |operation| Operation::WithTtl(Box::new(operation), TtlSpec::In(1_000));
     let field = |name: &str| (name.to_owned(), DataType::PnCounter, Operation::Decrement(2));

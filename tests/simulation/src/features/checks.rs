@@ -46,8 +46,8 @@ impl FeatureScenario<'_> {
             return Ok(());
         }
         self.check_key(node, key, &body);
-        // Keep only a third of the observations, so that some removals use an older read and other
-        // writes come in between.
+        // Remember only a third of the reads for later removals to cite in `dayfly-observed`. Some
+        // removals then cite an older read, and must spare the writes made since.
         if let Some(context) = header(&response, "dayfly-context").filter(|_| response.status == 200)
             && self.rng.below(3) == 0
         {
@@ -77,7 +77,8 @@ impl FeatureScenario<'_> {
             {
                 result = Err((Rule::ReportedDeadline, None));
             }
-            // A replica deduplicates retries only after it has bootstrapped ("Retries" guarantee
+            // Tolerate a removed write that reappears through a retry while the replica is still
+            // bootstrapping, because it only deduplicates retries afterwards ("Retries" guarantee
             // 3).
             if matches!(result, Err((Rule::RemovalCoversRetries, _))) && !self.members[node.0].is_complete {
                 continue;
@@ -124,9 +125,10 @@ impl FeatureScenario<'_> {
     /// retried in a mixed-version cluster are exempt, since they only have to converge.
     pub fn report_item_violation(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
-        // A retried increment may count twice for a second after a replica has received both
-        // attempts ("Retries" guarantee 3). For a bounded counter the violated rule is only a
-        // guess, so any rule but overselling may have this cause.
+        // Do not report a retried counter that is too high before the replicas have converged: an
+        // increment may count twice for a second after both attempts arrive ("Retries" guarantee
+        // 3). For a bounded counter, `rule` is only a guess, so excuse every rule except
+        // `NeverOversold`.
         let is_excess = matches!(rule, Rule::RemovalCoversRetries | Rule::CountsOnce)
             || (item.address.leaf == DataType::BCounter && rule != Rule::NeverOversold);
         let may_be_temporary = is_excess

@@ -92,8 +92,8 @@ impl FeatureScenario<'_> {
         }
     }
 
-    /// Formats a dot with the last digits of its writer id. `!` marks an offline writer, and `~` a
-    /// writer of an older member format.
+    /// Formats a dot with the last digits of its writer id. `!` marks an id used while disconnected
+    /// from the broker, and `~` an id in the format of an older release.
     fn describe_dot(&self, Dot { writer, seq }: Dot) -> String {
         if writer.0 == 0 {
             return format!("generation-{}", self.elapsed(seq.0));

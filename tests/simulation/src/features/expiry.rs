@@ -32,9 +32,9 @@ impl ItemChecker<'_> {
         self.is_before_deadline(event, ttl) || (*at < self.item.deadline(ttl) && !seen.must.contains(under_ttl))
     }
 
-    /// Returns whether `event` may count as made after the deadline of `ttl`. The clock of the
-    /// event's replica may be behind a replica that has already started the next generation (TTL
-    /// rule 2).
+    /// Returns whether `event` may count as made after the deadline of `ttl`. Even if its own clock
+    /// was before the deadline, its replica may have seen a write from a faster clock that already
+    /// started a new value after the expiry (TTL rule 2).
     fn may_follow_deadline(&self, event: usize, ttl: usize) -> bool {
         let writes = (self.event(event).seen.may & self.item.writes) | EventSet::of(event);
         writes.any(|write| !self.is_before_deadline(write, ttl))
@@ -117,8 +117,9 @@ impl ItemChecker<'_> {
             })
     }
 
-    /// Returns whether the TTL `other` may itself have been replaced before any replica had both it
-    /// and `ttl`, by a third TTL that then had no effect (TTL rule 4).
+    /// Returns whether a third TTL may have replaced the TTL `other` before any replica had both
+    /// `other` and `ttl`, and then had no effect. In that case `other` may never have replaced
+    /// `ttl` (TTL rule 4).
     fn may_lapse_unnoticed(&self, other: usize, ttl: usize) -> bool {
         let competitors =
             (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
@@ -126,8 +127,8 @@ impl ItemChecker<'_> {
             && competitors.any(|next| self.may_expire_unnoticed(next, ttl) || self.may_be_ignored(next))
     }
 
-    /// Returns the writes that may keep `ttl` in force, because they were made under it
-    /// concurrently with its replacement `other`.
+    /// Returns the writes that may keep `ttl` in force although the TTL `other` replaces it: those
+    /// that may have seen `ttl` and may be concurrent with `other`.
     fn carriers(&self, ttl: usize, other: usize) -> EventSet {
         ((self.item.writes & self.known.may) - EventSet::of(other)).filter(|write| {
             let seen = self.event(write).seen;
@@ -185,11 +186,13 @@ impl ItemChecker<'_> {
     }
 
     /// Returns whether a replica that had not received `ttl` may have added to an earlier value
-    /// after the deadline, in a new generation that has no TTL. This is a documented limit of TTLs.
+    /// after the deadline, in a generation (one lifetime of the value between expiries) that has no
+    /// TTL. This is a documented limit of TTLs.
     fn may_be_ignored_without_ttl(&self, ttl: usize) -> bool {
         let writes = self.item.writes & self.known.may;
-        // A replica that saw the TTL being replaced does not know that other replicas still write
-        // under the old TTL.
+        // Collect the writes still made under `ttl` concurrently with a TTL that replaces it. A
+        // replica that saw only the replacement does not know of them, so it may act as if `ttl` no
+        // longer applied.
         let replacements = self.ttls().filter(|other| self.event(other).seen.may.has(ttl));
         let under_ttl = writes.filter(|it| it == ttl || replacements.any(|other| self.carriers(ttl, other).has(it)));
         let is_new_generation = |first: usize| {
@@ -239,7 +242,8 @@ impl ItemChecker<'_> {
 
     /// Returns whether `write` has expired under every deadline that may apply to it.
     pub fn must_be_expired(&self, write: usize) -> bool {
-        // An increment can arrive without its TTL, as part of a later total of the same writer.
+        // Assume that a write's own TTL arrived with it, except for counters: an increment can
+        // arrive without its TTL, as part of its writer's later running total.
         let own = if is_counter(self.item.address.leaf) { EventSet::default() } else { EventSet::of(write) };
         (self.item.ttls & (self.known.must | own)).any(|ttl| {
             self.item.deadline(ttl) <= self.clock
@@ -256,14 +260,15 @@ impl ItemChecker<'_> {
     }
 
     /// Returns whether the deadline of `ttl` applies to `write`, because both belong to the same
-    /// generation of the value (TTL rules 3 and 6).
+    /// generation, that is, one lifetime of the value between expiries (TTL rules 3 and 6).
     fn covers(&self, ttl: usize, write: usize) -> bool {
         let (setter, event) = (self.event(ttl), self.event(write));
         let shared_ttls = setter.unexpired.must & event.unexpired.must & self.item.ttls;
         let is_in_force =
             |shared| self.item.deadline(shared) != NEVER && !self.attempts(shared).any(|it| self.may_be_removed(it));
-        // A write that had already expired at the replica that set the TTL stays in its old
-        // generation.
+        // Having seen `write` is not enough for `ttl` to apply to it. If `write` had already
+        // expired at the replica that set `ttl`, then `ttl` belongs to a new value, even if `write`
+        // is revived later.
         let may_be_revived = |old| !self.is_before_deadline(ttl, old) && self.may_be_ignored(old);
         let is_continued = setter.unexpired.must.has(write) || !(setter.seen.may & self.item.ttls).any(may_be_revived);
         ttl == write
@@ -328,8 +333,8 @@ impl ItemChecker<'_> {
         let may_lose_ttl = (ttl != write || is_counter(self.item.address.leaf))
             && (self.item.removals & self.known.may).any(|removal| {
                 let ItemEvent { seen, unexpired, .. } = self.event(removal);
-                // The read that this removal is based on may have lacked the write because of
-                // another removal.
+                // A removal deletes only what its client had read. If another removal had already
+                // hidden `write` from that read, this removal may take the TTL but not `write`.
                 let may_be_unobserved = !unexpired.must.has(write)
                     && (self.item.removals - EventSet::of(removal)).any(|other| self.may_erase(other, write));
                 let is_carrier = |it| it != write && self.event(it).seen.may.has(ttl);

@@ -12,7 +12,8 @@ use crate::node::{SimNodeId, SimNodePhase};
 
 const MAX_REPLICAS: usize = 4;
 const CONVERGENCE_TIMEOUT_MS: u64 = 120_000;
-/// Replicas correct deletion races and duplicate attempts within this time.
+/// Time within which replicas correct a counter after a deletion raced with an increment, or after
+/// a retried write was applied twice.
 const CORRECTION_MS: u64 = 2_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,14 +33,16 @@ pub struct ReplicaKnowledge {
     pub known: Vec<EventBounds>,
     /// The replica's current fault and the time at which the fault ends.
     pub fault: Option<(ReplicaFault, u64)>,
-    /// The last time at which the replica had the same state digest as the anchor replica.
+    /// The last time at which this replica had the same state digest as the anchor, the replica
+    /// that the test never kills.
     pub synced_at: u64,
-    /// The replica's last reported state digest, or empty if it has written since.
+    /// The replica's last reported state digest, or empty if the replica has written since.
     pub digest: String,
     pub is_complete: bool,
     /// Whether the broker has confirmed all of the replica's writes.
     pub is_confirmed: bool,
-    /// The replica has folded the writers that were created before this time.
+    /// The replica has garbage-collected (folded) the writer ids that were created before this
+    /// time.
     pub folded_until: u64,
     incarnation: u64,
     is_earlier_version: bool,
@@ -74,8 +77,8 @@ impl FeatureScenario<'_> {
         let mut text = format!("r{} starts with {version}, clock +{offset_ms}", node.0);
         if let Some(SavedReplica { parts, member: saved, saved_at }) = checkpoint {
             parts.iter().try_for_each(|part| self.cluster.load(node, part))?;
-            // Folding may discard parts of an old checkpoint, so loading one only adds to the
-            // events that the replica may have, not to those it must have.
+            // Garbage collection of dead writers may discard parts of an old checkpoint. So its
+            // events count as ones that the new replica may have, not ones that it must have.
             member.known.iter_mut().zip(saved.known).for_each(|(known, saved)| known.may = saved.may);
             member.synced_at = saved.synced_at;
             text += &format!(", from a checkpoint saved at {}", self.elapsed(saved_at));
@@ -125,8 +128,8 @@ impl FeatureScenario<'_> {
         if self.rng.below(2) == 0 {
             self.save_checkpoint(node)?;
         }
-        // Never kill a replica of the earlier version: it would remain a member for the whole
-        // retention.
+        // Always stop a replica of the earlier version gracefully. If killed, it would stay in the
+        // member lists until the retention period ends, which delays the upgrade.
         let is_graceful = self.members[node.0].is_earlier_version || self.rng.below(2) == 0;
         self.stop(node, is_graceful)
     }
@@ -182,7 +185,8 @@ impl FeatureScenario<'_> {
                 self.upgrade(node)?;
             }
         }
-        // If a leave message is lost, the old member is only forgotten after the retention.
+        // Wait until no replica lists an old-version member. If such a member's leave message was
+        // lost, this takes the whole retention period.
         loop {
             self.converge()?;
             let mut has_earlier = false;
@@ -218,8 +222,9 @@ impl FeatureScenario<'_> {
         if node == self.anchor {
             duration_ms = duration_ms.min(3_000);
         } else if fault != ReplicaFault::Partition && !self.is_redundant(node) {
-            // After a freeze beyond the retention, the replica would reapply its unconfirmed writes
-            // as new ones.
+            // This replica may hold writes that no other has, so keep the pause well below the
+            // retention period. After a longer one it would reset and reapply its unconfirmed
+            // writes as new ones.
             duration_ms = duration_ms.min(retention_ms / 3);
         }
         self.report
@@ -328,8 +333,9 @@ impl FeatureScenario<'_> {
             }
         }
         let living = self.cluster.living();
-        // A confirmed frame has not reached the inboxes yet if it is waiting for a stalled
-        // combiner.
+        // A confirmation normally proves that a frame is in every inbox. That fails if the broker
+        // loses frames, or if the frame may be queued for a stalled combiner (the replica that
+        // merges deltas into one broadcast).
         let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((ReplicaFault::Stall, _))));
         let may_wait = has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32;
         let is_direct = !self.is_lossy && !may_wait;
@@ -337,8 +343,9 @@ impl FeatureScenario<'_> {
             let must = |node: &SimNodeId| self.members[node.0].known[index].must;
             let undelivered = item.all().filter(|event| item.events[event].delivered_at == NEVER);
             for (number, event) in item.events.iter_mut().enumerate() {
-                // A replica sends nothing for a retry if it loaded the first attempt from a
-                // checkpoint.
+                // A replica that loaded a request's first attempt from a checkpoint sends no frame
+                // for the retry. Having no unconfirmed writes then does not prove that the event
+                // was delivered.
                 let may_be_unsent = !(event.seen.may & event.attempts & undelivered).is_empty();
                 let is_confirmed = self.members[event.node.0].is_confirmed && is_direct && !may_be_unsent;
                 if event.delivered_at == NEVER && (is_confirmed || living.iter().all(|node| must(node).has(number))) {

@@ -36,8 +36,9 @@ pub struct ItemEvent {
     pub seen: EventBounds,
     /// The events in `seen` that had not expired when they were seen.
     pub unexpired: EventBounds,
-    /// For a removal with `dayfly-observed`, the events that its replica may have had but the read
-    /// may have lacked. `None` for other events.
+    /// For a removal limited to the result of an earlier read (`dayfly-observed`), the events that
+    /// it may leave in place: its replica may have had them, but the read may not. `None` for other
+    /// events.
     pub spared: Option<EventSet>,
     /// Whether the write may have been a no-op, such as adding an element that is already in a
     /// `gset`.
@@ -192,8 +193,9 @@ impl<'i> ItemChecker<'i> {
         let removed = writes.filter(|write| self.must_be_removed(write));
         let at_risk =
             expired | (writes - expired).filter(|write| self.may_be_removed(write) || self.may_be_expired(write));
-        // A replica can apply a `dayfly-observed` removal of an attempt before it has received that
-        // attempt's idempotency key, so such removals do not prove that it can deduplicate.
+        // Find the attempts that the replica has certainly received, and can therefore deduplicate.
+        // A removal proves receipt of what it removed, unless it cites a client's read
+        // (`dayfly-observed`), which can name an attempt that has not arrived yet.
         let unobserved = (self.item.all() & self.known.must).filter(|event| self.event(event).spared.is_none());
         let received = self.known.must | removed.filter(|it| unobserved.any(|by| self.event(by).seen.must.has(it)));
         let mut write_states = WriteStates { at_risk, ..WriteStates::default() };

@@ -31,7 +31,8 @@ impl ItemChecker<'_> {
         let number = || value.as_i64().ok_or(malformed);
         // Returns the writes with the given value, or an error if none of them may be visible.
         let shown = |wanted: i64| self.check_possible(states, with(wanted)).map(|()| with(wanted));
-        // The writes that can be live given the value that was read.
+        // Find the writes that could be live without contradicting the value that was read. A
+        // required write outside this set may have been lost.
         let compatible = match leaf {
             RwSet | TwoPSet if value.is_null() && !(with(OFF) & states.possible).is_empty() => all,
             GCounter | PnCounter | LexCounter | BCounter => return self.check_counter(states, value),
@@ -130,8 +131,9 @@ impl ItemChecker<'_> {
         } else if value.is_null() && !states.required.is_empty() {
             return Err((self.rule_for_loss(), states.required.iter().next()));
         } else if !states.possible.is_empty() {
-            // A bounded counter uses small amounts so that it runs out, so only its range can be
-            // checked. A negative balance reads as 0.
+            // A bounded counter is written with small, repeating amounts so that it runs out. Its
+            // value therefore cannot be decomposed into writes, and only its range is checked. A
+            // negative balance reads as 0.
             let range = self.sum_range(states);
             if sum < *range.start() || sum > *range.end().max(&0) {
                 return Err((self.likely_rule(states), None));

@@ -83,15 +83,16 @@ pub enum Situation {
     RetryAfterTimeout,
     /// A write was retried after it had been removed.
     RetryAfterRemoval,
-    /// A write was retried after its writer had been folded.
+    /// A write was retried after the writer id of its first attempt had been garbage-collected.
     RetryAfterFolding,
     /// A write was retried at a bootstrapping replica.
     RetryWhileBootstrapping,
     /// A write was retried after its `expires_at`.
     RetryAfterDeadline,
-    /// Two access token subjects used the same idempotency key.
+    /// Two users (subjects of access tokens) sent the same idempotency key.
     KeySharedBySubjects,
-    /// A removal with `dayfly-observed` kept a write that the observed read had not seen.
+    /// A removal limited to the result of an earlier read (`dayfly-observed`) kept a write that
+    /// this read had not seen.
     ObservedRemoval,
     /// A bounded counter rejected a decrement.
     SoldOut,

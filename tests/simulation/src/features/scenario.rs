@@ -44,15 +44,16 @@ pub struct FeatureScenario<'m> {
     /// Index of the key that currently receives most requests, so that they conflict.
     pub focus: usize,
     pub requests: Vec<ClientRequest>,
-    /// Bounded counter decrements that are waiting for a counter lease.
+    /// Bounded counter decrements that are on hold until their replica acquires a lease (an
+    /// exclusive claim on the amount).
     pub held: Vec<RequestAttempt>,
-    /// A recent read of each key, by key index, for use in `dayfly-observed`.
+    /// A recent read of each key, by key index. A removal can cite it in the `dayfly-observed`
+    /// header, to remove only what that read saw.
     pub observations: BTreeMap<usize, Observation>,
     pub triggers: Vec<CountingTrigger>,
     /// The model's knowledge of each replica, indexed by node id.
     pub members: Vec<ReplicaKnowledge>,
-    /// The anchor replica, which keeps the data alive: it is never killed, and its faults are
-    /// short.
+    /// The replica that keeps the data alive: the test never kills it, and keeps its faults short.
     pub anchor: SimNodeId,
     /// For each item, the events that may have reached the broker.
     pub published: Vec<EventSet>,
@@ -217,8 +218,8 @@ impl<'m> FeatureScenario<'m> {
         self.converge()?;
         self.raise_level()?;
         self.cluster.plan.disable_faults();
-        // Wait long enough for most items to expire and be garbage-collected, and for more writers
-        // to be folded.
+        // Wait long enough for most items to expire and be deleted, and for more dead writers to be
+        // garbage-collected. Then check that this cleanup changed no value.
         for pause_ms in [5_000, 50_000] {
             self.advance(pause_ms)?;
             self.converge()?;

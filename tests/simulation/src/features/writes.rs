@@ -40,8 +40,8 @@ struct FeatureOperation {
     json: Value,
 }
 
-/// Returns whether the request uses a sequenced idempotency key, as the client libraries do. Every
-/// second request does.
+/// Returns whether the request's idempotency key consists of a client id and a sequence number, as
+/// in the client libraries. This is true for every second request.
 fn is_sequenced(request: usize) -> bool {
     request % 2 == 1
 }
@@ -50,7 +50,8 @@ fn idempotency_key(request: usize) -> String {
     if is_sequenced(request) { format!("dayfly-seq:{request:016}:1") } else { format!("request-{request}") }
 }
 
-/// A read whose context a removal can send as `dayfly-observed`.
+/// A past read. A removal can send its `context` in the `dayfly-observed` header, to remove only
+/// what this read saw.
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub context: String,
@@ -77,7 +78,8 @@ pub struct RequestAttempt {
     request: usize,
     lease: Option<String>,
     /// The node's `timer_generation` when the request was last sent. Every call into the node
-    /// changes it, which signals that the request should be sent again.
+    /// increments that counter, so a different value means that the node's state may have changed
+    /// and the request should be resent.
     sent_generation: u64,
     /// Whether the replica was connected to the broker when the request arrived.
     was_connected: bool,
@@ -93,7 +95,8 @@ impl FeatureScenario<'_> {
         if self.rng.below(6) == 0 {
             keys.push((self.focus + 1) % self.keys.len());
         }
-        // Reserve one value for `raise_level`.
+        // Skip keys whose history is nearly full. Stop one short of `MAX_VALUES`, because
+        // `raise_level` needs a final increment to fire all triggers.
         keys.retain(|key| {
             self.has_room(*key, 8)
                 && self.keys[*key].items.iter().all(|it| self.items[*it].values_drawn < MAX_VALUES - 1)
@@ -293,7 +296,8 @@ impl FeatureScenario<'_> {
             .any(|it| matches!(it.ttl, Some(RequestedTtl::At(at)) if at <= self.clock(node)))
     }
 
-    /// Resends the requests that are waiting for a counter lease, as a host does after each call.
+    /// Resends the decrements that are waiting for a lease (an exclusive claim on a bounded
+    /// counter's amount), as a host does after each call.
     pub fn repeat_held_requests(&mut self) -> Result<()> {
         if self.held.is_empty() {
             return Ok(());
@@ -393,9 +397,10 @@ impl FeatureScenario<'_> {
             unexpired.must =
                 (seen.must & unexpired.may).filter(|it| checker.attempts(it).all(|it| !checker.may_be_expired(it)));
             if observation.is_some() {
-                // A read does not observe writes that were already removed or overwritten. Its
-                // context also omits a first attempt that arrived ahead of its writer's earlier
-                // frames, and any increment included in a total that arrived out of order.
+                // This removal covers only what an earlier read reported, so exclude writes that
+                // the read may have omitted: those already removed or overwritten, first attempts
+                // that arrived ahead of their writer's earlier frames, and increments included in a
+                // running total that arrived out of order.
                 let may_be_erased = |write| seen.may.any(|other| checker.may_erase(other, write));
                 let may_be_duplicate =
                     |it| !((checker.event(it).seen.may & checker.attempts(it)) - seen.must).is_empty();
@@ -437,8 +442,9 @@ impl FeatureScenario<'_> {
                 known_at_stop: None,
             };
             let is_retry = !item.attempts_of(request).is_empty();
-            // An idempotency record written by an older version does not list the items that the
-            // request changed.
+            // Older versions do not record which items a request changed. If the first attempt
+            // predates the upgrade and may have been a no-op, the retry's effect is unpredictable,
+            // so the item only has to converge.
             let was_mixed = item.attempts_of(request).any(|first| item.events[first].at < self.upgraded_at);
             let may_skip = matches!(item.address.leaf, GSet | TwoPSet | MaxRegister | MinRegister | IVar);
             if !is_retry {
@@ -475,12 +481,15 @@ impl FeatureScenario<'_> {
         if item.address.leaf == DataType::IVar && !checker.write_states().required.is_empty() {
             self.report_item_violation(checker.rule_for_loss(), index, &format!("r{} overwrites an ivar", node.0));
         } else if item.address.leaf == DataType::BCounter && value < 0 && !checker.has_open_deletion_race() {
-            // Counter leases ensure that a replica accounts for every earlier decrement, unless the
-            // counter was deleted or expired.
+            // Before decrementing, a replica takes a lease (an exclusive claim), which makes it
+            // account for every earlier decrement. So treat them all as known, unless the counter
+            // was deleted or expired.
             if item.removals.is_empty() && checker.write_states().intact == item.writes & checker.known.may {
                 let sales = item.writes.filter(|write| checker.value(write) < 0);
                 checker.known.add(sales);
-                // A decrement may have been backed by increments that only its own replica had.
+                // Also allow for the increments that each decrement's replica may have seen.
+                // Otherwise the model would count the decrement without the increments that funded
+                // it.
                 sales.iter().for_each(|sale| checker.known.may |= checker.event(sale).seen.may & item.writes);
             }
             let stock = *checker.sum_range(&checker.write_states()).end();
@@ -502,8 +511,8 @@ impl FeatureScenario<'_> {
         is_known: bool,
         was_connected: bool,
     ) -> Result<()> {
-        // Rights stay locked for decrements whose outcome the replica has not received, so they are
-        // not available to this request.
+        // Add up the bounded counter amounts that are reserved for decrements with an unknown
+        // outcome. This request cannot spend them, so they may justify an `insufficient` error.
         let mut locked = 0;
         for key in self.requests[request].operations.iter().map(|it| it.key).collect::<Vec<usize>>() {
             locked += self.get(node, &self.keys[key].path(), "")?["locked"].as_i64().unwrap_or(0);
@@ -570,13 +579,13 @@ impl FeatureScenario<'_> {
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
             self.report_violation(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
         }
-        // Older members do not scope idempotency keys by subject, and sequenced keys are never
-        // scoped.
+        // Skip the per-user check below where it does not apply: older versions share idempotency
+        // keys between users, and so do keys with a sequence number.
         if self.is_mixed || is_sequenced(request) {
             return Ok(());
         }
-        // Each subject has separate idempotency keys: the first two requests apply, and the third
-        // is a retry.
+        // Send the same idempotency key as user 0, user 1 and user 0 again. Keys are scoped per
+        // user, so the first two requests increment the counter and the third is deduplicated.
         for (subject, total) in [(0, 1), (1, 2), (0, 2)] {
             let (response, body) = self.send_as(node, subject, http.clone())?;
             if response.status != 503 && body["value"] != total {

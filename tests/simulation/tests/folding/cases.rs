@@ -1,4 +1,5 @@
-//! Edge cases of folding: concurrent folds, deletions, outages, old checkpoints and wrong clocks.
+//! Edge cases of folding (garbage collection of dead writers): concurrent folds, deletions,
+//! outages, old checkpoints and wrong clocks.
 
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::effect::{PublishOutcome, Receipt};
@@ -11,7 +12,8 @@ use serde_json::Value;
 use super::{COUNTER, FoldingHarness, RETENTION_MS, plan, token};
 use crate::{operate, value};
 
-/// Time after which earlier writes have been folded into a sum and their writers retired.
+/// Time after which dead writers have been garbage-collected: their counter entries are replaced by
+/// one sum, and their ids are forgotten.
 const FOLDED_MS: u64 = 4 * RETENTION_MS;
 
 /// Starts two replicas, plus three that add 1, 2 and 4 to the counter and are then killed.
@@ -75,13 +77,16 @@ fn sequenced_keys_do_not_keep_dead_writers_from_being_folded() {
     harness.advance(2 * FOLDED_MS);
     harness.assert_count(120);
     let left = harness.store(a).writer_ids().filter(|writer| !writer.is_for_folding()).count();
-    // One writer remains, because the sum is anchored to its total.
+    // Allow one writer to remain: the sum that replaces the dead writers' counter entries is
+    // attached to one of those entries, which must be kept.
     assert!(left <= 1, "{left} writers are left");
 }
 
 #[test]
 fn concurrent_folds_count_once() {
-    // With the short partition the two replicas' sums differ; with the longer one they are equal.
+    // Partition two replicas while each replaces the dead writers' counter entries with a sum. If
+    // they reconnect at once their sums differ, and if they reconnect later the sums are equal.
+    // Both cases must count each increment once.
     for apart_ms in [0, RETENTION_MS / 2] {
         let (mut harness, a, b) = pair();
         harness.deliver_only(|_| false);
@@ -134,8 +139,9 @@ fn fold_waits_until_all_members_have_the_writes() {
 
 #[test]
 fn partition_beyond_the_retention_loses_nothing() {
-    // Vary the outage, so that the replica reconnects before and after each step of folding its
-    // writer: proposal, sum and retirement.
+    // Vary the length of the outage, so that `b` reconnects before and after each step of
+    // garbage-collecting its writer id: proposing a cutoff, summing the counter entries and
+    // forgetting the id.
     for halves in 1..12 {
         let (mut harness, a, b) = pair();
         harness.set(a, "name", 1);
@@ -199,8 +205,8 @@ fn writes_in_flight_at_an_outage_count_once() {
         let (mut harness, a, b) = pair();
         harness.set(a, "name", 1);
         harness.advance(100);
-        // The first write reaches the broker and the later ones do not. None is confirmed, so the
-        // replica cannot distinguish them.
+        // Withhold confirmations, so that the increment by 8 reaches the broker unconfirmed. The
+        // writes after the disconnect never reach it, and `b` cannot distinguish the two cases.
         harness.cluster.plan.confirm_ms = 1 << 40;
         harness.increment(b, 8);
         harness.advance(100);
@@ -284,8 +290,8 @@ fn loading_old_checkpoints_changes_nothing() {
     for parts in &checkpoints {
         let id = harness.start_with(parts, 0);
         assert_eq!(value(&mut harness.cluster, id, "n", COUNTER), 19);
-        // Also load the checkpoint into a running replica, as a Spin instance does when it rereads
-        // its store.
+        // Loading an old checkpoint into the running replica `a` must not change the count either.
+        // The Spin host does this when it rereads its key-value store.
         parts.iter().for_each(|part| harness.cluster.load(a, part).expect("a part"));
         assert_eq!(value(&mut harness.cluster, a, "n", COUNTER), 19);
         harness.assert_value("gone", DataType::LwwRegister, Value::Null);

@@ -112,7 +112,8 @@ impl FoldingFaultRun {
         }
     }
 
-    /// Runs the seed. Returns the numbers of folded writers and of inherited writer ids.
+    /// Runs the seed. Returns the number of garbage-collected writers, and the number of writer ids
+    /// that replicas took over from peers that shut down.
     fn run(mut self) -> [u64; 2] {
         let end = self.harness.cluster.now + 20 * RETENTION_MS;
         while self.harness.cluster.now < end {

@@ -8,7 +8,8 @@ use super::{COUNTER, FoldingHarness, plan, token};
 
 #[test]
 fn graceful_shutdown_passes_on_the_writer_id() {
-    // Duplicate every frame, and let two new replicas compete for each released writer id.
+    // A replica that shuts down offers its writer id for reuse. Duplicate every frame and start two
+    // replicas at a time, to provoke two of them taking the same id.
     let (mut harness, first) = FoldingHarness::new(1, SimPlan { duplication: 1_000, ..plan() });
     for round in 0..20 {
         let ids: Vec<_> = (0..if round == 0 { 1 } else { 2 }).map(|_| harness.start()).collect();

@@ -32,8 +32,9 @@ impl ProgramHarness {
     }
 }
 
-/// After an outage, the queued frames are retransmitted one by one. Garbage collection between two
-/// of them must not remove the deadline in the first frame, which the second frame's total needs.
+/// After an outage, two queued increments are retransmitted one by one, and only one frame carries
+/// the TTL. Garbage collection between the frames must not remove that expired deadline, or the
+/// other frame's counter value would never expire.
 #[test]
 fn a_backlog_of_expired_writes_leaves_nothing_behind() {
     for seed in 0..40 {
@@ -59,8 +60,8 @@ fn a_backlog_of_expired_writes_leaves_nothing_behind() {
 #[test]
 fn apparent_clock_offset_does_not_postpone_expiry() {
     let (mut harness, [first]) = ProgramHarness::new(0, plan());
-    // For `first`, one frame from a replica whose clock is 10 s behind is indistinguishable from a
-    // frame delayed by 10 s.
+    // Start a replica whose clock is 10 s behind. `first` cannot distinguish that from a delayed
+    // frame, so it reports the offset but must still expire keys by its own clock.
     harness.start(-10_000);
     harness.advance(1_000);
     assert_eq!(harness.read(first, "/v1/status")["clocks_off"][0]["name"], "r1");
@@ -108,8 +109,8 @@ fn a_trigger_fires_on_loaded_state_without_peers() {
     assert_eq!(harness.count(loader, "fired"), 1);
 }
 
-/// A replica writes TTLs in the older format until it knows all members, so it must also learn of
-/// the frozen ones.
+/// A replica writes TTLs in a backward-compatible format until it knows the versions of all
+/// members. One that starts from a checkpoint must therefore also learn of members that are frozen.
 #[test]
 fn restored_replica_learns_of_frozen_members() {
     let (mut harness, [first, frozen]) = ProgramHarness::new(0, plan());

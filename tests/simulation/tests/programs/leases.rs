@@ -1,5 +1,6 @@
-//! Edge cases of bounded counters and their leases. The tests treat the counter as stock, and call
-//! a decrement a sale.
+//! Edge cases of bounded counters and their leases (a replica's temporary, exclusive claim on the
+//! amount that it wants to subtract). The tests treat the counter as stock, and call a decrement a
+//! sale.
 
 use dayfly_core::http::Request;
 use dayfly_simulation::node::SimNodeId;
@@ -35,7 +36,8 @@ impl ProgramHarness {
         self.status_of(ticket)
     }
 
-    /// Starts a decrement, and runs until its counter lease has been published.
+    /// Starts a decrement, and runs until the replica has published its lease, the claim that
+    /// reserves the amount.
     fn lease(&mut self, node: SimNodeId, amount: i64) {
         self.send(node, by(-amount));
         self.until("the lease is published", |harness| harness.cluster.node(node).outgoing.is_empty());
@@ -48,12 +50,12 @@ fn concurrent_decrements_sell_exactly_the_stock() {
         let mut plan = SimPlan { lateness: 300, late_ms: 30, confirm_ms: 10, ..plan() };
         plan.config.combine_above = [32, 0][seed as usize % 2];
         let (mut harness, nodes) = cluster_with_stock::<4>(seed, plan, 7);
-        // A replica's first decrement waits for its peers, which would hide the race, so do that
-        // one first.
+        // Decrement once at every replica as a warm-up. A replica's first decrement waits for its
+        // peers, which would hide the race tested below.
         nodes.into_iter().for_each(|node| assert_eq!(harness.sell(node, 1), 200));
         harness.advance(1_000);
-        // With slow polling, a replica's confirmation arrives before the competing leases in its
-        // inbox.
+        // Poll slowly for some seeds, so that the broker confirms a replica's claim on the stock
+        // before that replica has read the competing claims in its inbox.
         harness.cluster.plan.poll_ms = [3, 3, 100][seed as usize % 3];
         let tickets = [nodes, nodes].concat().into_iter().map(|node| harness.send(node, by(-1))).collect::<Vec<_>>();
         let mut statuses: Vec<u16> = tickets.into_iter().map(|ticket| harness.status_of(ticket)).collect();
@@ -187,7 +189,8 @@ fn check_missed_sale(count: usize, fault: ProtocolFault) {
     for seed in 0..8 {
         let (mut harness, [seller, others @ ..]) = cluster_with_stock::<4>(seed, plan(), 2);
         let absent = &others[..count];
-        // Let each replica decrement once, so that its later decrements take the normal path.
+        // Decrement once at each replica as a warm-up. A replica's first decrement always waits for
+        // its peers, which would hide whether it notices missed frames.
         for node in others {
             harness.write(node, by(1));
             assert_eq!(harness.sell(node, 1), 200);
@@ -195,8 +198,8 @@ fn check_missed_sale(count: usize, fault: ProtocolFault) {
         harness.advance(1_000);
         absent.iter().for_each(|node| fault.begin(&mut harness, *node));
         if fault == ProtocolFault::Disconnect {
-            // Drop their frames, as if the broker had delivered them to connections that are
-            // already dead.
+            // Drop the frames addressed to the disconnected replicas, as if the broker had
+            // delivered them to connections that are already dead.
             let names: Vec<String> = absent.iter().map(|node| harness.cluster.node(*node).name.clone()).collect();
             harness.cluster.filter =
                 Some(Box::new(move |in_transit| names.iter().all(|name| in_transit.to != Some(name))));
@@ -230,8 +233,8 @@ fn equally_stale_replicas_do_not_oversell() {
 #[test]
 fn bootstrap_from_a_lagging_peer_does_not_oversell() {
     let (mut harness, [_lagging, seller]) = cluster_with_stock(1, plan(), 1);
-    // The first replica stops receiving from its inbox. It still serves bootstrap requests, which
-    // arrive through the `anyone` queue, and so hands out stale state.
+    // Drop all frames to the inbox of `r0`, so that it misses the sale. It still serves bootstrap
+    // requests from the shared `anyone` queue, so the new replica receives stale stock.
     harness.cluster.filter = Some(Box::new(|in_transit| in_transit.to != Some("r0")));
     assert_eq!(harness.sell(seller, 1), 200);
     harness.advance(100);
@@ -258,8 +261,9 @@ fn sales_resume_after_broker_restart_with_dead_member() {
 
 #[test]
 fn own_expired_lease_does_not_reject_a_decrement() {
-    // A counter lease expires with the awake period in which it was acquired, which may be before
-    // its request times out.
+    // A lease (the claim that reserves a decrement's amount) expires with the replica's awake
+    // period, possibly while the request still waits. Vary the timing to hit that case, which must
+    // not be reported as insufficient stock.
     for (offset_ms, events) in (0..20).flat_map(|step| (0..8).map(move |events| (step * 500, events))) {
         let (mut harness, [seller, _]) = cluster_with_stock(0, plan(), 4);
         assert_eq!(harness.sell(seller, 1), 200);

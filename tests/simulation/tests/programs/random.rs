@@ -61,8 +61,8 @@ struct ProgramFaultRun {
     /// faults, because some replica that missed no frame must be able to respond.
     drops: bool,
     /// Whether publishes may fail. If so, increments are never retried: when a frame and its
-    /// idempotency key are lost, the increment still arrives in its writer's next total and would
-    /// count twice permanently.
+    /// idempotency key are lost, the increment still arrives in its writer's next running total, so
+    /// a retry would count twice permanently.
     fails: bool,
     /// The requests that await a response, each with its request number (shared by retries) and
     /// amounts.
@@ -72,7 +72,8 @@ struct ProgramFaultRun {
     /// Upper bound on the value of `n`. It includes retries, because a replica that missed frames
     /// may briefly count an increment twice.
     max_visible: u64,
-    /// The amounts sent to each replica since it last had no unconfirmed writes.
+    /// For each replica, the amounts requested since all of its writes were last confirmed. These
+    /// may be lost or stay locked if the replica dies.
     in_flight: BTreeMap<SimNodeId, CounterTotals>,
     away: BTreeMap<SimNodeId, (ProtocolFault, u64)>,
     triggers: BTreeMap<String, ExpectedTrigger>,
@@ -311,8 +312,8 @@ impl ProgramFaultRun {
         }
     }
 
-    /// Runs the seed. Returns the amount sold, the amount still locked, the number of folded
-    /// writers and the number of frames dropped by inboxes.
+    /// Runs the seed. Returns the amount sold, the amount still locked, the number of
+    /// garbage-collected writers and the number of frames dropped by inboxes.
     fn run(mut self) -> [u64; 4] {
         self.harness.cluster.is_workload_running = true;
         (0..STEPS).for_each(|number| self.step(number));

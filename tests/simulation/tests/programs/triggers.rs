@@ -1,4 +1,5 @@
-//! Edge cases of triggers: combiner faults, redefinitions, retried calls and redirects.
+//! Edge cases of triggers: faults of the replica that fires them (the combiner), redefinitions,
+//! retried calls and redirects.
 
 use dayfly_core::http::Request;
 use dayfly_core::triggers::call::TriggerCall;
