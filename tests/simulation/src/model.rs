@@ -100,7 +100,7 @@ impl DotModel {
                             "a chunk says {dot:?} put {content:?} into {cell:?}; it was {fact:?}"
                         );
                     }
-                    (Some(_), None) => bail!("a chunk says {dot:?} put something; it only dropped"),
+                    (Some(_), None) => bail!("a chunk has an entry for {dot:?}, whose write only removed entries"),
                     (None, Some(fact)) => {
                         ensure!(
                             self.dropped.contains_key(&dot),

@@ -407,7 +407,7 @@ impl SimOracle {
             let (dot, cell) = (store.dot(entry), store.cell_of(entry).clone());
             let content = EntryContent::of_payload(cell.leaf, store.payload(entry));
             let Some(content @ EntryContent::Baseline(leaf, up_to, amount)) = content else {
-                bail!("it wrote {content:?} into {cell:?} without a request");
+                bail!("the replica wrote {content:?} into {cell:?} without a request");
             };
             let counter = Cell { leaf, ..cell.clone() };
             ensure!(self.history.was_deleted(up_to, &counter, amount), "no write deleted {content:?} of {counter:?}");
@@ -552,10 +552,10 @@ impl SimOracle {
     fn emitted(&mut self, call: ObservedCall<'_>, frame: &dayfly_core::effect::Frame) -> Result<()> {
         let bound = (call.config.frame_bytes + FRAME_SLACK_BYTES) as usize;
         let length = frame.body.len();
-        ensure!(length <= bound, "it has {length} bytes, more than {bound}");
+        ensure!(length <= bound, "the frame has {length} bytes, more than {bound}");
         let decoded = Frame::decode(&frame.body, &call.config.cluster);
         let decoded = decoded.map_err(|error| anyhow::anyhow!("invalid frame: {error:?}"))?;
-        ensure!(decoded.encode(&call.config.cluster) == frame.body, "its encoding is not canonical");
+        ensure!(decoded.encode(&call.config.cluster) == frame.body, "the frame's encoding is not canonical");
         ensure!(HEADER_MAX_BYTES <= bound, "a header is longer than a frame");
         let carries = match &decoded.body {
             FrameBody::RepairResponse(response) => {
@@ -572,7 +572,7 @@ impl SimOracle {
                 false
             }
             FrameBody::Delta(chunk) => {
-                ensure!(self.check_delta(call.node, frame, chunk, false)?, "it carries no write");
+                ensure!(self.check_delta(call.node, frame, chunk, false)?, "the delta carries no write");
                 true
             }
             FrameBody::Share(chunk) => {
