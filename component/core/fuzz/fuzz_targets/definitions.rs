@@ -20,8 +20,8 @@ fuzz_target!(|text: &str| {
         assert!(Url::parse(&url.to_string()).map_or(text.len() > 2_000, |again| again == url));
         assert!(Hosts::parse(&url.authority()).is_ok_and(|hosts| hosts.check(&url).is_ok()));
     }
-    let mut turn = Turn { now: Timestamp(1 << 40), rng: &mut || 7 };
-    let (mut replica, _) = Replica::start(Config { bootstrap_ms: 0, ..Config::default_value("fuzz") }, &mut turn)
+    let mut turn = Turn { now: Timestamp(1 << 40), chance: &mut || 7 };
+    let (mut replica, _) = Replica::start(Config { bootstrap_ms: 0, ..Config::with_defaults("fuzz") }, &mut turn)
         .expect("the default configuration is valid");
     replica.wake(Timestamp(1 << 41), &mut turn);
     for (method, path, body) in [

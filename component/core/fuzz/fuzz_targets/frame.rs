@@ -10,11 +10,11 @@ use dayfly_core::chunk::Chunk;
 use dayfly_core::config::Config;
 use dayfly_core::digest::Digest;
 use dayfly_core::dot::Era;
-use dayfly_core::frame::{Body, Frame};
+use dayfly_core::frame::{Frame, FrameBody};
 use dayfly_core::http::{Request, Response};
-use dayfly_core::member::Record;
+use dayfly_core::member::MemberRecord;
 use dayfly_core::replica::Replica;
-use dayfly_core::snapshot::LogMark;
+use dayfly_core::snapshot::LogGrowth;
 use dayfly_core::time::{Timestamp, Turn};
 use libfuzzer_sys::fuzz_target;
 
@@ -59,7 +59,7 @@ fuzz_target!(|input: &[u8]| {
 
 /// Returns a valid encoded frame header, without a body.
 fn header() -> Vec<u8> {
-    let sender = Record {
+    let sender = MemberRecord {
         name: "n".into(),
         incarnation: 1,
         left: false,
@@ -73,8 +73,8 @@ fn header() -> Vec<u8> {
         sender,
         complete: true,
         root: Digest::default(),
-        log: LogMark::default(),
-        body: Body::Heartbeat,
+        log: LogGrowth::default(),
+        body: FrameBody::Heartbeat,
     };
     let mut bytes = frame.encode(CLUSTER);
     bytes.pop();
@@ -104,9 +104,9 @@ struct FuzzedReplica {
 impl FuzzedReplica {
     fn start(seed: u64) -> Self {
         static CONFIG: OnceLock<Config> = OnceLock::new();
-        let config = CONFIG.get_or_init(|| Config { bootstrap_ms: 0, ..Config::default_value(CLUSTER) });
+        let config = CONFIG.get_or_init(|| Config { bootstrap_ms: 0, ..Config::with_defaults(CLUSTER) });
         let mut seed = seed;
-        let mut turn = Turn { now: Timestamp(NOW_MS), rng: &mut || next_random(&mut seed) };
+        let mut turn = Turn { now: Timestamp(NOW_MS), chance: &mut || next_random(&mut seed) };
         let (mut replica, _) = Replica::start(config.clone(), &mut turn).expect("the configuration is within bounds");
         replica.wake(Timestamp(NOW_MS + 1_000), &mut turn);
         Self { replica, seed }
@@ -114,7 +114,7 @@ impl FuzzedReplica {
 
     fn call<T>(&mut self, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
         let seed = &mut self.seed;
-        call(&mut self.replica, &mut Turn { now: Timestamp(NOW_MS), rng: &mut || next_random(seed) })
+        call(&mut self.replica, &mut Turn { now: Timestamp(NOW_MS), chance: &mut || next_random(seed) })
     }
 
     fn request(&mut self, method: &str, path: &str, body: &str) -> Response {

@@ -140,9 +140,9 @@ impl FuzzCluster {
         self.incarnations += 1;
         let bootstrap_ms = if is_founder { 0 } else { 500 };
         let config =
-            Config { name: Some(NAMES[index].into()), bootstrap_ms, frame_bytes: 4096, ..Config::default_value("c") };
+            Config { name: Some(NAMES[index].into()), bootstrap_ms, frame_bytes: 4096, ..Config::with_defaults("c") };
         let mut seed = self.incarnations << 32;
-        let mut turn = Turn { now: Timestamp(self.now), rng: &mut || next_random(&mut seed) };
+        let mut turn = Turn { now: Timestamp(self.now), chance: &mut || next_random(&mut seed) };
         let (replica, _) = Replica::start(config, &mut turn).expect("the configuration is within bounds");
         FuzzHost { replica, seed, inbox: VecDeque::new(), published: Vec::new(), is_awake: false }
     }
@@ -150,7 +150,8 @@ impl FuzzCluster {
     fn call(&mut self, index: usize, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> Effects) {
         let host = &mut self.hosts[index];
         let seed = &mut host.seed;
-        let effects = call(&mut host.replica, &mut Turn { now: Timestamp(self.now), rng: &mut || next_random(seed) });
+        let effects =
+            call(&mut host.replica, &mut Turn { now: Timestamp(self.now), chance: &mut || next_random(seed) });
         for frame in effects.frames {
             self.hosts[index].published.push(frame.id);
             let with_queue_settings = frame.body.len() <= 4096 + 8192 + 320;
@@ -266,7 +267,7 @@ impl FuzzCluster {
     fn settle(&mut self, index: usize, outcome: Verdict, count: usize) {
         let published = &mut self.hosts[index].published;
         let count = count.min(published.len());
-        let receipts: Vec<Receipt> = published.drain(..count).map(|id| Receipt { id, outcome }).collect();
+        let receipts: Vec<Receipt> = published.drain(..count).map(|id| Receipt { id, verdict: outcome }).collect();
         self.call(index, |replica, turn| replica.settle(&receipts, turn));
     }
 
@@ -281,7 +282,7 @@ impl FuzzCluster {
         std::mem::swap(&mut host.inbox, &mut self.hosts[index].inbox);
         for part in &parts {
             let seed = &mut host.seed;
-            let mut turn = Turn { now: Timestamp(self.now), rng: &mut || next_random(seed) };
+            let mut turn = Turn { now: Timestamp(self.now), chance: &mut || next_random(seed) };
             host.replica.load(part, &mut turn).expect("what a replica saves can be loaded");
         }
         self.hosts[index] = host;

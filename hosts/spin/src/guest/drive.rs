@@ -7,7 +7,7 @@ use dayfly_amqp::session;
 use dayfly_driver::{Action, Task};
 use spin_sdk::wit_bindgen::spawn;
 
-use super::bindings::dayfly::replica::outbox::{self, BrokerOutcome, Receipt};
+use super::bindings::dayfly::replica::outbox::{self, Receipt, Verdict};
 use super::bindings::dayfly::replica::types::{self, Effects};
 use super::bindings::dayfly::replica::{checkpoint, inbox, leases, lifecycle, log_check};
 use super::clock::{now, now_ms, random, sleep_ms};
@@ -208,11 +208,11 @@ impl HostState {
 impl From<dayfly_driver::Receipt> for Receipt {
     fn from(receipt: dayfly_driver::Receipt) -> Self {
         let outcome = match receipt.verdict {
-            dayfly_driver::BrokerOutcome::Confirmed => BrokerOutcome::Confirmed,
-            dayfly_driver::BrokerOutcome::Unroutable => BrokerOutcome::Unroutable,
-            dayfly_driver::BrokerOutcome::Failed => BrokerOutcome::Failed,
+            dayfly_driver::BrokerOutcome::Confirmed => Verdict::Confirmed,
+            dayfly_driver::BrokerOutcome::Unroutable => Verdict::Unroutable,
+            dayfly_driver::BrokerOutcome::Failed => Verdict::Failed,
         };
-        Self { id: receipt.id, outcome }
+        Self { id: receipt.id, verdict: outcome }
     }
 }
 

@@ -45,6 +45,6 @@ impl KeyValueBackend for SpinValues {
 }
 
 /// Converts checkpoint parts from the component's WIT type to the storage layer's type.
-pub fn to_storage_parts(parts: Vec<checkpoint::BundlePart>) -> Vec<BundlePart> {
-    parts.into_iter().map(|checkpoint::BundlePart { key, chunk }| BundlePart { key, chunk }).collect()
+pub fn to_storage_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {
+    parts.into_iter().map(|checkpoint::Part { key, chunk }| BundlePart { key, chunk }).collect()
 }

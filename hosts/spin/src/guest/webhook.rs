@@ -6,7 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use dayfly_amqp::Secret;
 use dayfly_host::aws::sigv4::{KeyPair, sign};
-use spin_sdk::http::{FullBody, SignableRequest, Uri, send};
+use spin_sdk::http::{FullBody, Request, Uri, send};
 use spin_sdk::wasip3::http::types::ErrorCode;
 use spin_sdk::wit_bindgen::spawn;
 
@@ -28,7 +28,7 @@ impl SpinHost {
         if !may_call || !state.is_ready() || state.driver.is_quiet() {
             return;
         }
-        for call in calls::apply_effects() {
+        for call in calls::take() {
             state.calls += 1;
             spawn(run_call(CallGuard(Rc::clone(self)), state.driver.wakes(), call));
         }
@@ -81,7 +81,7 @@ async fn run_call(guard: CallGuard, wakes: u64, call: Call) {
 async fn post(call: Call, settings: &SpinSettings) -> Result<Reply, String> {
     let uri: Uri = call.url.parse().map_err(|_| MALFORMED)?;
     let host = uri.authority().ok_or(MALFORMED)?.as_str();
-    let mut request = SignableRequest::builder().method("POST").uri(&uri).header("content-length", call.body.len());
+    let mut request = Request::builder().method("POST").uri(&uri).header("content-length", call.body.len());
     for (name, value) in &call.headers {
         request = request.header(name, value);
     }
