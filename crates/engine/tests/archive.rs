@@ -99,8 +99,8 @@ impl Objects for FakeObjectStore {
                 sleep(Duration::from_millis(10)).await;
             }
             self.request(|state| {
-                // With fault injection on, discard compaction claims so that replicas compact
-                // concurrently.
+                // A claim object reserves compaction for one replica. With fault injection on,
+                // discard claims so that replicas compact concurrently.
                 if state.rng.is_none() || !key.starts_with("claim") {
                     assert!(state.content.insert(key, body).is_none(), "an object is overwritten");
                 }
@@ -376,7 +376,7 @@ async fn emptied_store_is_repopulated() {
 }
 
 /// Lets six replicas each increment a counter and die, then waits until a successor has folded
-/// their writers and deleted their checkpoint parts. `keys` lists the stored parts.
+/// their counts into one sum and deleted their checkpoint parts. `keys` lists the stored parts.
 async fn fold(store: &Arc<FakeObjectStore>, directory_store: Option<DirectoryStore>, keys: impl Fn() -> Vec<String>) {
     let short_retention = |options: &mut ReplicaOptions| {
         (options.config.retention_ms, options.config.skew_ms) = (4_000, 100);
@@ -391,7 +391,8 @@ async fn fold(store: &Arc<FakeObjectStore>, directory_store: Option<DirectorySto
     let dead = keys();
     assert_eq!(dead.len(), 6);
     let successor = start_with(store, short_retention).await;
-    // One part may remain, because the folded sum can be stored under one of the dead writers.
+    // One checkpoint part may remain, because the sum that replaces the dead writers' counts can be
+    // stored under one of their ids.
     eventually("their parts are gone", async || {
         assert_eq!(visits(&successor).await, Some(6));
         let left = keys();

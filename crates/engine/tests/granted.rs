@@ -1,5 +1,5 @@
-//! Tests replicas whose awake periods are granted by the platform, as on AWS Lambda, and frames
-//! that the host passes in with `Replica::deliver`.
+//! Tests replicas for which the platform grants each period of running time (awake period), as on
+//! AWS Lambda, and frames that the host passes in with `Replica::deliver`.
 
 mod guest;
 

@@ -39,8 +39,8 @@ fn lost<T: std::fmt::Debug>(instance: &mut Instance, outcome: Result<T, Lost>, c
 
 #[test]
 fn old_component_rejects_neighbours_and_keeps_working() {
-    // The hostile guest exports only the original interfaces, like a component from before
-    // overlays.
+    // The misbehaving test guest lacks the overlay interface, like a component built before that
+    // interface was added.
     let mut instance = hostile();
     let neighbours = ["b".to_owned()];
     let error = instance.set_neighbours(&neighbours, 1_000).expect_err("it has no such function");

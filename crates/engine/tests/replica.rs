@@ -395,8 +395,8 @@ async fn checkpoint_is_loaded_at_start_and_after_long_freeze() {
     phase(&a, |phase| *phase == Phase::Frozen).await;
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(cluster.bus.inbox_load("a"), None);
-    // The freeze exceeded the retention, so the replica discards its state, reloads its checkpoint
-    // and recreates its inbox.
+    // The replica was frozen for longer than the cluster waits for it (the retention). On this
+    // request it discards its state, reloads its checkpoint and recreates its inbox.
     let response = call(&a, "GET", VISITS, "").await;
     assert!(text(&response).contains(r#""value":1"#), "{}", text(&response));
     assert!(cluster.bus.inbox_load("a").is_some());

@@ -61,7 +61,8 @@ fn stored_writes_survive_killing_a_local_cluster() -> Result<()> {
 fn stored_writes_survive_killing_functions() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
-    // Linger for 30 s, so that the function is killed before it saves for a freeze.
+    // Keep the function running for 30 s after each response, so that it is killed before the save
+    // that precedes a freeze.
     let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
     for visits in 1..=3 {
         let function = function(garage, &cluster, &settings)?;
@@ -95,7 +96,8 @@ fn function_saves_trigger_write_before_long_poll_returns() -> Result<()> {
     let read = function.request(&TestRequest { query: "until=1".into(), headers, ..request("GET", VISITS) })?;
     function.kill()?;
     expect(&read, 200, "\"value\":1")?;
-    // The value would not show a loss, since the trigger would fire again. The session token does.
+    // If the trigger's write were lost, the trigger would fire again and restore the value. Read
+    // with the earlier session token, which requires the original write.
     let after = [("dayfly-after".to_owned(), read.header("dayfly-context").context("no session token")?.into())];
     let successor = up(garage, &["--cluster", &cluster])?;
     expect(&RawHttpClient::new(successor.url())?.send("GET", VISITS, &after, b"")?, 200, "\"value\":1")

@@ -77,7 +77,8 @@ impl FlakyStore {
 fn startup_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     increment_times(store.up(&SAVE_ON_WRITE_ONLY)?.url(), 3)?;
-    // Fail the first listing, the deletion of the write-probe object, and the listing for the load.
+    // Inject faults into three startup requests: the first listing, the deletion of the object that
+    // tests write access, and the listing that loads the checkpoint.
     store.proxy.inject("GET", FAULTS.into_iter().chain([S3Fault::Hang]));
     store.proxy.inject("DELETE", repeat_n(SLOW_DOWN, 5));
     store.proxy.inject("GET", FAULTS);

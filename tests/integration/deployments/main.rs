@@ -108,8 +108,8 @@ fn nodes_over_rabbitmq_pass() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn functions_pass() -> Result<()> {
-    // A request to a function that is still lingering starts another environment. With a short
-    // linger, four are enough.
+    // A function keeps running (lingers) after each response, and a request during that time starts
+    // another Lambda environment. With a short linger, four environments are enough.
     let variables = vec![("DAYFLY_LINGER".to_owned(), "0.2".to_owned())];
     let settings = LambdaPlatformSettings {
         concurrency: 4,
@@ -118,7 +118,8 @@ fn functions_pass() -> Result<()> {
     };
     let platform = LambdaPlatform::start(settings);
     let front = LambdaPlatformServer::listen(&platform, LOOPBACK_ANY_PORT)?;
-    // Run only a subset, because each write keeps an environment busy while it lingers.
+    // Run only some scenarios, because each write keeps a Lambda environment busy for a while after
+    // the response.
     expect_min_passed(5, &front.url(), &["--wake", &front.url(), "--filter", "set"])
 }
 

@@ -1,4 +1,5 @@
-//! Matches guarantees with their proofs, and renders the result as Markdown.
+//! Matches documented guarantees with the scenarios and tests that cover them (their proofs), and
+//! renders the result as Markdown.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -8,13 +9,14 @@ use anyhow::Result;
 use crate::documents::Chapter;
 use crate::proofs::{Proof, Proofs};
 
-/// Returns the ids of the guarantees that have no proof.
+/// Returns the ids of the documented guarantees that no scenario or test covers.
 pub fn unproven<'a>(chapters: &'a [Chapter], proofs: &Proofs) -> Vec<&'a str> {
     let all = chapters.iter().flat_map(|chapter| &chapter.guarantees);
     all.filter(|id| !proofs.contains_key(*id)).map(String::as_str).collect()
 }
 
-/// Returns the ids that have a proof but appear in no document.
+/// Returns the guarantee ids that a scenario or test claims to cover but that appear in no
+/// document.
 pub fn undocumented<'a>(chapters: &[Chapter], proofs: &'a Proofs) -> Vec<&'a str> {
     let all: BTreeSet<&String> = chapters.iter().flat_map(|chapter| &chapter.guarantees).collect();
     proofs.keys().filter(|id| !all.contains(id)).map(String::as_str).collect()

@@ -30,7 +30,8 @@ fn buy(url: &str, is_doomed: bool, sold: &AtomicU64) -> Result<()> {
             // An unconfirmed write has been applied, so it counts as a sale.
             (200, _) | (503, Some("unconfirmed")) => drop(sold.fetch_add(1, Ordering::SeqCst)),
             (409, Some("insufficient")) => return Ok(()),
-            // The frozen node and the killed node may hold the remaining rights.
+            // The frozen node and the killed node may hold the remaining rights (the quota for
+            // decrements), so `no_rights` is acceptable when the stock is nearly sold out.
             (503, Some("no_rights")) if sold.load(Ordering::SeqCst) >= STOCK - 2 * CLIENTS => return Ok(()),
             (503, Some("no_rights")) => {}
             _ => bail!("{} {}", response.status, json_of(&response)),
@@ -57,8 +58,8 @@ fn stock_is_not_oversold_when_nodes_freeze_or_die() -> Result<()> {
         stopped.freeze()?;
         killed.kill()?;
         let bought = early.into_iter().flatten().try_for_each(|client| client.join().expect("no panic"));
-        // The node resumes with its old counter leases, after the others have sold all that they
-        // could.
+        // Resume the frozen node after the others have sold all that they could. It still has its
+        // old claims on part of the stock, and must not oversell with them.
         stopped.thaw()?;
         late.into_iter().try_for_each(|client| client.join().expect("no panic")).and(bought)
     })?;

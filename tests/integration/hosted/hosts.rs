@@ -264,8 +264,8 @@ fn function(hosts: &str, linger: &str, seconds: u64) -> Result<(LambdaPlatform, 
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn function_passes_common_checks() -> Result<()> {
     let hooks = Hooks::start()?;
-    // Keep one environment awake, as a keeper would. One that starts while all others are frozen
-    // would lack the earlier writes.
+    // Keep one Lambda environment awake, as `dayfly keep` would. An environment that starts while
+    // all others are frozen has no peer to copy the earlier writes from.
     let (_platform, front) = function(&hooks.listed(), "quiet", 900)?;
     run_common_checks(&front.url(), &hooks)
 }

@@ -21,7 +21,7 @@ use dayfly_tests::process::program_file;
 use serde_json::{Value, json};
 
 const POLL: Duration = Duration::from_millis(100);
-/// Number of replicas that the keeper keeps awake.
+/// Number of replicas that `dayfly keep` is configured to keep awake.
 const KEPT: usize = 4;
 
 /// A loopback address on which the OS picks a free port.
@@ -74,7 +74,7 @@ impl KeeperCommand {
         events.iter().filter(|line| line["event"] == event).cloned().collect()
     }
 
-    /// Stops the keeper with SIGINT, and returns the last status that it printed.
+    /// Stops `dayfly keep` with SIGINT, and returns the last status that it printed.
     fn stop(mut self) -> Result<Value> {
         let sent = Command::new("kill").args(["-INT", &self.child.id().to_string()]).status()?;
         ensure!(sent.success(), "cannot send SIGINT to the keeper");
@@ -102,8 +102,9 @@ fn names(platform: &LambdaPlatform) -> BTreeSet<String> {
     platform.stats().environments.into_iter().map(|environment| environment.name).collect()
 }
 
-/// The keeper prevents data loss on a platform that reclaims every environment at a fixed age.
-/// `tests/README.md` lists the variables that make this test run longer.
+/// `dayfly keep`, which invokes functions so that some replicas are always awake, prevents data
+/// loss on a platform that reclaims every environment at a fixed age. `tests/README.md` lists the
+/// variables that make this test run longer.
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn value_outlives_every_environment() -> Result<()> {
@@ -195,7 +196,8 @@ fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     let replicas: BTreeSet<&str> = woken.iter().filter_map(|response| response["replica"].as_str()).collect();
     ensure!(replicas.len() == FUNCTIONS, "{woken:?}");
 
-    // A lingering environment accepts no event, so wait, or the next request would start a new one.
+    // A Lambda environment keeps running briefly after a response and accepts no event meanwhile.
+    // Wait until it is idle, or the next request would start a new environment.
     platform.await_idle()?;
     // Native replicas must see the functions' writes, and vice versa.
     json_of(&platform.request(&request("POST", "/v1/data/orset/tags", &json!({"add": ["lambda"]})))?)?;

@@ -128,8 +128,9 @@ fn function_serves_long_polls_and_event_streams() -> Result<()> {
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn response_is_sent_before_lingering() -> Result<()> {
-    // Linger for longer than any timeout in this test. If the response waited for the linger to
-    // finish, the platform would have frozen the process by then.
+    // Make the function keep running after its response (linger) for longer than any timeout in
+    // this test. If the response were delayed until the linger ended, the process would already be
+    // frozen when it arrived.
     let cluster = fresh_cluster("lambda");
     let witness = NodeProcess::start(&cluster, "witness", &[])?;
     let function = SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", "100")])?;
@@ -147,8 +148,8 @@ fn idle_function_freezes_early_without_consumers() -> Result<()> {
     let function = SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.2")])?;
     bootstrap(&function)?;
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
-    // This wait times out before the invocation's deadline, so it passes only if the function stops
-    // lingering early.
+    // This wait times out before the invocation's deadline, so it passes only if the function
+    // finishes its invocation early.
     function.await_frozen()?;
     ensure!(consumed_queues(&cluster)? == Vec::<String>::new());
 
@@ -180,7 +181,8 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
     first.post("/v1/data/pncounter/k", &json!({"increment": 3}))?.value()?;
     first.await_frozen()?;
     let second = SimulatedFunction::start(&cluster, &[])?;
-    // Keep the first function awake while the second bootstraps, as a keeper would.
+    // Keep the first function awake, as `dayfly keep` would, so that the second function has a peer
+    // to bootstrap from.
     let id = first.begin(json!({"wake": {"seconds": 10}}))?;
     let woken = bootstrap(&second)?;
     ensure!(woken["filled_ms"].is_u64(), "{woken}");
@@ -204,7 +206,8 @@ fn function_reconnects_after_a_long_freeze() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // With a shorter AMQP heartbeat, a busy machine would lose connections even without a freeze.
     let broker = format!("{}?heartbeat=4", broker_url()?);
-    // Linger while the test lists the connections, which takes seconds on a busy machine.
+    // Keep the function running after its response while the test lists the broker connections,
+    // which takes seconds on a busy machine.
     let function = SimulatedFunction::start(&cluster, &[("DAYFLY_BROKER", &broker), ("DAYFLY_LINGER", "6")])?;
     bootstrap(&function)?;
     function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()?;
@@ -233,7 +236,8 @@ fn awake_period_is_capped_at_the_invocation_deadline() -> Result<()> {
     let until = woken["awake_until"].as_u64().context("no time")?;
     let deadline_ms = system_now_ms() + limit.as_millis() as u64;
     ensure!((before_ms + 1..deadline_ms).contains(&until), "{woken} of {before_ms} to {deadline_ms}");
-    // The function announces the same awake period to its peers.
+    // The function must announce to its peers the same awake-until time that it returned in the
+    // wake response.
     await_announced_awake(&witness, woken["replica"].as_str().context("no name")?, until)?;
     // The function must finish on its own, since the platform would wait until the invocation's
     // deadline.

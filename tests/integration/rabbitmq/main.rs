@@ -267,8 +267,8 @@ fn killing_the_combiner_loses_no_writes() {
             let youngest = nodes.len() - 1 - number % 2;
             write(&nodes[youngest], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
             if number == 100 || number == 200 {
-                // Kill the combiner, which is the oldest node because the broker's single active
-                // consumer is the first to subscribe.
+                // Kill the combiner, the replica that merges all deltas into one broadcast. It is
+                // the oldest node, because the broker delivers the deltas to the first subscriber.
                 nodes.remove(0).kill()?;
             }
         }
@@ -385,7 +385,8 @@ fn no_queue_of_a_dead_replica_outlives_its_expiry() {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 fn quorum_queues_keep_writes_when_writer_and_combiner_die() -> Result<()> {
     let cluster = fresh_cluster("quorum");
-    // The first consumer of the combiner queue is the active one.
+    // The first node to start becomes the combiner, which merges all deltas into one broadcast,
+    // because the broker delivers the deltas to the first subscriber.
     let mut nodes = start(&cluster, 3, &["--queue-type", "quorum", "--combine-above", "0"])?;
     let (combiner, writer, survivor) = (nodes.remove(0), nodes.remove(0), nodes.remove(0));
     write(&writer, "/v1/data/gcounter/k", r#"{"increment":1}"#)?;

@@ -235,15 +235,16 @@ fn outage_before_shutdown() -> Result<()> {
     Ok(())
 }
 
-/// Checks that a write survives an outage during which it exists only in the `combiner` queue.
+/// Checks that a write survives a broker outage during which it exists only in the `combiner`
+/// queue, where deltas wait to be merged and broadcast.
 fn long_outage() -> Result<()> {
     let cluster = fresh_cluster("long-outage");
     let start = |name| {
         let node = NodeProcess::start(&cluster, name, &["--combine-above", "2", "--retention", "5"])?;
         node.await_ready().map(|()| node)
     };
-    // The first node is the combiner, because the broker's single active consumer is the first to
-    // subscribe.
+    // The first node becomes the combiner, which merges all deltas into one broadcast, because the
+    // broker delivers the deltas to the first subscriber.
     let (combiner, writer, reader) = (start("a")?, start("b")?, start("c")?);
     ensure!(increment(&writer)? == 200);
     settle(&[&combiner, &writer, &reader], TIMEOUT)?;

@@ -269,7 +269,8 @@ fn linger_request_keeps_an_instance_alive() -> Result<()> {
     ensure!(replicas.len() == 1 && lines.len() >= 4, "{lines:?}");
     let last = lines.last().context("a line")?;
     ensure!(last["complete"] == true && last["connected"] == true && last["root"].is_string(), "{last}");
-    // Only one instance started, although the linger lasted five times the idle timeout.
+    // The long-running `/v1/linger` request must have kept one instance alive for five times the
+    // idle timeout, so no second instance started.
     ensure!(application.stats()?["started"] == 1, "{}", application.stats()?);
     let response = application.get("/v1/status")?;
     ensure!(replicas.contains(replica(&response)?.as_str()), "expected a response from {replicas:?}: {response:?}");

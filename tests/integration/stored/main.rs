@@ -75,7 +75,8 @@ fn open_trials(fixture: &Fixture) -> Vec<Trial> {
         trials.push(trial("up_opens_the_bucket", &OpenTime::ALL, open::bucket));
     }
     if !fixture.is_sealed {
-        // The folding test waits for about a minute, so schedule it first.
+        // The test of folding (garbage collection of dead writers) waits for about a minute, so
+        // schedule it first.
         trials.insert(0, trial("the_directory_is_folded_and_reopened", &[OpenTime::SameDay], open::folded));
     }
     trials

@@ -32,7 +32,8 @@ pub const STORES: [(&str, Make); 4] =
 
 /// The smallest allowed size of the broker log.
 const LOG_MIB: u32 = 16;
-/// Retention in seconds, short enough for folding to finish within a minute.
+/// Seconds for which the cluster waits for a silent replica, short enough that dead writers are
+/// garbage collected within a minute.
 const RETENTION: &str = "8";
 /// Long enough for a replica to switch writer ids, which it does after a quarter of the retention.
 const WRITER_LIFETIME: Duration = Duration::from_secs(3);
@@ -40,7 +41,7 @@ const FOLD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Polling interval, shorter than the idle time after which Spin drops an instance.
 const POLL: Duration = Duration::from_millis(400);
 /// Delay before a kill: long enough for a periodic save, but shorter than the 5 s after which a
-/// counter lease is returned.
+/// replica releases its claim on a bounded counter's quota.
 const BEFORE_KILL: Duration = Duration::from_secs(3);
 /// After this long without a request, a Spin instance has saved its state and stopped.
 const IDLE: Duration = Duration::from_secs(4);

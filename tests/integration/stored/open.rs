@@ -67,8 +67,8 @@ fn verify_cluster(fixture: &Fixture, store: &str, url: &str, moment: OpenTime) -
     fixture.verify(store, url, moment)
 }
 
-/// Checks that folding the fixture's old counter totals changes no value, and that the result is
-/// saved.
+/// Checks that folding, which replaces dead writers' counter totals with one sum, changes no value
+/// in the fixture, and that the result is saved.
 pub fn folded(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     let data = TemporaryCopy::of(&fixture.stored("data"))?;
     let start = || -> Result<UpProcess> {
@@ -82,8 +82,8 @@ pub fn folded(fixture: &Fixture, moment: OpenTime) -> Result<()> {
         ensure!(response.status == 200, "{response:?}");
     }
     let entries = |program: &UpProcess| status(program.url()).map(|status| status.entries - status.folding.entries);
-    // After loading old state, a replica delays folding by twelve retentions in case newer state
-    // returns.
+    // Allow a long wait: after loading old state, a replica delays garbage collection of dead
+    // writers by twelve retention periods, in case a peer returns with newer state.
     let (before, until) = (entries(&program)?, Instant::now() + 4 * TIMEOUT);
     while entries(&program)? >= before {
         ensure!(Instant::now() < until, "nothing is folded: {:?}", status(program.url())?);

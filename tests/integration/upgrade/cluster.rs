@@ -22,8 +22,9 @@ use crate::earlier::EarlierComponent;
 const POLL: Duration = Duration::from_millis(20);
 const CLUSTER: &str = "upgrade";
 const INBOX_BYTES: usize = 64 << 20;
-/// Length of the awake period. It is short because a lost frame may only be noticed at the next
-/// heartbeat, after half a period, and a killed replica appears awake until its period runs out.
+/// How long a replica announces that it will stay awake. The period is short because a lost frame
+/// may only be noticed at the next heartbeat, after half a period, and a killed replica appears
+/// awake until its period runs out.
 const AWAKE_PERIOD_MS: u64 = 6_000;
 
 /// The version of the component that a replica runs.
@@ -60,7 +61,7 @@ impl Side {
 pub struct CommonStatus {
     /// Whether the replica has finished bootstrapping.
     pub complete: bool,
-    /// The replica's counters as combiner.
+    /// Statistics on the replica's work as combiner, which merges all deltas into one broadcast.
     pub combining: CombiningStatusFields,
     /// The replica's view of the broker log.
     pub log: LogStatusFields,
@@ -76,8 +77,8 @@ struct CommonRepairStatus {
 }
 
 impl CommonStatus {
-    /// Returns whether the replica is complete, with no unconfirmed writes and no repair in
-    /// progress.
+    /// Returns whether the replica has finished bootstrapping, with no unconfirmed writes and no
+    /// repair in progress.
     fn is_done(&self) -> bool {
         self.complete && self.unsettled == 0 && self.repair.sessions == 0 && self.repair.pending_ranges == 0
     }

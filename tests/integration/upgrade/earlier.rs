@@ -33,7 +33,7 @@ pub struct PinnedCommit {
     commit: String,
     /// The wire format version, which is the first byte of the component's frames.
     pub wire: u8,
-    /// The expected result of [`Earlier::has_all_features`], which selects the tests.
+    /// The expected result of `EarlierComponent::has_all_features`, which selects the tests.
     pub all_features: bool,
     why: String,
 }

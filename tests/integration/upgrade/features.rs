@@ -58,8 +58,8 @@ async fn before_deadline(
     plan: UpgradeOrder,
     deadline: u64,
 ) -> Result<Vec<Tenant>> {
-    // Each tenant is named after the versions in the cluster when it is created and when it is
-    // updated.
+    // Each tenant (a group of test keys) is named after the versions in the cluster when it is
+    // created and when it is updated.
     let [old_mixed, old_final, mixed_mixed, mixed_final, final_final] =
         ["old-mixed", "old-final", "mixed-mixed", "mixed-final", "final-final"].map(|name| Tenant { name, deadline });
     old_mixed.create(&old[0]).await?;
@@ -185,8 +185,9 @@ pub fn stale_replica(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Checks that folding in a mixed cluster loses no increment of a counter with a sliding TTL, and
-/// that a retry of a folded write is not counted again.
+/// Checks that folding (garbage collection of dead writers) in a mixed-version cluster loses no
+/// increment of a counter with a sliding TTL, and that a retry of a folded write is not counted
+/// again.
 pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, Config { retention_ms: 6_000, ..config() });

@@ -19,11 +19,12 @@ use crate::load::{CONTENDED, Targets, WorkloadProgress};
 
 /// A `combine_above` value at which these small clusters broadcast directly.
 pub const DIRECT: u32 = 32;
-/// A `combine_above` value that sends all deltas through the combiner.
+/// A `combine_above` value that sends all deltas through the combiner, the replica that merges them
+/// into one broadcast.
 pub const COMBINED: u32 = 0;
 
-/// Batches per client for a small difference. `MANY` creates more dots than fit in a sketch or a
-/// frame.
+/// Batches per client that make replicas differ only slightly. `MANY` creates more dots than fit in
+/// one frame or in a sketch, the summary that repair uses to find differences.
 const FEW: u64 = 3;
 const MANY: u64 = 60;
 /// How long clients write between two steps of an upgrade.
@@ -59,11 +60,12 @@ async fn compare(cluster: &MixedCluster<'_>, written: &WorkloadProgress) -> Resu
 }
 
 /// Checks that the earlier component differs from the current one, and has the features and wire
-/// version in its pin.
+/// version that `tests/upgrade.toml` lists for it.
 pub fn is_pinned(earlier: &EarlierComponent) -> Result<()> {
     let [before, now] = [Side::Earlier, Side::Current].map(|side| earlier.runtime(side));
     let (before, now) = (before?, now?);
-    // Skip unpinned commits, which may compile to the same component as this checkout.
+    // Skip commits not listed in `tests/upgrade.toml`, which may compile to the same component as
+    // this checkout.
     let Some(pin) = earlier.pin()? else { return Ok(()) };
     // The two components are identical only between a release and the next change to the component.
     let is_distinct = before.component_hash() != now.component_hash();
@@ -126,7 +128,8 @@ pub fn formats(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Checks that nothing is folded while an earlier version is a member, whether awake or frozen.
+/// Checks that no dead writer is garbage collected (folded) while a replica of an earlier version
+/// is a member, whether awake or frozen.
 pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     const RETENTION: Duration = Duration::from_secs(6);
     block_on(async {
@@ -155,8 +158,8 @@ pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Bootstraps a replica from the other version, then bootstraps a replica of the first version from
-/// it.
+/// Starts a replica of version `founder`, bootstraps a replica of the other version from it, then
+/// bootstraps a new `founder` replica from the second replica.
 pub fn bootstrap(earlier: &EarlierComponent, founder: Side) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, config());
@@ -257,7 +260,8 @@ pub fn freezes(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Makes each version the combiner in turn, and kills it while clients are writing.
+/// Makes each version in turn the combiner, the replica that merges all deltas into one broadcast,
+/// and kills the combiner while clients are writing.
 pub fn combiners(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, Config { combine_above: COMBINED, ..config() });
@@ -371,8 +375,9 @@ pub fn rolling(earlier: &EarlierComponent, from: Side, combine_above: u32) -> Re
             }
             tokio::time::sleep(STEP).await;
             targets.remove(leaving).await;
-            // A killed replica remains a member and keeps new formats disabled. In one variant all
-            // leave, so that the formats change under load.
+            // A killed replica remains a member, which keeps new data formats disabled. In one
+            // variant all old replicas therefore leave gracefully, so that the formats change under
+            // load.
             if number % 2 == 0 || (has_features && combine_above == DIRECT) {
                 cluster.leave(leaving).await?;
             } else {

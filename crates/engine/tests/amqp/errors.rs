@@ -244,8 +244,8 @@ async fn attached_replica_recovers_from_purge() {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn doctor_reports_queues_and_permissions() {
     let cluster = AmqpTestCluster::with("doctor", |config| config.log_bytes = 32 << 20).await;
-    // Amazon MQ does not support streams, so the doctor must not check for them when the broker log
-    // is disabled.
+    // Amazon MQ does not support streams, and only the broker log needs one. With the log disabled,
+    // `dayfly doctor` must not check for stream support.
     let inspection =
         amqp::inspect(&AmqpConfig { log_bytes: 0, ..cluster.config.clone() }).await.expect("the inspection succeeds");
     assert!(!inspection.permissions.iter().any(|permission| permission.what.contains("stream")), "{inspection:?}");

@@ -1,5 +1,5 @@
-//! Tests that quorum queues redeliver without limit and can be shared with replicas of release
-//! 1660ea6.
+//! Tests that RabbitMQ quorum queues redeliver without limit, and can be shared with replicas of
+//! the earlier Dayfly release built from commit 1660ea6.
 
 use dayfly_amqp::Names;
 use dayfly_engine::amqp::{self, DeliveryLimit, QueueType};

@@ -155,8 +155,8 @@ async fn next_combiner_receives_unacknowledged_messages() {
     let at_a = a.take(5).await;
     assert_eq!(sources(&at_a), [Source::Combiner; 5]);
     assert!(b.drain_deliveries().await.is_empty());
-    // Acknowledge two of the combiner's messages, leaving gaps, after an inbox message on the same
-    // connection.
+    // Acknowledge an inbox message, then two messages from the combiner queue (which collects
+    // deltas for merging) on the same connection, leaving unacknowledged messages in between.
     assert_eq!(b.publish(one("a"), b"mail").await, Verdict::Confirmed);
     assert_eq!(a.bodies(1).await, [b"mail"]);
     a.acknowledge(&[at_a[0].clone(), at_a[3].clone()]);

@@ -40,7 +40,8 @@ async fn replica_keeps_serving_during_broker_outage() {
     assert!(response.status == 503 && text(&response).contains("unconfirmed"), "{}", text(&response));
     assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
     wait_for_body(&a, VISITS, r#""value":2"#).await;
-    // Timers still fire during the outage: wait for the awake period to be renewed twice.
+    // Timers must still fire during the broker outage. Wait until the replica has twice extended
+    // the time for which it stays awake.
     let mut phase = disconnected.phase;
     for _ in 0..2 {
         phase = wait_for_report(&a, |report| report.phase != phase).await.phase;
@@ -83,7 +84,8 @@ async fn replica_wakes_during_outage_and_reconnects() {
     assert_eq!(increment(&a).await.status, 200);
     wait_for_body(&b, VISITS, r#""value":1"#).await;
     assert!(a.suspend().await);
-    // Sleep past the stall detector's threshold. An announced freeze must not count as a stall.
+    // Sleep for long enough that an unannounced pause would be detected as a stall. This freeze was
+    // announced to the replica, so it must not count as one.
     tokio::time::sleep(Duration::from_millis(2_500)).await;
 
     BrokerFaultSwitches::set(&cluster.faults().unreachable, true);
@@ -202,12 +204,13 @@ async fn bus_log_keeps_newest_messages_within_limit() {
     assert!(matches!(without.read_log().await, Err(BrokerError::Refused(_))));
 }
 
-/// Starts replicas `a` and `b`, and lets `a` receive a write from `b` as the combiner. Only `a` is
-/// affected by broker faults.
+/// Starts replicas `a` and `b`, and lets `a` receive a write from `b` as the combiner, the replica
+/// that merges all deltas into one broadcast. Only `a` is affected by broker faults.
 async fn combine(cluster: &mut OutageCluster) -> (Replica, Replica) {
     cluster.options.config.combine_above = 0;
     cluster.options.config.combine_ms = 100;
-    // The first replica to attach becomes the active combiner.
+    // Start `a` first, because the first replica to attach becomes the combiner, which merges the
+    // other replicas' deltas.
     let a = cluster.start("a").await;
     let b = cluster.start_without_faults("b").await;
     wait_for_body(&b, "/v1/status", r#""complete":true"#).await;
@@ -240,8 +243,8 @@ async fn published_shares_are_not_redelivered() {
     assert!(a.quiet(TIMEOUT).await, "the combiner publishes all shares");
     a.kill();
     a.ended().await;
-    // A new connection becomes the combiner, and would receive any delta that `a` had not
-    // acknowledged.
+    // Open a new connection to take over the queue of deltas to merge. The broker would redeliver
+    // to it any delta that `a` had not acknowledged.
     let mut raw_link = cluster.raw_link();
     let quiet = Instant::now();
     while quiet.elapsed() < Duration::from_millis(500) {

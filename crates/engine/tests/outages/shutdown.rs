@@ -84,8 +84,8 @@ async fn rejected_frame_is_resent_during_shutdown() {
     });
     wait_for_report(&a, |report| report.unsent_writes == 1).await;
     let failed = a.traffic().failed;
-    // The first attempt and the leave message may both still be in flight, so only a third failure
-    // proves a retry.
+    // Wait for a third failed publish. The first two may be the write's original attempt and the
+    // replica's leave message, so only a third proves that the write was retried.
     eventually("a retry fails during the shutdown", async || a.traffic().failed > failed + 2).await;
     cluster.broker.bus.set_faults(Faults::default());
     assert_succeeds_in_time(async { leaving.await.expect("it does not panic") }).await;

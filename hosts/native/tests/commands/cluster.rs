@@ -20,11 +20,13 @@ pub enum MockFault {
     None,
     /// Returns 503 `busy` without applying the request.
     Busy,
-    /// Returns 503 `no_rights` without applying the request.
+    /// Returns 503 `no_rights` without applying the request, as when a replica lacks the quota to
+    /// decrement a bounded counter.
     NoRights,
     /// Returns 409 `insufficient` without applying the request.
     Insufficient,
-    /// Returns 503 `not_yet` without applying the request.
+    /// Returns 503 `not_yet` without applying the request, as when a replica has not received the
+    /// client's earlier writes.
     NotYet,
     /// Returns a retryable 503 `no_replica`, as when no replica is awake.
     NoReplicaAwake,

@@ -19,7 +19,8 @@ fn load(cluster: &MockCluster, lines: &str, extra_args: &[&str]) -> CommandOutco
     run_with_input(&cluster.url(), &[&args[..], extra_args].concat(), lines)
 }
 
-/// Returns the values of the counter `n` and the mark `m`.
+/// Returns the values of the counter `n` and of the key `m`, which holds the last loaded line
+/// number.
 fn counter_and_mark(cluster: &MockCluster) -> (Option<Value>, Option<Value>) {
     (cluster.value("gcounter", "n"), cluster.value("maxregister", "m"))
 }
@@ -29,7 +30,8 @@ fn expected_state(counter: u64, mark: u64) -> (Option<Value>, Option<Value>) {
     (Some(json!(counter)), Some(json!(mark)))
 }
 
-/// Asserts how many in-doubt batches the summary reports as applied and as lost.
+/// Asserts how many batches with an initially unknown outcome the load summary reports as applied
+/// and as lost.
 #[track_caller]
 fn assert_in_doubt_counts(output: &CommandOutcome, applied: u64, lost: u64) {
     let summary = output.json();
@@ -60,8 +62,8 @@ fn applied_in_doubt_batch_is_not_resent() {
         assert_in_doubt_counts(&output, 1, 0);
         assert_eq!(counter_and_mark(&cluster), expected_state(30, 30), "{fault:?}");
         assert_eq!(cluster.batches().len(), 3, "{fault:?}");
-        // The mark must be read with the session token of the last acknowledged batch, so that it
-        // is not stale.
+        // The loader must read its progress key (the mark) with the session token of the last
+        // acknowledged batch, so that the value is not stale.
         let reads = cluster.reads();
         let last = reads.last().expect("it was read");
         assert_eq!((last.line.as_str(), last.header("dayfly-after")), ("GET /v1/data/maxregister/m", Some("w1")));
@@ -217,7 +219,8 @@ fn load_resumes_after_mark() {
     let output = run(&cluster.url(), &args);
     output.assert_exit(0, &["mark a/b c: lines up to 25 are done, resuming after them"]);
     assert_eq!((&output.json()["lines"], &output.json()["next_line"]), (&json!(20), &json!(46)));
-    // A rerun has nothing left to load, even with a `--to-line` before the mark.
+    // The progress key (the mark) shows that all lines are loaded, so a rerun loads nothing, even
+    // with a `--to-line` before the marked line.
     for extra_args in [&[][..], &["--to-line", "30"]] {
         let output = run(&cluster.url(), &[&args[..], extra_args].concat());
         output.assert_exit(0, &["lines up to 45 are done"]);
@@ -257,7 +260,8 @@ fn foreign_mark_is_reported() {
         load(&cluster, &increments(30), &[]).assert_exit(2, &["--mark m: its value", "not a line number"]);
     }
     assert_eq!(cluster.batches().len(), before, "nothing was sent");
-    // The loader must notice if another write raises the mark during the load.
+    // The loader must notice if another client advances its progress key (the mark) during the
+    // load.
     let cluster = MockCluster::start();
     cluster.fail([MockFault::Lost]);
     let foreign = "{\"type\":\"maxregister\",\"key\":\"m\",\"set\":99}\n";
@@ -286,7 +290,8 @@ fn bad_lines_do_not_move_the_mark_of_their_batch() {
     let mark = "{\"key\":\"m\",\"set\":11,\"type\":\"maxregister\"}]";
     assert!(bodies[..4].iter().all(|body| body.ends_with(mark)), "{bodies:?}");
 
-    // Each half of a split batch sets its own mark. So do the lines before an invalid line.
+    // When a batch is split in two or cut short at an invalid line, each piece must record its own
+    // last line number in the progress key.
     let cluster = MockCluster::start();
     cluster.state().max_operations = Some(6);
     load(&cluster, &increments(10), &[]).assert_exit(0, &[]);

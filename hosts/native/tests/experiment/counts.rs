@@ -40,8 +40,8 @@ const FIGURES: &[&str] = &[
     "overcount",
 ];
 
-/// Checks that overlays avoid redundant traffic: they send at most 1.05 times the minimum number of
-/// elements, and stay within a byte budget.
+/// Checks that overlays, in which replicas send only to their neighbors, avoid redundant traffic:
+/// they send at most 1.05 times the minimum number of elements, and stay within a byte budget.
 fn assert_overlay_budgets(counts: &BTreeMap<String, u64>) {
     for (count, most) in [
         ("gset-mesh.published_elements", 22_050),

@@ -7,8 +7,9 @@ use serde_json::Value;
 
 use super::{file, report, run_experiment, stdout_of};
 
-/// Size metrics, each with the hour by which it must have levelled off. Writers and parts take
-/// longer, because a writer is kept until a later total of its counters has been folded.
+/// Size metrics, each with the hour by which it must have levelled off. The numbers of writer ids
+/// and checkpoint parts take longer, because a dead writer is kept until a later total of its
+/// counters has been folded (garbage collected).
 const SIZES: [(&str, &str); 7] = [
     ("store_bytes", "6"),
     ("entries", "6"),
@@ -23,8 +24,8 @@ fn figure(run: &Value, hour: &str, name: &str) -> f64 {
     run["hours"][hour][name].as_f64().unwrap_or_else(|| panic!("no {name} of hour {hour} in {run}"))
 }
 
-/// The experiment itself also fails if a counter differs from the number of acknowledged
-/// increments.
+/// Exact counter values need no assertion here, because the experiment fails if a counter differs
+/// from the number of acknowledged increments.
 #[test]
 fn sizes_level_off_with_folding_and_grow_without() {
     let plot = file("month.svg", "");
@@ -35,8 +36,8 @@ fn sizes_level_off_with_folding_and_grow_without() {
         assert!(with < 1.1 && without > 1.5, "{name} grows {with} times with folding, {without} times without");
     }
     assert_eq!(folded["increments"], unfolded["increments"]);
-    // Without folding, most replicas keep their state instead of bootstrapping. Each replacement
-    // must still create a writer: five in each of 148 rounds.
+    // With garbage collection of dead writers off, every replaced replica must leave one writer id
+    // behind: five replacements in each of 148 rounds.
     assert_eq!(figure(unfolded, "24", "writers"), 740.0);
     assert!(fs::read_to_string(plot).expect("it was written").contains("without folding"));
 }
@@ -45,7 +46,8 @@ fn sizes_level_off_with_folding_and_grow_without() {
 fn graceful_shutdowns_leave_fewer_writers() {
     let text = stdout_of(&["show", "month"]).replace("orderly = false", "orderly = true");
     let report = report(&[&file("orderly.toml", &text), "--seconds", "21600"]);
-    // Nothing has been folded by hour 2, so the difference comes from graceful shutdown alone.
+    // No dead writer has been garbage collected by hour 2, so the two runs differ only in whether
+    // replicas shut down gracefully or are killed.
     let [orderly, killed] = [0, 1].map(|run| figure(&report["runs"][run], "2", "writers"));
     assert!(orderly < killed / 2.0, "{orderly} writers, and {killed} if they are killed");
 }

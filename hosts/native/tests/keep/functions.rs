@@ -137,7 +137,7 @@ fn permanent_errors_exit_with_advice() {
     let (code, errors) = run_to_exit(&[&[&format!("{TARGET}=2")[..]], &at[..]].concat(), &KEYS);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("may not invoke f: they need the IAM action lambda:InvokeFunction"), "{errors}");
-    // Without credentials, the keeper must fail before it sends a request to AWS.
+    // Without credentials, `dayfly keep` must fail before it sends a request to AWS.
     let (code, errors) = run_to_exit(&[&format!("{TARGET}=1")], &[]);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("no AWS credentials found: set AWS_ACCESS_KEY_ID"), "{errors}");

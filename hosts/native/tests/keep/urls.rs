@@ -178,7 +178,7 @@ async fn linger(State(request_count): State<Arc<AtomicU64>>, RawQuery(query): Ra
     tokio::spawn(async move {
         for line in 0..4 * (seconds - if request == 0 { 5 } else { 0 }) {
             let status = json!({ "name": format!("spin-{request}"), "complete": line > 0, "root": "00ff" });
-            // The receiver is gone once the keeper has disconnected.
+            // Sending fails once the `dayfly keep` client has disconnected, so stop streaming.
             if sender.send(format!("{status}\n")).await.is_err() {
                 return;
             }
