@@ -57,7 +57,8 @@ pub struct Actor {
     pub(crate) quiet: bool,
     /// The number of frames passed to `receive` since the start.
     pub(crate) received: u64,
-    /// Unacknowledged messages from the `combiner` queue, each with its value of `received`.
+    /// Unacknowledged messages from the `combiner` queue (deltas to merge into one broadcast), each
+    /// with its value of `received`.
     pub(crate) unacknowledged: VecDeque<(u64, VirtualBrokerMessage)>,
     /// The ids of all frames that the replica has emitted.
     pub(crate) ids: BTreeSet<FrameId>,

@@ -208,7 +208,7 @@ impl SpinApplication {
         linger(&mut self.client()?, seconds)
     }
 
-    /// Sends a linger request in the background, which keeps an instance awake for `seconds`.
+    /// Sends a background request that keeps a Spin instance running for `seconds`.
     pub fn begin_linger(&self, seconds: u64) -> Result<()> {
         let mut client = self.client()?;
         // The result is ignored, since the request may fail when the application is stopped.

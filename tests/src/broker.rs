@@ -19,7 +19,7 @@ pub enum BrokerQueue {
     SimulatedInbox(String),
     /// The queue whose messages go to any one of its competing consumers.
     Anyone,
-    /// The combiner's queue, which has a single active consumer.
+    /// The queue of deltas to merge into one broadcast. Its single active consumer is the combiner.
     Combiner,
 }
 

@@ -23,7 +23,8 @@ use tokio::runtime::Runtime as Tokio;
 use crate::node::broker_url;
 use crate::status::StatusResponse;
 
-/// The time limit of an invocation, including lingering. Lambda allows up to 15 minutes.
+/// The time limit of an invocation, including the time that the function keeps running after its
+/// response. Lambda allows up to 15 minutes.
 const INVOCATION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The grace period between SIGTERM and SIGKILL that Lambda grants a function with an extension.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
@@ -146,8 +147,8 @@ impl SimulatedFunction {
                 .memory_size_mb(256)
                 .freeze_mode(FreezeMode::Process)
                 .invocation_timeout(invocation)
-                // With a shorter timeout, the simulator would freeze the function while it is still
-                // lingering.
+                // With a shorter timeout, the simulator would freeze the function during the work
+                // that follows its response.
                 .extension_ready_timeout(invocation)
                 .build(),
         )?;
@@ -160,7 +161,7 @@ impl SimulatedFunction {
         Ok(Self { simulator, process, was_invoked: AtomicBool::new(false) })
     }
 
-    /// Invokes the function and waits for its response, but not for the lingering that follows.
+    /// Invokes the function and waits for its response. The function may keep running afterwards.
     pub fn invoke(&self, event: Value) -> Result<InvocationResult> {
         let id = self.begin(event)?;
         self.outcome(&id)

@@ -18,8 +18,8 @@ use crate::host_settings::HostSettingPair;
 use crate::node::fresh_cluster;
 use crate::serverless::{self, EnvironmentLauncher, FunctionStage, ServerlessEnvironment};
 
-/// The `DAYFLY_LINGER` value. It is short because a function is frozen between every two requests,
-/// and a scenario has many.
+/// The `DAYFLY_LINGER` value, which sets how long a function keeps running after a response. It is
+/// short because a scenario has many requests, and the function is frozen between every two.
 const LINGER: &str = "quiet:0.05";
 
 /// Returns an event that keeps a function awake for `seconds`.
@@ -62,7 +62,8 @@ impl ServerlessEnvironment for SimulatedFunction {
         self.begin(wake_event(seconds)).map(|_| ())
     }
 
-    /// The function lingers until it has bootstrapped, so waiting for the freeze is enough.
+    /// The function keeps running after its response until it has bootstrapped, so waiting for the
+    /// platform to freeze it is enough.
     fn await_bootstrap(&self) -> Result<()> {
         self.await_frozen()
     }

@@ -96,7 +96,7 @@ pub struct EnvironmentSnapshot {
     pub pid: Pid,
     /// The time since the environment started, in milliseconds.
     pub age_ms: u64,
-    /// Whether the environment is handling an invocation or lingering after one.
+    /// Whether the environment is handling an invocation or is still running after its response.
     pub busy: bool,
     /// The number of invocations that the environment has started.
     pub invocations: u64,
@@ -169,7 +169,7 @@ impl LambdaPlatform {
         Self { shared }
     }
 
-    /// Invokes the function and waits for its response, but not for the lingering that follows.
+    /// Invokes the function and waits for its response. The function may keep running afterwards.
     ///
     /// # Errors
     /// Fails if the invocation is throttled, its environment fails, or the platform shuts down.
@@ -203,8 +203,8 @@ impl LambdaPlatform {
         self.shared.stats()
     }
 
-    /// Waits until all invocations have finished lingering, at which point they have all been
-    /// billed.
+    /// Waits until all invocations have ended, including the work after their responses. They have
+    /// then all been billed.
     ///
     /// # Errors
     /// Fails if an invocation outlasts its time limit.

@@ -149,8 +149,8 @@ impl FunctionStage {
     fn start(&mut self, start: &StartReplica) -> Result<()> {
         let mut settings = host_settings(&self.defaults, &start.config).map_err(|reason| anyhow!(reason))?;
         settings.extend([("region", start.region.clone()), ("zone", start.zone.clone())]);
-        // Wake the other functions, as a keeper would. A new replica that finds no peer assumes
-        // that it is the first.
+        // Wake the other functions, as `dayfly keep` would, because a new replica that finds no
+        // awake peer assumes that it is the first in the cluster.
         for replica in self.replicas.iter().filter(|replica| !replica.is_frozen) {
             if let Some(other) = &replica.function {
                 other.begin_wake(OVERLAP_SECONDS)?;

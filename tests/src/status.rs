@@ -19,11 +19,12 @@ pub struct StatusResponse {
     pub entries: u64,
     /// The replica's incarnation, which increases with each restart.
     pub incarnation: u64,
-    /// The replica's activity as combiner.
+    /// The replica's activity as combiner, the replica that merges all deltas into one broadcast.
     pub combining: CombiningStatusFields,
     /// The replica's view of the broker log.
     pub log: LogStatusFields,
-    /// Statistics on folding. Older versions omit this field.
+    /// Statistics on folding, the garbage collection of dead writers. Older versions omit this
+    /// field.
     #[serde(default)]
     pub folding: FoldingStatusFields,
 }
@@ -35,10 +36,11 @@ pub struct FoldingStatusFields {
     pub entries: u64,
 }
 
-/// Statistics on a replica's work as combiner.
+/// Statistics on a replica's work as combiner, the replica that merges all deltas into one
+/// broadcast.
 #[derive(Clone, Debug, Deserialize)]
 pub struct CombiningStatusFields {
-    /// The number of shares (deltas sent to the combiner) that the replica has merged.
+    /// The number of deltas that the replica has received for merging into a combined broadcast.
     pub shares: u64,
 }
 

@@ -242,8 +242,8 @@ impl SteppedStage {
         Ok(())
     }
 
-    /// Sends a request, and repeats it while a decrement waits for its counter lease, as hosts do
-    /// (`wit/leases.wit`).
+    /// Sends a request, and repeats it while a bounded counter decrement waits for its lease (an
+    /// exclusive claim on part of the counter), as hosts do (`wit/leases.wit`).
     fn invoke_awaiting_lease(&mut self, id: ActorId, request: &TestRequest) -> Result<Response> {
         let until = self.world.now.plus_ms(CONFIRM_MS);
         let mut response = self.world.invoke(id, &to_core(request))?;

@@ -192,7 +192,8 @@ impl VirtualCluster {
         self.broker.expire(now);
         let actor = &self.actors[id.0];
         self.broker.declare(&actor.config.cluster, &actor.name, actor.inbox_bytes, actor.config.retention_ms);
-        // Redeliver the messages that had no consumer, since this actor can act as combiner.
+        // Redeliver the messages that had no consumer, since this actor can act as combiner, the
+        // replica that consumes all deltas and broadcasts them merged.
         self.wake_waiting();
         self.call(id, |instance, now| instance.wake(now, now.plus_ms(awake_period_ms.unwrap_or(AWAKE_PERIOD_MS))))
     }
@@ -207,7 +208,8 @@ impl VirtualCluster {
         self.requeue(id);
     }
 
-    /// Requeues an actor's unacknowledged messages from the `combiner` queue for the next combiner.
+    /// Returns an actor's unacknowledged messages to the `combiner` queue, so that the queue's next
+    /// consumer merges and broadcasts them.
     fn requeue(&mut self, id: ActorId) {
         for (_, message) in std::mem::take(&mut self.actors[id.0].unacknowledged) {
             self.send(message, 0);

@@ -7,9 +7,11 @@ use std::time::Duration;
 pub enum DisseminationMode {
     /// Each replica publishes its frames to all others.
     Direct,
-    /// Each replica sends its deltas to the combiner, which joins and broadcasts them periodically.
+    /// Each replica sends its deltas to one replica, the combiner, which joins and broadcasts them
+    /// periodically.
     Combined {
-        /// The combiner's interval in milliseconds (`config.combine-ms`).
+        /// The interval between broadcasts of the joined deltas, in milliseconds
+        /// (`config.combine-ms`).
         interval_ms: u32,
     },
 }

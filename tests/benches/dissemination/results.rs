@@ -70,8 +70,8 @@ pub struct LoadResults {
     pub refused: u64,
     /// Messages still undelivered when the last write was acknowledged.
     pub waiting: u64,
-    /// Longest gap between broadcasts in milliseconds. In combined mode, this is the combiner's
-    /// longest stall.
+    /// Longest gap between broadcasts in milliseconds. In combined mode, this is the longest stall
+    /// of the replica that merges and broadcasts all deltas.
     pub longest_pause_ms: f64,
     /// Repair requests sent.
     pub repairs_asked: u64,

@@ -1,4 +1,5 @@
-//! Measures the hourly cost of a database on Lambda for several linger settings.
+//! Measures the hourly cost of a database on Lambda for several linger settings, which decide how
+//! long a function keeps running after it responds.
 
 use std::thread;
 use std::time::{Duration, Instant};

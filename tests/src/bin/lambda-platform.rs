@@ -1,4 +1,5 @@
-//! Runs a local emulation of AWS Lambda, for trying out Dayfly's Lambda function and its keeper.
+//! Runs a local emulation of AWS Lambda, for trying out Dayfly's Lambda function and the scheduler
+//! that keeps some of its replicas awake (`dayfly keep`).
 
 use std::net::SocketAddr;
 use std::time::Duration;

@@ -11,7 +11,8 @@ use serde_json::{Value, json};
 use super::finding::Key;
 use crate::client::RawHttpClient;
 
-/// The number of canary keys per generation.
+/// The number of canary keys (constant keys that must always be readable) written between two
+/// checkpoints.
 const KEYS: u64 = 100;
 /// The maximum time for which a newly started replica is probed. Until then, it gets at least
 /// `PROBES_MIN` reads.

@@ -28,8 +28,8 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// How long a single request is retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
-/// How long expired items may stay in memory: 20 s, plus the retention after a restart from saved
-/// state, plus a margin for a busy machine.
+/// How long expired items may stay in memory: 20 s until they are freed, plus the retention (the
+/// wait for absent replicas) after a restart from saved state, plus a margin for a busy machine.
 const FREE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of lanes (sequential workloads) verified on Lambda, where every request is slow.
 /// Equal state digests imply that the other lanes match too.
@@ -154,8 +154,9 @@ fn read(fleet: &Fleet, target: &RequestTarget, keys: impl IntoIterator<Item = Ke
     Ok(reading)
 }
 
-/// Makes the last writes of a round: sells out the bounded counters, retries the cases' writes, and
-/// waits for the triggers. The replicas must have converged.
+/// Makes the last writes before verification: decrements the bounded counters to their limit,
+/// retries the scripted cases' writes, and waits for the triggers. The replicas must have
+/// converged.
 ///
 /// # Errors
 /// Fails if a replica does not respond.
@@ -170,7 +171,7 @@ pub fn conclude(fleet: &Fleet, rng: &mut SimRng, counts: &mut NamedCounts) -> Re
 pub struct Compared {
     /// The number of keys read.
     pub keys: usize,
-    /// The number of lanes verified.
+    /// The number of lanes (sequences of writes by one client) verified.
     pub lanes: usize,
 }
 
@@ -222,7 +223,7 @@ pub fn compare(
     Ok((compared, merged(findings)))
 }
 
-/// Returns the names of the keys that purchases and triggers write.
+/// Returns the names of the keys that the bounded counter and trigger workloads write.
 fn feature_key_names(generation: u64) -> impl Iterator<Item = String> {
     shop::keys(generation).chain(triggers::keys(generation)).map(|(name, _)| name)
 }
@@ -259,7 +260,8 @@ fn merged(findings: Vec<Finding>) -> Vec<Finding> {
     merged
 }
 
-/// Reports keys that no workload of this generation wrote, such as deleted keys that reappeared.
+/// Reports keys that no workload has written since the last checkpoint, such as deleted keys that
+/// reappeared.
 fn unexpected_keys(listed: &BTreeSet<Key>, sessions: &[&SoakClient], fleet: &Fleet) -> Vec<Finding> {
     let generation = fleet.generation();
     let known: BTreeSet<String> = sessions
@@ -320,8 +322,9 @@ pub fn clear(fleet: &Fleet, rng: &mut SimRng, counts: &NamedCounts, second: u64)
         }
         findings.extend(left.into_iter().map(|finding| finding.located(&at, second)));
     }
-    // The idempotency key of a trigger's write is kept for a day. Allow a second entry per trigger,
-    // in case another replica also wrote and the duplicate was cancelled.
+    // Some entries rightly outlive the deletion: the idempotency key of a trigger's write is kept
+    // for a day. Allow two entries per trigger, in case a second replica also wrote and the
+    // duplicate was cancelled.
     let kept = 2 * counts.of(triggers::WRITTEN) + fleet.cases.idempotency_entries();
     let until = Instant::now() + FREE_TIMEOUT;
     let (natives, _) = fleet.sizes();

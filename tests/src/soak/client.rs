@@ -1,5 +1,6 @@
-//! A soak test client. It makes sequential writes (lanes), concurrent writes (the crowd) and
-//! purchases, reads its writes back at other replicas, and records every outcome.
+//! A soak test client. It writes sequentially to its own keys (`Lane`), writes concurrently to
+//! shared keys (`CrowdHistory`) and decrements bounded counters ("purchases"). It reads its writes
+//! back at other replicas and records every outcome.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -23,8 +24,8 @@ use crate::simulation::client::read_request;
 use crate::simulation::generate::{pick, random_action};
 use crate::simulation::types::{KeyAction, SimOperation};
 
-/// The data types that lanes write. `ivar` is excluded, because whether it accepts a value depends
-/// on an earlier write whose outcome may be unknown.
+/// The data types that the sequential workload writes. `ivar` (write-once register) is excluded,
+/// because whether it accepts a value depends on an earlier write whose outcome may be unknown.
 const LANE_TYPES: [DataType; 12] = {
     let mut types = [DataType::Map; 12];
     let mut at = 0;
@@ -39,9 +40,11 @@ const LANE_TYPES: [DataType; 12] = {
 /// lost one.
 const LATE_READ_TIMEOUT: Duration = Duration::from_secs(10);
 const LATE_READ_PAUSE: Duration = Duration::from_millis(200);
-/// The maximum time in milliseconds that a client waits for a response during the `hurry` fault.
+/// The maximum time in milliseconds that a client waits for a response during the `hurry` fault,
+/// which makes clients disconnect early.
 const DISCONNECT_MS: u64 = 12;
-/// The number of concurrent purchases from one counter, which compete for its last rights.
+/// The number of concurrent decrements of one bounded counter, which compete for its remaining
+/// value.
 const BUYERS: usize = 3;
 
 /// The number of the first generation. Key names include the generation, which increases at each
@@ -70,7 +73,7 @@ pub struct SoakClient {
     pub writes: OutcomeCounts,
     /// Write outcomes by the host that received the request.
     pub by_host: OutcomeCounts,
-    /// Purchase outcomes by the host that received the request.
+    /// Outcomes of purchases (bounded counter decrements), by the host that received the request.
     pub purchases: OutcomeCounts,
     /// Read outcomes by the property that the read checked.
     pub reads: OutcomeCounts,
@@ -96,7 +99,7 @@ impl SoakClient {
         }
     }
 
-    /// Starts a new generation of keys and forgets the writes to the old ones.
+    /// Switches to the key names of `generation`, and forgets the writes to the previous keys.
     pub fn begin(&mut self, generation: u64) {
         self.generation = generation;
         self.lanes.clear();
@@ -133,7 +136,7 @@ impl SoakClient {
         fleet.pick(host, &mut self.rng)
     }
 
-    /// Buys from one bounded counter concurrently at `first` and at other random replicas.
+    /// Decrements one bounded counter concurrently at `first` and at other random replicas.
     fn buy(&mut self, fleet: &Fleet, first: RequestTarget) -> bool {
         let counter = fleet.shop.pick_counter(&mut self.rng);
         let targets: Vec<RequestTarget> = (1..BUYERS).filter_map(|_| self.target(fleet)).chain([first]).collect();
@@ -217,7 +220,8 @@ impl SoakClient {
         self.ended(target, request, kind, at_ms, response)
     }
 
-    /// Returns the timeout for the next write, which is very short during the `hurry` fault.
+    /// Returns the timeout for the next write. It is very short while a fault makes clients
+    /// disconnect early.
     fn timeout(&mut self, fleet: &Fleet) -> Duration {
         let disconnects_early = fleet.clients_disconnect_early.load(Ordering::Relaxed);
         if disconnects_early { Duration::from_millis(1 + self.rng.below(DISCONNECT_MS)) } else { REQUEST_TIMEOUT }
@@ -260,7 +264,8 @@ impl SoakClient {
         self.findings.push(finding.located(&format!("{:?}", target.identity()), self.begun.elapsed().as_secs()));
     }
 
-    /// Reads a key of the current lane, and checks that it reflects all confirmed writes.
+    /// Reads a key that this client writes sequentially, and checks that it reflects all confirmed
+    /// writes.
     fn read_own_lane(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
         let data_type = pick(&mut self.rng, &LANE_TYPES);
         let Some(lane) = self.lanes.last().filter(|lane| lane.is_open()) else { return true };
@@ -271,7 +276,8 @@ impl SoakClient {
         })
     }
 
-    /// Reads the client's marker set, and checks that it contains the last confirmed marker.
+    /// Reads the set to which each of the client's concurrent batches adds a unique marker, and
+    /// checks that it contains the marker of the last confirmed batch.
     fn read_own_mark(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
         let Some((mark, token)) = self.crowd.last().map(|(mark, token)| (mark, token.to_owned())) else { return true };
         let key = (self.crowd.marks_name(), DataType::GSet);
@@ -330,7 +336,8 @@ impl SoakClient {
         }
     }
 
-    /// Reads a canary key, which must always exist.
+    /// Reads a canary key, which was written before the load started and so must never be reported
+    /// as missing.
     fn read_canary(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
         let key = canary::key(self.generation, self.rng.number());
         let Ok(response) = fleet.request(target, &read_request(&key.0, key.1)) else {

@@ -24,7 +24,8 @@ const AMOUNT_MAX: u64 = 20;
 /// The exclusive upper bound of the numbers written to the max and min registers.
 const NUMBER_MAX: u64 = 1_000_000;
 
-/// The updates that one batch makes to the shared keys. Its marker also serves as its element.
+/// The updates that one batch makes to the shared keys. The batch's *element*, which it writes to
+/// sets and registers, is the unique marker string that identifies the batch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrowdUpdates {
     /// The amount added to the `gcounter`.
@@ -92,7 +93,7 @@ impl CrowdHistory {
         Self { generation, client, next: 1, writes: Vec::new(), removable: Vec::new(), last_set: None, last: None }
     }
 
-    /// Returns the name of the set that holds this client's markers.
+    /// Returns the name of the set to which each of this client's batches adds a unique marker.
     pub fn marks_name(&self) -> String {
         format!("g{}.c{}.marks", self.generation, self.client)
     }
@@ -102,7 +103,7 @@ impl CrowdHistory {
         common_name(self.generation)
     }
 
-    /// Returns the marker and session token of the last confirmed write.
+    /// Returns the unique marker element and the session token of the last confirmed batch.
     pub fn last(&self) -> Option<(String, &str)> {
         self.last.as_ref().map(|(number, token)| (self.element(*number), token.as_str()))
     }
@@ -285,7 +286,8 @@ fn elements(value: &Value) -> BTreeSet<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// Checks the shared keys against the writes that the markers show as applied.
+/// Checks the shared keys against the batches known to be applied, which are those whose unique
+/// marker is in their client's marker set.
 struct CrowdChecker<'l> {
     name: String,
     histories: &'l [&'l CrowdHistory],
@@ -431,9 +433,9 @@ mod tests {
         history.record(draft, attempt);
     }
 
-    /// Builds the histories of two clients. The first added elements 1 and 2, removed 1, and got no
-    /// response for 3. The second has one confirmed batch that updates most types, and one
-    /// rejected.
+    /// Builds the histories of two clients. Client 0 added elements 1 and 2, removed 1, and got no
+    /// response when adding 3. Client 1 has one confirmed batch that updates most types, and one
+    /// rejected batch.
     fn histories() -> [CrowdHistory; 2] {
         let mut first = CrowdHistory::new(1, 0);
         write(&mut first, CrowdUpdates { adds: true, count: 1, sets: true, ..CrowdUpdates::default() }, confirmed());
@@ -450,7 +452,8 @@ mod tests {
         [first, other]
     }
 
-    /// Returns the correct values for the case that the write without a response was not applied.
+    /// Returns the correct values after `histories()`, assuming that the one batch without a
+    /// response was not applied.
     fn expected_reading() -> Reading {
         let crowd = |data_type| (common_name(1), data_type);
         Reading::from([
@@ -502,7 +505,8 @@ mod tests {
         assert_eq!(found(&reading), [FindingKind::Torn]);
         reading.insert((common_name(1), DataType::RwSet), elements);
         assert_eq!(found(&reading), []);
-        // The write's element is present but its marker is not, so the batch is torn.
+        // Batch `c0-3` added its element to the `orset` but not to its client's marker set, so it
+        // was only partly applied.
         assert_eq!(found(&with(DataType::OrSet, json!(["c0-2", "c0-3", "c1-1"]))), [FindingKind::Torn]);
     }
 

@@ -66,7 +66,7 @@ pub enum FaultGroup {
     Replicas,
     /// The RabbitMQ broker.
     Broker,
-    /// The second cluster, which can recover only from its data directories.
+    /// A separate cluster that tests recovery from data directories alone.
     Recovery,
 }
 
@@ -100,7 +100,7 @@ pub struct SoakFaultKind {
 }
 
 impl SoakFaultKind {
-    /// Returns all kinds of faults.
+    /// Returns all kinds of faults that the soak test can inject.
     pub fn all() -> Vec<&'static Self> {
         KINDS.to_vec()
     }
@@ -171,7 +171,8 @@ pub struct FaultScheduler {
     group: FaultGroup,
     rng: SimRng,
     kinds: Vec<&'static SoakFaultKind>,
-    /// The shuffled faults that remain in the current cycle.
+    /// The shuffled faults that remain to be injected. When empty, it is refilled with `weight`
+    /// copies of each kind.
     deck: Vec<&'static SoakFaultKind>,
     every: Duration,
     next: Instant,

@@ -27,15 +27,16 @@ pub enum FindingKind {
     Resurrected,
     /// Data is present that was never written, or whose write was rejected.
     Surplus,
-    /// More was sold from a bounded counter than it held.
+    /// The decrements of a bounded counter add up to more than its initial value.
     Oversold,
-    /// A bounded counter rejects a purchase although it has unlocked rights.
+    /// A bounded counter rejects a decrement although enough of its value is unlocked.
     Unsold,
     /// A value is not among those that the oracle allows.
     Wrong,
     /// A read with `dayfly-after` did not reflect the writes that the token covers.
     UnseenOwnWrite,
-    /// A replica reported an existing key as missing, without `dayfly-complete: false`.
+    /// A replica reported an existing key as missing, without the `dayfly-complete: false` header
+    /// that marks an unfinished bootstrap.
     Denied,
     /// The replicas did not converge.
     Disagreement,

@@ -42,8 +42,8 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// A replica's storage limit in MiB. The broker log's limit is eight times as large.
 const STORE_MIB: &str = "16";
 const LOG_MIB: &str = "128";
-/// The seconds for which a function lingers after a response. This is a fixed time, because under
-/// load the function never becomes idle.
+/// The seconds for which a Lambda function keeps running after a response. It is a fixed time
+/// rather than an idle timeout, because under load the function never becomes idle.
 const LINGER: &str = "0.2";
 /// The age at which a Lambda environment is reclaimed.
 const RECLAIM_AFTER: Duration = Duration::from_secs(45);
@@ -122,7 +122,8 @@ pub struct NativeSlot {
     pub node: Option<NodeProcess>,
     /// The time at which the node was frozen, or `None` if it is running.
     pub frozen: Option<Instant>,
-    /// Whether the node was ever frozen for longer than the retention, which forces it to restart.
+    /// Whether the node was ever frozen for longer than peers wait for a silent replica (the
+    /// retention), which forces it to restart.
     pub exceeded_retention: bool,
     /// Whether the disk that holds the node's data directory is full.
     pub is_disk_full: bool,
@@ -154,9 +155,11 @@ pub struct Fleet {
     pub functions: LambdaPlatform,
     wanted_functions: usize,
     natives_started: AtomicU64,
-    /// The value of `--combine-above`: the number of awake replicas above which a combiner is used.
+    /// The value of `--combine-above`: with more awake replicas than this, one of them merges all
+    /// deltas into one broadcast.
     combine_above: String,
-    /// The current generation of keys, which increases at each checkpoint.
+    /// The number in the current key names. It increases at each checkpoint, when all keys are
+    /// verified and deleted.
     generation: AtomicU64,
     /// Whether clients currently disconnect before they receive a response.
     pub clients_disconnect_early: AtomicBool,
@@ -164,7 +167,8 @@ pub struct Fleet {
     clean_exits: Mutex<BTreeSet<String>>,
     /// Tracks broker outages.
     pub outages: Outages,
-    /// The second cluster, which is started by the first fault that needs it.
+    /// A separate cluster that tests recovery from data directories. The first fault that needs it
+    /// starts it.
     pub recovery: Mutex<RecoveryCluster>,
     /// The purchases from bounded counters.
     pub shop: Shop,
@@ -247,7 +251,8 @@ impl Fleet {
         self.wanted_functions
     }
 
-    /// Returns the minimum number of replicas that must converge at a checkpoint.
+    /// Returns the minimum number of replicas that must report the same state before the data is
+    /// verified.
     pub fn wanted(&self) -> usize {
         self.natives.len() + self.spins.len() + self.wanted_functions
     }

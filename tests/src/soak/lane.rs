@@ -95,8 +95,8 @@ impl Lane {
         }
     }
 
-    /// Returns the expected value of the lane's key of this type after all confirmed writes, or
-    /// `None` if the key should not exist.
+    /// Returns the expected value of this sequence's key of `data_type` after all confirmed writes,
+    /// or `None` if the key should not exist.
     pub fn value(&self, data_type: DataType) -> Option<Value> {
         self.run_model(&self.applied).read(&self.name, data_type)
     }
@@ -158,7 +158,8 @@ impl Lane {
         view
     }
 
-    /// Builds the finding for a write in doubt that is visible in only some of its keys.
+    /// Builds the finding for a batch with an unknown outcome that is visible in only some of its
+    /// keys, which violates atomicity.
     fn torn(&self, allowed: &[Values], read: &Values) -> Finding {
         let doubtful = self.doubtful.as_ref().expect("there are two states");
         let with = |of: &&DataType| allowed[1].get(of) == read.get(of) && allowed[0].get(of) != read.get(of);

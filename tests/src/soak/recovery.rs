@@ -61,8 +61,8 @@ pub struct RecoveryCluster {
     /// crash.
     overwritten: u64,
     seen: u64,
-    /// The visit count and the overwrite batch that the last graceful shutdown is known to have
-    /// saved.
+    /// The visit counter's value and the number of the latest batch of overwrites that the last
+    /// graceful shutdown is known to have saved. A later crash must not lose either.
     stored: (u64, u64),
 }
 
@@ -164,7 +164,8 @@ impl RecoveryCluster {
             let (status, body) = increment(RawHttpClient::new(&urls[0])?)?;
             match status {
                 200 => break self.visits.0 += 1,
-                // The write is applied locally, and the replica publishes it before shutting down.
+                // Count an `unconfirmed` increment as applied: the replica has it locally and
+                // publishes it before shutting down.
                 503 if body.contains("\"unconfirmed\"") => break self.visits.0 += 1,
                 _ => ensure!(Instant::now() < until, "after clients disconnected, a write returns {status} {body}"),
             }

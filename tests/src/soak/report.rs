@@ -72,7 +72,8 @@ pub struct SoakReport {
     pub replicas: u64,
     /// The number of keys read and verified.
     pub keys: u64,
-    /// The number of lanes verified. A lane counts once for each host at which it was read.
+    /// The number of lanes (sequences of writes by one client) verified. A lane counts once for
+    /// each host at which it was read.
     pub lanes: u64,
     /// The events of the run in chronological order.
     pub events: Vec<SoakEvent>,

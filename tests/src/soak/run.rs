@@ -115,8 +115,9 @@ impl SoakRun<'_> {
     fn load(&self, session: &Mutex<SoakClient>) {
         loop {
             let mut held = lock(session);
-            // Check under the lock. Otherwise a client that waited out the last checkpoint would
-            // read keys that it deleted.
+            // Check for the end of the run while holding the lock. Otherwise a client that was
+            // blocked during the final verification would go on to read keys that the verification
+            // deleted.
             if self.is_stopping.load(Ordering::Relaxed) {
                 return;
             }
@@ -177,7 +178,8 @@ impl SoakRun<'_> {
     /// Pauses load and faults, verifies all data, and starts the next generation. Errors become
     /// findings.
     fn checkpoint(&self, report: &mut SoakReport, rng: &mut SimRng, generation: &mut u64, is_last: bool) {
-        // Pause the cases first, so that load and faults continue while the running cases finish.
+        // Pause the scripted cases first. That waits for the running ones to finish, and load and
+        // faults should continue meanwhile.
         let _cases = self.fleet.cases.suspend();
         let mut sessions: Vec<MutexGuard<'_, SoakClient>> = self.sessions.iter().map(lock).collect();
         let mut faults = self.faults.each_ref().map(lock);

@@ -35,7 +35,8 @@ pub struct ResourceSample {
     pub lives: u64,
     /// The total number of messages in the replicas' inboxes.
     pub inbox_messages: u64,
-    /// The number of members that one replica knows, including dormant and departed ones.
+    /// The number of members that one replica knows, including those that may be frozen or have
+    /// left.
     pub members: u64,
     /// The number of live entries in one replica's store.
     pub entries: u64,

@@ -40,13 +40,14 @@ pub struct SoakSettings {
     pub broker_every: Duration,
     /// The mean interval between restarts of the recovery cluster.
     pub recovery_every: Duration,
-    /// The number of awake replicas above which a combiner is used.
+    /// The number of awake replicas above which one of them (the combiner) merges all deltas into
+    /// one broadcast.
     pub combine_above: u64,
 }
 
 impl SoakSettings {
-    /// The replicas' retention in seconds. It is short, so that queues of dead replicas expire
-    /// during a run.
+    /// How long the cluster waits for a silent replica, in seconds. It is short, so that queues of
+    /// dead replicas expire during a run.
     pub const RETENTION_S: u64 = 60;
 
     /// Returns the settings for a full soak run.

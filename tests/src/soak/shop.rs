@@ -20,9 +20,10 @@ use super::write::{ExpectedVisibility, SoakHost, SoakWriteAttempt, SoakWriteOutc
 use crate::rng::SimRng;
 use crate::simulation::client::read_request;
 
-/// The number of bounded counters, which is more than one round sells out.
+/// The number of bounded counters, which is more than the clients use up between two checkpoints.
 const COUNTERS: u64 = 24;
-/// The time allowed for a dead replica's counter lease to expire, even if its clock was ahead.
+/// The time allowed for a dead replica's lease (its exclusive claim on part of a bounded counter)
+/// to expire, even if its clock was ahead.
 const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 

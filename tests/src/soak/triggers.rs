@@ -18,7 +18,8 @@ use super::webhook::{WebhookCall, WebhookLog, WebhookServer};
 use super::{canary, cases, crowd, views};
 use crate::simulation::client::read_request;
 
-/// The number of thresholds. On a busy machine, a round does not reach the last one.
+/// The number of trigger thresholds. On a busy machine, the watched counter is deleted before it
+/// reaches the last one.
 const STEPS: u64 = 18;
 /// The time allowed for triggers to finish after all faults are healed. It is long because each
 /// attempt that dies with its replica doubles the retry delay.

@@ -55,8 +55,8 @@ impl Watcher {
         }
     }
 
-    /// Closes the current stream, so that the watcher reconnects and follows the current
-    /// generation.
+    /// Closes the current stream, so that the watcher reconnects and follows the current counter,
+    /// whose key changes at each checkpoint.
     pub fn interrupt(&self) {
         if let Some(stream) = self.state().stream.take() {
             // Ignore errors, since the connection may be closed already.
@@ -102,8 +102,9 @@ impl Watcher {
         let (path, last) = {
             let mut state = self.state();
             state.stream = Some(stream.try_clone()?);
-            // Read the generation after storing the stream. A checkpoint changes it before calling
-            // `interrupt`, so the change is never missed.
+            // Read the generation, which determines the key to watch, after storing the stream. A
+            // checkpoint changes the generation and then calls `interrupt`, so either the new value
+            // is read here or this stream is closed.
             let generation = fleet.generation();
             if state.generation != generation {
                 (state.generation, state.last) = (generation, None);

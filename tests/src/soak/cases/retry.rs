@@ -276,8 +276,8 @@ fn change(
         }
         CaseWriteReply::InDoubt => {
             case.record.allow(next);
-            // Folding may discard a write that arrives too late, while the value that it replaced
-            // stays removed.
+            // Garbage collection of dead writers (folding) may discard a write that arrives too
+            // late, while the value that the write replaced stays removed.
             if case.item().class() != Class::Counter {
                 case.record.allow(CaseItemState::default());
             }

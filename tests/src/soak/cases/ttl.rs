@@ -16,21 +16,22 @@ use crate::soak::finding::FindingKind;
 use crate::soak::fleet::Fleet;
 use crate::soak::timeline::WallClockSpan;
 
-/// The increment sent to a stale replica. It exceeds every other amount, so it is recognizable.
+/// The increment sent to a frozen replica that has missed TTL extensions. It exceeds every other
+/// amount, so it is recognizable in the total.
 const STALE_AMOUNT: i64 = 1 << 30;
 
 pub fn run(fleet: &Fleet, rng: &mut SimRng, name: String) -> CaseRecord {
     let item = CaseItem::random(rng, name);
     let mut case = SoakCase::new(fleet, rng, item);
     case.depend_on_clocks();
-    // An `ivar` keeps the TTL of its first write.
+    // An `ivar` (write-once register) keeps the TTL of its first write, so its TTL cannot slide.
     let is_sliding = case.item().leaf != DataType::IVar && !case.one_in(3);
     let (Ok(()) | Err(StopCase)) = if is_sliding { sliding(&mut case) } else { fixed_windows(&mut case) };
     case.finish()
 }
 
 /// Simulates a session or counter whose TTL most writes extend. The item finally either expires or
-/// gets a long TTL, so that the checkpoint detects if a stale replica undid an extension.
+/// gets a long TTL, so that the next verification detects if a stale replica undid an extension.
 fn sliding(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     case.count(match (case.item().leaf, case.item().class()) {
         (DataType::BCounter, _) => "sliding TTLs: bounded counters",
@@ -67,7 +68,8 @@ fn sliding(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     if has_trigger_type(case.item()) && case.one_in(2) {
         case.define_trigger(state.writes.iter().sum(), 1);
     }
-    // A slow machine may have let the item expire along the way.
+    // On a slow machine the item may have expired between two writes. Test a stale replica only if
+    // the counter still includes its first write.
     if case.item().class() == Class::Counter && state.writes.first() == Some(&amount(0)) {
         write_at_stale_replica(case, &state, first_token.as_deref())?;
     }
@@ -82,7 +84,8 @@ fn write_at_stale_replica(
     first_token: Option<&str>,
 ) -> Result<(), StopCase> {
     let Some(target) = case.frozen_target() else { return Ok(()) };
-    // The token keeps this write from being concurrent with the item's first TTL (rule 6).
+    // Send the session token of the item's first write, so that this increment is not concurrent
+    // with the item's first TTL (rule 6 of "TTLs" in docs/reference/guarantees.md).
     let request = with_header(case.item().write(STALE_AMOUNT, CaseTtl::LONG), "dayfly-after", first_token);
     let exchange = Exchange::send(case.fleet, &target, &request, FROZEN_TIMEOUT);
     case.log(&exchange);
@@ -109,8 +112,9 @@ fn write_at_stale_replica(
 /// Simulates a rate limiter that reuses one key for consecutive windows. Each window must start
 /// empty.
 fn fixed_windows(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
-    // On a slow machine a write without a TTL can miss its window. A replica that has not received
-    // the next TTL then shows that write, and may fire a trigger on it.
+    // On a slow machine, a write without a TTL can arrive after its window has expired. A replica
+    // that has not received the next window's TTL then shows that write and may fire a trigger on
+    // it. `had_deadlines` is false in that case, which skips the trigger check.
     let (mut step, mut had_deadlines) = (0, true);
     for _ in 0..1 + case.rng.below(3) {
         let end = CaseTtl::At(system_now_ms() + 1_500 + case.rng.below(2_000));
@@ -130,7 +134,8 @@ fn fixed_windows(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     }
     let has_expired = case.state()?.phase(WallClockSpan::since(system_now_ms())) == ExpiryPhase::Expired;
     if has_expired && had_deadlines && has_trigger_type(case.item()) && case.one_in(2) {
-        // The expired counter is hidden but not yet freed. A trigger must not see it either.
+        // The expired counter is hidden from reads but still in memory. Define a trigger with
+        // threshold 1 and expect 0 firings, to check that triggers do not see the counter.
         case.define_trigger(1, 0);
     } else if has_expired && case.one_in(2) {
         // This value has no TTL, so it must survive when the key's expired values are freed.

@@ -1,4 +1,5 @@
-//! Checks the cluster's state against the expectations that the cases recorded, at each checkpoint.
+//! Checks the cluster's state against the expectations that the scripted test cases recorded. Runs
+//! at each checkpoint, when the soak test pauses its load to verify the data.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -28,7 +29,8 @@ const TRIGGER_TIMEOUT: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(200);
 
 impl Cases {
-    /// Returns the names of the keys that this generation's cases may have written.
+    /// Returns the names of the keys that the scripted cases may have written since the last
+    /// checkpoint.
     pub fn names(&self) -> BTreeSet<String> {
         let names = |record: &CaseRecord| [record.item.name.clone(), record.item.trigger_counter().name];
         self.results().records.iter().flat_map(names).collect()
@@ -152,7 +154,8 @@ fn read(fleet: &Fleet, target: &RequestTarget, items: &[CaseItem]) -> Result<Vec
 }
 
 impl CaseRecord {
-    /// Adds a state that the item may be in, unless any state is allowed already.
+    /// Adds a state that the item may be in. An empty list already allows any state, so it stays
+    /// empty.
     pub(super) fn allow(&mut self, state: CaseItemState) {
         if !self.states.is_empty() {
             self.states.push(state);

@@ -1,5 +1,5 @@
-//! A fault that freezes the combiner for a long time without warning, and checks that writes still
-//! propagate between the other replicas.
+//! A fault that freezes the combiner (the replica that merges all deltas into one broadcast) for a
+//! long time without warning, and checks that writes still propagate between the other replicas.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -19,7 +19,8 @@ pub(super) const KIND: SoakFaultKind =
 /// The range of the freeze's duration in milliseconds. The broker takes a minute to fail over to
 /// another consumer.
 const DURATION_MS: (u64, u64) = (20_000, 50_000);
-/// An active combiner sends at least one frame within this interval.
+/// How long to watch the replicas' send counters to identify the combiner (the replica that merges
+/// and broadcasts all deltas), which sends at least one frame in this time.
 const DETECTION_WINDOW: Duration = Duration::from_millis(500);
 /// The time allowed for a write to become visible at another replica.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -39,8 +40,8 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     seen.map(|took| Some(format!("{description}; a write was seen elsewhere after {:.1} s", took.as_secs_f64())))
 }
 
-/// Returns the slot of the native replica that acts as combiner, or `None` if no native replica
-/// does.
+/// Returns the slot of the native replica that currently merges and broadcasts all deltas (the
+/// combiner), or `None` if no native replica does.
 fn combiner(fleet: &Fleet) -> Result<Option<usize>> {
     let (natives, _) = fleet.sizes();
     let sent = || -> Result<Vec<Option<u64>>> {
@@ -66,7 +67,7 @@ fn await_write(fleet: &Fleet) -> Result<Duration> {
     let (key, data_type) = canary::key(fleet.generation(), 0);
     let path = format!("/v1/data/{}/{key}", data_type.name());
     let json = ("content-type".to_owned(), b"application/json".to_vec());
-    // Rewrite the key's existing value, so that the canary check is not affected.
+    // Rewrite the key's existing value, because other checks rely on canary keys never changing.
     let body = serde_json::json!({ "set": key }).to_string();
     let began = Instant::now();
     let token = loop {

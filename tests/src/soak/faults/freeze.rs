@@ -15,7 +15,8 @@ pub(super) const SHORT: SoakFaultKind = SoakFaultKind {
     inject: |context| inject(context, (500, 12_000)),
 };
 
-/// A freeze that outlasts the retention, so that the cluster forgets the replica.
+/// A freeze that outlasts the retention (how long peers wait for a silent replica), so that the
+/// cluster forgets the replica.
 pub(super) const LONG: SoakFaultKind = SoakFaultKind {
     name: "long-freeze",
     group: FaultGroup::Replicas,

@@ -1,5 +1,5 @@
-//! A fault that kills a random Lambda environment, whether it is frozen, lingering or handling a
-//! request.
+//! A fault that kills a random Lambda environment, whether it is frozen, handling a request or
+//! still running after its response.
 
 use anyhow::Result;
 
