@@ -7,7 +7,7 @@ use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_core::replica::Replica;
 use dayfly_core::time::{Timestamp, Turn};
-use dayfly_core::triggers::url::{Hosts, Url};
+use dayfly_core::triggers::url::{TriggerHosts, Url};
 use libfuzzer_sys::fuzz_target;
 
 const DATA: &str =
@@ -18,7 +18,7 @@ fuzz_target!(|text: &str| {
     if let Ok(url) = Url::parse(first).and_then(|url| url.follow(second)) {
         // Formatting may add a slash, which can push a URL of maximum length over the limit.
         assert!(Url::parse(&url.to_string()).map_or(text.len() > 2_000, |again| again == url));
-        assert!(Hosts::parse(&url.authority()).is_ok_and(|hosts| hosts.check(&url).is_ok()));
+        assert!(TriggerHosts::parse(&url.authority()).is_ok_and(|hosts| hosts.check(&url).is_ok()));
     }
     let mut turn = Turn { now: Timestamp(1 << 40), chance: &mut || 7 };
     let (mut replica, _) = Replica::start(Config { bootstrap_ms: 0, ..Config::with_defaults("fuzz") }, &mut turn)

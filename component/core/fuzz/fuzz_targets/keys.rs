@@ -3,7 +3,7 @@
 
 #![no_main]
 
-use dayfly_core::keys::{ClusterKeys, Place, TokenKeys, read_unverified};
+use dayfly_core::keys::{ClusterKeys, SealDestination, TokenKeys, read_unverified};
 use libfuzzer_sys::fuzz_target;
 
 const SECRET: &str = "a:hs256:0123456789abcdef0123456789abcdef";
@@ -13,12 +13,18 @@ fuzz_target!(|bytes: &[u8]| {
     let _ = (TokenKeys::parse(&text), read_unverified(&text));
     assert!(TokenKeys::parse(SECRET).expect("SECRET is a valid key").verify(&text).is_err());
     assert!(
-        ClusterKeys::parse(SECRET).expect("SECRET is a valid key").open(bytes, &[Place::Inbox], ["c", "r"]).is_err()
+        ClusterKeys::parse(SECRET)
+            .expect("SECRET is a valid key")
+            .open(bytes, &[SealDestination::Inbox], ["c", "r"])
+            .is_err()
     );
     if let Ok(keys) = ClusterKeys::parse(&text) {
-        let sealed = keys.seal(b"frame".to_vec(), Place::Inbox, ["c", "r"], || [7; 24]);
+        let sealed = keys.seal(b"frame".to_vec(), SealDestination::Inbox, ["c", "r"], || [7; 24]);
         assert_eq!(
-            *keys.open(&sealed, &[Place::Inbox], ["c", "r"]).expect("a key opens the frame that it sealed").bytes,
+            *keys
+                .open(&sealed, &[SealDestination::Inbox], ["c", "r"])
+                .expect("a key opens the frame that it sealed")
+                .bytes,
             *b"frame"
         );
     }
