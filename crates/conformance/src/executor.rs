@@ -45,7 +45,7 @@ pub fn run_scenario(runner: &dyn Runner, scenario: &ConformanceScenario) -> Resu
         // After a failure, drop the backend instead of closing it, so that it is not reused.
         let closed = if result.is_ok() { executor.backend.close() } else { Ok(()) };
         result.with_context(|| format!("{}: {}\n", scenario.file, scenario.checks))?;
-        closed.with_context(|| format!("{}: seed {seed}: at the end", scenario.file))?;
+        closed.with_context(|| format!("{}: seed {seed}: closing the test backend failed", scenario.file))?;
     }
     Ok(())
 }
@@ -163,10 +163,13 @@ impl ScenarioExecutor {
                 match body.pointer(source) {
                     Some(Value::String(text)) => text.clone(),
                     Some(other) => other.to_string(),
-                    None => bail!("nothing at {source} in {body}"),
+                    None => bail!("the response body has no value at the JSON pointer {source}: {body}"),
                 }
             } else {
-                response.header(source).with_context(|| format!("no header {source} to keep"))?.to_owned()
+                response
+                    .header(source)
+                    .with_context(|| format!("the response has no {source} header to save in a variable"))?
+                    .to_owned()
             };
             self.variables.insert(variable.clone(), value);
         }
@@ -190,7 +193,7 @@ impl ScenarioExecutor {
 
     fn root(&mut self, label: &str) -> Result<String> {
         let status = self.read(label, "/v1/status", "")?;
-        Ok(status["root"].as_str().context("the status has no `root` field")?.to_owned())
+        Ok(status["root"].as_str().context("the status response has no `root` field")?.to_owned())
     }
 
     /// Reads all pages of a listing, and concatenates the arrays in their `field`.
@@ -203,7 +206,7 @@ impl ScenarioExecutor {
             match page.get("next") {
                 None => return Ok(all),
                 Some(next) => {
-                    let next = next.as_str().context("`next` is not a string")?;
+                    let next = next.as_str().context("the pagination cursor `next` in the response is not a string")?;
                     query = format!("after={}", percent_encode(next));
                 }
             }
@@ -296,7 +299,10 @@ impl ScenarioExecutor {
         ];
         for (found, min, max, what) in checks {
             let (min, max) = (min.unwrap_or(0), max.unwrap_or(u64::MAX));
-            ensure!((min..=max).contains(&found), "{found} {what} were delivered, not {min} to {max}");
+            ensure!(
+                (min..=max).contains(&found),
+                "{found} {what} were delivered, but the expected range is {min} to {max}"
+            );
         }
         Ok(())
     }

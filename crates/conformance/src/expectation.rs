@@ -40,7 +40,7 @@ pub fn check_form(response: &TestResponse, replica: Option<&str>) -> Result<()> 
         Some(named) => replica.is_none_or(|replica| replica == named),
         None => is_host_error(),
     };
-    ensure!(fits, "dayfly-replica is {named:?} instead of {:?}", replica.unwrap_or("a name"));
+    ensure!(fits, "the dayfly-replica header is {named:?} instead of {:?}", replica.unwrap_or("a name"));
     for (name, _) in &response.headers {
         ensure!(!name.bytes().any(|byte| byte.is_ascii_uppercase()), "the header name {name:?} is not in lower case");
     }
@@ -92,7 +92,7 @@ pub fn json_body(response: &TestResponse) -> Result<Value> {
 
 /// Checks a response against the status, headers and body that a step expects.
 pub fn check(step: &CheckResponse, path: &str, response: &TestResponse, variables: &Variables) -> Result<()> {
-    ensure!(response.status == step.status, "status {} instead of {}", response.status, step.status);
+    ensure!(response.status == step.status, "the response has status {} instead of {}", response.status, step.status);
     for (name, expected) in &step.shows {
         let shown = response.header(name).with_context(|| format!("the header {name} is missing or repeated"))?;
         let expected = expected.string(variables)?;
@@ -104,7 +104,11 @@ pub fn check(step: &CheckResponse, path: &str, response: &TestResponse, variable
     }
     if let Some(code) = &step.error {
         let body = json_body(response)?;
-        ensure!(body["error"]["code"] == code.as_str(), "code {} instead of {code:?}", body["error"]["code"]);
+        ensure!(
+            body["error"]["code"] == code.as_str(),
+            "the response has error code {} instead of {code:?}",
+            body["error"]["code"]
+        );
         let message = body["error"]["message"].as_str().unwrap_or_default();
         let begin = step.message.as_deref().unwrap_or_default();
         ensure!(message.starts_with(begin), "the message {message:?} does not begin with {begin:?}");
@@ -126,11 +130,11 @@ pub fn check(step: &CheckResponse, path: &str, response: &TestResponse, variable
     }
     for (pointer, min) in &step.at_least {
         let number = number_at(response, pointer)?;
-        ensure!(number >= *min, "{pointer} is {number}, less than {min}");
+        ensure!(number >= *min, "{pointer} is {number}, less than the expected minimum of {min}");
     }
     for (pointer, max) in &step.at_most {
         let number = number_at(response, pointer)?;
-        ensure!(number <= *max, "{pointer} is {number}, more than {max}");
+        ensure!(number <= *max, "{pointer} is {number}, more than the expected maximum of {max}");
     }
     Ok(())
 }
@@ -142,7 +146,9 @@ fn parse(text: &Text, variables: &Variables) -> Result<Value> {
 
 fn number_at(response: &TestResponse, pointer: &str) -> Result<u64> {
     let body = json_body(response)?;
-    body.pointer(pointer).and_then(Value::as_u64).with_context(|| format!("no number at {pointer} in {body}"))
+    body.pointer(pointer)
+        .and_then(Value::as_u64)
+        .with_context(|| format!("expected a number at {pointer} in the response body {body}"))
 }
 
 /// Checks that the response for a key or view contains one of `values`. The name and type must
@@ -164,10 +170,16 @@ fn check_value(path: &str, response: &TestResponse, values: &[Value]) -> Result<
     let members = body.as_object().context("the body is not a JSON object")?;
     let known = members.keys().all(|name| matches!(&**name, "key" | "type" | "value" | "expires_at"));
     ensure!(known && members.len() >= 3, "expected exactly the fields key, type and value in {body}");
-    ensure!(members.get("type").and_then(Value::as_str) == Some(kind), "type is not {kind:?} in {body}");
+    ensure!(
+        members.get("type").and_then(Value::as_str) == Some(kind),
+        "the `type` field is not {kind:?} in the response body {body}"
+    );
     let key = percent_decode(key);
-    ensure!(members.get("key").and_then(Value::as_str) == Some(&key), "key is not {key:?} in {body}");
-    let value = members.get("value").context("the body has no value")?;
+    ensure!(
+        members.get("key").and_then(Value::as_str) == Some(&key),
+        "the `key` field is not {key:?} in the response body {body}"
+    );
+    let value = members.get("value").context("the response body has no `value` field")?;
     let shown: Vec<_> = values.iter().map(Value::to_string).collect();
     ensure!(values.contains(value), "the value is {value} instead of {}", shown.join(" or "));
     Ok(())

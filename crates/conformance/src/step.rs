@@ -183,9 +183,9 @@ fn act(act: ControlStep) -> ScenarioStep {
 fn parse_request(mut table: toml::Table, verb: &str) -> Result<ScenarioStep> {
     ensure!(
         !table.contains_key("method"),
-        "`method` is not allowed: use the method as the verb, or as the value of `request`"
+        "`method` is not allowed: use the HTTP method as the field name (such as `get`), or set `request` to it"
     );
-    let target = table.remove(verb).context("the verb was found before")?;
+    let target = table.remove(verb).context("internal error: the field that names the step's action is missing")?;
     if verb == "request" {
         table.insert("method".to_owned(), target);
     } else {
@@ -219,7 +219,7 @@ impl ScenarioStep {
         let verbs: Vec<_> = VERBS.iter().filter(|(verb, _)| table.contains_key(*verb)).collect();
         let [(_, read)] = verbs[..] else {
             let known: Vec<_> = VERBS.iter().map(|(verb, _)| *verb).collect();
-            bail!("a step must have exactly one of these verbs: {}", known.join(", "));
+            bail!("a step must have exactly one of these action fields: {}", known.join(", "));
         };
         let step = read(table)?;
         if let Self::Control(act) = &step {

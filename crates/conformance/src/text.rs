@@ -78,7 +78,7 @@ impl Text {
 
     /// Expands the template to a string. Also fails if the result is not valid UTF-8.
     pub fn string(&self, variables: &Variables) -> Result<String> {
-        String::from_utf8(self.bytes(variables)?).context("this text has to be UTF-8")
+        String::from_utf8(self.bytes(variables)?).context("the expanded template is not valid UTF-8")
     }
 }
 
@@ -112,7 +112,7 @@ pub fn expand(text: &str, variables: &Variables) -> Result<String> {
     while let Some(at) = rest.find("${") {
         out.push_str(&rest[..at]);
         let from = &rest[at + 2..];
-        let Some(end) = from.find('}') else { bail!("`${{` without `}}` in {text:?}") };
+        let Some(end) = from.find('}') else { bail!("`${{` has no closing `}}` in the template {text:?}") };
         let name = &from[..end];
         out.push_str(variables.get(name).with_context(|| format!("unknown variable {name:?}"))?);
         rest = &from[end + 1..];

@@ -141,7 +141,10 @@ impl Month {
     /// Applies the command-line overrides and validates the settings.
     fn apply(&mut self, args: &RunArgs) -> Result<(), String> {
         if args.overlay.is_some() {
-            return Err("a scenario with [month] has no overlays".to_owned());
+            return Err(
+                "cannot use --overlay: a scenario with a [month] table defines no overlays (peer-to-peer topologies)"
+                    .to_owned(),
+            );
         }
         self.seed = args.seed.unwrap_or(self.seed);
         self.replicas = args.replicas.unwrap_or(self.replicas);

@@ -167,7 +167,10 @@ pub fn run(
                 scheduler.scheduled.push(VirtualMicros::NEVER);
             }
             for (at, id, input) in reach {
-                assert!(at >= until, "{input:?} reaches {id:?} within the window");
+                assert!(
+                    at >= until,
+                    "{input:?} would reach {id:?} before the end of the time window that was already simulated"
+                );
                 scheduler.nodes[id.index()]
                     .as_mut()
                     .expect("hosts are returned to the scheduler after each window")

@@ -279,7 +279,9 @@ pub fn update(args: &UpdateArgs) -> anyhow::Result<()> {
     let server = ClusterClient::new(&args.write.ask.cluster)?;
     let operation = operation::parse(&args.key.type_name, &args.operation, args.text).map_err(Failure::Usage)?;
     for word in operation::numbers_as_text(&args.key.type_name, &args.operation, args.text) {
-        eprintln!("dayfly: note: {word} is sent as a string, because as a number it would not read back as typed");
+        eprintln!(
+            "dayfly: note: {word} is sent as a string, because storing it as a number would change its digits or format"
+        );
     }
     let operation = match &args.expires_in {
         Some(seconds) => with_field(&operation, "expires_in", seconds),
@@ -312,8 +314,12 @@ struct KeyResponse<'a> {
 }
 
 fn print(response: &ClusterResponse, body: &str, json: bool, context: Option<&str>) -> anyhow::Result<()> {
-    let invalid_response =
-        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body has no value", response.status));
+    let invalid_response = |_| {
+        Failure::InvalidResponse(format!(
+            "the server returned HTTP status {}, but the body has no `value` field",
+            response.status
+        ))
+    };
     let parsed: KeyResponse<'_> = serde_json::from_str(body).map_err(invalid_response)?;
     let mut out = io::stdout().lock();
     if json {

@@ -218,7 +218,7 @@ impl PagedListing<'_> {
                 Ok((rows, next))
             }
             _ => Err(Failure::InvalidResponse(format!(
-                "HTTP status {}, but the body has no valid list of {}",
+                "the server returned HTTP status {}, but the body has no valid list of {}",
                 response.status, self.field
             ))
             .into()),

@@ -28,7 +28,9 @@ pub fn complete(
     if bodies.len() == 1 {
         return Ok(bodies.remove(0));
     }
-    merge_bodies(&bodies).ok_or_else(|| Failure::InvalidResponse("the pages of the value cannot be merged".to_owned()))
+    merge_bodies(&bodies).ok_or_else(|| {
+        Failure::InvalidResponse("the server returned the value in pages that cannot be merged".to_owned())
+    })
 }
 
 fn field<'a>(body: &'a str, wanted: &str) -> Option<&'a RawValue> {

@@ -40,8 +40,12 @@ pub fn status(args: &StatusArgs) -> anyhow::Result<()> {
     let server = ClusterClient::new(&args.ask.cluster)?;
     let response = server.read("/v1/status", args.ask.after.as_deref())?;
     let body = response.text()?;
-    let invalid_response =
-        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body is not a JSON object", response.status));
+    let invalid_response = |_| {
+        Failure::InvalidResponse(format!(
+            "the server returned HTTP status {}, but the body is not a JSON object",
+            response.status
+        ))
+    };
     let status = serde_json::from_str(body).map_err(invalid_response)?;
     let mut out = io::stdout().lock();
     if args.json {

@@ -73,8 +73,12 @@ pub fn run(args: &TriggerArgs) -> anyhow::Result<()> {
 fn get(named: &NameArgs, json: bool, args: &RequestArgs) -> anyhow::Result<()> {
     let response = ClusterClient::new(&args.cluster)?.read(&named.path(KIND), args.after.as_deref())?;
     let body = response.text()?;
-    let invalid_response =
-        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body is not a trigger", response.status));
+    let invalid_response = |_| {
+        Failure::InvalidResponse(format!(
+            "the server returned HTTP status {}, but the body does not describe a trigger",
+            response.status
+        ))
+    };
     let JsonFields(members) = serde_json::from_str(body).map_err(invalid_response)?;
     if json {
         writeln!(io::stdout().lock(), "{}", escaped(body))?;

@@ -67,8 +67,12 @@ pub fn usage(args: &UsageArgs) -> anyhow::Result<()> {
     let server = ClusterClient::new(&args.ask.cluster)?;
     let response = server.read(&path::with_query("/v1/usage", &query), args.ask.after.as_deref())?;
     let body = response.text()?;
-    let invalid_response =
-        |_| Failure::InvalidResponse(format!("HTTP status {}, but the body has no list of keys", response.status));
+    let invalid_response = |_| {
+        Failure::InvalidResponse(format!(
+            "the server returned HTTP status {}, but the body has no list of keys",
+            response.status
+        ))
+    };
     let usage: UsageListing = serde_json::from_str(body).map_err(invalid_response)?;
     let mut out = io::stdout().lock();
     if args.json {

@@ -171,7 +171,7 @@ impl TestedDeployment {
                 deleted += keys.len() as u64;
             }
         }
-        bail!("keys remain after {LISTINGS_MAX} listings and {deleted} deletions")
+        bail!("cleanup is incomplete: test keys remain after {LISTINGS_MAX} listings and {deleted} deletions")
     }
 }
 
@@ -216,14 +216,16 @@ impl Runner for DeploymentRunner {
 
     fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
         if scenario.config != ScenarioSettings::default() {
-            return Some("needs custom replica settings".to_owned());
+            return Some("the scenario needs custom replica settings".to_owned());
         }
         if scenario.one_writer {
-            return Some("needs the same writer to serve every request".to_owned());
+            return Some(
+                "the scenario needs every request to be served by one replica with an unchanged writer id".to_owned(),
+            );
         }
         let starts = |step: &ScenarioStep| matches!(step, ScenarioStep::Control(act) if matches!(&**act, ControlStep::StartReplica(_)));
         if scenario.steps.iter().filter(|line| starts(&line.step)).count() > REPLICAS_MAX {
-            return Some("needs more replicas than the deployment may have".to_owned());
+            return Some("the scenario needs more replicas than the deployment may have".to_owned());
         }
         scenario.steps.iter().find_map(|line| skip_reason(&line.step)).map(str::to_owned)
     }
@@ -246,44 +248,52 @@ impl Runner for DeploymentRunner {
 fn skip_reason(step: &ScenarioStep) -> Option<&'static str> {
     let act = match step {
         ScenarioStep::CheckResponse(check) if has_header(check, |value| value.len() > HEADER_BYTES_MAX) => {
-            return Some("sends a header that exceeds the limits of HTTP servers");
+            return Some("the scenario sends a header that exceeds the limits of HTTP servers");
         }
         // Gateways may not forward non-ASCII headers. Lambda, for example, passes headers in a JSON
         // event, which cannot carry arbitrary bytes.
         ScenarioStep::CheckResponse(check) if has_header(check, |value| !value.is_ascii()) => {
-            return Some("sends a non-ASCII header, which gateways do not forward");
+            return Some("the scenario sends a non-ASCII header, which gateways do not forward");
         }
         ScenarioStep::CheckResponse(check) if has_large_body(check) => {
             return Some(
-                "sends a large body, and the response can be lost if the server rejects it without reading it",
+                "the scenario sends a large body, and the response can be lost if the server rejects the body unread",
             );
         }
         ScenarioStep::CheckResponse(check) if check.status == 503 => {
-            return Some("expects a 503 response, which a client cannot provoke");
+            return Some("the scenario expects a 503 response, which a client cannot trigger");
         }
         ScenarioStep::CheckResponse(check) if expects_exact_session_token(check) => {
-            return Some("writes of other clients advance the session token");
+            return Some("the scenario checks a session token, which writes by other clients would change");
         }
         ScenarioStep::CheckResponse(check) if checks_replica_status(check) => {
-            return Some("checks a replica's status, which depends on other traffic");
+            return Some("the scenario checks a replica's status, which depends on other traffic");
         }
         ScenarioStep::CheckResponse(check)
             if check.path.string(&Variables::new()).is_ok_and(|path| CATALOGS.contains(&&*path)) =>
         {
-            return Some("lists all views or triggers, and the deployment may have others");
+            return Some("the scenario lists all views or triggers, and the deployment may have others");
         }
-        ScenarioStep::Settle(settle) if settle.quiet => return Some("needs to know whether replicas are idle"),
+        ScenarioStep::Settle(settle) if settle.quiet => {
+            return Some("the scenario needs to know whether replicas are idle");
+        }
         ScenarioStep::CheckResponse(_) | ScenarioStep::Settle(_) => return None,
-        ScenarioStep::CheckMembers(_) => return Some("checks the member list, which the deployment controls"),
-        ScenarioStep::CheckDigests(_) => return Some("compares the state digests of specific replicas"),
+        ScenarioStep::CheckMembers(_) => {
+            return Some("the scenario checks the member list, which the deployment controls");
+        }
+        ScenarioStep::CheckDigests(_) => return Some("the scenario compares the state digests of specific replicas"),
         ScenarioStep::CheckTraffic(_) => return Some("measures traffic between replicas"),
         ScenarioStep::Control(act) => act,
     };
     match &**act {
-        ControlStep::StartReplica(start) if !start.has_only_defaults() => Some("needs control over how replicas start"),
-        ControlStep::AdvanceTime(advance) if advance.ms > ADVANCE_MS_MAX => Some("would take too long in real time"),
+        ControlStep::StartReplica(start) if !start.has_only_defaults() => {
+            Some("the scenario needs control over how replicas start")
+        }
+        ControlStep::AdvanceTime(advance) if advance.ms > ADVANCE_MS_MAX => {
+            Some("the scenario would take too long in real time")
+        }
         ControlStep::StartReplica(_) | ControlStep::AdvanceTime(_) => None,
-        _ => Some("needs control over the replicas or the broker"),
+        _ => Some("the scenario needs control over the replicas or the broker"),
     }
 }
 

@@ -132,7 +132,9 @@ impl RemoteKeeper {
             match events.recv_timeout(self.pause(now)) {
                 Ok(event) => self.handle_event(event)?,
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => unreachable!("this function has a sender"),
+                Err(RecvTimeoutError::Disconnected) => {
+                    unreachable!("the event channel cannot disconnect while the keeper holds a sender")
+                }
             }
         }
         self.end()

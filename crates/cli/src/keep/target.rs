@@ -65,7 +65,9 @@ impl FromStr for WakeTarget {
 
     fn from_str(text: &str) -> Result<Self, String> {
         if let Some(rest) = text.strip_prefix("lambda:") {
-            let (function, region) = rest.rsplit_once('@').ok_or("the region is missing: lambda:FUNCTION@REGION=N")?;
+            let (function, region) = rest
+                .rsplit_once('@')
+                .ok_or("the region is missing: lambda:FUNCTION@REGION=N is the required format")?;
             let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | ':' | '$');
             if function.is_empty() || function.len() > FUNCTION_BYTES_MAX || !function.chars().all(fits) {
                 return Err("expected a function's name or ARN: letters, digits, - and _".to_owned());
@@ -91,7 +93,9 @@ impl FromStr for TargetSpec {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (target, number) = text.rsplit_once('=').ok_or("the number is missing: TARGET=N")?;
+        let (target, number) = text
+            .rsplit_once('=')
+            .ok_or("the number is missing: TARGET=N is required, where N is the number of replicas")?;
         let target = target.trim().parse()?;
         match number.trim().parse() {
             Ok(wanted) if wanted <= REPLICAS_MAX => Ok(Self { target, wanted }),

@@ -40,7 +40,10 @@ impl Batch {
     /// Splits the batch before the operation at `index`. The two halves cover the original line
     /// range, and each must contain at least one operation.
     pub fn split(mut self, index: usize) -> (Self, Self) {
-        assert!(0 < index && index < self.items.len(), "both parts of a batch have operations");
+        assert!(
+            0 < index && index < self.items.len(),
+            "splitting a batch must leave at least one operation in each part"
+        );
         let items = self.items.split_off(index);
         let cut = items[0].line - 1;
         // Divide the batch's input bytes between the halves. The result is approximate, because

@@ -59,9 +59,9 @@ pub fn parse(line: u64, bytes: Vec<u8>) -> Result<Option<LoadOperation>, String>
     }
     let type_name = type_name.ok_or("the field \"type\" is missing")?;
     let key = key.ok_or("the field \"key\" is missing")?;
-    let operation = operation.ok_or("the operation is missing, such as \"increment\":1")?;
+    let operation = operation.ok_or("the operation is missing: add a field such as \"increment\":1")?;
     if !(1..=KEY_BYTES).contains(&key.len()) {
-        return Err(format!("a key must have 1 to {KEY_BYTES} bytes, but this has {}", key.len()));
+        return Err(format!("a key must have 1 to {KEY_BYTES} bytes, but this key has {}", key.len()));
     }
     let idempotent = idempotent(&type_name, &operation);
     let json = if json.len() == text.len() { text } else { json.to_owned() };

@@ -124,7 +124,8 @@ impl ProgressMark {
 
 fn line(body: &str) -> Result<u64, MarkError> {
     let parsed: Value = serde_json::from_str(body).unwrap_or_default();
-    let value = parsed.get("value").ok_or_else(|| MarkError::Invalid("the response has no value".to_owned()))?;
+    let value =
+        parsed.get("value").ok_or_else(|| MarkError::Invalid("the response has no `value` field".to_owned()))?;
     let line = value.as_u64().filter(|line| *line < u64::MAX);
     line.ok_or_else(|| MarkError::Invalid(format!("its value {value} is not a line number")))
 }

@@ -70,7 +70,7 @@ pub fn classify(result: Result<ClusterResponse, TransportError>, operations: usi
                 BatchOutcome::BadOperation { index, reason }
             }
             (400 | 409 | 413 | 422, Some(_), Some(index)) if marked && index == operations => {
-                BatchOutcome::Fatal(format!("the update of the mark was rejected: {reason}"))
+                BatchOutcome::Fatal(format!("the server rejected the progress update to the --mark key: {reason}"))
             }
             (400 | 409 | 413 | 422, Some(_), _) => split(reason, false),
             _ => BatchOutcome::Fatal(error.to_string()),

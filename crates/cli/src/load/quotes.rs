@@ -27,7 +27,8 @@ impl<R: Read> QuoteCheckingReader<R> {
 impl<R: Read> Read for QuoteCheckingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.bytes.len() > ROW_BYTES_MAX {
-            let what = format!("a row is longer than {} MiB: is a quotation mark not closed?", ROW_BYTES_MAX >> 20);
+            let what =
+                format!("a row is longer than {} MiB: check for an unclosed quotation mark", ROW_BYTES_MAX >> 20);
             return Err(io::Error::other(what));
         }
         let count = self.input.read(buffer)?;

@@ -306,7 +306,9 @@ impl<'a> BatchSender<'a> {
                 return Some(SendAction::Done);
             }
             Ok(line) => {
-                format!("it is at line {line}, which has not been sent yet, so another client is writing to it")
+                format!(
+                    "the --mark key is at line {line}, which has not been sent yet, so another client is writing to it"
+                )
             }
             Err(MarkError::Interrupted) => return Some(self.abandon(batch)),
             Err(MarkError::NoResponse(problem) | MarkError::Invalid(problem)) => problem,

@@ -76,8 +76,8 @@ impl LoadSummary {
             (bad, "bad"),
             (unconfirmed, "not confirmed yet"),
             (retries, "requests repeated"),
-            (doubts_applied, "in doubt and applied according to the mark"),
-            (doubts_lost, "in doubt and sent again according to the mark"),
+            (doubts_applied, "batches with an unknown outcome that the --mark key showed were applied"),
+            (doubts_lost, "batches resent because the --mark key showed they were not applied"),
         ];
         for (count, what) in extras.into_iter().filter(|(count, _)| **count > 0) {
             write!(text, "; {} {what}", grouped(*count)).expect("writing to a String cannot fail");

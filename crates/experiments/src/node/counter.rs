@@ -36,7 +36,9 @@ impl FrameElementCounter {
         };
         let elements = instance.elements(body).map_err(|lost| lost.to_string())?;
         idle().push(instance);
-        elements.ok_or_else(|| "cannot count elements: the component could not decode a frame".to_owned())
+        elements.ok_or_else(|| {
+            "cannot count the CRDT elements in a replication message: the Wasm component could not decode it".to_owned()
+        })
     }
 
     fn start(&self) -> Result<Instance, String> {

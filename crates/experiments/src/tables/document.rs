@@ -103,7 +103,7 @@ pub fn with_sections(document: &str, sections: &[Section]) -> anyhow::Result<Str
     }
     let known = |line: &&str| sections.iter().any(|section| section.begin().trim_end() == *line);
     if let Some(stray) = out.lines().filter(|line| line.starts_with(MARKER)).find(|line| !known(line)) {
-        bail!("the list has no table for the marker {stray:?}");
+        bail!("the document contains the table marker {stray:?}, but the experiment list defines no such table");
     }
     Ok(out)
 }
