@@ -113,7 +113,7 @@ impl api::Guest for ReplicaComponent {
 impl access::Guest for ReplicaComponent {
     fn set_keys(cluster: String, token_keys: Option<String>, cluster_keys: Option<String>) -> Result<(), String> {
         if REPLICA.with_borrow(Option::is_some) {
-            return Err("keys must be set before the replica starts".to_owned());
+            return Err("token keys and cluster keys must be set before the replica starts".to_owned());
         }
         let token_keys = token_keys.as_deref().map(TokenKeys::parse).transpose();
         let token_keys = token_keys.map_err(|reason| format!("token-keys {reason}"))?;
@@ -310,5 +310,5 @@ fn panic_called_before_start() -> ! {
 #[cold]
 #[inline(never)]
 fn panic_was_started_again() -> ! {
-    panic!("lifecycle.start or moving.unpack was called after one of them had succeeded")
+    panic!("lifecycle.start or moving.unpack was called after one of them had succeeded in starting the replica")
 }

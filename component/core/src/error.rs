@@ -202,7 +202,7 @@ impl RequestError {
             Self::NoSuchView => "the view does not exist on this replica; define it with PUT".into(),
             Self::NoSuchTrigger => "the trigger does not exist on this replica; define it with PUT".into(),
             Self::ViewTooLarge => {
-                "the views need more memory than the store limit, or a product has more than 1000000 \
+                "the views need more memory than the store limit, or a `product` step has more than 1000000 \
                 pairs; filter earlier in the query, or raise store-mib"
                     .into()
             }
@@ -228,7 +228,7 @@ impl RequestError {
                     .into()
             }
             Self::BodyTooLarge => "the body exceeds 2097152 bytes; split it into smaller requests".into(),
-            Self::ResponseTooLarge => "the values exceed 4 MiB; request fewer keys at a time".into(),
+            Self::ResponseTooLarge => "the requested values exceed 4 MiB in total; request fewer keys at a time".into(),
             Self::ValueTooLarge => {
                 "the value exceeds 4 MiB; read it in pages: start with ?after= and pass each `next` \
                     cursor as `after`"

@@ -71,7 +71,7 @@ impl TokenKeys {
             TokenKey::Secret(key) => Hs256.token(&header, &claims, key),
             TokenKey::Private(key) => Ed25519.token(&header, &claims, key),
             TokenKey::Public(_) => {
-                return Err("the first key is a public key; signing requires the private key".to_owned());
+                return Err("the first key in token-keys is a public key; signing requires the private key".to_owned());
             }
         };
         token.map_err(|error| error.to_string())
@@ -87,7 +87,7 @@ impl TokenKeys {
             match key.verify(&token) {
                 Ok(verified) => return with_times(verified.into_parts().1),
                 Err(ValidationError::MalformedClaims(error)) => {
-                    return Err(format!("its claims are malformed: {error}"));
+                    return Err(format!("the token's claims are malformed: {error}"));
                 }
                 Err(ValidationError::AlgorithmMismatch { .. }) => {
                     reason = "its alg does not match the algorithm of the key"
@@ -100,14 +100,14 @@ impl TokenKeys {
 }
 
 fn parse(token: &str) -> Result<UntrustedToken<'_>, &'static str> {
-    UntrustedToken::new(token).map_err(|_| "it is not a JSON Web Token")
+    UntrustedToken::new(token).map_err(|_| "the token is not a JSON Web Token")
 }
 
 /// Copies `exp` and `nbf` into our claims, since `jwt_compact` parses them separately. Fails if
 /// `exp` is missing.
 fn with_times(claims: jwt_compact::Claims<AccessClaims>) -> Result<AccessClaims, String> {
     let [exp, nbf] = [claims.expiration, claims.not_before].map(|at| at.map(|at| at.timestamp().max(0).unsigned_abs()));
-    Ok(AccessClaims { exp: exp.ok_or("it has no exp claim")?, nbf, ..claims.custom })
+    Ok(AccessClaims { exp: exp.ok_or("the token has no exp claim")?, nbf, ..claims.custom })
 }
 
 /// Returns a token's key id and claims without verifying its signature. The result must not be

@@ -83,7 +83,7 @@ fn validated_json(request: &Request) -> Result<&RawValue, RequestError> {
     header::check_content_type(&request.headers)?;
     // RFC 8259 allows parsers to ignore a byte order mark, and files from Windows often have one.
     let text = match request.body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&request.body) {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("the encoding is UTF-16; send UTF-8".to_owned()),
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => Err("the encoding is UTF-16; send the body as UTF-8".to_owned()),
         [0x1f, 0x8b, ..] => Err("the data is compressed; send it uncompressed".to_owned()),
         body => str::from_utf8(body).map_err(|error| format!("invalid UTF-8 after {} bytes", error.valid_up_to())),
     };

@@ -91,11 +91,11 @@ impl AuthGate {
 
     fn check_validity(&self, claims: &AccessClaims, is_ticket: bool, now_s: u64) -> Result<(), RequestError> {
         let reason = if claims.exp <= now_s {
-            format!("it expired {} s ago", now_s - claims.exp)
+            format!("the token expired {} s ago", now_s - claims.exp)
         } else if let Some(from) = claims.nbf.filter(|from| *from > now_s) {
-            format!("it is not valid for another {} s", from - now_s)
+            format!("the token is not valid for another {} s", from - now_s)
         } else if claims.aud.as_ref().is_some_and(|clusters| !clusters.contains(&self.cluster)) {
-            format!("its aud claim does not include the cluster {}", self.cluster)
+            format!("the token's aud claim does not include the cluster {}", self.cluster)
         } else if is_ticket
             && (claims.exp > now_s + TICKET_MAX_S || claims.grants.iter().any(|grant| grant.may != [Right::Watch]))
         {

@@ -106,7 +106,7 @@ fn value_and_bound(data_type: DataType) -> (&'static str, Option<&'static str>) 
         DataType::EwFlag | DataType::DwFlag => ("Boolean", Some("Boolean")),
         DataType::Map | DataType::Pair => ("Map", None),
         DataType::Expiry | DataType::Baseline | DataType::Repeat | DataType::Fold | DataType::Catalog => {
-            unreachable!("no key has this type")
+            unreachable!("internal data types are never the type of a key")
         }
     }
 }

@@ -79,7 +79,7 @@ fn names(text: &str) -> Result<Vec<String>, RequestError> {
                 let names: Option<Vec<String>> = values.into_iter().map(name).collect();
                 names.ok_or_else(|| RequestError::BadRequest("`fields` must be an array of field names".into()))?
             }
-            _ => unreachable!("JSON that starts with `[` is an array"),
+            _ => unreachable!("JSON text that starts with `[` must parse as an array"),
         },
     };
     // Fields are read in sorted order, and each should be looked up only once.

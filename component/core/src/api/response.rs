@@ -118,7 +118,7 @@ impl ApiResponse {
         let mut rest =
             members.into_iter().filter(|member| page.after.as_deref().is_none_or(|after| member.name > after));
         let listed: Vec<MemberView<'m>> = rest.by_ref().take(page.limit).collect();
-        debug_assert!(listed.is_sorted_by(|a, b| a.name < b.name), "members come in the order of their names");
+        debug_assert!(listed.is_sorted_by(|a, b| a.name < b.name), "the member list is not sorted by name");
         let next = rest.next().and(listed.last()).map(|member| member.name);
         // Leave `awake_until` and `agrees` out of the `ETag`. They change constantly and would wake
         // every client that watches the member list.

@@ -76,7 +76,10 @@ impl SessionToken {
     pub fn insert(&mut self, writer: WriterId, seq: Seq) {
         assert!(seq.0 > 0, "sequences begin at 1");
         self.raise(writer, seq);
-        assert!(self.writers.len() <= TOKEN_MAX_WRITERS, "the caller must call check_room first");
+        assert!(
+            self.writers.len() <= TOKEN_MAX_WRITERS,
+            "the session token has too many writers; call check_room before insert"
+        );
     }
 
     fn raise(&mut self, writer: WriterId, seq: Seq) {

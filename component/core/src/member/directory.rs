@@ -94,7 +94,7 @@ struct SharedFieldPool {
     shared: Vec<u16>,
 }
 
-const _: () = assert!(MEMBERS_MAX <= 1 << 16, "each member may need a separate 16-bit index");
+const _: () = assert!(MEMBERS_MAX <= 1 << 16, "MEMBERS_MAX is too large for each member to have its own 16-bit index");
 /// The maximum number of shareable records, which are searched linearly. It allows 64 zones in
 /// every combination of `complete` and `left`. Further records are not shared.
 const SHARED_MAX: usize = 256;

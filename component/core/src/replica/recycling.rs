@@ -94,7 +94,7 @@ impl Replica {
     /// Restores a replica from the pieces that `pack` returned.
     pub fn unpack(config: Config, pieces: &[Vec<u8>], turn: &mut Turn<'_>) -> Result<(Self, Effects), String> {
         let (mut replica, _) = Self::start(config, turn).map_err(|error| error.to_string())?;
-        let (head, rest) = pieces.split_first().ok_or("the packed state is empty")?;
+        let (head, rest) = pieces.split_first().ok_or("cannot restore the replica: the packed state is empty")?;
         replica.restore(head, rest, turn).map_err(|error| error.to_string())?;
         let effects = replica.effects(turn);
         Ok((replica, effects))

@@ -264,6 +264,6 @@ impl Store {
         let mut known: Vec<_> = pending.iter().copied().chain(outlived.iter().map(|slot| indexed(*slot))).collect();
         all.sort_unstable();
         known.sort_unstable();
-        assert_eq!(known, all, "each expiry entry and cover is in exactly one index");
+        assert_eq!(known, all, "the deadline indexes do not match the expiry entries in the store");
     }
 }

@@ -18,7 +18,10 @@ const _: () = assert!(SEQ_END.trailing_zeros() + SLOT_BITS <= u64::BITS);
 
 impl LiveRef {
     pub fn new(seq: u64, slot: u32) -> Self {
-        assert!(seq < SEQ_END && u64::from(slot) < SLOT_END, "a sequence number or a slot is out of its bounds");
+        assert!(
+            seq < SEQ_END && u64::from(slot) < SLOT_END,
+            "the sequence number or the slot index is too large to pack into a LiveRef"
+        );
         Self(seq << SLOT_BITS | u64::from(slot))
     }
 

@@ -151,6 +151,9 @@ impl Store {
         }
         let [actual, expected] =
             [&self.records, &expected].map(|it| (&it.expiring, &it.sequenced, it.caller_bytes, it.sequenced_bytes));
-        assert_eq!(actual, expected, "each record is in exactly one index, and is counted");
+        assert_eq!(
+            actual, expected,
+            "the indexes or byte counts of idempotency records do not match the stored records"
+        );
     }
 }

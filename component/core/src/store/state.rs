@@ -321,7 +321,7 @@ impl Store {
         let state = &self.cells[cell as usize];
         match self.place(state, state.cell.leaf.element(&payload), writer, seq) {
             Err(place) => self.link_at(place, writer, cell, seq, payload),
-            Ok(_) => panic!("a dot is linked twice"),
+            Ok(_) => panic!("cannot insert the entry: its cell already has an entry with the same dot"),
         }
     }
 
@@ -414,7 +414,11 @@ impl Store {
         self.note_for_retries(cell, (writer, seq), &entry.payload, true);
         self.cells[cell as usize].entries.remove_at(place);
         let removed = self.writers.get_mut(writer).remove_live(seq, self.save_version);
-        assert_eq!(removed.slot(writer), slot, "the writer index and the cell index disagree");
+        assert_eq!(
+            removed.slot(writer),
+            slot,
+            "the writer's index and the cell's index point to different slots for the removed entry"
+        );
         entry
     }
 
@@ -558,27 +562,38 @@ impl Store {
                 assert_eq!(
                     (entry.writer, entry.seq),
                     (index, live.seq()),
-                    "the writer's index points to the right entry"
+                    "a writer's index points to an entry with a different writer or sequence number"
                 );
                 slots += 1;
             }
             root.add(writer.digest());
         }
-        assert_eq!(root, self.root, "the state digest is the sum of the writers' digests");
-        assert_eq!(slots, self.entry_count(), "every entry is in its writer's index");
+        assert_eq!(root, self.root, "the state digest differs from the sum of the writers' digests");
+        assert_eq!(
+            slots,
+            self.entry_count(),
+            "the number of entries indexed by writer differs from the store's entry count"
+        );
         let mut in_cells = 0;
         for (cell, index) in &self.cell_index {
             let state = &self.cells[*index as usize];
-            assert_eq!(*cell, state.cell, "the cell index points to the right cell");
+            assert_eq!(*cell, state.cell, "cell_index maps a cell to the state of a different cell");
             let entries = || self.entries(CellRef(*index)).map(|entry| self.entry(entry.0));
             assert!(entries().next().is_some(), "empty cells are removed");
-            assert_eq!(entries().count(), self.entry_count_of(CellRef(*index)), "a cell's entries are counted");
+            assert_eq!(
+                entries().count(),
+                self.entry_count_of(CellRef(*index)),
+                "a cell's entry count differs from the number of entries in the cell"
+            );
             in_cells += entries().count();
             let order = |slot| {
                 let entry = self.entry(slot);
                 (cell.leaf.element(entry.payload).to_vec(), self.writers.get(entry.writer).id(), entry.seq)
             };
-            assert!(state.entries.iter().map(order).is_sorted_by(|a, b| a < b), "a cell's index is sorted");
+            assert!(
+                state.entries.iter().map(order).is_sorted_by(|a, b| a < b),
+                "a cell's entries are not sorted by element, writer id and sequence number"
+            );
             let mut newest = BTreeMap::new();
             for entry in entries() {
                 if cell.leaf.is_counter() {
@@ -589,16 +604,20 @@ impl Store {
                 assert_eq!(
                     entries().count() - newest.len(),
                     state.outdated,
-                    "the count of superseded entries is correct"
+                    "a counter's cached count of superseded entries is wrong"
                 );
             }
             assert_eq!(
                 newest.values().sum::<i128>(),
                 state.total,
-                "a counter's total is the sum of the newest entries"
+                "a counter's cached total differs from the sum of each writer's newest entry"
             );
         }
-        assert_eq!(in_cells, self.entry_count(), "every entry is in its cell's index");
+        assert_eq!(
+            in_cells,
+            self.entry_count(),
+            "the number of entries indexed by cell differs from the store's entry count"
+        );
         self.assert_deadlines();
         self.assert_records();
         let keys: BTreeSet<_> =

@@ -260,8 +260,12 @@ impl Writer {
         }
         match &mut self.state {
             WriterRepr::Full(full) => full,
-            WriterRepr::Plain { .. } => unreachable!("the writer was converted above"),
-            WriterRepr::Inline { .. } => unreachable!("the inline entry was moved to the table"),
+            WriterRepr::Plain { .. } => {
+                unreachable!("the writer is still WriterRepr::Plain after its conversion to WriterRepr::Full")
+            }
+            WriterRepr::Inline { .. } => {
+                unreachable!("a writer's inline entry must be moved to the entry table before the writer is modified")
+            }
         }
     }
 
@@ -283,13 +287,23 @@ impl Writer {
         assert!(self.changed().is_sorted_by(|a, b| a.0 < b.0), "changed blocks are sorted");
         let mut live_digest = Digest::default();
         for live in self.live() {
-            assert!(self.has_seen(live.seq()), "every live dot was seen");
+            assert!(self.has_seen(live.seq()), "the dot of a live entry is missing from the causal context");
             live_digest.add(Digest::of(self.id, live.seq()));
         }
-        assert_eq!(digest(self.id, live_digest, self.seen().iter()), self.digest(), "a writer's digest is up to date");
+        assert_eq!(
+            digest(self.id, live_digest, self.seen().iter()),
+            self.digest(),
+            "a writer's cached digest differs from the recomputed digest"
+        );
         if let WriterRepr::Full(full) = &self.state {
-            assert_eq!(live_digest, full.live_digest, "the digest of the live dots is up to date");
-            assert!(full.as_plain().is_none(), "a writer that fits the compact form uses it");
+            assert_eq!(
+                live_digest, full.live_digest,
+                "the cached digest of a writer's live dots differs from the recomputed digest"
+            );
+            assert!(
+                full.as_plain().is_none(),
+                "a writer is stored as WriterRepr::Full although it fits the smaller WriterRepr::Plain"
+            );
         }
     }
 }

@@ -215,8 +215,11 @@ impl Writers {
     /// Asserts the invariants of the list and of every writer with a full scan.
     pub fn assert_invariants(&self) {
         self.writers.iter().for_each(Writer::assert_invariants);
-        assert!(self.iter().map(|(_, writer)| writer.id).is_sorted_by(|a, b| a < b), "writers are sorted by id");
-        assert_eq!(self.iter().count(), self.len(), "each writer is listed once");
+        assert!(
+            self.iter().map(|(_, writer)| writer.id).is_sorted_by(|a, b| a < b),
+            "the writer list is not sorted by id"
+        );
+        assert_eq!(self.iter().count(), self.len(), "iterating over the writer list does not yield len() writers");
         assert!(self.iter().all(|(index, writer)| self.find(writer.id) == Some(index)), "each writer is found");
         assert_eq!(
             self.writers.iter().filter(|writer| writer.is_full()).count(),

@@ -92,7 +92,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     pub const fn new() -> Self {
         // Half of a split block must exceed the inline capacity, and an index must fit in a
         // position.
-        const { assert!(B >= 8 && B <= 1 << 16, "block size out of bounds") };
+        const { assert!(B >= 8 && B <= 1 << 16, "the block size B must be 8 to 65536") };
         Self { repr: BlocksRepr::Empty }
     }
 
@@ -220,7 +220,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         let index = at.index();
         self.repr = match std::mem::replace(&mut self.repr, BlocksRepr::Empty) {
             BlocksRepr::Empty => {
-                assert!(index == 0, "a position of another sequence");
+                assert!(index == 0, "the position is out of bounds for this sequence");
                 BlocksRepr::One([element])
             }
             BlocksRepr::One(items) => BlocksRepr::Two(with(items, index, element)),
@@ -332,7 +332,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
         }
         let middle = match &self.repr {
             BlocksRepr::Many(list) => &list.blocks[from.block() + 1..to.block()],
-            _ => unreachable!("only a list has a block after its first"),
+            _ => unreachable!("the range spans several blocks, but the sequence has at most one"),
         };
         Iter { front: first[from.index()..].iter(), middle: middle.iter(), back: last[..to.index()].iter() }
     }
@@ -359,7 +359,7 @@ impl<T: Copy, const B: usize> Blocks<T, B> {
     fn block(&self, number: usize) -> &[T] {
         match &self.repr {
             BlocksRepr::Many(list) => &list.blocks[number].items,
-            _ if number > 0 => panic!("a position of another sequence"),
+            _ if number > 0 => panic!("the position is out of bounds for this sequence"),
             BlocksRepr::Few(block) => &block.items,
             inline => inline.inline(),
         }
@@ -507,7 +507,7 @@ impl<T: Copy> LeafBlock<T> {
     }
 
     fn retain(&mut self, from: usize, to: usize, keep: &mut impl FnMut(T) -> bool) {
-        assert!(from <= to && to <= self.items.len(), "a position of another sequence");
+        assert!(from <= to && to <= self.items.len(), "the position is out of bounds for this sequence");
         let mut index = 0;
         self.items.retain(|&item| {
             let stays = index < from || index >= to || keep(item);
@@ -548,7 +548,7 @@ fn with<T: Copy, const N: usize, const M: usize>(items: [T; N], index: usize, el
 /// Returns a copy of `items` without the element at `index`. `M` must be `N - 1`.
 fn without<T: Copy, const N: usize, const M: usize>(items: [T; N], index: usize) -> [T; M] {
     const { assert!(M + 1 == N) };
-    assert!(index < N, "nothing to remove at the end");
+    assert!(index < N, "nothing to remove: the index is past the last element");
     std::array::from_fn(|place| items[if place < index { place } else { place + 1 }])
 }
 

@@ -91,7 +91,7 @@ impl<'a> ByteReader<'a> {
                 _ => CodecError::Malformed("invalid number"),
             })?;
         if used != number_bytes(number) {
-            return Err(CodecError::Malformed("a number is not in its shortest form"));
+            return Err(CodecError::Malformed("a variable-length integer is not in its shortest encoding"));
         }
         self.rest = &self.rest[used..];
         Ok(number)
@@ -99,7 +99,7 @@ impl<'a> ByteReader<'a> {
 
     /// Reads a variable-length integer that must fit in a `u32`.
     pub fn small(&mut self) -> Result<u32, CodecError> {
-        u32::try_from(self.number()?).map_err(|_| CodecError::Malformed("a number is too large"))
+        u32::try_from(self.number()?).map_err(|_| CodecError::Malformed("an encoded integer is too large for its type"))
     }
 
     /// Reads a fixed-width, big-endian `u128`.

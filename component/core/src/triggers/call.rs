@@ -74,7 +74,7 @@ impl HttpAction {
             (301 | 302 | 307 | 308, Some(location)) if self.aws_region.is_none() => self
                 .redirect(&location, hosts)
                 .map(|()| false)
-                .map_err(|why| format!("a redirect from {from} is refused: {why}")),
+                .map_err(|why| format!("a redirect from {from} was not followed: {why}")),
             _ => Err(format!("{from} answered {status}")),
         }
     }

@@ -113,7 +113,9 @@ fn operations(argument: Json<'_>) -> Result<Vec<(String, DataType, Operation)>, 
         return Err(bad_request("`write` must be a non-empty array of operations, as in a batch"));
     }
     if !rights::needed_by(&operations).is_empty() {
-        return Err(bad_request("a trigger cannot decrement a bcounter; use `call` or `invoke` to run code that does"));
+        return Err(bad_request(
+            "a trigger cannot decrement a bcounter; use `call` or `invoke` to run code that decrements the counter",
+        ));
     }
     Ok(operations)
 }
@@ -129,7 +131,10 @@ fn call(mut members: JsonMembers<'_>) -> Result<HttpAction, RequestError> {
 fn header(name: &str, value: Json<'_>) -> Result<(String, String), RequestError> {
     let name = name.to_ascii_lowercase();
     if !is_word(&name, b"-_") || RESERVED_HEADERS.contains(&&*name) {
-        return Err(bad_request(&format!("a call cannot set the header {}", quoted(&name))));
+        return Err(bad_request(&format!(
+            "a call cannot set the header {}: the name is invalid, or reserved in triggers",
+            quoted(&name)
+        )));
     }
     match value {
         Json::Text(value) if value.bytes().all(|byte| (b' '..=b'~').contains(&byte)) => Ok((name, value.into_owned())),

@@ -65,7 +65,7 @@ impl Url {
             _ => format!("{}{}{location}", self.origin(), path.trim_end_matches(|letter| letter != '/')),
         })?;
         if self.is_secure && !next.is_secure {
-            Err("the new location leads from https to http".into())
+            Err("the redirect would downgrade from https to http".into())
         } else {
             Ok(next)
         }

@@ -103,7 +103,7 @@ fn keeps_folded(
         return Ok(false);
     }
     Err(RequestError::BadContext(
-        "dayfly-observed is too old: the increments that it covers are being folded together \
+        "dayfly-observed is too old: the increments that it covers are being garbage-collected together \
             with later ones; read the key again"
             .into(),
     ))

@@ -43,7 +43,7 @@ impl TtlSpec {
         match self {
             Self::In(ms) => Ok(Self::At(now.plus_ms(ms))),
             Self::At(at) if at <= now => Err(RequestError::BadValue(format!(
-                "expires_at is over: it takes milliseconds since 1970, and the current time is {}",
+                "expires_at is over: it takes milliseconds since 1970 and must be later than the current time, {}",
                 now.0
             ))),
             Self::At(at) if at.0 >= TIME_END => {

@@ -79,7 +79,7 @@ fn apply_plain(
         | Operation::Delete
         | Operation::WithTtl(..)
         | Operation::Record(..) => {
-            unreachable!("the parser rejects these operations for leaf types")
+            unreachable!("the parser should have rejected this operation for a type without fields")
         }
     }
 }
@@ -149,7 +149,7 @@ pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> 
         | DataType::Baseline
         | DataType::Repeat
         | DataType::Fold => {
-            unreachable!("no cell of this type has a value")
+            unreachable!("tried to read a value from a cell whose data type has no value of its own")
         }
     }
     true

@@ -48,7 +48,7 @@ pub fn apply(
                 leaf::remove_all(write, cells)?;
             }
         }
-        _ => unreachable!("the parser rejects other operations for maps"),
+        _ => unreachable!("the parser should have rejected this operation for a map"),
     }
     Ok(())
 }

@@ -139,7 +139,9 @@ fn take_ttl(members: &mut JsonMembers<'_>) -> Result<Option<TtlSpec>, RequestErr
         [(name, Json::Number(number))] if name == "expires_at" => {
             let at = number::whole(number).map(|at| Some(TtlSpec::At(Timestamp(at))));
             at.ok_or_else(|| {
-                RequestError::BadValue("expires_at must be an integer of milliseconds since 1970, or null".into())
+                RequestError::BadValue(
+                    "expires_at must be an integer number of milliseconds since 1970, or null".into(),
+                )
             })
         }
         [(name, _)] => Err(RequestError::BadValue(format!("{name} must be a number, or null for no expiry"))),
@@ -328,7 +330,7 @@ fn parse_field(mut members: JsonMembers<'_>) -> Result<(DataType, Operation), Re
     let data_type = take_type(&mut members)?;
     if !data_type.can_be_field() {
         return Err(RequestError::BadValue(format!(
-            "a {} cannot be a field; store it under a separate key",
+            "a {} cannot be a field of a map or pair; store it under a separate key",
             data_type.name()
         )));
     }

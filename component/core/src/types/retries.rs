@@ -66,9 +66,13 @@ impl WriteAttempt {
         store.entries_within(record.writer, self.first_seq(), record.seq.0).filter(move |it| store.dot(*it) != record)
     }
 
-    /// Returns whether this attempt created an entry for an item that `other` wrote. It did not if
-    /// the value was already present. Older record formats do not list skipped items, so the entry
-    /// counts are compared instead.
+    /// Returns whether this attempt is taken to have created an entry for an item (a cell or set
+    /// element) that `other`, another attempt of the same request, wrote.
+    ///
+    /// Some types, such as `gset`, skip the write if the value is already present. For these types,
+    /// the attempt's idempotency record lists the items that it may have skipped. Records in older
+    /// formats have no such list. The attempt is then assumed to have written the item if it came
+    /// after `other` (`is_later`), or if it created at least as many dots as `other`.
     fn has_written(&self, (cell, element): &ItemRef<'_>, other: &Self, is_later: bool) -> bool {
         match self.record.writer.has_generations() {
             _ if !may_skip(cell.leaf) => true,

@@ -75,7 +75,7 @@ pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot)
             let more =
                 locked.map(|locked| format!("; {locked} more are locked by replicas that stopped during a decrement"));
             return Err(RequestError::Insufficient(format!(
-                "{} has {rest}, which is less than {needed}{}",
+                "the bounded counter {} has {rest}, which is less than {needed}{}",
                 quoted(name),
                 more.unwrap_or_default()
             )));

@@ -185,7 +185,7 @@ fn steps(value: Json<'_>) -> Result<Vec<QueryStep>, RequestError> {
         members.into_iter().partition(|(name, _)| name == "by" || name == "group_by");
     let known = "filter, map, distinct, top, count, sum, min, max, union, intersection, product";
     let [(name, argument)] =
-        operations.try_into().map_err(|_| bad_request(&format!("a step needs exactly one of {known}")))?;
+        operations.try_into().map_err(|_| bad_request(&format!("a query step needs exactly one of {known}")))?;
     let mut aggregate = |function, of: Option<Json<'_>>| {
         let group = take(&mut options, "group_by");
         let aggregate = QueryStep::Aggregate { function, has_groups: group.is_some() };
@@ -207,7 +207,7 @@ fn steps(value: Json<'_>) -> Result<Vec<QueryStep>, RequestError> {
         "union" => vec![QueryStep::Combine(Combination::Union, query(argument)?)],
         "intersection" => vec![QueryStep::Combine(Combination::Intersection, query(argument)?)],
         "product" => vec![QueryStep::Combine(Combination::Product, query(argument)?)],
-        _ => return Err(bad_request(&format!("{} is not one of {known}", quoted(&name)))),
+        _ => return Err(bad_request(&format!("the query step {} is not one of {known}", quoted(&name)))),
     };
     reject_unknown_members(&options, &name).map(|()| steps)
 }
@@ -244,7 +244,7 @@ fn filter(value: Json<'_>) -> Result<RowStep, RequestError> {
                 "same_as" => Predicate::SameAs(pointer(&argument)?),
                 _ => {
                     return Err(bad_request(&format!(
-                        "{} is not one of eq, ne, lt, lte, gt, gte, contains, same_as",
+                        "the filter operator {} is not one of eq, ne, lt, lte, gt, gte, contains, same_as",
                         quoted(&name)
                     )));
                 }

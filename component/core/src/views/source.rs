@@ -148,7 +148,9 @@ impl RowSource {
                 Ok(elements(&plain(name, DataType::MvRegister)?.unwrap_or_default()).map(Row::from).collect())
             }
             QueryInput::Key(name, key_type) => Ok(plain(name, *key_type)?.map(Row::from).into_iter().collect()),
-            QueryInput::View(_) => unreachable!("views are resolved before they are computed"),
+            QueryInput::View(_) => {
+                unreachable!("a reference to another view must be resolved before the query is evaluated")
+            }
         }
     }
 

@@ -243,12 +243,14 @@ impl<'a> ChunkPartReader<'a> {
             next = seq + 1;
             let cell = self.numbers.small()?;
             if cell > self.cells_used || cell as usize >= cells.len() {
-                return Err(CodecError::Malformed("cells are not in order of first use"));
+                return Err(CodecError::Malformed(
+                    "a chunk's cells are not listed in the order in which its entries first refer to them",
+                ));
             }
             self.cells_used = self.cells_used.max(cell + 1);
             let payload = self.payloads.read(cells[cell as usize].leaf)?;
             if !context.contains(seq) {
-                return Err(CodecError::Malformed("an entry is not in its causal context"));
+                return Err(CodecError::Malformed("an entry's dot is missing from the chunk's causal context"));
             }
             if let Some(entries) = &mut entries {
                 entries.push(ChunkEntry { seq, cell, payload: payload.into() });
@@ -259,7 +261,7 @@ impl<'a> ChunkPartReader<'a> {
 
     fn end(&self, cells: &[Cell]) -> Result<(), CodecError> {
         if self.cells_used as usize != cells.len() {
-            return Err(CodecError::Malformed("a cell is not used"));
+            return Err(CodecError::Malformed("a chunk lists a cell that none of its entries refers to"));
         }
         [&self.dots.spans, &self.seqs, &self.numbers].into_iter().try_for_each(ByteReader::end)?;
         self.payloads.end()
@@ -327,7 +329,7 @@ impl<'a> DotSetReader<'a> {
         }
         let writer = WriterId(self.writers.wide()?);
         if self.last.replace(writer).is_some_and(|last| last >= writer) {
-            return Err(CodecError::Malformed("writers are not in ascending order"));
+            return Err(CodecError::Malformed("a chunk's writer ids are not in ascending order"));
         }
         let count = self.spans.number()?;
         Ok(Some((writer, read_intervals(&mut self.spans, count)?)))
@@ -451,7 +453,7 @@ pub fn read_cell(reader: &mut ByteReader<'_>) -> Result<Cell, CodecError> {
     if key_type.has_fields() {
         let fields = reader.small()? as usize;
         if fields > PATH_MAX_FIELDS {
-            return Err(CodecError::Malformed("a path is too long"));
+            return Err(CodecError::Malformed("a path into a nested map has too many fields"));
         }
         for _ in 0..fields {
             path.push(reader.text()?.into());

@@ -444,7 +444,9 @@ struct CellRunReader<'a> {
 
 impl CellRunReader<'_> {
     fn next(&mut self) -> Result<u32, CodecError> {
-        let broken = CodecError::Malformed("cells are not in order of first use");
+        let broken = CodecError::Malformed(
+            "a chunk's cells are not listed in the order in which its entries first refer to them",
+        );
         let (kind, left) = match self.run {
             Some((kind, left)) if left > 0 => (kind, left),
             last => {
@@ -472,10 +474,10 @@ impl CellRunReader<'_> {
     /// Fails if any run, cell or input is left unused.
     fn end(&self) -> Result<(), CodecError> {
         if self.run.is_some_and(|(_, left)| left > 0) {
-            return Err(CodecError::Malformed("a run of cells is too long"));
+            return Err(CodecError::Malformed("a run-length encoded list of cells is longer than the list of entries"));
         }
         if self.used as usize != self.cells {
-            return Err(CodecError::Malformed("a cell is not used"));
+            return Err(CodecError::Malformed("a chunk lists a cell that none of its entries refers to"));
         }
         self.reader.end()
     }

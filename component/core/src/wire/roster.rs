@@ -18,7 +18,7 @@ pub struct Roster {
     bytes: Vec<u8>,
 }
 
-const READ: &str = "the list was encoded locally or validated";
+const READ: &str = "the member list must decode, because it was encoded locally or validated on receipt";
 
 /// Marks shared fields that follow inline because they have no index yet.
 const NEW: u8 = u8::MAX;
@@ -119,10 +119,9 @@ impl<'a> RosterContext<'a> {
                 self.keep(common);
                 common
             }
-            index => *self
-                .common
-                .get(usize::from(index))
-                .ok_or(CodecError::Malformed("invalid reference to shared member attributes"))?,
+            index => *self.common.get(usize::from(index)).ok_or(CodecError::Malformed(
+                "a member list has an out-of-range index into its table of shared attributes",
+            ))?,
         };
         let name = reader.bytes()?;
         self.incarnation = apply_zigzag_diff(self.incarnation, reader.number()?);

@@ -92,7 +92,7 @@ impl ShortDotLayout {
 
     /// Decodes a layout encoded by [`Self::write`].
     pub fn read(reader: &mut ByteReader<'_>) -> Result<Self, CodecError> {
-        Self::of_bits(reader.byte()?).ok_or(CodecError::Malformed("invalid layout of short dots"))
+        Self::of_bits(reader.byte()?).ok_or(CodecError::Malformed("invalid layout byte for a list of abbreviated dots"))
     }
 }
 

@@ -122,7 +122,7 @@ impl RemainingParts<'_> {
                     *last = Some(writer);
                     Ok(Some((writer, context)))
                 }
-                Some((WriterRef::Full(_), _)) => Err(CodecError::Malformed("writers are not in ascending order")),
+                Some((WriterRef::Full(_), _)) => Err(CodecError::Malformed("writer ids are not in ascending order")),
                 Some((WriterRef::WriterPrefix(_), _)) => {
                     Err(CodecError::Malformed("unexpected abbreviated writer ids"))
                 }

@@ -38,7 +38,7 @@ impl Store {
         let slot = self.table.insert(Entry { payload: payload.into(), writer, cell, seq });
         let place = self
             .place(&self.cells[cell as usize], &[], writer, seq)
-            .expect_err("an inline entry is not in the cell index");
+            .expect_err("an entry stored inline in its writer must not also be in its cell's index");
         let state = &mut self.cells[cell as usize];
         state.entries.insert_at(place, slot);
         state.inline_count -= 1;
@@ -83,7 +83,7 @@ impl Writer {
     /// Discards the inline copy of an entry that has been moved to `slot` in the table.
     pub fn move_to_table(&mut self, slot: u32) {
         let WriterRepr::Inline { newest, changed, .. } = self.state else {
-            unreachable!("the writer has an inline entry")
+            unreachable!("move_to_table was called on a writer that has no inline entry")
         };
         self.state = WriterRepr::Plain { newest: newest_of(newest), slot, changed };
     }
@@ -91,7 +91,10 @@ impl Writer {
     /// Stores the first `gcounter` total of a new writer inline. `newest` must be below
     /// [`SAVE_BLOCK`].
     pub fn init_inline(&mut self, cell: u32, newest: u64, total: u32, version: u32) {
-        assert!(self.is_unused() && newest < SAVE_BLOCK, "the writer must be unused and the sequence number small");
+        assert!(
+            self.is_unused() && newest < SAVE_BLOCK,
+            "init_inline requires an unused writer and a sequence number below SAVE_BLOCK"
+        );
         // The assertion above guarantees that `newest` fits in a `u32`.
         let (length, payload) = codec::encode_u32(total);
         self.state =

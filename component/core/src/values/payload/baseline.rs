@@ -36,7 +36,8 @@ impl Baseline {
     pub fn parse(payload: &[u8]) -> Result<Self, CodecError> {
         let mut reader = ByteReader::new(payload);
         let leaf = DataType::from_number(reader.byte()?).filter(|leaf| leaf.is_counter());
-        let leaf = leaf.ok_or(CodecError::Malformed("baseline for a type that is not a counter"))?;
+        let leaf =
+            leaf.ok_or(CodecError::Malformed("a counter baseline entry names a data type that is not a counter"))?;
         let up_to = Dot { writer: WriterId(reader.wide()?), seq: Seq(reader.number()?) };
         let total = i128::from(reader.number()?) - i128::from(reader.number()?);
         reader.end()?;

@@ -30,7 +30,9 @@ pub fn check(leaf: DataType, payload: &[u8]) -> Result<(), CodecError> {
         DataType::MaxRegister | DataType::MinRegister => serde_json::from_slice::<serde_json::Number>(payload)
             .map(|_| ())
             .map_err(|_| CodecError::Malformed("invalid number")),
-        DataType::Map | DataType::Pair => Err(CodecError::Malformed("map entry without a leaf type")),
+        DataType::Map | DataType::Pair => {
+            Err(CodecError::Malformed("an entry has the container type map or pair instead of a value type"))
+        }
         DataType::Baseline | DataType::Repeat => Baseline::parse(payload).map(|_| ()),
         DataType::Fold => Fold::parse(payload).map(|_| ()),
         DataType::Expiry => expiry::check(payload, check_json),
