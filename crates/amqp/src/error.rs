@@ -83,7 +83,7 @@ impl Hints {
                  size in bytes divided by 1048576"
             )),
             code::PRECONDITION_FAILED if reply_text.contains("inequivalent arg") => Refusal::Refused(format!(
-                "{doing}: it already exists with different settings ({reply_text}); {}, or delete the cluster's queues and \
+                "{doing}: the queue or exchange already exists with different settings ({reply_text}); {}, or delete the cluster's queues and \
                  exchange with `dayfly purge`",
                 self.other_settings
             )),

@@ -35,10 +35,10 @@ impl Ticker {
         Self { stopped, thread }
     }
 
-    /// Panics if the epoch thread has exited, since a guest could then run forever. Only a bug can
+    /// Panics if the timer thread that enforces WebAssembly time limits has exited, since a guest could then run forever. Only a bug can
     /// cause this.
     pub(crate) fn check(&self) {
-        assert!(!self.thread.is_finished(), "the epoch thread has exited");
+        assert!(!self.thread.is_finished(), "the timer thread that enforces WebAssembly time limits has exited");
     }
 }
 

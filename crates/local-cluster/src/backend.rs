@@ -82,11 +82,23 @@ fn write_cluster_stats(page: &mut Exposition, platform: &LocalPlatform) {
     }
     let counters = [
         ("dayfly_started_total", "Replicas that were started.", stats.started),
-        ("dayfly_killed_total", "Replicas that were killed at random.", stats.killed),
+        (
+            "dayfly_killed_total",
+            "Replicas that --ephemeral killed at random to emulate a serverless platform.",
+            stats.killed,
+        ),
         ("dayfly_reclaimed_total", "Replicas that were reclaimed after being idle.", stats.reclaimed),
         ("dayfly_lost_total", "Replicas that stopped because of an error.", stats.lost),
-        ("dayfly_complete_losses_total", "Times that the last complete replica stopped.", stats.complete_losses),
-        ("dayfly_extinctions_total", "Times that no replica was left.", stats.extinctions),
+        (
+            "dayfly_complete_losses_total",
+            "Number of times that the last replica holding the whole database stopped.",
+            stats.complete_losses,
+        ),
+        (
+            "dayfly_extinctions_total",
+            "Number of times that all replicas in this process had stopped.",
+            stats.extinctions,
+        ),
         ("dayfly_operations_total", "Operations that succeeded.", platform.traffic.operations()),
     ];
     for (name, help, number) in counters {

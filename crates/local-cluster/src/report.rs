@@ -91,7 +91,7 @@ impl ClusterStatusLine {
             text += &format!(", {lost} LOST");
         }
         if complete_losses > 0 {
-            let left = if complete == 0 { "still none" } else { "there is one again now" };
+            let left = if complete == 0 { "still none" } else { "a complete replica exists again now" };
             text += &format!(
                 ", {complete_losses} times NO COMPLETE replica was left ({left}): data that the others had not \
                  received is lost, unless it is in a checkpoint or the broker log"
@@ -202,7 +202,7 @@ mod tests {
         line.census.complete_losses = 1;
         assert!(line.to_text().contains("1 times NO COMPLETE replica was left (still none)"), "{}", line.to_text());
         line.census.complete = 2;
-        assert!(line.to_text().contains("(there is one again now)"), "{}", line.to_text());
+        assert!(line.to_text().contains("(a complete replica exists again now)"), "{}", line.to_text());
         assert_eq!(
             (line.to_json()["complete"].as_u64(), line.to_json()["complete_losses"].as_u64()),
             (Some(2), Some(1))

@@ -46,7 +46,7 @@ pub async fn respond(woken: Woken, period: Duration) -> Result<Response<ServerBo
     let bootstrap_time = started.map(|started| started.elapsed());
     let report = replica.report();
     let until_ms = match report.phase {
-        Phase::Ended(_) => return Err(HttpServerError::NoReplica("the woken replica has stopped".to_owned())),
+        Phase::Ended(_) => return Err(HttpServerError::NoReplica("the replica stopped after it was woken".to_owned())),
         Phase::Awake { until_ms } if always_awake => until_ms.max(system_now_ms() + period.as_millis() as u64),
         Phase::Awake { until_ms } => until_ms,
         // The replica has just frozen again, so its awake period ends now.

@@ -143,7 +143,7 @@ fn linger(values: &SettingValues) -> Result<Linger, SettingError> {
         None => seconds(text, LINGER_SECONDS).map(Linger::For),
     };
     let bound = format!(
-        "must be a number of seconds from {} to {}, or quiet, or quiet:SECONDS with {} to {}",
+        "must be a number of seconds from {} to {}, or quiet, or quiet:SECONDS with SECONDS from {} to {}",
         LINGER_SECONDS.0, LINGER_SECONDS.1, QUIET_SECONDS.0, QUIET_SECONDS.1
     );
     parsed.ok_or_else(|| values.reject(&table::LINGER, &bound))

@@ -252,8 +252,7 @@ impl LambdaHost {
         match timeout_at(deadline, running.replica.deliver(bodies)).await {
             Ok(true) => Ok(json!({ "received": received, "broken": broken })),
             Ok(false) | Err(_) => {
-                let reason =
-                    "the result of processing the messages was not confirmed in time: they must be redelivered";
+                let reason = "the result of processing the event source messages was not confirmed in time, so the messages must be redelivered";
                 Err(failure("Dayfly.NotDone", &reason))
             }
         }

@@ -113,7 +113,7 @@ impl RunningReplica {
         if unsent > 0 {
             warn!(
                 replica = self.replica.name(),
-                "frozen with {unsent} writes that the broker has not accepted: they will be sent after the next \
+                "the replica was frozen with {unsent} writes that the broker has not accepted: they will be sent after the next \
                  event, and are lost if Lambda shuts this environment down first"
             );
         }

@@ -212,7 +212,7 @@ fn permission(permission: &Permission) -> Check {
             let advice = if permission.what.contains("stream") {
                 "enable streams (RabbitMQ 3.10 or later, feature flag stream_queue), or run without --broker-log"
             } else if reason.contains("overflow") {
-                "give the queues `^dayfly\\..*\\.node\\.` a policy of higher priority that sets no overflow"
+                "apply a higher-priority policy without `overflow` to the queues matching `^dayfly\\..*\\.node\\.`"
             } else {
                 "grant the user configure and read on `^dayfly\\..*`, and write on `^(dayfly\\..*|amq\\.default)$` (rabbitmqctl \
                  set_permissions)"
@@ -229,7 +229,7 @@ fn check_existing_resource(found: &Found, cluster: &str) -> Check {
     }
     match &found.flaw {
         Some(Flaw::Down(detail)) => {
-            let advice = "restart that broker node. With --queue-type quorum and three broker nodes, a cluster keeps \
+            let advice = "restart the broker node that hosts the queue. With --queue-type quorum and three broker nodes, a cluster keeps \
                  working while one is down";
             return fail(format!("{name} is unavailable: {detail}"), advice);
         }
@@ -270,7 +270,7 @@ fn finite_delivery_limit(found: &Found, limit: DeliveryLimit) -> Check {
     let (queue, messages) = (&found.name, found.messages.unwrap_or(0));
     let fix = format!(
         "while the replicas are running and the queue is empty, run `rabbitmqctl delete_queue {queue}` (with \
-         -p VHOST unless it is /); they declare it again. Do the same for their inboxes: check them with --inbox NAME, \
+         -p VHOST unless it is /); the replicas then recreate the queue. Do the same for their inboxes: check them with --inbox NAME, \
          or list them with `rabbitmqctl list_queues name arguments`"
     );
     match limit {

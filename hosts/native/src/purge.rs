@@ -112,7 +112,7 @@ fn replicas_connected(what: &str) -> Failure {
 
 fn confirmed(config: &AmqpConfig, found: &[Found], inboxes: &[String]) -> io::Result<bool> {
     let mut out = io::stderr().lock();
-    writeln!(out, "The broker {} has these resources of the cluster {}:", masked(&config.url), config.cluster)?;
+    writeln!(out, "The broker {} holds these resources for the cluster {}:", masked(&config.url), config.cluster)?;
     for found in found.iter().filter(|found| found.exists) {
         let messages = found.messages.map_or_else(String::new, |messages| format!(", {messages} messages"));
         writeln!(out, "  {}{messages}", text::printable(&found.name))?;
@@ -120,7 +120,7 @@ fn confirmed(config: &AmqpConfig, found: &[Found], inboxes: &[String]) -> io::Re
     if !inboxes.is_empty() {
         writeln!(out, "  and the inboxes of {}", text::printable(&inboxes.join(", ")))?;
     }
-    write!(out, "To delete them and their messages, type the cluster's name: ")?;
+    write!(out, "To delete these resources and their messages, type the cluster's name: ")?;
     out.flush()?;
     let mut input = String::new();
     io::stdin().lock().read_line(&mut input)?;

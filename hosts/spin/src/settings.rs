@@ -105,7 +105,7 @@ impl SpinSettings {
                 "store" => SpinConfirm::Store,
                 "broker" => SpinConfirm::Broker,
                 "local" => SpinConfirm::Local,
-                other => unreachable!("the table has no choice {other}"),
+                other => unreachable!("{other} is not one of the choices in the settings table"),
             },
             bootstrap_wait_ms: values.bootstrap_wait_ms(),
             idle_ms: values.number(&table::IDLE_MS),

@@ -115,7 +115,7 @@ impl AmqpSession {
     ) -> Result<(), AmqpProtocolError> {
         let tag = deliver.delivery_tag;
         if tag != self.last_tag + 1 {
-            return Err(AmqpProtocolError("delivery tags are not consecutive"));
+            return Err(AmqpProtocolError("the broker's delivery tags are not consecutive"));
         }
         self.last_tag = tag;
         if matches!(self.phase, SessionPhase::Closing) {

@@ -76,7 +76,7 @@ impl AmqpSession {
 
     fn on_channel(&mut self, number: u16, class: AMQPClass) -> Result<(), AmqpProtocolError> {
         if !self.contents[index(number)].is_none() {
-            return Err(AmqpProtocolError("received a method in the middle of a message"));
+            return Err(AmqpProtocolError("received an AMQP method frame in the middle of a message's content"));
         }
         match class {
             AMQPClass::Channel(channel::AMQPMethod::Close(close)) => {

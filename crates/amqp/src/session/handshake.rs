@@ -116,7 +116,7 @@ impl AmqpSession {
         let theirs = if tune.frame_max == 0 { FRAME_BYTES_MAX } else { tune.frame_max as usize };
         let frame_max = theirs.min(FRAME_BYTES_MAX);
         if frame_max < FRAME_BYTES_MIN {
-            return Err(AmqpProtocolError("its maximum frame size is below the AMQP minimum"));
+            return Err(AmqpProtocolError("the broker's maximum frame size is below the AMQP minimum"));
         }
         if tune.channel_max != 0 && usize::from(tune.channel_max) < CHANNELS {
             let reason = format!(

@@ -69,7 +69,7 @@ impl AmqpSession {
     /// Fails the session because the log was deleted after we declared it.
     pub(super) fn on_mark_returned(&mut self) {
         let reason = format!(
-            "the broker log {} no longer exists: the end marker published to it was returned",
+            "the broker log {} no longer exists: the broker could not route a message to it",
             self.options.names.log
         );
         self.fail(Refusal::Unreachable(reason));

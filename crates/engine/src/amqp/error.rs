@@ -100,12 +100,14 @@ pub(super) fn socket_error(error: &io::Error, address: &str, tls: bool) -> Broke
             return Refusal::nothing_listens(address).into();
         }
         _ if tls && text.contains("UnknownIssuer") => {
-            "its certificate was issued by an unknown authority; pass that authority's certificate as the CA file"
+            "the broker's certificate was issued by an unknown authority; pass that authority's certificate as the CA file"
         }
         _ if tls && text.contains("invalid peer certificate") => {
-            "its certificate is invalid; check its validity dates, and that it covers the host in the URL"
+            "the broker's certificate is invalid; check its validity dates, and that it covers the host in the URL"
         }
-        _ if tls && is_no_tls(error, &text) => "that port does not speak TLS; use the TLS port, or `amqp://`",
+        _ if tls && is_no_tls(error, &text) => {
+            "the port in the broker URL does not speak TLS; use the TLS port, or `amqp://`"
+        }
         io::ErrorKind::ConnectionReset | io::ErrorKind::ConnectionAborted | io::ErrorKind::UnexpectedEof if !tls => {
             return HINTS.closed_in_handshake(address, &text).into();
         }

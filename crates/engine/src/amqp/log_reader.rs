@@ -82,7 +82,7 @@ pub(super) async fn open(
             // next time.
             connection.note_declared(false);
             return Err(BrokerError::Unreachable(format!(
-                "the broker log {log} no longer exists: the end marker published to it was returned"
+                "the broker log {log} no longer exists: the broker could not route a message to it"
             )));
         }
     }

@@ -48,7 +48,7 @@ impl Credentials {
                 let session_token = variable("AWS_SESSION_TOKEN");
                 return Ok(Some(Self { access_key_id, secret_access_key, session_token }));
             }
-            (Some(_), None) => return Err("AWS_ACCESS_KEY_ID is set and AWS_SECRET_ACCESS_KEY is not".to_owned()),
+            (Some(_), None) => return Err("AWS_ACCESS_KEY_ID is set, but AWS_SECRET_ACCESS_KEY is not".to_owned()),
             (None, _) => {}
         }
         let profile = variable("AWS_PROFILE");

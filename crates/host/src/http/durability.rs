@@ -5,7 +5,7 @@ use std::fmt::Display;
 /// Returns the message for the `unconfirmed` error, given its cause.
 pub fn unconfirmed(cause: &str) -> String {
     format!(
-        "{cause}; the write was applied on this replica, which will resend it: do not repeat it unless applying it \
+        "{cause}; the write was applied on this replica, which will resend it to the broker: do not repeat the write unless applying it \
          twice is safe"
     )
 }

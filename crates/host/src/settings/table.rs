@@ -54,8 +54,8 @@ settings! {
             on LAMBDA: BrokerUrl, Described("required");
             on SPIN: BrokerUrl, Described("required");
             "The RabbitMQ URL: amqp://USER:PASSWORD@HOST:PORT/VHOST, or amqps:// for TLS. \
-             Percent-encode special characters. Prefer the variable or the file, since flags show \
-             in the process list";
+             Percent-encode special characters. Prefer the environment variable or the settings \
+             file, since flags are visible in the process list";
         CA_FILE: "ca-file", "FILE" [up node doctor purge lambda]
             Path, Described("the bundled certificate authorities");
             "A PEM file of additional certificate authorities for amqps://";
@@ -69,27 +69,29 @@ settings! {
              Stored data belongs to one cluster";
         NAME: "name", "NAME" [node]
             Name(64), Described("a random name");
-            "The name of the replica and its inbox. If two replicas have the same name, the later \
-             one takes the inbox and the earlier one exits";
+            "The name of the replica and of its inbox (its queue on the broker). If two replicas \
+             have the same name, the one that starts later takes over the inbox and the other one \
+             exits";
         REGION: "region", "NAME" [node lambda spin]
             Text(32), Is("");
             on LAMBDA: Text(32), Described("AWS_REGION");
             "The replica's region, as `dayfly members` shows it";
         ZONE: "zone", "NAME" [node lambda spin]
             Text(32), Is("");
-            "The zone within the region";
+            "The replica's zone within its region";
         REPLICAS_NUMBER: "replicas", "N" [up]
             Number(1, 10_000), Is("3");
-            "The number of replicas in all regions together";
+            "The total number of replicas across all regions";
         REGIONS: "regions", "NAME,…" [up]
             Names(32), Is("local");
             "The regions among which the replicas are divided";
         CONFIRM: "confirm", "WHEN" [up node lambda spin]
             Choice(&["broker", "local", "stored"]), Is("broker");
             on SPIN: Choice(&["broker", "local", "stored", "both", "store"]), Is("stored");
-            "When a write is acknowledged: `local` once it is applied, `broker` once the broker \
-             has confirmed it, `stored` once it is also in `data` or Spin's store. Spin also \
-             accepts `both` for `stored`, and `store`, which does not wait for the broker";
+            "When a write is acknowledged to the client: `local` once the replica has applied it, \
+             `broker` once the broker has confirmed it, `stored` once it is also saved in `data` \
+             or Spin's key-value store. Spin also accepts `both`, an alias of `stored`, and \
+             `store`, which waits for the save but not for the broker";
         QUEUE_TYPE: "queue-type", "TYPE" [up node doctor lambda spin]
             Choice(&QueueType::WORDS), Is("classic");
             "The type of new RabbitMQ queues: `classic`, or `quorum` to survive the loss of one of \
@@ -104,89 +106,99 @@ settings! {
              connect can read and write everything";
         ALLOW_ORIGIN: "allow-origin", "ORIGIN,…" [up node spin]
             Origins, Described("origins on this machine");
-            on SPIN: List, Described("the same for requests to localhost; otherwise any origin may send requests, but \
-                 not read the responses");
+            on SPIN: List, Described("origins on this machine for requests to localhost; otherwise any origin may \
+                 send requests, but not read the responses");
             "The origins from which browsers may send requests. Examples are \
-             `https://shop.example`, `https://*.shop.example`, `http://10.0.0.5:*` and `*`. Others \
-             get 403. Requests without an Origin header are not affected";
+             `https://shop.example`, `https://*.shop.example`, `http://10.0.0.5:*` and `*`. \
+             Requests from other origins get 403. Requests without an Origin header are not \
+             affected";
         ALLOW_HOST: "allow-host", "NAME,…" [up node spin]
             Hosts, Described("localhost and IP addresses when listening on loopback, otherwise any");
             on SPIN: List, Described("any");
-            "Additional Host header values to accept, for example behind a proxy. On a local Spin, \
-             set `localhost` to prevent DNS rebinding";
+            "Additional Host header values to accept, for example behind a proxy. When running \
+             Spin on your own machine, set this to `localhost` to prevent DNS rebinding";
         CONNECTIONS: "connections", "N" [up node]
             Number(1, 65_536), Is("1024");
             "The maximum number of open connections. Additional connections wait";
         WATCHES: "watches", "N" [up node]
             Number(0, 65_536), Is("10000");
-            "The maximum number of long polls and event streams, in addition to `connections`. \
-             Additional ones get 503 too_many_waits";
+            "The maximum number of open long polls and event streams, which do not count towards \
+             `connections`. Requests over this limit get 503 too_many_waits";
         BUFFER_MIB: "buffer-mib", "MIB" [up node]
             Number(4, 65_536), Is("128");
             "The total memory for large request bodies and responses. When it is exhausted, \
              requests get 503 busy";
         QUEUE: "queue" renamed "request-backlog", "N" [up node]
             Number(0, 65_536), Is("1024");
-            "How many requests may wait for a replica, or be in progress on a `node`. Additional \
-             requests get 503 no_replica";
+            "How many requests may wait for a free replica (`dayfly up`) or be in progress at \
+             once (`dayfly node`). Additional requests get 503 no_replica";
         CONCURRENCY: "concurrency", "N" [up]
             Number(1, 1_000), Is("16");
-            "How many requests each replica handles at a time. A Lambda function handles 1";
+            "How many requests each replica handles at a time. Use 1 to behave like a Lambda \
+             function";
     }
 
     "Security" {
         TOKEN_KEYS: "token-keys", "KEY,…" [up node doctor token lambda spin]
             Secret, Described("none: no request needs a token");
-            "The keys that sign access tokens, from `dayfly token key`. Every request except \
-             /healthz and /readyz then needs a token. Prefer the variable or the file, since flags \
-             show in the process list";
+            "The keys that sign access tokens; create one with `dayfly token key`. When keys are \
+             set, every request except /healthz and /readyz needs a token. Prefer the environment \
+             variable or the settings file, since flags are visible in the process list";
         CLUSTER_KEYS: "cluster-keys", "KEY,…" [up node lambda spin]
             Secret, Described("none: nothing is encrypted");
-            "The keys that encrypt and authenticate frames and stored data. The first key \
-             encrypts, and every key can decrypt. The entry `none` stands for unencrypted data. \
-             Prefer the variable or the file, since flags show in the process list";
+            "The keys that encrypt and authenticate messages between replicas and stored data. \
+             The first key encrypts, and every key can decrypt. The entry `none` stands for \
+             unencrypted data. Prefer the environment variable or the settings file, since flags \
+             are visible in the process list";
         TRIGGER_HOSTS: "trigger-hosts", "HOST[:PORT],…" [up node lambda spin]
             Authorities, Described("none: triggers make no calls");
             on LAMBDA: List, Described("none: triggers make no calls");
             on SPIN: List, Described("none: triggers make no calls");
-            "The hosts that triggers may call, including redirects. Without a port, 80 and 443 are \
-             allowed. To invoke functions, list lambda.REGION.amazonaws.com and provide AWS \
-             credentials. Use the same value in the whole cluster";
+            "The hosts that triggers may call, directly or through a redirect. An entry without a \
+             port allows ports 80 and 443. To invoke Lambda functions, list \
+             lambda.REGION.amazonaws.com and provide AWS credentials. Use the same value in the \
+             whole cluster";
     }
 
     "Budgets" {
         AWAKE_SECONDS: "awake-seconds" alias "awake", "SECONDS" [up node]
             Seconds(0.1, 3_600.0), Described("60; longer above 100 replicas; 3 with --ephemeral");
-            "The length of an awake period. An ephemeral replica is frozen when the period ends, \
-             or earlier when idle. Other replicas need at least 1 second, and renew the period \
-             halfway through. A longer period means fewer announcements, but a killed replica is \
-             detected later";
+            "The length of an awake period, the time for which a replica announces that it will \
+             be running. With --ephemeral, a replica is frozen when the period ends, or earlier \
+             when idle. Without it, the period must be at least 1 second and is renewed halfway \
+             through. A longer period means fewer announcements, but a killed replica is detected \
+             later";
         FRAME_KIB: "frame-kib", "KIB" [up node lambda spin]
             Number(4, 1_024), Is("64");
-            "The target size of a frame. An interrupted repair loses at most one frame";
+            "The target size of a frame (one message between replicas). An interrupted repair \
+             (anti-entropy transfer) loses at most one frame of progress";
         REPAIR_KIB: "repair-kib", "KIB" [up node lambda spin]
             Number(4, 16_384), Is("256");
-            "How much data one repair request may transfer, at least one frame. A larger value \
-             saves round trips, but wastes more if a replica is frozen during the repair";
+            "How much data one repair (anti-entropy) request may transfer; must be at least \
+             `frame-kib`. A larger value saves round trips, but more of the transfer is wasted if \
+             a replica is frozen during the repair";
         BURST_MS: "burst-ms", "MS" [up node lambda spin]
             Number(0, 1_000), Is("5");
-            "The write batching window: writes within this time share a frame. A longer window \
-             saves messages but delays acknowledgements. If it is not set, native and Lambda \
-             replicas wait only while more writes are arriving, and native replicas wait up to 20 \
-             ms when `confirm` is local";
+            "The write batching window: writes within this time are sent in one message. A longer \
+             window saves messages but delays acknowledgements. If the window is not set, native \
+             and Lambda replicas wait only while more writes are arriving, and native replicas \
+             wait up to 20 ms when `confirm` is local";
         COMBINE_ABOVE: "combine-above", "N" [up node lambda spin]
             Number(0, 1_000_000), Is("32");
-            "Above this many awake replicas, a combiner merges and broadcasts the writes. That \
-             takes 2N messages per round instead of N². 0 means always";
+            "When more than this many replicas are awake, one of them (the combiner) merges and \
+             broadcasts the writes of all. For N replicas, this takes 2N messages per round \
+             instead of N². 0 means always use a combiner";
         COMBINE_MS: "combine-ms", "MS" [up node lambda spin]
             Number(1, 60_000), Is("100");
-            "How long the combiner collects writes before it broadcasts them. A longer time saves \
-             messages; it delays when other replicas see a write, but not its acknowledgement";
+            "How long the combiner (the replica that merges writes; see `combine-above`) collects \
+             writes before it broadcasts them. A longer time saves messages. Other replicas then \
+             see a write later, but its acknowledgement is not delayed";
         STORE_MIB: "store-mib", "MIB" [up node doctor lambda spin]
             Number(1, 1_024), Is("64");
-            "The store size at which writes are rejected with 507. Views and idempotency keys may \
-             each use the same amount in addition, and requests for very large keys briefly use \
-             more. Allow a replica three times this much memory, or four times with views";
+            "The size of a replica's in-memory store at which writes are rejected with 507. Views \
+             and idempotency keys may each use the same amount in addition, and requests for very \
+             large keys briefly use more. Provision three times this much memory per replica, or \
+             four times with views";
         IDEMPOTENCY_SECONDS: "idempotency-seconds", "SECONDS" [up node lambda spin]
             Number(60, 604_800), Is("86400");
             "How long caller-chosen idempotency keys are kept. Use the same value in the whole \
@@ -197,15 +209,17 @@ settings! {
              exhausted, writes with such a key get 507. Use the same value in the whole cluster";
         INBOX_MIB: "inbox-mib", "MIB" [up node lambda spin]
             Number(1, 1_024), Is("16");
-            "The size of a replica's inbox on the broker. A full inbox drops its oldest messages, \
-             and repair recovers them. Use the same value in the whole cluster";
+            "The size of a replica's inbox (its queue on the broker). A full inbox drops its \
+             oldest messages, and the replica later fetches the missing writes from its peers. \
+             Use the same value in the whole cluster";
     }
 
     "Durability" {
         RETENTION: "retention", "SECONDS" [up node lambda spin]
             Number(1, 604_800), Described("7200; 60 with --ephemeral");
-            "How long a dormant replica keeps its membership and inbox. One that is frozen for \
-             longer bootstraps again. Use the same value in the whole cluster";
+            "How long a dormant (frozen or dead) replica keeps its cluster membership and its \
+             queue on the broker. A replica that is frozen for longer must load the database \
+             again. Use the same value in the whole cluster";
         HOLD_FOLDING: "hold-folding", "true|false" [up node lambda spin]
             Switch, Is("false");
             "Suspend folding (garbage collection of dead writers) in the whole cluster while this \
@@ -213,21 +227,21 @@ settings! {
              state grows with each writer";
         LOG: "log" renamed "broker-log", "true|false" [up node doctor lambda spin]
             Switch, Is("false");
-            "Keep a log of all writes on the broker, which restores the database after every \
-             replica has stopped. Use the same value in the whole cluster";
+            "Keep a log of all writes on the broker, from which the database is restored if all \
+             replicas stop. Use the same value in the whole cluster";
         LOG_MIB: "log-mib" renamed "broker-log-mib", "MIB" [up node doctor lambda spin]
             Number(16, 1_048_576), Described("eight times `store-mib`, at least 512");
             on SPIN: Number(0, 1_048_576), Described("eight times `store-mib`, at least 512");
             "The size of the broker log. Setting it also enables the log. Choose at least eight \
-             times `store-mib`, since a snapshot is written each time new writes fill a quarter of \
-             the log. On Spin, 0 counts as unset";
+             times `store-mib`, since a full snapshot of the store is added to the log each time \
+             new writes fill a quarter of it. On Spin, 0 counts as unset";
         DATA: "data", "DIRECTORY|URL" [up node lambda]
             Path, Described("none: data is only in memory, and in the broker log if there is one");
-            "Where state is saved, and loaded from at startup. A directory belongs to one process; \
-             `up` has a subdirectory per replica, and new replicas adopt abandoned ones. \
-             Unreadable files are logged and kept. A bucket is shared by all replicas: \
-             s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. Lambda supports only \
-             S3, in the function's region";
+            "The directory or bucket where state is saved, and loaded from at startup. A \
+             directory belongs to one process. `dayfly up` uses a subdirectory per replica, and \
+             new replicas adopt the subdirectories of stopped ones. Unreadable files are logged \
+             and kept. A bucket is shared by all replicas: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX \
+             or az://CONTAINER/PREFIX. Lambda supports only S3, in the function's region";
         SAVE_SECONDS: "save-seconds", "SECONDS" [up node lambda]
             Seconds(0.0, 86_400.0), Is("10");
             "How often an awake replica saves to `data`. With 0 it saves only before a freeze or \
@@ -235,8 +249,8 @@ settings! {
         KEEP: "keep" renamed "freeze-on-exit", "true|false" [node]
             Switch, Is("false");
             "Remain a cluster member after shutdown. Within the `retention` period, the replica \
-             can restart under the same `name` and read its inbox. Without `data` it bootstraps \
-             from its peers";
+             can restart under the same `name` and read the messages queued for it. If `data` is \
+             not set, the restarted replica copies the database from its peers";
     }
 
     "Logging" {
@@ -254,43 +268,46 @@ settings! {
         EPHEMERAL: "ephemeral", "true|false" [up]
             Switch, Is("false");
             "Emulate a serverless platform. Replicas are frozen between requests, reclaimed when \
-             idle and killed at random. A keeper starts and wakes replicas to maintain the replica \
-             count of each region";
+             idle and killed at random. A scheduler (the keeper) starts and wakes replicas to \
+             maintain the replica count of each region";
         IDLE needs EPHEMERAL: "idle", "SECONDS" [up]
             Seconds(0.1, 86_400.0), Is("8");
             "How long a replica may stay frozen before it is reclaimed";
         MEAN_LIFE needs EPHEMERAL: "mean-life", "SECONDS" [up]
             Seconds(0.0, 86_400.0), Is("20");
-            "The mean age at which a replica is killed, or 0 for never. The maximum is three times \
-             that, but the last complete replica lives until another is complete";
+            "The mean age at which a replica is killed, or 0 for never. The maximum age is three \
+             times the mean, but the last replica that holds the whole database is not killed \
+             until another replica holds it too";
         RENEW needs EPHEMERAL: "renew", "SECONDS" [up]
             Seconds(1.0, 86_400.0), Is("15");
-            "The age at which the keeper stops waking a replica";
+            "The age at which a replica is no longer woken by the keeper (the scheduler that \
+             keeps replicas alive)";
         WAKE_WITHIN needs EPHEMERAL: "wake-within", "SECONDS" [up]
             Seconds(0.1, 86_400.0), Described("half of --idle");
-            "The approximate interval at which the keeper wakes each frozen replica";
+            "The approximate interval at which each frozen replica is woken by the keeper (the \
+             scheduler that keeps replicas alive)";
         MAX_REPLICAS needs EPHEMERAL: "max-replicas", "N" [up]
             Number(1, 20_000), Described("twice --replicas");
             "The maximum number of replicas to scale up to when all are busy";
         SEED needs EPHEMERAL: "seed", "NUMBER" [up]
             Number(0, u64::MAX), Described("a random one, which is printed");
-            "The seed for the times at which replicas are killed";
+            "The seed of the random number generator that decides when replicas are killed";
     }
 
     "Lambda and Spin" {
         FILL_MS: "fill-ms", "MS" [lambda spin]
             Number(0, 60_000), Is("1000");
             on LAMBDA: Number(0, 60_000), Is("2000");
-            "How long a request waits for a new replica to bootstrap. After that it gets partial \
-             data, with `dayfly-complete: false`";
+            "How long a request waits for a new replica to load the database. After this time, \
+             the request is served from partial data, with the header `dayfly-complete: false`";
         FILL_SECONDS: "fill-seconds", "SECONDS" [lambda spin]
             Number(0, 60), Described("none");
             "Overrides `fill-ms` with a value in seconds";
         LINGER: "linger", "TIME" [lambda]
             Text(64), Is("quiet");
             "How long the replica stays awake after a response: 0 to 900 seconds, or \
-             `quiet:SECONDS` to stay awake until it has been idle that long (0.05 to 60). `quiet` \
-             means `quiet:0.25`. The variable LINGER works too";
+             `quiet:SECONDS` to stay awake until it has been idle for SECONDS (0.05 to 60). \
+             `quiet` means `quiet:0.25`. The environment variable LINGER is also accepted";
         COMPONENT_DIR: "component-dir", "DIRECTORY" [lambda]
             Path, Described("the directory of `bootstrap`");
             "The directory that contains replica.cwasm and replica.sha256";
@@ -300,13 +317,14 @@ settings! {
              Spin's idle timeout, which is 1 s by default";
         BROKER_ADDRESS: "broker-address", "ADDRESS" [spin]
             Text(usize::MAX), Is("127.0.0.1:5672");
-            "Where Spin lets the guest connect: IP:PORT, NETWORK:PORT (10.0.0.0/8:5672) or \
-             `*:PORT`. Spin compares addresses, not names";
+            "The broker address that Spin allows the component to connect to: IP:PORT, \
+             NETWORK:PORT (10.0.0.0/8:5672) or `*:PORT`. Spin compares IP addresses, not host \
+             names";
         TRIGGER_ADDRESS: "trigger-address", "ADDRESS" [spin]
             Text(usize::MAX), Is("nowhere.invalid");
-            "Where Spin lets the guest send HTTP requests: HOST, HOST:PORT, `*.example.com` or \
-             `*:*`. A call must also pass `trigger-hosts`. For several hosts, extend \
-             allowed_outbound_hosts in spin.toml";
+            "The host to which Spin allows triggers to send HTTP requests: HOST, HOST:PORT, \
+             `*.example.com` or `*:*`. The host must also be allowed by `trigger-hosts`. For \
+             several hosts, extend allowed_outbound_hosts in spin.toml";
         AWS_ACCESS_KEY_ID: "aws-access-key-id", "ID" [spin]
             Text(usize::MAX), Described("none");
             "The AWS access key ID that triggers use to invoke Lambda functions";

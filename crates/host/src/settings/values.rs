@@ -107,7 +107,7 @@ impl SettingValues {
 
     fn typed<'a, T>(&'a self, setting: &Setting, read: impl FnOnce(&'a SettingValue) -> Option<T>) -> Option<T> {
         let (value, _) = self.values.get(setting.key)?;
-        Some(read(value).unwrap_or_else(|| panic!("{} is of another kind: {value:?}", setting.key)))
+        Some(read(value).unwrap_or_else(|| panic!("{} has a value of an unexpected type: {value:?}", setting.key)))
     }
 
     /// Returns an integer setting, or `None` if it has no value.

@@ -153,13 +153,13 @@ const FAMILIES: &[Family] = families! {
     "dayfly_keys" Greatest, seen => seen.status.as_ref()?.keys as f64;
         "Keys in the store.";
     "dayfly_writers" Greatest, seen => seen.status.as_ref()?.writers as f64;
-        "Writers in the causal context.";
+        "Writer ids in the causal context (the record of all writes that the replica has seen).";
     "dayfly_folded_writers" Greatest, seen => seen.folding()?.folded as f64;
         "Dead writers that the cluster has folded (garbage collected) so far.";
     "dayfly_folded_until_seconds" Greatest, seen => seen.folding()?.until as f64 / 1_000.0;
-        "Unix time before which writers have been folded, or 0 if none have.";
+        "Unix time before which writers have been folded (garbage collected), or 0 if none have.";
     "dayfly_rescued_entries_total" Sum, seen => seen.folding()?.rescued as f64;
-        "Entries that the replica rewrote because their writers were folded while it was disconnected.";
+        "Entries that the replica rewrote because their writers were garbage collected while it was disconnected.";
     "dayfly_inherited_writers_total" Sum, seen => seen.folding()?.inherited as f64;
         "Writer ids that the replica took over from replicas that left.";
     "dayfly_store_bytes" Sum, seen => seen.status.as_ref()?.store_bytes as f64;
@@ -193,7 +193,7 @@ const FAMILIES: &[Family] = families! {
     "dayfly_leases_open" Sum, seen => seen.status.as_ref()?.leases?.open as f64;
         "Bounded counter decrements that are waiting for a counter lease.";
     "dayfly_leases_granted_total" Sum, seen => seen.status.as_ref()?.leases?.granted as f64;
-        "Counter leases that resulted in a decrement.";
+        "Leases (exclusive claims) on bounded counters that resulted in a decrement.";
     "dayfly_leases_refused_total" Sum, seen => seen.status.as_ref()?.leases?.refused as f64;
         "Decrements rejected because the counter was too low or no counter lease was available.";
     "dayfly_unsettled_frames" Sum, seen => seen.report.unsettled as f64;
@@ -205,19 +205,19 @@ const FAMILIES: &[Family] = families! {
     "dayfly_repair_sessions" Sum, seen => seen.status.as_ref()?.repair.sessions as f64;
         "Repair (anti-entropy) sessions in progress that this replica started.";
     "dayfly_repair_pending_ranges" Sum, seen => seen.status.as_ref()?.repair.pending_ranges as f64;
-        "Ranges of the state that the replica has yet to request.";
+        "Ranges of the state that the replica has yet to request from its peers.";
     "dayfly_repair_received_bytes_total" Sum, seen => seen.status.as_ref()?.repair.received_bytes as f64;
-        "Bytes received in repair responses in this incarnation.";
+        "Bytes received in repair responses since the replica started.";
     "dayfly_repair_requests_asked_total" Sum, seen => seen.status.as_ref()?.repair.asked as f64;
-        "Repair requests that the replica has sent in this incarnation.";
+        "Repair requests that the replica has sent since it started.";
     "dayfly_repair_requests_answered_total" Sum, seen => seen.status.as_ref()?.repair.answered as f64;
-        "Repair requests that the replica has served in this incarnation.";
+        "Repair requests that the replica has served since it started.";
     "dayfly_returned_publishes_total" Sum, seen => seen.traffic.unroutable as f64;
         "Frames that the broker returned as unroutable.";
     "dayfly_failed_publishes_total" Sum, seen => seen.traffic.failed as f64;
         "Frames that the broker rejected, or whose delivery is unknown because the connection was lost.";
     "dayfly_redelivered_total" Sum, seen => seen.traffic.received.redelivered as f64;
-        "Messages that may have been delivered before.";
+        "Received messages that may be redeliveries of earlier ones.";
     "dayfly_reconnections_total" Sum, seen => seen.traffic.reconnections as f64;
         "Reconnections to the broker after a lost connection.";
     "dayfly_freeze_gaps_total" Sum, seen => seen.report.freeze_gaps as f64;
@@ -231,7 +231,7 @@ const FAMILIES: &[Family] = families! {
     "dayfly_clocks_off" Greatest, seen => seen.status.as_ref()?.clocks_off.len() as f64;
         "Other replicas whose observed clock skew from this replica exceeds the tolerance.";
     "dayfly_wakes_total" Sum, seen => seen.report.wakes as f64;
-        "Awake periods that the replica has begun.";
+        "Awake periods (announced intervals of activity) that the replica has begun.";
 };
 
 /// Returns a replica's frame volumes, each labeled with its direction and route.
@@ -272,7 +272,7 @@ pub fn write(page: &mut Exposition, replicas: &[ObservedReplica]) {
             }
         }
     }
-    let help = "Whether folding is blocked (1) or not (0), by reason: member, clock, repair, broker, agreement, \
+    let help = "Whether folding (garbage collection of dead writers) is blocked (1) or not (0), by reason: member, clock, repair, broker, agreement, \
          stored_state.";
     page.family("dayfly_folding_waits", Type::Gauge, help);
     for (labels, group) in groups.iter().filter(|(_, group)| group.iter().any(|seen| seen.folding().is_some())) {

@@ -118,7 +118,7 @@ impl ReplicaBackend for NodeBackend {
         };
         let mut page = Exposition::default();
         metrics::write_replicas(&mut page, &[observed]);
-        page.family("dayfly_members", Type::Gauge, "Replicas of the cluster that this one knows of, by their state.");
+        page.family("dayfly_members", Type::Gauge, "Cluster members known to this replica, by state.");
         for (state, number) in self.members().await {
             page.sample("dayfly_members", &[("replica", replica.name()), ("state", &state)], number as f64);
         }

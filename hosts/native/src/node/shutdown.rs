@@ -98,7 +98,7 @@ impl NodeShutdown<'_> {
 fn unsent_reason(report: &Report) -> String {
     match &report.blocked {
         Some(reason) => format!("the broker is not accepting messages: {reason}"),
-        None if report.connected => "the broker has not confirmed them".to_owned(),
+        None if report.connected => "the broker has not confirmed the writes".to_owned(),
         None => "the broker cannot be reached".to_owned(),
     }
 }

@@ -64,7 +64,7 @@ impl UpPlan {
         let lease = if ephemeral {
             let awake_ms = (values.seconds_given(&AWAKE_SECONDS).unwrap_or(EPHEMERAL_AWAKE_S) * 1_000.0) as u64;
             if config.retention_ms <= awake_ms + idle.as_millis() as u64 {
-                let must = "must be longer than awake-seconds plus idle, or live replicas would be considered gone";
+                let must = "must be longer than --awake-seconds plus --idle, or live replicas would be considered gone";
                 return Err(values.reject(&RETENTION, must).into());
             }
             Lease::Invoked { awake_ms, quiet_ms: Some(QUIET_MS.min(awake_ms)) }

@@ -162,7 +162,10 @@ impl SpinHost {
     async fn retire(self: &Rc<Self>) {
         let unsent = self.state.borrow().driver.unsent_writes();
         if unsent > 0 {
-            log_line(&format!("{unsent} writes are saved but not sent: {}", self.unconfirmed()));
+            log_line(&format!(
+                "{unsent} writes are saved but have not been sent to the broker: {}",
+                self.unconfirmed()
+            ));
         }
         if let Some(link) = &mut self.state.borrow_mut().connection {
             link.session.delete_inbox();

@@ -256,7 +256,7 @@ impl SpinHost {
         }
         let _guard = CheckpointGuard(self);
         if self.state.borrow().awaits_reload {
-            return Err("the replica has not reloaded its state after a long freeze yet".to_owned());
+            return Err("the replica has not yet reloaded its state after a long freeze".to_owned());
         }
         self.state.borrow_mut().needs_checkpoint = false;
         let save = |since| {
