@@ -43,7 +43,7 @@ fn new_features_are_rejected_while_old_member_exists() {
     let mut earlier = SteppedReplica::start("old", 32, 2);
     let mut announcement =
         earlier.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn)).frames.remove(0).body;
-    // Make the frame look like one from the first release, by removing the `+6` after the host
+    // Make the frame look like one from the oldest builds, by removing the `+6` after the host
     // name. That suffix announces which features the sender can decode.
     let host = announcement.windows(9).position(|part| part == b"\x08native+6").expect("the frame names its host");
     announcement.splice(host..host + 9, *b"\x06native");

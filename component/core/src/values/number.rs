@@ -19,11 +19,11 @@ pub fn check(text: &str) -> Result<(), String> {
     }
     let exponent = text.split_once(['e', 'E']).map_or("0", |(_, exponent)| exponent);
     let reason = match (serde_json::from_str::<Number>(text), exponent.parse::<i32>()) {
-        (Err(_), _) => "is beyond 1.8e308, which most JSON parsers cannot represent",
+        (Err(_), _) => "is beyond 1.8e308, the limit of most JSON parsers",
         (Ok(_), Err(_)) => "has an exponent with too many digits",
         (Ok(_), Ok(_)) => return Ok(()),
     };
-    Err(format!("the number {} {reason}; send it as a string instead", excerpt(text)))
+    Err(format!("the number {} {reason}; send it as a string", excerpt(text)))
 }
 
 /// Returns the number's text unchanged, which is how registers store it.

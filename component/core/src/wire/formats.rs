@@ -1,8 +1,8 @@
 //! Member formats: the version of the features that a replica can decode.
 //!
-//! Replicas of the first release drop any frame with unknown content, even a new field in a member
+//! Replicas of the oldest builds drop any frame with unknown content, even a new field in a member
 //! record, but they relay a member's host string unchanged. The format is therefore announced as a
-//! suffix of that string, as in `native+6`. No suffix means the format of the first release.
+//! suffix of that string, as in `native+6`. No suffix means the format of those builds.
 
 /// A member format version. Each version includes the features of all earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
