@@ -50,8 +50,8 @@ impl<'s> StoredTrigger<'s> {
         let runs =
             catalog::versions(store, SystemCatalog::Runs, name).filter_map(|version| TriggerRun::parse(version.body));
         let run = runs.filter(|run| ids.contains(&run.id)).max();
-        // Use the id of the earliest version: a replica may already have fired it without knowing
-        // about the others.
+        // If replicas stored the same definition concurrently, use the earliest version's id. A
+        // replica may already have fired that version without knowing about the others.
         let earliest = versions().filter(|version| version.body == latest.body).min()?;
         Some(Self { id: run.as_ref().map_or(earliest.id, |run| run.id), definition: latest.body, run, ids })
     }
@@ -153,8 +153,9 @@ impl TriggerScheduler {
         self.due.values().map(|due| due.request_at).min()
     }
 
-    /// Returns the fire requests that are due. If `is_final` is set, also returns early any request
-    /// that has never been sent, since no other replica may have seen the threshold reached.
+    /// Returns the fire requests that are due. `is_final` means that this replica may not run
+    /// again. Requests that have never been sent are then returned early, since this may be the
+    /// only replica that saw the threshold reached.
     pub fn take_requests(&mut self, now: Timestamp, is_final: bool) -> Vec<FireRequest> {
         let is_time = |due: &DueTrigger| due.request_at <= now || (is_final && due.attempts + due.requests_sent == 0);
         let requests = self.due.iter_mut().filter(|(_, due)| is_time(due)).map(|(name, due)| {

@@ -201,8 +201,8 @@ impl Sketch {
                 let Some(hashed) = self.single(index) else { continue };
                 for place in hashed.symbol_indices(self.symbols.len()) {
                     if states[place] == SymbolState::Empty {
-                        // This symbol's last item was already extracted, so one of the two items
-                        // was a checksum collision.
+                        // This symbol was already emptied by extracting its only item, so it cannot
+                        // contain this one too. One of the two items is a checksum collision.
                         return None;
                     }
                     states[place] = SymbolState::Changed;

@@ -67,8 +67,8 @@ pub fn write(
     write.drop_cell(&cell);
     match catalog {
         SystemCatalog::Triggers => write.drop_cell(&SystemCatalog::Runs.cell(name)),
-        // Run records bypass the size limit. Otherwise a full store would make a trigger fire
-        // forever.
+        // The record that a trigger has fired bypasses the size limit. Otherwise a full store would
+        // reject it, and the trigger would fire again and again.
         SystemCatalog::Runs => write.lift_limit(),
         SystemCatalog::Views | SystemCatalog::Rights => {}
     }

@@ -128,8 +128,8 @@ pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> 
         sum.deducted += deductions.get(writer).unwrap_or(&0);
         write.drop_total(cell, *writer);
     }
-    // The sum counts only while the anchor writer's total exists, so send that total in the same
-    // delta.
+    // Readers ignore the sum unless they also have the last writer's total, so send that total in
+    // the same delta.
     write.cover_dot(write.store().dot(total(write, anchor).0));
     Ok(write.put(&cell.sums(), &Fold::CounterSum(sum).payload())?)
 }
@@ -144,8 +144,8 @@ fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
 pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     let in_force = write.store().effective_baselines(cell);
     let all = write.store().baselines(cell);
-    // A partial deletion (baseline) can arrive before the total that it applies to, and then only
-    // looks obsolete. Keep it until that writer's dots have arrived.
+    // A partial deletion can arrive before the total that it applies to, which makes it look
+    // obsolete. Keep it until the dots of the total's writer have arrived.
     let is_settled = |Dot { writer, seq }: Dot| {
         let store = write.store();
         store.is_retired(writer) || store.has_seen_up_to(writer, seq.max(Seq(store.tail(writer))))
@@ -158,23 +158,25 @@ pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     obsolete.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
-/// Subtracts from the local writer's total an earlier total, written at `seq`, that another replica
-/// deleted concurrently. Restarts the total at the remainder instead of recording a partial
-/// deletion, which older replicas could not decode.
+/// Applies a concurrent deletion to the local writer's total. Another replica deleted the total as
+/// of `seq`, when it was `deleted`, so only the remainder must count.
+///
+/// Writes the remainder as a new total, because older replicas cannot decode a record of a partial
+/// deletion.
 pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64, i128)) -> Result<(), RequestError> {
     let writer = write.writer();
     let Some((own, total)) = total_of(write.store(), cell, writer) else { return Ok(()) };
     let higher = write.store().effective_baselines(cell).remove(&writer).filter(|(_, it)| it.up_to.seq.0 > seq);
     let (seq, deducted) = higher.map_or((seq, deleted), |(_, baseline)| (baseline.up_to.seq.0, baseline.total));
-    // Subtract duplicate increments from retries now, because the entries that cancel them stop
-    // applying once the total is restarted below.
+    // Also subtract the duplicate increments from retried requests. The entries that cancel them
+    // apply only to the old total, which is replaced below.
     let left = total - deducted - write.store().repeated_after(cell, writer, seq);
     if !is_within_bounds(cell, left) {
         return Err(RequestError::Overflow);
     }
-    // The caller keeps a history of this writer's earlier totals and has reduced them by `deleted`.
-    // Report the new total as continuing that history only if exactly `deleted` was subtracted
-    // here.
+    // The caller tracks this writer's earlier totals, and has already subtracted `deleted` from
+    // each. They stay comparable with the new total only if it was reduced by the same amount, so
+    // link the two only in that case.
     write.note_count(cell, (left != 0 && higher.is_none() && left == total - deleted).then_some((own, left)));
     write.drop_total(cell, writer);
     drop_obsolete_deductions(write, cell);

@@ -14,8 +14,9 @@ use crate::types::register;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, Expiry, LifetimeSpan, TIME_END, target};
 
-/// Number of oldest, and of newest, expired lifetimes that an item keeps until garbage collection.
-/// This bounds memory use for very short TTLs and during long outages.
+/// An item keeps this many of its oldest expired TTL periods (lifetimes) until garbage collection,
+/// and as many of its newest. Writes drop the rest, which bounds memory use for very short TTLs and
+/// during long outages.
 const KEPT_LIFETIMES: usize = 16;
 /// Maximum number of expiry entries per item while a bootstrapping replica does not yet know which
 /// TTL format the cluster supports.
@@ -75,8 +76,8 @@ pub fn deadline(store: &Store, cell: &Cell) -> Option<Timestamp> {
     store.find_value(cell).filter(|found| store.is_visible(*found)).map(|_| lifetime.expiry.at)
 }
 
-/// Returns the lifetime that determines an item's expiry. For an `ivar`, this is the lifetime of
-/// the winning value.
+/// Returns the TTL period that determines when an item expires. For a write-once register, this is
+/// the period of the winning value.
 fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> Option<&'i Lifetime> {
     match cell.leaf {
         DataType::IVar => item.lifetime_of(ItemPiece::Entry(register::winning_claim(store, store.find(cell)?)?)),
@@ -84,9 +85,9 @@ fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> 
     }
 }
 
-/// Writes to an item that has or is being given a TTL, and updates its expiry entry. `apply`
-/// changes the value in the cell passed to it, which for a counter is the cell of the current
-/// generation.
+/// Writes to an item that has or is being given a TTL, and updates its expiry entry. `apply` must
+/// write the value to the cell passed to it, because a counter uses a separate cell for each TTL
+/// period.
 pub fn write_item(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
@@ -105,8 +106,8 @@ pub fn write_item(
     // For types whose value combines several entries, such as counters, keep the expired entries: a
     // peer may have extended their TTL, and they would then count again.
     let keeps_expired = has_spans && cell.leaf.merges_entries();
-    // A write without a TTL still needs an expiry entry, to record that it came after the previous
-    // deadline. Stamp 0 makes it lose against a TTL extension that is still in flight.
+    // Even a write without a TTL needs an expiry entry here, to record that it came after the item
+    // expired. The entry gets timestamp 0, so that a TTL extension still in flight overrides it.
     let unbounded = (keeps_expired && !item.lifetimes().is_empty())
         .then(|| Expiry { stamp: Stamp(0), ..TtlSpec::Never.expiry(stamp) });
     let expiry = ttl.map(|ttl| ttl.expiry(stamp)).or(current.map(|(_, expiry)| expiry)).or(unbounded);
@@ -128,8 +129,8 @@ pub fn write_item(
     }
 }
 
-/// Records the time of a write without a TTL that follows an earlier deadline. This stops a peer
-/// with a slower clock from assigning the write to the expired lifetime.
+/// Records the time of a write without a TTL to an item that had expired. Otherwise a peer with a
+/// slower clock could treat the write as made before the deadline, and expire it.
 fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> Result<(), RequestError> {
     let (item, now) = (write.store().item(cell, element), write.store().now());
     let (dots, replaced) = (item.uncovered(), item.obsolete_covers().collect::<Vec<_>>());
@@ -137,8 +138,8 @@ fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> 
     put_cover(write, (cell, element), &Cover::marker(now, dots))
 }
 
-/// Returns the generation (the cell for one TTL period) of the counter to increment: the oldest
-/// that has not expired, or else a new one.
+/// Returns the generation of the counter to increment, which identifies the cell that holds the
+/// totals of one TTL period. Picks the oldest unexpired generation, or starts a new one.
 fn generation(item: &TtlItem<'_>, span: LifetimeSpan) -> u64 {
     let mut pieces = item.current().into_iter().flat_map(|lifetime| item.pieces_of(lifetime));
     let oldest = pieces.find_map(|piece| match piece {
@@ -148,8 +149,9 @@ fn generation(item: &TtlItem<'_>, span: LifetimeSpan) -> u64 {
     oldest.unwrap_or(span.written.0.max(1))
 }
 
-/// Returns the entries of expired lifetimes that a write removes. Expiry entries with a time span
-/// are left to garbage collection, because entries that have not arrived yet may depend on them.
+/// Returns the expired entries that a write to this item removes. Expiry entries that record a time
+/// span are normally left to garbage collection, because values still in flight may need them to
+/// determine their deadline.
 fn superseded(
     write: &Write<'_>,
     item: &TtlItem<'_>,
@@ -178,8 +180,9 @@ fn superseded(
     Ok(entries)
 }
 
-/// Writes an item's deadline, replacing the expiry entries of its current lifetime. Values that
-/// relied on the replaced entries are listed in a cover entry, so that they still expire.
+/// Writes an item's deadline, replacing the expiry entries of its current TTL period. Values that
+/// took their deadline from the replaced entries are listed in an extra metadata entry, so that
+/// they still expire.
 fn write_expiry_entry(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
@@ -192,8 +195,8 @@ fn write_expiry_entry(
         // counter.
         return Ok(());
     }
-    // Without a time span (the older format), this write cannot reassign other values to its
-    // deadline. While the format is undecided, it therefore replaces only expiry entries with the
+    // The older TTL format cannot move other values to this write's deadline, so they need their
+    // own expiry entries. Until the cluster's format is known, replace only expiry entries with the
     // same writer and deadline.
     let store = write.store();
     let lacks_covers = span.is_none() && store.ttl_format == TtlFormat::Undecided && cell.leaf.merges_entries();
@@ -223,14 +226,13 @@ fn write_expiry_entry(
 }
 
 /// Writes a cover (a metadata entry that assigns values to a TTL period), unless it lists no dots.
-/// Dots that do not fit in one cover are handled by a later correction.
+/// Dots that do not fit are left for a later cover.
 fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), RequestError> {
     if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
 
-/// Removes the TTL metadata of an item that the client has observed, after the observed values were
-/// removed. Keeps the metadata that remaining values need, since they would otherwise lose their
-/// TTL.
+/// Removes an item's TTL metadata after a deletion has removed its values. Removes only metadata
+/// that the client had seen, and keeps any that the remaining values need in order to expire.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (store, target) = (write.store(), target(cell.leaf, element));
     if !has_expiry_entries(store, cell) {
@@ -239,8 +241,8 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (item, is_observed) = (store.item(cell, element), |entry: &EntryRef| write.may_remove(*entry));
     let mut needed = Vec::new();
     for lifetime in item.lifetimes() {
-        // Keep the deadline of overwritten expired values, since a peer may have missed the
-        // overwrite.
+        // An expired value may have been overwritten here but still exist at a peer. Keep its
+        // deadline, so that it stays expired there.
         let may_be_overwritten = !cell.leaf.merges_entries() && item.has_spans() && lifetime.has_expired(store.now());
         if may_be_overwritten || lifetime.may_be_half_collected(store.now()) {
             needed.extend(item.metadata_of(lifetime));
@@ -265,8 +267,8 @@ pub fn remove_all(write: &mut Write<'_>, expiry_cell: &Cell) {
     items.iter().rev().for_each(|(cell, element)| remove(write, cell, element));
 }
 
-/// Entries whose writer did not know about the item's TTL, and which must be assigned to its
-/// lifetime.
+/// Entries that were written without knowledge of their item's TTL, and must be made to expire with
+/// the item.
 #[derive(Debug)]
 pub struct Uncovered(Cover);
 
@@ -278,8 +280,8 @@ impl Uncovered {
         let lifetime = governing_lifetime(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
         let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
         dots.retain(|dot| item.needs_weak_cover(*dot, lifetime));
-        // Make the assignment weak, so that an earlier deadline wins over it: an expiry entry that
-        // already expired these entries may still be in flight.
+        // These entries may already have expired under an earlier deadline that has not arrived
+        // yet. Mark the assignment as weak, so that such a deadline takes precedence.
         (!dots.is_empty()).then_some(Self(Cover { time, review_at, is_weak: true, dots }))
     }
 

@@ -61,9 +61,9 @@ impl IdempotencyKey {
         format!("{:016x}", self.digest)
     }
 
-    /// Prefixes the key with `scope`, so that different subjects cannot collide. The key stays
-    /// unscoped if an older member without scope support has applied the request, or could still
-    /// receive a retry (`has_older_members`).
+    /// Prefixes the key with `scope`, so that the keys of different access token subjects cannot
+    /// collide. Older replicas do not add the prefix, so it is omitted if one of them has applied
+    /// the request or could still receive a retry (`has_older_members`).
     pub fn in_scope(self, scope: &str, store: &Store, has_older_members: bool) -> Self {
         if IdempotencyKeyKind::of(&self.key) == IdempotencyKeyKind::Sequenced {
             // A library-generated (sequenced) key needs no scope: it contains a private client id,
@@ -107,8 +107,8 @@ impl IdempotencyKey {
         request::sequence(self.key.as_bytes()).map(|(_, number)| number)
     }
 
-    /// Returns whether this key is sequenced and newer than all of its client's records. If so, the
-    /// request is neither a retry nor a delayed duplicate.
+    /// Returns whether this key has a sequence number, higher than any recorded for its client. If
+    /// so, the request is neither a retry nor a delayed duplicate.
     pub fn is_newest(&self, store: &Store) -> bool {
         self.sequence_number().is_some_and(|own| self.records_of_client(store).iter().all(|(number, _)| *number < own))
     }
@@ -120,8 +120,9 @@ impl IdempotencyKey {
         self.records_of_client(store).into_iter().any(|(number, _)| Some(number) > own)
     }
 
-    /// Returns the client's older records, which this write replaces. Records of a request with
-    /// several attempts are kept, because merging the attempts needs them.
+    /// Returns this client's records with lower sequence numbers, which this write replaces.
+    /// Excludes requests that were applied more than once, since deduplication still needs their
+    /// records.
     fn replaced_records(&self, store: &Store) -> Vec<EntryRef> {
         let (own, records) = (self.sequence_number(), self.records_of_client(store));
         let keys = records.chunk_by(|one, other| one.0 == other.0);
@@ -139,8 +140,9 @@ impl IdempotencyKey {
         self.is_retry && own.is_some() && !self.records_of_client(store).into_iter().any(is_long_lived)
     }
 
-    /// Writes an extra record, without an effect, that keeps the key for the full window. This is
-    /// needed because a partitioned replica may have applied another attempt.
+    /// Writes an extra idempotency record, listing no changes, so that the key is remembered for
+    /// the full idempotency window. A partitioned replica may have applied the same request, and
+    /// the duplicate must still be detected when it reconnects.
     pub fn extend(
         &self,
         write: &mut Write<'_>,
@@ -211,9 +213,9 @@ impl IdempotencyKey {
     }
 }
 
-/// Returns how long after the record at `first_dot` another record with the same key still counts
-/// as an attempt of the same request. After that, a replica with a fast clock may have expired the
-/// key and accepted it for a new request.
+/// Returns the period after the record at `first_dot` in which another record with the same key
+/// counts as a retry. A later record may belong to a new request, because a replica with a fast
+/// clock may already have expired the key.
 pub(super) fn concurrency_ms(store: &Store, first_dot: Dot) -> u64 {
     let entry = store.entries_within(first_dot.writer, first_dot.seq.0, first_dot.seq.0).next();
     let payload = store.payload(entry.expect("the record is live"));

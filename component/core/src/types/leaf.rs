@@ -47,9 +47,9 @@ pub fn apply(
     }
 }
 
-/// Applies an operation without updating expiry entries. With `renews`, an unchanged value is
-/// rewritten under a new dot, so that it survives at peers that collected the old entry before the
-/// TTL extension arrived.
+/// Applies an operation without updating expiry entries. With `renews`, even an unchanged value is
+/// rewritten under a new dot, because a peer may garbage-collect the old entry as expired before
+/// the TTL extension reaches it.
 fn apply_plain(
     write: &mut Write<'_>,
     cell: &Cell,
@@ -87,7 +87,8 @@ fn apply_plain(
 /// Removes the entries of `cells`, limited to the observed ones if the request has
 /// `dayfly-observed`.
 pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), RequestError> {
-    // Process expiry cells last, because an expiry entry is kept if any of its values remain.
+    // Process TTL metadata last. It is kept while any value that it applies to remains, so the
+    // values must be removed first.
     cells.sort_by_key(|cell| cell.leaf == DataType::Expiry);
     cells.iter().try_for_each(|cell| remove(write, cell))
 }

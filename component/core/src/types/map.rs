@@ -188,8 +188,8 @@ mod tests {
         let read = read_map(&site).unwrap();
         let places: Vec<usize> = types.map(|name| read.find(&name).unwrap()).collect();
         assert_eq!(read.matches("\"f\":").count(), 1, "types under one name share its object");
-        // `find` returns the outer `gcounter`, because the nested map's counter comes later in the
-        // text.
+        // `gcounter` appears twice in the text. `find` returns the outer one, because the nested
+        // map is rendered last.
         assert!(places.is_sorted(), "types are rendered in order");
     }
 

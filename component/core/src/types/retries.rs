@@ -19,7 +19,7 @@ use crate::values::payload::baseline::Baseline;
 use crate::values::payload::expiry::{Expiry, of_target, target_of};
 use crate::values::payload::request::{Effect, Overwritten, Recorded, Skipped};
 
-/// Attempts that are closer than this may be misordered by clock skew.
+/// Clock skew may reverse the order of two attempts whose timestamps differ by less than this.
 const SIMULTANEOUS_MS: u64 = 2_000;
 
 /// One replica's execution of a request that has an idempotency key.
@@ -41,7 +41,8 @@ type ItemRef<'s> = (Cell, &'s [u8]);
 pub struct Cancellation {
     counter: Cell,
     repeat: Baseline,
-    /// Whether another copy of the increment was deleted, in which case no copy may count.
+    /// Whether a deletion of the counter removed another copy of this increment. If so, every copy
+    /// must be cancelled.
     is_deleted: bool,
 }
 
@@ -81,8 +82,8 @@ impl WriteAttempt {
         }
     }
 
-    /// Returns the range of identifiers under which another request's record would list this
-    /// attempt's entries as overwritten.
+    /// Returns the range of `Overwritten` identifiers that this attempt's entries in the given item
+    /// can have. An idempotency record that lists one of them has overwritten this attempt.
     fn dots_in(&self, (cell, element): &ItemRef<'_>) -> RangeInclusive<Overwritten> {
         let entry = |seq| Overwritten::new(cell, element, Dot { seq: Seq(seq), ..self.record });
         entry(self.first_seq())..=entry(self.record.seq.0)
@@ -129,9 +130,8 @@ fn may_skip(leaf: DataType) -> bool {
 }
 
 impl Retried {
-    /// Returns the retried requests that need to be re-evaluated, after removing their stale
-    /// entries. Like garbage collection of expired entries, the removal creates no dot and sends no
-    /// frame.
+    /// Returns the retried requests whose attempts must be compared again, and removes their stale
+    /// values and expiry entries. The removal is local: it creates no dot and sends no frame.
     pub fn take_due(store: &mut Store) -> Vec<(String, Self)> {
         let keys = store.take_retried_keys().into_iter();
         let due: Vec<_> =
@@ -169,10 +169,12 @@ impl Retried {
         (self.0[0].stamp, self.0[0].record)
     }
 
-    /// Returns whether `attempt` lost its value only to the late retry of an older request, in
-    /// which case `copy` must be kept. Otherwise two writes that are retried in opposite order
-    /// would remove each other. A much later `copy` is part of such a cycle only if it also
-    /// overwrote the older request.
+    /// Returns whether the value that `attempt` wrote was overwritten only by a late retry of an
+    /// older request. If so, `copy`, another attempt of this request, keeps its value. Otherwise
+    /// two requests retried in opposite order would each remove the other's value, leaving none.
+    ///
+    /// If `copy` ran much later than `attempt`, it is kept only if it overwrote the older request
+    /// in turn.
     fn was_reordered(&self, store: &Store, attempt: &WriteAttempt, copy: &WriteAttempt, item: &ItemRef<'_>) -> bool {
         let is_later = copy.stamp.time().since_ms(attempt.stamp.time()) > SIMULTANEOUS_MS;
         let has_overwritten = |other: &RetriedRequest| {
@@ -183,7 +185,8 @@ impl Retried {
         others.any(|other| other.first < self.first() && (!is_later || has_overwritten(other)))
     }
 
-    /// Returns the dots of values whose copy in another attempt has been removed or overwritten.
+    /// Returns the dots of values to remove because the same value, written by another attempt of
+    /// this request, has been removed or overwritten.
     fn stale_values(&self, store: &Store) -> DotSet {
         let values = |attempt: &WriteAttempt| {
             let items = attempt.entries(store).map(|entry| (item_of(store, entry), store.dot(entry)));
@@ -208,9 +211,9 @@ impl Retried {
         stale
     }
 
-    /// Returns the dots of expiry entries that should be removed: those whose value is gone, and
-    /// those with which a retry would override a TTL set after the first attempt. Entries that
-    /// other entries depend on are excluded.
+    /// Returns the dots of the attempts' expiry entries to remove. An entry is removed if its value
+    /// is gone, or if it belongs to a retry and would override a TTL that was set after the first
+    /// attempt. It is kept if other entries depend on it.
     fn stale_expiry_entries(&self, store: &Store) -> DotSet {
         let expiring_items = |attempt: &WriteAttempt| {
             let items = attempt.entries(store).map(|entry| item_of(store, entry));
@@ -223,8 +226,9 @@ impl Retried {
                 let ((cell, element), true) = item_of(store, entry) else { continue };
                 let item = store.item(&cell, element);
                 let own = Expiry::of_payload(store.payload(entry));
-                // If this retry replaced a TTL extension, removing its expiry entry would fall back
-                // to an older, shorter TTL and expire the item too early.
+                // This attempt may have replaced a TTL extension. Removing its expiry entry would
+                // then restore the shorter TTL from before the extension, and expire the item too
+                // early.
                 let may_be_outdated = item
                     .ttl_before(own.stamp)
                     .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.expires_before(own));
@@ -232,8 +236,8 @@ impl Retried {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
-                // If every attempt still has its expiry entry, any write that replaced the value
-                // did not know about the TTL, so the TTL must still apply.
+                // A write that had seen the TTL would have replaced an expiry entry. So if every
+                // attempt still has one, no later write has seen the TTL, and it must still apply.
                 let was_seen = !expiring_items.iter().all(|items| items.contains(&(cell.clone(), element)));
                 if item.is_removable(entry, own.stamp == attempt.stamp, was_seen, overrules) {
                     stale.insert(store.dot(entry));
@@ -252,8 +256,8 @@ impl Retried {
             // increment can no longer be cancelled afterwards.
             attempts.sort_by_key(|it| (it.is_late(store), it.record.writer.rank()));
         } else {
-            // Some attempt comes from a replica running an older version. Those keep the earliest
-            // attempt that was made online, so make the same choice.
+            // At least one attempt comes from a replica that runs an older version. Older versions
+            // keep the earliest attempt made while online, so choose the same attempt here.
             let is_folded = |it: &WriteAttempt| {
                 it.increments()
                     .any(|(cell, added)| increment_state(store, &cell, added.up_to) == IncrementState::Folded)
@@ -291,9 +295,11 @@ impl Retried {
         all
     }
 
-    /// Returns the idempotency records of duplicate attempts to remove once their increments are
-    /// cancelled. Keeping them could change the winning attempt later, because garbage collection
-    /// forgets which attempts arrived late. Older replicas also expect their removal.
+    /// Returns the idempotency records to remove once the duplicate increments are cancelled.
+    ///
+    /// An attempt that arrived after its writer was garbage-collected ranks last, but this fact is
+    /// eventually forgotten, so its record could win later. If any attempt comes from an older
+    /// version, the records of all duplicates are removed, as that version expects.
     pub fn settled_records(&self, store: &Store) -> Vec<Dot> {
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
@@ -312,7 +318,7 @@ impl Cancellation {
         self.repeat.up_to.writer
     }
 
-    /// Writes the repeat entry that cancels the increment. Several replicas may safely do so
+    /// Writes an entry that cancels the duplicate increment. Several replicas may safely write it
     /// concurrently.
     pub fn write(&self, write: &mut Write<'_>) -> Result<(), RequestError> {
         let Self { counter, repeat, is_deleted } = self;

@@ -96,9 +96,9 @@ pub fn are_covered(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_keys().all(|name| remaining_rights(store, name, |_| true) >= 0)
 }
 
-/// Returns whether the reservations (leases) in `own` must be released, because a counter would be
-/// overcommitted even if all leases with greater dots were released. Expired leases are never
-/// released, so they always count.
+/// Returns whether this request must release its reservations (`own`) because too much of a counter
+/// is reserved. Reservations with lower dots have priority, so those with greater dots are ignored,
+/// unless they have expired and will never be released.
 pub fn must_release(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) -> bool {
     let stays = |lease: &CounterLease| lease.until < now || Some(&store.dot(lease.entry)) <= own.last();
     by_counter(needs).into_keys().any(|name| remaining_rights(store, name, stays) < 0)

@@ -43,7 +43,8 @@ impl TestReplica {
         self.run_observing(data_type, operation, None)
     }
 
-    /// Like `run`, but limits removals to the `observed` writes, as `dayfly-observed` does.
+    /// Like `run`, but removes only the writes in `observed`, like a request with the
+    /// `dayfly-observed` header.
     pub fn run_observing(
         &mut self,
         data_type: DataType,
@@ -107,7 +108,7 @@ impl TestReplica {
         self.store.assert_invariants();
     }
 
-    /// Sets the clock without garbage collection, like a replica that cannot read its inbox.
+    /// Sets the clock without garbage-collecting expired entries.
     pub fn set_clock(&mut self, now: Timestamp) {
         self.stamp = self.stamp.max(Stamp::at(now));
         self.store.set_time(now);

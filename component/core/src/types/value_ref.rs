@@ -11,7 +11,8 @@ use crate::values::cell::{Cell, DataType};
 /// Upper bound on the JSON overhead of one field (type name and punctuation), in bytes.
 const FIELD_BYTES: usize = 24;
 
-/// Identifies a value by its cell. For a map, the cell is the lower bound of the map's cells.
+/// Identifies a value by its cell. A map spans a sorted range of cells, and is identified by the
+/// start of that range.
 pub struct ValueRef(Cell);
 
 impl ValueRef {

@@ -35,8 +35,8 @@ pub const PATH_MAX_FIELDS: usize = 32;
 pub const PATH_MAX_BYTES: usize = 2048;
 
 /// The location of an entry. A key of a simple type is one cell, and a map has one cell per leaf
-/// field. Each of these may have companion cells for metadata: TTLs, baselines, repeats and folded
-/// sums.
+/// field. Each of these may have companion cells for metadata: TTLs and, for counters, deleted
+/// amounts, cancelled duplicate increments and the summed totals of dead writers.
 ///
 /// Cells sort by name first, so a key, a subtree of a map, and all keys with a common prefix are
 /// each a contiguous range.
@@ -54,11 +54,11 @@ pub struct Cell {
     pub path: Vec<Rc<str>>,
     /// The type of the entries in this cell.
     pub leaf: DataType,
-    /// 0 for the *base cell*. For a *generation cell*, its creation time in Unix milliseconds.
+    /// Distinguishes the TTL periods of a counter: the time at which this cell was created, in Unix
+    /// milliseconds. It is 0 for all other cells, which are called *base cells*.
     ///
-    /// A counter with a TTL uses generation cells, so that a writer can restart at zero while its
-    /// expired total is still stored. Baselines, repeats and sums have the generation of the totals
-    /// that they refer to.
+    /// A separate cell per period lets a writer count from zero again while its expired total is
+    /// still stored. Metadata about a total has the same generation as that total.
     pub generation: u64,
 }
 
@@ -74,7 +74,7 @@ impl Cell {
         Self { generation, ..self.clone() }
     }
 
-    /// Returns the base cell, a copy of this cell with generation 0.
+    /// Returns a copy of this cell with generation 0, which belongs to no particular TTL period.
     pub fn base(&self) -> Self {
         self.in_generation(0)
     }

@@ -124,7 +124,8 @@ impl DataType {
         matches!(self, Self::GCounter | Self::PnCounter | Self::BCounter | Self::LexCounter)
     }
 
-    /// Returns whether the value can depend on older entries that a write leaves in place.
+    /// Returns whether a read combines old and new entries, as for counters and max registers,
+    /// because a write does not replace all earlier entries.
     pub fn merges_entries(self) -> bool {
         self.is_counter() || matches!(self, Self::MaxRegister | Self::MinRegister | Self::IVar)
     }

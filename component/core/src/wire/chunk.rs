@@ -13,8 +13,8 @@ use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::values::cell::{Cell, DataType, PATH_MAX_FIELDS};
 use crate::values::payload::{self, Payload};
 
-/// The exclusive upper bound on sequence numbers. Sketches have 36 bits for them, which is enough
-/// because a writer id is used for about an hour at most.
+/// The exclusive upper bound on sequence numbers. Set reconciliation encodes them in 36 bits, which
+/// is enough because a writer id is used for about an hour at most.
 pub const SEQ_END: u64 = 1 << 36;
 
 /// A state delta: a causal context and the live entries within it, grouped by writer.
@@ -378,8 +378,8 @@ fn read_interval(reader: &mut ByteReader<'_>, least: u64) -> Result<(u64, u64), 
     }
 }
 
-/// The flag in the key type byte for a cell with expiry entries. Types with fields encode their
-/// leaf type separately instead.
+/// Set in the key type byte if the cell holds expiry entries. Maps and pairs do not use this flag,
+/// because they encode the entry type in a separate byte.
 const EXPIRY: u8 = 0x80;
 /// The flag in the key type byte for a cell with counter baselines, which record the amounts that
 /// deletions subtract.
@@ -390,7 +390,8 @@ const REPEAT: u8 = EXPIRY | BASELINE;
 /// The flag in the key type byte for a cell with records of garbage-collected writers (folding).
 const FOLD: u8 = 0x20;
 
-/// The marker byte that precedes a nonzero cell generation. No data type has this number.
+/// The byte that precedes a cell's generation (the TTL period of a counter), unless that is 0. It
+/// cannot be mistaken for a data type, since none has this number.
 const GENERATION: u8 = 0;
 
 /// Appends the encoding of a cell.

@@ -4,15 +4,16 @@
 //! record, but they relay a member's host string unchanged. The format is therefore announced as a
 //! suffix of that string, as in `native+6`. No suffix means the format of those builds.
 
-/// A member format version. Each version includes the features of all earlier ones.
+/// The version of the features that a replica can decode. Each version includes the features of all
+/// earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Formats(u8);
 
 /// The maximum length of a host string in bytes, including the suffix.
 const HOST_MAX_BYTES: usize = 32;
-/// A second suffix that marks a replica that has disabled folding (garbage collection of dead
-/// writers). Older versions parse only this suffix, and read it as format 3, which predates
-/// folding.
+/// A second suffix, added to the host string by a replica that has disabled folding (garbage
+/// collection of dead writers). Older versions read only the last suffix, so they take the replica
+/// for format 3, which does not support folding.
 const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {

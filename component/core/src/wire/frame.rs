@@ -50,16 +50,19 @@ pub struct LogGrowth {
     /// When the last snapshot was started, in milliseconds since the Unix epoch, or 0 if there is
     /// none.
     pub snapshot: u64,
-    /// The approximate number of bytes logged since then, including the snapshot itself.
+    /// The approximate number of bytes logged since the last snapshot started, including the
+    /// snapshot itself.
     pub bytes: u64,
 }
 
 /// The content of a frame, by kind.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FrameBody {
-    /// A heartbeat. Only the header matters, with its awake period and state digest.
+    /// A heartbeat. It has no body: the header carries the sender's state digest and announces how
+    /// long the sender will keep running.
     Heartbeat,
-    /// The first heartbeat after a freeze. Its digest is stale, so receivers ignore it.
+    /// The first heartbeat after the platform resumes a paused replica. Receivers ignore its state
+    /// digest, which is out of date.
     Wake,
     /// A delta with new writes.
     Delta(Chunk),
@@ -81,8 +84,9 @@ pub enum FrameBody {
     Link(OverlayDelta),
     /// A response to a fast-path repair request.
     FastRepair(FastRepair),
-    /// A probe with a random number. When it returns through the sender's own inbox, all frames
-    /// confirmed earlier have been received. A peer responds to it with another probe.
+    /// A marker with a random number, which a replica sends to its own inbox. Once it arrives, the
+    /// replica has received every frame that the broker confirmed before it. It can also be sent to
+    /// a peer, which replies with another probe.
     Probe(u64),
     /// Transfers a writer id to the recipient.
     Handover(Handover),
@@ -119,7 +123,8 @@ impl FrameBody {
 pub struct Combined {
     /// The members whose records have changed.
     pub members: Roster,
-    /// The packed counter totals of writers that all replicas should already know.
+    /// Counter totals in a compressed form that abbreviates writer ids. Used for writers that all
+    /// replicas should already know.
     pub packed: PackedCounters,
     /// The writes that are not in the packed counter delta.
     pub chunk: Chunk,

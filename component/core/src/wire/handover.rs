@@ -14,10 +14,11 @@ pub struct Handover {
     pub to: u64,
     /// A random number that distinguishes a duplicate frame from a later handover of the same id.
     pub number: u64,
-    /// The last dot created under the id.
+    /// The last dot created under the transferred writer id.
     pub last: Dot,
-    /// The hashes of the counters that the writer has incremented. If the recipient starts one of
-    /// these from zero again, it must mark the restart.
+    /// The hashes of the counters that this writer id has incremented. If the recipient counts from
+    /// zero again in one of them, it must first write a marker, so that deletions of the old total
+    /// do not apply to the new one.
     pub counters: BTreeSet<u32>,
 }
 

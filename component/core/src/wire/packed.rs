@@ -32,7 +32,8 @@ pub struct PackedGroup {
     pub era: Era,
     /// The length of each writer prefix in bits, from 1 to 32.
     pub prefix_bits: u8,
-    /// Whether each total also removes all dots between the entry that it replaces and its own.
+    /// Whether each total also removes all of its writer's dots between the replaced entry and the
+    /// new one.
     pub covers_span: bool,
     /// The checksum over the full writer ids. See [`add_to_checksum`].
     pub check: u32,
@@ -244,7 +245,8 @@ fn count_of(chunk: &Chunk, part: &ChunkPart) -> Option<(bool, u32, PackedTotal)>
     let total = i32::try_from(total::amount(leaf, &entry.payload)).ok()?;
     let seq = u16::try_from(entry.seq).ok()?;
     let reach = u8::try_from(entry.seq - first).ok()?;
-    // Clear the flag if no dots lie between the two entries, so that the encoding is canonical.
+    // With no dots between the replaced entry and the new one, `covers_span` makes no difference.
+    // Clear it, so that the encoding is canonical.
     Some((covers_span && reach > 1, entry.cell, PackedTotal { total, seq, reach, ..PackedTotal::default() }))
 }
 
@@ -344,7 +346,8 @@ impl PackedGroup {
             *prefix = this as u32;
             this + 1
         });
-        // Each accumulator below shows whether any row is out of bounds.
+        // Each column is reduced to a summary while it is decoded, such as its minimum or bitwise
+        // OR. The summaries are checked below to detect values that are out of range.
         let (dots, least) = bits.column(columns.seq, &mut counts, (0, u32::MAX), |(dots, least), count, seq| {
             count.seq = seq as u16;
             (dots | seq, least.min(seq))
@@ -368,7 +371,7 @@ impl PackedGroup {
             })
         });
         bits.end()?;
-        // Only a `pncounter` has negative totals.
+        // A grow-only counter cannot have a negative total.
         let has_valid_sign =
             |count: &PackedTotal| count.total >= 0 || cells[usize::from(count.cell)].leaf != DataType::GCounter;
         let is_valid = end <= 1 << prefix_bits
@@ -384,8 +387,8 @@ impl PackedGroup {
 }
 
 /// Returns the maximum number of totals accepted in `bytes`: one per two bits, plus a margin.
-/// Random ids cannot be packed more densely, so a denser frame is an attempt to make the receiver
-/// allocate.
+/// Random writer ids cannot be packed more densely, so a higher count is forged and could force a
+/// huge allocation.
 fn counts_max(bytes: usize) -> usize {
     4 * bytes + 64
 }

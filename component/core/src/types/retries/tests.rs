@@ -4,8 +4,8 @@ use super::*;
 use crate::time::Timestamp;
 use crate::types::test_replica::TestReplica;
 
-/// Returns two replicas whose clocks differ by a second. `has_generations` selects current or older
-/// writer ids.
+/// Returns two replicas whose clocks differ by a second. Unless `has_generations` is set, their
+/// writer ids mark them as running an older version.
 fn sites(has_generations: bool) -> [TestReplica; 2] {
     [1, 2].map(|number| {
         let now = Timestamp(1_800_000_000_000 + number * 1_000);

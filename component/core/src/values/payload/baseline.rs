@@ -7,8 +7,8 @@ use crate::values::cell::DataType;
 
 /// The deleted part of a writer's counter total. Reads subtract it from that writer's later totals.
 ///
-/// Repeat entries (`store/repeats.rs`) use the same format. There, `total` is only the amount that
-/// the write with that dot added.
+/// The entries that cancel duplicate increments (`store/repeats.rs`) use the same format. In those,
+/// `up_to` is the dot of the duplicate increment, and `total` is its amount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Baseline {
     /// The type of the counter. It is needed because a map can have counters of different types

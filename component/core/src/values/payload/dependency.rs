@@ -20,7 +20,8 @@ pub fn is_cell(cell: &Cell) -> bool {
     (cell.leaf, cell.key_type, &*cell.name) == (DataType::Expiry, DataType::GSet, NAME)
 }
 
-/// Returns the index prefix that all dependency entries for `writer` share.
+/// Returns the index prefix shared by all entries that record a session token's dependency on
+/// `writer`.
 pub fn prefix(writer: WriterId) -> Vec<u8> {
     target(DataType::GSet, format!("\"{writer:?} ").as_bytes())
 }

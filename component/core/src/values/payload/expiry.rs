@@ -19,7 +19,7 @@ use crate::values::data_type::DataType;
 /// Exclusive upper bound of encoded times: 47 bits of milliseconds last until the year 6429. The
 /// 48th bit flags a TTL that was removed.
 pub const TIME_END: u64 = 1 << 47;
-/// Maximum number of dots in one cover, chosen so that a cover fits in the smallest frame.
+/// Maximum number of dots that one `Cover` lists, chosen so that it fits in the smallest frame.
 pub const COVER_DOTS_MAX: usize = 256;
 
 const TIME_BYTES: usize = 6;
@@ -30,7 +30,7 @@ const DOT_BYTES: usize = 24;
 const SPAN: u8 = 0x80;
 const COVER: u8 = 0x81;
 
-/// A TTL deadline. If one lifetime has several, the one with the greatest stamp applies.
+/// A TTL deadline. If several compete for the same item, the one with the latest `stamp` applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expiry {
     /// The hybrid logical time at which the TTL was set. Later writes that keep the TTL also keep
@@ -55,22 +55,23 @@ pub struct LifetimeSpan {
 /// A decoded entry of an expiry cell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExpiryPayload {
-    /// An expiry entry, which sets a deadline. The span is `None` in member formats before 6.
+    /// An entry that sets a deadline. The span is `None` in entries written in a format before 6.
     Deadline(Expiry, Option<LifetimeSpan>),
     /// A cover, which lists other entries that expire together with one TTL period (lifetime) of
     /// the item.
     Cover(Cover),
 }
 
-/// Metadata that assigns entries to one lifetime of an expiring item, without setting a deadline.
+/// Metadata that makes the listed entries expire with one TTL period (lifetime) of an item. It sets
+/// no deadline itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cover {
-    /// Any time within the lifetime, which identifies it.
+    /// Identifies the TTL period by any time within it.
     pub time: Timestamp,
     /// The time at which to check whether the cover is still needed.
     pub review_at: Timestamp,
-    /// Whether the cover is weak, meaning that it never moves an entry to a later lifetime. Encoded
-    /// in the bit that otherwise flags a removed TTL.
+    /// Whether this cover can only make its entries expire earlier, never later. Encoded in the bit
+    /// that otherwise flags a removed TTL.
     pub is_weak: bool,
     /// The dots of the covered entries. Only the first [`COVER_DOTS_MAX`] are encoded.
     pub dots: Vec<Dot>,
@@ -87,7 +88,8 @@ impl Expiry {
         self.encode(&[], leaf, element)
     }
 
-    /// Encodes an expiry entry with a span, which requires member format 6.
+    /// Encodes an expiry entry with the period in which the item was written. Only replicas that
+    /// support format 6 can decode it.
     pub fn payload_with(self, LifetimeSpan { born, written }: LifetimeSpan, leaf: DataType, element: &[u8]) -> Vec<u8> {
         self.encode(&[&[SPAN][..], &time_bytes(born, 0), &time_bytes(written, 0)].concat(), leaf, element)
     }

@@ -82,7 +82,7 @@ pub struct GcProgress {
     pub until: Rank,
     /// The number of writers removed from the causal context so far.
     pub retired: u64,
-    /// The digest of the causal context of those removed writers.
+    /// The digest of all dots of the writers that have been removed from the causal context.
     pub seen: Digest,
 }
 
@@ -94,7 +94,8 @@ pub struct Tails {
     pub from: Rank,
     /// Exclusive upper bound of the writer ranks that this record covers.
     pub until: Rank,
-    /// Maps a writer's rank to its last sequence number that had arrived.
+    /// The last sequence number received from each writer, keyed by the writer's rank (position in
+    /// age order).
     pub last: BTreeMap<Rank, u64>,
 }
 
