@@ -88,8 +88,8 @@ impl AntiEntropy {
     ) {
         let (_, formats) = Formats::of_host(&from.record.host);
         let ahead_ms = request.clock_ahead_ms(turn.now, formats);
-        // While the broker blocks publishers, a request is delayed and its sender's clock seems to
-        // be behind.
+        // A request that the broker has delayed makes its sender's clock seem behind. Trust the
+        // measured offset only if the sender's frames have been arriving steadily.
         let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
         let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
         if !node.observe_sender(from, DigestFreshness::Transient, turn) {
@@ -135,8 +135,8 @@ impl AntiEntropy {
         mut writes: EncodedWrites<'_>,
         turn: &mut Turn<'_>,
     ) {
-        // A responding peer is awake. If its awake period seems over, its clock is behind ours by
-        // at least the difference.
+        // The peer is responding, so it is still running. If the time until which it announced it
+        // would run has passed on our clock, its clock is behind ours by at least that much.
         let over_ms = turn.now.since_ms(from.record.awake_until);
         if over_ms > node.config.skew_ms && node.members.is_heard_steadily(from.name(), over_ms, turn.now) {
             node.note_clock(from.name(), -i64::try_from(over_ms).unwrap_or(i64::MAX), turn.now);
@@ -181,7 +181,8 @@ impl AntiEntropy {
         if response.last {
             request_member_list(node, from, turn);
         }
-        // Only the last piece shows whether the states are equal.
+        // Compare digests only after the last piece of the response, since the local state is
+        // incomplete until it has been joined.
         if response.last && node.repair.is_idle() {
             compare::with_peer(node, sender, turn);
             compare::schedule_next_repair(node, turn);
@@ -240,9 +241,9 @@ fn send_due_requests(node: &mut Node, turn: &mut Turn<'_>) {
         node.repair.note_request_sent(frame, turn.now);
     }
     if node.repair.take_wants_combiner_root() {
-        // The heartbeat prompts the combiner (the replica that broadcasts for all) to send its
-        // digest. Replicas that differ from it then send repair requests, so the old digests can be
-        // dropped.
+        // Forget the peers' stored digests and send a heartbeat, which prompts the combiner (the
+        // replica that merges all broadcasts) to send its digest. Peers that really differ from it
+        // then reveal themselves by sending repair requests.
         node.members.forget_roots();
         node.announce(FrameBody::Heartbeat, turn);
     }

@@ -182,7 +182,8 @@ impl Replica {
         }
         let writer = self.node.own_writer(turn);
         let dependencies = tokens::abridge(&self.node, &mut context, turn.now);
-        // Reject a full session token now, before anything is applied.
+        // If the session token has no room for this writer, reject the request before anything is
+        // applied.
         let can_abridge_later = || !self.node.repair.is_complete() && self.node.is_folding_supported(turn.now);
         context.check_room(writer).map_err(|full| if can_abridge_later() { RequestError::NotYet } else { full })?;
         let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
@@ -214,8 +215,8 @@ impl Replica {
             tokens::add_dependencies(&mut self.node, writer, &dependencies, turn);
             after = after.or(self.node.outbox.last_with_writes());
         }
-        // A no-op write depends on earlier writes, so its response waits until the broker has
-        // confirmed those.
+        // A write that changed nothing may rely on earlier, unconfirmed writes that had the same
+        // effect. Delay its response until the broker has confirmed those.
         let after = after.or_else(|| self.node.last_unconfirmed(turn));
         let (name, data_type) = first.expect("a parsed write has an operation");
         let mut response = match kind {
@@ -264,7 +265,8 @@ impl Replica {
             // run it meanwhile.
             let is_run = matches!(written.operations.last(), Some((.., Operation::Record(SystemCatalog::Runs, _))));
             if is_run || is_repeated || (self.node.store.has_seen_all(&written.dots) && !is_lost) {
-                // The client has already retried the write, or it was published after all.
+                // Skip trigger runs, writes that the client has already retried, and writes that
+                // did reach the peers.
                 continue;
             }
             if written.observed.is_some() {

@@ -14,8 +14,8 @@ use crate::wire::frame::FrameBody;
 
 /// The minimum interval between heartbeats sent in reply to requests that cannot be decrypted.
 const REPLY_EVERY_MS: u64 = 250;
-/// How long after an undecryptable frame a bootstrapping replica refrains from founding a database.
-/// This exceeds the interval between its requests.
+/// After receiving a frame that it cannot decrypt, a bootstrapping replica does not start a new,
+/// empty database for this long. This exceeds the interval between its bootstrap requests.
 const LOCKED_OUT_MS: u64 = 30_000;
 /// The placeholder name for the sender of an undecryptable frame. It is not a valid replica name.
 const UNKNOWN_SENDER: &str = "?";
@@ -49,8 +49,9 @@ pub struct Sealing {
 enum LogCoverage {
     #[default]
     Unread,
-    /// The start of the log cannot be decrypted. Holds the cause, and the latest snapshot id in the
-    /// first readable frame from a fully bootstrapped sender.
+    /// The start of the log cannot be decrypted. Holds the error, and the snapshot id in the first
+    /// readable frame from a fully bootstrapped sender. A higher id in a later frame shows that a
+    /// readable snapshot has followed.
     Lacking(UnsealError, Option<u64>),
     Covered,
 }
@@ -147,8 +148,9 @@ impl Sealing {
     /// Records the latest snapshot known to the sender of a replayed frame.
     pub fn note_replayed(&mut self, node: &Node, snapshot: u64, is_sender_complete: bool) {
         self.log = match self.log {
-            // A bootstrapping sender knows no snapshot yet, and frames replayed before waking come
-            // from the host's storage, not the log.
+            // Ignore the snapshot id if the sender is still bootstrapping and so knows none. Also
+            // ignore it if this replica is not awake yet, since the frame then comes from the
+            // host's storage and not from the log.
             unchanged if !is_sender_complete || !node.is_awake => unchanged,
             LogCoverage::Lacking(why, None) => LogCoverage::Lacking(why, Some(snapshot)),
             lacking @ LogCoverage::Lacking(_, Some(first)) if snapshot <= first => lacking,
@@ -156,8 +158,8 @@ impl Sealing {
         };
     }
 
-    /// Returns whether this replica has the whole database at the end of a replay, either from the
-    /// log or from before.
+    /// At the end of a log replay, returns whether this replica has the whole database: either the
+    /// log could be decrypted, or the replica had already finished bootstrapping.
     pub fn has_opened_log(&mut self, node: &Node) -> bool {
         match std::mem::take(&mut self.log) {
             LogCoverage::Lacking(why, _) if !node.repair.is_complete() => {

@@ -14,8 +14,8 @@ use crate::time::Turn;
 use crate::wire::frame::{Combined, FrameBody};
 use crate::wire::writes::EncodedWrites;
 
-/// Loading is announced only if it takes longer than this, which is well below the bootstrap
-/// timeout.
+/// A replica notifies its peers that it is loading stored data only once loading has taken this
+/// long. This is well below the time that a bootstrapping peer waits for a response.
 const LOADING_QUIET_MS: u64 = 200;
 
 impl Replica {
@@ -87,8 +87,8 @@ impl Replica {
         }
         self.note_joined_piece(before);
         if end && self.sealing.has_opened_log(&self.node) {
-            // Loading has ended. Clear the flag here, since an awake replica may not get another
-            // `wake` for a long time.
+            // Loading has ended, so stop announcing it to peers. This cannot be left to the next
+            // `wake` call, which may be far off if the replica is already awake.
             self.node.loading.announce_at = None;
             self.node.repair.end_replay();
             self.node.log.end_replay();
@@ -102,11 +102,12 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Requires an inbox check if a loaded piece changed the state of a running replica.
+    /// If a loaded piece changed the state of a running replica, pauses triggers and writer garbage
+    /// collection until the replica has verified that it is up to date.
     ///
-    /// One piece of a checkpoint or the log can hold a value whose deletion or deadline is in
-    /// another, and a log can end in an unfinished snapshot. A dormant or bootstrapping replica
-    /// makes no decisions between two pieces anyway.
+    /// The state may be inconsistent: one piece of a checkpoint or the log can hold a value whose
+    /// deletion or deadline is in another, and a log can end in an unfinished snapshot. A dormant
+    /// or bootstrapping replica needs no pause, since it makes no decisions between two pieces.
     fn note_joined_piece(&mut self, root_before: Digest) {
         if self.node.is_awake && self.node.repair.is_complete() && self.node.store.root() != root_before {
             self.node.inbox_check.require();
@@ -135,17 +136,17 @@ impl Replica {
             return;
         }
         self.node.loading.announce_at = Some(turn.now.plus_ms(LOADING_ANNOUNCE_MS));
-        // Appear awake for as long as the announcement is valid. A replica that is really awake
-        // already has a later deadline.
+        // Make peers count this replica as running for the next `LOADING_MS`. If it is already
+        // serving requests, `awake_until` is later than that and stays unchanged.
         self.node.awake_until = self.node.awake_until.max(turn.now.plus_ms(LOADING_MS));
-        // Broadcast directly. The combiner, which normally relays announcements, would drop the
-        // digest that marks this replica as loading.
+        // Broadcast directly instead of through the replica that merges broadcasts (the combiner).
+        // It would drop this frame's digest, from which peers learn that this replica is loading.
         self.node.send(Route::Everyone, FrameBody::Wake, None, turn);
     }
 
-    /// Restores the state from before a long freeze once bootstrap has completed. The state is
-    /// joined only if no peer had the database, or if the peers' database was founded during the
-    /// freeze.
+    /// After a long freeze and the bootstrap that follows it, joins the state that this replica had
+    /// before the freeze. This happens only if no peer had the database, or if the peers started a
+    /// new one during the freeze.
     pub(super) fn restore_pre_freeze_state(&mut self) {
         let Some(pre_freeze_store) = self.node.loading.pre_freeze_store.take() else { return };
         if self.node.repair.found_no_peer()

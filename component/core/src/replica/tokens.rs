@@ -20,8 +20,8 @@ use crate::values::payload::expiry::Expiry;
 /// were moved into the store.
 const ABRIDGED: WriterId = WriterId(0);
 
-/// Tokens with more writers are abridged. The other half of the capacity is left for writes on
-/// bootstrapping replicas, which cannot abridge yet.
+/// A session token with more writers than this is shortened. The other half of its capacity is left
+/// for writes on bootstrapping replicas, which cannot shorten tokens yet.
 const ABRIDGE_ABOVE: usize = TOKEN_MAX_WRITERS / 2;
 
 /// Returns whether the writes in a session token have arrived, along with all earlier writes of the
@@ -44,8 +44,8 @@ fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
     node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now
 }
 
-/// Abridges a long session token and returns the dots to pass to `add_dependencies`. The caller
-/// must then add the latest local dot to the token.
+/// Shortens a long session token, and returns the removed dots, which the caller must store with
+/// `add_dependencies`. The caller must then add the latest local dot to the token.
 pub fn abridge(node: &Node, token: &mut SessionToken, now: Timestamp) -> Vec<Dot> {
     let mut moved = Vec::new();
     if token.iter().count() <= ABRIDGE_ABOVE || !node.is_folding_supported(now) {
@@ -66,8 +66,9 @@ pub fn abridge(node: &Node, token: &mut SessionToken, now: Timestamp) -> Vec<Dot
 }
 
 pub fn add_dependencies(node: &mut Node, writer: WriterId, dots: &[Dot], turn: &mut Turn<'_>) {
-    // Round the deadline up so that dependencies expire together. Otherwise digests would keep
-    // changing in an idle cluster.
+    // These entries stand in for writes that were removed from session tokens. Round their deadline
+    // up so that many expire at once. Otherwise each expiry would change the state digest, even in
+    // an idle cluster.
     let FoldTiming { wait_ms, age_ms, .. } = node.fold_timing();
     let (cell, at) = (dependency::cell(), Timestamp(turn.now.plus_ms(wait_ms).0.next_multiple_of(age_ms)));
     let expiry = Expiry { stamp: Stamp::at(turn.now), at, is_lifted: false };

@@ -318,12 +318,14 @@ fn write_once(
         IdempotencyKey { key: format!("{}{}", request::TRIGGER_PREFIX, id_text(run.id)), digest: 0, is_retry: false };
     let done = TriggerRun { is_done: true, ..run.clone() };
     if once.first_record(&node.store).is_some() {
-        // An earlier attempt already applied the write, even if it would be rejected now.
+        // An earlier attempt already applied the trigger's write. Only record the run, and skip the
+        // validation below, which might reject the write now.
         record_run(node, name, &done, turn);
         return Ok(());
     }
     node.check_formats(&mut operations, Formats::WITH_PROGRAMS, turn.now)?;
-    // The run record must come last, since it lifts the store limit for the transaction.
+    // The record of this run must be the last operation. It disables the store's size limit for the
+    // rest of the transaction, and the trigger's own writes must respect that limit.
     operations.push(record(name, &done));
     node.apply(operations, None, Some(once), true, turn)?;
     node.counts.fired += 1;

@@ -86,8 +86,8 @@ impl WatchIndex<String> {
                 found.extend(watches);
                 Bound::Excluded(key)
             } else {
-                // Any remaining prefix of `name` sorts before `key`, so it is also a prefix of
-                // `key`.
+                // `key` is not a prefix of `name`. Any prefix of `name` that sorts before `key` is
+                // shared by both, so continue the search from their longest common prefix.
                 let common = std::iter::zip(name.bytes(), key.bytes()).take_while(|(a, b)| a == b).count();
                 Bound::Included(&name[..name.floor_char_boundary(common)])
             };
@@ -112,7 +112,8 @@ pub struct WatchRegistry {
     unmet: BTreeSet<Awaited>,
     /// The views that may have changed since the last call of `changed`.
     views: BTreeSet<Rc<str>>,
-    /// The state digest at the last call of `changed`, and whether a repair was partial then.
+    /// The state digest at the last call of `changed`, and whether a repair was only half applied
+    /// at that time.
     seen: Option<(Digest, bool)>,
     members_at: Timestamp,
 }

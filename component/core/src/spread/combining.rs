@@ -26,22 +26,23 @@ const REMEASURE_DIVISOR: usize = 8;
 #[derive(Default)]
 pub struct ShareBatch {
     /// The join of the collected deltas. It is kept apart from the replica's own state, which may
-    /// hold removals whose replacing entries have not been published. Each delta holds both, and so
-    /// does their join.
+    /// hold the removal of an entry whose replacement has not been published. A delta always holds
+    /// the removal and the replacement together, and so does a join of deltas.
     store: Store,
     /// The writers whose counter updates must not use the packed encoding: new writers, whose
     /// abbreviated ids receivers cannot resolve, and writers in multi-writer deltas, whose entries
     /// must appear atomically.
     unpacked_writers: BTreeSet<WriterId>,
-    /// The updated member records of the senders, each with its `complete` flag.
+    /// The updated member records of the senders, each with whether that sender has finished
+    /// bootstrapping.
     records: BTreeMap<String, (MemberRecord, bool)>,
-    /// An upper bound on the size of the next frame: its last measured size plus the shares added
+    /// An upper bound on the size of the next frame: its last measured size plus the deltas added
     /// since.
     bytes: usize,
     /// The bytes added since the size was last measured.
     added_bytes: usize,
-    /// The send deadline and the number of the first collected message, or `None` if the batch is
-    /// empty.
+    /// The send deadline and the number of the broker message that carried the first collected
+    /// delta, or `None` if the batch is empty.
     pending: Option<(Timestamp, u64)>,
 }
 
@@ -77,10 +78,11 @@ impl ShareBatch {
         is_full(self)
     }
 
-    /// Returns whether `chunk` covers a dot that the collected shares have already removed.
+    /// Returns whether `chunk` covers a dot that the collected deltas have already removed.
     ///
-    /// Such shares must go in separate frames. Their join would hide that one deleted an entry that
-    /// the other replaced, which the writer of a counter needs to know.
+    /// If so, `chunk` must go in a separate frame. One delta may have deleted a counter total that
+    /// the other replaced with a new total. The counter's writer must learn of that deletion, but
+    /// the join of both would look like a plain replacement.
     pub fn contradicts(&self, chunk: &Chunk) -> bool {
         chunk.parts.iter().any(|part| {
             let Some(seen) = self.store.seen(part.writer) else { return false };

@@ -10,8 +10,8 @@ use crate::store::{DotRange, Store};
 use crate::time::Timestamp;
 use crate::wire::chunk::Chunk;
 
-/// The minimum delay before the second replay. It doubles after each replay, since a log that is
-/// too small never holds the whole state.
+/// The minimum delay before the log is replayed a second time. It doubles after each replay, since
+/// the check would repeat forever if the log is too small for the whole state.
 const PAUSE_MS: u64 = 1_000;
 const PAUSE_MAX_MS: u64 = 600_000;
 /// For this many replays the replica reports unfinished work, so that its host keeps it awake.

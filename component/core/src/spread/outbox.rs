@@ -26,7 +26,8 @@ const RESEND_MIN_MS: u64 = 100;
 const RESEND_MAX_MS: u64 = 5_000;
 
 /// The writes of one HTTP request. They are kept until the broker confirms them, since they may
-/// have to be reapplied after a freeze longer than the retention.
+/// have to be reapplied if the process is frozen for so long that the cluster gives up on this
+/// replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingWrite {
     /// The dots that the write's delta covers.
@@ -222,8 +223,8 @@ impl Outbox {
         frame
     }
 
-    /// Returns the number of the first broker message whose delta is in a merged broadcast that is
-    /// still unconfirmed.
+    /// Returns the number of the oldest received broker message whose delta this replica has
+    /// relayed in a merged broadcast that the broker has not confirmed yet.
     pub fn first_message(&self) -> Option<u64> {
         self.unsettled.values().filter_map(|unsettled| unsettled.first_message).min()
     }

@@ -47,12 +47,13 @@ const CLOSE_AFTER: u64 = 2;
 const SILENT_AFTER: u64 = 20;
 /// How long two different digests must stay unchanged before a repair starts.
 const STABLE_AFTER: u64 = 16;
-/// How long the parent's digest may match no recent local digest before a repair starts despite
-/// ongoing writes.
+/// A repair starts despite ongoing writes if the digest of the parent in the tree has matched no
+/// recent local digest for this many send intervals.
 const AGREE_WITHIN: u64 = 128;
 /// How long the heartbeats of other tree roots are remembered.
 const REMEMBER_ROOTS_FOR: u64 = 64;
-/// A change to the tree is announced within the interval divided by this number.
+/// A change to the spanning tree is announced within `1 / FAST_ANNOUNCE_DIVISOR` of a send
+/// interval.
 const FAST_ANNOUNCE_DIVISOR: u64 = 8;
 
 /// The error for an invalid overlay configuration. The previous neighbours stay in effect.
@@ -407,12 +408,12 @@ fn position_differs(one: &TreePosition, other: &TreePosition) -> bool {
     (&one.root, one.distance, one.is_child) != (&other.root, other.distance, other.is_child)
 }
 
-/// Returns the part of `chunk` to forward, given the store before it joins the chunk.
+/// Returns the part of `chunk` to forward. `store` must not have joined the chunk yet.
 ///
-/// Normally this is only the new writes. A chunk with removals is forwarded whole, because a repair
-/// may have brought the replacements here but not to other replicas. The result is taken from the
-/// chunk and not from the store, which may hold further removals whose replacements were never
-/// sent.
+/// Normally this is only the new writes. A chunk with removals is forwarded whole: this replica may
+/// already have the replacing entries from a repair, while other replicas still lack them. The
+/// result is taken from the chunk and not from the store, which may hold further removals whose
+/// replacing entries were never sent.
 pub fn part_to_forward(store: &Store, chunk: &Chunk) -> Chunk {
     let (mut new_dots, mut known) = (DotSet::default(), DotSet::default());
     for part in &chunk.parts {

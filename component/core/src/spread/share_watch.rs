@@ -86,9 +86,9 @@ impl ShareWatch {
 
     /// Switches to direct broadcasts, and returns the dots to republish as one set per frame.
     ///
-    /// The newest writes come first, so that a replacement never arrives after its removal. Writes
-    /// whose entries were replaced by writes outside this set are omitted. Peers get them by
-    /// repair, together with the replacements.
+    /// The newest writes come first, so that the removal of an entry never arrives before the entry
+    /// that replaces it. A write is omitted if its entries were replaced by a write that is not
+    /// republished. Peers get both by repair.
     pub fn bypass(&mut self, fill_bytes: usize, is_live: impl Fn(Dot) -> bool, now: Timestamp) -> Vec<DotSet> {
         self.silent_since = None;
         self.direct_until = Some(now.plus_ms(DIRECT_MS));

@@ -25,9 +25,9 @@ const UNSETTLED_MAX: usize = 8;
 /// An upper bound on the broker's overhead per log message. RabbitMQ streams were measured at 210
 /// bytes in 3.10 and 170 in 4.0.
 const MESSAGE_BYTES: u64 = 256;
-/// A snapshot is counted as at most `1 / SNAPSHOT_DIVISOR` of the log, which holds for the
-/// recommended log size (`log-bytes` in `wit/lifecycle.wit`). Without this cap, a smaller log would
-/// need the next snapshot immediately.
+/// A snapshot's own size counts towards the log's growth, but only up to `1 / SNAPSHOT_DIVISOR` of
+/// the log's capacity. With the recommended log size (`log-bytes` in `wit/lifecycle.wit`), it never
+/// exceeds that. In a smaller log, one snapshot would otherwise make the next one due immediately.
 const SNAPSHOT_DIVISOR: u64 = 8;
 /// A snapshot is due when a quarter of the log's capacity has been written since the last one, and
 /// urgent at half.
@@ -64,7 +64,8 @@ struct SnapshotProgress {
     /// Whether the log has been replayed since the request, so that the local state includes all of
     /// it.
     has_read: bool,
-    /// The growth of the log when the snapshot began, all of which the snapshot covers.
+    /// The bytes that had been logged since the previous snapshot when this one began. This
+    /// snapshot makes them redundant.
     covered_bytes: u64,
     /// The log space that the snapshot's pieces take, including resent ones.
     written_bytes: u64,
@@ -196,7 +197,8 @@ impl BrokerLog {
         }
     }
 
-    /// Abandons the current snapshot before a freeze, leaving it to the next combiner.
+    /// Abandons the current snapshot because the process is about to be frozen. The replica that
+    /// next consumes the snapshot request writes it instead.
     pub fn abandon(&mut self) {
         self.writing = None;
     }

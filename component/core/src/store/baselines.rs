@@ -29,7 +29,8 @@ const REMOVED_MAX: usize = 32_768;
 pub struct RemovedTotals {
     /// The id under which this replica currently writes.
     pub writer: Option<WriterId>,
-    /// Hashes of the affected counters, and of restart markers whose total was removed. A hash
+    /// Hashes of the counters from which the local writer's total was removed. Also holds hashes of
+    /// leftover restart markers, the zero totals that show that a count began again. A hash
     /// collision only causes an unnecessary marker.
     pub cells: BTreeSet<u32>,
 }
@@ -113,9 +114,9 @@ impl Store {
         }
     }
 
-    /// Records the local writer's restart markers (zero totals written when its count restarts)
-    /// that outlive the deletion of the totals in `removed`. A marker is left behind if the
-    /// deleting replica had not received it.
+    /// Records the restart markers that remain after the local writer's totals in `removed` are
+    /// deleted. A restart marker is a zero total that shows that a count began again. It remains if
+    /// the deleting replica had not received it.
     pub(super) fn note_bare_markers(&mut self, removed: &[u32]) {
         for &slot in removed {
             let (cell, writer) = (CellRef(self.entry(slot).cell), self.dot(EntryRef(slot)).writer);

@@ -114,9 +114,9 @@ impl Store {
             }
         }
         let mine = || difference.mine.iter().map(|word| layout.item(*word));
-        // A writer's last sequence number (tail) appears only in our sketch. Unless the peer listed
-        // a different one, it does not know the writer, so assume 0 and send all of the writer's
-        // dots.
+        // Our sketch has a last sequence number for this writer that the peer's sketch lacks. If
+        // the peer listed no other number for the writer, it does not know the writer. Use 0 then,
+        // so that all of the writer's dots are sent.
         mine().filter(|item| item.is_tail).for_each(|item| {
             their_tails.entry(item.tag).or_insert(0);
         });
@@ -137,8 +137,8 @@ impl Store {
         }
         let none = Intervals::default();
         missing.peer_has_more |= self.gaps().iter().any(|(writer, unseen)| {
-            // Check our own gaps separately, because a sketch does not list dots that the peer has
-            // seen and removed.
+            // Check whether the peer has seen dots that are missing from our causal context. This
+            // needs a separate pass, because its sketch omits dots that it has seen and removed.
             let their_tail = their_tails.get(&layout.tag(writer)).copied().unwrap_or_else(|| self.tail(writer));
             !unseen.subtract(gaps.of(writer).unwrap_or(&none)).clip(1, their_tail).is_empty()
         });

@@ -32,8 +32,8 @@ pub struct StateDifference {
 }
 
 impl Store {
-    /// Builds a sketch of short dots for a peer's [`Self::differ_by_sketch`]. The local causal
-    /// context must have no gaps.
+    /// Builds a sketch of the state with abbreviated writer ids, which a peer passes to
+    /// [`Self::differ_by_sketch`]. The local causal context must have no gaps.
     pub fn compact_sketch(&self, symbols: usize) -> (ShortDotLayout, Sketch) {
         let greatest = self.writers.iter().map(|(_, writer)| writer.tail()).max();
         let layout = ShortDotLayout::for_seqs_to(greatest.unwrap_or(0));
@@ -99,8 +99,9 @@ impl Store {
         }
         let none = Intervals::default();
         let mut unseen_there = DotSet::default();
-        // Compute the peer's digest for three cases: the dots missing locally are also missing at
-        // the peer, were all removed there, or are all live there.
+        // It is unknown whether the peer has the dots that are missing locally. Compute its
+        // expected digest for three cases: it has seen none of them, it has removed all of them, or
+        // all are live there.
         let [mut unseen, mut gone] = [self.root; 2];
         let mut live = Digest::default();
         for (writer, seen) in self.context() {

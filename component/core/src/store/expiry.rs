@@ -20,7 +20,8 @@ use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Expiry, is_plain, of_target, target, target_of};
 
-/// Identifies the item that a TTL applies to: its base cell and, for a set, the element.
+/// Identifies the item that a TTL applies to: its cell (generation 0 for a counter) and, for a set,
+/// the element.
 pub type ItemKey = (Cell, Vec<u8>);
 
 /// The format in which new TTLs are written, which depends on the versions of the cluster's
@@ -146,8 +147,8 @@ impl Store {
         let has_changed = self.remove(removed).changed() | self.collect_sequenced_keys(horizon);
         items.iter().for_each(|item| self.mark_outlived(item, horizon));
         let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
-        // Schedule the TTL metadata whose values were just removed for a later collection. Metadata
-        // that an earlier collection scheduled is still in `pending`, and is skipped.
+        // TTL metadata is removed later than its values, so schedule the kept entries for another
+        // collection. Entries that are not in `outlived` are already scheduled.
         for EntryRef(slot) in kept.into_iter().filter(|entry| outlived.remove(&entry.0)) {
             emptied.insert(slot, *now);
             pending.insert((*now, slot));
@@ -176,10 +177,10 @@ impl Store {
     /// resurrect the value.
     fn may_remove_metadata(&self, lifetime: &Lifetime, values: &[EntryRef], horizon: Timestamp) -> bool {
         let expiry_entries: Vec<EntryRef> = lifetime.expiry_entries().collect();
-        // Snapshots read a writer's newest entries first. If the only expiry entry was written
-        // after all values by the same writer, a snapshot that has a value therefore has the
-        // deadline too. An empty `values` proves nothing, since a peer may have collected them a
-        // moment ago.
+        // A snapshot must not contain a value without its deadline. It reads each writer's newest
+        // entries first, so this is ensured if there is a single expiry entry and its writer wrote
+        // all the values before it. An empty `values` does not qualify, since a peer may have
+        // collected them only a moment ago.
         let follows_values =
             |expiry_entry| values.iter().all(|value| precedes(self.dot(*value), self.dot(expiry_entry)));
         let is_self_contained = matches!(expiry_entries[..], [only] if !values.is_empty() && follows_values(only));
@@ -237,8 +238,9 @@ impl Store {
         self.deadlines.pending.remove(&(at, slot));
     }
 
-    /// Moves an item's `outlived` entries back to `pending` and marks the item as changed. Adding
-    /// or removing one expiry entry can change which of the others determines the deadline.
+    /// Marks an item as changed, and queues its TTL metadata entries whose deadline passed without
+    /// effect (`outlived`) to be checked again. Adding or removing one such entry can change which
+    /// of the others determines the deadline.
     fn recheck_item(&mut self, slot: u32) {
         let key = self.item_key(EntryRef(slot));
         if !self.deadlines.outlived.is_empty() {

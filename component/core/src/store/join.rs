@@ -18,9 +18,10 @@ impl Store {
     /// Joins one piece of a repair response, but collects its removals in `removals` instead of
     /// applying them.
     ///
-    /// The replacement of a removed entry may be in another piece, and the entry must survive if
-    /// that piece is lost. Removals of dots that this store has not seen are deferred too, or it
-    /// would pass them on to replicas that still hold the entry.
+    /// The entry that replaces a removed one may be in another piece, so the old entry must survive
+    /// in case that piece is lost. Removals of dots that this store has not seen are deferred too.
+    /// Otherwise the store would pass them on, without the replacements, to replicas that still
+    /// hold the old entries.
     pub fn join_piece(&mut self, chunk: &Chunk, removals: &mut DotSet) -> JoinStats {
         self.join_with(chunk, Some(removals))
     }
@@ -239,8 +240,8 @@ mod tests {
         assert_eq!(store.gaps(), gap);
     }
 
-    /// A write that adds an entry and then deletes it leaves a dot without an entry, later than the
-    /// counter's dot. The total must keep its own dot.
+    /// A counter total must keep its own dot even if the chunk's causal context has a later one.
+    /// That happens when a write also adds another entry and then deletes it.
     #[test]
     fn total_keeps_its_dot_when_context_has_later_dot() {
         let mut with_later = count("k", &[1, 2], 5);

@@ -8,7 +8,7 @@ use crate::values::catalog::SystemCatalog;
 /// A replica's temporary right to decrement a bounded counter. Stored as the JSON array `[amount,
 /// until, taken]`, or as `[amount, until]` before member format 6.
 pub struct CounterLease {
-    /// The entry in the rights catalog that stores this lease.
+    /// The store entry that holds this lease.
     pub entry: EntryRef,
     /// The amount reserved for the holder to decrement.
     pub amount: i128,
@@ -20,8 +20,8 @@ pub struct CounterLease {
 }
 
 impl Store {
-    /// Iterates over all leases of the bounded counter `name`, including leases from expired
-    /// lifetimes.
+    /// Iterates over all leases of the bounded counter `name`, including those acquired before the
+    /// counter's TTL last expired.
     pub fn leases<'s>(&'s self, name: &str) -> impl Iterator<Item = CounterLease> + use<'s> {
         self.find(&SystemCatalog::Rights.cell(name)).into_iter().flat_map(|found| self.entries(found)).filter_map(
             |entry| {

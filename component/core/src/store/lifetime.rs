@@ -57,11 +57,12 @@ struct ExpiryEntry {
     claim: Option<Stamp>,
 }
 
-/// A part of an item that expires as a unit: an entry of the base cell, or one generation of a
-/// counter.
+/// A part of an item that expires as a unit: a single entry, or all totals that a counter received
+/// in one TTL period (a generation).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemPiece {
-    /// An entry of the base cell. For a counter, this is the newest total of one writer.
+    /// A single entry outside any counter generation. For a counter, this is the newest total of
+    /// one writer.
     Entry(EntryRef),
     /// All totals in a counter's generation cell, identified by its creation time in Unix
     /// milliseconds.
@@ -72,7 +73,8 @@ pub enum ItemPiece {
 /// until the store is next modified.
 pub struct TtlItem<'s> {
     store: &'s Store,
-    /// The item's cell, with generation 0.
+    /// The item's cell. For a counter, which can have a further cell for each TTL period, this is
+    /// the original one (generation 0).
     cell: Cell,
     element: &'s [u8],
     /// The item's lifetimes in chronological order. They do not overlap.
@@ -92,14 +94,15 @@ impl Lifetime {
     fn add(&mut self, expiry_entry: ExpiryEntry) {
         self.expiry_entries.push(expiry_entry);
         let written = self.span.written.max(expiry_entry.span.written);
-        // Prefer deadlines that lie after the latest write. An earlier deadline was set
-        // concurrently with that write, and applying it would lose the write.
+        // Prefer deadlines that lie after the item's latest write. A deadline before that write
+        // must have been set concurrently with it, and applying it would lose the write.
         let outlasts_writes =
             |it: &ExpiryEntry| it.expiry.is_lifted || it.expiry.at > written || it.span.written == written;
         let ignored = self.expiry_entries.iter().filter(|it| !outlasts_writes(it)).map(|it| it.expiry);
         let ignored = ignored.max_by_key(|it| (it.stamp, it.at));
-        // A TTL that is ignored because its deadline precedes the latest write still overrides TTLs
-        // set before it, unless the item was written under those after the ignored deadline.
+        // Even a TTL that is ignored above still overrides the TTLs that were set before it. The
+        // exception is an older TTL under which the item was written at or after the ignored
+        // deadline.
         let is_overruled =
             |it: &ExpiryEntry| ignored.is_some_and(|by| it.expiry.stamp < by.stamp && it.span.written < by.at);
         let order = |it: &&ExpiryEntry| {
@@ -174,10 +177,10 @@ impl Store {
         let claims = (cell.leaf == DataType::IVar).then(|| self.find(cell)).flatten().into_iter();
         let mut claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
         let claim = claims.next_back().map(|claim| Stamp::of_payload(self.payload(claim)));
-        // Derive a time span for entries that store none. Writers of older versions have a single
-        // lifetime per item, starting at time 0. Current writers omit the span only while
-        // bootstrapping; their lifetime starts at the write, so that it cannot revive values that
-        // expired earlier.
+        // Derive the start and the latest write time for an expiry entry that stores neither. Older
+        // versions have a single lifetime per item, which starts at time 0. The current version
+        // omits these times only while bootstrapping. Its lifetime then starts at the write, so
+        // that it cannot revive values that expired earlier.
         let written = expiry.stamp.time().min(Timestamp(expiry.at.0.saturating_sub(1)));
         let born = if dot.writer.has_generations() { written } else { Timestamp(0) };
         ExpiryEntry {
@@ -190,8 +193,8 @@ impl Store {
         }
     }
 
-    /// Iterates over the cells of a counter, oldest first: the base cell if it exists, then the
-    /// generation cells, which each hold the totals of one TTL period.
+    /// Iterates over the cells of a counter, oldest first: its original cell if that exists, then
+    /// one cell with the totals of each TTL period (generation).
     pub fn generations<'s>(&'s self, counter: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
         let base = counter.base();
         self.cells_from(&base).take_while(move |(cell, _)| cell.has_base(&base))
@@ -282,9 +285,10 @@ impl TtlItem<'_> {
         covered(false).or_else(|| own().into_iter().chain(weak()).min_by_key(|lifetime| lifetime.span.born))
     }
 
-    /// Returns whether a value of a first-writer-wins register (`ivar`) is older than every value
-    /// that set a TTL in `lifetime`. If so, it does not expire with that lifetime: any automatic
-    /// assignment to it (weak cover) was made for an earlier winner that has since been deleted.
+    /// Returns whether `piece` is a value of a first-writer-wins register (`ivar`) that is older
+    /// than every value that set a TTL in `lifetime`. Such a value wins, so those TTLs do not apply
+    /// to it. This holds even if a replica assigned it to `lifetime` automatically, since that was
+    /// done for a previous winner that has since been deleted.
     fn wins_against_claims(&self, piece: ItemPiece, lifetime: &Lifetime) -> bool {
         let (DataType::IVar, ItemPiece::Entry(entry)) = (self.cell.leaf, piece) else { return false };
         let stamp = Stamp::of_payload(self.store.payload(entry));
@@ -307,7 +311,8 @@ impl TtlItem<'_> {
         self.lifetime_of(piece).is_some_and(|lifetime| lifetime.has_expired(self.store.now()))
     }
 
-    /// Returns the identifying dots of the pieces that belong to no lifetime.
+    /// Returns a dot (see `dot_of`) for each entry or counter generation of the item to which no
+    /// TTL applies.
     pub fn uncovered(&self) -> Vec<Dot> {
         let pieces = self.pieces().into_iter();
         pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.dot_of(piece)).collect()
@@ -327,9 +332,9 @@ impl TtlItem<'_> {
         self.covers.iter().any(|(it, cover)| *it == entry && cover.is_marker() && cover.time > time)
     }
 
-    /// Returns whether an expiry entry can be removed without leaving any piece of the item outside
-    /// all lifetimes. That is the case if it has no pieces, or if they stay in the lifetime of
-    /// another expiry entry that `is_substitute` accepts.
+    /// Returns whether an expiry entry (the entry that stores a TTL) can be removed without leaving
+    /// any value of the item with no TTL. That is the case if the entry applies to no values, or if
+    /// another expiry entry that `is_substitute` accepts applies to them too.
     ///
     /// `sets_ttl` means that the entry sets a new TTL instead of repeating that of another write.
     /// `was_seen` means that a copy of the entry has been removed or replaced.
@@ -345,8 +350,8 @@ impl TtlItem<'_> {
         };
         let pieces = self.pieces_of(lifetime);
         if pieces.is_empty() && lifetime.may_be_half_collected(self.store.now()) {
-            // The expired values may have been garbage-collected already, but keep their expiry
-            // entry. Otherwise an older TTL that it overrides would apply to the next write.
+            // Keep the expiry entry even though its values may have been garbage-collected. It may
+            // override an older TTL, which would otherwise apply to the next write.
             return false;
         }
         // An expiry entry without values is removable only before its deadline. Afterwards it is

@@ -28,8 +28,8 @@ pub(super) struct Records {
     /// Deadlines and slots of the idempotency records of client libraries (sequenced keys). They
     /// outlive their deadline until garbage collection, since a retry may still be in the inbox.
     sequenced: BTreeSet<(Timestamp, u32)>,
-    /// Slots in `sequenced` whose removal is postponed, with the later deadline of another record
-    /// that has the same key.
+    /// The slots of idempotency records that are kept past their own deadline because another
+    /// record with the same key expires later. The value is that later deadline.
     postponed: BTreeMap<u32, Timestamp>,
     caller_bytes: usize,
     sequenced_bytes: usize,
@@ -47,8 +47,8 @@ impl Store {
         self.records.caller_bytes
     }
 
-    /// Returns the part of [`Self::bytes`] used by sequenced idempotency keys, which client
-    /// libraries generate.
+    /// Returns the part of [`Self::bytes`] used by the idempotency keys that client libraries
+    /// generate for automatic retries.
     pub fn sequenced_key_bytes(&self) -> usize {
         self.records.sequenced_bytes
     }

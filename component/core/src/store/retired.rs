@@ -33,14 +33,16 @@ pub struct FoldState {
     /// Writers below this rank (position in age order) must stop writing, because their garbage
     /// collection is done or proposed. 0 before the first proposal.
     pub closed: Rank,
-    /// The dots of the entries from which `progress`, `tails` and `retired` were merged.
+    /// The dots of the stored entries that were merged to compute `progress`, `tails` and
+    /// `retired`.
     pub results: Vec<Dot>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Retired {
     fold_state: FoldState,
-    /// Whether the folding entries have changed since the cached state was computed.
+    /// Whether the entries that store the progress of writer garbage collection have changed since
+    /// `fold_state` was computed from them.
     pub is_outdated: bool,
 }
 
@@ -69,8 +71,8 @@ impl Store {
     }
 
     /// Returns whether a join must skip this chunk part because its writer has been
-    /// garbage-collected (retired). A part with another database's list of retired writers is
-    /// accepted anyway.
+    /// garbage-collected. As an exception, a part is accepted if it lists the garbage-collected
+    /// writers of a different database, which happens when two databases are merged.
     #[inline]
     pub(super) fn ignores(&self, part: &ChunkPart) -> bool {
         let is_foreign = |entry: &ChunkEntry| matches!(Fold::parse(&entry.payload), Ok(Fold::Retired { origin, .. }) if Some(origin) != self.fold_state().origin);
@@ -133,8 +135,9 @@ impl Store {
         fold_state.closed =
             fold_state.proposals.iter().map(|(_, it)| it.until).fold(fold_state.progress.until, Rank::max);
         fold_state.origin = by_origin.keys().next().copied();
-        // If two databases were merged, for example because a node loaded the wrong directory,
-        // neither may retire the other's writers. Use only the ranks that all of them have retired.
+        // Two databases may have been merged, for example because a node loaded the wrong
+        // directory. One must not garbage-collect the other's writers, so a writer counts as
+        // collected only if every database's list includes it.
         fold_state.retired = by_origin.into_values().reduce(|all, other| all.intersect(&other)).unwrap_or_default();
         fold_state
     }

@@ -14,8 +14,9 @@ impl Store {
 
     /// Iterates over the cells that have the same key as `cell`, nearest first.
     ///
-    /// The TTLs of a map's fields are removed after their values, so scanning from the start of the
-    /// key would take quadratic time. This order takes O(n log n) steps to remove or add n fields.
+    /// Expired map fields leave TTL metadata cells behind for a while. A search for a value from
+    /// the start of the key would pass those every time, making it quadratic to remove n fields.
+    /// Nearest first, removing or adding n fields takes O(n log n) steps.
     fn siblings<'s>(&'s self, cell: &'s Cell) -> impl Iterator<Item = &'s Cell> {
         let is_sibling = |other: &&Cell| (other.key_type, &other.name) == (cell.key_type, &cell.name);
         let before = self.cell_index.range::<Cell, _>(..cell).rev().map(|(other, _)| &**other);

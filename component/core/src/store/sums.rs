@@ -19,8 +19,8 @@ use crate::values::payload::fold::{CounterSum, Fold};
 /// Invariant between joins: no counter has a total that one of its effective sums covers.
 #[derive(Debug, Default)]
 pub(super) struct SumIndex {
-    /// The rank (position in age order) of the newest writer that any sum has involved so far, or 0
-    /// if there has been no sum.
+    /// The rank (position in age order) of the newest writer seen in any sum of dead writers'
+    /// counter totals, or 0 if there has been no such sum.
     newest: Rank,
     /// Another replica may at any moment combine the counter totals of writers below this rank
     /// (position in age order) into one sum.

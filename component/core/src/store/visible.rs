@@ -17,8 +17,8 @@ impl Store {
         self.has_passed_deadlines() && self.find(&cell.expiry()).is_some()
     }
 
-    /// Looks up the cell that holds a value. For a counter without a base cell, returns one of its
-    /// generation cells.
+    /// Looks up the cell that holds a value. A counter with a TTL can have a separate cell for each
+    /// TTL period, so if `cell` itself is absent, returns the oldest of those.
     pub fn find_value(&self, cell: &Cell) -> Option<CellRef> {
         let later = || self.has_generations(cell).then(|| self.generations(cell).next()).flatten();
         self.find(cell).or_else(|| later().map(|(_, found)| found))

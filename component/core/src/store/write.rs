@@ -424,9 +424,9 @@ impl<'s> Write<'s> {
         let writer_index = self.writer_index();
         let created_dots = Intervals::span(self.first, self.next - 1);
         self.store.add_to_context(writer_index, &created_dots);
-        // Discard the undo log, but remember other writers' deleted counter totals. Iterate in
-        // reverse so that each writer's newest total, which was removed first, is the one
-        // remembered.
+        // Discard the undo log, but remember which counter totals of other writers were deleted.
+        // Only each writer's newest total should be remembered. It was removed first, so iterate in
+        // reverse to record it last.
         for undo in self.undo.drain(..).rev() {
             if let UndoEntry::Dropped { dot, cell, payload } = undo
                 && cell.leaf.is_counter()

@@ -35,8 +35,8 @@ pub struct SpareWriterIds {
     /// The numbers of the accepted handovers, each with the creation time of its id. Used to reject
     /// duplicates.
     accepted: BTreeMap<u64, Timestamp>,
-    /// Ids created up to this time are rejected, because their handovers may no longer be in
-    /// `accepted`.
+    /// A writer id offered by a peer is rejected if it was created at or before this time.
+    /// `accepted` may have forgotten such an id, so a duplicate offer could not be detected.
     pub forgotten_until: Timestamp,
     /// The last bootstrapping peer that was sent an id. It sends several frames but should get only
     /// one id.

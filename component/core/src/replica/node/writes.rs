@@ -109,8 +109,8 @@ impl Node {
             if is_too_large(write) { Err(RequestError::BatchTooLarge) } else { Ok(changed) }
         };
         if may_cut && operations.iter().any(|(name, data_type, _)| self.store.is_large(name, *data_type)) {
-            // Flush the write batch now. Otherwise this large transaction would be rolled back and
-            // rerun after the flush.
+            // Send the pending writes now. Otherwise this large transaction would overflow their
+            // frame, and would have to be rolled back and rerun after they are sent.
             self.flush_all(turn);
         }
         let writer = self.own_writer(turn);
@@ -154,9 +154,9 @@ impl Node {
                 }
                 break (PendingWrite { counts, ..PendingWrite::of_piece(last, first) }, outcome);
             }
-            // The write does not fit, so roll it back and send the batch first. That frame
-            // acknowledges earlier writes and must still hold the entries that this write replaces,
-            // since the next frame may be lost.
+            // The write does not fit into the pending frame, so roll it back and send that frame
+            // first. The frame must still hold the entries that this write replaces: its writes are
+            // acknowledged to clients once it is confirmed, while the next frame may be lost.
             drop(write);
             self.flush_all(turn);
         };
@@ -188,8 +188,9 @@ impl Node {
             run(write)
         };
         if let Ok((Some(made), ())) = self.transact(writer, None, run, turn) {
-            // No operations are kept for reapplying after a long freeze: by then, peers either have
-            // this writer's entries or never will.
+            // Unlike a client write, an internal write is queued without its operations, so it is
+            // not reapplied after a long freeze. By then, peers either have this writer's entries
+            // or never will.
             self.outbox.add(made);
         }
     }

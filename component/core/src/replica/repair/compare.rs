@@ -35,8 +35,8 @@ pub fn with_combiner(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'
         node.include(from, root);
         return node.repair.agree(from, complete, turn.now);
     }
-    // The sender is the combiner, which merges and relays all deltas but never compares digests.
-    // Mark it, so that it gets the repair request from which it learns of missing writes.
+    // The sender is the combiner, which merges and relays all deltas but never compares digests. It
+    // learns that it is missing writes only from a repair request, so mark it to receive one.
     node.members.mark_combiner(from);
     let round_trip_ms = node.config.combine_ms + SHARE_MS;
     if node.recent_roots.matches_without_own_writes(root, Timestamp(turn.now.0.saturating_sub(round_trip_ms.into()))) {
@@ -44,7 +44,8 @@ pub fn with_combiner(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'
         node.repair.dismiss(from);
         node.repair.suspect_after(from, round_trip_ms, turn);
     } else if node.overlay.is_none() && (complete || !node.repair.is_complete()) {
-        // The digest may cover the combiner's own writes, which arrive with its next frame.
+        // Delay the repair by one batching interval. The digests may differ only because of the
+        // sender's own writes, which arrive with its next frame.
         node.repair.suspect_after(from, node.config.combine_ms, turn);
     }
 }
@@ -82,8 +83,8 @@ pub fn schedule_next_repair(node: &mut Node, turn: &mut Turn<'_>) {
     }
 }
 
-/// Clears the mismatch of peers whose latest digest matches a recent local digest. Their digest
-/// merely arrived before the frames with the same writes.
+/// Cancels the pending repairs with peers whose latest digest equals a recent local digest. The
+/// digests differed only because the peer's digest arrived before the writes that it reflects.
 pub fn dismiss_included_peers(node: &mut Node) {
     let Node { members, recent_roots, repair, .. } = node;
     members.include_where(|root| recent_roots.has(root), |name| repair.dismiss(name));

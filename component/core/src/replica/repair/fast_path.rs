@@ -59,8 +59,8 @@ impl AntiEntropy {
             return compare::schedule_repair_with(node, from, turn);
         }
         if !difference.removed_there.is_empty() {
-            // The requester has no unknown writes, so all replacements for its removals are already
-            // here.
+            // Applying the requester's removals is safe. It has no writes that are missing here, so
+            // any entries that replaced the removed ones are already in the local store.
             node.store.remove(difference.removed_there);
             node.recent_roots.note(node.store.root());
             self.has_changed_state = true;

@@ -36,7 +36,8 @@ pub(super) struct NeighbourState {
     pub(super) announce_at: Timestamp,
     pub(super) is_branch: bool,
     /// The join of the chunks to send, kept apart from the local state. Each chunk holds a removal
-    /// together with its replacement, and so does their join.
+    /// together with the entry that replaces the removed one, so the neighbour never receives one
+    /// without the other.
     pub(super) queued: Store,
     /// An upper bound on the encoded size of `queued`, in bytes.
     pub(super) weight: usize,
@@ -122,8 +123,8 @@ impl NeighbourState {
     pub(super) fn resume_after_pause(&mut self, pause_ms: u64, now: Timestamp) {
         self.heard_at = self.heard_at.plus_ms(pause_ms).min(now);
         self.announce_at = now;
-        // The neighbour may have dropped this link during the pause, so make its next frame look
-        // like a gap.
+        // The neighbour may have stopped sending on this link while this process was paused. Make
+        // its next frame look as if one had been lost, so that a repair follows.
         self.received = self.received.saturating_sub(1);
     }
 

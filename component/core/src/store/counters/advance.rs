@@ -84,9 +84,9 @@ struct SeqStep {
     keys: DigestKeys,
 }
 
-/// Number of slots in which a large batch groups writers by sequence number. With 64, writers that
-/// increment every ten seconds and started within ten minutes of each other never evict each
-/// other's group.
+/// Size of the table in which a large batch groups writers by their new sequence number, modulo
+/// this size. Writers that increment every ten seconds and started within ten minutes of each other
+/// are at most 60 apart, so different sequence numbers do not collide.
 const BATCH_STEPS: usize = 64;
 
 impl<const STEPS: usize> AdvanceBatch<STEPS> {

@@ -101,9 +101,9 @@ impl Writer {
             WriterRepr::Inline { newest: pack_seq_and_length(newest as u32, length), payload, cell, changed: version };
     }
 
-    /// Replaces the inline `gcounter` total with a later total of the same cell, and returns
-    /// whether that was possible. The update covers the `reach` dots before `last`, which must
-    /// include the current entry's dot.
+    /// Replaces the `gcounter` total stored in this writer's record with a later total of the same
+    /// counter, and returns whether that was possible. The new total has sequence number `last` and
+    /// supersedes the `reach` dots before it, which must include the current total's dot.
     #[inline(always)]
     pub(super) fn advance<const STEPS: usize>(
         &mut self,

@@ -114,8 +114,8 @@ impl Store {
             }
         });
         resolved.truncate(end);
-        // If several writers share a prefix, the first was chosen. The checksum detects a wrong
-        // choice.
+        // An id prefix that matches several writers was resolved to the first of them. The checksum
+        // detects if that was the wrong writer.
         (next == end && sum == check).then_some(())
     }
 
@@ -134,9 +134,9 @@ const SEARCH_COST: usize = 16;
 /// Number of id prefixes needed to resolve one page of writers: one per writer, plus two of
 /// lookahead.
 const WINDOW: usize = PAGE + 2;
-/// Sentinel that terminates the list of id prefixes. A writer with this prefix (probability 2^-32)
-/// may be mistaken for a member of the group. The checksum then fails, and repair delivers the
-/// totals instead.
+/// Sentinel that terminates the list of id prefixes. A writer whose id really has this prefix
+/// (probability 2^-32) may match the sentinel. The delta then fails its checksum, and repair
+/// delivers its totals instead.
 const NO_HEAD: u32 = u32::MAX;
 
 /// Replaces id prefixes in `heads` with writer indices by scanning `run`, a slice of up to [`PAGE`]

@@ -139,8 +139,8 @@ impl Store {
     /// Overwrites the entry in `slot` with the new total. Returns `false` if the entry belongs to
     /// another counter, or if the counter has superseded entries.
     fn replace_entry(&mut self, slot: u32, new: &CounterUpdate<'_>, cells: &mut KnownCells<'_>) -> bool {
-        // Creating the cell here is safe: the general join adds the entry to it if this function
-        // fails.
+        // This may create the cell. It does not stay empty even if this function returns `false`,
+        // because the general join then inserts the entry.
         let cell = cells.index(self, new.cell);
         let state = &mut self.cells[cell as usize];
         let entry = self.table.get_mut(slot);
