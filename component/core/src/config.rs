@@ -19,8 +19,8 @@ pub struct Config {
     /// The target size of a frame, from 4 KiB to 1 MiB. An entry is never split, so a frame with
     /// one large entry may exceed this by [`FRAME_SLACK_BYTES`].
     pub frame_bytes: u32,
-    /// How long a dormant member stays in the cluster, from 1 s to 7 days. Must be the same on all
-    /// replicas.
+    /// How long a frozen or dead replica stays a member of the cluster, from 1 s to 7 days. Must be
+    /// the same on all replicas.
     pub retention_ms: u64,
     /// The tolerated clock skew between replicas, up to 1 min.
     pub skew_ms: u64,
@@ -28,10 +28,10 @@ pub struct Config {
     /// fewer frames but delays acknowledgements.
     pub burst_ms: u32,
     /// The maximum size of the response to one repair request, from one frame to 16 MiB. A larger
-    /// limit saves round trips. Data that is not received within an awake period is requested
+    /// limit saves round trips. Data that has not arrived when the requester is frozen is requested
     /// again.
     pub repair_bytes: u32,
-    /// How long a new replica waits for a peer to bootstrap from. With 0 it founds the database.
+    /// How long a new replica waits for a peer to bootstrap from. With 0 it starts a new database.
     /// Must exceed a round trip through the broker, or the replica serves an empty database until
     /// the next repair.
     pub bootstrap_ms: u32,

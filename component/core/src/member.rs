@@ -1,7 +1,8 @@
 //! Cluster membership: a replicated map from replica names to records, in which the greatest record
 //! wins.
 //!
-//! There is no failure detector. Instead, each replica announces the end of its awake period.
+//! There is no failure detector. Instead, each replica announces the time until which it will keep
+//! running (its *awake period*).
 
 pub(crate) mod clocks;
 mod directory;
@@ -18,7 +19,8 @@ pub use directory::MEMBERS_MAX;
 use directory::{HEAD_BYTES, MemberDirectory};
 pub(crate) use updates::MemberUpdates;
 
-/// The maximum length of an awake period, so that a member with a wrong clock still expires.
+/// The longest time for which a member can announce that it will keep running. The limit ensures
+/// that a member with a wrong clock still expires.
 pub const AWAKE_PERIOD_MAX_MS: u64 = 3_600_000;
 
 /// Generates a replica name from 55 random bits.
@@ -32,9 +34,10 @@ pub fn name_from(random: u64) -> String {
 /// The liveness of a member, derived from its record and the current time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberPresence {
-    /// The member's awake period has not ended.
+    /// The time until which the member announced that it would keep running has not passed.
     Awake,
-    /// The member's awake period has ended, but less than the retention ago.
+    /// The member's announced running time is over, so it may be frozen or dead, but the retention
+    /// period has not passed yet.
     Dormant,
     /// The member has shut down gracefully. Members past the retention are removed from the table
     /// instead.
@@ -64,13 +67,13 @@ struct PeerSyncState {
 #[derive(Clone, Debug)]
 pub struct Members {
     table: MemberDirectory,
-    /// The sync state of each member that has sent a digest, by name. Few members do when one
-    /// replica (the combiner) broadcasts for all.
+    /// The sync state of each member that has sent a digest, by name. There are few such members
+    /// when one replica (the combiner) broadcasts for all.
     sync_states: BTreeMap<String, PeerSyncState>,
     retention_ms: u64,
     skew_ms: u64,
     expire_at: Timestamp,
-    /// The earliest end of an awake period in the table, used to skip needless expiry scans.
+    /// The earliest `awake_until` of any member in the table, used to skip needless expiry scans.
     least_awake_until: Timestamp,
     /// The number of records that were dropped because the table was full.
     pub dropped: u64,
@@ -80,8 +83,8 @@ pub struct Members {
     pub list_requests: u8,
 }
 
-/// A member whose digest arrived within this time is treated as awake even if its awake period
-/// seems over, because its clock may be behind ours.
+/// A member whose digest arrived within this time counts as running even if its announced running
+/// time seems over, because its clock may be behind ours.
 const HEARD_MS: u64 = 5_000;
 /// The interval at which expired records are purged. Until then they are only hidden.
 const EXPIRE_EVERY_MS: u64 = 10_000;
@@ -231,8 +234,9 @@ impl Members {
         self.sync_states.get(name)?.included
     }
 
-    /// Marks each member whose latest digest satisfies `is_here` as included, and passes its name
-    /// to `with`. Combiners are skipped.
+    /// Passes each member's latest digest to `is_here`. If that returns `true`, records that the
+    /// local state includes the member's state and calls `with` with its name. Skips any member
+    /// that broadcasts for all (the combiner).
     pub fn include_where(&mut self, is_here: impl Fn(Digest) -> bool, mut with: impl FnMut(&str)) {
         for (name, source) in &mut self.sync_states {
             let PeerSyncState { reported, included, is_combiner, .. } = *source;

@@ -95,13 +95,13 @@ pub struct Repair {
     search: BootstrapSearch,
     /// Whether the search ended without finding a peer that has the whole database.
     found_no_peer: bool,
-    /// The ranges that bootstrap has not yet confirmed by a request through the inbox of a complete
-    /// replica.
+    /// The dot ranges that bootstrap still has to check by sending a request directly to the inbox
+    /// of a fully bootstrapped peer.
     ///
-    /// A request to `anyone` overtakes the frames in the responder's inbox. Its response may
-    /// therefore lack writes that were published before this replica had an inbox, and the replicas
-    /// that have them may be gone soon. A request through the inbox is handled only after those
-    /// writes.
+    /// A request to the shared queue `anyone` overtakes the frames in the responder's inbox. Its
+    /// response may therefore lack writes that were published before this replica had an inbox, and
+    /// the replicas that have them may be gone soon. A request to the inbox is handled only after
+    /// those writes.
     unconfirmed: DotRanges,
     /// Whether the last response arrived in full and all of its removals were applied. Later
     /// removals by the responder reach this replica's inbox directly.
@@ -124,8 +124,8 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Creates the repair state for the founder of a cluster, which starts complete unless it has a
-    /// broker log to replay.
+    /// Creates the repair state for the first replica of a new cluster. It needs no bootstrap
+    /// unless it has a broker log to replay.
     pub fn founder(limits: RepairLimits) -> Self {
         Self {
             limits,
@@ -170,7 +170,8 @@ impl Repair {
         self.sessions.is_empty() && self.backlog.is_empty()
     }
 
-    /// Returns whether the state may hold part of a write without the removals that belong to it.
+    /// Returns whether a repair response is only partly applied, so that the state may hold new
+    /// entries together with the old ones that they replace.
     pub fn is_partial(&self) -> bool {
         self.is_partial
     }
@@ -193,8 +194,8 @@ impl Repair {
         [renew, check, confirm, give_up].into_iter().flatten().min()
     }
 
-    /// Starts bootstrap if it is needed, or resumes the pending sessions, at the start of an awake
-    /// period.
+    /// Starts bootstrap if it is needed, or resumes the pending sessions. Called when the replica
+    /// starts running or resumes after a freeze.
     pub fn wake(&mut self, turn: &mut Turn<'_>, store: &Store) {
         self.joined_at.get_or_insert(turn.now);
         if self.complete || self.wants_replay || !self.is_idle() {
@@ -254,7 +255,8 @@ impl Repair {
     pub fn agree(&mut self, peer: &str, complete: bool, now: Timestamp) {
         self.divergence.agree(peer);
         if complete && !self.complete && self.joined_at.is_some_and(|at| now.since_ms(at) >= BEHIND_MS) {
-            // Keep the first request open, since its response also carries the member list.
+            // Drop all sessions except an initial request that has had no response yet, since that
+            // response also carries the member list.
             self.sessions.retain(|session| session.members && !session.is_begun);
             self.backlog.clear();
             self.is_partial = false;

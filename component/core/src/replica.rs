@@ -172,7 +172,7 @@ impl Replica {
         &self.node.store
     }
 
-    /// Starts or extends an awake period, and announces it to the cluster.
+    /// Marks the replica as running until `awake_until`, and announces that to the cluster.
     pub fn wake(&mut self, awake_until: Timestamp, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         let was_awake = self.node.is_awake;
@@ -221,7 +221,7 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// Ends the awake period and sends all pending frames, in preparation for a freeze.
+    /// Prepares for a freeze: marks the replica as no longer running and sends all pending frames.
     pub fn suspend(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.send_pending(turn);
@@ -242,7 +242,8 @@ impl Replica {
         self.combiner.send_combined(&mut self.node, turn);
         // Release the reservations on bounded counters, so that other replicas can decrement them.
         self.claims.end_claims(&mut self.node, true, turn);
-        // Request due triggers, since no other replica may have seen their thresholds reached.
+        // Request a run of each trigger that is due, since this may be the only replica that has
+        // seen its threshold reached.
         self.triggers.request_due_triggers(&mut self.node, &self.views, &self.corrections, true, turn);
         // Make the pending corrections and flush all local writes.
         self.corrections.make(&mut self.node, &mut self.idempotency, Timestamp(u64::MAX), turn);

@@ -30,7 +30,8 @@ pub struct AuthGate {
 /// The result of a successful authorization.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Authorized {
-    /// The query string to forward, with the ticket removed and the idempotency scope appended.
+    /// The query string to forward, without any access token. For a request with an idempotency
+    /// key, a hash of the token's subject is appended as that key's namespace.
     pub query: String,
     /// Expiry time of the access token, or `None` if the request needs no token.
     pub until: Option<Timestamp>,

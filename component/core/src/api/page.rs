@@ -54,7 +54,7 @@ impl KeysPage {
         })
     }
 
-    /// Returns the cell at which the scan for this page starts.
+    /// Returns the store position at which the scan for this page starts.
     pub fn first_cell(&self) -> Cell {
         let first = Cell::of_key(&self.prefix, DataType::ALL[0]);
         match &self.after {
@@ -181,8 +181,8 @@ impl KeyCursor {
         Ok(Self { name: name.to_owned(), data_type })
     }
 
-    /// Returns a lower bound for the cells of all later keys. Seeking to it skips all fields of a
-    /// map in one step.
+    /// Returns the store position at which the keys after this cursor begin. Seeking to it skips
+    /// all fields of a map in one step.
     pub fn next_cell(&self) -> Cell {
         match DataType::ALL.into_iter().find(|data_type| *data_type > self.data_type) {
             Some(next) => Cell::of_key(&self.name, next),

@@ -11,8 +11,8 @@ use crate::ids::dot::{Dot, Seq, WriterId};
 pub struct ObservedContext {
     /// For each writer, the sequence number up to which the client has seen all dots.
     pub writers: BTreeMap<WriterId, Seq>,
-    /// The counter totals that the client saw, keyed by writer and by the hash of the counter's
-    /// cell.
+    /// The per-writer counter totals that the client saw, keyed by writer and by a hash of the
+    /// counter's location (key, path and type).
     pub totals: BTreeMap<(WriterId, u32), i128>,
 }
 

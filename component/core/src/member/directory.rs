@@ -31,7 +31,7 @@ struct MemberRow {
     /// The first bytes of the name, padded with zeros. A name never contains a zero byte.
     head: [u8; HEAD_BYTES],
     incarnation: u32,
-    /// The low 32 bits of the end of the member's awake period.
+    /// The low 32 bits of the time until which the member has announced that it will run.
     awake_until: u32,
     /// The index of the member's shared fields.
     common: u16,
@@ -43,7 +43,7 @@ struct SharedMemberFields {
     members: u32,
     /// The high 32 bits of the incarnation, a time in milliseconds. They change every 50 days.
     incarnation: u64,
-    /// The high 32 bits of the end of the awake period.
+    /// The high 32 bits of the time until which the member has announced that it will run.
     awake_until: u64,
     left: bool,
     complete: bool,
@@ -90,7 +90,7 @@ impl SharedMemberFields {
 struct SharedFieldPool {
     all: Vec<SharedMemberFields>,
     free: Vec<u16>,
-    /// The indices that new members may share, at most [`SHARED_MAX`].
+    /// The indices of the records that new members may reuse, at most [`SHARED_MAX`].
     shared: Vec<u16>,
 }
 

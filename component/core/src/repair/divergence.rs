@@ -24,8 +24,8 @@ const PAUSE_MAX_MS: u64 = 16_000;
 pub struct DivergenceTracker {
     /// The names of the divergent peers, at most [`PEERS_MAX`].
     peers: BTreeSet<String>,
-    /// Whether more peers diverged than `peers` can hold, so that agreeing with all of them does
-    /// not cancel the repair.
+    /// Whether more peers diverged than `peers` can hold. If so, the repair stays scheduled even
+    /// after all the listed peers match again.
     has_overflowed: bool,
     /// When to start a repair.
     check_at: Option<Timestamp>,

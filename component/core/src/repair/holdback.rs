@@ -67,9 +67,9 @@ struct PieceOrigin {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReleasedRemovals {
     pub removals: Removals,
-    /// Removals from pieces that the same responder built after its state had changed. If such an
-    /// entry is still live here, a broadcast with its removal and replacement is already on the
-    /// way.
+    /// Removals from pieces that the responder built after its state had changed mid-response. If
+    /// an entry that they remove is still live here, a broadcast with its removal and replacement
+    /// is already on the way.
     pub later: Removals,
 }
 
@@ -110,8 +110,8 @@ impl Holdback {
         self.held.later.is_empty() && !self.is_torn()
     }
 
-    /// Returns whether some removals cannot be released because the pieces came from several
-    /// replicas.
+    /// Returns whether some removals are unsafe to apply because the pieces of the response came
+    /// from several replicas.
     pub fn is_torn(&self) -> bool {
         self.has_discarded || (self.is_mixed && self.held != ReleasedRemovals::default())
     }

@@ -120,13 +120,13 @@ impl Repair {
         });
         let bounds = self.limits;
         for session in self.sessions.iter_mut().filter(|session| session.retry_at <= now) {
-            // A bootstrapping replica's clock may be wrong, so it does not trust that a peer's
-            // awake period has ended.
+            // Switch peers if this one is no longer running. A bootstrapping replica skips this
+            // test, which relies on its own clock, because that clock may be wrong.
             let is_away = |peer: &String| complete && !peers.contains(peer);
             if session.tries > 0 || session.peer.as_ref().is_some_and(is_away) {
                 if !(complete && session.kind == RepairKind::Sketch && session.peer.is_some()) {
                     // Most members known during bootstrap may be dead, so every other retry goes to
-                    // `anyone`, which only live replicas consume.
+                    // the shared queue `anyone`, which only live replicas consume.
                     let is_for_anyone = !complete && session.tries % 2 == 1;
                     session.peer = if is_for_anyone { None } else { peers.pick(turn) };
                 }

@@ -174,8 +174,8 @@ impl Repair {
         }
     }
 
-    /// Splits the pending ranges of a fetch at the dots in `outline`, so that several peers can
-    /// serve them in parallel. The newest part stays with the session.
+    /// Splits the ranges that a bootstrap session still needs at the dots in `outline`, so that
+    /// several peers can serve them in parallel. The session keeps the part with the newest dots.
     fn split(&mut self, at: usize, outline: &[Dot]) {
         let session = &mut self.sessions[at];
         let mut parts = Vec::new();

@@ -1,4 +1,4 @@
-//! The search for a complete replica to bootstrap from.
+//! The search for a peer that has the whole database, to bootstrap from.
 //!
 //! The search fails after a period without responses. The replica then replays the broker log or
 //! assumes that the database is new. Silence counts only if a peer could have responded: the broker
@@ -173,7 +173,8 @@ mod tests {
         let mut search = begun();
         search.note_request_sent(FrameId(1), Timestamp(0));
         search.settle(confirmed(1), Timestamp(1));
-        // The broker now blocks publishers, so a peer that received the request cannot respond.
+        // Leave the second request unconfirmed, as if the broker were blocking all publishers. A
+        // peer that received the first request then cannot respond either.
         search.note_request_sent(FrameId(2), Timestamp(333));
         assert!(!search.has_failed(false, Timestamp(WAIT_MS)));
     }

@@ -9,7 +9,8 @@ use crate::wire::frame::{RepairQuery, RepairRequest, RepairResponse};
 /// The maximum size of a response regardless of the requested budget. A host can send this much at
 /// once.
 pub const RESPONSE_MAX_BYTES: usize = 16 << 20;
-/// The target number of parts into which an outline splits the state.
+/// The target number of parts into which the responder divides its state, so that a bootstrapping
+/// replica can fetch them in parallel.
 const OUTLINE_PARTS: usize = 8;
 
 pub struct ServedRepair {
@@ -40,8 +41,8 @@ fn find(store: &Store, request: &RepairRequest, fill_bytes: usize) -> ServedRepa
             let end = responses.last().map(|last| last.covers.low);
             let is_unfinished = end.zip(ranges.iter().next()).is_some_and(|(end, lowest)| lowest.low < end);
             if is_unfinished && let (Some(first), Some(end)) = (responses.first_mut(), end) {
-                // Outline the ranges that this response does not cover, so that the requester can
-                // fetch them in parallel.
+                // Suggest split points for the ranges that this response does not cover, so that
+                // the requester can fetch the parts in parallel.
                 let rest = ranges.iter().map(|range| DotRange { high: range.high.min(end), ..range });
                 first.outline = outline(store, rest);
             }

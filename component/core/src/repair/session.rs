@@ -27,7 +27,8 @@ pub(super) enum RepairKind {
     Describe,
 }
 
-/// The request form that a [`RepairKind::Sketch`] session uses.
+/// Whether a [`RepairKind::Sketch`] session sends a full request or the compact fast-path request
+/// for nearly equal states.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RepairRequestForm {
     /// The fast-path form. Holds the requested dots, since the response refers to them by index.
@@ -61,8 +62,9 @@ pub(super) struct RepairSession {
 }
 
 impl RepairSession {
-    /// Returns the session id to put in the next request. The lowest bit is flipped for a request
-    /// to `anyone`, which distinguishes its responses from those to requests through an inbox.
+    /// Returns the session id to put in the next request. The lowest bit is flipped if the request
+    /// goes to the shared queue `anyone` instead of a peer's inbox, so that a response shows which
+    /// route its request took.
     pub(super) fn request_id(&self) -> u64 {
         self.id ^ u64::from(self.peer.is_none())
     }

@@ -17,7 +17,7 @@ use crate::wire::frame::RepairResponse;
 
 const BOUNDS: RepairLimits = RepairLimits { repair_bytes: 262_144, bootstrap_ms: 1_000, has_log: false };
 
-/// Creates a table of complete members whose digest differs from the one in [`peers`].
+/// Creates a table of fully bootstrapped members whose digest differs from the one in [`peers`].
 fn members(names: &[&str]) -> Members {
     let mut members = Members::new(7_200_000, 2_000);
     for name in names {
@@ -44,8 +44,8 @@ fn tick(repair: &mut Repair, now_ms: u64, peers: RepairPeers<'_>) -> Vec<Outgoin
     repair.tick(&mut Turn { now: Timestamp(now_ms), chance: &mut || 3 }, &store, peers)
 }
 
-/// Ticks through the period in which a replica without gaps lets its peer go first, and returns
-/// when the request is due.
+/// Returns when the repair request is due, after ticking through the initial wait in which a
+/// replica with no known missing dots lets its peer send the first request.
 fn request_due_at(repair: &mut Repair, peers: RepairPeers<'_>) -> Timestamp {
     let first = repair.due().expect("a repair is scheduled");
     assert!(tick(repair, first.0, peers).is_empty());
@@ -150,8 +150,8 @@ fn description_discards_earlier_removals() {
         repair.handle_response(&response, reply, &mut Turn { now: Timestamp(now), chance: &mut || 3 }, &store);
         now += 1;
     }
-    // The removals of the first response are dropped, since the second state may no longer hold
-    // their replacements.
+    // The first response's removals are dropped, since the peer state behind the second response
+    // may lack the entries that replace the removed ones.
     assert_eq!(released, [ReleasedRemovals::default(), at_once(removals(3..=4))]);
 }
 

@@ -52,8 +52,8 @@ impl Combiner {
             node.members.record_frame(&sender.name, complete, None, turn.now);
             node.repair.note_peer_alive(&sender.name, turn.now);
         }
-        // Publish even the writes that are already known here. Other replicas may lack them, and
-        // their clients have been acknowledged.
+        // Broadcast even the writes that this replica already has. They have been acknowledged to
+        // their clients, and other replicas may still lack them.
         let share = ReceivedShare { chunk, bytes, message };
         self.batch.add(share, &node.store, node.config.combine_ms, turn.now);
         node.join(chunk, None, turn);
@@ -62,8 +62,9 @@ impl Combiner {
         }
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
-            // The replica that merges deltas normally compares no digests. This match is therefore
-            // its only proof that an abandoned repair left nothing missing.
+            // The sender's digest equals ours, which proves that an abandoned repair left nothing
+            // missing. Use that proof here, because a replica that merges deltas for the cluster
+            // compares digests nowhere else.
             node.repair.agree(from.name(), from.complete, turn.now);
         }
     }

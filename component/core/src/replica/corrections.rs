@@ -24,15 +24,17 @@ use crate::wire::formats::Formats;
 /// Replicas other than the affected writer wait a random time between this and twice this, so that
 /// usually only one of them writes the correction.
 const WAIT_MS: u64 = 250;
-/// How many times the correction for a deleted counter total is postponed while dots of its writer
-/// are missing. A missing dot may show that the writer has already restarted its total.
+/// How many times to postpone subtracting a deleted amount from a counter while dots of the
+/// incrementing writer are missing. A missing dot may show that the writer has already subtracted
+/// the amount itself.
 const TRIES: u8 = 16;
 
 /// The pending corrections and the time at which they are due.
 #[derive(Debug, Default)]
 pub struct Corrections {
     due: Option<Timestamp>,
-    /// Deleted counter totals that have reappeared, each with its remaining number of tries.
+    /// Deleted counter amounts that a concurrent increment has brought back, each with the number
+    /// of times that its correction may still be postponed.
     totals: Vec<(Cell, Baseline, u8)>,
     uncovered: BTreeMap<ItemKey, Uncovered>,
 }

@@ -24,7 +24,7 @@ pub enum Deadline {
     CombinerSilent,
     /// Send or retry repair requests, or end the bootstrap search.
     Repair,
-    /// Send a heartbeat with the awake period and state digest.
+    /// Send a heartbeat with the state digest and the time until which this replica will run.
     Heartbeat,
     /// Send to overlay neighbours, or detect silent ones.
     Overlay,
@@ -32,7 +32,7 @@ pub enum Deadline {
     Snapshot,
     /// Replay the broker log to check that it contains this replica's state.
     LogCheck,
-    /// Remove expired idempotency records and token dependencies.
+    /// Remove the expired internal records for idempotency keys and session tokens.
     Records,
     /// Hide an item whose TTL runs out, and report that to views and watches.
     Expire,
@@ -46,8 +46,8 @@ pub enum Deadline {
     Views,
     /// Request a trigger attempt, or time out one that was assigned to this replica.
     Trigger,
-    /// Time out a request that waits for a bounded-counter lease or for a delayed rejection, or
-    /// retry the check for missed frames.
+    /// Time out a client request that is on hold (for a bounded-counter reservation, or because its
+    /// rejection is delayed), or retry the check for missed frames.
     Claim,
     /// Resend a probe, a message to this replica's own inbox that shows when earlier frames have
     /// been read.
@@ -106,7 +106,8 @@ impl Replica {
             }
         }
         if self.anti_entropy.announce(&mut self.node, turn) {
-            // Responses no longer carry `dayfly-complete: false`.
+            // Bootstrap has finished, so responses no longer carry `dayfly-complete: false`.
+            // Watched responses have therefore changed.
             self.watches.invalidate(&mut self.node.store);
         }
         self.folding.rescue.rewrite(&mut self.node, turn);
@@ -138,8 +139,8 @@ impl Replica {
                 if !self.triggers.fire_next(&mut self.node, turn) {
                     break;
                 }
-                // Process the run record just written before the next attempt, since the same
-                // trigger may also be queued under another id.
+                // Firing a trigger writes a record of the run. Process that record before firing
+                // the next one, since the same trigger may also be queued under another id.
                 self.follow_changes(0, turn);
             }
             self.follow_changes(TURN_ROWS, turn);

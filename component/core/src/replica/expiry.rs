@@ -20,8 +20,8 @@ const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 pub struct Collector {
     /// How far the local clock is known to be ahead of the cluster. Items expire that much later.
     clock_ahead_ms: u64,
-    /// How far the local clock may be ahead. Collection cannot be undone, so it waits that much
-    /// longer.
+    /// How far the local clock may be ahead. Garbage collection of expired items cannot be undone,
+    /// so it waits that much longer.
     suspected_ahead_ms: u64,
     /// The inbox position that the current collection must read up to, and the time at which the
     /// collection began.
@@ -38,7 +38,8 @@ impl Collector {
         self.waiting.is_some()
     }
 
-    /// Restarts the grace period. After an outage the other replicas resend their writes too.
+    /// Restarts the wait before expired items are garbage-collected. After an outage, other
+    /// replicas may still be resending writes that extend a TTL.
     pub fn postpone(&mut self, now: Timestamp) {
         (self.waiting, self.not_before) = (None, now.plus_ms(GRACE_MS));
     }
@@ -48,8 +49,8 @@ impl Collector {
         self.has_loaded = true;
     }
 
-    /// Advances the store's TTL clock and removes expired idempotency records and token
-    /// dependencies.
+    /// Advances the store's TTL clock and removes expired internal records (those for idempotency
+    /// keys and session tokens).
     pub fn advance_time(&mut self, node: &mut Node, now: Timestamp) {
         self.suspected_ahead_ms = node.clock_ahead_ms(now, |_| true);
         self.clock_ahead_ms = match self.suspected_ahead_ms {
@@ -89,9 +90,10 @@ impl Collector {
         Some(at.plus_ms(self.suspected_ahead_ms)).max(not_before)
     }
 
-    /// Postpones collection if a newly received expiry entry is already about due. Such an entry is
-    /// part of a backlog or repair, whose remainder may extend the TTL or hold entries that need it
-    /// in order to expire.
+    /// Postpones garbage collection if a TTL that has just arrived ran out so long ago that its
+    /// item is about to be collected. Such a TTL comes from a backlog or a repair. The rest of that
+    /// data may extend the TTL, or hold values that would never expire if the TTL were already
+    /// removed.
     fn await_backlog(&mut self, node: &mut Node, now: Timestamp) {
         let earliest = node.store.take_earliest_added_deadline();
         let is_late = |at: Timestamp| self.local_time(at).plus_ms(GRACE_MS - ROUND_MS) <= now;
@@ -119,8 +121,8 @@ impl Collector {
         if !is_sure && !is_due {
             return;
         }
-        // If the inbox may have dropped frames, wait a full retention, within which repair recovers
-        // them.
+        // If the inbox may have dropped frames, collect only items that expired a full retention
+        // period ago. That leaves repair enough time to recover the frames.
         let grace_ms = if is_sure { self.grace_ms(node, turn.now) } else { node.config.retention_ms.max(GRACE_MS) };
         let round = began.min(turn.now).0.saturating_sub(self.suspected_ahead_ms) / ROUND_MS * ROUND_MS;
         let horizon = Timestamp(round.saturating_sub(grace_ms));
@@ -132,13 +134,14 @@ impl Collector {
         }
         self.waiting = None;
         self.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
-        // Replicas collect in different orders, so only the final digest is worth recording.
+        // Record the digest only after the last step. Replicas remove expired entries in different
+        // orders, so intermediate digests would not match those of peers.
         if has_changed || was_in_progress {
             node.recent_roots.note(node.store.root());
         }
     }
 
-    /// Returns when the next idempotency record or token dependency expires.
+    /// Returns when the next internal record for an idempotency key or session token expires.
     pub fn records_due(&self, node: &Node) -> Option<Timestamp> {
         node.store.next_record_deadline().filter(|_| node.is_consistent()).map(|at| self.local_time(at))
     }

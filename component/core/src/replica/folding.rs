@@ -194,9 +194,9 @@ fn write_fold_entries(node: &mut Node, writer: WriterId, entries: Vec<Fold>, tur
     }
 }
 
-/// Prepares the store for a counter deletion with `dayfly-observed`. Dead writers' totals may be
-/// merged into a sum before the deletion replicates, which is assumed to take at most half the
-/// retention period.
+/// Prepares for a counter deletion with `dayfly-observed` by marking in the store which dead
+/// writers may have their totals merged into one sum before the deletion reaches all replicas.
+/// Replication is assumed to take at most half the retention period.
 pub fn expect_sums(node: &mut Node, now: Timestamp) {
     node.store.expect_sums(round(node, now).until(node.fold_timing().wait_ms / 2));
 }

@@ -41,7 +41,7 @@ impl Idempotency {
         !self.held.is_empty()
     }
 
-    /// Returns when the first held request times out.
+    /// Returns when the oldest request whose rejection is being delayed times out.
     pub fn due(&self) -> Option<Timestamp> {
         self.held.values().map(|(_, began)| began.plus_ms(TIMEOUT_MS)).min()
     }
@@ -54,8 +54,9 @@ impl Idempotency {
         self.held.retain(|_, (_, began)| now.0.abs_diff(began.0) < TIMEOUT_MS);
     }
 
-    /// Decides the response to a write with this idempotency key that has failed a check. `claim`
-    /// is the number with which the host has repeated the request.
+    /// Returns the error for a write that has an idempotency key and failed a check. If an earlier
+    /// attempt may have caused the failure, the rejection is delayed until the inbox is drained.
+    /// `claim` is the `dayfly-lease` id, which the host sets when it retries a delayed request.
     pub fn reject(
         &mut self,
         node: &mut Node,
@@ -101,7 +102,8 @@ impl Idempotency {
         is_urgent
     }
 
-    /// Writes the cancellations that [`Self::merge_attempts`] has scheduled.
+    /// Writes the entries that cancel increments applied twice, as scheduled by
+    /// [`Self::merge_attempts`].
     pub fn cancel_planned(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         let keys = std::mem::take(&mut self.duplicated);
         if node.members.member_lacking(Formats::WITH_IDEMPOTENCY, turn.now).is_none() {
@@ -120,8 +122,9 @@ pub fn extend_window(node: &mut Node, once: &IdempotencyKey, turn: &mut Turn<'_>
 
 fn cancel_attempts(node: &mut Node, key: &str, turn: &mut Turn<'_>) {
     for retried in Retried::all(&node.store, key) {
-        // Write each cancellation separately, since together they may not fit in a frame. Drop the
-        // records last, so that another replica can finish if this one dies.
+        // Cancel each duplicate increment in a separate write, since together they may not fit in a
+        // frame. Drop the idempotency records last, so that another replica can finish if this one
+        // dies.
         let records = retried.settled_records(&node.store);
         for cancellation in retried.cancellations(&node.store) {
             node.correct(|write| cancellation.write(write), turn);

@@ -147,7 +147,8 @@ impl Replica {
         }
         let (from, FrameSender { record, complete, root, .. }) = (sender.name(), sender);
         if from == self.node.name {
-            // An earlier incarnation without neighbours sent this frame to its own inbox.
+            // This replica stored these writes in its own inbox before it restarted, because it had
+            // no overlay neighbour to send them to.
             if let Some(chunk) = self.node.resolve(link.chunk) {
                 self.node.make_room(&chunk, turn);
                 self.node.join(&chunk, None, turn);

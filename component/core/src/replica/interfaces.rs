@@ -113,7 +113,8 @@ impl Replica {
         self.watches.changed(&mut self.node, turn)
     }
 
-    /// Makes the next delta start from the present state.
+    /// Discards the changes made so far from the journal, so that `take_journal` returns only later
+    /// ones.
     pub fn reset_journal(&mut self) {
         self.journal.reset(&mut self.node);
     }

@@ -28,8 +28,8 @@ use crate::wire::frame::FrameBody;
 /// How long a bounded-counter decrement waits for its lease, the exclusive reservation of the
 /// amount.
 const TIMEOUT_MS: u64 = 5_000;
-/// A host retries a pending request immediately. If it has not done so within this time, an
-/// identical client request may take over the claim.
+/// A host retries a pending request immediately. If it has not done so within this time, a new
+/// client request for the same amounts may take over the pending reservation.
 const ABANDONED_MS: u64 = 900;
 const CLAIMS_MAX: usize = 1_000;
 
@@ -38,14 +38,16 @@ pub struct LeaseClaims {
     /// The requests that are waiting to reserve part of a bounded counter, by the id in their
     /// `dayfly-lease` header.
     open: BTreeMap<u64, LeaseClaim>,
-    /// Dots that include the leases of an earlier incarnation, which peers may still consider held.
+    /// Dots that may belong to bounded-counter reservations from before this replica reset itself.
+    /// Peers may still consider those reservations held.
     orphans: DotSet,
 }
 
 #[derive(Debug)]
 struct LeaseClaim {
     needs: Vec<Need>,
-    /// The dots of the lease entries: one for each need, or none before they are written.
+    /// The dots of the entries that reserve the amounts in `needs`, one for each. Empty until those
+    /// entries are written.
     leases: Vec<Dot>,
     stage: LeaseClaimStage,
     began: Timestamp,
@@ -58,8 +60,9 @@ enum LeaseClaimStage {
     /// released.
     Waiting,
     Publishing(FrameId),
-    /// The broker has confirmed the lease entries. Once the inbox is drained up to this mark, every
-    /// competing lease is either known here or belongs to a replica that has seen ours.
+    /// The broker has confirmed this request's reservation. Once the inbox is drained up to this
+    /// mark, every competing reservation is either known here or belongs to a replica that has seen
+    /// ours.
     Confirmed(BarrierMark),
 }
 
@@ -81,7 +84,7 @@ impl LeaseClaims {
         unsettled.iter().for_each(|written| self.orphans.extend(&written.dots));
     }
 
-    /// Returns when the first claim times out.
+    /// Returns when the oldest pending request for a bounded-counter reservation times out.
     pub fn due(&self) -> Option<Timestamp> {
         self.open.values().map(|claim| claim.began.plus_ms(TIMEOUT_MS)).min()
     }
@@ -103,7 +106,8 @@ impl LeaseClaims {
         if needs.is_empty() {
             return Ok(());
         }
-        // A retried increment counts twice until it is corrected, so wait for pending corrections.
+        // An increment that two replicas both applied counts twice until a corrective write cancels
+        // one copy. Wait for such writes before trusting the counter's value.
         let can_decide = node.can_decide() && corrections.is_idle();
         if can_decide {
             let is_own = |lease| self.open.values().any(|claim| claim.leases.contains(&lease));
@@ -204,7 +208,8 @@ impl LeaseClaims {
         }
     }
 
-    /// Removes the remaining lease entries of a claim and returns it to the waiting stage.
+    /// Releases the bounded-counter reservations that request `number` still holds, and returns the
+    /// request to the waiting stage.
     fn release(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
         let Some(claim) = self.open.get_mut(&number) else { return };
         claim.stage = LeaseClaimStage::Waiting;
@@ -213,8 +218,8 @@ impl LeaseClaims {
         drop_leases(node, &leases, turn);
     }
 
-    /// Removes the leases of an earlier incarnation. Called after its decrements have been
-    /// reapplied.
+    /// Releases the bounded-counter reservations from before this replica reset itself. Called
+    /// after the unconfirmed decrements from that time have been reapplied.
     pub fn release_orphans(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         if self.orphans.is_empty() {
             return;
@@ -232,7 +237,7 @@ impl LeaseClaims {
         self.open.remove(&number);
     }
 
-    /// Ends the claims that have timed out, or every claim if `all` is set.
+    /// Ends the pending reservation requests that have timed out, or all of them if `all` is set.
     pub fn end_claims(&mut self, node: &mut Node, all: bool, turn: &mut Turn<'_>) {
         let over = self.open.iter().filter(|(_, claim)| all || turn.now.0.abs_diff(claim.began.0) >= TIMEOUT_MS);
         over.map(|(number, _)| *number).collect::<Vec<_>>().into_iter().for_each(|number| self.end(node, number, turn));

@@ -36,7 +36,7 @@ pub struct Node {
     pub config: Config,
     pub name: String,
     pub incarnation: u64,
-    /// The end of the awake period, as announced to peers.
+    /// The time until which this replica has announced that it will keep running.
     pub awake_until: Timestamp,
     pub is_awake: bool,
     pub has_left: bool,
@@ -67,7 +67,8 @@ pub struct Node {
 /// Tracks saved state that still has to be joined into the store.
 #[derive(Default)]
 pub struct Loading {
-    /// The state from before a freeze beyond the retention, kept until bootstrap completes.
+    /// The store from before a freeze that outlasted the retention period and forced a new
+    /// bootstrap. Kept until that bootstrap completes.
     pub pre_freeze_store: Option<Store>,
     /// When to announce again that a checkpoint is loading. `None` if none is.
     pub announce_at: Option<Timestamp>,
@@ -134,8 +135,8 @@ impl Node {
         if config.bootstrap_ms == 0 { Repair::founder(bounds) } else { Repair::joiner(bounds) }
     }
 
-    /// Begins a new incarnation with an empty store, after a freeze beyond the retention. Returns
-    /// the writes that the broker had not confirmed.
+    /// Begins a new incarnation with an empty store, after a freeze longer than the retention
+    /// period. Returns the writes that the broker had not confirmed.
     pub fn reincarnate(&mut self, turn: &mut Turn<'_>) -> Vec<PendingWrite> {
         self.incarnation = turn.now.0.max(self.incarnation + 1);
         // Use `Store::new()`: the first changes to a `Store::default()` would be missing from

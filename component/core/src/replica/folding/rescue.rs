@@ -20,8 +20,8 @@ use crate::values::payload::{request, total};
 /// The writes that were unconfirmed when an outage began.
 #[derive(Debug, Default)]
 pub struct Rescue {
-    /// The unconfirmed increments by counter and first dot, each with the writer's previous total,
-    /// or `None` if there was none.
+    /// The unconfirmed increments, by counter and by the first dot of their write. Each maps to the
+    /// writer's total before the increment, or `None` if it had none.
     increments: BTreeMap<Cell, BTreeMap<Dot, Option<i128>>>,
     /// The idempotency key, if any, of each unconfirmed write, by first dot.
     keys: BTreeMap<Dot, Option<IdempotencyKey>>,
@@ -54,8 +54,9 @@ impl Rescue {
     /// Writes again the local entries that were dropped because peers garbage-collected their
     /// writer before the entries arrived.
     ///
-    /// If it is unknown whether a write arrived, a value is rewritten, because its late frame
-    /// removes the entries that it replaced. An increment is not, because it could count twice.
+    /// It may be unknown whether a write reached the peers in time. A value is then rewritten
+    /// anyway: the delayed original still removes the entries that it replaced, so both old and new
+    /// would be lost. An increment is not rewritten, because it could count twice.
     pub fn rewrite(&self, node: &mut Node, turn: &mut Turn<'_>) {
         let is_ready = !node.store.late_writes.dropped.is_empty() && node.can_decide() && node.repair.is_idle();
         if !is_ready || node.caught_up_at().is_none_or(|at| turn.now < at) {

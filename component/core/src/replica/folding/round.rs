@@ -46,8 +46,8 @@ impl FoldRound<'_> {
     /// comes from a clock that is far ahead.
     pub fn disagrees(self) -> bool {
         let fold_state = self.store.fold_state();
-        // Skip proposals whose cutoff lies below the writers already garbage-collected. A replica
-        // that had not received those proposals has overtaken them.
+        // Skip proposals whose cutoff garbage collection has already passed. This happens when a
+        // replica that had not received them executes a later proposal.
         let mut open = fold_state.proposals.iter().filter(|(_, it)| it.until >= fold_state.progress.until);
         open.any(|(_, it)| it.seen != self.seen_below(it.until))
             || fold_state.proposals.iter().any(|(_, it)| {
@@ -73,8 +73,8 @@ impl FoldRound<'_> {
         self.store.fold_state().proposals.iter().filter(move |(_, it)| self.now.since_ms(it.at) >= ms).cloned()
     }
 
-    /// Returns the writer rank (an age order) below which counter totals are merged into one sum,
-    /// once the proposals at least `ms` old are executed.
+    /// Returns the garbage collection cutoff that results from executing all proposals at least
+    /// `ms` old. The counter totals of writers older than the cutoff are merged into one sum.
     pub fn until(self, ms: u64) -> Rank {
         self.proposed_for(ms).map(|(_, it)| it.until).fold(self.store.fold_state().progress.until, Rank::max)
     }

@@ -12,8 +12,8 @@ pub const PROBE_MS: u32 = 2_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BarrierMark(u64);
 
-/// Schedules probes. One probe is in flight at a time, and it satisfies all marks taken before it
-/// was sent.
+/// Schedules probes, the messages that a replica sends to its own inbox. One is in flight at a
+/// time, and its return completes every wait for a drained inbox that began before it was sent.
 #[derive(Debug, Default)]
 pub struct Barrier {
     wanted: BarrierMark,
@@ -33,7 +33,8 @@ impl Barrier {
         mark <= self.passed
     }
 
-    /// Returns when to send the next probe, or `None` if no mark is waiting.
+    /// Returns when to send the next probe, or `None` if nothing is waiting for the inbox to be
+    /// drained.
     pub fn due(&self) -> Option<Timestamp> {
         (self.passed < self.wanted).then(|| self.probe.map_or(Timestamp(0), |(_, at)| at.plus_ms(PROBE_MS.into())))
     }

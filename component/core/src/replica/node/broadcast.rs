@@ -58,7 +58,7 @@ impl Node {
         self.broadcast_mode(now) == BroadcastMode::Direct
     }
 
-    /// Announces this replica's awake period and state digest to the cluster.
+    /// Announces to the cluster this replica's state digest and the time until which it will run.
     pub fn announce(&mut self, body: FrameBody, turn: &Turn<'_>) {
         match self.broadcast_mode(turn.now) {
             BroadcastMode::Direct => {

@@ -66,7 +66,8 @@ impl FormerTotals {
         for CounterChange { cell, former } in counts {
             let key = (cell.hash(), cell.clone());
             match *former {
-                // The total restarts from 0, so its history no longer applies.
+                // The writer had no total in this counter and counts from 0 again, so its
+                // remembered totals no longer apply.
                 None => drop(self.totals.remove(&key)),
                 Some((seq, _)) if seq >= self.unsent => {}
                 Some(former) => {
@@ -85,8 +86,8 @@ impl FormerTotals {
         }
     }
 
-    /// Subtracts `amount` from a counter's former totals, after the writer restarted its total
-    /// without that amount.
+    /// Subtracts `amount` from a counter's remembered former totals. Called after the writer has
+    /// subtracted that deleted amount from its current total.
     pub fn subtract(&mut self, counter: &Cell, amount: i128) {
         let totals = self.totals.iter_mut().filter(|((_, cell), _)| cell == counter).flat_map(|(_, totals)| totals);
         totals.for_each(|(_, total)| *total -= amount);

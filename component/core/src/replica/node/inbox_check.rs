@@ -63,8 +63,8 @@ enum InboxCheckState {
 #[derive(Debug)]
 struct ProbedPeer {
     heard_at: Timestamp,
-    /// Whether the peer reported that it has missed nothing. `None` until it responds, since its
-    /// digests may predate the frames in its inbox.
+    /// Whether the peer reported that it has missed no frames. `None` until it responds. Digests
+    /// that it sends before responding are ignored, since it may not have read its inbox yet.
     is_verified: Option<bool>,
 }
 
@@ -77,8 +77,9 @@ pub enum CheckStep {
 }
 
 impl InboxCheck {
-    /// Creates the check. Only the founder starts verified: a bootstrapping replica can miss frames
-    /// confirmed before it had an inbox, if its source has not read them yet.
+    /// Creates the check. Only the first replica of a new cluster starts out known to have missed
+    /// nothing. Any other replica can miss frames that were published before it had an inbox, if
+    /// the peer that it bootstraps from has not read them yet.
     pub fn new(is_founder: bool) -> Self {
         let state = if is_founder { InboxCheckState::Verified } else { InboxCheckState::Unverified };
         Self { state, received: 0, has_compared: true, is_required: false }
@@ -115,7 +116,8 @@ impl InboxCheck {
         }
     }
 
-    /// Resets the byte count once the inbox is known to have no backlog.
+    /// Resets the count of received bytes, which is used to detect a possible inbox overflow.
+    /// Called once the inbox is known to have no backlog.
     pub fn reset_count(&mut self) {
         self.received = 0;
     }

@@ -53,11 +53,11 @@ impl Node {
         clocks.note(name, ahead_ms, now);
     }
 
-    /// Returns how far the local clock is ahead of the median clock, or 0 if it is within the
-    /// allowed skew.
+    /// Returns how far the local clock is ahead of the cluster's median clock, or 0 if it is within
+    /// the allowed skew.
     ///
-    /// Only the offsets of peers that `is_trusted` accepts count. In a tie between two clocks
-    /// either may be right, and expiring late does less harm.
+    /// Only the offsets of peers that `is_trusted` accepts count. If there are two middle clocks,
+    /// the slower one is used, because expiring items late does less harm than expiring them early.
     pub fn clock_ahead_ms(&self, now: Timestamp, is_trusted: impl Fn(&str) -> bool) -> u64 {
         let off = self.clocks.off_by_more_than(self.config.skew_ms);
         let mut off: Vec<(&str, i64)> = off.filter(|(name, _)| is_trusted(name)).collect();
@@ -66,8 +66,8 @@ impl Node {
         }
         off.sort_unstable_by_key(|(_, ahead_ms)| *ahead_ms);
         let is_off = |name: &str| off.iter().any(|(known, _)| *known == name);
-        // Count measured clocks as well as awake peers, or a disconnected replica would trust a
-        // single bad sample.
+        // Count the clocks that agree with ours. A disconnected replica sees no running peers and
+        // would trust a single bad sample, so also count the peers measured earlier.
         let awake = self.members.awake_peers(&self.name, now).filter(|(name, _)| !is_off(name)).count();
         let agree = 1 + awake.max(self.clocks.len() - off.len());
         let behind = off.iter().take_while(|(_, ahead_ms)| *ahead_ms < 0).count();
@@ -153,9 +153,9 @@ impl Node {
         }
         self.members.forget(name);
         self.repair.lose_peer(name, turn.now);
-        // Do not redirect to other neighbours: they have received or will request the same writes,
-        // and frame numbers are per link. Such frames can remain even after this replica has left
-        // the overlay.
+        // Redirect the member's frames to this replica's inbox, not to other overlay neighbours:
+        // those have received or will request the same writes, and frames are numbered per link. Do
+        // so even without an overlay, since frames may remain from an earlier one.
         self.outbox.redirect(name, &self.name, turn.now);
         if let Some(overlay) = &mut self.overlay {
             overlay.lose(name);
@@ -193,8 +193,9 @@ impl Node {
         }
         let is_loading = from.root == Digest::STILL_LOADING;
         if self.loading.pre_freeze_store.is_none() {
-            // A replica that holds its state from before a long freeze does not wait for loading
-            // peers, which may be in the same situation.
+            // Make bootstrap wait for a peer that is loading saved state, unless this replica is
+            // itself holding state from before a long freeze. Two such replicas would wait for each
+            // other.
             self.repair.note_loading(name, is_loading, turn.now);
         }
         let is_comparable = match root {
@@ -209,11 +210,12 @@ impl Node {
         true
     }
 
-    /// Returns whether any member predates format 6 (TTL generations).
+    /// Returns whether any member lacks support for version 6 of the data format, which changed the
+    /// TTL rules.
     ///
-    /// During an outage, member records expire although the members may be alive. Writing a TTL in
-    /// format 6 would then split the cluster, so the last result holds until the replica has caught
-    /// up.
+    /// During an outage, member records expire although the members may be alive. An older member
+    /// could then be overlooked and be sent TTLs that it cannot decode. A `true` result from before
+    /// the outage therefore holds until the replica has caught up.
     pub fn has_older_members(&self, now: Timestamp) -> bool {
         let is_cut_off = self.outage.is_active() || self.caught_up_at().is_some_and(|at| now < at);
         (is_cut_off && self.outage.had_older_members)

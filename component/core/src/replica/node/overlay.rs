@@ -57,8 +57,9 @@ impl Node {
         }
     }
 
-    /// Sends writes to a neighbour. If `carries` is set, the confirm of the last frame acknowledges
-    /// the local write batch. Returns whether such a frame was sent.
+    /// Sends writes to a neighbour. If `carries` is set, the pending local writes are acknowledged
+    /// to their clients once the broker confirms the last frame. Returns whether a frame with that
+    /// role was sent.
     fn send_writes(&mut self, to: &str, writes: &Store, carries: bool, turn: &Turn<'_>) -> bool {
         // There are several pieces only if individual entries are large enough to fill a frame.
         let pieces = writes.walk_down(DotRange::ALL, None, self.frame_max_bytes()).map(|piece| piece.chunk);
@@ -98,7 +99,8 @@ impl Node {
         }
     }
 
-    /// Announces the tree position, awake period and digest to all neighbours immediately.
+    /// Immediately sends all neighbours this replica's position in the spanning tree, its state
+    /// digest and the time until which it will run.
     pub fn announce_to_neighbours(&mut self, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.announce_to_all(turn.now);
