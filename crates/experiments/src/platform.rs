@@ -61,8 +61,8 @@ pub enum RoutingError {
 struct PlatformSlot {
     place: usize,
     node: Option<ModelNodeId>,
-    /// Whether the slot's configured start time has passed. Until then, no replica is started or
-    /// woken in this slot.
+    /// Whether the start time of the first replica in this position has passed. Before that time,
+    /// the platform neither starts nor wakes a replica here.
     is_started: bool,
 }
 
@@ -161,7 +161,7 @@ impl PlatformModel {
         platform
     }
 
-    /// Returns the time at which each slot starts its first replica.
+    /// Returns the start time of each of the cluster's initial replicas.
     pub fn first_starts(&self) -> Vec<VirtualMicros> {
         let mut nth = vec![0u32; self.scenario.places.len()];
         let at = |slot: &PlatformSlot| {

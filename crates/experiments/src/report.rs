@@ -183,8 +183,9 @@ pub fn report(run: &mut CompletedRun, note: Option<&str>) -> anyhow::Result<Expe
         ("delivered_to_others", others),
     ];
     if run.scenario.active_overlay().is_none() {
-        // Anti-entropy traffic is recognized by being addressed to single replicas. With a gossip
-        // overlay, ordinary deltas are too, so the metric is reported only without one.
+        // This metric counts every message addressed to a single replica as anti-entropy traffic. A
+        // gossip overlay sends ordinary deltas that way too, so the metric is omitted with an
+        // overlay.
         flows.push((
             "repair_delivered",
             sum(&stats.delivered[ModelRouteKind::One as usize..=ModelRouteKind::Anyone as usize]),

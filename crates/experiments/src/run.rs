@@ -74,8 +74,8 @@ fn config(scenario: &ExperimentScenario, component_hash: &str) -> Config {
 
 struct HostScheduler {
     nodes: Vec<Option<Box<ModelNode>>>,
-    /// The time of each host's next turn, indexed by node id. Heap entries with a different time
-    /// are stale.
+    /// The virtual time at which each simulated host must next run, indexed by node id. An entry in
+    /// `heap` with a different time is stale.
     scheduled: Vec<VirtualMicros>,
     heap: BinaryHeap<Reverse<(VirtualMicros, ModelNodeId)>>,
 }
@@ -102,7 +102,7 @@ impl HostScheduler {
         }
     }
 
-    /// Removes and returns the hosts that have a turn before `end`, ordered by node id.
+    /// Removes and returns the hosts that are due to run before `end`, ordered by node id.
     #[expect(clippy::vec_box, reason = "they are large, and passed from thread to thread")]
     fn take_due(&mut self, end: VirtualMicros) -> Vec<Box<ModelNode>> {
         let mut ids = Vec::new();

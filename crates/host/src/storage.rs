@@ -177,7 +177,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// Stores parts from `journal.take` atomically, as one value.
     ///
     /// # Errors
-    /// The store fails; the value may have been stored.
+    /// Fails if the store returns an error. The value may have been stored anyway.
     pub async fn store_delta(&self, parts: Vec<BundlePart>) -> Result<(), String> {
         let (key, mut value) = (self.fresh_key("state") + DELTA_SUFFIX, Vec::new());
         bundle::encode_whole(&mut value, parts);

@@ -55,8 +55,8 @@ fn decode(bytes: &[u8]) -> Dots {
 #[derive(Default)]
 struct ModelComponent {
     dots: Dots,
-    /// The version at which each part last changed, keyed by writer and by whether the part is at
-    /// or above `cut`.
+    /// The version at which each part last changed. Each writer's dots are split into two parts at
+    /// sequence number `cut`, so the key is (writer, whether it is the upper part).
     changed: BTreeMap<(u8, bool), u64>,
     version: u64,
     cut: u32,
@@ -373,7 +373,8 @@ fn small_writers_do_not_rewrite_large_ones() {
     let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
     let part = |key: String, bytes| BundlePart { key, chunk: vec![0; bytes] };
-    // Each writer's small second part ends up in a separate value, between two full ones.
+    // Each writer has one part that fills a stored value and one small part. The small part lies
+    // between two full ones, so it is stored as a value of its own.
     let large = |writer| [part(format!("a{writer}-0"), BUNDLE_BYTES_MAX), part(format!("a{writer}-1"), 45_000)];
     let mut parts: Vec<BundlePart> = (0..20).flat_map(large).collect();
     let checkpoint = |parts: &[BundlePart]| {

@@ -154,8 +154,8 @@ fn original_owner(path: &Path) -> Option<String> {
     let owner = without_number(name);
     let is_first = match first_name(path) {
         Some(first) => without_number(&first) == owner,
-        // Older versions did not record the original name. Replica names end in a number, while the
-        // suffixes that users give to copies usually do not.
+        // Older versions did not record the directory's original name, so guess from the current
+        // one: a replica name ends in a number, whereas a user's name for a copy rarely does.
         None => owner.rsplit_once('-').is_some_and(|(_, last)| {
             last.ends_with(|last: char| last.is_ascii_digit()) && last.bytes().all(|byte| byte.is_ascii_alphanumeric())
         }),

@@ -58,7 +58,8 @@ impl LocalPlatform {
         }
     }
 
-    /// Starts a watch on the named replica, or on any. It holds a permit only during setup.
+    /// Starts a watch on the named replica, or on any if `name` is `None`. The watch counts against
+    /// the replica's concurrency limit only while it is being set up.
     pub async fn watch(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Watched, HttpServerError> {
         let permit = self.acquire_permit(name, Instant::now() + QUEUE_WAIT).await?;
         let ended = |_| HttpServerError::NoReplica("the replica stopped before accepting the request".to_owned());
@@ -75,7 +76,8 @@ impl LocalPlatform {
         if name.is_none() && self.lock().is_backlog_exceeded(ticket.number, &self.settings) {
             return Err(HttpServerError::NoReplica("all replicas are busy and the request backlog is full".to_owned()));
         }
-        // Loading stored state can take long, so fail early while the first replica is starting.
+        // The first replica may take long to load the stored state. While it is starting, shorten
+        // the wait so that the client soon gets an error that explains the delay.
         let until = self.starting_since().map_or(deadline, |since| deadline.min(since + STARTUP_NOTICE_DELAY));
         match timeout_at(until, &mut ticket.receiver).await {
             Ok(Ok(granted)) => granted,
@@ -223,8 +225,8 @@ impl LocalPlatformState {
         self.queue.remove(&number)
     }
 
-    /// Returns whether this request is still queued and the backlog exceeds its limit. Requests
-    /// that the starting replicas will absorb do not count.
+    /// Returns whether request `number` is still queued and the queue is over its limit. The limit
+    /// is raised by the number of requests that the replicas now starting will be able to accept.
     fn is_backlog_exceeded(&self, number: u64, settings: &LocalClusterSettings) -> bool {
         self.queue.len() > settings.queue_max
             && self.queue.contains_key(&number)

@@ -39,8 +39,7 @@ pub struct LocalKeeperPolicy {
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest time for which a bootstrapping replica is kept awake.
 const BOOTSTRAP_MAX: Duration = Duration::from_secs(60);
-/// Limits how many replicas are replaced at once: with a value of N, one in N of a region's
-/// replicas, rounded up.
+/// A region replaces at most `1 / RENEWED_AT_ONCE` of its replicas (rounded up) at a time.
 const RENEWED_AT_ONCE: usize = 4;
 
 /// Starts and wakes replicas, so that the database outlives each of them.
@@ -54,8 +53,8 @@ pub struct LocalKeeper {
     /// The old replicas that are deliberately left frozen, so that the platform reclaims them as
     /// idle.
     retired: BTreeSet<String>,
-    /// The fraction of a wake-up that each region has accrued, carried over to the next scheduling
-    /// pass.
+    /// For each region, the fractional part of the number of replicas that were due to be woken in
+    /// the last scheduling pass. It is added to the number for the next pass.
     due: Vec<f64>,
     last_round: Instant,
 }
@@ -143,8 +142,8 @@ impl LocalKeeper {
         let passed = std::mem::replace(&mut self.last_round, Instant::now()).elapsed();
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let pace = wanted.number as f64 / policy.wake_within.as_secs_f64();
-            // Carry over only the fraction, so that wakes do not accumulate while no replica is
-            // frozen.
+            // Wake-ups accrue at `pace` per second. Carry only the fractional part over to the next
+            // pass, so that unused wake-ups do not pile up while no replica is frozen.
             let due = (self.due[region] + passed.as_secs_f64() * pace).min(wanted.number as f64);
             self.due[region] = due.fract();
             let frozen = longest_frozen(kept().filter(|entry| entry.region == region).collect());

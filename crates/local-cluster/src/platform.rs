@@ -100,10 +100,11 @@ pub(crate) struct LocalPlatformState {
     pub(crate) last_ticket: u64,
     /// The number of replicas per region that are starting and are not in `slots` yet.
     pub(crate) starting: Vec<usize>,
-    /// The latest most-recently-used rank given to a replica after a request. Counts up from zero.
+    /// A counter that orders replicas by their last use. It is incremented after each request, and
+    /// its value becomes that replica's `ReplicaSlot::used`.
     pub(crate) uses: i64,
-    /// The latest rank given to a new replica. Counts down from zero, so that new replicas rank
-    /// below all that have served a request.
+    /// A counter that supplies `ReplicaSlot::used` for new replicas. It counts down from zero, so
+    /// that they rank below every replica that has served a request.
     pub(crate) unused: i64,
     pub(crate) names: u64,
     pub(crate) rng: Rng,
@@ -171,8 +172,8 @@ impl LocalPlatform {
         let was_complete = slot.complete;
         match report.phase {
             Phase::Awake { .. } => slot.complete = report.complete,
-            // Keep the cached flag while the replica is frozen. `remove_stopped` handles stopped
-            // replicas.
+            // Keep the value of `complete` from when the replica was last awake. Stopped replicas
+            // are handled by `remove_stopped`.
             Phase::Frozen | Phase::Ended(_) => {}
         }
         let has_changed = slot.complete != was_complete;
@@ -218,7 +219,7 @@ impl LocalPlatform {
             );
         }
         self.changed.notify_one();
-        // The freed slot may allow another replica to start.
+        // There is now one replica fewer, so the replica limit may allow another to start.
         self.dispatch();
     }
 

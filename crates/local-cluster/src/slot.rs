@@ -56,7 +56,8 @@ impl ReplicaSlot {
         matches!(self.replica.report().phase, Phase::Awake { .. })
     }
 
-    /// Returns whether the replica has finished bootstrapping, as of its last awake period.
+    /// Returns whether the replica has finished bootstrapping. For a frozen replica, this is the
+    /// last known state.
     pub fn is_complete(&self) -> bool {
         let report = self.replica.report();
         match report.phase {

@@ -86,9 +86,9 @@ impl LocalPlatform {
     /// Describes the data that would be lost if the process exited now, or returns `None` if no
     /// loss is known.
     pub async fn data_at_risk(&self) -> Option<String> {
-        // Prefer each replica's live status, since its report counts unsent writes only once
-        // shutdown has begun. Fall back to the report, since a replica that is saving does not
-        // respond to status requests.
+        // Count unsent writes by querying `/v1/status`, because a replica's `Report` includes them
+        // only once shutdown has begun. Use the `Report` if the query fails, as it does while the
+        // replica is saving.
         let statuses: BTreeMap<String, StatusMetrics> = self.statuses().await.into_iter().collect();
         let (stores, is_leaving) = (self.settings.stores(), self.lock().closed);
         let (mut unstored, mut unsent) = (0, 0);

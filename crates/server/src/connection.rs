@@ -26,7 +26,8 @@ use super::{HttpServer, HttpServerError, ReplicaBackend, ResponseSender, files};
 /// The maximum size of a request head. A 1 KiB key can take 3 KiB when percent-encoded, and a
 /// session token can list 16 writers.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
-/// The maximum size of a connection's read buffer, and of its write queue beyond one body.
+/// The maximum size of a connection's read buffer. It also limits the bytes queued for writing, not
+/// counting one response body.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of headers in a request.
 const HEADERS_MAX: usize = 64;

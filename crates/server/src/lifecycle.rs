@@ -169,8 +169,8 @@ fn log_storage_changes(replica: &str, last: &Report, now: &Report) {
         None => {}
     }
     if !is_awake(now) {
-        // Recovery is logged only when `failing` is empty. A frozen replica does not retry its
-        // save, so remove it from the set.
+        // A frozen replica does not retry its save. If it stayed in `failing`, the set would not
+        // become empty, and the recovery of the other replicas would not be logged.
         storage_log.failing.remove(replica);
     }
 }

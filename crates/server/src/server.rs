@@ -179,8 +179,8 @@ async fn route<H: ReplicaBackend>(
     };
     drop(charge);
     let respond = |mut reply: contract::Response| {
-        // Only reads can be rejected here. A write has already been applied, so its response is
-        // sent even if the buffer budget is exhausted.
+        // If the memory budget for responses is exhausted, reject a large response only if it is
+        // for a read. A write has already been applied, so its response is always sent.
         if only_reads && reply.body.len() > FREE_BYTES {
             slot.budget.check()?;
         }

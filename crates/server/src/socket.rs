@@ -86,9 +86,9 @@ impl AsyncWrite for Socket {
         true
     }
 
-    /// Flushes only if the sender thread failed to write everything. hyper flushes on every wakeup,
-    /// so an unconditional flush would write the buffered bytes here before the sender thread
-    /// could.
+    /// Flushes only if the sender thread failed to write everything. hyper calls this on every
+    /// wakeup, so always flushing would write the bytes from this thread and bypass the sender
+    /// thread.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.outgoing.is_stuck() {
             return Poll::Ready(Ok(()));

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::{HttpServerError, ServerBody};
 use crate::metrics;
 
-/// The allowed range of the awake period, in seconds.
+/// The allowed range of a wake request's `seconds`, the time for which the replica stays awake.
 const SECONDS: std::ops::RangeInclusive<f64> = 1.0..=840.0;
 /// The timeout for querying the replica's state digest.
 const STATUS_MAX: Duration = Duration::from_millis(500);
@@ -29,7 +29,7 @@ pub struct Woken {
     pub always_awake: bool,
 }
 
-/// Parses the awake period from a request body.
+/// Parses the body of a wake request, and returns how long the replica should stay awake.
 pub fn period(body: &[u8]) -> Result<Duration, HttpServerError> {
     let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
     wake::period(&parsed, SECONDS).ok_or(HttpServerError::BadWake)
@@ -49,7 +49,7 @@ pub async fn respond(woken: Woken, period: Duration) -> Result<Response<ServerBo
         Phase::Ended(_) => return Err(HttpServerError::NoReplica("the replica stopped after it was woken".to_owned())),
         Phase::Awake { until_ms } if always_awake => until_ms.max(system_now_ms() + period.as_millis() as u64),
         Phase::Awake { until_ms } => until_ms,
-        // The replica has just frozen again, so its awake period ends now.
+        // The replica has already frozen again, so report that it was awake until now.
         Phase::Frozen => system_now_ms(),
     };
     let body = WakeStatus {

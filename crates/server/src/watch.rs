@@ -58,8 +58,9 @@ async fn retry<H: ReplicaBackend>(
     let _permit = slot.wait()?;
     let is_read = is_read(&request.method, &request.path);
     if !is_read && !request.headers.iter().any(is_after) {
-        // A write that waits without a session token is a removal of entries that have not reached
-        // this replica yet. Their arrival may not trigger any watch, so poll instead.
+        // Without a session token, a write has to wait only if it removes entries that have not
+        // reached this replica yet. A watch may not notice when those entries arrive, so poll
+        // instead.
         while is_not_yet(response.status, &response.body) && Instant::now() < until && !slot.is_shutting_down() {
             sleep(WRITE_RETRY_INTERVAL).await;
             response = backend.invoke(name, request.clone()).await?;
@@ -194,8 +195,8 @@ struct ClientEventStream<H> {
     /// The id of the last event that the client received.
     last: Option<String>,
     budget: Arc<Budget>,
-    /// The body of the latest response, if it is large. The replica retains it for the watch, so it
-    /// stays charged to the buffer budget.
+    /// The body of the latest response, if it is large. The replica keeps that response in memory
+    /// while the watch runs, and this handle makes it count against the server's memory budget.
     held: Option<Bytes>,
 }
 

@@ -38,7 +38,8 @@ const RETRY_AT_ONCE: &[u8] = b"retry: 10\n\n";
 /// The host checks for pending triggers this long before the replica is due to freeze after a
 /// response.
 const TRIGGERS_AHEAD: Duration = Duration::from_millis(400);
-/// Number of completed request ids that are remembered. Lambda runs one invocation at a time.
+/// How many request ids of completed invocations are remembered. A few suffice, because Lambda runs
+/// one invocation at a time.
 const COMPLETED_IDS_MAX: usize = 64;
 /// How long before an invocation's deadline the extension stops waiting, even if the replica is not
 /// frozen yet.
@@ -310,8 +311,8 @@ impl LambdaHost {
         let Ok(Some(running)) = timeout_at(deadline, self.manager.running()).await else { return };
         if let Linger::For(_) = self.linger {
             let until = instant(self.lingers_until_ms.load(Ordering::SeqCst)).min(deadline);
-            // Check for pending triggers shortly before `until`, when the replica would freeze
-            // automatically, so that it can be kept awake to finish them.
+            // The replica freezes by itself at `until`. Check for pending triggers shortly before
+            // then, while there is still time to keep it awake to finish them.
             if !running.wait_frozen(until.checked_sub(TRIGGERS_AHEAD).unwrap_or(until)).await {
                 running.finish_triggers(deadline).await;
             }

@@ -27,7 +27,8 @@ pub const DEADLINE_MARGIN_MS: u64 = 500;
 const FREEZE_MARGIN_MS: u64 = 250;
 /// Time allowed for detaching from the broker at the end of a freeze.
 const DETACH_MAX: Duration = Duration::from_millis(FREEZE_MARGIN_MS);
-/// How long a freeze waits for a stalled broker when the freeze is delaying a response.
+/// How long to wait for an unresponsive broker before freezing the replica, when a client's
+/// response cannot be sent until then.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long pending triggers can extend an awake period: enough for one webhook call and the broker
 /// round trips around it.
@@ -234,9 +235,9 @@ impl ReplicaManager {
             running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
             match timeout_at(deadline, running.replica.invoke(request.clone())).await {
                 Ok(Ok(response)) => return Ok(response),
-                // The replica's time ran out while the request waited for a counter lease (an
-                // exclusive right to decrement a bounded counter). Do not retry: the deadline would
-                // interrupt the retry and leave its outcome unknown.
+                // The request was not applied: the replica had to freeze while the request waited
+                // for the right to decrement a bounded counter. Do not retry, because the deadline
+                // would interrupt the retry and leave its outcome unknown.
                 Ok(Err(InvokeError::NotTaken)) if now_ms() + 2 * FREEZE_MARGIN_MS >= grant.until_ms => break,
                 Ok(Err(InvokeError::NotTaken)) => {}
                 Ok(Err(InvokeError::InDoubt)) | Err(_) => return Err(ReplicaUnavailable::InDoubt),

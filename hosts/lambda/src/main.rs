@@ -33,7 +33,7 @@ use crate::lifecycle::ReplicaManager;
 use crate::platform::RuntimeApi;
 
 const API_VARIABLE: &str = "AWS_LAMBDA_RUNTIME_API";
-/// Other variables that Lambda sets and `lambda_runtime` requires.
+/// The variables besides `API_VARIABLE` that Lambda sets and `lambda_runtime` requires.
 const LAMBDA_VARIABLES: [&str; 3] =
     ["AWS_LAMBDA_FUNCTION_NAME", "AWS_LAMBDA_FUNCTION_MEMORY_SIZE", "AWS_LAMBDA_FUNCTION_VERSION"];
 /// The maximum number of WebAssembly instances: the current replica, a failed replica that has not
@@ -131,9 +131,9 @@ fn prepare() -> Result<LambdaHost, InitError> {
     }
     let environment = LambdaSettings::read(variable).map_err(bad)?;
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
-    // Warn if the function has less than four times the store size in memory, which is enough for a
-    // full store with its views. The instance's hard limit is sized for the worst case, so it is
-    // not used here.
+    // A full store with its views needs up to four times the store size, so warn if the function
+    // has less memory. The memory limit in `limits` would be too strict a threshold, because it
+    // covers the worst case.
     let memory_bytes = 4 * environment.config.store_bytes;
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());
     if let Some(given_mib) = given_mib.filter(|mib| *mib < memory_bytes >> 20) {

@@ -55,8 +55,8 @@ pub fn run(args: &PrecompileArgs) -> anyhow::Result<()> {
         TargetArchitecture::X86_64 => Target::X86_64,
         TargetArchitecture::Arm64 => Target::Arm64,
     };
-    // The limits affect only the memory layout, which is the same for every host with fewer than
-    // 16,000 replicas, so the defaults suffice.
+    // `Limits` affects the compiled code only through the memory layout. That layout is the same
+    // for any host that runs fewer than 16,000 replicas, so the defaults suffice.
     let artefact = Runtime::precompile(COMPONENT, Limits::default(), target)?;
     let write_error = |file: &str| format!("cannot write {}", args.folder.join(file).display());
     fs::create_dir_all(&args.folder).with_context(|| write_error(""))?;

@@ -22,7 +22,8 @@ pub struct ModelCost {
     pub free_requests_share: f64,
 }
 
-/// Tracks billable usage. Only platforms of kind `functions` are billed.
+/// Tracks billable usage. Only simulated serverless platforms are billed, not long-running
+/// replicas.
 #[derive(Clone, Debug)]
 pub struct Account {
     bill: LambdaBill,
@@ -58,8 +59,8 @@ impl Account {
         self.since = (now, self.used(now));
     }
 
-    /// Records an invocation. The first invocation of an awake period is billed for the time until
-    /// the freeze. Further invocations are billed only as requests.
+    /// Records an invocation. The one that wakes a replica is billed for the time until the replica
+    /// freezes. Invocations that arrive in between pay only the per-request fee.
     pub fn invoked(&mut self, id: ModelNodeId, is_first: bool, now: VirtualMicros) {
         self.next += 1;
         self.bill.begun(self.next, now.into());

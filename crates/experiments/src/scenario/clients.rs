@@ -111,8 +111,8 @@ pub enum AdvertisementSource {
 #[serde(deny_unknown_fields)]
 pub struct Campaign {
     pub advertisements: u32,
-    /// The impression limit of each advertisement, divided by the number of replicas so that it
-    /// scales with the cluster.
+    /// Impressions per replica. An advertisement's impression limit is this value times the number
+    /// of replicas.
     pub shown_per_replica: f64,
 }
 

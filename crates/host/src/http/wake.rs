@@ -12,7 +12,8 @@ pub const PATH: &str = "/v1/wake";
 /// response is open.
 pub const STREAM_TYPE: &str = "application/x-ndjson";
 
-/// Parses the requested awake period. Returns `None` if it is missing or outside the host's limits.
+/// Parses how long the replica should stay awake. Returns `None` if the duration is missing or
+/// outside the range `seconds`.
 pub fn period(body: &Value, seconds: impl RangeBounds<f64>) -> Option<Duration> {
     Duration::try_from_secs_f64(body["seconds"].as_f64().filter(|it| seconds.contains(it))?).ok()
 }
@@ -24,7 +25,7 @@ pub struct WakeStatus<'a> {
     pub replica: &'a str,
     /// Whether the replica has finished bootstrapping.
     pub complete: bool,
-    /// The end of the replica's awake period, in Unix milliseconds.
+    /// The time until which the replica stays awake, in Unix milliseconds.
     pub awake_until: Option<u64>,
     /// The duration of the bootstrap in milliseconds, if the replica is new.
     pub filled_ms: Option<u64>,

@@ -299,7 +299,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
     }
 
     /// Delivers a replica's next message, unless its body exceeds `bytes_max` or the prefetch
-    /// window is full. Messages from `anyone` and `combiner` take priority over the inbox.
+    /// window is full. The two queues that all replicas share take priority over the replica's own
+    /// inbox.
     pub fn take(&mut self, name: &N, bytes_max: usize, now: Duration) -> Option<MemoryDelivery<B>> {
         loop {
             let inbox = self.inboxes.get_mut(name)?;

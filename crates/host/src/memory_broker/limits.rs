@@ -35,8 +35,8 @@ impl Default for MemoryBrokerLimits {
             anyone_bytes: anyone_bytes as usize,
             combiner_bytes: combiner_bytes as usize,
             anyone_prefetch: ANYONE_PREFETCH.into(),
-            // Larger than the AMQP prefetch, since messages occupy this process's memory whether or
-            // not they have been delivered.
+            // Larger than the prefetch used with RabbitMQ. Here a low limit would save no memory,
+            // because undelivered messages are held in the same process.
             prefetch: 4_096,
             log_bytes: 0,
         }

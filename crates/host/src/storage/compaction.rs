@@ -39,8 +39,9 @@ impl Tuning {
     /// Thresholds for object stores, where size is unlimited but each request is billed.
     pub const OBJECT_STORE: Self = Self { waste_max: |live| live / 2 + SMALL_BYTES_MIN, blob_bytes_max: None };
 
-    /// Thresholds for stores with a value size limit. Spin instances start often and each reads all
-    /// values, so a state that is cheap to rewrite is kept almost free of outdated data.
+    /// Thresholds for stores that limit the size of a value, such as Spin's. Spin instances start
+    /// often and read all values each time, so a small state is rewritten as soon as a little of
+    /// the stored data is outdated.
     pub const KEY_VALUE: Self = Self {
         waste_max: |live| if live <= BUNDLE_BYTES_MAX / 2 { live / 32 } else { live + (1 << 20) },
         blob_bytes_max: Some(BUNDLE_BYTES_MAX),
@@ -73,8 +74,8 @@ pub struct LiveState<'a> {
 pub struct Compaction<K> {
     /// The parts to store again from the replica's state, which drops outdated entries.
     pub rewrite: Rewrite,
-    /// The blobs (key and size) to replace by their concatenation, if that is much cheaper than
-    /// `rewrite`. Only stores without a size limit can use this.
+    /// The key and size of each blob to concatenate into one, set if that is much cheaper than
+    /// `rewrite`. Only possible in stores without a size limit.
     pub concatenate: Option<Vec<(K, usize)>>,
 }
 
@@ -126,9 +127,9 @@ impl<K: Clone + Ord> Compaction<K> {
 }
 
 impl Rewrite {
-    /// Selects the parts to store: those of the writers being rewritten, plus all unsaved parts.
-    /// Without the unsaved parts, a rewritten part could drop an overwritten entry whose
-    /// replacement is not stored anywhere yet.
+    /// Selects the parts to store: those of the writers being rewritten, plus all unsaved parts. A
+    /// rewritten part omits overwritten entries, and the entries that replaced them may be in an
+    /// unsaved part. Leaving that part out would lose both the old and the new value.
     pub fn select(
         &self,
         mut parts: Vec<BundlePart>,
@@ -139,8 +140,9 @@ impl Rewrite {
         parts
     }
 
-    /// Returns the blobs that may be deleted once the selected parts are stored. They must have
-    /// been loaded before those parts were taken from the state.
+    /// Returns the keys of the blobs that may be deleted once the parts from `select` are stored.
+    /// The caller must have merged `blobs` into its state before it took those parts from the
+    /// state.
     pub fn replaces<K>(&self, blobs: Vec<Blob<'_, K>>) -> impl Iterator<Item = K> {
         blobs
             .into_iter()

@@ -77,8 +77,9 @@ impl NodeShutdown<'_> {
     /// Returns a message that describes which writes are lost if the process exits immediately.
     pub async fn interrupted_message(&self) -> String {
         let mut report = self.replica.report();
-        // The report counts unsent writes only once shutdown has begun, so prefer the live status.
-        // That request can time out while the replica is saving.
+        // `report` counts unsent writes only once shutdown has begun, so query `/v1/status` for the
+        // current count. If the query times out because the replica is saving, keep the count from
+        // `report`.
         if let Some(status) = metrics::status_within(self.replica, STATUS_MAX).await {
             report.unsent_writes = status.unsettled as usize;
         }

@@ -244,7 +244,8 @@ fn success_requires_complete_replica_with_all_writes() {
         assert!(!output.stderr.contains("resume with"), "{output:?}");
         assert_eq!(output.json()["complete"], json!(false));
     }
-    // A bootstrapping replica cannot confirm that the cluster has all writes.
+    // The load must also end with an error if the replica is still bootstrapping, because such a
+    // replica cannot confirm that the cluster has all writes.
     let cluster = MockCluster::start();
     cluster.state().incomplete = true;
     let output = run_with_input(&cluster.url(), &["load", "-", "--retry", "0.3"], &increments(30));
@@ -353,8 +354,8 @@ fn in_doubt_increments_stop_load_with_resume_hint() {
         );
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(applied)), "{fault:?}");
         assert_eq!(output.json()["in_doubt"], json!([[11, 20]]));
-        // Follow the message's advice: resume at the line that matches whether the batch was
-        // applied.
+        // Resume as the error message advises: at line 21 if the second batch was applied, and at
+        // line 11 if it was not.
         let from = if applied == 20 { "21" } else { "11" };
         run(&cluster.url(), &["load", file.path(), "--from-line", from]).assert_exit(0, &[]);
         assert_eq!(cluster.value("gcounter", "n"), Some(json!(30)), "{fault:?}");

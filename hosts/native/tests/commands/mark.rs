@@ -82,7 +82,8 @@ fn lost_batch_is_resent_after_settle_time() {
         assert_in_doubt_counts(&output, 0, 3);
         assert_eq!(counter_and_mark(&cluster), expected_state(30, 30), "{fault:?}");
         assert_eq!(cluster.batches().len(), 6, "{fault:?}");
-        // The loader waits for the 300 ms settle time once at the start and once per lost batch.
+        // The loader waits 300 ms (`--settle`) for writes in flight to arrive: once at the start,
+        // and once for each of the three lost batches.
         assert!(begun.elapsed() >= Duration::from_millis(4 * 300), "{fault:?}: {:?}", begun.elapsed());
         assert_eq!(output.json()["in_doubt"], json!([]));
     }

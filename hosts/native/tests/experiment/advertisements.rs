@@ -27,7 +27,8 @@ fn triggers_withdraw_every_advertisement_at_its_bound() {
     let shown = shown(&report);
     // Without the triggers, clients would show each advertisement 800 times.
     assert!(shown.iter().all(|shown| (WANTED..2 * WANTED).contains(shown)), "{shown:?}");
-    // The two advertisements without a contract remain in the set, but the view filters them out.
+    // The view lists only advertisements that have a contract, so it ends up empty even though two
+    // without a contract remain in the underlying set.
     assert_eq!(report["figures"]["advertisements_left"], 0.0);
     assert!(report["figures"]["overcount"].as_f64() > Some(0.0), "the clients are too slow to compete: {shown:?}");
 }

@@ -195,8 +195,8 @@ fn overlay_run_is_compared_with_published_results() {
     let report = run("1");
     assert_eq!(report, run("3"));
     assert_eq!(report["scenario"]["title"], "GSet (ICDE 2019), over the mesh");
-    // Each of the 15 replicas has ten events, which reach the 14 others exactly once and without a
-    // broadcast.
+    // Each of the 15 replicas adds ten elements. Each element must be sent to each of the 14 other
+    // replicas exactly once, in messages between neighbours instead of broadcasts.
     assert_eq!(report["figures"]["published_elements"], 15.0 * 10.0 * 14.0);
     assert_eq!(report["figures"]["replicas_roots"], 1.0);
     assert_eq!(report["ways"]["everyone"]["published"]["messages"], 0);

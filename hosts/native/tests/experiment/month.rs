@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use super::{file, report, run_experiment, stdout_of};
 
-/// Size metrics, each with the hour by which it must have levelled off. The numbers of writer ids
-/// and checkpoint parts take longer, because a dead writer is kept until a later total of its
-/// counters has been folded (garbage collected).
+/// Size metrics, each with the simulated hour by which it must stop growing. `writers` and `parts`
+/// take longer: garbage collection replaces dead writers' counter totals with a sum, and their ids
+/// are dropped only after a later collection.
 const SIZES: [(&str, &str); 7] = [
     ("store_bytes", "6"),
     ("entries", "6"),

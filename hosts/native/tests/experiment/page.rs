@@ -138,7 +138,7 @@ fn html_report_is_self_contained_and_deterministic() {
         "dayfly 0.",
         "seed = 7",
         "combine_ms = 1000",
-        // Samples from the complete table of figures.
+        // Two of the names in the page's table of all metrics.
         "replica_context_writers_max",
         "broker.acknowledged",
     ]);

@@ -25,7 +25,8 @@ fn wake_invocations_are_signed_and_overlap() {
     });
     let row = &status["targets"][0];
     assert_eq!((&row["wanted"], &row["failed"], &status["held"]), (&json!(2), &json!(0), &json!(true)), "{status}");
-    // Two 0.5 GB replicas use one GB-second per second, plus some more while awake periods overlap.
+    // Two 0.5 GB replicas use one GB-second per second. Usage is somewhat higher, because each
+    // invocation starts before the one that it replaces has ended.
     let (second, gb_s) = (status["second"].as_f64().expect("a number"), row["gb_s"].as_f64().expect("a number"));
     assert!(gb_s >= second && gb_s <= 2.0 * (second + 1.0), "{status}");
     let month = status["total"]["month_usd"].as_f64().expect("a number");
@@ -58,8 +59,8 @@ fn wake_invocations_are_signed_and_overlap() {
 #[test]
 fn throttling_causes_backoff_and_is_reported() {
     let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::ZERO));
-    // With a concurrency limit of one, a successor cannot start while its predecessor is still
-    // awake.
+    // `dayfly keep` invokes the next replica while the previous one is still running. A concurrency
+    // limit of one makes the mock throttle that invocation.
     api.with(|api| api.concurrency = 1);
     let args = [&format!("{TARGET}=1"), "--endpoint-url", &api.url(), "--seconds", "5", "--overlap", "2.5"];
     let mut keeper = KeeperProcess::start(&args, &KEYS);
@@ -88,8 +89,8 @@ fn throttling_causes_backoff_and_is_reported() {
 fn retry_after_header_is_respected() {
     let api = InvokeApi::start(MockFunctionBehaviour::Wakes(Duration::ZERO));
     api.with(|api| (api.concurrency, api.retry_after) = (0, Some(3)));
-    // Keep only one replica awake. With several, an invocation started alongside the throttled one
-    // could arrive after the limit is raised.
+    // Have `dayfly keep` maintain only one replica. With several, it would send invocations in
+    // parallel, and one of them could arrive just after the test raises the concurrency limit.
     let mut keeper = KeeperProcess::start(&[&format!("{TARGET}=1"), "--endpoint-url", &api.url()], &KEYS);
     let failed = keeper.wait_for_event("it is throttled", is_event("failed"));
     assert!((2_900..=3_000).contains(&failed["retry_ms"].as_u64().expect("a number")), "{failed}");

@@ -19,7 +19,8 @@ fn custom_prices_are_used() {
     let args = ["lambda:f@r=1", "--price-gb-s", "1", "--price-requests", "0", "--memory-mb", "1024", "--json"];
     let schedule: serde_json::Value = serde_json::from_str(&dry_run(&args)).expect("JSON");
     assert_eq!(schedule["total"]["month_usd"], schedule["total"]["month_gb_s"]);
-    // One GB is awake at all times. With the overlap, 30 s are billed for every 28 s.
+    // One 1 GB replica runs at all times. A 30 s invocation starts every 28 s, so the billed time
+    // is 30/28 of the elapsed time.
     let day_usd = schedule["total"]["day_usd"].as_f64().expect("a number");
     assert!((day_usd - 86_400.0 * 30.0 / 28.0).abs() < 1.0, "{day_usd}");
 }

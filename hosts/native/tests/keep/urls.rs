@@ -148,7 +148,8 @@ fn wake_responds_after_bootstrap() {
         response["awake_until"].as_u64().expect("a time").saturating_sub(now.as_millis() as u64)
     };
     assert!(left_ms(&first) > 30_000 && left_ms(&second) <= 60_000, "{first} {second}");
-    // At `--max-replicas`, a wake request extends the replica whose awake period ends first.
+    // `--max-replicas` is reached, so no new replica starts. The wake request goes to the replica
+    // that is due to freeze first.
     assert_eq!(up.json("POST", "/v1/wake", r#"{"seconds":60}"#)["replica"], first["replica"]);
     let named = format!("/replicas/{}/v1/wake", second["replica"].as_str().expect("a name"));
     assert_eq!(up.json("POST", &named, r#"{"seconds":5}"#)["replica"], second["replica"]);

@@ -9,8 +9,8 @@ use super::{Cleanup, VISITS, node_via_proxy};
 
 /// Maximum number of requests in progress at the node (`--queue`).
 const QUEUE_SLOTS: usize = 8;
-/// Maximum number of open connections. The test opens more than this in total, so leaked slots
-/// would exhaust it.
+/// The node's limit on open connections. The test opens more than this in total, so it would hit
+/// the limit if closed connections kept counting.
 const CONNECTIONS: usize = 32;
 /// Upper bound on logged request durations. A write that kept waiting for the broker would take 10
 /// s.
@@ -43,8 +43,8 @@ fn disconnected_clients_release_their_slots() {
             let mut clients: Vec<_> = (0..QUEUE_SLOTS).map(|_| begin()).collect();
             if sent == request.len() {
                 let is_full = || {
-                    // The polling read also needs a slot and may have caused a write to be
-                    // rejected, so add another write.
+                    // The read below also counts against the node's request limit, so an earlier
+                    // poll may have displaced one of the writes. Start another write on each poll.
                     if clients.len() + 1 == CONNECTIONS {
                         clients.clear();
                     }

@@ -157,8 +157,8 @@ fn unwritable_directory_prevents_startup() {
     let stderr = run_expecting_failure(up(unprivileged_command(&directory), &data));
     assert!(stderr.contains(&data) && stderr.contains("Permission denied"), "{stderr}");
     set_mode(Path::new(&data), 0o777);
-    // Simulate a full disk with a file size limit of zero. Every write fails, although with a
-    // different error.
+    // Simulate a full disk with a file size limit of zero. Every write then fails, though with
+    // "File too large" instead of "No space left on device".
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -f 0; exec \"$0\" \"$@\"", env!("CARGO_BIN_EXE_dayfly")]);
     let stderr = run_expecting_failure(up(limited, &data));

@@ -243,7 +243,8 @@ fn data_outlives_ephemeral_replicas() {
 fn living_initial_replicas(cluster: &UpTestCluster) -> BTreeSet<String> {
     let members = cluster.members();
     let is_alive = |name: &String| cluster.get(&format!("/replicas/{name}/v1/status")).status == 200;
-    // Query only the replicas numbered below 5, because a request wakes its replica.
+    // Query only the initial replicas (numbers 1 to 4). A request wakes its replica, and the newer
+    // ones must be left undisturbed.
     members
         .into_iter()
         .filter(|name| name.rsplit('-').next().is_some_and(|n| n.len() == 1 && n < "5"))

@@ -14,8 +14,8 @@ pub struct BrokerConnection {
     /// The socket's write half. `None` while a writer task holds it.
     pub writer: Option<StreamWriter<u8>>,
     pub is_ready: bool,
-    /// Number of consumers on the `anyone` queue at connection time, which are the peers that can
-    /// serve a bootstrap.
+    /// The number of peers that could supply a copy of the database when this connection was
+    /// opened. It is the consumer count of the shared request queue (`anyone`).
     pub bootstrap_peers: u32,
 }
 

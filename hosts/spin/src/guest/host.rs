@@ -55,7 +55,8 @@ pub struct HostState {
     pub in_exclusive_task: bool,
     /// Whether a task is writing a checkpoint.
     pub is_checkpointing: bool,
-    /// Number of requests in progress, including wake streams.
+    /// Number of requests in progress, including `/v1/wake` requests whose response is still
+    /// streaming.
     pub active_requests: usize,
     /// Unix time in milliseconds at which the most recent request finished.
     pub idle_since_ms: u64,
@@ -208,9 +209,9 @@ impl SpinHost {
         }
     }
 
-    /// Publishes pending writes that no request is waiting for, before a response reveals them.
-    /// Otherwise running peers, which do not read the key-value store, could miss the writes if
-    /// Spin drops this instance before the batch is sent.
+    /// Publishes the pending writes that no request is waiting for, before a response exposes their
+    /// data. Spin may drop this instance right after that response, and running peers would then
+    /// miss the writes, because they do not read the key-value store.
     fn send_unawaited_writes(&self) {
         let is_needed =
             Some(self.state.borrow()).is_some_and(|it| !it.backlog.is_empty() && !it.writes.is_batch_open());

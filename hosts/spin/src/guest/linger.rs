@@ -70,8 +70,8 @@ pub async fn handle_wake(host: &Rc<SpinHost>, request: &api::Request) -> WakeRes
     if let Err(rejection) = host.ensure_awake().await {
         return WakeResponse::Rejected(rejection);
     }
-    // Announce to peers once that the replica is awake for the whole requested period, instead of
-    // renewing a short announcement every few seconds.
+    // A replica normally promises its peers to stay awake for a few seconds, and keeps renewing
+    // that promise. Send a single promise that covers the whole requested period instead.
     if host.state.borrow().driver.awake_until_ms().is_none_or(|awake_until_ms| awake_until_ms < until_ms) {
         host.state.borrow_mut().driver.wake(Some(until_ms + AWAKE_PERIOD_MS / 2), now());
         host.run_tasks();

@@ -12,8 +12,8 @@ use super::bindings::dayfly::replica::types::Frame;
 use super::clock::now;
 use super::writes::FrameProgress;
 
-/// Length of the awake period that a replica announces, in milliseconds. A graceful shutdown ends
-/// it early.
+/// How long a replica promises its peers to keep running, in milliseconds. A graceful shutdown may
+/// stop it earlier.
 pub const AWAKE_PERIOD_MS: u64 = 10_000;
 /// How long a shutdown waits for the broker to confirm messages that carry no writes. The same
 /// timeout then applies to closing the connection.

@@ -147,9 +147,9 @@ impl SpinHost {
             log_line(&format!("skipped the stored value {key}, which is corrupt"));
         }
         self.load_chunks(&loaded.parts);
-        // Record the version after which the next checkpoint must store changes. A running replica
-        // may already have changes that no checkpoint contains, so it uses version 0 to store
-        // everything.
+        // Set the version from which the next checkpoint stores changes. A replica that is already
+        // running may have changes that no checkpoint contains, so use version 0, which makes the
+        // next checkpoint store everything.
         let is_started = self.state.borrow().is_started;
         replica.checkpoints.note_version(if is_started { 0 } else { checkpoint::save(u64::MAX).version });
         self.load_chunks(&loaded.deltas);
@@ -182,8 +182,8 @@ impl SpinHost {
     /// Reloads the state from the key-value store. This is needed after a pause longer than the
     /// `retention` setting, which makes the component drop its state.
     pub async fn load(&self) {
-        // Store the pending changes first: the component has dropped them, so it can only get them
-        // back by loading them. A failure can be ignored, because it is logged and the clients that
+        // Store the queued changes first. The component has dropped its state, so it can get them
+        // back only from the store. A failure can be ignored: it is logged, and the clients that
         // made the changes have received an error.
         let _ = self.store_backlog().await;
         let replica = self.replica();
@@ -212,13 +212,15 @@ impl SpinHost {
 
     async fn join_stored(&self) -> Result<(), String> {
         let replica = self.replica();
-        // Load through a separate handle, so that this instance's next checkpoint does not replace
-        // the values of instances that are still running.
+        // A checkpoint may delete the values that its handle has loaded. Load through a separate
+        // handle, so that this instance does not delete the values of instances that are still
+        // running.
         let loaded =
             KeyValueCheckpoints::new(SpinValues::open().await?, &replica.settings.shared.cluster, &replica.name)
                 .load()
                 .await?;
-        // Ignore chunks that the component rejects, since every instance logs them when it starts.
+        // Silently skip chunks that the component rejects. Every instance already logs such chunks
+        // when it starts.
         let chunks = loaded.parts.iter().chain(&loaded.deltas);
         chunks.filter_map(|(_, chunk)| checkpoint::load(chunk).ok()).for_each(|effects| self.apply_effects(effects));
         self.apply_effects(checkpoint::replay(&loaded.writes, false));
@@ -287,8 +289,9 @@ async fn read_settings() -> Result<SpinSettings, String> {
 fn config(replica: &ReplicaInfo, bootstrap_peers: Option<u32>) -> Config {
     let settings = &replica.settings;
     let bootstrap_ms = match bootstrap_peers {
-        // No peer can serve a bootstrap, so do not wait. With a broker log, use a 1 ms timeout
-        // instead of 0, because the log is only replayed after a bootstrap request.
+        // No peer can supply the database, so do not wait for one. If the broker log is enabled,
+        // use a 1 ms timeout: 0 would skip the bootstrap request, and with it the replay of the
+        // log.
         Some(0) => u32::from(settings.shared.log_bytes > 0),
         Some(_) | None => BOOTSTRAP_MS,
     };
