@@ -10,7 +10,8 @@ use dayfly_core::time::Timestamp;
 use crate::broker::VirtualBrokerMessage;
 use crate::instance::SimInstance;
 
-/// The default awake period of an actor, in milliseconds. It is renewed when half has passed.
+/// The default time for which a replica announces that it will run, in milliseconds. It is extended
+/// when half has passed.
 pub const AWAKE_PERIOD_MS: u64 = 3_600_000;
 
 /// The lifecycle phase of an actor.
@@ -40,25 +41,25 @@ pub struct Actor {
     pub phase: ActorPhase,
     /// The offset of the replica's clock from the true time, in milliseconds. Positive is ahead.
     pub clock_ms: i64,
-    /// The announced awake period in milliseconds. `None` means [`AWAKE_PERIOD_MS`], renewed
-    /// automatically.
+    /// The time for which the replica announces that it will run, in milliseconds. `None` means
+    /// [`AWAKE_PERIOD_MS`], extended automatically.
     pub awake_period_ms: Option<u64>,
     /// The replica instance under test.
     pub(crate) instance: Box<dyn SimInstance>,
-    /// The time at which the awake period is next renewed.
+    /// The time of the next `wake` call, which extends the replica's announced running time.
     pub(crate) renew: Timestamp,
     /// The time of the tick that the replica requested, by the replica's clock.
     pub(crate) next_tick: Option<Timestamp>,
     /// The time of the replica's latest tick.
     pub(crate) ticked: Option<Timestamp>,
-    /// Whether the replica consumes the `anyone` queue.
+    /// Whether the replica consumes the shared queue whose messages go to any one replica.
     pub(crate) serves_anyone: bool,
     /// Whether the replica last reported that it has no pending work.
     pub(crate) quiet: bool,
     /// The number of frames passed to `receive` since the start.
     pub(crate) received: u64,
-    /// Unacknowledged messages from the `combiner` queue (deltas to merge into one broadcast), each
-    /// with its value of `received`.
+    /// Deltas that the replica took from the `combiner` queue for merging and has not acknowledged
+    /// yet. Each is paired with the value of the `received` counter at its delivery.
     pub(crate) unacknowledged: VecDeque<(u64, VirtualBrokerMessage)>,
     /// The ids of all frames that the replica has emitted.
     pub(crate) ids: BTreeSet<FrameId>,

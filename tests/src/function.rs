@@ -235,8 +235,8 @@ impl SimulatedFunction {
     /// Waits until the simulator has frozen the function's process.
     pub fn await_frozen(&self) -> Result<()> {
         // The simulator reports a freeze just before it stops the process, so check the process
-        // state too. If it misses the extension's poll for the next event, it freezes the function
-        // only at the invocation timeout.
+        // state too. Wait longer than the invocation timeout: if the simulator misses the Lambda
+        // extension's poll for the next event, it freezes the process only at that timeout.
         let until = Instant::now() + INVOCATION_TIMEOUT + TIMEOUT;
         while !(self.is_frozen() && self.is_stopped()?) {
             ensure!(!self.has_exited()?, "the function exited");

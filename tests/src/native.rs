@@ -338,9 +338,10 @@ impl TestBackend for NativeStage {
         let until = Instant::now() + Duration::from_millis(within_ms);
         loop {
             let groups = self.groups();
-            // An inbox may hold a leave message, which the state digests would not reveal. Check
-            // the inboxes first: a replica processes dequeued frames before it responds to the
-            // status request.
+            // Equal state digests are not enough, since an inbox may still hold a peer's leave
+            // message. Check that the inboxes are empty before requesting the statuses. A replica
+            // processes dequeued frames before it responds, so its status then reflects all of
+            // them.
             let drained = |entry: &NativeScenarioReplica| {
                 !entry.awake || self.gates.get(&entry.cluster).is_none_or(|gate| gate.is_drained(&entry.name))
             };

@@ -18,11 +18,12 @@ use serde_json::Value;
 use crate::host_settings::{HostSettingPair, host_settings};
 use crate::native::too_slow;
 
-/// Time added to a scenario's convergence timeout, since functions must be woken and frozen.
+/// Time added to a scenario's convergence timeout, since serverless replicas must be invoked and
+/// then frozen again.
 const EXTRA_SETTLE_TIME: Duration = Duration::from_secs(60);
-/// How long each function is woken for, per round, while waiting for convergence.
+/// How long each serverless replica is kept running per convergence check, in seconds.
 const WAKE_SECONDS: f64 = 1.0;
-/// How long the existing functions are woken for when a new one starts.
+/// How long the existing serverless replicas are kept running when a new one starts, in seconds.
 const OVERLAP_SECONDS: f64 = 2.0;
 
 /// A serverless execution environment that hosts a replica.
@@ -149,8 +150,8 @@ impl FunctionStage {
     fn start(&mut self, start: &StartReplica) -> Result<()> {
         let mut settings = host_settings(&self.defaults, &start.config).map_err(|reason| anyhow!(reason))?;
         settings.extend([("region", start.region.clone()), ("zone", start.zone.clone())]);
-        // Wake the other functions, as `dayfly keep` would, because a new replica that finds no
-        // awake peer assumes that it is the first in the cluster.
+        // Invoke the other replicas so that they are running, because a new replica that finds no
+        // running peer assumes that it is the first in the cluster.
         for replica in self.replicas.iter().filter(|replica| !replica.is_frozen) {
             if let Some(other) = &replica.function {
                 other.begin_wake(OVERLAP_SECONDS)?;
@@ -224,8 +225,9 @@ impl TestBackend for FunctionStage {
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
         let until = Instant::now() + Duration::from_millis(within_ms) + EXTRA_SETTLE_TIME;
         loop {
-            // Each function reports its state digest after it has drained its inbox. Frames that it
-            // sent before its last freeze have reached the broker.
+            // Comparing digests is enough: each serverless replica drains its inbox before it
+            // reports its digest, and the frames that it sent before its last freeze have already
+            // reached the broker.
             let responses = self.wake_all()?;
             if responses.iter().all(|response| response["complete"] == true && response["root"] == responses[0]["root"])
             {

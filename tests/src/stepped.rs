@@ -164,8 +164,8 @@ impl SteppedStage {
         self.world.fail_outstanding(id)
     }
 
-    /// Ends an actor's awake period, after waiting briefly for the publish outcomes of its last
-    /// frames.
+    /// Suspends an actor, waits briefly for the broker to confirm or reject its last frames, and
+    /// then moves it to `phase`.
     fn end_awake_period(&mut self, id: ActorId, phase: ActorPhase) -> Result<()> {
         self.world.deactivate(id, ActorPhase::Suspending);
         let until = self.world.now.plus_ms(DRAIN_MS);
@@ -449,7 +449,8 @@ pub fn configure(
     }
     take!(host, component_hash, frame_bytes, retention_ms, skew_ms, burst_ms, repair_bytes, store_bytes);
     take!(combine_above, combine_ms, log_bytes);
-    // A founder skips bootstrapping, unless its start step sets `bootstrap_ms` explicitly.
+    // The cluster's first replica skips bootstrapping, unless its start step sets `bootstrap_ms`
+    // explicitly.
     if let Some(value) = overrides.bootstrap_ms.or(defaults.bootstrap_ms.filter(|_| !founder)) {
         config.bootstrap_ms = value;
     }

@@ -114,8 +114,8 @@ impl VirtualCluster {
         let actor = &mut self.actors[id.0];
         let response = actor.instance.invoke(now, request)?;
         if let Some(after) = response.after {
-            // The response may wait for a frame that was emitted earlier, if the write depends on
-            // its contents.
+            // A response can wait for a frame that the replica emitted earlier. Record the frame as
+            // pending only if it has not been emitted yet.
             if !actor.ids.contains(&after) {
                 actor.awaited.insert(after);
             }
@@ -182,7 +182,7 @@ impl VirtualCluster {
         Ok(())
     }
 
-    /// Starts or renews an actor's awake period, during which it receives frames and ticks.
+    /// Starts or extends the period during which an actor runs, receiving frames and ticks.
     pub fn wake(&mut self, id: ActorId, awake_period_ms: Option<u64>) -> Result<Effects> {
         let now = self.now;
         let actor = &mut self.actors[id.0];
@@ -192,8 +192,8 @@ impl VirtualCluster {
         self.broker.expire(now);
         let actor = &self.actors[id.0];
         self.broker.declare(&actor.config.cluster, &actor.name, actor.inbox_bytes, actor.config.retention_ms);
-        // Redeliver the messages that had no consumer, since this actor can act as combiner, the
-        // replica that consumes all deltas and broadcasts them merged.
+        // Retry delivering the messages that had no consumer, since this replica may now consume
+        // them.
         self.wake_waiting();
         self.call(id, |instance, now| instance.wake(now, now.plus_ms(awake_period_ms.unwrap_or(AWAKE_PERIOD_MS))))
     }
@@ -411,7 +411,8 @@ impl VirtualCluster {
         Ok(any)
     }
 
-    /// Returns the true time of an actor's next timer: a tick or the renewal of its awake period.
+    /// Returns the simulation time of an actor's next timer: a tick, or the `wake` call that keeps
+    /// it running.
     fn due(&self, actor: &Actor) -> Option<Timestamp> {
         if actor.phase != ActorPhase::Awake {
             return None;

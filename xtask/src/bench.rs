@@ -58,8 +58,8 @@ pub struct BenchArgs {
 }
 
 impl BenchArgs {
-    /// Returns whether the filter selects `bench`. Case names start with their benchmark's name,
-    /// except for `operations`, which takes all other filters.
+    /// Returns whether the filter selects `bench`. A filter selects the benchmark whose name it
+    /// starts with, or `operations` if there is none.
     fn selects(&self, bench: &str) -> bool {
         if self.json && bench == OPERATIONS {
             return false;

@@ -21,8 +21,8 @@ use crate::workspace::Workspace;
 const BINARY_TIMEOUT: Duration = Duration::from_secs(1_500);
 /// The slowest test binaries. They start first, so that none is left running alone at the end.
 const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
-/// This test binary runs last, when the machine is nearly idle. Under the load of the conformance
-/// suite, its broker can take longer to start than the test's retention.
+/// This test binary runs last, when the machine is nearly idle. While the conformance suite loads
+/// the machine, a broker start can take longer than this test's replicas wait for a silent peer.
 const LAST: &str = "mixed";
 /// CPU-bound test binaries that need no broker. They run separately, because they would make broker
 /// tests miss their deadlines.
@@ -110,9 +110,9 @@ fn require_checks(messages: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs test binaries concurrently, one at a time per lane, and prints each binary's output when it
-/// exits. `common` and `lanes` only supply environment variables. The error lists the binaries that
-/// failed.
+/// Runs test binaries concurrently, and prints each binary's output when it exits. Each element of
+/// `lanes` is a worker that runs one binary at a time. The commands in `common` and `lanes` only
+/// supply environment variables. The error lists the binaries that failed.
 pub fn run_all(
     workspace: &Workspace,
     programs: Vec<TestBinary>,

@@ -36,7 +36,8 @@ impl EarlierBuild {
     /// Builds the component of a commit, unless it is already cached.
     pub fn build(workspace: &Workspace, toolchain: &Toolchain, revision: &str) -> Result<Self> {
         let path_of = |commit: &str| workspace.target.join("earlier").join(commit).join("dayfly-replica.wasm");
-        // A cached component that is named by its full hash needs no git history.
+        // If `revision` is a full hash whose component is cached, skip resolving it, so that no git
+        // history is needed.
         let commit = if path_of(revision).exists() { revision.to_owned() } else { resolve(workspace, revision)? };
         let path = path_of(&commit);
         if !path.exists() {

@@ -16,7 +16,7 @@ use dayfly_simulation::types::KeyAction;
 use crate::{cluster, converge, join, operate, status, value};
 
 const LOG_BYTES: u64 = 16 << 20;
-/// Interval at which an idle replica announces a new awake period.
+/// Interval at which an idle replica announces how much longer it will run.
 const HEARTBEAT_MS: u64 = 30_000;
 
 fn logging() -> SimPlan {
@@ -45,8 +45,8 @@ fn snapshot_frames(cluster: &SimCluster<'_>) -> usize {
     cluster.published.iter().flatten().filter(|published| published.route == Route::Log).count()
 }
 
-/// Pads the broker log so that a snapshot is due, and writes `element`, whose frame announces the
-/// new log size.
+/// Pads the broker log until it is large enough to need a snapshot. Then writes `element`, so that
+/// a frame announces the new log size.
 fn trigger_snapshot(cluster: &mut SimCluster<'_>, id: SimNodeId, element: u64) {
     cluster.pad_log();
     add(cluster, id, element..element + 1);
@@ -149,7 +149,7 @@ fn heartbeats_do_not_evict_the_database_from_the_log() {
     converge(&mut cluster);
     add(&mut cluster, ids[0], 0..20);
     let mut elapsed_ms = 0;
-    // Extend each awake period halfway through, as hosts do.
+    // Extend the replica's announced running time whenever half of it has passed, as real hosts do.
     while !cluster.broker.log.is_trimmed() {
         ids.iter().for_each(|id| drop(cluster.wake(*id, 2 * HEARTBEAT_MS).expect("a wake")));
         cluster.run_for(HEARTBEAT_MS).expect("a run");
@@ -349,8 +349,8 @@ fn replay_restarts_after_a_freeze() {
     assert_eq!(count(&mut cluster, next), 100);
 }
 
-/// Peers do not compare states with a replica whose state digest says that it is still loading, so
-/// it must announce a real digest after the replay.
+/// While it replays the log, a replica announces a placeholder instead of its state digest, and
+/// peers do not compare states with it. It must therefore announce a real digest afterwards.
 #[test]
 fn replica_stops_reporting_loading_after_replay() {
     let (mut cluster, next) = replica_with_long_replay();

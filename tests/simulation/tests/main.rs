@@ -31,7 +31,8 @@ use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::types::{KeyAction, SimOperation};
 use serde_json::Value;
 
-/// An awake period that is long enough to outlast the tests that use it.
+/// The time for which test replicas announce that they will run. It is longer than the tests that
+/// use it.
 const AWAKE_MS: u64 = 3_000_000;
 
 /// Creates an empty cluster of native replicas, with a fixed seed.
@@ -39,8 +40,8 @@ fn cluster(plan: SimPlan) -> SimCluster<'static> {
     SimCluster::new(1, plan, &CoreFactory)
 }
 
-/// Returns the plan's configuration for a replica called `name`. A founder does not wait to
-/// bootstrap from peers.
+/// Returns the plan's configuration for a replica called `name`. With `is_founder`, it is the
+/// cluster's first replica and does not wait to bootstrap from peers.
 fn config(plan: &SimPlan, name: &str, is_founder: bool) -> Config {
     let mut config = plan.config.clone();
     config.name = Some(name.to_owned());
@@ -58,7 +59,7 @@ fn join(cluster: &mut SimCluster<'_>, name: &str, is_founder: bool) -> SimNodeId
     id
 }
 
-/// Starts a founding replica preloaded with `set`, without waking it.
+/// Starts the first replica of a cluster with `set` already loaded. Does not call `wake` on it.
 fn start_preloaded(
     cluster: &mut SimCluster<'_>,
     name: &str,

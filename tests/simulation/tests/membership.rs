@@ -1,5 +1,5 @@
-//! Tests that replicas list members as awake, dormant or gone according to the announced awake
-//! periods.
+//! Tests that replicas list each member as awake, dormant or gone, depending on how long that
+//! member announced it would run.
 
 use dayfly_core::frame::{Frame, FrameBody};
 use dayfly_core::http::Request;
@@ -14,8 +14,8 @@ const RETENTION_MS: u64 = 60_000;
 const SKEW_MS: u64 = 2_000;
 const AWAKE_MS: u64 = 10_000;
 
-/// Starts two replicas that stay awake, and a third, `sleeper`, with an awake period of ten
-/// seconds.
+/// Starts two replicas that keep running, and a third, `sleeper`, which announces that it will run
+/// for ten seconds.
 fn cluster_with_sleeper() -> (SimCluster<'static>, [SimNodeId; 2], SimNodeId) {
     let mut plan = SimPlan::fault_free();
     plan.config.retention_ms = RETENTION_MS;

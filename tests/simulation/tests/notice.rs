@@ -169,8 +169,9 @@ fn retransmission_is_not_mistaken_for_current_state() {
     while !cluster.node(joiner).serve_anyone {
         assert!(cluster.step(until).expect("a step"), "the new replica has bootstrapped");
     }
-    // Let the founder learn that the new replica has finished bootstrapping and has more data. Only
-    // then allow the failed delta to be retransmitted, so that its outdated header arrives last.
+    // Let the first replica learn that the new one has finished bootstrapping and has more data.
+    // Only then let the new replica resend its failed delta, so that the outdated header of that
+    // frame arrives last.
     cluster.run_for(100).expect("a run");
     assert!(!cluster.node(founder).quiet, "it has noticed");
     cluster.filter = None;
@@ -235,7 +236,7 @@ fn confirmed_write_survives_loss_of_the_next_frame() {
     let (response, _) = cluster.operate(writer, &write_request(&batch), &batch).expect("a batch");
     assert_eq!(response.status, 200);
     // Kill the writer after it has published the increment of `k` by 2, but before it publishes the
-    // batch that replaces that entry. The reader must keep the value 2.
+    // batch above, which increments `k` again. The reader must keep the value 2.
     cluster.run_for(100).expect("a run");
     cluster.kill(writer);
     converge(&mut cluster);
@@ -293,8 +294,8 @@ fn replicas_with_different_losses_converge_quickly() {
         cluster.run_for(7).expect("a run");
     }
     cluster.plan.disable_faults();
-    // Each replica has announced a state digest that no other replica ever had. Convergence must
-    // not require querying all of them in turn.
+    // Frames were lost, so each replica has announced a state digest that no other replica ever
+    // had. A replica must converge without querying every peer in turn.
     let took_ms = converge(&mut cluster);
     assert!(took_ms < 2_500, "it took {took_ms} ms");
 }

@@ -1,5 +1,5 @@
-//! Tests replicas that are frozen for longer than the retention, and must discard their state and
-//! bootstrap again.
+//! Tests replicas that are frozen for longer than their peers wait for them (the retention). Such a
+//! replica must discard its state and bootstrap again.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::effect::{FrameId, PublishOutcome, Receipt};

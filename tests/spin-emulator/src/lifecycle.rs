@@ -284,7 +284,8 @@ impl WorkerState for InstanceLifecycle {
     fn drop(&self, store: Store<GuestState>, result: Result<(), wasmtime::Error>) {
         let was_idle = self.tracker.was_idle.load(Ordering::Relaxed);
         let was_evicted = self.tracker.was_evicted.load(Ordering::Relaxed);
-        // Set the flag before dropping the store, since that ends the response bodies.
+        // Set `broken` before dropping the store. Dropping it ends the response bodies, which check
+        // the flag to report that they are truncated.
         let is_broken = was_evicted || (result.is_err() && !was_idle);
         self.tracker.broken.store(is_broken, Ordering::Release);
         if let Err(error) = result

@@ -15,7 +15,8 @@ use crate::function::{InvocationResult, SimulatedFunction};
 /// The variable in which AWS passes an environment's unique log stream name. The emulator uses it
 /// to find the process.
 const STREAM_VARIABLE: &str = "AWS_LAMBDA_LOG_STREAM_NAME";
-/// The polling interval while waiting for a freeze. On average, half of it is billed in excess.
+/// The polling interval while waiting for a freeze. On average, polling adds half this interval to
+/// the billed time.
 const FREEZE_POLL: Duration = Duration::from_millis(2);
 /// The interval at which an environment is checked for having died without responding.
 const LIVENESS_POLL: Duration = Duration::from_millis(50);
@@ -94,7 +95,8 @@ impl ExecutionEnvironment {
             match receiver.recv_timeout(LIVENESS_POLL) {
                 Ok(outcome) => return outcome.map_err(|error| died(&error)),
                 Err(RecvTimeoutError::Disconnected) => return Err(died(&"the waiting thread exited")),
-                // The simulator's wait occasionally misses a response. A second query finds it.
+                // The function is frozen, so it has already responded. The simulator's blocking
+                // wait occasionally misses a response, so query the result again.
                 Err(RecvTimeoutError::Timeout) if self.function.is_frozen() => {
                     return self.function.outcome(&id).map_err(|error| died(&error));
                 }

@@ -14,8 +14,8 @@ use crate::client::RawHttpClient;
 /// The number of canary keys (constant keys that must always be readable) written between two
 /// checkpoints.
 const KEYS: u64 = 100;
-/// The maximum time for which a newly started replica is probed. Until then, it gets at least
-/// `PROBES_MIN` reads.
+/// The time limit for reading keys from a newly started replica. Within that limit, at least
+/// `PROBES_MIN` keys are read, even if the replica has already bootstrapped.
 const PROBE_DURATION: Duration = Duration::from_secs(2);
 const PROBES_MIN: usize = 20;
 

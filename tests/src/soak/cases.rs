@@ -66,8 +66,9 @@ impl Family {
     }
 }
 
-/// Returns the name prefix for the keys and triggers of a generation's cases. It differs from the
-/// prefix of the main load, whose views must not include these keys.
+/// Returns the name prefix for the keys and triggers of the scripted cases in test round
+/// `generation`. It differs from the main workload's prefix, so that the main workload's views do
+/// not include these keys.
 pub fn prefix(generation: u64) -> String {
     format!("case.g{generation}.")
 }
@@ -94,7 +95,8 @@ struct CaseRecord {
     clock_span: Option<WallClockSpan>,
     /// The number of times that the case's trigger must write, or `None` if it has no trigger.
     trigger_writes: Option<u64>,
-    /// For each TTL extension, the interval from sending it to the deadline that it replaced.
+    /// For each TTL extension, the interval from the time it was sent until the item's previous
+    /// deadline.
     extensions: Vec<WallClockSpan>,
     /// A confirmed write with an idempotency key, and its confirmation time in Unix milliseconds.
     keyed_write: Option<(Request, u64)>,
@@ -129,7 +131,8 @@ struct Results {
     started: u64,
     /// The records of the cases that have finished since the last checkpoint.
     records: Vec<CaseRecord>,
-    /// The previous generation's writes with idempotency keys. Their data has since been deleted.
+    /// The writes with idempotency keys from the previous round of the soak test. The data that
+    /// they wrote has since been deleted.
     earlier_writes: Vec<(Request, u64)>,
     /// The number of requests that may have stored an idempotency key.
     attempts: u64,
@@ -171,14 +174,15 @@ impl Cases {
         self.running.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Discards the finished generation's records, keeping only its writes with idempotency keys.
+    /// Discards the records of the cases that were just verified. Keeps their writes with
+    /// idempotency keys, which are retried again later.
     pub fn next_generation(&self) {
         let mut results = self.results();
         let records = std::mem::take(&mut results.records);
         results.earlier_writes = records.into_iter().filter_map(|record| record.keyed_write).collect();
     }
 
-    /// Counts one occurrence of a situation for the report.
+    /// Increments the report's count of how often the named `situation` occurred.
     pub fn count(&self, situation: &'static str) {
         self.results().situations.add(situation, 1);
     }

@@ -34,7 +34,7 @@ const FREE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of lanes (sequential workloads) verified on Lambda, where every request is slow.
 /// Equal state digests imply that the other lanes match too.
 const LANES_CHECKED_ON_LAMBDA: usize = 8;
-/// How long functions are woken for when collecting their state digests, in seconds.
+/// How long each Lambda replica is kept running to collect its state digest, in seconds.
 const WAKE_SECONDS: u64 = 3;
 /// The number of keys deleted per batch.
 const DELETE_BATCH_SIZE: usize = 50;
@@ -322,9 +322,9 @@ pub fn clear(fleet: &Fleet, rng: &mut SimRng, counts: &NamedCounts, second: u64)
         }
         findings.extend(left.into_iter().map(|finding| finding.located(&at, second)));
     }
-    // Some entries rightly outlive the deletion: the idempotency key of a trigger's write is kept
-    // for a day. Allow two entries per trigger, in case a second replica also wrote and the
-    // duplicate was cancelled.
+    // Idempotency keys are stored for a day, so their entries outlive the deletion. Allow two
+    // entries per trigger that wrote: one for its idempotency key, and one that cancels a duplicate
+    // write by a second replica.
     let kept = 2 * counts.of(triggers::WRITTEN) + fleet.cases.idempotency_entries();
     let until = Instant::now() + FREE_TIMEOUT;
     let (natives, _) = fleet.sizes();

@@ -391,8 +391,8 @@ impl CrowdChecker<'_> {
         }
     }
 
-    /// Checks that the registers hold only values that their client did not overwrite later. Any of
-    /// those concurrent values may have won.
+    /// Checks that no register holds a value that its client later overwrote. The remaining writes
+    /// are concurrent, so any of them may have won.
     fn check_registers(&self, findings: &mut Vec<Finding>) {
         let of = |history: &&CrowdHistory| {
             let applied = |write: &&CrowdWrite| self.applied.contains_key(&history.element(write.number));

@@ -29,7 +29,8 @@ pub enum FindingKind {
     Surplus,
     /// The decrements of a bounded counter add up to more than its initial value.
     Oversold,
-    /// A bounded counter rejects a decrement although enough of its value is unlocked.
+    /// A bounded counter rejects a decrement although enough of its value is not reserved by any
+    /// replica.
     Unsold,
     /// A value is not among those that the oracle allows.
     Wrong,

@@ -54,20 +54,20 @@ const STATUS_ROUNDS: usize = 4;
 const BROKER_TIMEOUT: Duration = Duration::from_secs(60);
 const BROKER_POLL: Duration = Duration::from_millis(200);
 
-/// Identifies the replica that handled a write, precisely enough to decide whether an unconfirmed
-/// write can have died with it.
+/// Identifies the replica that handled a write. Used to decide whether a write that the broker did
+/// not confirm may have been lost when that replica died.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaIdentity {
     /// One incarnation of a native replica.
     Native {
-        /// The index of the replica's slot.
+        /// The replica's index in the list of native replicas. A replacement reuses the index.
         slot: usize,
         /// The replica's name, which is unique to this incarnation.
         name: String,
     },
     /// A Spin application, whose key-value store keeps applied writes across restarts.
     Spin {
-        /// The index of the application's slot.
+        /// The application's index in the list of Spin applications.
         slot: usize,
     },
     /// Any environment of the Lambda function.
@@ -183,7 +183,8 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Starts all replicas, and waits for the first node and the functions to bootstrap.
+    /// Starts all replicas, and waits until the first native replica and the Lambda replicas have
+    /// bootstrapped.
     ///
     /// # Errors
     /// Fails if a replica does not start.
@@ -309,7 +310,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Returns the current generation. All keys of a generation are deleted before the next begins.
+    /// Returns the number of the current test round (generation). All keys of a round are deleted
+    /// before the next begins.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
@@ -448,7 +450,8 @@ impl Fleet {
         }
     }
 
-    /// Returns whether an unconfirmed write that this replica applied must have survived.
+    /// Returns whether the writes that this replica applied are guaranteed to survive, even those
+    /// that the broker did not confirm.
     pub fn is_alive(&self, identity: &ReplicaIdentity) -> bool {
         match identity {
             ReplicaIdentity::Native { slot, name } => {
@@ -483,8 +486,8 @@ impl Fleet {
         let mut statuses = of_http.iter().map(status).collect::<Result<Vec<_>>>()?;
         let mut seen = BTreeSet::new();
         for _ in 0..STATUS_ROUNDS {
-            // Wake all environments at once to replace reclaimed ones, which sequential requests
-            // would not do.
+            // Invoke the function concurrently, so that the platform starts new environments in
+            // place of those it has killed. Sequential requests would only reuse the existing ones.
             self.functions.await_idle()?;
             self.functions.wake_at_once(self.wanted_functions, 1)?;
             // Each request goes to the least recently used environment, so this loop visits them

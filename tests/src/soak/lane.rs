@@ -23,7 +23,8 @@ use crate::simulation::client::write_request;
 use crate::simulation::model::ExpectedState;
 use crate::simulation::types::{KeyAction, ModelTransaction, SimOperation};
 
-/// The maximum number of writes in a lane, which keeps its state small.
+/// The maximum number of writes in a lane (one client's sequence of writes). The limit keeps the
+/// lane's state small.
 const STEPS_MAX: usize = 120;
 /// The single writer id that the sequential model uses.
 const WRITER: WriterId = WriterId(1);
@@ -244,8 +245,8 @@ mod tests {
         operation(DataType::OrSet, KeyAction::Add(vec![format!("\"{element}\"")]))
     }
 
-    /// Returns a lane that leaves its set at `a` (after removing `b`), and its counter and register
-    /// at 2.
+    /// Returns a series of confirmed writes after which the set contains only `a` (`b` was added
+    /// and removed), and the counter and the register are both 2.
     fn lane() -> Lane {
         let mut lane = Lane::new("lane".to_owned());
         lane.record(vec![add("a"), add("b")], confirmed());

@@ -57,12 +57,12 @@ pub struct RecoveryCluster {
     /// The number of increments of the visits counter that are certainly applied, and the number
     /// that may be applied in addition.
     visits: (u64, u64),
-    /// The number of overwrite batches sent. `seen` is the latest batch that survived the last
-    /// crash.
+    /// The number of batches sent that overwrite the same keys. `seen` is the number of the latest
+    /// such batch that survived the last crash.
     overwritten: u64,
     seen: u64,
-    /// The visit counter's value and the number of the latest batch of overwrites that the last
-    /// graceful shutdown is known to have saved. A later crash must not lose either.
+    /// The state that the last graceful shutdown is known to have saved: the value of the visits
+    /// counter, and the number of the latest overwrite batch. A later crash must not lose either.
     stored: (u64, u64),
 }
 
@@ -302,7 +302,6 @@ impl Default for RecoveryCluster {
 impl Drop for RecoveryCluster {
     fn drop(&mut self) {
         self.running.clear();
-        // Leftover files are harmless.
     }
 }
 

@@ -58,7 +58,8 @@ pub struct SoakReport {
     pub programs: NamedCounts,
     /// Counts of scripted cases, by data type and by whether they test TTLs or retries.
     pub cases: CountTable,
-    /// How often each situation occurred in the scripted cases.
+    /// How often each named situation, such as a retry racing its first attempt, occurred in the
+    /// scripted test cases.
     pub situations: NamedCounts,
     /// Read counts by checked property and outcome.
     pub reads: CountTable,

@@ -185,8 +185,8 @@ impl SoakRun<'_> {
         let mut faults = self.faults.each_ref().map(lock);
         faults.iter_mut().for_each(|faults| faults.heal_all(self.fleet));
         self.fleet.log.record("checkpoint: all faults are healed");
-        // Use new key names, so that leftovers of this generation are not mistaken for data of the
-        // next.
+        // Switch to new key names, so that leftover keys from this test round are not mistaken for
+        // data of the next.
         *generation += 1;
         let verified = self.verify(report, &sessions, rng, is_last);
         let begun =

@@ -120,7 +120,7 @@ pub struct Growth {
     pub early: u64,
     /// The median of the last third of the samples.
     pub late: u64,
-    /// The limit for `late`, or `None` if the metric is only reported.
+    /// The upper limit for the field `late`, or `None` if the metric is reported but not checked.
     pub bound: Option<u64>,
     /// An explanation of the limit.
     pub reason: &'static str,
@@ -141,7 +141,8 @@ struct SampledMetric {
     reason: &'static str,
 }
 
-/// Derives the limit for the last third's median from the first third's median or peak.
+/// The rule for the highest value that a metric may reach late in a run. The limit is derived from
+/// the metric's median or peak in the first third of the samples.
 enum GrowthLimit {
     None,
     ByMedian(fn(u64) -> u64),
@@ -224,12 +225,12 @@ const METRICS: [SampledMetric; 11] = [
     },
 ];
 
-/// How long a stopped replica's queue may still be counted, in seconds: the retention plus one
-/// sampling interval.
+/// How long the queue of a stopped replica may still appear in samples, in seconds: the time until
+/// the broker expires it, plus one sampling interval.
 const RECENT_S: u64 = 2 * SoakSettings::RETENTION_S;
 
-/// Subtracts the queues of recently started replicas from the samples, since their number depends
-/// on the speed of the machine.
+/// Subtracts one queue per recently started replica from each sample. The number of such replicas
+/// depends on the machine's speed, so their queues could be mistaken for a leak.
 fn without_recent(samples: &[ResourceSample]) -> Vec<ResourceSample> {
     let lives_at = |second: u64| {
         let before = samples.iter().rev().find(|sample| sample.second <= second);

@@ -123,8 +123,8 @@ impl Shop {
         history.purchases.push((order, attempt));
     }
 
-    /// Buys the remaining unlocked stock of every counter that was on sale, rotating through the
-    /// hosts. The replicas must have converged.
+    /// Buys all stock that is neither sold nor reserved from every counter that was on sale,
+    /// rotating through the hosts. The replicas must have converged.
     ///
     /// # Errors
     /// Fails if a replica does not respond.

@@ -18,8 +18,8 @@ use super::webhook::{WebhookCall, WebhookLog, WebhookServer};
 use super::{canary, cases, crowd, views};
 use crate::simulation::client::read_request;
 
-/// The number of trigger thresholds. On a busy machine, the watched counter is deleted before it
-/// reaches the last one.
+/// The number of trigger thresholds. On a busy machine, a test round ends before the watched
+/// counter reaches the highest one.
 const STEPS: u64 = 18;
 /// The time allowed for triggers to finish after all faults are healed. It is long because each
 /// attempt that dies with its replica doubles the retry delay.
@@ -34,7 +34,8 @@ fn bound(step: u64) -> u64 {
     40 * (step + 1) * (step + 1)
 }
 
-/// Returns the name of the writing trigger for `step`, which is also the name of its counter.
+/// Returns the name of the trigger that increments a counter at threshold number `step`. That
+/// counter has the same name.
 fn writer(generation: u64, step: u64) -> String {
     format!("g{generation}.write.{step}")
 }
@@ -100,8 +101,9 @@ pub fn await_done(fleet: &Fleet, target: &RequestTarget) -> Result<()> {
 
 /// Checks the triggers' states, writes and calls against the watched counter.
 ///
-/// A trigger whose threshold lies between the counter's value and the sum of all increments sent
-/// may or may not have fired, because an increment may have died with the only replica that saw it.
+/// An increment may have fired a trigger and then been lost with the only replica that had it. A
+/// trigger may therefore have fired or not if its threshold is above the counter's final value but
+/// within the sum of all increments sent.
 pub fn check(generation: u64, reading: &Reading, listing: &TriggerListing, log: &WebhookLog) -> Vec<Finding> {
     let number = |name: String| reading.get(&(name, DataType::GCounter)).and_then(Value::as_u64).unwrap_or(0);
     let count = number(crowd::common_name(generation));

@@ -1,6 +1,6 @@
-//! The view workload. Each replica computes view results locally, so equal state digests do not
-//! imply equal views. They are therefore read at every node, at every Spin application and at one
-//! function.
+//! The soak test's workload for views. Each replica computes view results locally, so equal state
+//! digests do not imply equal results. The views are therefore read at every native replica, every
+//! Spin application and one Lambda replica.
 
 use anyhow::Result;
 use dayfly_core::cell::DataType;

@@ -50,7 +50,7 @@ pub enum SoakWriteOutcome {
     NoResponse,
     /// The write was rejected and not applied.
     Rejected,
-    /// The write was rejected because its session token would exceed the limit on writers.
+    /// The write was rejected because its session token would list more writer ids than allowed.
     TokenFull,
 }
 

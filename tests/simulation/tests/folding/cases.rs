@@ -205,8 +205,9 @@ fn writes_in_flight_at_an_outage_count_once() {
         let (mut harness, a, b) = pair();
         harness.set(a, "name", 1);
         harness.advance(100);
-        // Withhold confirmations, so that the increment by 8 reaches the broker unconfirmed. The
-        // writes after the disconnect never reach it, and `b` cannot distinguish the two cases.
+        // Withhold confirmations, so that the broker receives the increment by 8 but never confirms
+        // it. The writes after the disconnect never reach the broker. To `b`, all these writes look
+        // the same: unconfirmed.
         harness.cluster.plan.confirm_ms = 1 << 40;
         harness.increment(b, 8);
         harness.advance(100);

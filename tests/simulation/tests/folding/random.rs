@@ -1,5 +1,5 @@
-//! Tests folding under random faults, for twenty retention periods per seed. Runs a tenth of
-//! `DAYFLY_SEEDS` seeds, starting at `DAYFLY_FIRST_SEED`.
+//! Tests garbage collection of dead writers (folding) under random faults, for twenty retention
+//! periods per seed. Runs a tenth of `DAYFLY_SEEDS` seeds, starting at `DAYFLY_FIRST_SEED`.
 //!
 //! The first replica never stops, and other replicas are only killed or frozen once it has their
 //! writes. Every accepted write must therefore survive.

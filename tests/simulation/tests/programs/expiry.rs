@@ -32,9 +32,9 @@ impl ProgramHarness {
     }
 }
 
-/// After an outage, two queued increments are retransmitted one by one, and only one frame carries
-/// the TTL. Garbage collection between the frames must not remove that expired deadline, or the
-/// other frame's counter value would never expire.
+/// After an outage, two queued increments are retransmitted in separate frames, and only one
+/// carries the TTL, which has already passed. If garbage collection removed that deadline before
+/// the other frame arrived, the other increment would never expire.
 #[test]
 fn a_backlog_of_expired_writes_leaves_nothing_behind() {
     for seed in 0..40 {
@@ -109,8 +109,9 @@ fn a_trigger_fires_on_loaded_state_without_peers() {
     assert_eq!(harness.count(loader, "fired"), 1);
 }
 
-/// A replica writes TTLs in a backward-compatible format until it knows the versions of all
-/// members. One that starts from a checkpoint must therefore also learn of members that are frozen.
+/// A replica writes TTLs in a backward-compatible format until it knows the version of every
+/// cluster member. A replica that starts from a checkpoint must therefore learn of all members,
+/// including frozen ones.
 #[test]
 fn restored_replica_learns_of_frozen_members() {
     let (mut harness, [first, frozen]) = ProgramHarness::new(0, plan());

@@ -261,9 +261,9 @@ fn sales_resume_after_broker_restart_with_dead_member() {
 
 #[test]
 fn own_expired_lease_does_not_reject_a_decrement() {
-    // A lease (the claim that reserves a decrement's amount) expires with the replica's awake
-    // period, possibly while the request still waits. Vary the timing to hit that case, which must
-    // not be reported as insufficient stock.
+    // Before a decrement, a replica reserves the amount. The reservation expires when the replica's
+    // announced running time ends, possibly while the request still waits. Vary the timing to hit
+    // that case, which must not be reported as insufficient stock.
     for (offset_ms, events) in (0..20).flat_map(|step| (0..8).map(move |events| (step * 500, events))) {
         let (mut harness, [seller, _]) = cluster_with_stock(0, plan(), 4);
         assert_eq!(harness.sell(seller, 1), 200);

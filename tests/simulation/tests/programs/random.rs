@@ -57,12 +57,13 @@ struct ExpectedTrigger {
 struct ProgramFaultRun {
     harness: ProgramHarness,
     rng: SimRng,
-    /// Whether inboxes may overflow or be deleted at shutdown. If so, the first replica gets no
-    /// faults, because some replica that missed no frame must be able to respond.
+    /// Whether frames may be lost because an inbox overflows or is deleted at shutdown. If so, no
+    /// faults are injected into the first replica, so that one replica that has missed no frame can
+    /// always respond to the others.
     drops: bool,
-    /// Whether publishes may fail. If so, increments are never retried: when a frame and its
-    /// idempotency key are lost, the increment still arrives in its writer's next running total, so
-    /// a retry would count twice permanently.
+    /// Whether publishes may fail. If so, increments are never retried. A lost frame takes the
+    /// idempotency key with it, but the increment still arrives as part of that replica's next
+    /// counter total. A retry would then be counted twice, permanently.
     fails: bool,
     /// The requests that await a response, each with its request number (shared by retries) and
     /// amounts.
@@ -271,8 +272,9 @@ impl ProgramFaultRun {
         }
     }
 
-    /// Checks that exactly the unlocked stock of `KEYS[at]` can be sold, and that no more is locked
-    /// or lost than dead replicas had in flight. Returns the locked amount.
+    /// Checks that the bounded counter `KEYS[at]` can be decremented by exactly its unreserved
+    /// value. Also checks that the amounts reserved or lost do not exceed the unconfirmed requests
+    /// of dead replicas. Returns the reserved amount.
     fn sell_out(&mut self, at: usize) -> i64 {
         let of_dead = self.in_flight.iter().filter(|(node, _)| !self.harness.cluster.node(**node).is_alive());
         let (unsure, leased) = of_dead.fold((0, 0), |sums, (_, it)| (sums.0 + it.added[at], sums.1 + it.sold[at]));

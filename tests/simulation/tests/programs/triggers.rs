@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::{ProgramHarness, ProtocolFault, batch, change, define, header_of, keyed, plan, reply};
 
-/// Longer than the longest interval at which a replica repeats its request to fire a trigger.
+/// A wait that exceeds a replica's longest interval between repeated requests to fire a trigger.
 const LONG_MS: u64 = 60_000;
 
 fn write_trigger(by: i64) -> Request {

@@ -197,8 +197,9 @@ impl<'a> SoakCase<'a> {
                         Ok(())
                     }
                     "insufficient" if is_sale && phase == ExpiryPhase::Unknown => Ok(()),
-                    // A replica that died during an earlier attempt may have locked the counter's
-                    // rights.
+                    // This decrement needs the counter's whole value. Part of it may still be
+                    // reserved by a replica that died during an earlier attempt, so the rejection
+                    // is not an error.
                     "insufficient" if is_sale && before.writes.iter().sum::<i64>() == -number => Err(StopCase),
                     "bad_value" if is_ttl_over => Ok(()),
                     "bad_context" => Err(StopCase),
@@ -277,7 +278,8 @@ impl<'a> SoakCase<'a> {
         }
     }
 
-    /// Sleeps until just after `deadline`, when an item that expires late would still be visible.
+    /// Sleeps until just after `deadline`, so that an immediate read detects an item that expires
+    /// late.
     pub fn sleep_past(&mut self, deadline: WallClockSpan) {
         let until_ms = deadline.to_ms + 1 + self.rng.below(600);
         thread::sleep(Duration::from_millis(until_ms.saturating_sub(system_now_ms())));
@@ -293,7 +295,8 @@ impl<'a> SoakCase<'a> {
         });
         let path = format!("/v1/triggers/{name}");
         let request = Request { method: "PUT".into(), body: definition.to_string().into(), ..get_request(&path) };
-        // Count the trigger as an attempt, since its write also stores an idempotency key.
+        // The trigger's write also stores an idempotency key, so count it among the requests that
+        // do.
         self.fleet.cases.results().attempts += 1;
         if matches!(self.send(request).reply, CaseWriteReply::Confirmed(_)) {
             self.record.trigger_writes = Some(writes);
@@ -315,12 +318,13 @@ impl<'a> SoakCase<'a> {
     }
 
     pub fn finish(mut self) -> CaseRecord {
-        /// Replicas free an item up to 20 s after its deadline, and a replica whose clock is 30 s
-        /// behind still sees the item for that long.
+        /// How long after an item's deadline a wrong clock can still affect the result. Replicas
+        /// free the item within 20 s, but one whose clock is 30 s behind still sees it for 30 s.
         const AFTERMATH_MS: u64 = 30_000;
         let now_ms = system_now_ms();
         let deadlines = self.record.states.iter().filter_map(|state| state.deadline);
-        // A script that stopped early can leave a short TTL running.
+        // Find the deadlines that are less than a minute away. A script that stopped early may not
+        // have waited for them.
         let short = deadlines.chain(self.record.extensions.iter().copied()).filter(|it| it.to_ms < now_ms + 60_000);
         let last_ms = short.map(|deadline| deadline.to_ms).fold(now_ms, u64::max);
         if let Some(span) = &mut self.record.clock_span {

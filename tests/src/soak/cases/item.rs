@@ -96,8 +96,9 @@ impl CaseItem {
             (Class::Set, false) => json!({"remove": [ELEMENT]}),
             (Class::Flag, true) => json!({"enable": true}),
             (Class::Flag, false) => json!({"disable": true}),
-            // Scripts write increasing numbers. Negating them keeps the first value as the maximum,
-            // which shows whether a TTL extension preserved it.
+            // Test scripts write increasing numbers. Negate them for a max register, so that the
+            // first write stays the maximum. A read then shows whether that write survived a TTL
+            // extension.
             (Class::Register, _) if self.leaf == DataType::MaxRegister => json!({"set": -number}),
             (Class::Register, _) => json!({"set": number}),
         };
@@ -148,7 +149,8 @@ impl CaseItem {
         row.map_or(Value::Null, |row| self.value_in(&row["value"]))
     }
 
-    /// Returns the counter that the case's trigger increments. The trigger has the same name.
+    /// Returns the counter that this test case's trigger increments. The counter and the trigger
+    /// share a name.
     pub fn trigger_counter(&self) -> Self {
         Self { name: format!("{}.fired", self.name), leaf: DataType::GCounter, parent: None }
     }

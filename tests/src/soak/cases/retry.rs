@@ -28,7 +28,7 @@ const EARLIER: i64 = 1_000;
 const RETRIED: i64 = 1;
 const LATER: i64 = 100;
 
-/// The operation that a script performs after the retried write.
+/// The operation that a test script performs after it has retried a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum FollowUp {
     Nothing,
@@ -51,7 +51,7 @@ pub fn run(fleet: &Fleet, rng: &mut SimRng, name: String) -> CaseRecord {
 }
 
 /// Checks that a retry succeeds although its `expires_at` has passed, and that the item stays
-/// absent (rule 2 of "Retries").
+/// absent (rule 2 of "Retries" in docs/reference/guarantees.md).
 fn retry_after_deadline(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     case.depend_on_clocks();
     let request = write_once(case, RETRIED, CaseTtl::At(system_now_ms() + 2_000))?;
@@ -61,7 +61,7 @@ fn retry_after_deadline(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
 }
 
 /// Checks that retrying a decrement succeeds although the first attempt emptied the bounded counter
-/// (rule 2 of "Retries").
+/// (rule 2 of "Retries" in docs/reference/guarantees.md).
 fn retry_after_selling_out(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     case.write(EARLIER, CaseTtl::Keep)?;
     let request = write_once(case, -EARLIER, CaseTtl::Keep)?;
@@ -106,8 +106,9 @@ fn keyed(case: &SoakCase<'_>, number: i64, ttl: CaseTtl) -> Request {
 fn retry_after_timeout(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     let next_step = random_follow_up(case);
     let mut number = RETRIED;
-    // Add an earlier write only if no deletion follows. If an attempt races with the deletion, its
-    // writer's earlier total may survive.
+    // Increment the counter beforehand only if the script will not delete it. If the retried
+    // increment races with the deletion, it may bring back the earlier increments of the same
+    // replica.
     if case.item().class() == Class::Counter && matches!(next_step, FollowUp::Nothing | FollowUp::Write(_)) {
         case.write(EARLIER, CaseTtl::Keep)?;
         number = if case.item().can_decrement() && case.one_in(2) { -RETRIED } else { RETRIED };
@@ -137,13 +138,15 @@ fn retry_after_timeout(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
             case.count("first attempts confirmed after the retry");
         }
         if case.item().class() == Class::Counter && case.record.states.contains(&CaseItemState::default()) {
-            // An attempt that arrives after the deletion may be subtracted instead of removed.
+            // If an increment arrives after the counter was deleted, its amount may be cancelled by
+            // a subtraction. The counter then reads as 0 instead of being absent.
             case.record.allow(CaseItemState::of(&[0]));
         }
         let may_be_late = is_first_late || matches!(first.reply, CaseWriteReply::InDoubt) || !matches!(result, Ok(0));
         if may_be_late && matches!(next_step, FollowUp::Write(_)) && case.item().class() != Class::Counter {
-            // A documented limitation: a late attempt may overwrite the later write. Since the
-            // attempt itself counts as overwritten, the item is then absent.
+            // Allow the item to be absent, which is a documented limitation. A delayed attempt of
+            // the retried write may overwrite the follow-up write. That attempt is a duplicate of a
+            // write that was already overwritten, so neither value remains.
             case.record.allow(CaseItemState::default());
         }
         result.map(drop)
@@ -248,14 +251,15 @@ fn follow_up(case: &mut SoakCase<'_>, next_step: FollowUp) -> Result<(), StopCas
     }
 }
 
-/// Reads the item and continues the session from that read, so that the next write is ordered after
-/// the attempt, whichever replica applied it. Returns the read's session token.
+/// Reads the item and adopts the read's session token, so that the next write is ordered after the
+/// retried write, whichever replica applied it. Returns that token.
 fn observe(case: &mut SoakCase<'_>) -> Result<String, StopCase> {
     let (response, _, source) = case.fetch(case.item().read()).ok_or(StopCase)?;
     let value = case.item().value_in(&response.value().unwrap_or_default());
     case.record.history.push(format!("{source}{value}"));
-    // Stop if the item is absent. A counter with an earlier write is present even at a replica that
-    // lacks every attempt, but its follow-up is an increment, for which order does not matter.
+    // Stop if the item is absent, because this replica has then seen no attempt of the retried
+    // write. A counter that was written earlier can pass this check without any attempt. That is
+    // harmless: the next write to it is an increment, and increments commute.
     let context = response.header("dayfly-context").filter(|_| !value.is_null()).ok_or(StopCase)?;
     case.token = Some(context.to_owned());
     Ok(context.to_owned())
@@ -276,8 +280,8 @@ fn change(
         }
         CaseWriteReply::InDoubt => {
             case.record.allow(next);
-            // Garbage collection of dead writers (folding) may discard a write that arrives too
-            // late, while the value that the write replaced stays removed.
+            // Allow the item to be absent. Garbage collection of dead writers may discard this
+            // write if it arrives too late, while the value that it replaced stays removed.
             if case.item().class() != Class::Counter {
                 case.record.allow(CaseItemState::default());
             }

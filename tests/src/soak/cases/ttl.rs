@@ -30,8 +30,9 @@ pub fn run(fleet: &Fleet, rng: &mut SimRng, name: String) -> CaseRecord {
     case.finish()
 }
 
-/// Simulates a session or counter whose TTL most writes extend. The item finally either expires or
-/// gets a long TTL, so that the next verification detects if a stale replica undid an extension.
+/// Simulates a sliding TTL: most writes extend the item's deadline. At the end, the item either
+/// expires or gets a long TTL. A long TTL lets the later verification detect whether a replica with
+/// outdated state reverted an extension.
 fn sliding(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     case.count(match (case.item().leaf, case.item().class()) {
         (DataType::BCounter, _) => "sliding TTLs: bounded counters",
@@ -68,8 +69,8 @@ fn sliding(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     if has_trigger_type(case.item()) && case.one_in(2) {
         case.define_trigger(state.writes.iter().sum(), 1);
     }
-    // On a slow machine the item may have expired between two writes. Test a stale replica only if
-    // the counter still includes its first write.
+    // Send a write to a frozen replica only if the counter still includes its first increment. On a
+    // slow machine, the counter may have expired between two writes.
     if case.item().class() == Class::Counter && state.writes.first() == Some(&amount(0)) {
         write_at_stale_replica(case, &state, first_token.as_deref())?;
     }
@@ -112,9 +113,9 @@ fn write_at_stale_replica(
 /// Simulates a rate limiter that reuses one key for consecutive windows. Each window must start
 /// empty.
 fn fixed_windows(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
-    // On a slow machine, a write without a TTL can arrive after its window has expired. A replica
-    // that has not received the next window's TTL then shows that write and may fire a trigger on
-    // it. `had_deadlines` is false in that case, which skips the trigger check.
+    // Tracks whether the item had a deadline after every write. On a slow machine, a write without
+    // a TTL can arrive after the item has expired, which recreates it with no deadline. A replica
+    // may then fire a trigger on that value, so the trigger check below is skipped.
     let (mut step, mut had_deadlines) = (0, true);
     for _ in 0..1 + case.rng.below(3) {
         let end = CaseTtl::At(system_now_ms() + 1_500 + case.rng.below(2_000));

@@ -70,8 +70,8 @@ impl Cases {
         Ok(())
     }
 
-    /// Checks each case's key and view row at every node, at every Spin application and at one
-    /// function. Mismatches are recorded in the event log.
+    /// Checks each test case's key and view row at every native replica, every Spin application and
+    /// one Lambda replica. Mismatches are recorded in the event log.
     ///
     /// # Errors
     /// Fails if a replica does not respond.
@@ -199,8 +199,8 @@ impl CaseRecord {
 mod tests {
     use super::*;
 
-    /// Returns the kind of finding for a map field that has `value` and is expected in one of
-    /// `states`.
+    /// Returns the kind of violation reported when a map field has `value` but should be in one of
+    /// `states`, or `None` if the value is allowed.
     fn found(leaf: DataType, states: &[&[i64]], value: Value) -> Option<FindingKind> {
         let item = CaseItem { name: "k".to_owned(), leaf, parent: Some(DataType::Map) };
         let value = item.value_in_rows(&json!([{"key": "k", "value": {"fst": {leaf.name(): value}}}]));
