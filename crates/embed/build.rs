@@ -27,7 +27,8 @@ fn main() {
     let [package, out] =
         ["CARGO_MANIFEST_DIR", "OUT_DIR"].map(|name| PathBuf::from(env::var_os(name).expect("cargo sets it")));
     println!("cargo:rerun-if-env-changed=DAYFLY_COMPONENT");
-    // Only the source package has this file, so that installing it needs no WebAssembly toolchain.
+    // The source package ships a prebuilt component, so that installing it needs no WebAssembly
+    // toolchain. The file does not exist elsewhere.
     let packaged = Some(package.join(FILE)).filter(|file| file.exists());
     let prebuilt = env::var_os("DAYFLY_COMPONENT").map(PathBuf::from).or(packaged).inspect(|file| watch(file));
     let component = prebuilt.unwrap_or_else(|| build(&package.join("../.."), &out));

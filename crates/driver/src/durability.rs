@@ -1,8 +1,9 @@
-//! Which responses must wait for the checkpoint store, on a host that confirms writes as stored.
+//! Decides which responses must wait for a checkpoint, on a host that acknowledges writes only once
+//! they are stored.
 //!
-//! Such a response is held until the store has the whole state that it was computed from. That
-//! covers the client's own write, all earlier dots of its writer, the writes that the replica made
-//! on its own, and those that it received from peers.
+//! Such a response is held until the checkpoint store has the whole state from which it was
+//! computed. That state includes the client's write, the replica's earlier writes (whether or not a
+//! client requested them), and the writes received from peers.
 
 /// The reason why a response must wait until the replica's state is in the checkpoint store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -14,8 +14,9 @@ use crate::responses::PendingResponses;
 const DELAY_PER_WRITE: Duration = Duration::from_micros(40);
 /// A batch with this many writes is sent even if an earlier frame is still in flight.
 const FULL_BATCH_WRITES: usize = 60;
-/// Sets how long a batch waits for clients that just got a response to write again: one broker
-/// confirm latency for every this many clients.
+/// After acknowledging clients, the replica delays the next batch so that their next writes can
+/// join it. The delay is the broker's confirm latency times the number of clients, divided by this
+/// value.
 const CLIENTS_PER_CONFIRM: u32 = 16;
 /// Above this number of clients, a batch does not wait for more writes. It is faster to let the
 /// broker process one group while the replica responds to another.
@@ -57,11 +58,11 @@ impl GroupCommit {
         Some(self.until).filter(|until| self.expected > 0 && now < *until)
     }
 
-    /// Returns whether the open write batch should be sent now.
+    /// Returns whether the write batch that is being collected should be sent now.
     ///
     /// That is the case if a client is waiting for the batch, no more writes are expected, and
-    /// every earlier awaited frame has been in flight long enough. A distant broker thus processes
-    /// one frame while the next batch is being filled.
+    /// every earlier frame that a client waits for has been in flight long enough. Those frames
+    /// need not be confirmed yet, so a broker with high latency can have several in flight.
     pub(crate) fn is_due<A>(&self, responses: &PendingResponses<A>, frames: &Frames, now: Duration) -> bool {
         let has_frame = |id: FrameId| frames.published(id).is_some() || frames.is_stale(id);
         // Find the batch that has not been sent yet. Frame ids increase, so it can only be the

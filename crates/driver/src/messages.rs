@@ -1,9 +1,10 @@
 //! Batches incoming messages for the component, and tracks when each can be acknowledged to the
 //! broker or reported as processed to the host.
 //!
-//! A message from the `combiner` queue is acknowledged only once `effects.done-with` covers it,
-//! which means that the combined frame containing it has been confirmed. Until then the broker
-//! keeps the message for the next combiner.
+//! The `combiner` queue holds deltas that one replica, the combiner, merges into a single
+//! broadcast. Such a delta is acknowledged only after the broker has confirmed that broadcast,
+//! which the component reports in `effects.done-with`. If the combiner fails earlier, the broker
+//! redelivers the delta to the next one.
 
 use std::collections::VecDeque;
 
@@ -34,11 +35,11 @@ pub(crate) struct IncomingMessages<H: Host> {
     /// Unacknowledged messages from the `combiner` queue (deltas to merge and rebroadcast), in
     /// order, as (1-based message number, delivery tag).
     combining: VecDeque<(u64, u64)>,
-    /// Delivery tags of inbox and `anyone` messages. They are acknowledged as soon as the effects
-    /// of their batch are applied.
+    /// Delivery tags of messages from the inbox and the shared `anyone` request queue. They are
+    /// acknowledged as soon as the effects of their batch are applied.
     pending_acks: Vec<u64>,
-    /// Pending responses in ascending order, each with the number of messages that the component
-    /// must have finished before the response is sent.
+    /// Responses to the host for the messages that it injected, in order. Each is sent once
+    /// `done_with` reaches the count stored with it.
     waiting: VecDeque<(u64, H::Answer)>,
     /// Number of messages that the component has finished with.
     done_with: u64,

@@ -1,6 +1,6 @@
-//! Parked requests: those waiting for a counter lease, a replica's exclusive claim on a bounded
-//! counter's remaining amount (`wit/leases.wit`). They have not applied anything yet, so they can
-//! be dropped at any time.
+//! Holds ("parks") requests that wait for a counter lease (`wit/leases.wit`), which is a replica's
+//! exclusive claim on the amount left in a bounded counter. A parked request has not changed any
+//! state yet, so it can be dropped at any time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,8 +15,8 @@ const PARKED_MAX: Duration = Duration::from_secs(10);
 /// without a retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns whether a response with these headers must be withheld because the request is waiting
-/// for a counter lease.
+/// Returns whether a response with these headers must be withheld, because the request has to wait
+/// for a lease (an exclusive claim) on a bounded counter.
 ///
 /// If so, the lease header is copied into `request`, which the host then passes to
 /// [`crate::Driver::park`].
@@ -61,7 +61,8 @@ impl<R> ParkedRequests<R> {
         }
     }
 
-    /// Schedules an immediate retry, because a component call may have granted a lease.
+    /// Schedules an immediate retry, because a component call may have acquired the counter lease
+    /// that a request is waiting for.
     pub(crate) fn note_change(&mut self) {
         self.due = Duration::ZERO;
     }

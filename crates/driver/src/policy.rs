@@ -7,17 +7,19 @@ use crate::host::Timestamp;
 /// Determines when a replica is awake and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lease {
-    /// Always awake. The awake period is renewed when half of it has passed. A longer period needs
-    /// fewer announcements, but peers consider a killed replica awake for longer.
+    /// Always awake. The replica announces to its peers that it will be awake for a period, and
+    /// renews that announcement halfway through. A longer period needs fewer announcements, but
+    /// peers consider a killed replica awake for longer.
     Standing {
-        /// Length of an awake period in milliseconds, from 1 s to 1 h.
+        /// How far ahead the replica announces that it will be awake, in milliseconds, from 1 s to
+        /// 1 h.
         lease_ms: u64,
     },
     /// Emulates a serverless platform. The replica starts frozen, wakes on a request or an explicit
-    /// wake call, and freezes again when the awake period ends.
+    /// wake call, and freezes again after `awake_ms`.
     Invoked {
-        /// Length of an awake period in milliseconds (at most 1 h), counted from the last
-        /// invocation.
+        /// How long the replica stays awake after the last invocation, in milliseconds (at most 1
+        /// h).
         awake_ms: u64,
         /// If set, the replica freezes early after being idle for this many milliseconds.
         quiet_ms: Option<u64>,
@@ -25,7 +27,7 @@ pub enum Lease {
     /// Awake only during periods granted by a platform that freezes the process itself. The replica
     /// starts awake. Requests do not extend a period, and are dropped while it is frozen.
     Granted {
-        /// The awake period that begins at startup.
+        /// The grant of running time that applies at startup.
         first: Grant,
         /// How many milliseconds before the end of a period the replica starts to suspend. Allow a
         /// few broker round trips, so that its last frames are confirmed in time.
@@ -33,7 +35,7 @@ pub enum Lease {
     },
 }
 
-/// An awake period granted by the platform.
+/// A period, granted by the platform, during which the replica may run before it is frozen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
     /// End of the period in milliseconds since the Unix epoch, at most 1 h ahead. The replica
@@ -43,15 +45,16 @@ pub struct Grant {
     pub quiet_ms: Option<u64>,
 }
 
-/// Default time by which suspension precedes the announced end of an awake period, since peers
-/// expect the replica to be frozen by then.
+/// By default, a replica starts to suspend this long before the freeze time that it announced,
+/// since peers expect it to be frozen by that time.
 const FREEZE_MARGIN: Duration = Duration::from_millis(50);
 
 /// Maximum time that an automatic freeze waits for the broker.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 impl Lease {
-    /// Returns the length of an awake period, or `None` if the platform grants each period.
+    /// Returns how long the replica stays awake after a wake or renewal, or `None` if the platform
+    /// decides that.
     pub(crate) fn span(self) -> Option<Duration> {
         match self {
             Self::Standing { lease_ms } => Some(Duration::from_millis(lease_ms)),
@@ -60,7 +63,7 @@ impl Lease {
         }
     }
 
-    /// Returns how long before the announced end of an awake period the replica starts to suspend.
+    /// Returns how long before its announced freeze time the replica starts to suspend.
     pub(crate) fn freeze_margin(self) -> Duration {
         match self {
             Self::Standing { .. } | Self::Invoked { .. } => FREEZE_MARGIN,
@@ -73,7 +76,8 @@ impl Lease {
     pub fn freeze_patience(self) -> Duration {
         match self {
             Self::Standing { .. } | Self::Invoked { .. } => SETTLE_MAX,
-            // The platform freezes the process when the margin ends, even with frames in flight.
+            // Suspension starts only `margin_ms` before the platform freezes the process, so it
+            // cannot wait longer than that.
             Self::Granted { margin_ms, .. } => SETTLE_MAX.min(Duration::from_millis(margin_ms)),
         }
     }
@@ -86,7 +90,8 @@ pub struct Policy {
     pub lease: Lease,
     /// Maximum time that a response waits for the broker to confirm its write.
     pub confirm: Duration,
-    /// Maximum time that a suspension waits for the outcomes of frames that contain no writes.
+    /// Maximum time that a suspending replica waits for the broker to confirm frames that carry no
+    /// writes.
     pub settle: Duration,
     /// Whether to send a write batch as soon as a client waits for it and no more writes are
     /// expected, instead of after `config.burst-ms`. See [`crate::Task::SendBurst`].

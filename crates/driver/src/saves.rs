@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-/// Initial and maximum delay before retrying a failed save. A longer save interval takes
-/// precedence.
+/// Initial and maximum delay before retrying a failed save. If the save interval is longer than the
+/// delay, the retry waits for the interval instead.
 const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(15));
 
 /// The schedule of periodic checkpoint saves.

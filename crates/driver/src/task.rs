@@ -7,7 +7,7 @@ use crate::host::{Host, Receipt, Timestamp};
 pub enum Task<H: Host> {
     /// Call `lifecycle.tick`.
     Tick,
-    /// Call `lifecycle.wake` with this end time for the awake period.
+    /// Call `lifecycle.wake` to announce that the replica is awake until this time.
     Wake(Timestamp),
     /// Call `lifecycle.suspend`.
     Suspend,
@@ -23,9 +23,11 @@ pub enum Task<H: Host> {
     /// [`crate::Driver::respond_after`]. If the request [awaits a counter
     /// lease](crate::awaits_lease), pass the request to [`crate::Driver::park`] instead.
     Invoke(H::Request),
-    /// Call `leases.reconnected`, if the component exports it.
+    /// Call `leases.reconnected`, if the component exports it, to report that the broker connection
+    /// is back.
     Reconnected,
-    /// Call `log-check.doubt`, if the component exports it.
+    /// Call `log-check.doubt`, if the component exports it, to report that the broker log may be
+    /// incomplete.
     DoubtLog,
     /// Call `bursts.send` to send the open write batch, if the component exports it.
     SendBurst,
@@ -47,14 +49,15 @@ pub enum Task<H: Host> {
     /// Start saving a checkpoint in the background. Report the result with
     /// [`crate::Driver::saved`].
     Save,
-    /// Save a checkpoint and wait for it to finish. The replica is about to freeze or leave, or
-    /// holds writes that no peer may have.
+    /// Save a checkpoint and wait for it to finish. The replica is about to freeze or leave, or may
+    /// hold the only copy of some writes.
     SaveAll,
 }
 
 /// An operation that the host performs immediately, without blocking.
 pub enum Action<H: Host> {
-    /// Start or stop consuming the `anyone` queue.
+    /// Start or stop consuming the shared `anyone` queue, which holds requests that any replica may
+    /// serve.
     ServeAnyone(bool),
     /// Publish these frames in order.
     Publish(Vec<H::Frame>),

@@ -256,8 +256,8 @@ fn writes_are_batched_while_a_frame_is_in_flight() {
 
 #[test]
 fn batch_waits_for_recently_acknowledged_clients() {
-    // Each case is (clients acknowledged, writes that follow, whether the batch waits for its
-    // deadline). With 100 clients, the batch does not wait at all.
+    // Each case is (clients just acknowledged, how many of them write again, whether the next batch
+    // is delayed until its deadline). With 100 clients, the batch is not delayed at all.
     for (clients, awaited, is_late) in [(16, 16, false), (16, 8, true), (100, 1, false)] {
         let mut rig = Rig::with(Policy { prompt: true, ..POLICY });
         rig.driver.linked(0, rig.now());
@@ -297,8 +297,8 @@ fn messages_are_acknowledged_after_their_effects() {
     assert_eq!(rig.turn(), ["receive 3", "publish [1]", "acknowledge [1]"]);
     rig.effects.done_with = 1;
     assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["settle 1", "acknowledge [0]"]);
-    // Inject 300 messages directly from the host. They must be split into batches, and their
-    // response must wait until the component's `done_with` count covers them.
+    // Inject 300 messages directly from the host. They must be split into batches, and the host
+    // must get its response only when the component reports them all as processed (`done_with`).
     rig.driver.hand_in(vec!["body"; 300], "bringer", rig.now());
     assert_eq!(rig.turn(), ["receive 256", "receive 44"]);
     (rig.effects.done_with, rig.effects.next_tick) = (303, Some(0));
@@ -332,8 +332,8 @@ fn in_flight_frames_fail_after_reconnect() {
     rig.driver.unlinked(1.0, rig.now());
     assert!(rig.advance(199).is_empty());
     assert_eq!(rig.advance(1), ["connect"]);
-    // Let the awake period be renewed while disconnected. No peer received that announcement, so
-    // the driver must repeat `wake` after reconnecting.
+    // While disconnected, let the replica announce that it stays awake for longer. No peer receives
+    // that announcement, so the driver must repeat `wake` after reconnecting.
     assert_eq!(rig.advance(5_000), ["wake 1015300"]);
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["wake 1015300", "reconnected", "unconfirmed one", "settle 1"]);
@@ -418,8 +418,8 @@ fn drain_times_out_without_broker_progress() {
     assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
     assert_eq!(rig.driver.unsent_writes(), 1);
 
-    // With no unconfirmed writes, the drain waits for frames in flight only for the 2 s `settle`
-    // timeout.
+    // With no unconfirmed writes, a suspending replica waits at most 2 s (`settle`) for its frames
+    // in flight.
     let mut rig = suspended(0);
     rig.turn();
     assert!(!rig.advance(1_999).contains(&"disconnect".to_owned()));
@@ -434,8 +434,8 @@ fn freeze_reconnects_only_for_unsent_writes() {
     assert_eq!(rig.advance(100)[0], "connect");
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["reconnected", "settle 1", "suspend", "count unsent"]);
-    // Request a wake while the replica is still flushing writes. It must give up and disconnect
-    // after 500 ms.
+    // Request a wake while the suspending replica is still flushing writes. The replica must stop
+    // flushing and disconnect after 500 ms.
     rig.driver.hurry(rig.now());
     assert!(!rig.advance(499).contains(&"disconnect".to_owned()));
     assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
@@ -511,7 +511,7 @@ fn idle_timeout_ends_period_unless_grant_has_none() {
     assert_eq!(rig.turn(), ["invoke"]);
     assert_eq!(rig.advance(100)[0], "suspend");
     assert!(rig.driver.is_frozen());
-    // With granted awake periods, a request does not wake a frozen replica.
+    // If the platform decides when the replica runs, a request does not wake a frozen replica.
     rig.driver.ask("read");
     assert_eq!(rig.driver.due(rig.now()), None);
     rig.driver.grant(grant(20_000, None), rig.now());

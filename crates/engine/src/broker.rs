@@ -1,10 +1,15 @@
 //! The interface between a host and a message broker, implemented by the in-process [`crate::Bus`]
 //! and by the AMQP client for RabbitMQ.
 //!
-//! A broker serves one cluster. It has an inbox per replica, bound to the `everyone` fan-out
-//! exchange; an `anyone` queue with competing consumers; and a `combiner` queue with a single
-//! active consumer. Inboxes outlive connections, so a frozen replica receives the messages that it
-//! missed when it wakes. An inbox is deleted once it has been unused for the retention period.
+//! A broker serves one cluster. It has:
+//!
+//! - an inbox per replica, bound to the `everyone` fan-out exchange;
+//! - an `anyone` queue with competing consumers, for requests that any replica may serve;
+//! - a `combiner` queue with a single active consumer, which merges the queued deltas into one
+//!   broadcast.
+//!
+//! Inboxes outlive connections, so when a frozen replica wakes, it receives the messages that it
+//! missed. An inbox is deleted once it has been unused for the retention period.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -35,8 +40,8 @@ pub trait Broker: Send + Sync {
 
     /// Returns whether a broker log is configured but the log or the named inbox is missing.
     ///
-    /// Call this before [`Broker::attach`], which creates both. The inbox is checked because
-    /// another replica may already have recreated the log.
+    /// Call this before [`Broker::attach`], which creates both. A missing inbox counts because it
+    /// suggests that the broker lost its data, even if another replica has since recreated the log.
     fn may_have_lost_log<'a>(&'a self, _inbox: Option<&'a str>) -> BoxFuture<'a, Result<bool, BrokerError>> {
         Box::pin(std::future::ready(Ok(false)))
     }
@@ -78,7 +83,8 @@ pub trait Link: Send {
     /// writes.
     fn publish(&mut self, frames: Vec<Frame>);
 
-    /// Starts or stops consuming the `anyone` queue, which is initially not consumed.
+    /// Starts or stops consuming the shared `anyone` queue, which holds requests that any replica
+    /// may serve. A new link does not consume it.
     fn serve_anyone(&mut self, serve: bool);
 
     /// Waits for the next event. This method is cancel safe. After [`LinkEvent::Broken`] it never

@@ -22,8 +22,8 @@ use tracing::warn;
 use self::transient::Transient;
 use self::transport::{ExpectedBytes, ListingTimeout};
 
-/// How long a request is retried after transient failures. This is the longest time that a caller
-/// waits for the store, at shutdown. Callers with less time apply their own deadline.
+/// How long a request is retried after transient failures. It equals the shutdown timeout, because
+/// no caller waits longer than that. Callers with less time apply their own deadline.
 const RETRY_TIME: Duration = LEAVE_TIMEOUT;
 /// Initial and maximum delay between attempts, in milliseconds. The maximum is low, so that a store
 /// that recovers shortly before a caller's deadline is still tried.
@@ -50,8 +50,8 @@ impl Bucket {
     /// environment. No request is sent.
     ///
     /// # Errors
-    /// Fails if the URL is malformed or credentials are missing. The message is worded to follow
-    /// the name of the setting.
+    /// Fails if the URL is malformed or credentials are missing. The caller should prefix the
+    /// message with the name of the setting that holds the URL.
     pub fn open(url: &str, cluster: &str) -> Result<Self, String> {
         let malformed = || provider::FORMS.to_owned();
         let (scheme, rest) = url.split_once("://").ok_or_else(malformed)?;
@@ -107,8 +107,8 @@ impl Bucket {
         }
     }
 
-    /// Lists the objects. After a timeout, retries with a longer one if the store responds to
-    /// another request, which shows that the listing is slow and the store is not down.
+    /// Lists the objects. If that times out but the store responds to another request, the listing
+    /// is merely slow, so it is retried with a longer timeout.
     async fn list_once(&self) -> Result<ListResult, Error> {
         loop {
             let (began, timeout) = (Instant::now(), self.listing_timeout.get());

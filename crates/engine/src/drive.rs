@@ -84,26 +84,28 @@ pub(crate) enum LoopCommand {
         bodies: Vec<Bytes>,
         done: oneshot::Sender<()>,
     },
-    /// Freezes the replica, waiting up to `timeout` for a broker that confirms no writes.
+    /// Freezes the replica once its writes are confirmed, or the broker has made no progress for
+    /// `timeout`.
     Suspend {
         timeout: Duration,
         done: oneshot::Sender<()>,
     },
-    /// Shuts the replica down gracefully, waiting up to `timeout` for a broker that confirms no
-    /// writes.
+    /// Shuts the replica down gracefully once its writes are confirmed, or the broker has made no
+    /// progress for `timeout`.
     Leave {
         timeout: Duration,
         done: oneshot::Sender<()>,
     },
 }
 
-/// How long a shutdown waits for the outcomes of frames without writes, and then for the connection
-/// to close.
+/// How long a shutdown waits for the broker to confirm frames that carry no writes, and then for
+/// the connection to close.
 pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of commands handled before the broker is polled again.
 const COMMANDS_PER_TURN: usize = 32;
-/// Maximum length of a single wait. The component's timers use the wall clock, which may jump, and
-/// a process pause is only detected if it outlasts the wait.
+/// Maximum time that the event loop sleeps. Waking regularly lets it notice jumps of the wall
+/// clock, which the component's timers use, and process pauses, which are detected only if they
+/// outlast the sleep.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The reason for exiting the event loop. A broken connection is not one, since the loop

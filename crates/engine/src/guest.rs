@@ -14,9 +14,9 @@ use crate::world::World;
 pub(crate) struct InstanceData {
     pub(crate) world: Box<dyn World>,
     limits: Limits,
-    /// The thread's CPU time at the call's first epoch deadline, at most one tick after the call
-    /// began. Reading it lazily saves a system call for the vast majority of calls, which finish
-    /// earlier.
+    /// The thread's CPU time at the call's first wasmtime epoch deadline, at most one tick after
+    /// the call began. Most calls finish before that deadline, and so avoid the system call that
+    /// reads the CPU time.
     began: CallStart,
     /// Number of times that the current call's deadline was extended.
     extensions: u32,

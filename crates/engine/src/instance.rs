@@ -126,7 +126,7 @@ impl Instance {
             .map_err(CallError::Refused)
     }
 
-    /// Calls `lifecycle.wake` to begin or extend an awake period, until the given time in
+    /// Calls `lifecycle.wake` to wake the replica or keep it awake until the given time, in
     /// milliseconds since the Unix epoch.
     pub fn wake(&mut self, awake_until_ms: u64) -> Result<Effects, Lost> {
         self.call(|store, replica| replica.dayfly_replica_lifecycle().call_wake(store, awake_until_ms))
@@ -165,8 +165,8 @@ impl Instance {
         self.call(|store, replica| replica.dayfly_replica_outbox().call_settle(store, receipts))
     }
 
-    /// Calls `bursts.send` to send the open write batch. Returns `None` for an older component,
-    /// which sends batches on a timer.
+    /// Calls `bursts.send` to send the writes batched so far. Returns `None` for an older
+    /// component, which sends batches on a timer.
     pub fn send_burst(&mut self) -> Result<Option<Effects>, Lost> {
         let Some(send) = self.send_burst else { return Ok(None) };
         self.call(|store, _| send.call(store, ()).map(|(effects,)| Some(effects)))

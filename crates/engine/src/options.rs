@@ -11,8 +11,8 @@ use crate::calls::Calls;
 use crate::checkpoint::CheckpointStore;
 use crate::contract::Config;
 
-/// How long a leaving replica waits for a broker that confirms no writes. This is below the 30 s
-/// grace period after which many supervisors kill a process.
+/// How long a leaving replica waits when the broker stops confirming its writes. This is below the
+/// 30 s grace period after which many supervisors kill a process.
 pub const LEAVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The durability that a write must reach before it is acknowledged to the client.

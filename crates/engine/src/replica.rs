@@ -204,11 +204,11 @@ impl Replica {
         self.command(|done| LoopCommand::Wake { until_ms, done }).await
     }
 
-    /// Grants an awake period to a replica with [`Lease::Granted`]. Completes once the replica is
-    /// awake, or returns `false` if it has stopped.
+    /// Lets a replica with [`Lease::Granted`] run for the period in `grant`. Completes once the
+    /// replica is awake, or returns `false` if it has stopped.
     ///
-    /// The current period may be extended but is never shortened. Idleness does not end it before
-    /// the end of a grant that has no idle timeout.
+    /// A grant may extend the current period but never shortens it. If any grant has no idle
+    /// timeout, the replica stays awake until that grant ends, even when idle.
     pub async fn grant(&self, grant: Grant) -> bool {
         self.command(|done| LoopCommand::Grant { grant, done }).await
     }

@@ -12,7 +12,8 @@ use crate::lost::Lost;
 pub enum Phase {
     /// The replica is processing messages, ticks and requests.
     Awake {
-        /// Announced end of the awake period, in milliseconds since the Unix epoch.
+        /// The time until which the replica has announced that it is awake, in milliseconds since
+        /// the Unix epoch.
         until_ms: u64,
     },
     /// The replica is suspended and does no work.
@@ -57,7 +58,7 @@ pub struct Report {
     pub unsettled: usize,
     /// Number of requests and injected deliveries that are waiting for a response.
     pub invocations: usize,
-    /// Number of awake periods started so far.
+    /// Number of times that the replica has woken so far.
     pub wakes: u64,
     /// Whether the replica is connected to the broker. While disconnected, it serves reads, and
     /// writes wait for their confirmation.

@@ -212,7 +212,8 @@ async fn compaction_merges_small_objects_only() {
     assert_eq!(stored_visits(&store).await, Some(60));
 }
 
-/// Writes about 2 MB, all of which share a checkpoint part with the replica's next writes.
+/// Writes about 2 MB, so that the checkpoint part that also holds the replica's next writes is
+/// large.
 async fn write_bulk_data(replica: &Replica) {
     for key in 0..40 {
         let path = format!("/v1/data/lwwregister/{key}");
@@ -284,8 +285,8 @@ async fn trigger_write_is_stored_before_it_is_visible() {
             Some(watched) => while watched.next().await.expect("the replica is running").status != 200 {},
             None => eventually("the trigger fires", async || visits(&replica).await == Some(1)).await,
         }
-        // Compare state digests, because the value would hide a lost write: the successor would
-        // fire the trigger again, but under another writer id.
+        // Compare state digests, because comparing values would hide a lost write: the new replica
+        // would fire the trigger again and reach the same value under another writer id.
         let revealed = read(&replica, "/v1/status").await.expect("the replica is running")["root"].clone();
         replica.kill();
         let copy = FakeObjectStore::of(store.state().content.clone());

@@ -374,8 +374,8 @@ async fn component_is_called_during_slow_load() {
     };
     let bus = Arc::new(Bus::new(BusConfig::default()));
     let replica = Replica::start(&runtime.expect("it compiles"), bus, SystemWorld, options).await.expect("it starts");
-    // The guest's status is 200 plus the number of empty `replay` calls, plus 2,000 if it has
-    // reached the end of the broker log.
+    // The test guest encodes its counters in the HTTP status: 200, plus the number of empty
+    // `replay` calls, plus 2,000 if it has reached the end of the broker log.
     let response = call(&replica, "GET", "").await;
     let status: u32 = response.split(' ').next().and_then(|status| status.parse().ok()).expect("a status");
     assert!((1..=10).contains(&(status % 2_000 - 200)), "{response}");

@@ -1,5 +1,5 @@
-//! Tests replicas for which the platform grants each period of running time (awake period), as on
-//! AWS Lambda, and frames that the host passes in with `Replica::deliver`.
+//! Tests replicas that run only during periods granted by the platform, as on AWS Lambda, and
+//! frames that the host passes in with `Replica::deliver`.
 
 mod guest;
 
@@ -28,7 +28,7 @@ async fn start(bus: &Bus, name: &str, first: Grant) -> Replica {
     let lease = Lease::Granted { first, margin_ms: 100 };
     let options = ReplicaOptions { lease, ..ReplicaOptions::standing(config) };
     let replica = Replica::start(runtime, Arc::new(bus.clone()), SystemWorld, options).await.expect("it starts");
-    // Repeating the grant waits until the first awake period has begun.
+    // `grant` completes once the replica is awake, so repeat the first grant to wait for that.
     assert!(replica.grant(first).await);
     replica
 }
@@ -94,8 +94,7 @@ async fn idleness_ends_period_early_unless_fixed() {
     phase(&a, |phase| *phase == Phase::Frozen).await;
     assert_eq!(a.report().unsettled, 0);
 
-    // A fixed-length awake period is not shortened by a later grant that is shorter or ends when
-    // idle.
+    // A later grant that is shorter or has an idle timeout must not shorten a fixed-length grant.
     let held = fixed_grant(LONG_MS);
     assert!(a.grant(held).await);
     assert!(a.grant(Grant { until_ms: system_now_ms() + 1, quiet_ms: Some(1) }).await);

@@ -240,7 +240,8 @@ async fn replica_reports_complete_until_frozen() {
         let a = a.clone();
         async move { a.suspend_within(Duration::from_millis(300)).await }
     });
-    // Without confirms the freeze runs until its timeout, which leaves time to sample the report.
+    // The broker sends no confirms, so suspending takes the full timeout. That leaves time to
+    // sample the status report meanwhile.
     let mut samples = 0;
     while let report = a.report()
         && matches!(report.phase, Phase::Awake { .. })
@@ -284,7 +285,7 @@ async fn invoked_replica_freezes_at_deadline_or_when_idle() {
     let Phase::Awake { until_ms } = phase(&a, |phase| matches!(phase, Phase::Awake { .. })).await else {
         unreachable!("the predicate matched this phase")
     };
-    // `peek` does not extend the awake period.
+    // `peek` does not keep the replica awake for longer.
     assert_eq!(a.peek(request("GET", VISITS, "")).await.expect("it is awake").status, 200);
     phase(&a, |phase| *phase == Phase::Frozen).await;
     assert!(system_now_ms() <= until_ms, "the replica freezes within its announced awake period");

@@ -3,8 +3,8 @@
 //!
 //! Each replica is an instance of the same component that hosts run, and is called in the same way.
 //! Everything else is simulated: time, randomness, the broker (`broker`), the network (`network`),
-//! each replica's host (`node`), the platform with its keeper and billing (`platform`), and the
-//! clients (`clients`).
+//! each replica's host (`node`), the serverless platform with its billing and the scheduler that
+//! keeps replicas awake (`platform`), and the clients (`clients`).
 //!
 //! `coordinator` owns all simulated parts except the hosts, and `run` is the main loop. `measure`
 //! and `report` collect the results, and `page` renders them as HTML. `month` is a separate

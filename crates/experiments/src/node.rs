@@ -32,9 +32,9 @@ pub struct ModelHostSettings {
     /// If true, the replica stays awake until it is killed. Otherwise it is only awake after an
     /// invocation.
     pub is_long_running: bool,
-    /// Length of each awake period that the replica announces.
+    /// How far ahead the replica announces that it will be awake.
     pub awake: VirtualMicros,
-    /// Idle time after which an awake period ends early, or `None` if it never does.
+    /// Idle time after which the replica freezes early, or `None` if it never does.
     pub quiet: Option<VirtualMicros>,
     /// Time that a frozen replica needs to resume before it connects to the broker.
     pub thaw: VirtualMicros,

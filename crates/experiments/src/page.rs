@@ -207,8 +207,9 @@ fn published(out: &mut String, sheets: &[PageReport]) {
             theirs.replicas.is_none_or(|replicas| replicas == sheet.scenario.replicas())
                 && sheet.report.published.contains(theirs)
         };
-        // Several of our runs may cite this published result. Use the run that cites the fewest
-        // results: its citation is the most specific, because it names the same gossip topology.
+        // Several runs may cite this published result. Prefer the run that cites the fewest
+        // results, since a run that cites only those for its own gossip topology is the closest
+        // match.
         let ours = sheets.iter().filter(is_comparable).min_by_key(|sheet| sheet.report.published.len());
         let ours = ours.and_then(|sheet| sheet.report.figures.get(&theirs.figure));
         let ratio = ours.filter(|ours| **ours > 0.0).map(|ours| format!("{:.2}", theirs.value / ours));

@@ -75,7 +75,7 @@ impl<H: Host> Driver<H> {
         Some((now.steady + self.next_tick?.saturating_sub(now.wall)).max(self.tick_after))
     }
 
-    /// Returns the time at which the awake period must be renewed or ended.
+    /// Returns the time at which the replica must either extend its time awake or start to suspend.
     pub(super) fn period_end(&self, now: Now) -> Option<Duration> {
         let until = self.awake_until?;
         let at = |wall: Duration| now.steady + wall.saturating_sub(now.wall);
@@ -88,8 +88,8 @@ impl<H: Host> Driver<H> {
         })
     }
 
-    /// Returns the time at which the idle timeout ends the awake period, or `None` if the replica
-    /// is busy or has no idle timeout.
+    /// Returns the time at which the replica starts to suspend for being idle, or `None` if it is
+    /// busy or has no idle timeout.
     fn idle_deadline(&self, now: Now) -> Option<Duration> {
         let quiet = match self.policy.lease {
             Lease::Standing { .. } => None,

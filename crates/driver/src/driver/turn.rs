@@ -8,7 +8,8 @@ use crate::host::{BrokerOutcome, Host, Now};
 use crate::policy::Lease;
 use crate::task::{Action, Task};
 
-/// Maximum length of an awake period. The component applies the same cap to its announcements.
+/// Maximum time ahead that a replica may announce it will be awake. The component applies the same
+/// cap.
 const AWAKE_MAX: Duration = Duration::from_secs(3_600);
 
 /// The result of one step of a turn.
@@ -109,7 +110,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Starts an awake period once the broker is connected or the wait for it has timed out.
+    /// Wakes the replica once the broker is connected or the wait for it has timed out.
     fn wake_up(&mut self, now: Now) -> StepOutcome<H> {
         let DriverPhase::Waking { until, timeout } = self.phase else { return Next };
         if !self.is_linked() && now.steady < timeout {
@@ -122,11 +123,11 @@ impl<H: Host> Driver<H> {
         Once(self.awake_until(until.unwrap_or(now.wall + span), now))
     }
 
-    /// Returns the task that announces a new or extended awake period.
+    /// Returns the task that announces to peers that the replica is awake until `until`.
     fn awake_until(&mut self, until: Duration, now: Now) -> Task<H> {
         self.is_unannounced = !self.is_linked();
-        // The component never announces more than `AWAKE_MAX` to its peers. Apply the same cap
-        // here, so that the replica freezes by the announced time.
+        // The component never announces that it will be awake for more than `AWAKE_MAX`. Apply the
+        // same cap here, so that the replica freezes by the time that its peers expect.
         self.awake_until = Some(until.min(now.wall + AWAKE_MAX));
         Task::Wake(millis(until))
     }
@@ -151,7 +152,8 @@ impl<H: Host> Driver<H> {
         Once(Task::Load)
     }
 
-    /// Announces the awake period if the host extended it, or if it began while disconnected.
+    /// Announces to peers how long the replica will be awake, if the host extended that time or if
+    /// the last announcement was made while disconnected.
     fn announce(&mut self, now: Now) -> StepOutcome<H> {
         if !self.is_awake() {
             return Next;
@@ -251,7 +253,7 @@ impl<H: Host> Driver<H> {
             return Next;
         }
         // A request keeps the replica awake for longer. Each extension costs a broadcast, so extend
-        // only when less than half of the awake period remains.
+        // only when less than half of `awake_ms` remains.
         if let Lease::Invoked { awake_ms, .. } = self.policy.lease {
             let span = Duration::from_millis(awake_ms);
             if self.awake_until.is_none_or(|until| until < now.wall + span / 2) {
@@ -309,7 +311,8 @@ impl<H: Host> Driver<H> {
         Once(Task::Save)
     }
 
-    /// Renews or ends the awake period when it is due, and advances a suspension in progress.
+    /// When the replica's time awake is running out, extends it or starts to suspend. Also advances
+    /// a suspension in progress.
     fn renew_or_end(&mut self, now: Now) -> StepOutcome<H> {
         match &mut self.phase {
             DriverPhase::Frozen | DriverPhase::Gone | DriverPhase::Waking { .. } => Next,
@@ -356,7 +359,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Resets the state that belongs to the awake period that has just ended.
+    /// Resets the state that applies only while the replica is awake.
     fn end_awake_period(&mut self) {
         self.awake_until = None;
         self.held_until = Duration::ZERO;

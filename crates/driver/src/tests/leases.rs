@@ -1,5 +1,5 @@
-//! Tests of requests parked for counter leases, and of how reconnections are reported to the
-//! component.
+//! Tests of requests that wait for exclusive access to a bounded counter, and of how reconnections
+//! are reported to the component.
 
 use dayfly_amqp::Source;
 

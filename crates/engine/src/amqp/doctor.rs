@@ -259,8 +259,9 @@ async fn flaw_of(
     Ok(declared.is_err_and(|error| is_type_mismatch(&error)).then_some(Flaw::OtherType))
 }
 
-/// Redeclares a queue, adopting its existing size and expiry. The broker reports only the first
-/// mismatch, so a different number would hide a mismatch of the type or the delivery limit.
+/// Redeclares a queue, retrying with the size limit and expiry that the existing queue has. The
+/// broker reports only the first mismatched argument, so a mismatch in those would hide one in the
+/// queue type or the delivery limit.
 async fn redeclare(
     connection: &Connection,
     name: &str,

@@ -69,8 +69,8 @@ pub(super) struct AmqpLink {
     pending_acks: Vec<u64>,
     /// Timer that flushes the pending acknowledgements.
     acknowledge_at: Option<Pin<Box<Sleep>>>,
-    /// Tags of outstanding deliveries from `anyone`. They are acknowledged without delay, because
-    /// that queue has a small prefetch limit.
+    /// Tags of unacknowledged deliveries from the shared `anyone` request queue. They are
+    /// acknowledged without delay, because that queue has a small prefetch limit.
     anyone_tags: BTreeSet<u64>,
     /// Messages received from the broker but not yet returned to the caller.
     held: VecDeque<(Source, lapin::message::Delivery)>,
@@ -89,7 +89,8 @@ struct LinkChannels {
     serves_anyone: bool,
 }
 
-/// The state of the consumer of the `anyone` queue.
+/// The state of this link's consumer on the shared `anyone` queue, which holds requests that any
+/// replica may serve.
 enum AnyoneConsumerState {
     Idle,
     Starting(Pending<Consumer>),
@@ -357,8 +358,8 @@ impl AmqpLink {
 }
 
 impl LinkChannels {
-    /// Starts or stops consuming `anyone` as requested, and collects its deliveries. Returns
-    /// `Err(None)` if the broker cancelled the consumer.
+    /// Starts or stops consuming the shared `anyone` request queue according to `serves_anyone`,
+    /// and collects its deliveries. Returns `Err(None)` if the broker cancelled the consumer.
     fn serve(
         &mut self,
         cx: &mut Context<'_>,
@@ -377,7 +378,8 @@ impl LinkChannels {
                     Poll::Ready(started) => self.anyone = AnyoneConsumerState::Serving(started?),
                 },
                 AnyoneConsumerState::Serving(consumer) if !self.serves_anyone => {
-                    // Requeue buffered `anyone` messages, so that another replica can handle them.
+                    // Requeue buffered messages from the shared `anyone` request queue, so that
+                    // another replica can handle them.
                     held.retain(|(source, delivery)| {
                         if *source == Source::Anyone {
                             requeue(&self.consume, ack_tracker, delivery.delivery_tag);

@@ -63,7 +63,8 @@ pub(super) async fn declare_and_bind(
 ) -> Result<QueueCounts, BrokerError> {
     let unlimited = match queue.queue_type {
         Some(QueueType::Quorum) => connection.unlimited(&shared.endpoint).await?,
-        // No quorum queue is created, so the broker's version is not needed.
+        // Only quorum queues have a delivery limit, so skip looking up the broker version on which
+        // it depends.
         Some(QueueType::Classic) | None => DeliveryLimit::default(),
     };
     let mut variants = queue.ways(unlimited).into_iter().peekable();

@@ -122,11 +122,11 @@ impl ObjectCatalog {
         listing.heads.iter().filter(|(name, _)| !is_known(name)).copied().collect()
     }
 
-    /// Returns the keys that can be deleted without compaction, and whether no superseded object
-    /// was deferred.
+    /// Returns the keys that can be deleted without compaction, and `true` if no deletion was
+    /// postponed.
     ///
-    /// A superseded object seen for the first time is left for its owner to delete, because a
-    /// bootstrapping replica may be about to read it.
+    /// A superseded object seen for the first time is left for the replica that wrote it to delete,
+    /// because a bootstrapping replica may be about to read it.
     pub(super) fn garbage(&mut self, listing: &ObjectListing) -> (Vec<String>, bool) {
         let is_needed = |name: &ObjectName| self.unread.keys().any(|unread| unread.chain == name.chain);
         let superseded = listing.superseded.iter().filter(|name| !is_needed(name));
@@ -158,9 +158,9 @@ impl ObjectCatalog {
     /// Returns the compaction that is due, if any.
     pub(super) fn due(&self, listing: &ObjectListing, retired: &Writers) -> Option<Compaction<ObjectName>> {
         let stored = listing.bytes(|name| !self.unread.contains_key(name));
-        // Rewrite everything if the store holds less than half of the estimated state. Either
-        // objects were deleted externally, or dead writers were garbage-collected since the sizes
-        // were recorded.
+        // Rewrite everything if the store holds less than half of the state's estimated size. In
+        // that case either objects were deleted externally, or the estimate predates a garbage
+        // collection of dead writers.
         let is_short = stored < self.lengths.values().sum::<usize>() / 2;
         if self.replaces_all || is_short {
             return Some(Compaction::FULL);

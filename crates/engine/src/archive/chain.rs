@@ -17,7 +17,8 @@ const REPEATED_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug, Default)]
 pub(super) struct SaveChain {
     last: Option<ObjectName>,
-    /// The keys of the object's parts, with their chunks if the object is small enough to repeat.
+    /// The keys of the last object's parts. Their contents are kept too if the object is small
+    /// enough to be repeated in the next save.
     parts: Vec<(String, Option<Vec<u8>>)>,
 }
 

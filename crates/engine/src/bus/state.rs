@@ -87,7 +87,8 @@ impl BusState {
         }
     }
 
-    /// Returns the number of consumers of the `anyone` queue.
+    /// Returns the number of consumers of the shared `anyone` queue, which holds requests that any
+    /// replica may serve.
     pub(super) fn servers(&self) -> usize {
         self.broker.consumers(Source::Anyone)
     }

@@ -32,9 +32,9 @@ pub struct DirectoryStore(Arc<PartDirectory>);
 #[derive(Debug)]
 struct PartDirectory {
     lock: DirectoryLock,
-    /// The files that the replica's state covers and that may therefore be replaced or removed,
-    /// each with its part's hash (`None` if it may not be on disk). The lock is held during all
-    /// file I/O, because a save keeps running if its future is cancelled.
+    /// The files whose contents are already in the replica's state, so that they may be replaced or
+    /// removed. Each has its part's hash, or `None` if the part may not be on disk. The mutex is
+    /// held during all file I/O, because a save keeps running if its future is cancelled.
     contained: Mutex<Files>,
 }
 
@@ -171,8 +171,8 @@ impl PartDirectory {
     }
 
     fn contained(&self) -> MutexGuard<'_, Files> {
-        // Ignoring poisoning is safe. Entries are updated after their files, so a panic can only
-        // leave a file that is never replaced.
+        // Ignoring poisoning is safe. A file is written before it is recorded here, so at worst a
+        // panic leaves an unrecorded file, which is never replaced.
         self.contained.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -192,8 +192,8 @@ impl PartDirectory {
 
     fn load(&self) -> Result<Loaded, CheckpointError> {
         let mut contained = self.contained();
-        // The replica loads into an empty state, so no file may be replaced until it has been read
-        // again.
+        // A file may be replaced only if the replica's state contains its data. The state is empty
+        // at the start of a load, so no file qualifies until it has been read again.
         contained.clear();
         let mut loaded = Loaded::default();
         for path in self.files(PART)? {

@@ -18,8 +18,8 @@ pub(super) struct DrivenInstance {
     pub(super) connection: ConnectionManager,
     pub(super) options: ReplicaOptions,
     pub(super) clock: DriverClock,
-    /// Number of times the replica has discarded its state after a freeze longer than the
-    /// retention.
+    /// Number of times the replica has discarded its state because it was frozen for longer than
+    /// the cluster waits for it (the retention).
     pub(super) epoch: u64,
 }
 

@@ -32,9 +32,10 @@ pub struct Sent {
     pub everyone: Volume,
     /// Frames sent to a single inbox.
     pub one: Volume,
-    /// Frames sent to the `anyone` queue.
+    /// Frames sent to the `anyone` queue: requests that any replica may serve.
     pub anyone: Volume,
-    /// Frames sent to the `combiner` queue.
+    /// Frames sent to the `combiner` queue: deltas for one replica to merge into a single
+    /// broadcast.
     pub combiner: Volume,
     /// Frames sent only to the broker log.
     pub log: Volume,
@@ -45,9 +46,9 @@ pub struct Sent {
 pub struct Received {
     /// Frames from the replica's own inbox.
     pub inbox: Volume,
-    /// Frames from the `anyone` queue.
+    /// Frames from the `anyone` queue: requests that any replica may serve.
     pub anyone: Volume,
-    /// Frames from the `combiner` queue.
+    /// Frames from the `combiner` queue: deltas to merge into a single broadcast.
     pub combiner: Volume,
     /// Number of deliveries, from any queue, that the broker flagged as redelivered.
     pub redelivered: u64,

@@ -16,9 +16,9 @@ use crate::contract::{self, Saved};
 use crate::instance::not_started;
 use crate::lost::CallError;
 
-/// Listings are billed like uploads, so cleanup lists the store only after this many bytes of
-/// changes or `UNLISTED_ROUNDS_MAX` cleanups. Other cleanups just delete the replica's own
-/// superseded objects.
+/// Listing the store costs as much as an upload, so cleanup lists it only after this many bytes of
+/// changes or after `UNLISTED_ROUNDS_MAX` cleanups. The cleanups in between only delete the
+/// replica's own superseded objects.
 const UNLISTED_BYTES_MAX: usize = 64 << 10;
 const UNLISTED_ROUNDS_MAX: u32 = 60;
 /// Number of saves after which cleanup runs even if no periodic save is due.
@@ -38,8 +38,8 @@ pub(super) struct ObjectStoreSession {
     is_cleanup_due: bool,
     /// Number of saves since the last cleanup began.
     saves: u32,
-    /// Number of cleanups that skipped listing the store, counted from the first save after the
-    /// last listing.
+    /// Number of cleanups that did not list the store. After a listing, counting resumes only once
+    /// something has been saved.
     unlisted_rounds: u32,
     /// The value of `folding.generation` at the last listing. A change means that dead writers were
     /// garbage-collected, so the store must be listed again.

@@ -16,8 +16,8 @@ use crate::world::SystemWorld;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Instances with less memory than this are never recycled.
 const MEMORY_BYTES_MIN: u64 = 32 << 20;
-/// Recycling requires the live data to be at most `1 / USED_PART` of the memory and at most
-/// `USED_BYTES_MAX`, because clients wait while the state is copied.
+/// An instance is replaced only if its live data is at most `1 / USED_PART` of its memory. The data
+/// must also be at most `USED_BYTES_MAX`, because clients wait while it is copied.
 const USED_PART: u64 = 8;
 const USED_BYTES_MAX: u64 = 32 << 20;
 /// Maximum time to wait for frames in flight before recycling. Clients are blocked meanwhile.

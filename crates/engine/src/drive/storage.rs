@@ -46,8 +46,8 @@ pub(super) struct Checkpointer {
     saved_version: u64,
     /// The result of the last save, or `None` before the first.
     outcome: Option<Result<(), CheckpointError>>,
-    /// The `folding.generation` (garbage collection of dead writers) for which obsolete parts were
-    /// last removed from the store.
+    /// The value of `folding.generation` when obsolete parts were last removed from the store. The
+    /// value changes whenever dead writers are garbage-collected.
     generation: Option<u64>,
     /// The stored parts that could not be loaded.
     unread: Arc<[CheckpointError]>,
@@ -118,8 +118,8 @@ impl Checkpointer {
 
     /// Loads the checkpoint into the component.
     pub(super) async fn load(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
-        // Finish any save from before a restart first, so that it cannot overwrite the version
-        // reset below.
+        // A save from before the component restarted may still be running. Finish it first, so that
+        // it cannot overwrite `saved_version` after the reset below.
         self.finish_saving(component).await;
         // A restarted component numbers its versions from zero again.
         self.saved_version = 0;
@@ -192,9 +192,9 @@ impl Checkpointer {
         component.instance.check_cluster_keys()?;
         self.note_unread(unread);
         if !parts.is_empty() {
-            // Have the component check that the broker log contains the loaded state. A replica
-            // that lacked this state could have recreated the log, and the broker would show no
-            // sign of that.
+            // Have the component check that the broker log contains the loaded state. The log may
+            // have been lost and then recreated by a replica without this state, and the broker
+            // would show no sign of that.
             component.driver.doubt_log();
         }
         Ok(())
@@ -205,8 +205,8 @@ impl Checkpointer {
         self.unread = unread.into();
     }
 
-    /// Starts a save unless one is in progress, so that a shutdown need not finish its other work
-    /// first.
+    /// Starts a save unless one is in progress. A shutdown uses this to save while it is still
+    /// finishing other work.
     pub(super) fn save_ahead(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
         if self.saving.is_none() { self.begin_saving(component) } else { Ok(()) }
     }
@@ -312,8 +312,8 @@ impl Checkpointer {
         self.saving = None;
         match &outcome {
             Ok(()) => {
-                // The store may have been emptied while it was being fixed, so save everything
-                // again after a failure.
+                // If this save follows a failed one, the store may have been emptied while it was
+                // being fixed. Make the next save write everything again.
                 let recovered = component.options.vault.is_some() && matches!(self.outcome, Some(Err(_)));
                 self.saved_version = if recovered { 0 } else { version };
             }
@@ -359,8 +359,8 @@ impl Checkpointer {
         component: &mut DrivenInstance,
         objects: &Arc<dyn Objects>,
     ) -> Result<(), LoopExit> {
-        // An always-awake replica (`Lease::Standing`) never freezes. Suspending it means a shutdown
-        // that keeps its inbox, so it gets the shutdown timeout too.
+        // An always-awake replica (`Lease::Standing`) is suspended only to shut it down while
+        // keeping its inbox, so that case gets the shutdown timeout too.
         let is_shutdown = component.driver.is_leaving() || matches!(component.options.lease, Lease::Standing { .. });
         let time_limit = match &self.outcome {
             _ if is_shutdown => LEAVE_TIMEOUT,

@@ -80,8 +80,8 @@ impl WatchPublisher {
         self.latest.send_replace(Latest { response, changed_at: evaluation, checked_at: evaluation });
     }
 
-    /// Records that the published response is still current. Subscribers are woken only if a new
-    /// one is waiting for this evaluation.
+    /// Records that an evaluation produced the same response as the published one. Subscribers are
+    /// woken only if a new subscriber is waiting for its first response.
     pub(super) fn confirm(&self, evaluation: u64) {
         self.latest.send_if_modified(|latest| std::mem::replace(&mut latest.checked_at, evaluation) < self.awaited);
     }

@@ -31,8 +31,8 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 /// How often an idle component is checked for changes. The member list can change without any
 /// event, merely because time passes.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Minimum time between two responses of a read, multiplied by its number of subscribers. This
-/// bounds the cost of sending.
+/// Minimum time between two responses of a watched read, per subscriber: with `n` subscribers,
+/// responses are at least `n` times this far apart. This bounds the cost of sending.
 const PACE: Duration = Duration::from_micros(30);
 /// How long a read waits before it is evaluated again, after its response could not be stored.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -315,8 +315,9 @@ impl WatchedReads {
 /// Returns the key under which a request can share a read with other clients.
 ///
 /// Every client has its own read-your-writes session token, which would prevent sharing. An event
-/// stream no longer depends on the token once the replica has caught up with it, so its key omits
-/// the token. Other responses return an extended token, so their keys must include it.
+/// stream no longer depends on the token once the replica has seen the writes that it names, so the
+/// stream's key omits the token. Other responses return a new token derived from the client's, so
+/// their keys must include it.
 fn sharing_key(component: &mut DrivenInstance, request: &Request) -> Result<SharingKey, LoopExit> {
     let Request { method, path, query, headers, body } = request;
     let (tokens, others): (Vec<_>, Vec<_>) = headers.iter().cloned().partition(|(name, _)| name == SESSION_HEADER);

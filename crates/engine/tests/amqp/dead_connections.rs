@@ -13,8 +13,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::rig::{AmqpTestCluster, QUIET_PERIOD, TIMEOUT, one, url};
 
-/// A message body that makes the proxy stop forwarding in the direction and connection that carry
-/// it.
+/// When the proxy sees this message body, it stops forwarding in that direction of that connection.
 const STUCK: &[u8] = b"stuck on its way";
 
 /// A TCP proxy between replicas and the broker. It can silence its connections, which stops all
@@ -136,8 +135,8 @@ async fn missing_confirm_does_not_block_deliveries() {
     });
     let (mut a, mut b) = (direct.attach("a").await, proxied.attach("b").await);
     b.link.publish(vec![Frame { id: 1, route: Route::Everyone, body: STUCK.to_vec(), ttl_ms: None }]);
-    // Receive in a separate task, with an outer timeout shorter than the task's own, so that only a
-    // wakeup from the connection can finish it in time.
+    // Receive in a separate task and wait for less than the task's own timeout. The task then
+    // finishes in time only if the connection wakes it.
     let received = tokio::spawn(async move { b.bodies(1).await });
     tokio::time::sleep(QUIET_PERIOD).await;
     assert_eq!(a.publish(one("b"), b"1").await, Verdict::Confirmed);

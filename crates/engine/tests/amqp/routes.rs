@@ -136,7 +136,8 @@ async fn anyone_queue_is_bounded_and_drops_expired_messages() {
     let outcomes = a.publish_all(frames).await;
     assert_eq!(outcomes[..2], [Verdict::Confirmed; 2]);
     assert_eq!(*outcomes.last().expect("there are eight"), Verdict::Failed);
-    // All accepted messages have expired by then, but the broker removes them on its own schedule.
+    // The accepted messages expire during this sleep, but the broker may remove them later, so poll
+    // until the queue has room.
     tokio::time::sleep(std::time::Duration::from_millis(1_500)).await;
     eventually("the queue has room", async || a.publish(Route::Anyone, b"room again").await == Verdict::Confirmed)
         .await;
@@ -155,8 +156,8 @@ async fn next_combiner_receives_unacknowledged_messages() {
     let at_a = a.take(5).await;
     assert_eq!(sources(&at_a), [Source::Combiner; 5]);
     assert!(b.drain_deliveries().await.is_empty());
-    // Acknowledge an inbox message, then two messages from the combiner queue (which collects
-    // deltas for merging) on the same connection, leaving unacknowledged messages in between.
+    // Acknowledge an inbox message, and then only the first and fourth of the five earlier
+    // deliveries on the same connection. The other three must be redelivered to `b`.
     assert_eq!(b.publish(one("a"), b"mail").await, Verdict::Confirmed);
     assert_eq!(a.bodies(1).await, [b"mail"]);
     a.acknowledge(&[at_a[0].clone(), at_a[3].clone()]);

@@ -94,8 +94,8 @@ async fn replica_wakes_during_outage_and_reconnects() {
     assert!(!a.report().connected && a.report().freeze_gaps == 0, "{:?}", a.report());
     BrokerFaultSwitches::set(&cluster.faults().unreachable, false);
     wait_for_body(&b, VISITS, r#""value":2"#).await;
-    // After reconnecting, `a` must announce its awake period again, since it was disconnected when
-    // it woke.
+    // `a` was disconnected when it woke, so after reconnecting it must announce again that it is
+    // awake.
     let began = Instant::now();
     loop {
         let members = text(&call(&b, "GET", "/v1/members", "").await);
@@ -243,8 +243,8 @@ async fn published_shares_are_not_redelivered() {
     assert!(a.quiet(TIMEOUT).await, "the combiner publishes all shares");
     a.kill();
     a.ended().await;
-    // Open a new connection to take over the queue of deltas to merge. The broker would redeliver
-    // to it any delta that `a` had not acknowledged.
+    // Open a new connection, which replaces `a` as the consumer of the deltas to merge. The broker
+    // would redeliver any delta that `a` had not acknowledged.
     let mut raw_link = cluster.raw_link();
     let quiet = Instant::now();
     while quiet.elapsed() < Duration::from_millis(500) {

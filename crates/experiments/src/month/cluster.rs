@@ -17,7 +17,7 @@ use crate::virtual_time::VirtualMicros;
 /// all of it before each snapshot.
 const LOG_BYTES: usize = 16 << 20;
 
-/// Index of a cluster slot, which successive replicas occupy.
+/// A position in the cluster. When a replica is replaced, its successor takes the same slot.
 pub type MonthSlot = u32;
 
 pub struct MonthCluster {

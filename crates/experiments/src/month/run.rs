@@ -17,9 +17,10 @@ const ROUNDS_AN_HOUR: u64 = 3_600_000 / LIFETIME_MS;
 /// Virtual time to let the cluster run after a step, long enough for a new replica to bootstrap or
 /// for a snapshot to be written.
 const PAUSE_MS: u64 = 5_000;
-/// The slot whose replicas load and save checkpoints.
+/// The position in the cluster whose successive replicas load and save checkpoints.
 const CHECKPOINT_SLOT: MonthSlot = 0;
-/// The slot whose replicas are measured. They start empty and bootstrap from peers.
+/// The position in the cluster whose successive replicas are measured. They start empty and
+/// bootstrap from peers.
 const MEASURED_SLOT: MonthSlot = 1;
 /// Number of reads per sample. The fastest one is reported as the read time.
 const READS: usize = 20;
@@ -54,9 +55,10 @@ impl<'a> MonthRun<'a> {
     /// sample is taken after every round of replacements. Otherwise one is taken in the middle of
     /// the hour.
     pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<MonthSample>> {
-        // Bootstrapping dominates the run time, so most replacements keep their predecessor's
-        // state. Without garbage collection the state keeps growing, and bootstrapping every
-        // replica would make the run time quadratic in the simulated duration.
+        // Bootstrapping dominates the run time, so most new replicas reuse their predecessor's
+        // state instead. This matters most without garbage collection: the state then keeps
+        // growing, so bootstrapping every replica would make the run time quadratic in the
+        // simulated duration.
         let all_are_new = self.folds && (is_measured || self.month.all_newcomers || self.month.orderly);
         let mut samples = Vec::new();
         for round in 0..ROUNDS_AN_HOUR {

@@ -38,8 +38,8 @@ impl MonthStorage {
     }
 
     pub fn save(&mut self, instance: &mut Instance) -> anyhow::Result<()> {
-        // The callbacks passed to the checkpoint store cannot return errors, so they ignore them.
-        // An instance remembers its failure, and the last line of this function reports it.
+        // The callbacks below cannot return errors, so they ignore failed component calls. The
+        // instance records such a failure, and the last line of this function reports it.
         let instance = RefCell::new(instance);
         let retired = |keys: &[String]| instance.borrow_mut().retired(keys).unwrap_or_default();
         let save = |since| {
