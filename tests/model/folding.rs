@@ -44,7 +44,8 @@ struct ModelSum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ModelProposal {
     writers: Set,
-    /// The dots of `writers` that the proposer has seen.
+    /// The dots of the dead `writers` that were known to the replica that proposed to
+    /// garbage-collect them.
     seen: Set,
     /// The replicas that have checked this proposal to garbage-collect `writers`, and have not
     /// withdrawn it.
@@ -70,8 +71,9 @@ struct FoldingModelState {
     frames: [ModelChunk; 6],
 }
 
-/// Index in `frames` of the delayed counter entry of the second dead writer. Indexes 0 and 1 hold
-/// the frames in which replicas 0 and 1 publish their sums.
+/// Index in `frames` of the delayed frame with the second dead writer's counter entry. Indexes 0
+/// and 1 hold the frames in which replicas 0 and 1 replace the dead writers' entries with their
+/// sum.
 const LATE_TOTAL: usize = 2;
 const DELETION: usize = 3;
 const RETIRING: usize = 4;
@@ -209,8 +211,9 @@ impl Model for ProtocolVariant {
                 self.write(&mut state, at, at, replaced, SUMS[at] | anchor)?;
             }
             FoldingModelAction::Retire => {
-                // Forget the oldest writer only if no replica still has its entry live. In the real
-                // protocol, such a replica would withdraw the proposal to forget it.
+                // Forget the oldest dead writer only if its counter entry is no longer live at any
+                // replica. In the real protocol, a replica that still has the entry would block
+                // this step.
                 before.replicas.iter().all(|replica| replica.live & 1 == 0).then_some(())?;
                 self.write(&mut state, 0, RETIRING, 0, RETIREMENT)?;
             }

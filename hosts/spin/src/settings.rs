@@ -130,7 +130,7 @@ impl SpinSettings {
         if origins.is_empty() && !only_by_own_names && !request_host.is_some_and(is_loopback) {
             return None;
         }
-        // Without `allow_host`, treat the request's own host as the application's name.
+        // If `allow_host` is empty, assume that the request's `Host` header names this application.
         let request_host =
             request_host.filter(|_| !only_by_own_names).map(|request_host| host_of(request_host).to_owned());
         Some(OriginPolicy {

@@ -86,8 +86,8 @@ impl TestSession {
         Self { session, socket, began: Instant::now(), events: VecDeque::new(), next_id: 1 }
     }
 
-    /// Opens a session and waits until it is ready. Also returns the inbox backlog and the number
-    /// of consumers on `anyone`.
+    /// Opens a session and waits until it is ready. Also returns the number of messages in its
+    /// inbox, and the number of consumers on the queue that all replicas share.
     fn ready(opening: SessionOptions) -> (Self, u32, u32) {
         let mut peer = Self::new(opening);
         match peer.next() {
@@ -265,8 +265,8 @@ fn anyone_route_reaches_one_serving_session() {
     let (mut b, _, servers) = TestSession::ready(with_name(&opening, "b"));
     assert_eq!(servers, 1);
 
-    // When `a` stops serving `anyone`, it must requeue a message that it has received but not yet
-    // passed on.
+    // When `a` stops consuming the queue that all replicas share (`anyone`), it must requeue a
+    // message that it has read from the socket but not yet reported as a delivery.
     assert_eq!(b.publish(Route::Anyone, b"1"), BrokerOutcome::Confirmed);
     let until = Instant::now() + TIMEOUT;
     let mut buffer = [0; 4_096];
@@ -284,7 +284,7 @@ fn anyone_route_reaches_one_serving_session() {
     assert_eq!(delivery.body, b"1");
     b.session.acknowledge(&[delivery.tag]);
     a.assert_no_event();
-    // `a` can resume serving `anyone` after it has stopped.
+    // `a` can resume consuming the queue that all replicas share (`anyone`).
     a.serve();
     b.session.serve_anyone(false);
     b.poll_once();
@@ -325,7 +325,8 @@ fn combiner_has_one_consumer_and_fails_over() {
     let second = a.delivered();
     assert_eq!(second.body, [2]);
     b.assert_no_event();
-    // When the combiner dies, its unacknowledged messages go to the next consumer.
+    // When the active consumer of the `combiner` queue dies, its unacknowledged messages go to the
+    // next consumer.
     a.acknowledge(first.tag);
     a.assert_no_event();
     drop(a);
@@ -385,8 +386,8 @@ fn newer_session_takes_over_the_inbox() {
     assert_eq!(late.publish(Route::One("a"), b"mine"), BrokerOutcome::Confirmed);
     assert_eq!(late.bodies(1), [b"mine"]);
 
-    // A takeover does not wait forever for a frozen session, which learns of it when it resumes
-    // reading.
+    // A newer session can take over the inbox even if the current one is frozen and never responds.
+    // The frozen session learns of the takeover when it reads its socket again.
     let latest = Birth { ms: opening.birth.ms + 2, ..opening.birth };
     let mut latest = TestSession::open(&SessionOptions { birth: latest, ..opening });
     assert_eq!(late.next(), SessionEvent::TakenOver);

@@ -45,7 +45,8 @@ async fn measure(kilobytes: usize, confirm: Confirm) -> Result<Value> {
         (options.confirm, options.save_every_ms) = (confirm, 10 * SECOND_MS);
         replicas.push(Replica::start(&runtime()?, bus.clone(), SystemWorld, options).await?);
     }
-    // The same replica writes the state and the increments, so that they share checkpoint parts.
+    // Write the initial data at the replica that later receives the increments, so that both are
+    // stored in the same checkpoint parts.
     for first in (0..kilobytes * 1000 / (VALUE_BYTES + 25)).step_by(80) {
         let set = |key: usize| json!({"type": "lwwregister", "key": key.to_string(), "set": "x".repeat(VALUE_BYTES)});
         write(&replicas[0], (first..first + 80).map(set).collect()).await?;

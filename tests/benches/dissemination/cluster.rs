@@ -22,7 +22,8 @@ use crate::observer::{DeliveryObserver, ObservedBroker};
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time for a cluster to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Length of the awake period: long enough that renewals are never counted as write traffic.
+/// How long a replica announces that it will keep running. This is long enough that it never
+/// repeats the announcement during a measurement, which would count as write traffic.
 const AWAKE_PERIOD_MS: u64 = 3_600_000;
 
 /// A running cluster.
@@ -138,7 +139,7 @@ impl BenchCluster {
         Ok(true)
     }
 
-    /// Waits until all replicas report that they are idle, with no delayed announcements pending.
+    /// Waits until all replicas report that they have no pending work and no unconfirmed frames.
     /// Returns the time taken, at a resolution of [`POLL_INTERVAL`], or `None` if it exceeds
     /// `within`. Sends no requests to the replicas.
     pub async fn await_idle(&self, within: Duration) -> Option<Duration> {

@@ -108,8 +108,8 @@ pub struct CaseResults {
     pub start_s: f64,
     /// The results of the latency phase.
     pub latency: LatencyResults,
-    /// Broker traffic per isolated write, including the announcements that follow it. `None` if the
-    /// cluster did not become idle.
+    /// Broker traffic per write when writes are far apart, counted until the cluster is idle again.
+    /// `None` if it did not become idle.
     pub spaced: Option<TrafficPerWrite>,
     /// The results of the load phase.
     pub load: LoadResults,

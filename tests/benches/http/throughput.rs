@@ -14,7 +14,8 @@ use crate::wrk::{KEYS, WrkResults, WrkScript};
 /// The numbers of concurrent clients.
 pub const CLIENTS: [u32; 3] = [1, 16, 128];
 
-/// Number of client ids that the load generator cycles through for sequenced idempotency keys.
+/// Number of client ids that the load generator cycles through. Each idempotency key consists of a
+/// client id and a sequence number.
 const CLIENT_IDS: u32 = 1_024;
 
 /// One row of the results table, with the median for each number of clients.
@@ -42,8 +43,9 @@ pub fn run(limits: HttpBenchLimits) -> Result<Vec<ThroughputRow>> {
         ("`node`, no idempotency keys", confirmed.url(), WrkScript::increments()?),
         ("`node --confirm local`, default clients", local.url(), default_client(local.url(), CLIENT_IDS)?),
         ("`node --confirm local`, no idempotency keys", local.url(), WrkScript::increments()?),
-        // Use more client ids: while one replica pauses, the others must not reach the next
-        // idempotency key of a client whose request is waiting.
+        // Use more client ids for `dayfly up`, which runs several replicas. While a request waits
+        // at a paused replica, the load generator must not cycle back to its client id and send the
+        // next sequence number to another replica.
         ("`up`, default clients", up.url(), default_client(up.url(), 8 * CLIENT_IDS)?),
         ("Redis, `appendfsync everysec`", &every_second.url, WrkScript::gets("/INCR/")?),
         ("Redis, `appendfsync always`", &always.url, WrkScript::gets("/INCR/")?),

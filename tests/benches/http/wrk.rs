@@ -34,9 +34,10 @@ pub const KEYS: u32 = 10_000;
 const INCREMENT_HEAD: &str = r"content-type: application/json\r\ncontent-length: 15\r\n";
 const INCREMENT_BODY: &str = r#"{"increment":1}"#;
 
-/// Lua code that generates sequenced idempotency keys. A script cannot identify its connection, so
-/// it cycles through many more client ids than there are connections, and no id has two requests in
-/// flight. Sequence numbers start from the clock, so that they keep increasing across runs.
+/// Lua code that generates idempotency keys from a client id and a sequence number. A `wrk` script
+/// cannot identify its connection, so it cycles through many more ids than there are connections,
+/// to avoid two requests in flight with the same id. Sequence numbers start from the clock, so that
+/// they keep increasing across runs.
 const SEQUENCED_KEYS: &str = "
 local sent, first = 0, os.time() % 1000000 * 1000
 local function next_key()

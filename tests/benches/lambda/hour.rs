@@ -35,8 +35,8 @@ pub struct LingerCase {
     linger: &'static str,
 }
 
-/// The linger settings to compare: the default, a fixed 10 s, and the 30 s for which the functions
-/// of Lasp on Lambda always ran.
+/// The settings to compare for how long a function keeps running after it responds: the default, a
+/// fixed 10 s, and the 30 s used by an earlier system, Lasp on Lambda.
 pub const CASES: [LingerCase; 3] = [
     LingerCase { name: "lambda/hour/quiet", shown: "quiet", linger: "quiet" },
     LingerCase { name: "lambda/hour/linger-10", shown: "10 s", linger: "10" },

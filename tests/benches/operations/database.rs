@@ -20,17 +20,18 @@ pub const LARGE_KEY: &str = "large";
 pub const SMALL_KEY: &str = "small";
 pub const COUNTER_KEY: &str = "counter";
 
-/// The start time of every subject. The time and the random value are fixed, so that each subject
-/// derives the same writer id, that of the database's first writer.
+/// The start time of every implementation under test. Writer ids are derived from the time and a
+/// random value. Both are fixed, so that every implementation gets the id of the database's first
+/// writer.
 pub const NOW: Timestamp = Timestamp(1_750_000_000_000);
 pub const RANDOM_VALUE: u64 = 0x1234_5678_9abc_def0;
 
-/// Returns the writer id that the subject uses for local writes.
+/// Returns the writer id that the implementation under test uses for local writes.
 pub fn own_writer() -> WriterId {
     WriterId::generate(NOW, &mut || RANDOM_VALUE)
 }
 
-/// Returns `count` writer ids, starting with the subject's.
+/// Returns `count` writer ids, starting with `own_writer()`.
 pub fn writers(count: u64) -> Vec<WriterId> {
     let other = |number: u64| WriterId(own_writer().0 ^ u128::from(mix(number)));
     std::iter::once(own_writer()).chain((1..count).map(other)).collect()

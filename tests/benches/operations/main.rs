@@ -58,7 +58,8 @@ fn main() {
 
 fn bench<S: BenchSubject>(criterion: &mut Criterion) {
     for writers in WRITERS {
-        // Create the subject lazily, since the filter may exclude all of its benchmarks.
+        // Set up the implementation lazily, since the command-line filter may exclude all of its
+        // benchmarks.
         let mut subject = None;
         let mut run = |name: &str, operation: fn(&mut S, u64, u64) -> Duration, batch_size: u64| {
             criterion.bench_function(&format!("{name}/{}/{writers}", S::NAME), |bencher| {

@@ -61,8 +61,8 @@ fn stored_writes_survive_killing_a_local_cluster() -> Result<()> {
 fn stored_writes_survive_killing_functions() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
-    // Keep the function running for 30 s after each response, so that it is killed before the save
-    // that precedes a freeze.
+    // A function also saves its state just before it is frozen. Keep it running for 30 s after each
+    // response, so that it is killed before that save can hide a lost write.
     let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
     for visits in 1..=3 {
         let function = function(garage, &cluster, &settings)?;
@@ -96,8 +96,8 @@ fn function_saves_trigger_write_before_long_poll_returns() -> Result<()> {
     let read = function.request(&TestRequest { query: "until=1".into(), headers, ..request("GET", VISITS) })?;
     function.kill()?;
     expect(&read, 200, "\"value\":1")?;
-    // If the trigger's write were lost, the trigger would fire again and restore the value. Read
-    // with the earlier session token, which requires the original write.
+    // The value alone would not reveal a lost write, because the trigger would fire again and
+    // restore it. So read with the earlier session token, which only the original write satisfies.
     let after = [("dayfly-after".to_owned(), read.header("dayfly-context").context("no session token")?.into())];
     let successor = up(garage, &["--cluster", &cluster])?;
     expect(&RawHttpClient::new(successor.url())?.send("GET", VISITS, &after, b"")?, 200, "\"value\":1")
@@ -209,8 +209,8 @@ fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
         "only with --data",
     )?;
     garage.permit("deny --write")?;
-    // The host lists before it writes, so a write error shows that the profile's credentials were
-    // used.
+    // At startup the host lists the bucket, and then tests write access. A write error therefore
+    // shows that the listing succeeded with the profile's credentials.
     let mut by_profile = program(garage)?;
     by_profile.env_remove("AWS_ACCESS_KEY_ID").env("AWS_SHARED_CREDENTIALS_FILE", profile).env("AWS_PROFILE", "dayfly");
     expect_startup_failure(&mut by_profile, 1, "cannot be written: AccessDenied")?;

@@ -91,7 +91,8 @@ fn startup_retries() -> Result<()> {
 fn startup_waits_for_slow_listings() -> Result<()> {
     let store = FlakyStore::start()?;
     increment_times(store.up(&SAVE_ON_WRITE_ONLY)?.url(), 3)?;
-    // Four timeouts of 5 s would use up the time for retries.
+    // Delay four listings beyond the initial timeout of 5 s. The host must raise its timeout, since
+    // four timed-out attempts would use up the time allowed for retries.
     store.proxy.inject("GET /state?", repeat_n(S3Fault::Delay(Duration::from_secs(6)), 4));
     expect_visits(&store.up(&[])?, 3)?;
     store.expect_all_faults_injected()
@@ -117,7 +118,8 @@ fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
     let cluster = store.up(&["--save-seconds", "0.1"])?;
     let mut client = RawHttpClient::new(cluster.url())?;
     await_that("the replica is ready", || Ok(client.get("/readyz")?.status == 200))?;
-    // Exclude `LostResponse`, so that the bucket stays empty until the last attempt.
+    // Exclude the `LostResponse` fault, which lets the upload reach the bucket. The bucket then
+    // stays empty until the final, successful attempt.
     store.proxy.inject("PUT", FAULTS.into_iter().filter(|fault| !matches!(fault, S3Fault::LostResponse)));
     increment_times(cluster.url(), 1)?;
     await_that("the write is saved", || {

@@ -143,8 +143,8 @@ fn expect_call_timeout(url: &str, hook: &Hook) -> Result<()> {
     await_failure(url, "never", "no response within 10 s")
 }
 
-/// Checks that a pending trigger call keeps the host awake. No request is sent after the threshold
-/// is reached, so nothing else does.
+/// Checks that a trigger's pending webhook call keeps the host awake. The test sends no request
+/// after the trigger fires, so only the call can keep the host awake.
 fn expect_awake_during_call(url: &str, hook: &Hook, await_sleep: impl Fn() -> Result<()>) -> Result<()> {
     await_sleep()?;
     define(url, "slow", "call", json!({"url": format!("{}/slow", hook.url())}))?;
@@ -324,7 +324,8 @@ fn concurrent_retry_at_two_replicas_counts_once() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn concurrent_retry_at_several_hosts_counts_once() -> Result<()> {
     let (cluster, state) = (fresh_cluster("repeats"), SpinStateDirectory::new()?);
-    // Each host delays its frames, so the others apply the request too, even after a cold start.
+    // Make each host delay sending its writes. The other hosts then apply the same request before
+    // they learn of the duplicate, even if they need a cold start.
     let delay_ms = "500";
     let node = NodeProcess::start(&cluster, "a", &["--burst-ms", delay_ms])?;
     node.await_ready()?;

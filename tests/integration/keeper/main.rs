@@ -199,7 +199,7 @@ fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     // A Lambda environment keeps running briefly after a response and accepts no event meanwhile.
     // Wait until it is idle, or the next request would start a new environment.
     platform.await_idle()?;
-    // Native replicas must see the functions' writes, and vice versa.
+    // Native replicas must see the writes of the Lambda replicas, and vice versa.
     json_of(&platform.request(&request("POST", "/v1/data/orset/tags", &json!({"add": ["lambda"]})))?)?;
     for node in &nodes {
         let operation = request("POST", "/v1/data/orset/tags", &json!({"add": [node.name()]}));

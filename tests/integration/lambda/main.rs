@@ -239,8 +239,8 @@ fn awake_period_is_capped_at_the_invocation_deadline() -> Result<()> {
     // The function must announce to its peers the same awake-until time that it returned in the
     // wake response.
     await_announced_awake(&witness, woken["replica"].as_str().context("no name")?, until)?;
-    // The function must finish on its own, since the platform would wait until the invocation's
-    // deadline.
+    // The function must end its invocation by itself. The platform would not stop it before the
+    // invocation's deadline.
     function.await_frozen()?;
     let frozen_ms = system_now_ms();
     // Allow one second: the function stops slightly early to prepare for the freeze.
@@ -350,7 +350,7 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
         anyhow::Ok(bodies)
     })?;
     ensure!(!bodies.is_empty());
-    // The writer has been killed, so no replica has its write.
+    // The replica that made the write has been killed, so a new replica starts without it.
     let function = SimulatedFunction::start(&cluster, &[])?;
     bootstrap(&function)?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);

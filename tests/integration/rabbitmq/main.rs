@@ -174,8 +174,8 @@ fn bootstrap_resumes_across_freezes_and_peers() {
             let status = joiner.status()?;
             ensure!(status.repair.expected_entries as usize <= ENTRIES, "{status:?}");
             seen.push(status.entries);
-            // Freeze the replica for two seconds, to interrupt its bootstrap as the end of an awake
-            // period would.
+            // Freeze the replica for two seconds in the middle of its bootstrap, as a serverless
+            // platform would between invocations.
             joiner.freeze()?;
             if interruptions == 1 {
                 nodes.remove(0).kill()?;
@@ -426,7 +426,8 @@ fn doctor_advice_fixes_finite_delivery_limit() -> Result<()> {
     nodes.into_iter().try_for_each(NodeProcess::leave)
 }
 
-/// Declares a cluster's `anyone` queue as a quorum queue with the given delivery limit.
+/// Declares the queue that all of a cluster's replicas share (`anyone`) as a quorum queue with the
+/// given delivery limit.
 fn declare_anyone_queue(name: &str, delivery_limit: Option<i64>) -> Result<()> {
     let mut arguments = FieldTable::default();
     arguments.insert("x-queue-type".into(), AMQPValue::LongString("quorum".into()));

@@ -74,8 +74,8 @@ fn lose_disk() -> Result<()> {
     ["stop_app", "reset", "start_app"].into_iter().try_for_each(|command| control(&[command]).map(drop))
 }
 
-/// A counter that is never written after the broker loses its log, since an increment would copy
-/// its writer's whole total into the new log.
+/// A counter that is not written after the broker loses its log, so that only a snapshot can bring
+/// it into the new log. An increment would do so too, since it carries its writer's whole total.
 const UNTOUCHED: &str = "/v1/data/gcounter/untouched";
 
 /// Waits until the log has a snapshot, kills `nodes`, and starts a node that can bootstrap only

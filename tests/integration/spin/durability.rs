@@ -70,8 +70,8 @@ fn confirmed_write_is_stored_with_inherited_writes() -> Result<()> {
         await_that("the node knows the instance", || has_member(&node.client()?.get("/v1/members")?, "spin", "awake"))?;
         post(&node, ADS, &json!({"add": ["kiwi"]}))?;
         node.leave()?;
-        // A leaving node hands its writer id over to the instance. Listing members does not trigger
-        // a save.
+        // As it leaves, the node hands its writer id over to the Spin instance. Wait for that by
+        // listing members, which does not make the instance save its state.
         await_that("the node has left", || has_member(&application.get("/v1/members")?, "native", "gone"))?;
         let written = application.post(ADS, &json!({"add": ["lime"]}))?;
         ensure!(written.value()? == json!(["kiwi", "lime"]));
@@ -86,7 +86,8 @@ fn confirmed_write_is_stored_with_inherited_writes() -> Result<()> {
 fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
     on_each_platform(|deployment| {
         let node = deployment.node()?;
-        // Write more than fits in a delta, so that the bootstrapped state is saved as a checkpoint.
+        // Write too much data to be stored as a delta, so that the Spin instance saves a full
+        // checkpoint after it bootstraps from this node.
         let value = json!("x".repeat(50_000));
         let registers = (0..10).map(|number| format!("/v1/data/lwwregister/{number}"));
         registers.clone().try_for_each(|path| post(&node, &path, &json!({"set": value})).map(drop))?;

@@ -46,7 +46,9 @@ const BEFORE_KILL: Duration = Duration::from_secs(3);
 /// After this long without a request, a Spin instance has saved its state and stopped.
 const IDLE: Duration = Duration::from_secs(4);
 
-/// Prepares the fixture `NAME` from the scripts of `LIKE`, and returns both of its variants.
+/// Prepares a new fixture, and returns its plain and encrypted variants. `names` has the form
+/// `NAME:LIKE`, where `NAME` is the new fixture and `LIKE` an existing one whose scripts are
+/// copied.
 pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
     let (name, like) = names.split_once(':').context("expected NAME:LIKE")?;
     let (fixture, like) = (Fixture::named(name)?, Fixture::named(like)?);

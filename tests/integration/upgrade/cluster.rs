@@ -216,8 +216,9 @@ impl<'e> MixedCluster<'e> {
         serde_json::from_value(body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Returns the number of fast-path repair requests sent. Earlier replicas drop them as broken,
-    /// and the sender then falls back to a full request.
+    /// Returns the number of repair requests sent in the compact (fast-path) format. Replicas of
+    /// the earlier version cannot decode and drop them, and the sender then falls back to a full
+    /// request.
     fn count_fast_path_requests(&self) -> u64 {
         let present = self.running.values().filter(|running| running.side == Side::Current);
         let from_running: usize = present.map(|running| self.count(&running.replica, "fast-path request")).sum();

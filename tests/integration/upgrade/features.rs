@@ -18,7 +18,8 @@ use crate::scenarios::block_on;
 
 /// The TTLs to try. If a busy machine misses the deadline, the test restarts with the next one.
 const TTLS_MS: [u64; 4] = [8_000, 20_000, 60_000, 180_000];
-/// Earlier releases keep a counter for one more second after its deadline.
+/// How long to wait after a deadline before checking that keys have expired. Earlier releases keep
+/// an expired counter for one more second.
 const GRACE_MS: u64 = 2_000;
 const EXTENSION_MS: u64 = 3_600_000;
 const POLL: Duration = Duration::from_millis(50);
@@ -58,8 +59,9 @@ async fn before_deadline(
     plan: UpgradeOrder,
     deadline: u64,
 ) -> Result<Vec<Tenant>> {
-    // Each tenant (a group of test keys) is named after the versions in the cluster when it is
-    // created and when it is updated.
+    // A tenant is a group of test keys. Its name has two parts: the cluster's stage when the keys
+    // are created, and when they are updated. The stages are `old` (before the upgrade), `mixed`
+    // (during it) and `final` (after it).
     let [old_mixed, old_final, mixed_mixed, mixed_final, final_final] =
         ["old-mixed", "old-final", "mixed-mixed", "mixed-final", "final-final"].map(|name| Tenant { name, deadline });
     old_mixed.create(&old[0]).await?;
@@ -290,7 +292,8 @@ impl Tenant {
         send(replica, &batch(&operations)).await?;
         send(replica, &post(&self.path("bcounter", "seats"), r#"{"decrement":2}"#)).await?;
 
-        // An observed deletion removes the 7 that was read, and keeps the later increment.
+        // A deletion with `dayfly-observed` removes only the amount that was read (7), and keeps
+        // the increment made after the read.
         let cancelled = self.path("gcounter", "cancelled");
         let read = send(replica, &Request { method: "GET".into(), ..post(&cancelled, "") }).await?;
         let observed = header(&read, "dayfly-context").context("the read has no dayfly-context")?;

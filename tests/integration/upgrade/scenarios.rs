@@ -112,8 +112,8 @@ pub fn formats(earlier: &EarlierComponent) -> Result<()> {
             let text = String::from_utf8_lossy(&rejected.body);
             ensure!(rejected.status == 409 && text.contains("needs_upgrade") && text.contains(before.name()), "{text}");
         }
-        // The rejected writes must not be sent: the earlier replica dropped no frame, and both are
-        // empty.
+        // Check that the rejected writes were neither applied nor sent. `settle` also fails if the
+        // earlier replica received a frame that it could not decode.
         ensure!(cluster.settle().await?.is_empty(), "something was written");
         ensure!(cluster.count(&now, "lease") + cluster.count(&now, "delta") == 0, "something was sent");
         before.leave().await;
@@ -249,8 +249,8 @@ pub fn freezes(earlier: &EarlierComponent) -> Result<()> {
                     cluster.partition(&[frozen, awake]);
                 }
                 cluster.thaw(frozen).await?;
-                // A status request lets the replica drain its inbox while frames are dropped,
-                // before the partition heals.
+                // Request the status before healing the partition, so that the thawed replica
+                // drains its inbox while the partition still drops frames.
                 cluster.status(frozen.name()).await?;
                 cluster.heal();
                 write(&cluster, &mut written, &[frozen, awake], FEW).await?;
@@ -357,7 +357,8 @@ pub fn rolling(earlier: &EarlierComponent, from: Side, combine_above: u32) -> Re
             targets.add(&replica).await;
             old.push(replica);
         }
-        // A cluster of only new replicas may use formats that the earlier version cannot read.
+        // Use TTLs and retries only when upgrading. A rollback starts with only new replicas, which
+        // may store them in formats that the earlier version cannot read.
         let has_features = from == Side::Earlier && earlier.has_all_features()?;
         let load = WorkloadProgress::new().with_ttls_and_retries(has_features).begin(&targets);
         tokio::time::sleep(STEP).await;
@@ -375,9 +376,9 @@ pub fn rolling(earlier: &EarlierComponent, from: Side, combine_above: u32) -> Re
             }
             tokio::time::sleep(STEP).await;
             targets.remove(leaving).await;
-            // A killed replica remains a member, which keeps new data formats disabled. In one
-            // variant all old replicas therefore leave gracefully, so that the formats change under
-            // load.
+            // Shut down every second replica gracefully, and kill the others. But a killed replica
+            // remains a member, which keeps new data formats disabled. So one variant of the test
+            // kills no replica, to make the formats change under load.
             if number % 2 == 0 || (has_features && combine_above == DIRECT) {
                 cluster.leave(leaving).await?;
             } else {

@@ -23,7 +23,8 @@ pub fn shared_bucket(earlier: &EarlierComponent) -> Result<()> {
             let replica = start(earlier, side, &bucket).await?;
             let found = contents(&replica).await?;
             ensure!(expected.is_none_or(|expected| found == expected), "{side:?} reads other data in round {round}");
-            // A delta is stored only if it is much smaller than its checkpoint part.
+            // Write a large value first, so that the small writes below are stored as deltas. A
+            // delta is stored only if it is much smaller than the checkpoint part that it updates.
             let large = json!({"set": "x".repeat(50_000)});
             write(&replica, &format!("/v1/data/lwwregister/large-{round}"), &large).await?;
             for number in 0..10 {

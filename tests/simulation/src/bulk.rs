@@ -19,7 +19,7 @@ use crate::plan::SimPlan;
 pub const ELEMENT_BYTES: usize = 16;
 /// The key of the set that holds the elements.
 pub const NAME: &str = "stock";
-/// The awake period of the two replicas in `reconcile`, long enough to outlast the run.
+/// How long the two replicas in `reconcile` are kept awake, long enough to outlast the run.
 const AWAKE_MS: u64 = 3_000_000;
 /// Maximum number of dots per chunk.
 const CHUNK_DOTS: u64 = 4096;

@@ -184,8 +184,8 @@ impl SimCluster<'_> {
     pub fn replay(&mut self, id: SimNodeId, bodies: &[Vec<u8>], end: bool) -> Result<()> {
         self.log(|| format!("{} reads {} messages of the log, end {end}", self.node(id).name, bodies.len()));
         let effects = self.call(id, "replay", |instance, now| instance.replay(now, bodies, end))?;
-        // A replica that replays the log announces an awake period without a call to `wake`. Record
-        // it for the membership check.
+        // While it replays the log, a replica announces how long it will stay awake, although
+        // `wake` was not called. Record that time, because member lists are checked against it.
         for frame in &effects.frames {
             let sender = Frame::decode(&frame.body, &self.plan.config.cluster).map(|frame| frame.sender);
             let sender = sender.map_err(|error| anyhow::anyhow!("the replica sent an invalid frame: {error:?}"))?;

@@ -37,7 +37,8 @@ pub enum SimEvent {
     /// The node's timer fires. Ignored if the number no longer matches the node's
     /// `timer_generation`.
     Tick(SimNodeId, u64),
-    /// The node's awake period with this number ends.
+    /// The time for which the node was woken runs out. Ignored if the number no longer matches the
+    /// node's `period`.
     PeriodEnd(SimNodeId, u64),
     /// A suspended node is frozen, or terminated if it was shutting down.
     Freeze(SimNodeId, u64),
@@ -106,7 +107,8 @@ pub struct SimCluster<'m> {
     pub published: Option<Vec<PublishedFrame>>,
     /// Every saved version of each checkpoint part, oldest first, by part key.
     pub checkpoint: BTreeMap<String, Vec<Vec<u8>>>,
-    /// Every awake deadline announced so far, by replica name and incarnation.
+    /// Every time until which a replica has announced that it will keep running, keyed by replica
+    /// name and incarnation.
     pub announced: BTreeMap<(String, u64), BTreeSet<u64>>,
     /// The highest log mark (last snapshot, and bytes logged since then) in any published frame.
     pub log_mark: LogGrowth,

@@ -322,9 +322,9 @@ impl SimCluster<'_> {
         self.schedule(after_ms, SimEvent::PublishOutcome(id, receipt));
     }
 
-    /// Records the frame's log mark (the last snapshot and the bytes logged since), and returns the
-    /// body to deliver. If padding was requested, appends filler to the broker log and adds its
-    /// size to the mark.
+    /// Records the broker log position that the frame reports (the last snapshot, and the bytes
+    /// logged since), and returns the body to deliver. If `pad_log` was called, also appends filler
+    /// to the log and adds its size to the reported position.
     fn track_log_mark(&mut self, route: &Route, body: Rc<[u8]>) -> Rc<[u8]> {
         let log_bytes = self.broker.bounds.log_bytes;
         if log_bytes == 0 {

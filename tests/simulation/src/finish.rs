@@ -20,7 +20,7 @@ pub const CONVERGENCE_TIMEOUT_MS: u64 = 60_000;
 const SILENCE_MS: u64 = 60_000;
 /// Upper bound on the delivery time of a frame that is not delayed by a fault.
 const ARRIVAL_MS: u64 = 100;
-/// The awake period for the final phase, long enough to outlast the run.
+/// How long replicas are kept awake in the final phase, long enough to outlast the run.
 const FINAL_AWAKE_MS: u64 = 3_000_000;
 
 /// Statistics of a successful run.
@@ -113,8 +113,8 @@ impl SimCluster<'_> {
     }
 
     /// Returns the state that must survive: the join of all living replicas and of the frames
-    /// queued for them. Packed counter deltas abbreviate writer ids, so they count only if the
-    /// living replicas know those writers. Otherwise they cannot be decoded.
+    /// queued for them. A frame with abbreviated writer ids is included only if the living replicas
+    /// know those writers, since it cannot be decoded otherwise.
     fn surviving_state(&self) -> Result<ExpectedState> {
         let mut surviving_state = ExpectedState::default();
         let Some(oracle) = &self.oracle else { return Ok(surviving_state) };
@@ -214,8 +214,8 @@ impl SimCluster<'_> {
         self.start_capture();
         self.run_for(SILENCE_MS)?;
         let sent = self.count_foreground_frames();
-        // Require an idle network only without an overlay, since overlay neighbours exchange
-        // heartbeats forever.
+        // Replicas that send directly to neighbours (an overlay) exchange heartbeats forever, so
+        // the network only has to be idle in runs that broadcast.
         let quiet = self.has_converged()? && (self.plan.overlay_ms.is_some() || self.is_network_idle());
         self.published = None;
         ensure!(sent == 0 && quiet, "after all were quiet, {sent} frames were sent; still converged: {quiet}");

@@ -30,8 +30,8 @@ pub fn pick<T: Copy>(rng: &mut SimRng, choices: &[T]) -> T {
 /// `depth` is the nesting level, 0 for a key.
 pub fn random_action(rng: &mut SimRng, data_type: DataType, deletes: bool, depth: u32) -> KeyAction {
     match data_type {
-        // Never decrement a `bcounter` here: that needs a counter lease, which the bounded counter
-        // tests cover.
+        // Never decrement a `bcounter` here. A decrement needs coordination between replicas, which
+        // the bounded counter tests cover.
         DataType::GCounter | DataType::BCounter => KeyAction::Count(rng.below(10) as i64),
         DataType::PnCounter | DataType::LexCounter => KeyAction::Count(rng.below(20) as i64 - 10),
         DataType::GSet => KeyAction::Add(pick_some(rng, &ELEMENTS)),

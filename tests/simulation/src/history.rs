@@ -64,9 +64,9 @@ pub struct WriteHistory {
     deleted: BTreeSet<(String, DataType)>,
     /// Every per-writer counter total that was written, by dot.
     totals: BTreeMap<Dot, Total>,
-    /// The dots in `totals` that were removed by a different writer.
+    /// The dots of counter totals that were removed by a writer other than the one that wrote them.
     deleted_totals: BTreeSet<Dot>,
-    /// The pairs of writer and counter cell for which a write has stored a total.
+    /// Which writers have ever written to which counters, as (writer, counter location) pairs.
     pub with_total: BTreeSet<(WriterId, Cell)>,
     /// The dots of restart markers. A restart marker is a total of 0 that a write stores before its
     /// real total, to show that the writer counts from zero again.
@@ -115,8 +115,8 @@ impl WriteHistory {
         }
     }
 
-    /// Returns whether `dot` stored the total `amount` in `cell`, and a different writer deleted
-    /// it.
+    /// Returns whether the entry of `dot` was a counter total of `amount` at the location `cell`,
+    /// and was deleted by a writer other than its own.
     pub fn was_deleted(&self, dot: Dot, cell: &Cell, amount: i128) -> bool {
         self.deleted_totals.contains(&dot) && (&self.totals[&dot].cell, self.totals[&dot].amount) == (cell, amount)
     }

@@ -273,7 +273,8 @@ impl ExpectedState {
         held
     }
 
-    /// Joins those dots of `other` that the real `store` has in the same state, live or removed.
+    /// Copies from `other` the changes that the real `store` has also applied: entries that are
+    /// live in both, and removals that both have seen.
     pub fn follow_view(&mut self, other: &Self, store: &Store) {
         for (writer, seqs) in &other.seen {
             let live: BTreeSet<u64> = store.live(*writer).collect();

@@ -42,7 +42,8 @@ pub struct SimNode {
     pub is_leaving: bool,
     /// Offset of the node's clock from simulation time, in milliseconds.
     pub offset_ms: i64,
-    /// Incremented whenever an awake period starts or ends, so that stale events can be ignored.
+    /// Incremented whenever the node is woken or stops being awake, so that events scheduled
+    /// earlier can be ignored.
     pub period: u64,
     /// The local time at which the replica requested its next tick, if any.
     pub tick_at: Option<Timestamp>,
@@ -65,8 +66,8 @@ pub struct SimNode {
     pub late_receipts: Vec<Receipt>,
     /// Number of frames passed to `receive` since the node started.
     pub received: u64,
-    /// Deltas that this node took from the `combiner` queue for merging and has not acknowledged,
-    /// each with its position in the `received` count.
+    /// Deltas that this node took from the broker for merging into one broadcast, and has not
+    /// acknowledged. Each is paired with its number among the frames that the node has received.
     pub unacked_shares: VecDeque<(u64, MemoryDelivery<Rc<[u8]>>)>,
     /// Whether the node has lost its broker connection and not reconnected yet.
     pub is_detached: bool,

@@ -35,8 +35,8 @@ struct NodeModel {
     carried: BTreeMap<FrameId, (Vec<u8>, Vec<usize>)>,
     /// Unconfirmed writes of an earlier incarnation, which the replica must reapply.
     to_reapply: Vec<usize>,
-    /// The node's state before a freeze longer than the retention. The replica restores it if no
-    /// peer has the database.
+    /// The state that the replica discarded after being frozen for longer than the retention
+    /// period. The replica restores this state if no peer has a copy of the database.
     before_reset: Option<ExpectedState>,
     /// The dots that the node sent to the combiner, the replica that merges all deltas into one
     /// broadcast. The node may broadcast them directly if the combiner does not.
@@ -92,8 +92,9 @@ pub struct SimOracle {
     /// frame. Recorded at the sender, because a receiver that knows different writers may be unable
     /// to expand them.
     expanded: BTreeMap<Vec<u8>, Chunk>,
-    /// The sender's state for each fast-path repair frame, keyed by the encoded frame. Only the two
-    /// peers can decode these frames, so the oracle uses the sender's state instead.
+    /// For each compact repair frame, the sender's state, keyed by the encoded frame. Only the
+    /// sender and the recipient can decode such a frame, so the oracle uses this state in place of
+    /// its contents.
     fast_path_states: BTreeMap<Vec<u8>, Rc<ExpectedState>>,
     /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
     /// writes.
@@ -303,7 +304,8 @@ impl SimOracle {
         let write = self.perform(call, operations, true)?;
         match (write, response.after) {
             (None, None) => {}
-            // A no-op may still wait for a frame, if its result depends on unconfirmed writes.
+            // A request that changed nothing may still delay its response until the broker confirms
+            // a frame, because its result may depend on earlier, unconfirmed writes.
             (None, Some(_))
                 if {
                     let node_model = &self.nodes[call.node];
@@ -641,8 +643,9 @@ impl SimOracle {
         Ok(())
     }
 
-    /// Checks an overlay frame: it may only contain dots that its sender has seen, and must carry
-    /// the writes that wait for it. Returns whether it carries any of the sender's own writes.
+    /// Checks a frame sent directly to a neighbour. It may only contain dots that its sender has
+    /// seen, and must carry every write that will be acknowledged when the broker confirms it.
+    /// Returns whether it carries any of the sender's own writes.
     fn check_overlay_frame(
         &mut self,
         call: ObservedCall<'_>,
@@ -702,9 +705,9 @@ impl SimOracle {
             None => std::mem::take(&mut node_model.unsent_writes),
         };
         let context_dots = context_dots(chunk);
-        // Detect a merged broadcast that consists only of peers' deltas. Those can contain dots of
-        // this node's unsent writes, obtained through repair, but the writes must not count as sent
-        // then.
+        // Detect a merged broadcast that consists only of peers' deltas. A peer may have obtained
+        // this node's unsent writes through repair, so their dots can appear in its delta. That
+        // does not count as this node sending the writes.
         let is_others = combines
             && again.is_none()
             && !node_model.awaited.contains_key(&frame.id)
@@ -719,9 +722,10 @@ impl SimOracle {
                 .sent(frame, chunk, &own_dots, &context_dots)
                 .with_context(|| format!("the local writes cover {own_dots:?}"))?;
         } else {
-            // The frame must cover exactly its writes' dots. Tolerate extra removed dots once a
-            // write was reapplied after a reset, since that write may also remove dots that a
-            // repair response had marked as removed.
+            // The frame must contain exactly the dots of its writes, with one exception. After a
+            // replica discards its state, it reapplies its unconfirmed writes, and these may also
+            // remove dots that a repair response had marked as removed. So allow extra removed dots
+            // once any write has been reapplied.
             let is_extra = |dot: &&Dot| !own_dots.contains(dot) && !self.model.is_dropped(**dot);
             let is_right = own_dots.is_subset(&context_dots) && !context_dots.iter().any(|dot| is_extra(&dot));
             ensure!(

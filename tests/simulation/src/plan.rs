@@ -58,7 +58,7 @@ pub struct SimPlan {
     pub confirm_ms: u64,
     /// Capacity of each inbox, in bytes.
     pub inbox_bytes: usize,
-    /// Length of an awake period.
+    /// How long a replica announces that it will keep running each time it is woken.
     pub awake_ms: u64,
     /// Maximum number of frames per call to `receive`.
     pub batch: u64,
@@ -73,8 +73,8 @@ pub struct SimPlan {
     pub is_broker_ordered: bool,
     /// The configuration shared by all replicas.
     pub config: Config,
-    /// Interval at which replicas send to their overlay neighbours. `None` if they broadcast
-    /// instead.
+    /// Interval at which each replica sends its deltas directly to a few peers (its neighbours).
+    /// `None` if replicas broadcast instead.
     pub overlay_ms: Option<u32>,
 }
 

@@ -150,7 +150,8 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Handles the end of an awake period: either extends it, or suspends and freezes the node.
+    /// Called when the time for which a node was woken runs out. Either keeps the node awake for
+    /// longer, or suspends and freezes it.
     pub fn end_period(&mut self, id: SimNodeId, period: u64) -> Result<()> {
         if self.node(id).phase != SimNodePhase::Awake || self.node(id).period != period {
             return Ok(());

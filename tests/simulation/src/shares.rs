@@ -41,9 +41,9 @@ impl CombinerModel {
     /// Fails if the rest of the frame is not the join of a prefix of the pending shares.
     pub fn sent(&mut self, frame: &Frame, chunk: &Chunk, own: &BTreeSet<Dot>, all: &BTreeSet<Dot>) -> Result<()> {
         let (mut ends, mut is_live_wrong) = (BTreeSet::new(), false);
-        // A frame equal to an unconfirmed one may be a retransmission, which forwards nothing new,
-        // or a merge of identical deltas. Keep the current positions as candidates, and search for
-        // new ones too.
+        // A frame with the same bytes as an unconfirmed one is ambiguous. It may be a
+        // retransmission, so keep the current counts of forwarded deltas as candidates. It may also
+        // be a new merge of identical deltas, so search for higher counts too.
         if self.unsettled.values().any(|(body, _)| *body == frame.body) {
             ends.extend(&self.sent);
         }

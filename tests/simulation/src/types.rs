@@ -193,7 +193,8 @@ pub struct ModelTransaction<'v> {
     writer: WriterId,
     next: u64,
     stamp: u64,
-    /// The pairs of writer and counter cell for which a total was stored before.
+    /// Which writers had written to which counters before this request, as (writer, counter
+    /// location) pairs.
     counted: Option<&'v BTreeSet<(WriterId, Cell)>>,
     markers: Option<&'v BTreeSet<Dot>>,
     /// The entries that the request added, including any that it removed again.
@@ -209,9 +210,12 @@ impl<'v> ModelTransaction<'v> {
         Self { view, writer, next, stamp, counted: None, markers: None, puts: BTreeMap::new(), drops: BTreeSet::new() }
     }
 
-    /// Enables restart markers: entries of 0 which show that a writer counts from zero again after
-    /// a deletion. A writer adds one if it has written to the counter before (`counted`), but now
-    /// has no entry there other than one of the `markers`.
+    /// Enables restart markers. A restart marker is a counter entry of 0, which shows that its
+    /// writer counts from zero again after a deletion.
+    ///
+    /// A writer adds one if `counted` shows that it has written to the counter before, but none of
+    /// its totals is still live. `markers` holds the dots of earlier markers, which do not count as
+    /// totals.
     pub fn with_restart_markers(self, counted: &'v BTreeSet<(WriterId, Cell)>, markers: &'v BTreeSet<Dot>) -> Self {
         Self { counted: Some(counted), markers: Some(markers), ..self }
     }
@@ -369,9 +373,9 @@ impl<'v> ModelTransaction<'v> {
         cells.into_iter().cloned().collect()
     }
 
-    /// Removes the entries of a cell. A baseline (a deleted counter amount) is kept while dots of
-    /// its writer are missing, since one of them may be a running total that still includes that
-    /// amount.
+    /// Removes the entries at the location `cell`. An entry that subtracts a writer's deleted
+    /// counter amount (a baseline) is kept while some of that writer's dots are missing: a missing
+    /// dot may be a running total that still includes the amount.
     fn delete(&mut self, cell: &Cell) {
         let view = self.view;
         self.drop_where(cell, |_, content| match *content {

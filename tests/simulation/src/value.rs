@@ -138,8 +138,11 @@ pub fn sum(entries: &[(Dot, EntryContent)]) -> i128 {
     newest.into_values().map(|(_, total)| total).sum()
 }
 
-/// Returns the amount that baselines (deleted totals) subtract from a counter. For each writer,
-/// this is the latest baseline whose total the writer has continued without a restart.
+/// Returns the amount to subtract from a counter because of deletions.
+///
+/// Each of the `baselines` records a writer's running total that was deleted. If that writer kept
+/// adding to its total instead of restarting from zero, the total still includes the deleted
+/// amount. Only the latest such baseline of each writer is subtracted.
 pub fn deleted(leaf: DataType, totals: &[(Dot, EntryContent)], baselines: &[(Dot, EntryContent)]) -> i128 {
     let mut latest = BTreeMap::new();
     for baseline in baselines.iter().map(|(_, content)| content).collect::<BTreeSet<_>>() {

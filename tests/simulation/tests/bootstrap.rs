@@ -225,8 +225,8 @@ fn interrupted_repair_never_leaves_a_register_empty() {
         let server = join(&mut cluster, "server", true);
         let keeper = join(&mut cluster, "keeper", false);
         converge(&mut cluster);
-        // Both replicas write, so that in dot order some removals precede their replacements and
-        // some follow them.
+        // Write at both replicas. Repair sends its data sorted by dot, so some removed entries are
+        // then sent before the entries that replace them, and some after.
         let names = |of: &str| (0..200).map(|nth| format!("{of}-{nth}")).collect::<Vec<String>>();
         let (by_server, by_keeper) = (names("server"), names("keeper"));
         set_all(&mut cluster, server, &by_server, "old");

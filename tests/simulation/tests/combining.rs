@@ -103,9 +103,9 @@ fn combining_alone_starts_no_repair_in_a_large_cluster() {
     assert_eq!(requests, 0, "requests for repair");
 }
 
-/// Deltas are merged and broadcast only every three seconds here. A replica that writes while such
-/// a broadcast is in transit differs from its state digest until the next one. This must not
-/// trigger repair.
+/// Deltas are merged and broadcast only every three seconds here. If a replica writes while a
+/// broadcast is in transit, its state does not match the digest in that broadcast, and the
+/// difference lasts until the next one. This must not trigger repair.
 #[test]
 fn long_rounds_start_no_repair() {
     const ROUND_MS: u64 = 3_000;
@@ -116,9 +116,9 @@ fn long_rounds_start_no_repair() {
     cluster.run_for(30_000).expect("a run");
     cluster.start_capture();
     operate(&mut cluster, ids[1], "all", DataType::GCounter, KeyAction::Count(1));
-    // Wait until just before the write above is broadcast. Otherwise the merging replica could
-    // write just before it sends its frame, whose state digest would then cover more than its
-    // contents.
+    // Wait until just before the write above is broadcast, so that the loop below is aligned with
+    // the broadcasts. Otherwise the merging replica could write just before it sends a frame, and
+    // the frame's state digest would include a write that the frame lacks.
     cluster.run_for(ROUND_MS - 60).expect("a run");
     for _ in 0..6 {
         // Write continuously for 120 ms around each merged broadcast, so that many replicas have
@@ -231,9 +231,9 @@ fn killed_combiner_duplicates_at_most_one_round() {
     for id in &ids[1..] {
         assert_eq!(value(&mut cluster, *id, "all", DataType::GCounter), 6);
     }
-    // Each of the first three writes may be broadcast at most three times: by the killed replica,
-    // by the replica that takes over merging, and as a removed dot in the same writer's second
-    // increment.
+    // The dot of each of the first three writes may be broadcast at most three times: by the killed
+    // replica, by the replica that takes over merging, and as a removal when the same writer's
+    // second increment replaces the entry.
     let broadcast_counts = broadcast_counts(&cluster);
     assert_eq!(broadcast_counts.len(), 6);
     assert!(broadcast_counts.iter().all(|times| *times <= 3), "{broadcast_counts:?}");

@@ -77,9 +77,8 @@ impl FeatureScenario<'_> {
             {
                 result = Err((Rule::ReportedDeadline, None));
             }
-            // Tolerate a removed write that reappears through a retry while the replica is still
-            // bootstrapping, because it only deduplicates retries afterwards ("Retries" guarantee
-            // 3).
+            // A replica deduplicates retries only after it has bootstrapped ("Retries" guarantee
+            // 3). While it is bootstrapping, a retry may therefore bring back a removed write.
             if matches!(result, Err((Rule::RemovalCoversRetries, _))) && !self.members[node.0].is_complete {
                 continue;
             }
@@ -125,10 +124,10 @@ impl FeatureScenario<'_> {
     /// retried in a mixed-version cluster are exempt, since they only have to converge.
     pub fn report_item_violation(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
-        // Do not report a retried counter that is too high before the replicas have converged: an
+        // Until the replicas converge, tolerate a counter that reads too high after a retry: an
         // increment may count twice for a second after both attempts arrive ("Retries" guarantee
-        // 3). For a bounded counter, `rule` is only a guess, so excuse every rule except
-        // `NeverOversold`.
+        // 3). A bounded counter's value does not reveal which rule it violates, so tolerate every
+        // rule there except `NeverOversold`.
         let is_excess = matches!(rule, Rule::RemovalCoversRetries | Rule::CountsOnce)
             || (item.address.leaf == DataType::BCounter && rule != Rule::NeverOversold);
         let may_be_temporary = is_excess

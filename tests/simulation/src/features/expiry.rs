@@ -23,8 +23,9 @@ impl ItemChecker<'_> {
         self.event(event).clock < self.item.deadline(ttl)
     }
 
-    /// Returns whether `event` may count as made before the deadline of `ttl`. The clock of the
-    /// event's replica may be ahead of the replica that first receives both (TTL rule 6).
+    /// Returns whether `event` may count as made before the deadline of `ttl`. This is possible
+    /// even if the event's own clock was past the deadline, because the replica that first receives
+    /// both may have a slower clock (TTL rule 6).
     fn may_precede_deadline(&self, event: usize, ttl: usize) -> bool {
         let ItemEvent { at, seen, .. } = self.event(event);
         let is_under_ttl = |write| self.event(write).seen.may.has(ttl) && self.is_before_deadline(write, ttl);
@@ -117,9 +118,9 @@ impl ItemChecker<'_> {
             })
     }
 
-    /// Returns whether a third TTL may have replaced the TTL `other` before any replica had both
-    /// `other` and `ttl`, and then had no effect. In that case `other` may never have replaced
-    /// `ttl` (TTL rule 4).
+    /// Returns whether the TTL `other` may have failed to replace `ttl`. That happens if a third
+    /// TTL replaced `other` before any replica had both `other` and `ttl`, and the third TTL then
+    /// had no effect itself (TTL rule 4).
     fn may_lapse_unnoticed(&self, other: usize, ttl: usize) -> bool {
         let competitors =
             (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
@@ -160,9 +161,9 @@ impl ItemChecker<'_> {
         })
     }
 
-    /// Returns whether `ttl` may have been lost with a retry: a duplicate attempt inherits the TTL,
-    /// and is then removed because another attempt of its request was removed or overwritten. This
-    /// is a documented limit of retries.
+    /// Returns whether `ttl` may have been lost because of a retry, which is a documented limit. A
+    /// retry can take over the TTL from the entry that it overwrites. If another attempt of the
+    /// same request is removed or overwritten, the retry is removed too, and the TTL with it.
     fn may_be_removed_with_retry(&self, ttl: usize) -> bool {
         let others = (self.item.writes & self.known.may) - self.attempts(ttl);
         others.any(|retry| self.may_erase(retry, ttl) && self.may_lose_counterpart(retry))
@@ -185,14 +186,14 @@ impl ItemChecker<'_> {
         })
     }
 
-    /// Returns whether a replica that had not received `ttl` may have added to an earlier value
-    /// after the deadline, in a generation (one lifetime of the value between expiries) that has no
-    /// TTL. This is a documented limit of TTLs.
+    /// Returns whether a value may have escaped the deadline of `ttl`, which is a documented limit
+    /// of TTLs. That happens if a value is written again without a TTL after an earlier expiry, and
+    /// a replica that has not received `ttl` adds to it after the deadline.
     fn may_be_ignored_without_ttl(&self, ttl: usize) -> bool {
         let writes = self.item.writes & self.known.may;
-        // Collect the writes still made under `ttl` concurrently with a TTL that replaces it. A
-        // replica that saw only the replacement does not know of them, so it may act as if `ttl` no
-        // longer applied.
+        // Collect `ttl` and the writes made under it concurrently with a TTL that replaces it. A
+        // replica that has the replacement but lacks these writes may act as if `ttl` no longer
+        // applied.
         let replacements = self.ttls().filter(|other| self.event(other).seen.may.has(ttl));
         let under_ttl = writes.filter(|it| it == ttl || replacements.any(|other| self.carriers(ttl, other).has(it)));
         let is_new_generation = |first: usize| {
@@ -328,13 +329,14 @@ impl ItemChecker<'_> {
     /// Returns whether `write` has certainly expired, assuming that `ttl` is the TTL that applies.
     fn expires(&self, ttl: usize, write: usize) -> bool {
         let may_start_generation = self.may_follow_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
-        // Later increments by other writers inherit a counter's TTL but not its amount, so a
-        // removal can take the TTL and leave the increment.
+        // When another writer increments a counter, its entry copies the TTL but not the earlier
+        // amount. A removal that saw only this entry can delete the TTL and leave the earlier
+        // increment.
         let may_lose_ttl = (ttl != write || is_counter(self.item.address.leaf))
             && (self.item.removals & self.known.may).any(|removal| {
                 let ItemEvent { seen, unexpired, .. } = self.event(removal);
                 // A removal deletes only what its client had read. If another removal had already
-                // hidden `write` from that read, this removal may take the TTL but not `write`.
+                // hidden `write` from that read, this removal may delete the TTL but leave `write`.
                 let may_be_unobserved = !unexpired.must.has(write)
                     && (self.item.removals - EventSet::of(removal)).any(|other| self.may_erase(other, write));
                 let is_carrier = |it| it != write && self.event(it).seen.may.has(ttl);
@@ -349,8 +351,9 @@ impl ItemChecker<'_> {
             && !self.may_be_ignored_without_ttl(ttl)
     }
 
-    /// Returns whether `ttl` may have been lost before it applied to `write`, together with an
-    /// attempt whose duplicate was removed or overwritten ("Retries" guarantee 3).
+    /// Returns whether `ttl` may have been lost before it applied to `write`. That happens if the
+    /// write that carries the TTL is deleted because another attempt of the same request was
+    /// removed or overwritten ("Retries" guarantee 3).
     fn may_lose_ttl_with_retry(&self, ttl: usize, write: usize) -> bool {
         let may_be_erased = |carrier| !self.event(carrier).seen.must.has(write) && self.may_lose_counterpart(carrier);
         let writes = self.item.writes & self.known.may;

@@ -343,9 +343,9 @@ impl FeatureScenario<'_> {
             let must = |node: &SimNodeId| self.members[node.0].known[index].must;
             let undelivered = item.all().filter(|event| item.events[event].delivered_at == NEVER);
             for (number, event) in item.events.iter_mut().enumerate() {
-                // A replica that loaded a request's first attempt from a checkpoint sends no frame
-                // for the retry. Having no unconfirmed writes then does not prove that the event
-                // was delivered.
+                // If a replica loaded a request's first attempt from a checkpoint, it sends no
+                // frame for the retry. It then reports all its writes as confirmed, although this
+                // one may never have reached the broker.
                 let may_be_unsent = !(event.seen.may & event.attempts & undelivered).is_empty();
                 let is_confirmed = self.members[event.node.0].is_confirmed && is_direct && !may_be_unsent;
                 if event.delivered_at == NEVER && (is_confirmed || living.iter().all(|node| must(node).has(number))) {

@@ -36,9 +36,9 @@ pub struct ItemEvent {
     pub seen: EventBounds,
     /// The events in `seen` that had not expired when they were seen.
     pub unexpired: EventBounds,
-    /// For a removal limited to the result of an earlier read (`dayfly-observed`), the events that
-    /// it may leave in place: its replica may have had them, but the read may not. `None` for other
-    /// events.
+    /// The events that a removal may leave in place because it deletes only what an earlier read
+    /// saw (`dayfly-observed`). They may have reached the replica, but the read may have missed
+    /// them. `None` unless this event is such a removal.
     pub spared: Option<EventSet>,
     /// Whether the write may have been a no-op, such as adding an element that is already in a
     /// `gset`.
@@ -291,8 +291,9 @@ impl<'i> ItemChecker<'i> {
         })
     }
 
-    /// Returns whether `removal` may have missed some attempts of `write`. This happens if a retry
-    /// of an older request overwrote the attempt `write`, and is a documented limit of retries.
+    /// Returns whether `removal` may have missed some attempts of the request that made `write`.
+    /// This can happen if `write` was overwritten by the retry of an older request. It is a
+    /// documented limit of retries.
     fn may_miss_reordered(&self, removal: usize, write: usize) -> bool {
         let (ItemEvent { seen, .. }, attempts) = (self.event(removal), self.attempts(write));
         let overwriters = (self.known.may & self.item.writes) - attempts;

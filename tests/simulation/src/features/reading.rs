@@ -70,9 +70,9 @@ impl ItemChecker<'_> {
         lost.map_or(Ok(()), |write| Err((self.rule_for_loss(), Some(write))))
     }
 
-    /// Returns whether a retry may have overwritten a write made after the retry's first attempt.
-    /// If that write also overwrote the first attempt, both values are lost. This is a documented
-    /// limit of retries.
+    /// Returns whether a retried write and another write may have overwritten each other: the other
+    /// write overwrote the first attempt, and the retry then overwrote the other write. Both values
+    /// are then lost, which is a documented limit of retries.
     fn may_overwrite_each_other(&self, group: EventSet) -> bool {
         let replicas: BTreeSet<usize> = group.iter().map(|write| self.event(write).node.0).collect();
         group.any(|retry| {
@@ -145,8 +145,9 @@ impl ItemChecker<'_> {
         if value.is_null() { Ok(()) } else { self.check_possible(states, self.item.writes) }
     }
 
-    /// Returns whether `value` may be the 0 of a counter in which only cancelled duplicate attempts
-    /// remain. This is a documented limit of retries.
+    /// Returns whether `value` is a counter reading of 0 that a retry can explain. If the only
+    /// remaining entries are duplicate attempts that were undone, the counter reads 0 instead of
+    /// being absent. This is a documented limit of retries.
     pub fn may_be_cancelled(&self, value: &Value) -> bool {
         is_counter(self.item.address.leaf) && value == 0 && self.item.writes.any(|write| self.attempts(write).len() > 1)
     }
@@ -193,8 +194,8 @@ impl ItemChecker<'_> {
         let just_before = Self { clock: (deadline - 1).min(self.clock + HORIZON_MS), ..*self };
         let was_set =
             deadline == NEVER || (self.item.ttls & self.known.may).any(|ttl| self.item.deadline(ttl) == deadline);
-        // If no write may be visible, the key is a counter that reads 0, and any deadline is
-        // allowed.
+        // A key can exist without any visible write only as a counter that reads 0. Accept any
+        // deadline in that case.
         self.has_open_deletion_race()
             || states.possible.is_empty()
             || (was_set && states.possible.any(|write| !just_before.must_be_expired(write)))

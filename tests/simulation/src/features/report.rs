@@ -68,7 +68,8 @@ pub enum Situation {
     ReadOfExtendedWrite,
     /// A read had to omit an expired write.
     ReadOfExpiredWrite,
-    /// A read had to omit a removed write that two replicas had applied.
+    /// A write was applied at two replicas because of a retry, and then removed. A read had to omit
+    /// it.
     ReadOfRemovedRetry,
     /// An item was written within a second after its deadline.
     WriteJustAfterDeadline,

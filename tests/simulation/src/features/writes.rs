@@ -251,8 +251,8 @@ impl FeatureScenario<'_> {
         self.retry(node, request)
     }
 
-    /// Starts a new replica, which has no idempotency keys yet, and retries a sample of all
-    /// requests there.
+    /// Starts a new replica, which has not yet learned which requests were applied, and retries a
+    /// random sample of the requests there.
     pub fn retry_after_folding(&mut self) -> Result<()> {
         let node = self.start_replica(None)?;
         for request in 0..self.requests.len() {
@@ -397,10 +397,11 @@ impl FeatureScenario<'_> {
             unexpired.must =
                 (seen.must & unexpired.may).filter(|it| checker.attempts(it).all(|it| !checker.may_be_expired(it)));
             if observation.is_some() {
-                // This removal covers only what an earlier read reported, so exclude writes that
-                // the read may have omitted: those already removed or overwritten, first attempts
-                // that arrived ahead of their writer's earlier frames, and increments included in a
-                // running total that arrived out of order.
+                // This removal deletes only what an earlier read returned, so it is not certain to
+                // delete writes that the read may have omitted:
+                // - writes that were already removed or overwritten,
+                // - first attempts that arrived ahead of their writer's earlier frames,
+                // - increments included in a running total that arrived out of order.
                 let may_be_erased = |write| seen.may.any(|other| checker.may_erase(other, write));
                 let may_be_duplicate =
                     |it| !((checker.event(it).seen.may & checker.attempts(it)) - seen.must).is_empty();
@@ -551,7 +552,8 @@ impl FeatureScenario<'_> {
         } else if is_in_inbox {
             Some(Rule::RetryWaitsForInbox)
         } else {
-            // A connected replica cannot know of an attempt that has not reached the broker.
+            // No earlier attempt is known to have reached the broker, so the replica may treat the
+            // retry as a new request, and reject it for any documented reason.
             (!is_justified).then_some(Rule::ExpectedStatus)
         };
         let key = operations[0].key;
