@@ -38,7 +38,8 @@ thread_local! {
     static REPLICA: RefCell<Option<Box<Replica>>> = const { RefCell::new(None) };
     /// The access token verifier, or `None` if authentication is disabled.
     static GATE: RefCell<Option<AuthGate>> = const { RefCell::new(None) };
-    /// Whether the host has asked this replica to block folding in the cluster.
+    /// Whether the host has asked this replica to block folding (garbage collection of dead
+    /// writers) across the cluster.
     static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
     /// This setting and the next two are held here until the replica starts.
     static KEY_LIMITS: Cell<Option<KeyLimits>> = const { Cell::new(None) };

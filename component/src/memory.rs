@@ -30,8 +30,8 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
     for (one, other) in ones.iter().zip(others) {
         let (one, other) = (u64::from_le_bytes(*one), u64::from_le_bytes(*other));
         if one != other {
-            // WebAssembly has no byte-swap instruction, so compare only the first differing byte by
-            // masking the rest.
+            // Comparing whole words would need them in big-endian order, but WebAssembly has no
+            // byte-swap instruction. Mask out all but the first differing byte, and compare that.
             let mask = 0xff << ((one ^ other).trailing_zeros() & !7);
             return (one & mask).cmp(&(other & mask));
         }

@@ -26,7 +26,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 
 /// Maximum bytes allocated per input byte, for decoding and for joining into an empty store. The
-/// worst case is path segments, at 35 bytes after the join.
+/// worst case is an input of deeply nested map paths, which takes 35 bytes per input byte after the
+/// join.
 const PER_BYTE: usize = 64;
 /// Fixed allowance regardless of input size, for the first page of a table.
 const BASE_BYTES: usize = 8 * 1024;
@@ -274,7 +275,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
     // A causal context with `count` intervals of one dot each.
     let spans = numbers([count].into_iter().chain((0..2 * count).map(|_| 0)));
     let many_spans = chunk(&one_writer(), spans, ByteWriter::new(), none(), b"");
-    // `count` one-byte entries in a single cell.
+    // `count` one-byte entries, all under the same key.
     let mut cell = ByteWriter::new();
     cell.byte(DataType::EwFlag as u8);
     cell.text("k");
@@ -284,7 +285,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
         numbers((0..count).map(|_| 1)),
     ];
     let many_entries = chunk(&one_writer(), numbers([1, 0, count - 1]), cell, columns, &vec![1; count as usize]);
-    // `count` entries, each in a separate cell.
+    // `count` entries, each under its own key.
     let mut cells = ByteWriter::new();
     for number in 0..count {
         cells.byte(DataType::EwFlag as u8);
@@ -293,7 +294,7 @@ fn dense_chunks(count: u64) -> Vec<Vec<u8>> {
     let columns =
         [numbers([count].into_iter().chain((0..count).map(|_| 0))), numbers(0..count), numbers((0..count).map(|_| 1))];
     let many_cells = chunk(&one_writer(), numbers([1, 0, count - 1]), cells, columns, &vec![1; count as usize]);
-    // Cells nested 32 levels deep under one-letter field names.
+    // Map fields nested 32 levels deep, with one-letter names.
     let mut cells = ByteWriter::new();
     for number in 0..count.div_ceil(32) {
         cells.byte(DataType::Map as u8);
@@ -622,8 +623,8 @@ mod temporary_memory {
         (driven, woken)
     }
 
-    /// Returns the peak memory of `run` above the memory retained afterwards. The frames that it
-    /// returns count as temporary.
+    /// Runs `run`, and returns its peak memory use minus the memory still allocated afterwards. The
+    /// frames that `run` returns count as already freed.
     fn temporary_bytes_of(run: impl FnOnce() -> Effects) -> (usize, Effects) {
         PEAK.set(NOW.get());
         let effects = run();
@@ -631,7 +632,7 @@ mod temporary_memory {
         (PEAK.get() - (NOW.get() - returned), effects)
     }
 
-    /// Encodes a combined frame with the same header as `like`.
+    /// Encodes a merged broadcast (a `Combined` frame) with the same header as `like`.
     fn combined(like: &Frame, packed: PackedCounters, chunk: Chunk) -> Vec<Vec<u8>> {
         let body = FrameBody::Combined(Combined { packed, chunk, ..Combined::default() });
         vec![Frame { body, ..like.clone() }.encode(CLUSTER)]
@@ -737,9 +738,9 @@ mod temporary_memory {
         check_bootstrap(1, [25, 6]);
     }
 
-    /// Nine increments per writer leave eight removed dots each. The bootstrapping replica buffers
-    /// removals until the whole state has arrived, so its limit is higher than with live entries
-    /// only.
+    /// Each writer increments nine times, and each increment replaces the previous entry, which
+    /// leaves eight removed dots per writer. The bootstrapping replica buffers removals until the
+    /// whole state has arrived, so it is allowed more memory than in the test without removals.
     #[test]
     fn bootstrap_with_removed_entries() {
         check_bootstrap(9, [25, 140]);

@@ -70,8 +70,8 @@ fn new_features_are_rejected_while_old_member_exists() {
         200,
         "other writes still work"
     );
-    // Simulate upgrading the old member: it announces itself again with an unmodified frame, so the
-    // write with a TTL must now be accepted.
+    // Simulate upgrading the old member by delivering a frame that still has the feature version
+    // suffix. All members can now decode TTLs, so a write with a TTL must be accepted.
     let woken = earlier.call(5, |replica, turn| replica.wake(Timestamp(BEGIN + 20_000), turn));
     subject.call(6, |replica, turn| replica.receive(&bodies(&woken), turn));
     assert_eq!(subject.request(7, "POST", "/v1/data/orset/k", with_ttl).status, 200);
@@ -261,7 +261,9 @@ fn recycled_instance_resumes_pending_repair() {
     let (recycled, _) =
         subject.call(5, |_, turn| Replica::unpack(config, &pieces, turn)).expect("the packed state is valid");
     subject.replica = recycled;
-    // Drop broadcasts: their state digests would trigger a new repair and mask a forgotten one.
+    // The repair scheduled before the move to a fresh instance must still run. Deliver only direct
+    // messages, because the state digest in a broadcast would start a new repair and let the test
+    // pass anyway.
     let to_one = |effects: Effects| -> Vec<Vec<u8>> {
         let frames = effects.frames.into_iter().filter(|frame| matches!(frame.route, Route::One(_)));
         frames.map(|frame| frame.body).collect()

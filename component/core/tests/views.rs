@@ -277,7 +277,8 @@ fn large_view_backfills_then_updates_incrementally() {
             && first.body.ends_with(br#""filling":true}"#)
     );
     assert!(first.effects.next_tick == Some(Timestamp(BEGIN + 2)) && !first.effects.quiet);
-    // Update one key that the backfill has already passed and one that it has not reached.
+    // The view is still scanning the existing keys. Update one key that it has already scanned and
+    // one that it has not reached.
     subject.change(2, "POST", "/v1/batch", &json!([counters(0, 1)[0], counters(39_999, 40_000)[0]]));
     assert!(is_backfilling(&mut subject) && subject.call(2, |replica, turn| replica.changed(turn)).is_empty());
     while is_backfilling(&mut subject) {
@@ -285,7 +286,8 @@ fn large_view_backfills_then_updates_incrementally() {
     }
     assert_eq!(subject.call(2, |replica, turn| replica.changed(turn)), [watched]);
     assert_eq!(subject.get(2, "/v1/views/all", "until=40002"), (200, json!({"view": "all", "value": 40_002})));
-    // The view must update within this one call. A full recomputation would take hundreds.
+    // The view must reflect the write within this one call. Recomputing it from scratch would take
+    // hundreds of calls.
     subject.change(2, "POST", "/v1/batch", &counters(7, 8));
     assert_eq!(subject.call(2, |replica, turn| replica.changed(turn)), [watched]);
     assert_eq!(subject.get(2, "/v1/views/all", "until=40004").0, 503);

@@ -35,9 +35,9 @@ pub enum SealDestination {
     Everyone = 0,
     /// The inbox of one specific replica.
     Inbox = 1,
-    /// The broker's `anyone` queue.
+    /// The broker's `anyone` queue, for requests that any one replica may serve.
     Anyone = 2,
-    /// The broker's `combiner` queue.
+    /// The broker's `combiner` queue, for deltas that one replica merges into a single broadcast.
     Combiner = 3,
     /// The broker log only.
     Log = 4,

@@ -45,11 +45,12 @@ pub fn is_of_other_type(code: u16, reply_text: &str) -> bool {
     code == code::PRECONDITION_FAILED && (differs("x-queue-type") || differs("x-delivery-limit"))
 }
 
-/// If the broker rejected a declaration because the queue exists with another number for an
-/// argument, returns that argument's name and the queue's value.
+/// If the broker rejected a declaration because a numeric argument differs from that of the
+/// existing queue, returns the argument's name and its value on the existing queue.
 pub fn existing_number(code: u16, text: &str) -> Option<(&str, u64)> {
     let (argument, rest) = text.split_once("inequivalent arg '")?.1.split_once('\'')?;
-    // The broker truncates long texts, so the closing quote is required.
+    // The broker truncates long reply texts, possibly in the middle of the number. Accept the
+    // number only if its closing quote is present.
     let (number, _) = rest.rsplit_once("but current is ")?.1.split_once('\'')?.1.split_once('\'')?;
     (code == code::PRECONDITION_FAILED).then_some((argument, number.parse().ok()?))
 }
@@ -75,9 +76,10 @@ impl Hints {
     /// `doing` describes the request, such as "declaring the queue x".
     pub fn of_request(&self, doing: &str, code: u16, reply_text: &str) -> Refusal {
         match code {
-            // `PRECONDITION_FAILED` also covers transient errors (a limit was reached, or an ack
-            // timed out), so the reply text decides. A size mismatch of the broker log gets its own
-            // advice, because a purge could delete the only copy of the data.
+            // `PRECONDITION_FAILED` can be permanent or transient (a limit was reached, or an ack
+            // timed out), so check the reply text. For mismatched settings, the next arm suggests
+            // `dayfly purge`. That advice is unsafe for the broker log, which may hold the only
+            // copy of the data.
             code::PRECONDITION_FAILED if is_log_size_mismatch(reply_text) => Refusal::Refused(format!(
                 "{doing}: the broker log already exists with a different size ({reply_text}); set log-mib to its current \
                  size in bytes divided by 1048576"
@@ -95,8 +97,8 @@ impl Hints {
             _ if is_of_node_down(code, reply_text) => {
                 Refusal::Unreachable(format!("{doing}: the broker node that hosts the queue is down ({reply_text})"))
             }
-            // This includes `NOT_FOUND`: the queue was deleted concurrently, and the next attempt
-            // declares it again.
+            // Treat all other errors as transient. For example, `NOT_FOUND` means that the queue
+            // was deleted concurrently, and the next attempt declares it again.
             _ => Refusal::Unreachable(format!("{doing}: {reply_text}")),
         }
     }

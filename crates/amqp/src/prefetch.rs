@@ -3,7 +3,8 @@
 //! A replica's total stays below 1,000, because CloudAMQP's shared plans close connections that
 //! exceed that number.
 
-/// The prefetch count for an inbox and for `combiner`: 20 MiB if each message has 64 KiB.
+/// The prefetch count for a replica's inbox and for the `combiner` queue. With 64 KiB messages, it
+/// allows 20 MiB of unacknowledged data.
 pub const PREFETCH: u16 = 320;
 
 /// The prefetch count for the shared `anyone` request queue. It is small so that a busy replica

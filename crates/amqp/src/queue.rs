@@ -98,7 +98,7 @@ impl Queue {
     /// The others match a queue that already exists with another type or delivery limit, and are
     /// tried while the broker [rejects the declaration for that reason](crate::is_of_other_type).
     ///
-    /// `unlimited` is [`DeliveryLimit::unlimited_on`] the broker.
+    /// `unlimited` is the result of [`DeliveryLimit::unlimited_on`] for this broker.
     pub fn ways(&self, unlimited: DeliveryLimit) -> Vec<Arguments> {
         let classic = [&self.arguments[..], &[("x-queue-type", Argument::Word("classic"))]].concat();
         // Earlier Dayfly versions declared queues without `x-queue-type`, which selects the vhost's

@@ -68,7 +68,7 @@ const UNEXPECTED_METHOD: AmqpProtocolError = AmqpProtocolError("received an unex
 const CONNECTION: u16 = 0;
 /// The channel for publishing. It is separate because publisher confirms apply to a whole channel.
 const PUBLISH: u16 = 1;
-/// The channel that consumes the inbox, `combiner` and `anyone`.
+/// The channel that consumes the replica's inbox and the shared `combiner` and `anyone` queues.
 const CONSUME: u16 = 2;
 /// The channel that reads the broker log. It is only open during a read.
 const LOG: u16 = 3;
@@ -99,8 +99,8 @@ pub struct AmqpSession {
     heartbeats: HeartbeatTimers,
     /// The requests that await a reply, per channel.
     pending_requests: [VecDeque<AmqpRequest>; CHANNELS],
-    /// For each queue that already exists with another type, which of the candidate argument lists
-    /// from [`crate::Queue::ways`] to declare it with, as an index.
+    /// Maps the name of each queue that already exists with another type to the arguments to
+    /// declare it with. The value is an index into the list that [`crate::Queue::ways`] returns.
     declaration_variants: BTreeMap<String, usize>,
     /// The delivery limit that means "unlimited" on this broker. Set from `connection.start`.
     unlimited: DeliveryLimit,
@@ -253,8 +253,8 @@ impl AmqpSession {
         self.blocked.as_deref()
     }
 
-    /// Starts or stops consuming the `anyone` queue, which is initially not consumed. Stopping
-    /// requeues the deliveries that the host has not taken yet.
+    /// Starts or stops consuming the shared request queue (`anyone`), which is initially not
+    /// consumed. Stopping requeues the deliveries that the host has not taken yet.
     pub fn serve_anyone(&mut self, serve: bool) {
         self.want_anyone(serve);
         self.progress();
@@ -352,7 +352,8 @@ impl AmqpSession {
         self.pending_requests[index(number)].push_back(request);
     }
 
-    /// Advances the handshake and the `anyone` consumer, and emits new publish outcomes.
+    /// Advances the handshake, starts or stops the consumer of the shared request queue as needed,
+    /// and emits new publish outcomes.
     fn progress(&mut self) {
         if self.is_over() {
             return;

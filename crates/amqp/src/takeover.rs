@@ -6,9 +6,9 @@
 //! redelivered once its connection closes.
 //!
 //! A connection that finds another consumer on its inbox publishes a [`TAKE_OVER`] message to that
-//! inbox, and waits up to [`TAKE_OVER_MAX`] for the older consumer to leave. Like awake periods,
-//! this relies on wall clocks: if the two connections were created within the clock skew of each
-//! other, the newer one may lose.
+//! inbox, and waits up to [`TAKE_OVER_MAX`] for the older consumer to leave. Which one is newer
+//! depends on wall clocks: if the two connections were created within the clock skew of each other,
+//! the newer one may lose.
 
 use std::fmt;
 use std::time::Duration;

@@ -19,9 +19,9 @@ pub trait TestBackend {
     /// Runs the cluster until it converges, for at most `within_ms`. Returns the groups of labels
     /// that have equal state digests.
     ///
-    /// The cluster has converged when every awake replica is complete and has no unconfirmed writes
-    /// or active repairs, and connected replicas have equal digests. With `quiet`, each replica
-    /// must also report that it is idle.
+    /// The cluster has converged when every awake replica has finished bootstrapping and has no
+    /// unconfirmed writes or active repairs, and connected replicas have equal digests. With
+    /// `quiet`, each replica must also report that it is idle.
     fn settle(&mut self, within_ms: u64, quiet: bool) -> Result<Vec<Vec<String>>>;
 
     /// Returns the labels of all awake replicas, in start order.

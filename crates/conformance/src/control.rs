@@ -11,9 +11,9 @@ use crate::text::Text;
 pub enum ControlStep {
     /// Starts a replica.
     StartReplica(Box<StartReplica>),
-    /// Freezes a replica, ending its awake period.
+    /// Freezes a replica, pausing it with its memory intact.
     Freeze(Freeze),
-    /// Thaws a frozen replica, starting a new awake period.
+    /// Resumes a frozen replica.
     Thaw(Thaw),
     /// Kills a replica without notice.
     Kill(Kill),
@@ -75,8 +75,8 @@ pub struct StartReplica {
     /// Offset of the replica's clock from the true time, in milliseconds. Positive means ahead.
     #[serde(default)]
     pub clock_ms: i64,
-    /// Length of the awake period, in milliseconds. The default is one hour, renewed until the
-    /// replica is frozen.
+    /// How long the replica stays awake, in milliseconds. The default is one hour, renewed until
+    /// the replica is frozen.
     pub lease_ms: Option<u64>,
     /// Name of a checkpoint store to load before the replica wakes.
     pub load: Option<String>,
@@ -121,7 +121,8 @@ pub struct ScenarioSettings {
     pub repair_bytes: Option<u32>,
     pub bootstrap_ms: Option<u32>,
     pub store_bytes: Option<u64>,
-    /// Number of awake replicas above which deltas go through the combiner.
+    /// Number of awake replicas above which deltas are sent to one replica (the combiner), which
+    /// merges them into a single broadcast.
     pub combine_above: Option<u32>,
     /// How long the combiner collects deltas before it broadcasts them, in milliseconds.
     pub combine_ms: Option<u32>,
@@ -132,7 +133,7 @@ pub struct ScenarioSettings {
     pub inbox_bytes: Option<usize>,
 }
 
-/// Parameters of a `freeze` step, which ends a replica's awake period.
+/// Parameters of a `freeze` step, which pauses a replica with its memory intact.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Freeze {
@@ -151,7 +152,8 @@ pub struct Thaw {
     /// Label of the replica to thaw.
     #[serde(rename = "thaw")]
     pub label: String,
-    /// Length of the new awake period, in milliseconds. Defaults to that of the `start` step.
+    /// How long the replica stays awake, in milliseconds. Defaults to the value from its `start`
+    /// step.
     pub lease_ms: Option<u64>,
     /// Whether the replica is expected to discard its state and bootstrap again.
     #[serde(default)]

@@ -132,7 +132,9 @@ impl ScenarioExecutor {
     /// background activity, also checks that a read or a rejected request leaves the state digest
     /// unchanged.
     fn exchange(&mut self, label: &str, request: &TestRequest, confirmed: bool) -> Result<TestResponse> {
-        // Waiting for a broker confirm advances time, so other writes could change the digest.
+        // Record the state digest, to check below that a read or rejected request leaves it
+        // unchanged. Skip this if the request waits for a broker confirm: time advances during the
+        // wait, so other writes could change the digest.
         let before = if self.backend.is_paused_between_calls() && !confirmed { Some(self.root(label)?) } else { None };
         let response = self.backend.request(label, request, confirmed)?;
         check_form(&response, self.backend.name_of(label)?.as_deref())

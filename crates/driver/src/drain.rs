@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-/// How long a wake request lets a connected replica keep draining, since the broker may be about to
-/// confirm writes that clients are waiting for.
+/// How long a connected replica may keep flushing its writes after it is asked to wake again. The
+/// broker may be about to confirm writes that clients are waiting for.
 const WAKE_GRACE_PERIOD: Duration = Duration::from_millis(500);
 
 /// The progress of a drain: flushing unconfirmed writes to the broker before the replica freezes or
@@ -29,7 +29,7 @@ pub(crate) struct DrainProgress {
     /// Whether the replica had finished bootstrapping when the drain began. A draining replica
     /// stops serving peers, so this flag remembers that it holds a full copy of the data.
     pub(crate) was_complete: bool,
-    /// Whether `unsent` has been refreshed in the current pass over the driver's steps.
+    /// Whether `unsent` is up to date for the current iteration of the driver's loop.
     pub(crate) is_counted: bool,
     /// Number of writes that the broker has not confirmed, or `None` before the first count.
     pub(crate) unsent: Option<usize>,

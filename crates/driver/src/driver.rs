@@ -37,8 +37,8 @@ const TICK_MIN: Duration = Duration::from_millis(1);
 enum DriverPhase {
     /// The replica is suspended and does no work.
     Frozen,
-    /// The replica waits for a broker connection before it wakes. `until` is the end of the coming
-    /// awake period; `None` uses the period length from the policy.
+    /// The replica waits for a broker connection before it wakes. `until` is the time until which
+    /// it will then stay awake, or `None` for the duration that the policy sets.
     Waking { until: Option<Duration>, timeout: Duration },
     /// The replica processes messages, ticks and requests.
     Awake,
@@ -148,14 +148,16 @@ pub struct Driver<H: Host> {
     is_ticking: bool,
     /// Earliest time of the next tick, on the monotonic clock.
     tick_after: Duration,
-    /// Announced end of the awake period (wall clock), or `None` while frozen.
+    /// Wall-clock time until which the replica has announced that it stays awake, or `None` while
+    /// frozen.
     awake_until: Option<Duration>,
     /// Whether the component's last `wake` call happened while disconnected, so that no peer
     /// learned how long this replica stays awake.
     is_unannounced: bool,
-    /// Requested new end of the awake period, not yet passed to the component.
+    /// Requested new value for `awake_until`, not yet passed to the component.
     extend_until: Option<Duration>,
-    /// Idle time after which an awake period granted by the platform ends early.
+    /// Idle time after which the replica freezes early, even if the platform has granted it more
+    /// time.
     idle_timeout: Option<Duration>,
     /// Wall-clock time until which the replica stays awake even if it is idle.
     held_until: Duration,
@@ -259,9 +261,9 @@ impl<H: Host> Driver<H> {
         self.wants_log = effects.replay;
         if effects.started_anew {
             self.has_restarted = true;
-            // The component restarted with empty state before it forwarded the pending messages.
-            // Drop them unacknowledged, so that the broker requeues them when the connection
-            // closes.
+            // The component restarted with empty state before it forwarded the pending broker
+            // messages. Drop the messages without acknowledging them, so that the broker requeues
+            // them when the connection closes.
             self.messages.clear();
         }
         let done = self.messages.note_done(effects.done_with);
@@ -284,8 +286,8 @@ impl<H: Host> Driver<H> {
         if !effects.frames.is_empty() {
             self.actions.push_back(Action::Publish(effects.frames));
         }
-        // Publish before acknowledging, so that a peer's request stays queued until its response is
-        // sent.
+        // Queue the acknowledgements after the frames. A peer's request then stays in the broker's
+        // queue until our response has been sent.
         if !done.is_empty() {
             self.actions.push_back(Action::Acknowledge(done));
         }
@@ -313,9 +315,10 @@ impl<H: Host> Driver<H> {
             self.actions.push_back(Action::ServeAnyone(true));
         }
         if let DriverPhase::Draining(drain) = &mut self.phase {
-            // The connection came back during the drain. Call `suspend` or `leave` again, so that
-            // the component immediately resends its failed frames and its freeze or leave
-            // announcement.
+            // The connection came back while the replica was flushing its writes to freeze or
+            // leave. Clear the flags so that the component's `suspend` or `leave` is called again.
+            // That call immediately resends the failed frames and notifies peers that the replica
+            // is freezing or leaving.
             (drain.is_notified, drain.needs_leave_message) = (false, false);
         }
     }
@@ -397,7 +400,8 @@ impl<H: Host> Driver<H> {
 
     /// Queues a client request, which is served once the replica is awake.
     ///
-    /// The request wakes a frozen replica, except under `Lease::Granted`, where it is dropped.
+    /// The request wakes a frozen replica. If the platform decides when the replica runs
+    /// (`Lease::Granted`), a frozen replica drops the request instead.
     pub fn ask(&mut self, request: H::Request) {
         if !self.is_frozen() || self.policy.lease.span().is_some() {
             self.requests.push_back(request);
@@ -452,8 +456,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Wakes the replica, or keeps it awake, until `until_ms`. `None` uses the period length from
-    /// the policy.
+    /// Wakes the replica, or keeps it awake, until `until_ms`. With `None`, it stays awake for the
+    /// duration that the policy sets.
     pub fn wake(&mut self, until_ms: Option<Timestamp>, now: Now) {
         let until = until_ms.map(Duration::from_millis);
         match &self.phase {
@@ -470,8 +474,9 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Applies an awake period granted by the platform. The current period may be extended but is
-    /// never shortened, because it was announced to all peers.
+    /// Keeps the replica awake for the time that the platform has granted. A grant can postpone the
+    /// time at which the replica freezes, but cannot bring it forward, because all peers already
+    /// expect the replica to be awake until that time.
     pub fn grant(&mut self, grant: Grant, now: Now) {
         let until = Duration::from_millis(grant.until_ms);
         match grant.quiet_ms {
@@ -482,7 +487,7 @@ impl<H: Host> Driver<H> {
             self.wake(Some(grant.until_ms), now);
         }
         // The platform grants time because an invocation is about to arrive. Restart the idle
-        // timer, so that the replica does not freeze before then.
+        // timer, so that the replica is still awake when the invocation arrives.
         self.idle_since = now.steady;
     }
 
@@ -538,7 +543,8 @@ impl<H: Host> Driver<H> {
 
     // Status accessors.
 
-    /// Returns the announced end of the awake period, or `None` if the replica is frozen.
+    /// Returns the time until which the replica has announced that it stays awake, or `None` if it
+    /// is frozen.
     pub fn awake_until_ms(&self) -> Option<Timestamp> {
         self.awake_until.map(millis)
     }
@@ -577,8 +583,9 @@ impl<H: Host> Driver<H> {
             || self.extend_until.is_some()
     }
 
-    /// Returns whether the replica is awake and has finished bootstrapping. During a suspension,
-    /// returns the value from when the suspension began.
+    /// Returns whether the replica is awake and has finished bootstrapping. While it flushes its
+    /// writes to freeze or leave, returns whether it had finished bootstrapping when the flush
+    /// began.
     pub fn is_complete(&self) -> bool {
         let was_complete = matches!(&self.phase, DriverPhase::Draining(drain) if drain.was_complete);
         self.awake_until.is_some() && (self.serves_anyone || was_complete)
@@ -604,13 +611,13 @@ impl<H: Host> Driver<H> {
         self.responses.len() + self.messages.waiting() + self.parked.len()
     }
 
-    /// Returns the number of unconfirmed writes at the end of the last awake period. The count is
-    /// updated while a suspension is in progress.
+    /// Returns the number of writes that were still unconfirmed when the replica last froze or
+    /// left. The count is updated while the replica flushes its writes.
     pub fn unsent_writes(&self) -> usize {
         self.unsent
     }
 
-    /// Returns the number of awake periods started so far.
+    /// Returns how many times the replica has woken up.
     pub fn wakes(&self) -> u64 {
         self.wakes
     }

@@ -16,7 +16,7 @@ pub struct MemberRecord {
     pub incarnation: u64,
     /// Whether this incarnation has shut down gracefully.
     pub left: bool,
-    /// The end of the replica's awake period.
+    /// The time until which the replica has announced that it stays awake.
     pub awake_until: Timestamp,
     /// The kind of host, with the replica's feature version as a suffix, as in `native+6`.
     pub host: Rc<str>,
@@ -68,7 +68,7 @@ pub struct Member<'a> {
     pub incarnation: u64,
     /// Whether this incarnation has shut down gracefully.
     pub left: bool,
-    /// The end of the member's awake period.
+    /// The time until which the member has announced that it stays awake.
     pub awake_until: Timestamp,
     /// Whether the member had finished bootstrapping, as last reported.
     pub complete: bool,
@@ -94,8 +94,8 @@ impl Member<'_> {
         }
     }
 
-    /// Returns the key by which records are merged. A later incarnation wins, then a leave message,
-    /// then a later end of the awake period.
+    /// Returns the sort key that decides which of two records for one member wins a merge. The
+    /// higher incarnation wins, then a record with `left` set, then the later `awake_until`.
     pub fn order(&self) -> (u64, bool, Timestamp) {
         (self.incarnation, self.left, self.awake_until)
     }

@@ -25,8 +25,9 @@ pub struct RepairRequest {
     pub session: u64,
     /// The maximum size of the response in bytes. One frame is always allowed.
     pub budget_bytes: u32,
-    /// The send time on the sender's clock plus [`REQUEST_AHEAD_MS`]. The request's real expiry is
-    /// a broker TTL, since clocks differ.
+    /// The send time on the sender's clock plus [`REQUEST_AHEAD_MS`], from which the receiver
+    /// estimates clock skew. Requests expire through a broker TTL instead of this field, since
+    /// clocks differ.
     pub until_ms: u64,
     /// The data that is requested.
     pub query: RepairQuery,
@@ -56,13 +57,15 @@ pub enum RepairQuery {
         /// The requester's seen and live dots in the range.
         description: Description,
     },
-    /// Fast path: the listed gaps, provided that the requester lacks nothing else.
+    /// Fast path: the entries at the listed dots, which are gaps in the requester's causal context.
+    /// Succeeds only if the requester lacks nothing else.
     ///
     /// Older versions drop fast-path requests as malformed. After a timeout, the requester retries
     /// with [`Self::Sketched`].
     Missed(ShortDots),
-    /// Fast path: the few entries that a requester without gaps lacks, according to a sketch of
-    /// short dots.
+    /// Fast path for a requester that has no gaps in its causal context and lacks only a few
+    /// entries. The responder finds them from a sketch of the requester's dots, with writer ids
+    /// shortened to hashes.
     FastRepair {
         /// The bit layout of the short dots in the sketch.
         layout: ShortDotLayout,
@@ -108,8 +111,8 @@ pub enum FastRepairResult {
     /// The difference could not be verified or does not fit in a frame. The requester should retry
     /// with [`RepairQuery::Sketched`].
     Inconclusive,
-    /// The requested writes. Each dot is replaced by its index in the request, under a single
-    /// placeholder writer.
+    /// The requested writes. To save space, their dots all have one placeholder writer, and each
+    /// sequence number is the position of the real dot in the request.
     Missed(CompactDelta),
     /// The difference that the responder decoded from the sketch.
     Lacking {
@@ -130,16 +133,17 @@ pub struct Description {
 }
 
 impl RepairRequest {
-    /// Returns how many milliseconds the sender's clock is ahead of ours, minus the request's
-    /// delay. The result is negative if it is behind.
+    /// Returns how many milliseconds the sender's clock is ahead of ours, or a negative number if
+    /// it is behind. The result is too low by the time that the request spent in transit.
     ///
-    /// Returns `None` if the sender, whose member format is `formats`, is too old to report its
-    /// clock.
+    /// Returns `None` if the sender's version is too old to report its clock. `formats` is the
+    /// feature version that the sender announced.
     pub fn clock_ahead_ms(&self, now: Timestamp, formats: Formats) -> Option<i64> {
         let until = Timestamp(self.until_ms);
         let is_near = until.since_ms(now).max(now.since_ms(until)) <= LEGACY_AHEAD_MAX_MS;
-        // An `until_ms` close to now suggests an old sender, but a current sender whose clock is a
-        // day behind produces the same value. The sender's format distinguishes the two.
+        // Old versions set `until_ms` close to the current time. Current versions add a day, so
+        // they send such a value only if their clock is a day behind. Use the sender's feature
+        // version to distinguish the two cases.
         if is_near && formats < Formats::WITH_EXPIRY {
             return None;
         }

@@ -12,17 +12,20 @@ use crate::wire::record::{Member, MemberRecord, apply_zigzag_diff, read_label, z
 /// An encoded list of members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// Each member is encoded as the index of its shared fields (or [`NEW`] and the fields
-    /// themselves), then its name, then its incarnation and awake period as differences from the
+    /// Each member starts with the fields that many members share: host, region, zone and status
+    /// flags. These are encoded as the index of an earlier identical set, or as [`NEW`] followed by
+    /// the fields. Then come the name, and `incarnation` and `awake_until` as differences from the
     /// previous member.
     bytes: Vec<u8>,
 }
 
 const READ: &str = "the member list must decode, because it was encoded locally or validated on receipt";
 
-/// Marks shared fields that follow inline because they have no index yet.
+/// Written in place of an index when a member's shared fields (host, region, zone and flags) follow
+/// in full.
 const NEW: u8 = u8::MAX;
-/// The maximum number of indexed sets of shared fields. Further sets are repeated for each member.
+/// The maximum number of distinct combinations of host, region, zone and flags that get an index.
+/// Further combinations are written in full for each member.
 const INDEXED_MAX: usize = NEW as usize;
 /// The maximum encoded size of a member: an index and two flags, three labels and a name with their
 /// lengths, and two numbers.
@@ -78,10 +81,11 @@ impl Roster {
     }
 }
 
-/// The state that encoding or decoding a member takes from the preceding members.
+/// The state carried from one member to the next while encoding or decoding a list.
 #[derive(Default)]
 struct RosterContext<'a> {
-    /// The indexed sets of shared fields, stored as members with zeroed times.
+    /// The combinations of host, region, zone and flags seen so far, which later members refer to
+    /// by index. Each is stored as a `Member` with zero `incarnation` and `awake_until`.
     common: Vec<Member<'a>>,
     incarnation: u64,
     awake_until: u64,
@@ -151,8 +155,8 @@ mod tests {
         }
     }
 
-    /// Uses more sets of shared fields than can be indexed, each for two members, with strings of
-    /// maximum length.
+    /// Encodes more combinations of host, region and zone than the format can index. Each
+    /// combination is used by two members, and all strings have maximum length.
     #[test]
     fn unindexed_fields_are_repeated_per_member() {
         let zones: Vec<String> = (0..2 * (INDEXED_MAX + 10)).map(|number| format!("{:032}", number / 2)).collect();

@@ -15,8 +15,9 @@ const SEQ_BITS_MAX: u32 = 36;
 /// dots.
 const SEQ_BITS_MIN: u32 = 8;
 const TAG_BITS_MAX: u32 = 27;
-/// The minimum number of bits in a tag. With 1,000 writers, some two tags collide in 40 % of
-/// states, but one of 20 given writers is affected in only 2 %.
+/// The minimum number of bits in a tag, the hash of a writer id. Among 1,000 writers, there is a 40
+/// % chance that any two tags collide, but only a 2 % chance that a collision involves one of 20
+/// given writers.
 const TAG_BITS_MIN: u32 = 20;
 
 /// The number of bits for the sequence number and the writer tag in a short dot. One more bit marks

@@ -8,12 +8,14 @@ use crate::values::cell::Cell;
 use crate::wire::chunk::{Chunk, ChunkEntries, ChunkPart, ChunkPartReader};
 use crate::wire::compact::{CompactPartReader, WriterRef};
 
-/// The number of parts decoded per batch. This covers most chunks and takes about 20 KiB.
+/// How many parts of a chunk (one per writer) are decoded at a time. Most chunks fit in one such
+/// batch, which takes about 20 KiB.
 const BATCH_PARTS: usize = 256;
 
 /// A fully validated chunk that is decoded on demand.
 pub struct EncodedWrites<'a> {
-    /// All of the chunk's cells, and the current batch of decoded parts.
+    /// The data decoded so far: the chunk's full table of entry locations (`cells`), and the
+    /// current batch of per-writer parts.
     read: Chunk,
     /// Whether the current batch has already been returned to the caller.
     is_returned: bool,
@@ -24,7 +26,8 @@ pub struct EncodedWrites<'a> {
 enum RemainingParts<'a> {
     None,
     Chunk(ChunkPartReader<'a>),
-    /// A compact delta with full writer ids, and the previous writer for checking their order.
+    /// The unread parts of a `CompactDelta` with unabbreviated writer ids. The second field is the
+    /// last writer read, used to check that writers are sorted.
     Compact(CompactPartReader<'a>, Option<WriterId>),
 }
 
@@ -63,7 +66,8 @@ impl<'a> EncodedWrites<'a> {
         Ok(Self { read: Chunk { cells, parts }, is_returned: false, rest })
     }
 
-    /// Returns the next batch of parts as a chunk with all cells, or `None` at the end.
+    /// Decodes the next batch of per-writer parts, or returns `None` at the end. Each returned
+    /// chunk includes the full table of entry locations (`cells`).
     pub fn read_some(&mut self) -> Option<&Chunk> {
         if std::mem::replace(&mut self.is_returned, true) {
             self.read.parts.clear();

@@ -21,8 +21,9 @@ fn mass_expiry_runs_in_steps_and_keeps_extended_keys() {
     }
     counts.dedup();
     assert_eq!((counts[0], counts[counts.len() - 1]), (KEYS, KEYS / 100));
-    // One virtual millisecond can contain several collection steps: a tick and the calls caused by
-    // its frames.
+    // The key count must fall gradually. The bound is loose because one virtual millisecond can
+    // contain several garbage collection steps: one for the tick, and more for handling the frames
+    // that it sends.
     assert!(counts.windows(2).all(|pair| pair[0] - pair[1] <= KEYS / 3), "{counts:?}");
     let values = cluster.get("/v1/data")["values"].take();
     let values: Vec<&Value> = values.as_array().unwrap().iter().map(|item| &item["value"]).collect();

@@ -77,8 +77,8 @@ fn map_pages_split_nested_sets_and_omit_expired_items() {
     let mut expected = json!({});
     for number in 0..120 {
         let (field, expires) = (format!("field-{}", number % 7), number % 11 == 0);
-        // Expiring elements are short, because the expiry entry repeats the element and both must
-        // fit in one frame.
+        // Use a short element if it has a TTL. The entry that stores the deadline contains a second
+        // copy of the element, and both copies must fit in one frame.
         let element = |number| if expires { "short".to_owned() } else { element(number) };
         let (mut update, value) = match number % 3 {
             0 => (json!({"type": "orset", "add": [element(number)]}), json!({"orset": [element(number)]})),

@@ -104,8 +104,8 @@ proptest! {
     }
 }
 
-/// A JSON parser that only skips over a string does not validate its UTF-8, but reading the value
-/// later requires it to be valid.
+/// Decoding must reject a value that is not UTF-8, because later reads rely on that. Checking the
+/// JSON syntax is not enough, since a parser that skips over a string does not validate its bytes.
 #[test]
 fn non_utf8_values_are_rejected() {
     let chunk = |payload: &[u8]| Chunk {
@@ -185,7 +185,8 @@ fn overlong_varints_and_wrong_lengths_are_rejected() {
     }
 }
 
-/// Returns an encoded heartbeat frame whose era field is replaced by the bytes `era`.
+/// Returns an encoded heartbeat frame whose `era` field (the hour of sending) is replaced by the
+/// given bytes.
 fn heartbeat(era: &[u8]) -> Vec<u8> {
     let sender = MemberRecord {
         name: "n".into(),

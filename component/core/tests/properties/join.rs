@@ -77,9 +77,9 @@ proptest! {
     }
 }
 
-/// Takes three single-dot chunks from one counter: the first increment, the second (which replaces
-/// it), and the second after a deletion. None of them records the removal of the first dot, so
-/// every join order must leave exactly that entry.
+/// Increments a counter twice (dots 1 and 2) and deletes it, extracting three single-dot chunks
+/// along the way: dot 1 while live, dot 2 while live, and dot 2 once removed. No chunk records the
+/// removal of dot 1, so every join order must leave only the entry at dot 1.
 #[test]
 fn counter_pieces_join_in_any_order() {
     let mut execution = Execution::new();

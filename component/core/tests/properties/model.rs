@@ -263,8 +263,8 @@ impl ReferenceModel {
         }
     }
 
-    /// Returns each writer's total since the last deletion that it had seen. Writers whose latest
-    /// update was deleted are omitted.
+    /// Returns each writer's contribution to a counter. A writer starts again from zero once it has
+    /// seen a deletion of its previous update. Writers whose latest update was deleted are omitted.
     fn totals(&self, view: &SeenEvents, at: &ModelTarget) -> BTreeMap<u128, i128> {
         let mut totals = BTreeMap::new();
         let mut last: BTreeMap<u128, usize> = BTreeMap::new();

@@ -106,9 +106,9 @@ proptest! {
     fn any_chunk_equals_packed_delta_plus_rest(history in any_history(), order in any::<u64>()) {
         let (mut apart, mut together) = (Store::new(), Store::new());
         for chunk in Rng::new(order).shuffled(Execution::of(&history).chunks()) {
-            // Pack as the sender of a merged broadcast does: writers that are new to the receiver
-            // stay in `rest` with full ids. Known writers get id prefixes long enough to differ
-            // from the new ones too.
+            // Pack the chunk's counter updates as a real sender would. Writers that the receiver
+            // knows are packed under an id prefix that is unique among all writers, including new
+            // ones. New writers stay in `rest` with their full ids.
             let known: BTreeSet<WriterId> = together.context().map(|(writer, _)| writer).collect();
             together.join(&chunk);
             let mut rest = chunk;

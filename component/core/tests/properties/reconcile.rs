@@ -35,7 +35,8 @@ pub fn by_sketch(requester: &mut Store, responder: &Store) {
     assert_eq!(joined.changed(), Contents::of(requester) != before);
 }
 
-/// Updates `requester` from `responder` using descriptions of dot ranges, each of size `weight`.
+/// Updates `requester` from `responder` by comparing their dots exactly, one range at a time.
+/// `weight` is the approximate size of each range.
 pub fn by_description(requester: &mut Store, responder: &Store, weight: usize) {
     let ranges = requester.split_range(DotRange::ALL, weight);
     check_tiling(&ranges, DotRange::ALL);
@@ -123,8 +124,8 @@ proptest! {
         prop_assert_eq!(rest, PeerMissing::default());
     }
 
-    /// A compact sketch that passes the state digest check yields the exact difference, and a large
-    /// enough sketch always decodes.
+    /// The fast-path sketch, which abbreviates writer ids, yields the exact difference whenever its
+    /// result matches the requester's state digest. A large enough sketch always decodes.
     #[test]
     fn compact_sketch_finds_exact_difference(
         history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS, symbols in 0..300_usize,
@@ -209,7 +210,8 @@ fn sketch_detects_removal_missed_by_responder() {
     let requester = &execution.peers[0].store;
     let mut responder = Store::new();
     responder.join(&added);
-    // The responder receives the removal's own dot, but not the removal of the added entry.
+    // Send the responder only dot 2, which the remove operation used. It does not learn that dot 1,
+    // the added entry, was removed.
     responder.join(&requester.extract(&[(writer, [(2, 2)].into_iter().collect())].into_iter().collect()));
     assert!(lack_by_sketch(requester, &responder).peer_has_more);
     assert!(!lack_by_sketch(&responder, requester).dots.is_empty());

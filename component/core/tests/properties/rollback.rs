@@ -59,7 +59,8 @@ proptest! {
             prop_assert_eq!(&Contents::of(&peer.store), &before);
         } else {
             write.commit();
-            // The write succeeded, so it must have freed space first or added nothing.
+            // The store was already at its size limit, so a write that succeeded can barely have
+            // grown it.
             prop_assert!(peer.store.bytes() <= limit + 600, "{} bytes, of {limit} at most", peer.store.bytes());
         }
     }

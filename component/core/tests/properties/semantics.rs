@@ -107,8 +107,8 @@ proptest! {
 }
 
 proptest! {
-    /// Without concurrency, each write removes the entries that it replaces, so each cell and
-    /// element has at most one entry.
+    /// Without concurrency, each write removes the entries that it replaces, so each key, map field
+    /// and set element has at most one entry.
     #[test]
     fn single_replica_keeps_one_entry_per_item(history in causal_history()) {
         let mut execution = Execution::new();

@@ -77,8 +77,8 @@ fn of_token(dots: &[(WriterId, u64)]) -> Value {
     json!({ "kind": "token", "bytes": token.to_text(), "token": render::token(&token) })
 }
 
-/// Returns the vector for a sketch of one state, with the dots that this state lacks compared to a
-/// second one.
+/// Returns a golden vector that holds a state, its sketch, a second state, and the dots that the
+/// first state lacks compared to the second.
 fn of_sketch() -> Value {
     let (theirs, mut mine) = (concurrent(), concurrent());
     write(&mut mine, THIRD, DataType::GSet, "later", json!({ "add": [1, 2] }));
@@ -455,8 +455,8 @@ fn folding() -> Chunk {
     whole(&store)
 }
 
-/// Returns a chunk with the data types adopted from the Lasp language, plus the entries that store
-/// a view, a trigger and a trigger's run.
+/// Returns a chunk with a `bcounter`, a `lexcounter`, a two-phase set and a pair, plus the entries
+/// that store a view, a trigger and a trigger's run.
 fn programs() -> Chunk {
     let record = |catalog, text: &str| (DataType::Catalog, Operation::Record(catalog, Some(text.to_owned())));
     let in_pair = vec![("fst".to_owned(), DataType::LexCounter, Operation::Decrement(2))];
@@ -477,8 +477,9 @@ fn programs() -> Chunk {
     whole(&store)
 }
 
-/// Returns a chunk with the TTL encodings added in member format 6: cells with a generation number,
-/// deadlines with a time span, and a `Cover` entry.
+/// Returns a chunk with the TTL encodings added in feature version 6: a generation number on a key
+/// or field, a deadline with a time span, and a `Cover` entry, which lists entries that expire
+/// together.
 fn generations() -> Chunk {
     let expiring = |operation| Operation::WithTtl(Box::new(operation), TtlSpec::In(1_000));
     let field = |name: &str| (name.to_owned(), DataType::PnCounter, Operation::Decrement(2));

@@ -165,7 +165,8 @@ impl AmqpSession {
 
     /// Rejects a delivery and requeues it for another consumer.
     fn requeue(&mut self, tag: u64) {
-        // The nack below settles this tag, so no ack is sent for it.
+        // Mark the tag as settled, but discard the ack that the tracker returns, because a nack is
+        // sent instead.
         let _ = self.ack_tracker.answer([tag]);
         let nack = basic::Nack { delivery_tag: tag, multiple: false, requeue: true };
         self.writer.method(CONSUME, AMQPClass::Basic(basic::AMQPMethod::Nack(nack)));

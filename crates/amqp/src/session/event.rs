@@ -63,8 +63,8 @@ pub enum SessionEvent {
     Ready {
         /// The number of messages that were waiting in the inbox.
         backlog: u32,
-        /// Consumers on the `anyone` queue before we connected. If zero, there may be no peer to
-        /// bootstrap from.
+        /// Number of consumers on the cluster's shared request queue (`anyone`) before we
+        /// connected. If zero, there may be no peer to bootstrap from.
         servers: u32,
     },
     /// Publish outcomes by frame id. Each frame is reported once, in publish order.

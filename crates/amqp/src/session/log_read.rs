@@ -85,9 +85,10 @@ impl AmqpSession {
         match mark.tell(header.kind.as_deref(), header.id.as_deref()) {
             Logged::Message => self.add_logged(body),
             Logged::ForeignMark => {
-                // Log messages are normally acknowledged when the host takes a batch. Another
-                // reader's end marker is in no batch, so acknowledge it now unless a queued batch
-                // will cover it.
+                // Stream messages are normally acknowledged when the host takes a batch of them.
+                // This message only marks where another reader stops, so it is never put in a
+                // batch. Acknowledge it now, unless a batch is pending, whose cumulative ack will
+                // include it.
                 if !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {
                     self.acknowledge_log();
                 }

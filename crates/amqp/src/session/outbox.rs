@@ -35,7 +35,8 @@ struct QueuedPublish {
 struct InFlightPublish {
     /// The host's frame id, or `None` for the session's own request to take over the inbox.
     id: Option<u64>,
-    /// The confirm sequence number. A frame that was never written reuses its predecessor's number.
+    /// The sequence number by which the broker confirms the frame. A frame with no valid
+    /// destination is never sent, and shares the previous frame's number.
     number: u64,
     outcome: Option<BrokerOutcome>,
 }
@@ -126,9 +127,9 @@ impl SessionOutbox {
     pub(super) fn settled(&mut self) -> Vec<(u64, BrokerOutcome)> {
         let mut settled = Vec::new();
         while let Some(InFlightPublish { id, number, outcome: Some(outcome) }) = self.in_flight.front() {
-            // A frame that was never written reuses the previous frame's number. It cannot be
-            // mistaken for a returned frame, because the previous frame has already removed that
-            // number from `returned`.
+            // A frame with no valid destination is never sent, and shares the previous frame's
+            // sequence number. The lookup cannot confuse the two: if the broker returned the
+            // previous frame, its number was removed from `returned` when that frame was settled.
             let outcome = if self.returned.remove(number) { BrokerOutcome::Unroutable } else { *outcome };
             settled.extend(id.map(|id| (id, outcome)));
             self.in_flight.pop_front();

@@ -450,8 +450,8 @@ fn untaken_anyone_deliveries_are_requeued() {
     let due_ms = session.next_tick_ms().expect("the ack has a deadline");
     session.tick(due_ms);
     assert_eq!(sent(&mut session), [AMQPFrame::Method(CONSUME, AMQPClass::Basic(Basic::Ack(ack)))]);
-    // Resume consuming `anyone` while the earlier cancel is still unconfirmed. The session must
-    // send nothing until `cancel-ok` arrives.
+    // Resume consuming the shared request queue while the broker has not yet confirmed the earlier
+    // cancel. The session must send nothing until `cancel-ok` arrives.
     session.serve_anyone(true);
     assert_eq!(session.outgoing(), b"");
     let ok = basic::CancelOk { consumer_tag: "anyone".into() };

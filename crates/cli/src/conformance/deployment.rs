@@ -27,8 +27,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// How long to sleep so that earlier writes reach all replicas. Used when the session token, which
 /// normally provides read-your-writes, is rejected for listing too many writers.
 const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
-/// Longest `advance` (move the clock forward) step that is run. A live deployment's clock cannot be
-/// advanced, so the step has to sleep, and scenarios with a longer one are skipped.
+/// Longest duration of an `advance` step, which moves the clock forward, in milliseconds. On a live
+/// deployment the step has to sleep instead, so scenarios that advance further are skipped.
 const ADVANCE_MS_MAX: u64 = 6_000;
 /// Scenarios that send a longer header are skipped, because HTTP servers limit header sizes.
 const HEADER_BYTES_MAX: usize = 8 << 10;

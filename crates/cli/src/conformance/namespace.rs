@@ -115,8 +115,9 @@ impl KeyNamespace {
         }
     }
 
-    /// Adds the prefix without changing whether the length is valid. An empty name stays empty. If
-    /// the result would exceed `bytes_max`, the prefix overwrites the start of the name instead.
+    /// Adds the prefix to `name`, so that the result has a valid length exactly when `name` does.
+    /// An empty name stays empty. If the result would exceed `bytes_max`, the prefix overwrites the
+    /// start of the name instead.
     fn prefixed(&self, name: &str, bytes_max: usize) -> String {
         if name.is_empty() {
             return String::new();

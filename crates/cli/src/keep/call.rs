@@ -10,8 +10,8 @@ use super::{lambda, url};
 use crate::client::access::Access;
 use crate::client::http::Agents;
 
-/// Extra time to wait for a response beyond the requested awake period, to allow for cold starts
-/// and slow networks.
+/// A wake request times out after the time for which the replica should stay awake, plus this
+/// margin for cold starts and slow networks.
 const RESPONSE_MAX: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]

@@ -372,8 +372,8 @@ impl RemoteKeeper {
     }
 
     /// Returns the current status of all targets, with monthly usage extrapolated from the elapsed
-    /// time. During the first renewal interval, requests are extrapolated from a full interval to
-    /// avoid overestimating them.
+    /// time. The first wake requests are all sent at startup, which would inflate the request rate,
+    /// so their count is divided by at least one full interval between wake requests.
     fn status(&self, now: Duration) -> KeeperStatus {
         let overlap = self.planner.overlap();
         let round_s = (self.options.policy.awake - overlap).as_secs_f64();

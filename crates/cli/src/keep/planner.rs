@@ -1,15 +1,18 @@
 //! Decides when to wake replicas. The planner performs no I/O: the caller passes in the time and
-//! the results of wake requests. All times are relative to the keeper's start.
+//! the results of wake requests. All times are relative to the start of `dayfly keep`.
 //!
-//! Each wanted replica is a **chain** of awake periods. A successor is woken before its
+//! A woken replica runs for a limited time, its **awake period**, and then freezes. Keeping one
+//! replica available therefore takes a **chain** of awake periods. A successor is woken before its
 //! predecessor's period ends, so that it finishes bootstrapping before the predecessor freezes.
-//! This **overlap** is one second plus twice the longest recent bootstrap, measured from wake
-//! request to response. It is at least the configured minimum and at most half an awake period. The
-//! maximum applies until a bootstrap has been measured. The margin tolerates a bootstrap that is
-//! twice as slow as any recent one, or one or two retries of a failed request.
 //!
-//! Renewals of all chains are spread evenly over a **round**, which is an awake period minus the
-//! overlap. To achieve this, some replicas are woken early, but none late.
+//! This **overlap** is one second plus twice the longest recent bootstrap, measured from wake
+//! request to response. That tolerates a bootstrap twice as slow as any recent one, or one or two
+//! retries of a failed request. The overlap is at least the configured minimum and at most half an
+//! awake period. The maximum applies until a bootstrap has been measured.
+//!
+//! Each chain needs one wake request per **round**, which is an awake period minus the overlap. To
+//! spread the requests of all chains evenly over a round, some replicas are woken early, but none
+//! late.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -39,14 +42,15 @@ pub struct Wake {
 pub struct AwakeReport {
     pub until: Duration,
     pub complete: bool,
-    /// The bootstrap duration, if known. Used if it exceeds the time from wake request to response.
+    /// How long the replica took to bootstrap, if known. The planner assumes the longer of this and
+    /// the time from wake request to response.
     pub bootstrap_time: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TargetCounts {
     pub wanted: usize,
-    /// Number of awake replicas. During an overlap, both predecessor and successor count.
+    /// Number of awake replicas. A replica and its replacement both count while both are awake.
     pub awake: usize,
     pub waking: usize,
     /// Number of replicas that finished bootstrapping while the replica that they replace was still
@@ -74,12 +78,14 @@ struct TargetPlan {
     handed_over: u64,
 }
 
-/// A sequence of overlapping awake periods that keeps one replica slot filled.
+/// A series of replicas, each woken shortly before the previous one freezes, so that one is always
+/// awake.
 #[derive(Clone, Debug, Default)]
 struct PeriodChain {
     /// The id and start time of the wake request in flight, if any.
     in_flight: Option<(u64, Duration)>,
-    /// The awake periods of this chain's replicas. `Planner::due` removes those that have ended.
+    /// The time spans for which these replicas are awake. `Planner::due` removes those that have
+    /// ended.
     periods: Vec<Period>,
 }
 
@@ -165,8 +171,9 @@ impl Planner {
             plan.flat_map(|(target, plan)| (0..plan.wanted).map(move |index| (target, index, &plan.chains[index])))
         };
         let number = wanted().count() as u32;
-        // To spread wake requests evenly over time, take the first chain's next wake time as the
-        // reference. The loop below gives every other chain an evenly spaced offset from that time.
+        // Spread wake requests evenly over time. `pace` is when the first wanted replica must next
+        // be replaced. The loop below schedules the other replacements at evenly spaced offsets
+        // from it.
         let pace = wanted().next().and_then(|(_, _, first)| match first.in_flight {
             Some((_, begun)) => Some(begun + round),
             None => first.end().map(|end| end.saturating_sub(overlap)),
@@ -225,9 +232,9 @@ impl Planner {
         backoff.until()
     }
 
-    /// Records that an awake period has ended, possibly earlier than announced. A period shorter
-    /// than a quarter of the requested length counts as a failure, so that backoff prevents a tight
-    /// retry loop.
+    /// Records that a replica has stopped running, possibly earlier than it announced. Running for
+    /// less than a quarter of the requested time counts as a failure, so that backoff prevents a
+    /// tight retry loop.
     pub fn ended(&mut self, id: u64, now: Duration) {
         let short = self.policy.awake / 4;
         for plan in &mut self.targets {
@@ -277,14 +284,13 @@ impl Planner {
     }
 }
 
-/// Returns how much earlier to send a wake request that is due at `at`, so that it moves towards
-/// its evenly spaced time, `ideal` modulo `round`. `round` is the interval between two wake
-/// requests for the same replica slot, and `distance` the ideal gap between requests for different
-/// slots.
+/// Returns how much earlier than its due time `at` to send a wake request, in order to space
+/// requests evenly. Each replica is replaced once per `round`, ideally at `ideal` plus a multiple
+/// of `round`. `distance` is the ideal gap between consecutive requests.
 ///
-/// Waking early costs billed time, so the shift is capped at `round / 4`. No shift is made if `at`
-/// is at most `distance / 8` after the ideal time, or at most `distance / 2` before it, where a
-/// correction would cost nearly a full `round`.
+/// Waking early costs billed time, so the shift is capped at `round / 4`. It is zero if `at` is at
+/// most `distance / 8` after an ideal time. It is also zero if `at` is at most `distance / 2`
+/// before one, since reaching the previous ideal time would take nearly a full `round`.
 fn renewal_shift(at: Duration, ideal: Duration, round: Duration, distance: Duration) -> Duration {
     let (at, ideal, round_ns) = (at.as_nanos(), ideal.as_nanos(), round.as_nanos());
     // Compute `(at - ideal) mod round` without unsigned underflow.

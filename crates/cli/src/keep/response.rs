@@ -16,7 +16,7 @@ const RESPONSE_BYTES_MAX: u64 = 64 * 1_024;
 pub struct WakeResult {
     pub replica: String,
     pub complete: bool,
-    /// End of the awake period, as Unix time in milliseconds on the replica's clock.
+    /// The time until which the replica stays awake, in Unix milliseconds on its own clock.
     pub awake_until: Option<u64>,
     /// How long the replica took to bootstrap after it started, in milliseconds.
     pub filled_ms: Option<u64>,

@@ -78,8 +78,9 @@ impl ProgressMark {
             let requested_at = Instant::now();
             let problem = match self.read(server, after) {
                 Ok(line) if line >= goal => return Ok(line),
-                // A value below `goal` is final only if the read started after `settled`. Before
-                // that time, a batch that would raise the value may still be in flight.
+                // The stored line number is below `goal`. It is final only if this read started
+                // after the time `settled`. An earlier read may have missed a batch that was still
+                // in flight.
                 Ok(line) if line >= known && requested_at >= settled => return Ok(line),
                 Ok(line) if line >= known => {
                     known = line;

@@ -3,8 +3,8 @@
 //! A file is validated in full before any of it is applied ([`check`]). Then one thread reads lines
 //! ([`reader`]), the main thread groups them into batches ([`batch`]), and one thread per
 //! connection sends the batches ([`sender`]). Finished lines are recorded ([`tracker`]), so that an
-//! interrupted load can report where to resume. Finally, the loader verifies that a complete
-//! replica has all the writes ([`LoadState::verify_writes`]).
+//! interrupted load can report where to resume. Finally, the loader verifies that a fully
+//! bootstrapped replica has all the writes ([`LoadState::verify_writes`]).
 
 mod batch;
 mod check;
@@ -309,9 +309,9 @@ fn batch_all(
                 None
             }
             Ok(ReaderMessage::End(lines)) => {
-                // A `--mark` value beyond the last line means that the mark belongs to another
-                // file. Check this only if the whole file was read, since `lines` is otherwise not
-                // the file's length.
+                // The `--mark` key stores the last loaded line number. A number past the end of the
+                // file must come from loading another file. Check for that only if the whole file
+                // was read, since `lines` is otherwise not the file's length.
                 let read_to_end = run.args.to_line.is_none_or(|to_line| lines < to_line);
                 if run.mark.is_some() && read_to_end && lines + 1 < run.first_line {
                     return Some(LoadStopReason::MarkPastEnd { line: run.first_line - 1, lines });

@@ -23,8 +23,8 @@ pub enum BatchOutcome {
     },
     /// The batch may or may not have been applied. Contains the error message.
     InDoubt(String),
-    /// The batch must be split: its operations fail in combination, or the error does not identify
-    /// the invalid one.
+    /// The batch must be split, either because it fails only as a whole or because the error does
+    /// not identify the invalid operation.
     Split { reason: String, too_large: bool },
     /// The operation at `index` was rejected, so the batch was not applied.
     BadOperation { index: usize, reason: String },

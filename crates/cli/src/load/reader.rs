@@ -67,7 +67,8 @@ pub enum ReaderMessage {
 pub fn read(input: impl Read, is_csv: bool, from: u64, to: Option<u64>, messages: &SyncSender<ReaderMessage>) {
     let mut lines = match LoadInput::new(input, is_csv) {
         Ok(lines) => lines,
-        // A send error means that the load has already stopped, so it can be ignored.
+        // Report the input error. If sending fails, the load has already stopped and needs no
+        // report.
         Err(error) => return drop(messages.send(ReaderMessage::Failed(error.to_string()))),
     };
     let mut skipped = 0;

@@ -116,7 +116,7 @@ pub struct BatchSender<'a> {
     run: &'a LoadState,
     /// The session token and line range of this sender's earlier batches.
     written: Option<WrittenRange>,
-    /// A lower bound for the last line number recorded in the `--mark` key.
+    /// The `--mark` key, which records the last loaded line, is known to hold at least this number.
     marked: u64,
 }
 
@@ -214,10 +214,10 @@ impl<'a> BatchSender<'a> {
                         true,
                     );
                 }
-                // The session token of the earlier batches has no room for more writer ids, or is
-                // invalid after a restart, so retry and start a new token. Later batches will then
-                // wait only for this batch, not for the earlier ones. To keep the order, pause
-                // until the earlier writes have propagated.
+                // The session token makes a replica apply this batch after the earlier ones. It was
+                // rejected, because it has no room for more writer ids or is invalid after a
+                // restart, so retry with a new token. The new token does not cover the earlier
+                // batches. If order matters, pause until they have reached all replicas.
                 BatchOutcome::TokenRejected => {
                     if !joins {
                         run.remember(self.written.take());
@@ -264,7 +264,7 @@ impl<'a> BatchSender<'a> {
     }
 
     /// Stores the session token of an applied batch. If `joined` is set, the token also covers the
-    /// earlier batches and replaces theirs.
+    /// earlier batches, so it replaces the previously stored token.
     fn record_token(&mut self, token: Option<String>, mut range: LineRange, joined: bool) {
         let Some(token) = token else { return };
         match self.written.take() {

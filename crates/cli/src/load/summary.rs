@@ -24,11 +24,11 @@ pub struct LoadCounts {
     /// Number of requests resent after a temporary error or a missing response.
     pub retries: u64,
     pub batches: u64,
-    /// Number of batches whose outcome was unknown until the line number in the `--mark` key showed
-    /// that they had been applied.
+    /// Number of batches with an unknown outcome that turned out to be applied, according to the
+    /// last loaded line number in the `--mark` key.
     pub doubts_applied: u64,
-    /// Number of attempts whose outcome was unknown until the line number in the `--mark` key
-    /// showed that they had not been applied. These batches were resent.
+    /// Number of attempts with an unknown outcome that turned out not to be applied, according to
+    /// the last loaded line number in the `--mark` key. These batches were resent.
     pub doubts_lost: u64,
 }
 

@@ -14,7 +14,7 @@ struct SimulatedTargets {
     rng: Rng,
     /// Maximum bootstrap time in milliseconds. Each bootstrap takes 50–100 % of this.
     bootstrap_ms: u64,
-    /// Maximum time by which a response shortens the requested awake period, in milliseconds.
+    /// A simulated replica stays awake for up to this many milliseconds less than requested.
     cut_ms: u64,
     /// One in this many wake requests fails, but never more than two in a row. Zero disables
     /// failures.
