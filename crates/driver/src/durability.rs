@@ -11,8 +11,9 @@ pub enum Disclosure {
     /// The response acknowledges a write, even one that changed nothing. If the store fails, the
     /// write remains applied.
     Acknowledgement,
-    /// The response reveals data through a value, a session token, or an error such as "no such
-    /// key". If the store fails, the client can safely send the request again.
+    /// The response reveals the replica's state through a value, a session token, or an error such
+    /// as "no such key". The request wrote nothing, so the client can safely repeat it if saving
+    /// the checkpoint fails.
     Observation,
 }
 
@@ -30,7 +31,8 @@ impl Disclosure {
     /// assert_eq!(Disclosure::of("GET", "/v1/status", 200), None);
     /// ```
     pub fn of(method: &str, path: &str, status: u16) -> Option<Self> {
-        // Health checks must keep working while the store is down.
+        // These responses never wait for a checkpoint, so that health checks keep working while the
+        // checkpoint store is down.
         if status >= 500 || matches!(path, "/v1/status" | "/v1/members" | "/v1/openapi.json") {
             return None;
         }

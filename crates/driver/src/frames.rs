@@ -26,7 +26,8 @@ impl Frames {
         }
     }
 
-    /// Marks all frames in flight as stale after the connection is lost.
+    /// Marks all unconfirmed frames as stale after the connection is lost, so that they are later
+    /// reported as failed.
     pub(crate) fn unlink(&mut self) {
         self.stale.extend(std::mem::take(&mut self.in_flight).into_keys());
     }
@@ -38,7 +39,8 @@ impl Frames {
         Some(Receipt { id, verdict: outcome, took: Some(took) })
     }
 
-    /// Removes all stale frames and returns a failure receipt for each.
+    /// Removes the frames that were produced or lost while disconnected, and returns a failure
+    /// receipt for each.
     pub(crate) fn fail_stale(&mut self) -> impl Iterator<Item = Receipt> + use<> {
         let stale = std::mem::take(&mut self.stale);
         stale.into_iter().map(|id| Receipt { id, verdict: BrokerOutcome::Failed, took: None })

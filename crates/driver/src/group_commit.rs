@@ -10,7 +10,8 @@ use crate::frames::Frames;
 use crate::host::FrameId;
 use crate::responses::PendingResponses;
 
-/// Batching delay per pending write while an earlier frame is in flight.
+/// While an earlier frame is unconfirmed, the next batch may be delayed by this much for each write
+/// that awaits a response.
 const DELAY_PER_WRITE: Duration = Duration::from_micros(40);
 /// A batch with this many writes is sent even if an earlier frame is still in flight.
 const FULL_BATCH_WRITES: usize = 60;
@@ -18,16 +19,18 @@ const FULL_BATCH_WRITES: usize = 60;
 /// join it. The delay is the broker's confirm latency times the number of clients, divided by this
 /// value.
 const CLIENTS_PER_CONFIRM: u32 = 16;
-/// Above this number of clients, a batch does not wait for more writes. It is faster to let the
-/// broker process one group while the replica responds to another.
+/// If more clients than this were just acknowledged, the next batch does not wait for them to write
+/// again. It is faster to split them into groups, so that the broker processes one group's writes
+/// while the replica responds to another group.
 const CLIENTS_MAX: usize = 64;
 /// Shorter waits are skipped, because a host's timer would round them up to a millisecond.
 const WAIT_MIN: Duration = Duration::from_micros(200);
 
-/// Delays the next write batch briefly for clients that were just acknowledged.
+/// Briefly delays the next write batch, so that clients whose writes were just acknowledged can add
+/// their next writes to it.
 ///
 /// Busy clients write again as soon as they get a response. Sending a frame just before those
-/// writes arrive would permanently split the clients into two groups, each needing a frame.
+/// writes arrive would permanently split the clients into two groups, each needing its own frame.
 #[derive(Debug, Default)]
 pub(crate) struct GroupCommit {
     /// Number of further writes expected to arrive before `until`.
@@ -36,7 +39,8 @@ pub(crate) struct GroupCommit {
 }
 
 impl GroupCommit {
-    /// Records that `clients` writes were acknowledged while `others` are still pending.
+    /// Records that the writes of `clients` clients were acknowledged, while `others` further
+    /// writes are still pending.
     pub(crate) fn note_acknowledged(&mut self, clients: usize, others: usize, frames: &Frames, now: Duration) {
         if clients == 0 {
             return;
@@ -52,8 +56,8 @@ impl GroupCommit {
         self.expected = self.expected.saturating_sub(1);
     }
 
-    /// Returns the deadline for the expected writes, or `None` if all have arrived or it has
-    /// passed.
+    /// Returns how long to wait for recently acknowledged clients to write again, as a deadline.
+    /// Returns `None` if they have all written or the deadline has passed.
     pub(crate) fn expects_until(&self, now: Duration) -> Option<Duration> {
         Some(self.until).filter(|until| self.expected > 0 && now < *until)
     }
@@ -65,14 +69,15 @@ impl GroupCommit {
     /// need not be confirmed yet, so a broker with high latency can have several in flight.
     pub(crate) fn is_due<A>(&self, responses: &PendingResponses<A>, frames: &Frames, now: Duration) -> bool {
         let has_frame = |id: FrameId| frames.published(id).is_some() || frames.is_stale(id);
-        // Find the batch that has not been sent yet. Frame ids increase, so it can only be the
-        // highest id that a response waits for.
+        // Find the batch that has not been sent yet. Each response waits for the id of the frame
+        // that carries its write, and ids increase, so an unsent batch has the highest of those
+        // ids.
         let Some((_, writes)) = responses.awaited().next_back().filter(|(id, _)| !has_frame(*id)) else { return false };
         let batch_delay =
             (frames.confirm_time / 2).max(DELAY_PER_WRITE * u32::try_from(responses.len()).unwrap_or(u32::MAX));
         let has_waited = |since| writes >= FULL_BATCH_WRITES || now.saturating_sub(since) >= batch_delay;
-        // A stale frame (one produced or lost while disconnected) means that the connection is
-        // down, so sending another frame would not help.
+        // Hold the batch back if a client waits for a frame that was produced or lost while
+        // disconnected (a stale frame). The connection is then down, so sending would not help.
         self.expects_until(now).is_none()
             && responses.awaited().all(|(id, _)| !frames.is_stale(id) && frames.published(id).is_none_or(has_waited))
     }

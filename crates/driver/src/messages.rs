@@ -38,8 +38,9 @@ pub(crate) struct IncomingMessages<H: Host> {
     /// Delivery tags of messages from the inbox and the shared `anyone` request queue. They are
     /// acknowledged as soon as the effects of their batch are applied.
     pending_acks: Vec<u64>,
-    /// Responses to the host for the messages that it injected, in order. Each is sent once
-    /// `done_with` reaches the count stored with it.
+    /// Responses to the host for the messages that it injected, in order. Each is paired with a
+    /// message count, and is sent once the component has processed that many messages
+    /// (`done_with`).
     waiting: VecDeque<(u64, H::Answer)>,
     /// Number of messages that the component has finished with.
     done_with: u64,
@@ -64,8 +65,8 @@ impl<H: Host> IncomingMessages<H> {
         self.arrived.push_back(IncomingMessage { body, from: Some((source, tag)), response: None });
     }
 
-    /// Queues messages supplied by the host. The response is released once the component is done
-    /// with them and with all earlier messages.
+    /// Queues messages that the host supplies directly. `response` is sent once the component has
+    /// processed these messages and all earlier ones.
     pub(crate) fn inject(&mut self, bodies: Vec<H::Body>, response: H::Answer) {
         let mut messages: Vec<_> =
             bodies.into_iter().map(|body| IncomingMessage { body, from: None, response: None }).collect();

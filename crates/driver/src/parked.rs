@@ -5,14 +5,14 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// In a response, this header means that the request must wait for a lease on a bounded counter and
-/// then be retried. In the retried request, it identifies that lease.
+/// In a response, this header means that the request must be retried once the replica holds a lease
+/// (an exclusive claim) on a bounded counter. In the retried request, it identifies that lease.
 const HEADER: &str = "dayfly-lease";
-/// Maximum time that a request waits for a lease on a bounded counter: twice the component's own
-/// timeout for acquiring one.
+/// Maximum time that a request waits for exclusive access to a bounded counter. This is twice the
+/// component's own timeout for acquiring that access.
 const PARKED_MAX: Duration = Duration::from_secs(10);
-/// Retry interval for parked requests. The component considers a lease abandoned after one second
-/// without a retry.
+/// Interval between retries of a request that waits for exclusive access to a bounded counter. The
+/// component assumes that the request was abandoned after one second without a retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns whether a response with these headers must be withheld, because the request has to wait
@@ -27,13 +27,14 @@ pub fn awaits_lease(response: &[(String, String)], request: &mut Vec<(String, St
     true
 }
 
-/// Removes the lease header from a request. Clients must not set it, since it could refer to
-/// another client's lease.
+/// Removes the `dayfly-lease` header, which identifies an exclusive claim on a bounded counter,
+/// from a request. Clients must not set it, since it could refer to another client's claim.
 pub fn forget_lease(request: &mut Vec<(String, String)>) {
     request.retain(|(name, _)| !name.eq_ignore_ascii_case(HEADER));
 }
 
-/// Parked requests in arrival order, each with its deadline.
+/// Requests that wait for exclusive access to a bounded counter, in arrival order, each with its
+/// deadline.
 pub(crate) struct ParkedRequests<R> {
     requests: VecDeque<(Duration, R)>,
     /// Number of requests at the front of the queue that the current retry pass has yet to visit.
@@ -61,8 +62,8 @@ impl<R> ParkedRequests<R> {
         }
     }
 
-    /// Schedules an immediate retry, because a component call may have acquired the counter lease
-    /// that a request is waiting for.
+    /// Schedules an immediate retry of the waiting requests, because a component call may have
+    /// acquired the exclusive access to a bounded counter that they need.
     pub(crate) fn note_change(&mut self) {
         self.due = Duration::ZERO;
     }

@@ -7,9 +7,9 @@ use crate::host::Timestamp;
 /// Determines when a replica is awake and for how long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lease {
-    /// Always awake. The replica announces to its peers that it will be awake for a period, and
-    /// renews that announcement halfway through. A longer period needs fewer announcements, but
-    /// peers consider a killed replica awake for longer.
+    /// Always awake. The replica announces to its peers that it will be awake for `lease_ms`, and
+    /// repeats the announcement when half of that time has passed. A larger value needs fewer
+    /// announcements, but peers take longer to notice that a replica was killed.
     Standing {
         /// How far ahead the replica announces that it will be awake, in milliseconds, from 1 s to
         /// 1 h.
@@ -27,7 +27,7 @@ pub enum Lease {
     /// Awake only during periods granted by a platform that freezes the process itself. The replica
     /// starts awake. Requests do not extend a period, and are dropped while it is frozen.
     Granted {
-        /// The grant of running time that applies at startup.
+        /// The first period in which the platform lets the replica run, which begins at startup.
         first: Grant,
         /// How many milliseconds before the end of a period the replica starts to suspend. Allow a
         /// few broker round trips, so that its last frames are confirmed in time.
@@ -45,16 +45,16 @@ pub struct Grant {
     pub quiet_ms: Option<u64>,
 }
 
-/// By default, a replica starts to suspend this long before the freeze time that it announced,
-/// since peers expect it to be frozen by that time.
+/// A replica announces to its peers when it will freeze. By default it starts to suspend this long
+/// before that time, so that it is frozen when they expect it to be.
 const FREEZE_MARGIN: Duration = Duration::from_millis(50);
 
 /// Maximum time that an automatic freeze waits for the broker.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 impl Lease {
-    /// Returns how long the replica stays awake after a wake or renewal, or `None` if the platform
-    /// decides that.
+    /// Returns how long the replica stays awake each time it wakes or extends its running time, or
+    /// `None` if the platform decides that.
     pub(crate) fn span(self) -> Option<Duration> {
         match self {
             Self::Standing { lease_ms } => Some(Duration::from_millis(lease_ms)),
@@ -76,8 +76,8 @@ impl Lease {
     pub fn freeze_patience(self) -> Duration {
         match self {
             Self::Standing { .. } | Self::Invoked { .. } => SETTLE_MAX,
-            // Suspension starts only `margin_ms` before the platform freezes the process, so it
-            // cannot wait longer than that.
+            // The platform freezes the process `margin_ms` after the replica starts to suspend, so
+            // the replica cannot wait longer than that.
             Self::Granted { margin_ms, .. } => SETTLE_MAX.min(Duration::from_millis(margin_ms)),
         }
     }
@@ -90,16 +90,16 @@ pub struct Policy {
     pub lease: Lease,
     /// Maximum time that a response waits for the broker to confirm its write.
     pub confirm: Duration,
-    /// Maximum time that a suspending replica waits for the broker to confirm frames that carry no
-    /// writes.
+    /// Maximum time that a suspending replica waits for outstanding publish confirms when none of
+    /// the unconfirmed frames carries a write.
     pub settle: Duration,
     /// Whether to send a write batch as soon as a client waits for it and no more writes are
     /// expected, instead of after `config.burst-ms`. See [`crate::Task::SendBurst`].
     pub prompt: bool,
     /// Interval between checkpoints while awake. Zero saves only before freezing or leaving.
     pub save_every: Duration,
-    /// Whether the broker log is read over the main connection, so that a disconnect aborts the
-    /// read.
+    /// Whether the broker log is read over the same connection as the replica's other traffic, so
+    /// that a disconnect aborts the read.
     pub log_over_link: bool,
     /// This field has no effect. It is kept so that existing hosts compile.
     pub is_model: bool,

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use crate::host::Now;
 
-/// A wait that returns this much too late counts as a pause of the process. The value is longer
-/// than scheduling delays on a busy machine and shorter than any broker's heartbeat timeout.
+/// If a wait lasts this much longer than requested, the process is assumed to have been paused. The
+/// value is longer than scheduling delays on a busy machine and shorter than any broker's heartbeat
+/// timeout.
 const GAP_MIN: Duration = Duration::from_secs(2);
 
 /// A stall detector that holds the time by which the host's current wait should return.
@@ -27,8 +28,9 @@ impl Watch {
         self.due = now.wall.saturating_add(within);
     }
 
-    /// Returns how late the host is, if the delay indicates a pause. The host should then check
-    /// that its broker connection is still alive.
+    /// Returns by how much the host overran its expected wait, if that is enough to indicate that
+    /// the process was paused. The host should then check that its broker connection is still
+    /// alive.
     pub fn gap(&self, now: Now) -> Option<Duration> {
         Some(now.wall.saturating_sub(self.due)).filter(|late| *late > GAP_MIN)
     }

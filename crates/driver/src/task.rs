@@ -19,9 +19,9 @@ pub enum Task<H: Host> {
     Receive(Vec<H::Body>),
     /// Call `checkpoint.replay` with these broker log messages. The flag marks the last batch.
     Replay(Vec<H::Body>, bool),
-    /// Call `api.invoke` and send the response. If the response must wait for a frame, pass it to
-    /// [`crate::Driver::respond_after`]. If the request [awaits a counter
-    /// lease](crate::awaits_lease), pass the request to [`crate::Driver::park`] instead.
+    /// Call `api.invoke` and send the response. If the broker must first confirm a write, pass the
+    /// response to [`crate::Driver::respond_after`]. If the request [needs exclusive access to a
+    /// bounded counter](crate::awaits_lease), pass the request to [`crate::Driver::park`] instead.
     Invoke(H::Request),
     /// Call `leases.reconnected`, if the component exports it, to report that the broker connection
     /// is back.
@@ -29,13 +29,14 @@ pub enum Task<H: Host> {
     /// Call `log-check.doubt`, if the component exports it, to report that the broker log may be
     /// incomplete.
     DoubtLog,
-    /// Call `bursts.send` to send the open write batch, if the component exports it.
+    /// Call `bursts.send`, if the component exports it, to send the writes batched so far.
     SendBurst,
     /// Query the number of unconfirmed writes (`unsettled` in `GET /v1/status`) and pass it to
     /// [`crate::Driver::unsent`].
     CountUnsent,
-    /// Start connecting to the broker: declare the inbox, then consume it and the `combiner` queue.
-    /// Report the result with [`crate::Driver::linked`] or [`crate::Driver::unlinked`].
+    /// Start connecting to the broker. Declare the inbox, then consume it and the `combiner` queue,
+    /// which holds deltas to merge and rebroadcast. Report the result with
+    /// [`crate::Driver::linked`] or [`crate::Driver::unlinked`].
     Connect,
     /// Close the broker connection or cancel the connection attempt. Keep the inbox.
     Disconnect,

@@ -37,10 +37,10 @@ struct Rig {
     effects: Effects<FrameId>,
     /// The number of unconfirmed writes that the mock component reports.
     unsent: usize,
-    /// The frame that the next response must wait for.
+    /// The id of the frame that the broker must confirm before the next response is sent.
     after: Option<FrameId>,
-    /// Requests for which the mock component reports that they must wait for a lease on a bounded
-    /// counter.
+    /// Requests for which the mock component reports that they must wait for exclusive access to a
+    /// bounded counter.
     awaiting_lease: Vec<&'static str>,
 }
 
@@ -256,8 +256,9 @@ fn writes_are_batched_while_a_frame_is_in_flight() {
 
 #[test]
 fn batch_waits_for_recently_acknowledged_clients() {
-    // Each case is (clients just acknowledged, how many of them write again, whether the next batch
-    // is delayed until its deadline). With 100 clients, the batch is not delayed at all.
+    // Each case lists how many clients were just acknowledged, how many of them write again, and
+    // whether the next batch waits in vain for the rest until it times out. 100 clients exceed
+    // `CLIENTS_MAX`, so that batch does not wait at all.
     for (clients, awaited, is_late) in [(16, 16, false), (16, 8, true), (100, 1, false)] {
         let mut rig = Rig::with(Policy { prompt: true, ..POLICY });
         rig.driver.linked(0, rig.now());
@@ -297,8 +298,8 @@ fn messages_are_acknowledged_after_their_effects() {
     assert_eq!(rig.turn(), ["receive 3", "publish [1]", "acknowledge [1]"]);
     rig.effects.done_with = 1;
     assert_eq!(rig.settle(1, BrokerOutcome::Confirmed), ["settle 1", "acknowledge [0]"]);
-    // Inject 300 messages directly from the host. They must be split into batches, and the host
-    // must get its response only when the component reports them all as processed (`done_with`).
+    // Inject 300 messages directly, bypassing the broker. The driver must split them into batches,
+    // and respond to the host only when the component reports all 300 as processed (`done_with`).
     rig.driver.hand_in(vec!["body"; 300], "bringer", rig.now());
     assert_eq!(rig.turn(), ["receive 256", "receive 44"]);
     (rig.effects.done_with, rig.effects.next_tick) = (303, Some(0));
@@ -418,8 +419,8 @@ fn drain_times_out_without_broker_progress() {
     assert_eq!(rig.advance(1), ["count unsent", "save all", "disconnect"]);
     assert_eq!(rig.driver.unsent_writes(), 1);
 
-    // With no unconfirmed writes, a suspending replica waits at most 2 s (`settle`) for its frames
-    // in flight.
+    // If all writes are confirmed, a suspending replica waits at most 2 s (`Policy::settle`) for
+    // the broker to confirm its other frames.
     let mut rig = suspended(0);
     rig.turn();
     assert!(!rig.advance(1_999).contains(&"disconnect".to_owned()));

@@ -18,8 +18,8 @@ pub struct Gate {
 }
 
 impl Gate {
-    /// Creates a gate, or returns `None` if the runtime has no token keys. The gate counts towards
-    /// the runtime's instance limit.
+    /// Creates an access token checker, or returns `None` if the runtime has no token keys. The
+    /// checker's component instance counts towards the runtime's instance limit.
     pub fn of(runtime: &Runtime) -> Option<Self> {
         runtime.keys().token_keys.is_some().then(|| Self { runtime: runtime.clone(), instance: Mutex::default() })
     }

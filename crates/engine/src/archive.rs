@@ -47,8 +47,8 @@ pub trait Objects: fmt::Display + Send + Sync {
     fn put(&self, key: String, body: Bytes) -> BoxFuture<'_, Result<(), CheckpointError>>;
     /// Deletes an object. Succeeds if the object does not exist.
     fn delete(&self, key: String) -> BoxFuture<'_, Result<(), CheckpointError>>;
-    /// Returns the transient error of the latest attempt, for an implementation that retries. A
-    /// caller whose deadline passes during the retries reports it as the cause.
+    /// Returns the transient error of the latest attempt, if the implementation retries failed
+    /// requests. A caller that times out during the retries reports this error as the cause.
     fn outage(&self) -> Option<CheckpointError> {
         None
     }
@@ -80,7 +80,7 @@ pub(crate) trait ReplicaAccess {
     async fn snapshot(&self) -> Result<(Vec<BundlePart>, Vec<String>), CheckpointError>;
 }
 
-/// One replica incarnation's view of the checkpoints in an object store.
+/// One running replica's access to the checkpoints in an object store.
 pub(crate) struct ObjectCheckpoints {
     objects: Arc<dyn Objects>,
     catalog: Mutex<ObjectCatalog>,
@@ -112,9 +112,9 @@ impl ObjectCheckpoints {
         )))
     }
 
-    /// Stores the checkpoint parts that changed since the last successful save. Stores `delta`
-    /// instead if it is less than half their size; a smaller gain would not justify the extra work
-    /// that deltas add to every later load.
+    /// Stores the checkpoint parts that changed since the last successful save. If `delta` encodes
+    /// the same changes in less than half the size, stores it instead. Deltas slow down every later
+    /// load, so a smaller saving is not worthwhile.
     pub(crate) async fn append(
         &self,
         parts: Vec<BundlePart>,
@@ -139,8 +139,8 @@ impl ObjectCheckpoints {
         self.delete(superseded).await
     }
 
-    /// Deletes superseded objects, and compacts if that is due and no other replica has claimed it.
-    /// Returns `true` if no cleanup remains.
+    /// Deletes superseded objects. Also compacts the store if that is due and no other replica has
+    /// announced a compaction. Returns `true` if no cleanup remains.
     pub(crate) async fn clean_up(&self, replica: &impl ReplicaAccess) -> Result<bool, CheckpointError> {
         // Start a new chain (a series of objects in which each repeats and supersedes the previous
         // one). A compaction may have replaced the old chain, and extending it would bring back
@@ -185,8 +185,8 @@ impl ObjectCheckpoints {
         if let Some(objects) = concatenate {
             return self.concatenate(&listing, objects).await;
         }
-        // Choose the objects to delete before taking the snapshot, so that the snapshot covers
-        // them.
+        // Choose the objects to delete before taking the snapshot, so that the snapshot is certain
+        // to include their data.
         let replaced = self.catalog().replaced(&listing, &rewrite);
         let (parts, unsaved) = replica.snapshot().await?;
         self.catalog().note_state(&parts);
@@ -219,7 +219,7 @@ impl ObjectCheckpoints {
         self.delete(listing.keys_of(&objects.iter().map(|(name, _)| name.chain).collect())).await
     }
 
-    /// Uploads parts as one object, and records that the replica's state covers it.
+    /// Uploads parts as one object, and records that the replica already has that object's data.
     async fn put(&self, name: ObjectName, parts: Vec<BundlePart>) -> Result<(), CheckpointError> {
         let writers = writers_of(&parts);
         self.objects.put(name.to_string(), object::encode(parts)).await?;

@@ -27,9 +27,9 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The message broker of one cluster, shared by all replicas in a process.
 pub trait Broker: Send + Sync {
-    /// Connects a replica: declares or reuses its inbox, and starts consuming the inbox and the
-    /// `combiner` queue. If another link is consuming that inbox, the older link fails with
-    /// [`BrokerError::TakenOver`].
+    /// Connects a replica. Declares or reuses its inbox, and starts consuming the inbox and the
+    /// `combiner` queue, which holds deltas to merge and rebroadcast. If an older link is consuming
+    /// that inbox, the older link fails with [`BrokerError::TakenOver`].
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>>;
 
     /// Returns the number of fully bootstrapped replicas that consume the shared `anyone` request

@@ -79,8 +79,8 @@ impl Bucket {
     }
 
     /// Runs a request, retrying transient failures for [`RETRY_TIME`]. Every request is idempotent,
-    /// because a key is only ever written with the same bytes. `action` follows the bucket's URL in
-    /// error messages.
+    /// because a key is only ever written with the same bytes. `action` describes the request in
+    /// error messages, after the bucket's URL.
     async fn retry<T, F>(&self, action: &str, request: impl Fn() -> F) -> Result<T, CheckpointError>
     where
         F: Future<Output = Result<T, Error>>,

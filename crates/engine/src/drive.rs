@@ -98,14 +98,14 @@ pub(crate) enum LoopCommand {
     },
 }
 
-/// How long a shutdown waits for the broker to confirm frames that carry no writes, and then for
-/// the connection to close.
+/// Timeout for each of two shutdown steps: waiting for the broker to confirm frames that carry no
+/// writes, and closing the connection.
 pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of commands handled before the broker is polled again.
 const COMMANDS_PER_TURN: usize = 32;
 /// Maximum time that the event loop sleeps. Waking regularly lets it notice jumps of the wall
-/// clock, which the component's timers use, and process pauses, which are detected only if they
-/// outlast the sleep.
+/// clock, on which the component's timers depend. It also helps to detect process pauses, since a
+/// pause that ends before the sleep does goes unnoticed.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The reason for exiting the event loop. A broken connection is not one, since the loop
@@ -134,7 +134,8 @@ pub(crate) struct StartedInstance {
 pub(crate) struct EventLoop {
     component: DrivenInstance,
     commands: mpsc::Receiver<LoopCommand>,
-    /// A command that arrived during suspension and needs the replica awake. It is handled next.
+    /// A command that arrived while the replica was suspending, and that can only run while it is
+    /// awake. It is handled before any other command.
     next_command: Option<LoopCommand>,
     /// Callers waiting for a wake, suspend or leave command to complete.
     waiting: Vec<oneshot::Sender<()>>,
@@ -273,8 +274,8 @@ impl EventLoop {
                         // confirms before more requests are handled.
                         tokio::task::yield_now().await;
                     }
-                    // A command may block until its own timeout. Reset the stall detector so this
-                    // is not mistaken for a freeze.
+                    // A command may block until its timeout expires. Reset the stall detector, so
+                    // that it does not mistake that wait for a pause of the process.
                     self.expect_wait(Duration::ZERO);
                 }
                 LoopEvent::LoopCommand(None) => return Err(LoopExit(Ended::Killed)),
@@ -557,9 +558,9 @@ impl EventLoop {
         // Do not replace the instance during a save, because the save refers to state version
         // numbers that only the current instance knows.
         let is_busy = self.storage.is_saving() || self.replay.is_reading() || self.component.driver.is_waking();
-        // Also keep the instance while requests or webhook calls are pending, because a request's
-        // lease on a bounded counter and a call in progress cannot be transferred to a new
-        // instance.
+        // Also keep the instance while requests or webhook calls are pending. A request may hold an
+        // exclusive claim on a bounded counter, and neither that claim nor a running webhook call
+        // can be transferred to a new instance.
         if is_busy
             || self.component.driver.unanswered() > 0
             || !self.webhooks.is_idle(self.component.epoch)

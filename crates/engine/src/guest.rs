@@ -14,9 +14,9 @@ use crate::world::World;
 pub(crate) struct InstanceData {
     pub(crate) world: Box<dyn World>,
     limits: Limits,
-    /// The thread's CPU time at the call's first wasmtime epoch deadline, at most one tick after
-    /// the call began. Most calls finish before that deadline, and so avoid the system call that
-    /// reads the CPU time.
+    /// The thread's CPU time shortly after the current call began. It is read at the first wasmtime
+    /// epoch interruption, at most one timer tick into the call, so that most calls finish without
+    /// paying for that system call.
     began: CallStart,
     /// Number of times that the current call's deadline was extended.
     extensions: u32,
@@ -77,8 +77,9 @@ impl InstanceData {
         u64::from(self.limits.call_ms).div_ceil(TICK.as_millis() as u64)
     }
 
-    /// Handles an epoch deadline. The first one starts the CPU time measurement. Later ones abort
-    /// the call, unless its thread was starved of CPU time.
+    /// Handles a wasmtime epoch interruption. The first one in a call starts measuring CPU time. A
+    /// later one aborts the call for exceeding its time limit, unless the thread was starved of CPU
+    /// time.
     pub(crate) fn on_deadline(mut store: StoreContextMut<'_, InstanceData>) -> wasmtime::Result<UpdateDeadline> {
         let guest = store.data_mut();
         let limit = Duration::from_millis(guest.limits.call_ms.into());

@@ -182,8 +182,8 @@ impl Instance {
         })
     }
 
-    /// Calls `moving.unpack`, instead of [`Self::start`], to resume a packed replica. Data packed
-    /// by a different component is rejected.
+    /// Calls `moving.unpack`, instead of [`Self::start`], to resume a replica that another instance
+    /// serialized with `pack`. Data from a different component build is rejected.
     pub fn unpack(&mut self, config: &Config, pieces: &[Vec<u8>]) -> Result<Effects, CallError> {
         let Some(unpack) = self.moving_export("unpack") else {
             return Err(CallError::Refused(
@@ -197,8 +197,8 @@ impl Instance {
         .map_err(CallError::Refused)
     }
 
-    /// Looks up an export of the `moving` interface. It is not cached, since a replica rarely moves
-    /// to a new instance.
+    /// Looks up an export of the `moving` interface, which transfers a replica to a new instance.
+    /// The export is not cached, since such transfers are rare.
     fn moving_export(&mut self, name: &str) -> Option<Func> {
         function(&mut self.store, &self.instance, "dayfly:replica/moving@0.1.0", name).filter(|_| self.lost.is_none())
     }
@@ -270,8 +270,8 @@ impl Instance {
         function(&mut self.store, &self.instance, "dayfly:replica/changes@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
-    /// Calls `leases.reconnected` to report that a lost broker connection is back. Does nothing for
-    /// a component that does not support leases on bounded counters.
+    /// Calls `leases.reconnected` to report that a lost broker connection is back. Does nothing if
+    /// the component lacks this export.
     pub fn reconnected(&mut self) -> Result<(), Lost> {
         let reconnected = function(&mut self.store, &self.instance, "dayfly:replica/leases@0.1.0", "reconnected");
         let Some(reconnected) = reconnected else { return Ok(()) };
@@ -373,7 +373,8 @@ impl Instance {
         self.call(|store, replica| replica.dayfly_replica_checkpoint().call_save(store, since))
     }
 
-    /// Calls `journal.reset`, if the component exports it.
+    /// Calls `journal.reset`, if the component exports it, so that the next `take_journal` returns
+    /// only changes made from now on.
     pub(crate) fn reset_journal(&mut self) -> Result<(), Lost> {
         let Some(reset) = function(&mut self.store, &self.instance, JOURNAL, "reset") else { return Ok(()) };
         self.call(|store, _| reset.typed::<(), ()>(&*store)?.call(store, ()))
@@ -404,8 +405,9 @@ impl Instance {
         })
     }
 
-    /// Calls `overlay.set-neighbours`. Fails if the neighbours or the interval are out of bounds,
-    /// or if the component does not support overlays.
+    /// Calls `overlay.set-neighbours` to make the replica gossip with these peers instead of
+    /// broadcasting. Fails if the arguments are out of bounds, or if the component lacks this
+    /// export.
     pub fn set_neighbours(&mut self, neighbours: &[String], interval_ms: u32) -> Result<Effects, CallError> {
         let Some(overlay) = self.overlay() else {
             let reason = "this component does not support overlay neighbours: use a newer one";
@@ -428,8 +430,8 @@ impl Instance {
         })
     }
 
-    /// Returns the `overlay` exports (`wit/overlay.wit`), if the component has them. They are
-    /// looked up on first use, since most instances are never part of an overlay.
+    /// Returns the exports for gossiping with selected peers (`wit/overlay.wit`), if the component
+    /// has them. They are looked up on first use, since most replicas broadcast instead.
     fn overlay(&mut self) -> Option<OverlayExports> {
         if self.overlay.is_none() && self.lost.is_none() {
             self.overlay = OverlayExports::find(&mut self.store, &self.instance);

@@ -51,7 +51,8 @@ const FULL_GUARD_BYTES: u64 = 32 << 20;
 /// Maximum core instances per component. The replica has one module, plus up to three shims added
 /// by the component encoding.
 const CORE_INSTANCES_PER_COMPONENT: u32 = 8;
-/// Maximum tables per component. The replica's module and its shim use one each.
+/// Maximum WebAssembly tables per component. The replica's core module uses one, and so does the
+/// shim module that the component encoding adds.
 const TABLES_PER_COMPONENT: u32 = 4;
 
 /// Memory that an instance needs regardless of its store size, for its code and the largest
@@ -65,9 +66,9 @@ const CALL_MS_MAX: u32 = 600_000;
 /// Limits on client-supplied idempotency keys, as defined in `wit/idempotency.wit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLimits {
-    /// How long a key is kept, in milliseconds.
+    /// How long an idempotency key is remembered, in milliseconds.
     pub window_ms: u64,
-    /// Memory budget for the keys in bytes. `None` uses the size limit of the store.
+    /// Memory budget for idempotency keys in bytes. `None` uses the size limit of the database.
     pub budget_bytes: Option<u64>,
 }
 
@@ -84,8 +85,8 @@ impl Limits {
         (7 * store_bytes + keys.budget_bytes.unwrap_or(store_bytes) + MEMORY_FLOOR_BYTES).min(FULL_SLOT_BYTES)
     }
 
-    /// Returns limits suited to a store of `store_bytes`. The call time limit grows with the store,
-    /// because one call may delete a key that fills it.
+    /// Returns limits suited to a database of up to `store_bytes`. The time limit per call grows
+    /// with that size, because a single call may delete a key that holds nearly all of the data.
     pub fn for_store(instances: u32, store_bytes: u64, keys: KeyLimits) -> Self {
         let call_ms = u32::try_from((store_bytes >> 20) * CALL_MS_PER_MIB).unwrap_or(u32::MAX);
         let call_ms = call_ms.clamp(Self::default().call_ms, CALL_MS_MAX);
@@ -147,9 +148,10 @@ impl Limits {
             .memory_may_move(false)
             .guard_before_linear_memory(false)
             .epoch_interruption(self.call_ms > 0)
-            // The replica has no async functions. This setting affects machine code, and its
-            // default depends on a wasmtime feature that the Spin tests enable, so pin it to keep
-            // precompiled code compatible between builds. It also avoids per-call task overhead.
+            // Disable wasmtime's async support, which the replica does not use and which slows down
+            // every call. The setting affects machine code, and its default depends on a cargo
+            // feature that only some builds enable. Setting it explicitly keeps precompiled code
+            // compatible between builds.
             .concurrency_support(false)
             .wasm_backtrace_max_frames(std::num::NonZeroUsize::new(8));
         config

@@ -29,7 +29,7 @@ pub enum Confirm {
 }
 
 impl Confirm {
-    /// The names of the variants in settings.
+    /// The names by which the configuration refers to the variants.
     pub const WORDS: [&str; 3] = ["broker", "local", "stored"];
 
     /// Parses one of the names in [`Self::WORDS`].
@@ -58,8 +58,8 @@ pub struct ReplicaOptions {
     /// The checkpoint store. It is loaded before the first wake, and saved to periodically and when
     /// the replica freezes or leaves.
     pub vault: Option<Arc<dyn CheckpointStore>>,
-    /// An object store shared by all replicas. If set, it is used instead of the checkpoint store
-    /// above.
+    /// An object store in which all replicas keep their checkpoints. If set, it is used instead of
+    /// `vault`.
     pub objects: Option<Arc<dyn Objects>>,
     /// Interval between checkpoints in milliseconds, which bounds the data lost in a crash if no
     /// peer has it. 0 saves only when the replica freezes or leaves.

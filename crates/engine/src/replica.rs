@@ -190,8 +190,8 @@ impl Replica {
         watched.await.map_err(|_| InvokeError::NotTaken)
     }
 
-    /// Sends a read request without waking the replica or keeping it awake, for monitoring. Returns
-    /// `None` if the replica is frozen or has stopped.
+    /// Sends a read request for monitoring, which neither wakes the replica nor keeps it awake.
+    /// Returns `None` if the replica is frozen or has stopped.
     pub async fn peek(&self, request: Request) -> Option<Response> {
         let (responder, response) = oneshot::channel();
         self.shared.commands.send(LoopCommand::Peek { request, responder }).await.ok()?;
@@ -250,8 +250,8 @@ impl Replica {
         self.command(|done| LoopCommand::Leave { timeout, done }).await
     }
 
-    /// Stops the replica immediately, without flushing writes or notifying peers. Its inbox remains
-    /// until the retention expires.
+    /// Stops the replica immediately, without flushing writes or notifying peers. The broker
+    /// deletes its inbox once that has been unused for `config.retention-ms`.
     pub fn kill(&self) {
         self.shared.task.abort();
     }

@@ -56,21 +56,21 @@ pub struct Report {
     pub quiet: bool,
     /// Number of frames whose publish outcome is still unknown.
     pub unsettled: usize,
-    /// Number of requests and injected deliveries that are waiting for a response.
+    /// Number of client requests and `Replica::deliver` calls that are waiting for a response.
     pub invocations: usize,
     /// Number of times that the replica has woken so far.
     pub wakes: u64,
     /// Whether the replica is connected to the broker. While disconnected, it serves reads, and
     /// writes wait for their confirmation.
     pub connected: bool,
-    /// The last connection error while the replica is disconnected. It retries after any error,
-    /// because it may hold data that no other replica has.
+    /// The last connection error while the replica is disconnected. The replica tries to reconnect
+    /// after any error, because it may hold data that no other replica has.
     pub unlinked: Option<String>,
     /// The reason why the broker is blocking publishers, such as a memory alarm. Writes wait for
     /// their confirmation meanwhile. The value is up to 2 s old.
     pub blocked: Option<String>,
-    /// Whether the replica is awake and has finished bootstrapping, so that it serves bootstrapping
-    /// peers (`effects.serve-anyone`). It stays set while the replica is suspending.
+    /// Whether the replica is awake and has a full copy of the data, so that new peers can
+    /// bootstrap from it (`effects.serve-anyone`). Stays `true` while the replica is suspending.
     pub complete: bool,
     /// Number of detected process pauses longer than 2 s, such as SIGSTOP or system sleep. Pauses
     /// shorter than 4 s may go unnoticed.
@@ -81,8 +81,8 @@ pub struct Report {
     pub vault_errors: u64,
     /// The most recent checkpoint store error, including the affected path or part.
     pub vault_error: Option<String>,
-    /// Size of the broker log in bytes, if the broker trimmed it to less than half of its
-    /// configured size, which may have lost data. Set only after the log has been read.
+    /// Size of the broker log in bytes, if the broker has trimmed the log to less than half of its
+    /// configured size. Such trimming may lose data. Set only after the log has been read.
     pub log_cut_at: Option<u64>,
     /// Number of accepted writes that the broker has not confirmed. It is updated only while the
     /// replica freezes or leaves, so after leaving it is the number of writes never confirmed.

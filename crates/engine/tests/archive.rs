@@ -212,8 +212,8 @@ async fn compaction_merges_small_objects_only() {
     assert_eq!(stored_visits(&store).await, Some(60));
 }
 
-/// Writes about 2 MB, so that the checkpoint part that also holds the replica's next writes is
-/// large.
+/// Writes about 2 MB. The replica's next writes go into the same checkpoint part, so saving that
+/// whole part again would be expensive.
 async fn write_bulk_data(replica: &Replica) {
     for key in 0..40 {
         let path = format!("/v1/data/lwwregister/{key}");
@@ -244,7 +244,8 @@ async fn the_delta_of_a_failed_save_is_not_lost() {
     let replica = start_with(&store, |options| options.save_every_ms = 0).await;
     write_bulk_data(&replica).await;
     store.state().is_down = true;
-    // This write's delta is too large for the next save to include again.
+    // The save of this write fails. Small deltas are repeated in the next save, but this one is too
+    // large for that.
     assert_eq!(overwrite(&replica).await, 503);
     store.state().is_down = false;
     assert_eq!(increment(&replica).await, 200);
@@ -392,8 +393,8 @@ async fn fold(store: &Arc<FakeObjectStore>, directory_store: Option<DirectorySto
     let dead = keys();
     assert_eq!(dead.len(), 6);
     let successor = start_with(store, short_retention).await;
-    // One checkpoint part may remain, because the sum that replaces the dead writers' counts can be
-    // stored under one of their ids.
+    // One of the six checkpoint parts may remain. Garbage collection replaces the dead writers'
+    // counts with their sum, which may be stored under the id of one of those writers.
     eventually("their parts are gone", async || {
         assert_eq!(visits(&successor).await, Some(6));
         let left = keys();

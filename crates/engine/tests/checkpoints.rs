@@ -97,7 +97,8 @@ async fn corrupt_part_is_kept_and_loads_once_restored() {
     fs::write(&path, &written).expect("the file can be restored");
     let loaded = checkpoints.load().await.expect("it loads");
     assert_eq!(loaded.parts, [part("bad", b"newer"), part("bad", b"a chunk"), part("good", b"sound")]);
-    // Both files of the key were loaded, so storing their join replaces both.
+    // The key `bad` now has two files. Both were loaded, so the next save of that key replaces
+    // both.
     checkpoints.store(vec![part("bad", b"joined")]).await.expect("it stores");
     assert_eq!(file_names(&directory), ["bad.part", "good.part", "lock"]);
     assert_eq!(checkpoints.load().await.expect("it loads").parts, [part("bad", b"joined"), part("good", b"sound")]);

@@ -94,7 +94,8 @@ async fn idleness_ends_period_early_unless_fixed() {
     phase(&a, |phase| *phase == Phase::Frozen).await;
     assert_eq!(a.report().unsettled, 0);
 
-    // A later grant that is shorter or has an idle timeout must not shorten a fixed-length grant.
+    // The replica is granted a period without an idle timeout. A later grant must not end that
+    // period early, even if it is shorter or has an idle timeout.
     let held = fixed_grant(LONG_MS);
     assert!(a.grant(held).await);
     assert!(a.grant(Grant { until_ms: system_now_ms() + 1, quiet_ms: Some(1) }).await);

@@ -332,7 +332,7 @@ fn a_thousand_replicas_fit_a_small_process() {
 /// The name of a component export, and a function that calls it.
 type NamedCall = (&'static str, fn(&mut Instance) -> Result<(), CallError>);
 
-/// The calls that require a started replica. The test adds `invoke` to them.
+/// The calls that are valid only after `start`, apart from `invoke`, which the test adds itself.
 const STEPS: [NamedCall; 9] = [
     ("wake", |replica| Ok(replica.wake(NOW_MS + 1_000).map(drop)?)),
     ("tick", |replica| Ok(replica.tick().map(drop)?)),

@@ -334,8 +334,8 @@ async fn kill_fails_pending_and_later_requests() {
     assert_eq!(slow.invoke(request("GET", VISITS, "")).await, Err(InvokeError::NotTaken));
     assert!(!slow.wake(system_now_ms() + 1_000).await);
     assert!(!slow.leave().await);
-    // The other replicas keep working. The in-doubt write was published before the kill, so it
-    // counts too.
+    // The other replicas keep working. The killed replica published its unconfirmed write before it
+    // died, so the total includes that write.
     assert_eq!(increment(&b).await.status, 200);
     wait_for_body(&a, VISITS, r#""value":3"#).await;
 }
@@ -396,8 +396,8 @@ async fn checkpoint_is_loaded_at_start_and_after_long_freeze() {
     phase(&a, |phase| *phase == Phase::Frozen).await;
     tokio::time::sleep(Duration::from_millis(1_500)).await;
     assert_eq!(cluster.bus.inbox_load("a"), None);
-    // The replica was frozen for longer than the cluster waits for it (the retention). On this
-    // request it discards its state, reloads its checkpoint and recreates its inbox.
+    // The replica was frozen for longer than the cluster waits for an absent replica. This request
+    // therefore makes it discard its state, reload its checkpoint and recreate its inbox.
     let response = call(&a, "GET", VISITS, "").await;
     assert!(text(&response).contains(r#""value":1"#), "{}", text(&response));
     assert!(cluster.bus.inbox_load("a").is_some());

@@ -123,9 +123,9 @@ impl ClientPool {
         next.filter(|_| self.scenario.clients[group].deeds.is_none_or(|most| actions < most))
     }
 
-    /// Returns the time of the client's next action after `from`, or `None` if that is past its
-    /// active period. For a client that acts at a fixed interval, `steady` returns the fraction of
-    /// that interval to wait.
+    /// Returns the time of the client's next action after `from`, or `None` if the client is
+    /// scheduled to stop before then. If the client acts at a fixed interval, the delay is that
+    /// interval multiplied by the result of `steady`.
     fn after(&mut self, client: usize, from: VirtualMicros, steady: fn(&mut Rng) -> f64) -> Option<VirtualMicros> {
         let client = &mut self.clients[client];
         let spec = &self.scenario.clients[client.group];

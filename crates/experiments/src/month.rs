@@ -37,8 +37,8 @@ const METRICS: [(&str, &str); 9] = [
     ("read_ms", "popular counter: read time"),
 ];
 
-/// The hour whose metrics are the baseline for the last hour's. With default settings, garbage
-/// collection of dead writers has begun by then.
+/// The simulated hour against which the last hour's metrics are compared. With default settings,
+/// garbage collection of dead writers has begun by this hour.
 const SETTLED_HOUR: u64 = 6;
 
 /// A scenario with a `[month]` table. `scenarios/month.toml` documents the fields.

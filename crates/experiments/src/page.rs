@@ -47,7 +47,8 @@ impl PageReport {
         Ok(Self { report, scenario, name: String::new() })
     }
 
-    /// Sorts the reports by title, cluster size and seed, and names them in that order.
+    /// Sorts the reports by title, cluster size and seed, and labels each with its position in that
+    /// order.
     pub fn sorted(mut sheets: Vec<Self>) -> Vec<Self> {
         sheets.sort_by_cached_key(|sheet| {
             (sheet.scenario.title.clone(), sheet.scenario.replicas(), sheet.scenario.seed, sheet.report.trace.clone())
@@ -207,9 +208,9 @@ fn published(out: &mut String, sheets: &[PageReport]) {
             theirs.replicas.is_none_or(|replicas| replicas == sheet.scenario.replicas())
                 && sheet.report.published.contains(theirs)
         };
-        // Several runs may cite this published result. Prefer the run that cites the fewest
-        // results, since a run that cites only those for its own gossip topology is the closest
-        // match.
+        // Several runs may be compared with this published result. Choose the run that lists the
+        // fewest published results: a run that lists only the results for its own gossip topology
+        // is the closest match.
         let ours = sheets.iter().filter(is_comparable).min_by_key(|sheet| sheet.report.published.len());
         let ours = ours.and_then(|sheet| sheet.report.figures.get(&theirs.figure));
         let ratio = ours.filter(|ours| **ours > 0.0).map(|ours| format!("{:.2}", theirs.value / ours));

@@ -75,7 +75,8 @@ impl<H: Host> Driver<H> {
         Some((now.steady + self.next_tick?.saturating_sub(now.wall)).max(self.tick_after))
     }
 
-    /// Returns the time at which the replica must either extend its time awake or start to suspend.
+    /// Returns the time at which the replica must either announce that it stays awake for longer,
+    /// or start to suspend.
     pub(super) fn period_end(&self, now: Now) -> Option<Duration> {
         let until = self.awake_until?;
         let at = |wall: Duration| now.steady + wall.saturating_sub(now.wall);

@@ -133,7 +133,8 @@ impl<H: Host> Driver<H> {
     }
 
     /// Reconnects and reloads the checkpoint after the component has restarted with empty state.
-    /// This happens after a freeze longer than the retention, when the inbox may have expired too.
+    /// The component does so after being frozen for longer than the cluster waits for an absent
+    /// replica. The broker may have deleted its inbox by then.
     fn reload_after_restart(&mut self, now: Now) -> StepOutcome<H> {
         if std::mem::take(&mut self.has_restarted) {
             self.reload_deadline = Some(now.steady + BROKER_WAIT);
@@ -152,8 +153,9 @@ impl<H: Host> Driver<H> {
         Once(Task::Load)
     }
 
-    /// Announces to peers how long the replica will be awake, if the host extended that time or if
-    /// the last announcement was made while disconnected.
+    /// Announces to peers how long the replica will be awake. This is needed if the host has
+    /// extended that time, or if the previous announcement was made while disconnected and so
+    /// reached no peer.
     fn announce(&mut self, now: Now) -> StepOutcome<H> {
         if !self.is_awake() {
             return Next;
@@ -245,15 +247,15 @@ impl<H: Host> Driver<H> {
             return Next;
         }
         if self.catch_up.take().is_some() {
-            // Catching up on the inbox backlog has just ended. Restart the idle timer, so that the
-            // time spent on it does not count as idle.
+            // The replica has just finished processing the messages that were waiting in its inbox.
+            // Restart the idle timer, so that this work does not count as idle time.
             self.idle_since = now.steady;
         }
         if self.requests.is_empty() {
             return Next;
         }
-        // A request keeps the replica awake for longer. Each extension costs a broadcast, so extend
-        // only when less than half of `awake_ms` remains.
+        // A request extends the time for which the replica stays awake. Each extension must be
+        // broadcast to the peers, so extend only when less than half of `awake_ms` remains.
         if let Lease::Invoked { awake_ms, .. } = self.policy.lease {
             let span = Duration::from_millis(awake_ms);
             if self.awake_until.is_none_or(|until| until < now.wall + span / 2) {
@@ -311,8 +313,8 @@ impl<H: Host> Driver<H> {
         Once(Task::Save)
     }
 
-    /// When the replica's time awake is running out, extends it or starts to suspend. Also advances
-    /// a suspension in progress.
+    /// Shortly before the replica is due to freeze, either extends its running time or starts to
+    /// suspend it. Also advances a suspension in progress.
     fn renew_or_end(&mut self, now: Now) -> StepOutcome<H> {
         match &mut self.phase {
             DriverPhase::Frozen | DriverPhase::Gone | DriverPhase::Waking { .. } => Next,
@@ -366,9 +368,9 @@ impl<H: Host> Driver<H> {
         self.extend_until = None;
         self.next_tick = None;
         let pending = self.responses.take_all();
-        // A frozen replica resends its writes after waking, so its clients get an "unconfirmed"
-        // error. A replica that has left never resends, so its responses are dropped to signal an
-        // unknown outcome.
+        // Some clients may still be waiting for the broker to confirm their writes. A frozen
+        // replica resends the writes after waking, so report them as "unconfirmed". A replica that
+        // has left never resends them, so drop the responses, which signals an unknown outcome.
         if matches!(self.phase, DriverPhase::Frozen) {
             self.actions.extend(pending.map(Action::Unconfirmed));
         }

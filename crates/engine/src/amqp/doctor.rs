@@ -40,8 +40,9 @@ pub struct Inspection {
     pub channel_max: u16,
     /// Negotiated heartbeat interval in seconds, or 0 if heartbeats are disabled.
     pub heartbeat_s: u16,
-    /// The cluster's exchange, its `anyone`, `combiner` and log queues, and then the requested
-    /// inboxes. The first replica to connect creates any missing shared ones.
+    /// The state of the cluster's exchange, then of its shared queues (`anyone`, `combiner` and the
+    /// log), then of the requested inboxes. If the exchange or a shared queue is missing, the first
+    /// replica to connect creates it.
     pub found: Vec<Found>,
     /// The broker operations that a replica needs, and whether this user can perform each.
     pub permissions: Vec<Permission>,
@@ -101,8 +102,9 @@ pub async fn inspect(config: &AmqpConfig) -> Result<Inspection, BrokerError> {
     inspect_with_inboxes(config, &[]).await.map(|(inspection, _)| inspection)
 }
 
-/// Like [`inspect`], but also checks the inboxes of the named replicas (AMQP cannot list queues),
-/// and returns the finite delivery limits.
+/// Like [`inspect`], but also checks the inboxes of the named replicas. They must be named because
+/// AMQP cannot list queues. Additionally returns the quorum queues that drop a message after a
+/// limited number of redeliveries.
 ///
 /// # Errors
 /// Fails if the broker cannot be reached.
@@ -259,9 +261,9 @@ async fn flaw_of(
     Ok(declared.is_err_and(|error| is_type_mismatch(&error)).then_some(Flaw::OtherType))
 }
 
-/// Redeclares a queue, retrying with the size limit and expiry that the existing queue has. The
-/// broker reports only the first mismatched argument, so a mismatch in those would hide one in the
-/// queue type or the delivery limit.
+/// Redeclares an existing queue. If its size limit or expiry differs from `arguments`, retries with
+/// the queue's own values. The broker reports only the first mismatch, so those differences would
+/// otherwise hide a wrong queue type or delivery limit.
 async fn redeclare(
     connection: &Connection,
     name: &str,

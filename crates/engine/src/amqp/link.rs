@@ -56,7 +56,8 @@ pub(super) struct AmqpLink {
     shared: Arc<AmqpContext>,
     queue: String,
     backlog: usize,
-    /// Creation time and tie-breaker, which decide which of two links owns the inbox.
+    /// When this link was created, plus a tie-breaker. If two links consume the same inbox, the
+    /// newer one keeps it.
     birth: Birth,
     /// The open channels, or `None` once the link is broken or closed.
     channels: Option<LinkChannels>,
@@ -123,9 +124,9 @@ pub(super) async fn open(
         tokio::select! {
             biased;
             left = take_over(&publisher.channel, &consume, &queue, &birth) => messages = left?,
-            // The broker blocks publishing, so the takeover message cannot reach the older consumer
-            // yet. Do not wait: this newer consumer has higher priority and already receives the
-            // inbox's messages.
+            // The broker is blocking publishers, so the message that asks the inbox's older
+            // consumer to stop cannot be sent yet. Do not wait for it: this newer consumer has
+            // higher priority and already receives the inbox's messages.
             _ = publisher.connection.until_blocked() => {}
         }
     }
@@ -162,8 +163,8 @@ pub(super) async fn open(
     Ok(link)
 }
 
-/// Sends a takeover message to the older consumer of an inbox, and waits a limited time for it to
-/// leave. Returns the number of messages then in the inbox.
+/// Publishes a message that asks the inbox's older consumer to stop, and waits a limited time for
+/// that consumer to leave. Returns the number of messages then in the inbox.
 async fn take_over(publish: &Channel, consume: &Channel, queue: &str, birth: &Birth) -> Result<u32, BrokerError> {
     let operation = || format!("taking over {queue}");
     let properties = BasicProperties::default()
@@ -198,8 +199,9 @@ impl AmqpLink {
             let all = self.held.len() >= awaited || self.channels.is_none();
             if all { Poll::Ready(()) } else { Poll::Pending }
         });
-        // Ignore a timeout. The reported backlog may count takeover messages or messages that have
-        // since expired, so the expected number may never arrive.
+        // Ignore a timeout, since the expected number of messages may never arrive. The broker's
+        // count may include messages that have since expired, and control messages that ask an
+        // older consumer to stop.
         let _ = timeout(BACKLOG_MAX, arrived).await;
     }
 
@@ -260,7 +262,8 @@ impl AmqpLink {
         self.fail(request_error(error, operation));
     }
 
-    /// Moves newly arrived deliveries into `held`, and detects takeovers and consumer failures.
+    /// Buffers newly arrived deliveries in `held`. Also detects a failed consumer, or a newer link
+    /// taking over the inbox.
     fn poll_deliveries(&mut self, cx: &mut Context<'_>) {
         let Some(channels) = &mut self.channels else { return };
         let mut taken_over = false;

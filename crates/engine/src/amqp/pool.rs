@@ -39,7 +39,8 @@ struct PooledConnection {
     /// Whether a request on this connection has timed out.
     timed_out: AtomicBool,
     alarm: std::sync::Mutex<BlockedMonitor>,
-    /// Cached per connection, because the broker may be upgraded between two connections.
+    /// The queue delivery limit that means "unlimited", which depends on the RabbitMQ version. It
+    /// is cached per connection, because the broker may be upgraded between two connections.
     unlimited: OnceCell<DeliveryLimit>,
 }
 
@@ -68,7 +69,8 @@ impl BlockedMonitor {
     }
 }
 
-/// A handle that reserves a slot on a pooled connection.
+/// A handle to a pooled connection. It counts towards the number of users that the connection may
+/// have.
 #[derive(Clone)]
 pub(super) struct ConnectionHandle {
     shared: Arc<PooledConnection>,

@@ -25,8 +25,8 @@ pub(super) fn table(arguments: &[(&'static str, Argument)]) -> FieldTable {
     table
 }
 
-/// Declares the exchange and queues that all replicas share. May replace `channel`, like
-/// [`declare_and_bind`].
+/// Declares the exchange and queues that all replicas share. Replaces `channel` if the broker
+/// closes it, as [`declare_and_bind`] does.
 pub(super) async fn declare_shared(
     connection: &ConnectionHandle,
     channel: &mut Channel,
@@ -53,8 +53,9 @@ pub(super) struct QueueCounts {
 
 /// Declares a queue and, if it receives broadcasts, binds it to the fan-out exchange.
 ///
-/// An existing queue of another type keeps its type. The broker closes the channel on such a
-/// mismatch, so `channel` is replaced and the declaration is retried with the next arguments.
+/// If the queue already exists with another type, the broker rejects the declaration and closes the
+/// channel. This function then replaces `channel` and tries other queue arguments, so that the
+/// existing queue keeps its type.
 pub(super) async fn declare_and_bind(
     connection: &ConnectionHandle,
     channel: &mut Channel,
@@ -63,8 +64,8 @@ pub(super) async fn declare_and_bind(
 ) -> Result<QueueCounts, BrokerError> {
     let unlimited = match queue.queue_type {
         Some(QueueType::Quorum) => connection.unlimited(&shared.endpoint).await?,
-        // Only quorum queues have a delivery limit, so skip looking up the broker version on which
-        // it depends.
+        // The value for "unlimited redeliveries" depends on the broker version. Only quorum queues
+        // need it, so skip the version lookup for other queues.
         Some(QueueType::Classic) | None => DeliveryLimit::default(),
     };
     let mut variants = queue.ways(unlimited).into_iter().peekable();

@@ -49,7 +49,8 @@ impl ObjectListing {
         self.superseded.iter().chain(self.heads.iter().map(|(name, _)| name))
     }
 
-    /// Returns the keys of all objects in the given chains.
+    /// Returns the keys of all objects in the given chains. A chain is a series of saves in which
+    /// each supersedes the previous one.
     pub(super) fn keys_of(&self, chains: &BTreeSet<(u64, u64)>) -> Vec<String> {
         self.names().filter(|name| chains.contains(&name.chain)).map(ObjectName::to_string).collect()
     }
@@ -77,15 +78,15 @@ pub(super) struct ObjectCatalog {
 }
 
 impl ObjectCatalog {
-    /// Records the sizes of checkpoint parts, to estimate the size of the live state. Deltas are
-    /// left out, so they count as wasted space until compaction rewrites them.
+    /// Records the sizes of checkpoint parts, to estimate how much space the current state needs.
+    /// Deltas are not recorded, so their bytes count as overhead that compaction can reclaim.
     pub(super) fn note_parts(&mut self, parts: &[BundlePart]) {
         let whole = parts.iter().filter(|part| !part.is_delta());
         self.lengths.extend(whole.map(|part| (part.key.clone(), part.stored_bytes())));
     }
 
-    /// Records the sizes of downloaded parts, but only during the initial load. After that, the
-    /// replica's own saves are more recent.
+    /// Records the sizes of downloaded parts during the initial load. Later downloads are ignored,
+    /// because the sizes recorded by the replica's own saves are then more recent.
     pub(super) fn note_read(&mut self, parts: &[BundlePart]) {
         if !self.is_loaded {
             self.note_parts(parts);
@@ -125,8 +126,9 @@ impl ObjectCatalog {
     /// Returns the keys that can be deleted without compaction, and `true` if no deletion was
     /// postponed.
     ///
-    /// A superseded object seen for the first time is left for the replica that wrote it to delete,
-    /// because a bootstrapping replica may be about to read it.
+    /// If a superseded object is new to this replica, its deletion is postponed, because a
+    /// bootstrapping replica may be about to read it. The replica that wrote it may delete it
+    /// meanwhile.
     pub(super) fn garbage(&mut self, listing: &ObjectListing) -> (Vec<String>, bool) {
         let is_needed = |name: &ObjectName| self.unread.keys().any(|unread| unread.chain == name.chain);
         let superseded = listing.superseded.iter().filter(|name| !is_needed(name));
@@ -136,8 +138,8 @@ impl ObjectCatalog {
         (old.into_iter().map(ObjectName::to_string).chain(listing.stale_claims.clone()).collect(), new.is_empty())
     }
 
-    /// Forgets the loaded objects that a later object in their chain supersedes, and returns their
-    /// keys. If deleting one fails, it shows up again in the next listing.
+    /// Forgets the loaded objects that a later save has superseded, and returns their keys for
+    /// deletion. An object whose deletion fails is found again when the store is next listed.
     pub(super) fn take_superseded(&mut self) -> Vec<String> {
         let names = Vec::from_iter(self.contained.keys().copied());
         let superseded = names.windows(2).filter(|pair| pair[0].chain == pair[1].chain).map(|pair| pair[0]);
@@ -169,7 +171,8 @@ impl ObjectCatalog {
         Compaction::due(Tuning::OBJECT_STORE, &self.blobs(listing), &state)
     }
 
-    /// Returns the keys that a rewrite makes redundant.
+    /// Returns the keys of the objects that can be deleted once the compaction `rewrite` is
+    /// uploaded.
     pub(super) fn replaced(&self, listing: &ObjectListing, rewrite: &Rewrite) -> Vec<String> {
         listing.keys_of(&rewrite.replaces(self.blobs(listing)).map(|name| name.chain).collect())
     }

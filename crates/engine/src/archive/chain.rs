@@ -9,8 +9,8 @@ use dayfly_host::storage::BundlePart;
 
 use super::object::ObjectName;
 
-/// Maximum number of bytes that a save repeats from earlier saves. Beyond this, it starts a new
-/// chain.
+/// A small save repeats the data of earlier saves, so that it supersedes their objects. This limits
+/// the repeated bytes. Beyond the limit, a save starts a new series of objects (a chain).
 const REPEATED_BYTES_MAX: usize = 16 << 10;
 
 /// The name and contents of the last object that this replica tried to upload.

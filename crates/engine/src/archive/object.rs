@@ -20,18 +20,19 @@ const HASH_LEN: usize = 32;
 /// supersedes all lower-numbered ones, so readers skip those.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ObjectName {
-    /// The chain id: its start time in milliseconds since the Unix epoch, and a random number.
+    /// Identifies the series of saves (chain) to which the object belongs: its start time in
+    /// milliseconds since the Unix epoch, and a random number.
     pub(super) chain: (u64, u64),
     number: u64,
 }
 
 impl ObjectName {
-    /// Returns the name of the first object of a new chain.
+    /// Returns the name of the first object in a new series of saves.
     pub(super) fn fresh() -> Self {
         Self { chain: (system_now_ms(), SystemWorld.random_u64()), number: 0 }
     }
 
-    /// Returns the name of the next object in the same chain.
+    /// Returns the name of the object that supersedes this one in the same series of saves.
     pub(super) fn next(self) -> Self {
         Self { number: self.number + 1, ..self }
     }
@@ -53,7 +54,7 @@ pub(super) fn claim(now_ms: u64) -> String {
     claim_key([now_ms, SystemWorld.random_u64()])
 }
 
-/// Returns the timestamp of a claim key, or `None` for any other key.
+/// Returns the timestamp in the key of a compaction marker, or `None` for any other key.
 pub(super) fn claimed_at(key: &str) -> Option<u64> {
     numbers(key.strip_prefix("claim-")?).filter(|numbers| claim_key(*numbers) == key).map(|[ms, _]| ms)
 }

@@ -101,8 +101,8 @@ impl DirectoryStore {
         self.0.lock.try_writing()
     }
 
-    /// Stores all parts of a state that has absorbed the stores in `others`, and then clears those
-    /// stores.
+    /// Stores `parts`, and then clears the stores in `others`. The caller must already have merged
+    /// the data of those stores into `parts`.
     ///
     /// Identical files are hard-linked instead of rewritten. Directories left empty are removed.
     /// Returns the errors from clearing, which are harmless because leftover parts can be loaded
@@ -122,8 +122,8 @@ impl DirectoryStore {
         .await
     }
 
-    /// Protects a loaded part's file from being replaced, because the replica's state does not
-    /// cover it. Returns its path, or `None` if there is no such file.
+    /// Prevents later saves from replacing the file from which `part` was read. Call this if the
+    /// replica did not merge the part. Returns the file's path, or `None` if there is no such file.
     pub fn keep(&self, part: &Part) -> Option<PathBuf> {
         let mut contained = self.0.contained();
         let name = find(&contained, &part.key, &file::hash(&part.chunk))?;
@@ -261,8 +261,8 @@ impl PartDirectory {
         File::open(self.path())?.sync_all()?;
         finish(self.path())?;
         for (name, hash) in names {
-            // Remove other loaded files with this key. Duplicates arise when a part was stored
-            // while its original file was unreadable.
+            // Remove any other loaded files with this key. A key has several files if its original
+            // file was once unreadable, so that a save had to use another name.
             let duplicates: Vec<PartFileName> = of_key(contained, &name.key).map(|(other, _)| other.clone()).collect();
             for other in duplicates.into_iter().filter(|other| *other != name) {
                 if fs::remove_file(other.within(self.path(), PART)).is_ok() {

@@ -29,8 +29,8 @@ pub(super) fn hash(chunk: &[u8]) -> Hash {
     Sha256::digest(chunk).into()
 }
 
-/// Separator between key and number in a file name. Older versions treat it as part of the key, so
-/// they can still load the file.
+/// Separates the part key from the number in a file name such as `KEY--2.part`. Older Dayfly
+/// versions treat the suffix as part of the key, so they can still load the file.
 const NUMBERED: &str = "--";
 
 /// The name of a part file: `KEY.part`, or `KEY--N.part` if the lower-numbered names are taken by

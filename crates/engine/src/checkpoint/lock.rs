@@ -12,8 +12,8 @@ use super::{CheckpointError, failed};
 pub(super) const LOCK: &str = "lock";
 /// Name of the temporary file used to check that a directory is writable.
 const WRITE_TEST: &str = "trial.torn";
-/// Size of the test file, equal to the largest value. With less free space, the directory is
-/// unusable in practice.
+/// Size of the file written to test a directory, equal to the maximum size of a database value.
+/// With less free space, the directory is unusable in practice.
 const WRITE_TEST_BYTES: usize = 64 * 1024;
 
 /// An exclusive lock on a directory. The operating system releases it when the process exits, even

@@ -18,8 +18,8 @@ pub(super) struct DrivenInstance {
     pub(super) connection: ConnectionManager,
     pub(super) options: ReplicaOptions,
     pub(super) clock: DriverClock,
-    /// Number of times the replica has discarded its state because it was frozen for longer than
-    /// the cluster waits for it (the retention).
+    /// Number of times that the replica has discarded its state and restarted empty. It does so
+    /// after being frozen for longer than the cluster waits for an absent replica.
     pub(super) epoch: u64,
 }
 
@@ -29,8 +29,8 @@ impl DrivenInstance {
         self.take_after(effects, |_| {});
     }
 
-    /// Like [`Self::take`], but runs `prepare` after updating the epoch and before applying the
-    /// effects.
+    /// Like [`Self::take`], but runs `prepare` before applying the effects. If they report that the
+    /// replica discarded its state, `epoch` has already been incremented when `prepare` runs.
     pub(super) fn take_after(&mut self, effects: Effects, prepare: impl FnOnce(&mut Self)) {
         self.epoch += u64::from(effects.started_anew);
         prepare(self);

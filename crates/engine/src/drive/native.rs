@@ -22,8 +22,8 @@ pub(super) struct Native;
 pub(super) struct QueuedInvocation {
     pub(super) request: Request,
     pub(super) reply: ResponseChannel,
-    /// Set to `true` when the component receives the request. `None` for peeks and watches, which
-    /// never wait for a confirm.
+    /// Set to `true` when the component receives the request. `None` for read-only monitoring and
+    /// watch requests, which never wait for the broker to confirm a write.
     pub(super) taken: Option<Arc<AtomicBool>>,
 }
 

@@ -23,10 +23,11 @@ const UNLISTED_BYTES_MAX: usize = 64 << 10;
 const UNLISTED_ROUNDS_MAX: u32 = 60;
 /// Number of saves after which cleanup runs even if no periodic save is due.
 const SAVES_PER_CLEANUP_MAX: u32 = 32;
-/// Maximum bytes of parts joined per event loop call during the initial load.
+/// Maximum bytes of checkpoint data that the initial load merges into the replica in one step.
 const JOINED_BYTES: usize = 1 << 20;
 
-/// The object store state of one replica incarnation. Dropping it aborts its background task.
+/// A replica's object store bookkeeping, which lasts until the replica restarts. Dropping it aborts
+/// its background task.
 pub(super) struct ObjectStoreSession {
     archive: Arc<ObjectCheckpoints>,
     /// The version of the state from which the component's next delta starts.
@@ -38,8 +39,8 @@ pub(super) struct ObjectStoreSession {
     is_cleanup_due: bool,
     /// Number of saves since the last cleanup began.
     saves: u32,
-    /// Number of cleanups that did not list the store. After a listing, counting resumes only once
-    /// something has been saved.
+    /// Number of cleanups since the store's objects were last listed, not counting those that ran
+    /// before the first save after that listing.
     unlisted_rounds: u32,
     /// The value of `folding.generation` at the last listing. A change means that dead writers were
     /// garbage-collected, so the store must be listed again.
@@ -130,7 +131,8 @@ impl ObjectStoreSession {
         Ok(self.archive.unread())
     }
 
-    /// Completes a round of cleanup and returns the remaining errors.
+    /// Records the result of a cleanup. Returns an error for each unreadable object, plus the
+    /// cleanup's own error if it failed.
     pub(super) fn finish_cleanup(&mut self, outcome: Result<bool, CheckpointError>) -> Vec<CheckpointError> {
         self.background = None;
         self.needs_cleanup |= outcome != Ok(true);
@@ -159,9 +161,9 @@ impl ObjectStoreSession {
         if parts.is_empty() {
             return Ok(None);
         }
-        // The component's delta covers only the changes since `journal_version`. After a failed
-        // save or an instance replacement, that differs from the saved version, so the delta would
-        // miss changes and is discarded.
+        // The component's delta contains only the changes since `journal_version`. After a failed
+        // save or an instance replacement, the store is at a different version, so the delta would
+        // miss changes. Use the delta only if the two versions match.
         let is_contiguous = self.journal_version.replace(version) == Some(saved_version);
         let delta = component.instance.take_journal()?.filter(|_| is_contiguous).map(to_storage_parts);
         self.saves += 1;
@@ -229,8 +231,9 @@ impl ComponentProxy {
 
 impl ReplicaAccess for ComponentProxy {
     async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError> {
-        // Join an object in one call, so that clients never see half of a save. The initial load
-        // has no clients, so it uses smaller steps that let frames be published in between.
+        // Merge each stored object in one call, so that clients never see half of a save. No
+        // clients are served during the initial load, so it merges in smaller steps, between which
+        // the replica can publish frames.
         let bytes_max = if self.is_loading { JOINED_BYTES } else { usize::MAX };
         let (mut parts, mut rejection) = (parts.into_iter().peekable(), None);
         while parts.peek().is_some() {

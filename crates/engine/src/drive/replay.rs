@@ -123,9 +123,9 @@ impl LogReplayer {
             // Treat a cluster without a broker log like an empty log.
             LogReadResult::End | LogReadResult::Failed(BrokerError::Refused(_)) => {
                 let LogPassStats { dropped, bytes } = std::mem::take(&mut self.log_read);
-                // At its size limit, the broker log drops only its oldest sixteenth. If messages
-                // were dropped and less than half of the limit remains, something else trimmed the
-                // log, so report its size.
+                // A full broker log drops only its oldest sixteenth, so it normally stays close to
+                // its size limit. If messages were dropped and the log is below half of that limit,
+                // it was trimmed abnormally. Record its size for the status report.
                 self.log_cut_at = (dropped > 0 && bytes < component.options.config.log_bytes / 2).then_some(bytes);
                 self.pause = self.backoff.pause(self.rng.next_f64());
                 component.driver.log(Vec::new(), true);

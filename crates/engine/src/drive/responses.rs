@@ -11,7 +11,8 @@ pub(super) fn unconfirmed(replica: &str, cause: &str) -> Response {
     unavailable(replica, "unconfirmed", &message)
 }
 
-/// Builds the error that replaces a response whose state could not be stored.
+/// Builds the error that is sent instead of a response when the data behind that response could not
+/// be saved to a checkpoint.
 pub(super) fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) -> Response {
     match disclosure {
         Disclosure::Acknowledgement => unconfirmed(replica, &durability::store_cause(reason)),

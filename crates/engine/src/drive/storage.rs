@@ -33,8 +33,9 @@ pub(super) type SaveOutcome = oneshot::Receiver<Result<(), CheckpointError>>;
 /// that it is still loading.
 const LOAD_CALL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// How long a freeze waits for the store, normally and after a failed save. These are short because
-/// the next request waits for the freeze.
+/// How long a freezing replica waits for its checkpoint to be saved. `FAILING_TIMEOUT` applies
+/// instead if the last save failed. Both are short, because a new request is not served until the
+/// replica has frozen and woken again.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(5);
 const FAILING_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -58,7 +59,7 @@ pub(super) struct Checkpointer {
     stored_whole: bool,
 }
 
-/// Storage state that is reset when the replica discards its state.
+/// Checkpoint bookkeeping that is reset whenever the replica discards its data and restarts empty.
 #[derive(Default)]
 struct StorageSession {
     /// Whether the checkpoint has been loaded. Nothing is saved before that.
@@ -192,9 +193,9 @@ impl Checkpointer {
         component.instance.check_cluster_keys()?;
         self.note_unread(unread);
         if !parts.is_empty() {
-            // Have the component check that the broker log contains the loaded state. The log may
-            // have been lost and then recreated by a replica without this state, and the broker
-            // would show no sign of that.
+            // Have the component check that the broker log contains the loaded data. The broker may
+            // have lost its log, and a replica that lacked this data may have recreated it. The new
+            // log would look intact, so only this check can detect the gap.
             component.driver.doubt_log();
         }
         Ok(())
@@ -205,8 +206,7 @@ impl Checkpointer {
         self.unread = unread.into();
     }
 
-    /// Starts a save unless one is in progress. A shutdown uses this to save while it is still
-    /// finishing other work.
+    /// Starts a save in the background, unless one is already in progress.
     pub(super) fn save_ahead(&mut self, component: &mut DrivenInstance) -> Result<(), LoopExit> {
         if self.saving.is_none() { self.begin_saving(component) } else { Ok(()) }
     }
@@ -312,8 +312,9 @@ impl Checkpointer {
         self.saving = None;
         match &outcome {
             Ok(()) => {
-                // If this save follows a failed one, the store may have been emptied while it was
-                // being fixed. Make the next save write everything again.
+                // If the previous save failed, the fix for that failure may have emptied the store.
+                // In that case, reset the saved version so that the next save writes the whole
+                // state.
                 let recovered = component.options.vault.is_some() && matches!(self.outcome, Some(Err(_)));
                 self.saved_version = if recovered { 0 } else { version };
             }
@@ -359,13 +360,13 @@ impl Checkpointer {
         component: &mut DrivenInstance,
         objects: &Arc<dyn Objects>,
     ) -> Result<(), LoopExit> {
-        // An always-awake replica (`Lease::Standing`) is suspended only to shut it down while
-        // keeping its inbox, so that case gets the shutdown timeout too.
+        // An always-awake replica (`Lease::Standing`) is only ever suspended in order to stop it
+        // without deleting its inbox. Treat that as a shutdown, which has a longer timeout.
         let is_shutdown = component.driver.is_leaving() || matches!(component.options.lease, Lease::Standing { .. });
         let time_limit = match &self.outcome {
             _ if is_shutdown => LEAVE_TIMEOUT,
-            // Clients are waiting for this save, and a frozen replica could not finish it for them.
-            // Delay the freeze for as long as those clients wait.
+            // Clients are waiting for this save, which cannot finish once the replica is frozen.
+            // Delay the freeze for up to the clients' own timeout.
             _ if self.session.get(component.epoch).waiting.iter().any(|waiting| !waiting.is_closed()) => {
                 Duration::from_millis(component.options.confirm_ms)
             }
@@ -387,8 +388,9 @@ impl Checkpointer {
             .iter_mut()
             .for_each(|archived| archived.schedule_cleanup(is_shutdown));
         if !is_shutdown && objects.outage().is_some() {
-            // Skip cleanup while the object store is down. Cleanup can run later, and waiting for
-            // it would prolong the freeze, which the next request has to wait for.
+            // Skip cleanup while the object store is down. Cleanup can run later. Waiting for it
+            // now would delay the freeze, and new requests are not served until the replica has
+            // frozen and woken again.
             return Ok(());
         }
         loop {

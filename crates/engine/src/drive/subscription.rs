@@ -15,10 +15,10 @@ pub(super) struct ReadId(pub(super) u64);
 #[derive(Debug)]
 pub struct Watched {
     latest: watch::Receiver<Latest>,
-    /// Number of the first evaluation that may be returned. Earlier ones may lack changes made
-    /// before the subscription.
+    /// Each run of the watched read is numbered. This is the first run whose response may be
+    /// returned, since earlier ones may lack changes made before the subscription.
     first_evaluation: u64,
-    /// The `Latest::changed_at` of the response that was returned last.
+    /// The number of the evaluation that first produced the most recently returned response.
     returned: u64,
     read: ReadId,
     unsubscribe: mpsc::UnboundedSender<ReadId>,
@@ -56,7 +56,7 @@ impl Drop for Watched {
 #[derive(Default)]
 pub(super) struct WatchPublisher {
     latest: watch::Sender<Latest>,
-    /// The `first_evaluation` of the newest subscriber.
+    /// The number of the evaluation that the newest subscriber needs for its first response.
     awaited: u64,
 }
 

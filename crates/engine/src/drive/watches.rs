@@ -58,9 +58,9 @@ struct WatchedRead {
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SharingKey {
     request: String,
-    /// Whether the key omits the client's read-your-writes session token. It does for an event
-    /// stream whose token the replica has already caught up with, so that such clients can share
-    /// the read.
+    /// Whether the client's read-your-writes session token was left out of `request`, so that
+    /// clients with different tokens can share the read. This applies to event streams once the
+    /// replica has seen the writes that the token names.
     omits_token: bool,
 }
 
@@ -84,8 +84,8 @@ pub(super) struct WatchedReads {
     /// use.
     unsubscribed: Option<(mpsc::UnboundedSender<ReadId>, mpsc::UnboundedReceiver<ReadId>)>,
     checked_at: Instant,
-    /// The `DrivenInstance::epoch` (count of state resets) in which session tokens were checked. A
-    /// reset invalidates those checks.
+    /// The number of state resets (`DrivenInstance::epoch`) at the time when the subscribers'
+    /// read-your-writes tokens were checked. Another reset invalidates those checks.
     epoch: u64,
 }
 
@@ -110,15 +110,16 @@ impl WatchedReads {
         self.select(|_| true).into_iter().for_each(|id| self.remove(id));
     }
 
-    /// Closes the subscriptions whose session tokens were checked against a state that the replica
-    /// has since discarded.
+    /// Closes the subscriptions whose read-your-writes tokens were checked before the replica last
+    /// discarded its state, since the replica may no longer have those writes.
     fn reset_sessions(&mut self, epoch: u64) {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
             self.select(|read| read.key.omits_token).into_iter().for_each(|id| self.remove(id));
         }
     }
 
-    /// Publishes the held responses whose saves have succeeded, and errors for those that failed.
+    /// Publishes the responses that were waiting for a checkpoint save. Publishes an error instead
+    /// if the save failed.
     pub(super) fn release(&mut self, replica: &str) {
         let finished = self.held.iter_mut().filter_map(|(id, held)| match held.stored.try_recv() {
             Err(TryRecvError::Empty) => None,
@@ -144,7 +145,7 @@ impl WatchedReads {
         self.schedule.due().into_iter().chain(check).min()
     }
 
-    /// Registers all reads with the new instance after instance recycling.
+    /// Registers all watched reads with a new component instance that has replaced the old one.
     pub(super) fn renew(&mut self, instance: &mut Instance) -> Result<(), Lost> {
         self.unused.clear();
         self.by_watch.clear();
@@ -279,8 +280,8 @@ impl WatchedReads {
         Ok(())
     }
 
-    /// Evaluates a read and returns how long that took. A changed response is published, or held
-    /// until its state is stored.
+    /// Runs a watched read and returns how long that took. If the response has changed, it is
+    /// published, either at once or after the data that it shows has been saved.
     fn evaluate(
         &mut self,
         component: &mut DrivenInstance,
@@ -291,8 +292,8 @@ impl WatchedReads {
         let began = Instant::now();
         let response = component.query(&request)?;
         let (cost, must_store) = (began.elapsed(), component.disclosure(&request, &response).is_some());
-        // The query may have made the replica discard its state. If so, close the subscriptions
-        // whose session tokens were checked against the old state.
+        // Running the read may have made the replica discard its state. If so, close the
+        // subscriptions whose read-your-writes tokens were checked against the old state.
         self.reset_sessions(component.epoch);
         let Some(read) = self.reads.get_mut(&id) else { return Ok(cost) };
         read.evaluations += 1;

@@ -40,8 +40,9 @@ impl Webhooks {
         let Some(post) = component.options.calls.as_ref().map(|calls| calls.post) else { return Ok(()) };
         if component.driver.is_awake() && !component.driver.is_quiet() {
             for call in component.instance.take_calls()? {
-                // A webhook call reveals the write that fired its trigger. Under `Confirm::Stored`,
-                // delay the call until that write is in a checkpoint, as for client responses.
+                // A webhook call reveals the write that fired its trigger. If writes are
+                // acknowledged only once saved (`Confirm::Stored`), also delay the call until that
+                // write is in a checkpoint.
                 let stored = (component.options.confirm == Confirm::Stored).then(|| storage.request_save(component));
                 self.0.get(component.epoch).spawn_blocking(move || match stored.map(SaveOutcome::blocking_recv) {
                     None | Some(Ok(Ok(()))) => (call.id, post(&call)),

@@ -13,7 +13,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::rig::{AmqpTestCluster, QUIET_PERIOD, TIMEOUT, one, url};
 
-/// When the proxy sees this message body, it stops forwarding in that direction of that connection.
+/// When a message with this body passes through a connection, the proxy stops forwarding that
+/// connection's data in the direction in which the message was travelling.
 const STUCK: &[u8] = b"stuck on its way";
 
 /// A TCP proxy between replicas and the broker. It can silence its connections, which stops all
@@ -135,8 +136,8 @@ async fn missing_confirm_does_not_block_deliveries() {
     });
     let (mut a, mut b) = (direct.attach("a").await, proxied.attach("b").await);
     b.link.publish(vec![Frame { id: 1, route: Route::Everyone, body: STUCK.to_vec(), ttl_ms: None }]);
-    // Receive in a separate task and wait for less than the task's own timeout. The task then
-    // finishes in time only if the connection wakes it.
+    // Receive in a separate task, and wait for that task for less than its own timeout. The task
+    // can then finish in time only if the arriving message wakes it, and not its timer.
     let received = tokio::spawn(async move { b.bodies(1).await });
     tokio::time::sleep(QUIET_PERIOD).await;
     assert_eq!(a.publish(one("b"), b"1").await, Verdict::Confirmed);

@@ -89,7 +89,7 @@ async fn unused_inbox_expires_after_retention() {
     let cluster = AmqpTestCluster::new("expiry").await;
     let mut a = cluster.attach("a").await;
     let b = cluster.attach_with_retention("b", 1_000).await;
-    // An inbox with a consumer does not expire, even after twice the retention.
+    // An inbox with a consumer is not deleted, even after twice the expiry time for unused inboxes.
     sleep(Duration::from_millis(2_000)).await;
     assert_eq!(a.publish(one("b"), b"here").await, Verdict::Confirmed);
     b.link.detach().await;

@@ -11,7 +11,8 @@ use lapin::{Connection, ConnectionProperties};
 
 use crate::rig::{AmqpTestCluster, rabbitmqctl, url};
 
-/// A realistic retention, which differs from the inbox expiry that `dayfly doctor` assumes.
+/// A realistic expiry time for unused inboxes. It differs from the value that `dayfly doctor`
+/// assumes.
 const RETENTION_MS: u64 = 7_200_000;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,7 +43,8 @@ async fn the_previous_release_can_redeclare_new_queues() {
     cluster.attach_with_retention("a", RETENTION_MS).await.link.detach().await;
     let connection = connect().await;
     for queue in released_queues(&cluster) {
-        // The previous release declares a quorum queue with one of these two delivery limits.
+        // The older Dayfly release (commit 1660ea6) declares quorum queues with one of these two
+        // delivery limits.
         let accepted = declare(&connection, &queue, DeliveryLimit::MinusOne).await
             || declare(&connection, &queue, DeliveryLimit::Unset).await;
         assert!(accepted, "{queue:?}");

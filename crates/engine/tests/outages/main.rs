@@ -1,5 +1,5 @@
-//! Tests replicas during broker outages, lost confirms, process pauses, broker log replay and
-//! combiner failover.
+//! Tests replicas during broker outages, lost confirms, process pauses and broker log replay, and
+//! when the replica that merges and rebroadcasts deltas fails.
 
 mod faulty_broker;
 #[path = "../guest/mod.rs"]

@@ -76,8 +76,8 @@ impl MonthCluster {
         self.perform(slot, started.effects)
     }
 
-    /// Stops the replica in a slot, either gracefully or by killing it. A killed replica's inbox
-    /// remains until the retention expires.
+    /// Stops the replica at index `slot`, either gracefully or by killing it. A killed replica's
+    /// inbox remains until the broker deletes it as unused.
     pub fn stop(&mut self, slot: MonthSlot, is_graceful: bool) -> anyhow::Result<()> {
         let name = Rc::clone(&self.hosted(slot).name);
         if is_graceful {

@@ -17,10 +17,10 @@ const ROUNDS_AN_HOUR: u64 = 3_600_000 / LIFETIME_MS;
 /// Virtual time to let the cluster run after a step, long enough for a new replica to bootstrap or
 /// for a snapshot to be written.
 const PAUSE_MS: u64 = 5_000;
-/// The position in the cluster whose successive replicas load and save checkpoints.
+/// Index of the replica that loads and saves checkpoints. A replacement replica inherits the index.
 const CHECKPOINT_SLOT: MonthSlot = 0;
-/// The position in the cluster whose successive replicas are measured. They start empty and
-/// bootstrap from peers.
+/// Index of the replica that is measured. Each replacement inherits the index, starts empty and
+/// bootstraps from its peers.
 const MEASURED_SLOT: MonthSlot = 1;
 /// Number of reads per sample. The fastest one is reported as the read time.
 const READS: usize = 20;

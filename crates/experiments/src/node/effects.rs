@@ -71,8 +71,8 @@ impl ModelNode {
         Ok(())
     }
 
-    /// Emits the driver's pending actions. Publishes are timestamped after the time spent
-    /// processing their frames, and all other actions at `called`.
+    /// Emits the driver's pending actions. A publish is timestamped after the simulated time needed
+    /// to process its frames. All other actions are timestamped `called`.
     pub(super) fn emit_actions(&mut self, called: VirtualMicros) {
         let mut actions: Vec<_> = std::iter::from_fn(|| self.driver.next_action()).collect();
         actions.sort_by_key(|action| matches!(action, Action::ServeAnyone(_) | Action::Publish(_)));

@@ -129,8 +129,9 @@ impl ModelNode {
             }
             Task::Invoke(ModelRequest::Invocation(invocation)) => return self.handle_invocation(*invocation, counter),
             Task::Invoke(ModelRequest::CheckWatches) => return self.check_watches(counter),
-            // Notify the replica of the new connection directly instead of through `self.call`, so
-            // the call takes no virtual time and is not hashed into the run's trace.
+            // Notify the replica of the new connection directly instead of through `self.call`. The
+            // call then takes no virtual time, and does not affect the hash that checks a run for
+            // determinism.
             Task::Reconnected => return self.instance.as_mut().map_or(Ok(()), Instance::reconnected),
             // This task warns the replica that the broker may have lost its log. The simulated
             // broker never does, so there is nothing to do.

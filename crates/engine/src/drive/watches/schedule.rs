@@ -11,7 +11,8 @@ use tokio::time::Instant;
 
 use crate::drive::subscription::ReadId;
 
-/// Reads whose last evaluation took longer than this go into the costly queue.
+/// Reads whose last evaluation took longer than this are queued separately, so that they do not
+/// delay cheap reads.
 const COSTLY: Duration = Duration::from_millis(2);
 
 /// The stale reads that are waiting to be re-evaluated.
@@ -65,7 +66,8 @@ impl WatchSchedule {
         Some(read)
     }
 
-    /// Charges an evaluation to the budget of its queue.
+    /// Deducts the duration of an evaluation from the time budget of the queue for reads of that
+    /// cost.
     pub(super) fn charge(&mut self, began: Instant, cost: Duration) {
         let queue = self.queue_for(cost);
         let with_full_budget = began.checked_sub(queue.allowance * queue.parts).unwrap_or(began);
@@ -100,8 +102,8 @@ mod tests {
     const SMALL: Duration = Duration::from_micros(100);
     const LARGE: Duration = Duration::from_millis(100);
 
-    /// Returns how often each of `reads` always-stale reads is evaluated in one minute of virtual
-    /// time.
+    /// Simulates one minute in which `reads` watched reads change constantly, and returns how often
+    /// each was evaluated.
     fn evaluations(reads: u64, cost: Duration) -> Vec<u32> {
         let (mut schedule, mut now, mut counts) = (WatchSchedule::default(), Instant::now(), vec![0; reads as usize]);
         let end = now + Duration::from_secs(60);
