@@ -76,7 +76,8 @@ pub struct Store {
     cells_removed: u64,
     key_count: usize,
     table: EntryTable,
-    /// Number of entries that are stored inline in their writer's record instead of in `table`.
+    /// Number of counter entries that are stored inside their writer's `Writer` struct instead of
+    /// in `table`.
     inline_count: usize,
     /// The state digest, which is the sum of all writers' digests.
     root: Digest,
@@ -87,8 +88,8 @@ pub struct Store {
     save_version: u32,
     deadlines: Deadlines,
     records: Records,
-    /// Number of generation cells, which each hold a counter's totals for one TTL period. While
-    /// there are none, reads skip looking for them.
+    /// Number of cells that hold a counter's totals for one TTL period (a generation). If it is 0,
+    /// reads skip the search for such cells.
     generation_count: usize,
     /// The format in which new TTLs are written. The replica sets it according to the versions of
     /// its peers.
@@ -121,8 +122,8 @@ struct CellState {
     cell: Rc<Cell>,
     /// Table slots of the cell's live entries, sorted by set element and then by dot.
     entries: Blocks<u32>,
-    /// Number of additional entries that are stored inline in their writer's record, and so are not
-    /// in `entries`.
+    /// Number of this cell's entries that are stored inside their writer's `Writer` struct, and so
+    /// are not listed in `entries`.
     inline_count: u32,
     /// For counters, the sum of each writer's newest entry.
     total: i128,

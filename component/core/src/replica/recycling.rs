@@ -78,8 +78,8 @@ impl Replica {
         others.into_iter().for_each(|number| out.number(number));
         let mut counts = self.node.counts;
         counts.all().into_iter().for_each(|count| out.number(*count));
-        // Include the divergent peers, or the new instance would consider itself up to date and
-        // never start the repair.
+        // Include the peers whose state differs from ours. Otherwise the new WebAssembly instance
+        // would consider itself up to date and never repair with them.
         let suspected = self.node.repair.suspected();
         out.number(suspected.len() as u64);
         for name in suspected {
@@ -139,8 +139,9 @@ impl Replica {
         for chunk in state {
             self.node.join_writes(EncodedWrites::of_chunk(chunk)?, turn);
         }
-        // Reject transfers of writer ids that the previous instance may already have accepted,
-        // allowing for clocks that are ahead.
+        // The previous WebAssembly instance may have accepted writer ids from peers, and no id may
+        // be accepted twice. Reject all ids created so far, with a margin for clocks that are
+        // ahead.
         self.node.writer.spares.forgotten_until = turn.now.plus_ms(WRITER_MAX_MS);
         self.node.apply_folds();
         self.node.repair = Repair::complete(Node::bounds(&self.node.config));
@@ -151,7 +152,8 @@ impl Replica {
             }
             self.node.repair.suspect(name, turn);
         }
-        // The previous instance may have been checking for missed frames, so repeat that check.
+        // The previous WebAssembly instance may not have finished verifying that it missed no
+        // frames, so verify that again.
         self.node.inbox_check.invalidate();
         self.node.is_awake = true;
         self.anti_entropy = AntiEntropy::new(true);
@@ -159,8 +161,8 @@ impl Replica {
     }
 }
 
-/// The number of counters. Deriving it from the struct size turns a counter missing from `all` into
-/// a compile error.
+/// The number of statistics counters. It is derived from the struct size, so that omitting a field
+/// from `NodeCounters::all` is a compile error.
 const COUNTS: usize = size_of::<NodeCounters>() / size_of::<u64>();
 
 impl NodeCounters {

@@ -23,7 +23,7 @@ use crate::wire::frame::{FrameBody, REQUEST_AHEAD_MS, RepairQuery, RepairRequest
 use crate::wire::packed::PackedCounters;
 use crate::wire::writes::EncodedWrites;
 
-/// The broker TTL of a repair response. No session waits longer than this.
+/// How long the broker keeps an undelivered repair response. No requester waits longer than this.
 const RESPONSE_TTL_MS: u32 = 16_000;
 
 const MAX_LIST_REQUESTS: u8 = 3;
@@ -38,7 +38,8 @@ pub struct AntiEntropy {
     /// Whether the replica has announced that it finished bootstrapping. Until then peers ignore
     /// its digest.
     has_announced_complete: bool,
-    /// Packed counter deltas with unknown writers, kept until repair has fetched those writers.
+    /// Counter updates whose abbreviated writer ids could not be matched to known writers. They are
+    /// kept until repair has fetched those writers.
     unresolved: Vec<PackedCounters>,
 }
 
@@ -57,7 +58,8 @@ impl AntiEntropy {
         !self.unresolved.is_empty()
     }
 
-    /// Once repair is idle, announces the new state. Returns whether bootstrap has just completed.
+    /// Schedules an announcement to peers once a repair has changed the state, or once bootstrap
+    /// has finished. Returns whether bootstrap has just finished.
     pub fn announce(&mut self, node: &mut Node, turn: &Turn<'_>) -> bool {
         if self.has_changed_state && node.repair.is_idle() {
             self.has_changed_state = false;
@@ -88,8 +90,9 @@ impl AntiEntropy {
     ) {
         let (_, formats) = Formats::of_host(&from.record.host);
         let ahead_ms = request.clock_ahead_ms(turn.now, formats);
-        // A request that the broker has delayed makes its sender's clock seem behind. Trust the
-        // measured offset only if the sender's frames have been arriving steadily.
+        // The request's timestamp estimates the sender's clock offset, but a delay in the broker
+        // also makes that clock seem behind. Trust the estimate only if the sender's frames have
+        // been arriving steadily.
         let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
         let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
         if !node.observe_sender(from, DigestFreshness::Transient, turn) {
@@ -135,8 +138,8 @@ impl AntiEntropy {
         mut writes: EncodedWrites<'_>,
         turn: &mut Turn<'_>,
     ) {
-        // The peer is responding, so it is still running. If the time until which it announced it
-        // would run has passed on our clock, its clock is behind ours by at least that much.
+        // Each peer announces how long it will keep running. If that time has passed on our clock
+        // but the peer still responds, its clock is behind ours by at least the difference.
         let over_ms = turn.now.since_ms(from.record.awake_until);
         if over_ms > node.config.skew_ms && node.members.is_heard_steadily(from.name(), over_ms, turn.now) {
             node.note_clock(from.name(), -i64::try_from(over_ms).unwrap_or(i64::MAX), turn.now);
@@ -154,9 +157,9 @@ impl AntiEntropy {
         self.end_piece(node, from, response, changed, removals, turn);
     }
 
-    /// Finishes a response piece whose entries have been joined: applies the held-back removals
-    /// that are now safe, and updates the session. `changed` is true if the entries changed the
-    /// state.
+    /// Finishes one piece of a repair response after its entries have been joined. Applies the
+    /// deferred removals whose replacement entries have now arrived, and records the repair's
+    /// progress. `changed` is true if the entries changed the state.
     pub fn end_piece(
         &mut self,
         node: &mut Node,
@@ -189,14 +192,15 @@ impl AntiEntropy {
         }
     }
 
-    /// Joins a packed counter delta from the combiner. If it has an unknown writer, it is buffered
-    /// until repair has fetched that writer.
+    /// Joins a delta of counter totals with abbreviated writer ids. If an id cannot be matched to a
+    /// known writer, the delta is buffered until repair has fetched that writer.
     pub fn join_packed(&mut self, node: &mut Node, packed: PackedCounters) {
         if node.store.join_packed(&packed).is_some() {
             return node.recent_roots.note(node.store.root());
         }
-        // The delta could not be applied and may hold a bounded-counter decrement. Treat it as a
-        // missed frame, so that no decrement is granted from the stale value.
+        // The unapplied delta may decrement a bounded counter, whose local value would then be too
+        // high. Treat the delta as a missed frame, so that no decrement is granted from that stale
+        // value.
         node.inbox_check.invalidate();
         if packed.entry_count() + self.unresolved.iter().map(PackedCounters::entry_count).sum::<usize>()
             <= UNRESOLVED_MAX
@@ -205,8 +209,8 @@ impl AntiEntropy {
         }
     }
 
-    /// Retries the buffered packed counter deltas after a repair, and drops those that still cannot
-    /// be resolved.
+    /// After a repair, joins the counter deltas that were buffered because of unknown writers.
+    /// Drops those whose writers are still unknown.
     fn retry_unresolved(&mut self, node: &mut Node) {
         for packed in std::mem::take(&mut self.unresolved) {
             node.store.join_packed(&packed);
@@ -241,16 +245,17 @@ fn send_due_requests(node: &mut Node, turn: &mut Turn<'_>) {
         node.repair.note_request_sent(frame, turn.now);
     }
     if node.repair.take_wants_combiner_root() {
-        // Forget the peers' stored digests and send a heartbeat, which prompts the combiner (the
-        // replica that merges all broadcasts) to send its digest. Peers that really differ from it
-        // then reveal themselves by sending repair requests.
+        // Compare with the combiner (the replica that merges all broadcasts) instead of with each
+        // peer: forget the peers' digests, and send a heartbeat so that the combiner sends its
+        // digest. A peer whose state differs will still be noticed when it sends a repair request.
         node.members.forget_roots();
         node.announce(FrameBody::Heartbeat, turn);
     }
 }
 
-/// Requests a peer's member list if none has arrived. The list is otherwise sent only with a full
-/// fetch, which a replica with a checkpoint skips, and it can be lost.
+/// Requests the member list from `peer` if none has arrived. The list normally accompanies a
+/// transfer of the whole state, but it can be lost, and a replica that loaded a checkpoint skips
+/// that transfer.
 fn request_member_list(node: &mut Node, peer: &str, turn: &Turn<'_>) {
     if !node.lacks_member_list(turn.now) || node.members.list_requests >= MAX_LIST_REQUESTS {
         return;
@@ -304,7 +309,8 @@ mod tests {
         }
     }
 
-    /// Increments a counter under enough writers for a packed encoding, and returns the delta.
+    /// Increments a counter once for each of many writers, and returns the delta. There are enough
+    /// writers for the delta to use abbreviated writer ids.
     fn increment(store: &mut Store) -> Chunk {
         let mut dots = DotSet::default();
         for head in 1..=16 {

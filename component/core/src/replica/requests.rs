@@ -44,8 +44,8 @@ impl Replica {
         result
     }
 
-    /// Executes a request. `claim` holds the id of the request's pending reservation on a bounded
-    /// counter, and is set if the request starts one.
+    /// Executes a request. A request may have to wait for a reservation before it can decrement a
+    /// bounded counter. `claim` keeps the id of that reservation between attempts.
     fn execute_call(
         &mut self,
         call: ApiCall,
@@ -72,8 +72,8 @@ impl Replica {
             CallKind::Read { name, data_type, options: look } => {
                 let response = self.read(&name, data_type, &look, turn.now)?.with_etag();
                 match look.part {
-                    // Omit the session token, which would cover writes to earlier pages that the
-                    // client has not seen.
+                    // Omit the session token on later pages. It would include writes to earlier
+                    // pages that the client has not seen.
                     ReadSelection::All if matches!(look.extent, ReadExtent::PageFrom(_)) => response,
                     ReadSelection::All => {
                         self.with_context(response, (call.context, call.after), [(&*name, data_type)], turn.now)
@@ -173,8 +173,8 @@ impl Replica {
         (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
-        // Look up the idempotency key before any check, since a retry succeeds even if the write
-        // would now fail.
+        // Look up the idempotency key first: a retry of an applied write must succeed even if a new
+        // write would now be rejected.
         let maybe_used = once.as_ref().filter(|once| !once.is_newest(&self.node.store));
         let earlier = maybe_used.and_then(|once| once.first_record(&self.node.store));
         if earlier.is_none() && (self.node.outbox.is_busy() || self.node.log.is_full()) {
@@ -255,7 +255,8 @@ impl Replica {
         self.node.apply(operations, observed, once, is_batch, turn)
     }
 
-    /// Reapplies the unconfirmed writes of an earlier incarnation that no replica has received.
+    /// Reapplies the writes that this replica accepted in an earlier incarnation (before it
+    /// rejoined the cluster) and that no peer has received.
     pub(super) fn redo(&mut self, turn: &mut Turn<'_>) {
         for written in std::mem::take(&mut self.to_redo) {
             let is_repeated = written.once.as_ref().is_some_and(|once| once.first_record(&self.node.store).is_some());

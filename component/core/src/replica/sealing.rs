@@ -14,8 +14,8 @@ use crate::wire::frame::FrameBody;
 
 /// The minimum interval between heartbeats sent in reply to requests that cannot be decrypted.
 const REPLY_EVERY_MS: u64 = 250;
-/// After receiving a frame that it cannot decrypt, a bootstrapping replica does not start a new,
-/// empty database for this long. This exceeds the interval between its bootstrap requests.
+/// How long a bootstrapping replica refrains from starting a new, empty database after it receives
+/// a frame that it cannot decrypt. This is longer than the interval between its bootstrap requests.
 const LOCKED_OUT_MS: u64 = 30_000;
 /// The placeholder name for the sender of an undecryptable frame. It is not a valid replica name.
 const UNKNOWN_SENDER: &str = "?";
@@ -28,8 +28,8 @@ pub enum KeyState {
     Current,
     /// Some stored data does not use the primary key, and should be saved again.
     Outdated,
-    /// A key is missing, as the message explains. The host must stop the replica without saving
-    /// anything.
+    /// Stored data needs an encryption key that is not configured. Holds the error message. The
+    /// host must stop the replica without saving anything.
     Missing(String),
 }
 
@@ -49,9 +49,9 @@ pub struct Sealing {
 enum LogCoverage {
     #[default]
     Unread,
-    /// The start of the log cannot be decrypted. Holds the error, and the snapshot id in the first
-    /// readable frame from a fully bootstrapped sender. A higher id in a later frame shows that a
-    /// readable snapshot has followed.
+    /// The start of the log cannot be decrypted. Holds the error, and the latest snapshot id as
+    /// reported by the first readable frame whose sender had finished bootstrapping. If a later
+    /// frame reports a higher id, a newer and readable snapshot is in the log.
     Lacking(UnsealError, Option<u64>),
     Covered,
 }
@@ -145,12 +145,13 @@ impl Sealing {
         opened.ok().map(|opened| opened.bytes)
     }
 
-    /// Records the latest snapshot known to the sender of a replayed frame.
+    /// Processes the snapshot id in a replayed frame, to determine whether the readable part of the
+    /// log contains a whole snapshot.
     pub fn note_replayed(&mut self, node: &Node, snapshot: u64, is_sender_complete: bool) {
         self.log = match self.log {
-            // Ignore the snapshot id if the sender is still bootstrapping and so knows none. Also
-            // ignore it if this replica is not awake yet, since the frame then comes from the
-            // host's storage and not from the log.
+            // Ignore the snapshot id if the sender is still bootstrapping, since it knows of no
+            // snapshot. Also ignore it before this replica has started consuming messages, since
+            // the frame then comes from the host's storage and not from the broker log.
             unchanged if !is_sender_complete || !node.is_awake => unchanged,
             LogCoverage::Lacking(why, None) => LogCoverage::Lacking(why, Some(snapshot)),
             lacking @ LogCoverage::Lacking(_, Some(first)) if snapshot <= first => lacking,

@@ -1,5 +1,5 @@
-//! Saves and loads checkpoints, replays the broker log, and restores the state that a replica kept
-//! through a long freeze.
+//! Saves and loads checkpoints, and replays the broker log. Also restores the state that a replica
+//! had before its process was paused for so long that it had to bootstrap again.
 
 use dayfly_crypto::SealDestination;
 
@@ -28,8 +28,8 @@ impl Replica {
                 parts.push(Part { key, chunk: piece.chunk.encode() });
             }
         }
-        // Keep the version if nothing changed. Version numbers are finite, and a host may call this
-        // on every read.
+        // Keep the checkpoint version if nothing changed. A host may call this on every read, which
+        // could otherwise exhaust the version numbers.
         let is_current = parts.is_empty() && since != 0 && since != u64::MAX;
         Saved { version: if is_current { since } else { self.node.store.end_save_version() }, parts }
     }
@@ -64,8 +64,9 @@ impl Replica {
                     self.log_check.note(&chunk);
                     self.node.join(&chunk, None, turn);
                 }
-                // Deltas sent for merging (`Share`) never appear in the broker log, but a host may
-                // have stored some with its checkpoint.
+                // `Share` frames (deltas sent to one replica for merging) never appear in the
+                // broker log. They can still occur here, because frames that a host saved with its
+                // checkpoint are replayed too.
                 FrameBody::Delta(_) | FrameBody::Share(_) | FrameBody::Lease(_) => self.node.join_writes(writes, turn),
                 FrameBody::Combined(Combined { members: _, packed, chunk: _ }) => {
                     self.node.join_writes(writes, turn);
@@ -87,8 +88,8 @@ impl Replica {
         }
         self.note_joined_piece(before);
         if end && self.sealing.has_opened_log(&self.node) {
-            // Loading has ended, so stop announcing it to peers. This cannot be left to the next
-            // `wake` call, which may be far off if the replica is already awake.
+            // Stop announcing to peers that this replica is loading. `wake` does so too, but a
+            // replica that is already running may not get another `wake` call for a long time.
             self.node.loading.announce_at = None;
             self.node.repair.end_replay();
             self.node.log.end_replay();
@@ -139,14 +140,15 @@ impl Replica {
         // Make peers count this replica as running for the next `LOADING_MS`. If it is already
         // serving requests, `awake_until` is later than that and stays unchanged.
         self.node.awake_until = self.node.awake_until.max(turn.now.plus_ms(LOADING_MS));
-        // Broadcast directly instead of through the replica that merges broadcasts (the combiner).
-        // It would drop this frame's digest, from which peers learn that this replica is loading.
+        // Broadcast directly, because peers learn from this frame's digest that this replica is
+        // loading. The digest would be lost if the frame went through the combiner (the replica
+        // that merges broadcasts).
         self.node.send(Route::Everyone, FrameBody::Wake, None, turn);
     }
 
-    /// After a long freeze and the bootstrap that follows it, joins the state that this replica had
-    /// before the freeze. This happens only if no peer had the database, or if the peers started a
-    /// new one during the freeze.
+    /// Joins the state that this replica set aside when a long pause of its process forced it to
+    /// bootstrap again. Does so only if the bootstrap found no peer, or found a new database that
+    /// has no writer in common with that state.
     pub(super) fn restore_pre_freeze_state(&mut self) {
         let Some(pre_freeze_store) = self.node.loading.pre_freeze_store.take() else { return };
         if self.node.repair.found_no_peer()
@@ -159,8 +161,8 @@ impl Replica {
         }
     }
 
-    /// Runs the due work for the broker log: starts a log check, requests a snapshot, and as
-    /// combiner writes the next snapshot pieces.
+    /// Performs the broker log tasks that are due: checking that the log holds the local state,
+    /// requesting a snapshot, and writing the next pieces of a snapshot in progress.
     pub(super) fn tick_log(&mut self, turn: &mut Turn<'_>) {
         if self.is_due(Deadline::LogCheck, turn.now) {
             self.log_check.begin_replay(&self.node.store);
@@ -169,8 +171,8 @@ impl Replica {
             self.node.send(Route::Combiner, FrameBody::SnapshotDue, None, turn);
         }
         if self.is_due(Deadline::Snapshot, turn.now) {
-            // Flush first, as before a repair response: a local write must not reach peers by
-            // another path before its own frame.
+            // Send pending local writes first, so that peers do not receive them in the snapshot
+            // before their regular broadcast.
             self.node.flush(turn);
         }
         let fill_bytes = self.node.config.frame_bytes as usize;

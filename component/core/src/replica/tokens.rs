@@ -16,18 +16,19 @@ use crate::values::cell::DataType;
 use crate::values::payload::dependency;
 use crate::values::payload::expiry::Expiry;
 
-/// The reserved writer id that marks a session token as abridged, meaning that some of its writers
-/// were moved into the store.
+/// A reserved writer id that marks a session token as shortened. The writes omitted from such a
+/// token are listed in the store instead.
 const ABRIDGED: WriterId = WriterId(0);
 
-/// A session token with more writers than this is shortened. The other half of its capacity is left
-/// for writes on bootstrapping replicas, which cannot shorten tokens yet.
+/// A session token that lists more writers than this is shortened. This is half the maximum, which
+/// leaves room for the token to grow on bootstrapping replicas, since they cannot shorten it.
 const ABRIDGE_ABOVE: usize = TOKEN_MAX_WRITERS / 2;
 
 /// Returns whether the writes in a session token have arrived, along with all earlier writes of the
 /// same writers.
 pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Seq)>, now: Timestamp) -> bool {
-    // During a repair, a write's dot may arrive before its removals.
+    // While a repair is partly applied, a write can be in the causal context although the entries
+    // that it removed are still present.
     if node.repair.is_partial() {
         return false;
     }
@@ -37,15 +38,16 @@ pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Se
     })
 }
 
-/// Returns whether no more writes can arrive from a writer, because it was garbage-collected or its
-/// last frames have expired.
+/// Returns whether no more writes can arrive from `writer`: it was garbage-collected, or it is so
+/// old that the broker no longer holds any of its frames.
 fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
     let span_ms = WRITER_MAX_MS + node.config.retention_ms + node.config.skew_ms;
     node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now
 }
 
-/// Shortens a long session token, and returns the removed dots, which the caller must store with
-/// `add_dependencies`. The caller must then add the latest local dot to the token.
+/// Shortens a long session token, and returns the dots removed from it. The caller must write them
+/// to the store with `add_dependencies`, and then add the latest local dot to the token so that it
+/// covers that write.
 pub fn abridge(node: &Node, token: &mut SessionToken, now: Timestamp) -> Vec<Dot> {
     let mut moved = Vec::new();
     if token.iter().count() <= ABRIDGE_ABOVE || !node.is_folding_supported(now) {

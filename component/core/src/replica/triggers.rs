@@ -31,8 +31,8 @@ use crate::views::query::Query;
 use crate::wire::formats::Formats;
 use crate::wire::frame::FrameBody;
 
-/// How long an assigned trigger may wait before it is dropped. Other replicas then request it
-/// again.
+/// How long a request to fire a trigger may wait before it is dropped. Other replicas then repeat
+/// the request.
 const ASSIGNMENT_TIMEOUT_MS: u64 = 10_000;
 /// How long to wait for the host to report the outcome of a webhook call.
 const CALL_MS: u64 = 12_000;
@@ -45,8 +45,9 @@ const CALLS_MAX: usize = 192;
 /// between.
 pub const ATTEMPTS_MAX: usize = 64;
 const ERROR_MAX_CHARS: usize = 300;
-/// The maximum random delay before requesting that a trigger fire, per awake peer. In a large
-/// cluster, most replicas then see that it has fired and send no request.
+/// Before requesting that a trigger fire, a replica waits a random time of up to this long per
+/// running peer. In a large cluster, most replicas see the trigger fire during the wait and send no
+/// request.
 const DELAY_MS: u64 = 10;
 const DELAY_PEERS_MAX: usize = 500;
 
@@ -65,7 +66,8 @@ pub struct TriggerRunner {
 struct AssignedTrigger {
     mark: BarrierMark,
     at: Timestamp,
-    /// The webhook destination, set once an attempt found it at its concurrency limit.
+    /// The webhook destination that this trigger is waiting for, because it had too many calls in
+    /// flight at the last attempt.
     waits_for: Option<WebhookDestination>,
 }
 
@@ -145,7 +147,7 @@ impl TriggerRunner {
         self.conditions.mark_changed(name);
     }
 
-    /// Notes that the definition or the run of a trigger has changed.
+    /// Reloads a trigger after its definition or the stored record of its last firing has changed.
     pub fn reload(&mut self, node: &Node, name: &Rc<str>, turn: &mut Turn<'_>) {
         self.conditions.reload(&node.store, name, turn.now, delay_ms(&node.members, &node.name, turn));
     }
@@ -167,14 +169,15 @@ impl TriggerRunner {
         is_final_call: bool,
         turn: &mut Turn<'_>,
     ) {
-        // A retried increment counts twice until it is corrected, so wait for pending corrections.
+        // An increment that two replicas applied because of a client retry counts twice until the
+        // duplicate is cancelled. Evaluate thresholds only when no such correction is pending.
         if node.can_decide() && corrections.is_idle() && !node.inbox_check.is_pending() {
             let now = turn.now;
             self.conditions.check(&node.store, views, now, || delay_ms(&node.members, &node.name, turn));
         }
         for FireRequest { name, id, is_for_combiner } in self.conditions.take_requests(turn.now, is_final_call) {
-            // Send the write that reached the threshold first, so that a trigger never fires
-            // because of a lost write.
+            // Before requesting the trigger, send the write that reached its threshold. Otherwise
+            // the trigger could fire for a write that is then lost.
             node.flush_all(turn);
             let (route, ttl_ms) = if is_for_combiner {
                 (Route::Combiner, None)
@@ -188,8 +191,8 @@ impl TriggerRunner {
     pub fn handle_fire(&mut self, node: &mut Node, from: FrameSender<'_>, name: &str, id: u64, turn: &mut Turn<'_>) {
         node.observe_sender(from, DigestFreshness::Stale, turn);
         if self.assigned.len() < TRIGGERS_MAX {
-            // Drain the inbox first: another replica may already have fired the trigger, and its
-            // record may be waiting there.
+            // Delay firing until the frames now in the inbox have been processed. One of them may
+            // show that another replica has already fired the trigger.
             self.assigned.entry((name.into(), id)).or_insert_with(|| AssignedTrigger {
                 mark: node.barrier.mark(),
                 at: turn.now,
@@ -324,8 +327,8 @@ fn write_once(
         return Ok(());
     }
     node.check_formats(&mut operations, Formats::WITH_PROGRAMS, turn.now)?;
-    // The record of this run must be the last operation. It disables the store's size limit for the
-    // rest of the transaction, and the trigger's own writes must respect that limit.
+    // Add the record of this firing last. Writing it disables the store's size limit for the rest
+    // of the transaction, and the trigger's own writes must respect that limit.
     operations.push(record(name, &done));
     node.apply(operations, None, Some(once), true, turn)?;
     node.counts.fired += 1;
@@ -342,7 +345,8 @@ fn end_attempt(node: &mut Node, name: &str, run: TriggerRun, error: Option<Strin
 /// Writes the record of a trigger run, unless the trigger was deleted or another replica completed
 /// it meanwhile.
 fn record_run(node: &mut Node, name: &str, run: &TriggerRun, turn: &mut Turn<'_>) {
-    // A run record fits in any frame and ignores the store limit, so it is never rejected.
+    // The record of a firing fits in any frame and ignores the store's size limit, so writing it
+    // cannot fail.
     if StoredTrigger::load(&node.store, name).is_some_and(|stored| stored.is_open(run.id))
         && node.apply(vec![record(name, run)], None, None, false, turn).is_ok()
     {

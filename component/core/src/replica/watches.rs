@@ -16,8 +16,8 @@ use crate::ids::dot::{Seq, WriterId};
 use crate::store::{ChangedKeys, Store};
 use crate::time::{Timestamp, Turn};
 
-/// The interval at which watches on the member list fire. The list also changes with the passage of
-/// time.
+/// The interval at which watches on the member list fire. They need a timer because a member's
+/// status can change through a timeout alone.
 const MEMBERS_EVERY_MS: u64 = 1_000;
 
 /// The data that the response to a watched read depends on.
@@ -108,7 +108,8 @@ pub struct WatchRegistry {
     /// The session token of each watch that has one. `by_token` is the reverse index.
     tokens: BTreeMap<u64, Awaited>,
     by_token: WatchIndex<Awaited>,
-    /// The session tokens whose writes have not all arrived. Their watches fire once they have.
+    /// The session tokens that list writes which this replica has not received yet. A watch with
+    /// such a token fires once all of those writes have arrived.
     unmet: BTreeSet<Awaited>,
     /// The views that may have changed since the last call of `changed`.
     views: BTreeSet<Rc<str>>,
@@ -229,7 +230,8 @@ impl WatchRegistry {
         }
         let views = std::mem::take(&mut self.views);
         found.extend(views.iter().flat_map(|name| self.by_view.get(&**name)));
-        // The state of a trigger can depend on a view.
+        // A view change also fires the watches on the whole state. These include watches on
+        // triggers, whose status can depend on a view.
         if has_state_changed || !views.is_empty() {
             found.extend(&self.of_all);
         }

@@ -29,9 +29,9 @@ pub struct ShareBatch {
     /// hold the removal of an entry whose replacement has not been published. A delta always holds
     /// the removal and the replacement together, and so does a join of deltas.
     store: Store,
-    /// The writers whose counter updates must not use the packed encoding: new writers, whose
-    /// abbreviated ids receivers cannot resolve, and writers in multi-writer deltas, whose entries
-    /// must appear atomically.
+    /// The writers whose counter updates must not use the compact encoding with abbreviated writer
+    /// ids. Receivers could not expand the id of a new writer, and a delta with several writers
+    /// must be applied atomically.
     unpacked_writers: BTreeSet<WriterId>,
     /// The updated member records of the senders, each with whether that sender has finished
     /// bootstrapping.
@@ -61,8 +61,8 @@ impl ShareBatch {
         self.pending.map(|(_, first)| first)
     }
 
-    /// Returns whether another `bytes` would overflow the next frame. See [`Self::take`] for
-    /// `known`.
+    /// Returns whether another `bytes` would overflow the next frame. If `known` is given, the ids
+    /// of writers in that store may be abbreviated.
     pub fn is_full_for(&mut self, bytes: usize, fill_bytes: usize, known: Option<&Store>) -> bool {
         let is_full = |now: &Self| now.pending.is_some() && now.bytes + bytes > fill_bytes;
         // `self.bytes` overestimates, since it counts each delta's header and counter totals that
@@ -94,7 +94,8 @@ impl ShareBatch {
         })
     }
 
-    /// Builds the body of the next combined frame. See [`Self::take`] for `known`.
+    /// Builds the body of the frame that broadcasts the collected deltas. If `known` is given, the
+    /// ids of writers in that store may be abbreviated.
     fn combined(&self, known: Option<&Store>) -> Combined {
         let mut chunk = self.store.chunk(DotRange::ALL, None);
         let head_bits =
@@ -109,8 +110,9 @@ impl ShareBatch {
         let ReceivedShare { chunk, bytes, message } = share;
         let bytes = match &chunk.parts[..] {
             [part] if known.seen(part.writer).is_some() => {
-                // Assume the small packed size only for a writer's first delta in the batch, since
-                // several counter totals of one writer may not be packable.
+                // Estimate the size with the compact counter encoding only for a writer's first
+                // delta in the batch. That encoding may not apply if the writer has several counter
+                // totals.
                 let is_count = packed::can_pack(chunk, part) && self.store.seen(part.writer).is_none();
                 if is_count { COUNT_BYTES } else { bytes }
             }
@@ -129,10 +131,10 @@ impl ShareBatch {
         self.records.insert(record.name.clone(), (record, complete));
     }
 
-    /// Empties the batch, and returns the frame body and the number of its first message, or `None`
-    /// if the batch was empty.
+    /// Takes the collected deltas. Returns them as a frame body, with the number of the broker
+    /// message that delivered the first delta, or `None` if there are none.
     ///
-    /// If `known` holds the combiner's state, the ids of the writers in it may be abbreviated.
+    /// If `known` is given, the ids of writers in that store may be abbreviated.
     pub fn take(&mut self, known: Option<&Store>) -> Option<(Combined, u64)> {
         let (_, first_message) = self.pending?;
         let combined = self.combined(known);

@@ -10,11 +10,12 @@ use crate::store::{DotRange, Store};
 use crate::time::Timestamp;
 use crate::wire::chunk::Chunk;
 
-/// The minimum delay before the log is replayed a second time. It doubles after each replay, since
-/// the check would repeat forever if the log is too small for the whole state.
+/// The minimum delay before the log is replayed a second time. It doubles after each replay,
+/// because a log that is too small for the whole state fails the check every time.
 const PAUSE_MS: u64 = 1_000;
 const PAUSE_MAX_MS: u64 = 600_000;
-/// For this many replays the replica reports unfinished work, so that its host keeps it awake.
+/// Until the log has failed its check more than this many times, the replica reports unfinished
+/// work so that its host keeps it running.
 const URGENT_ROUNDS: u32 = 3;
 /// The size of the pieces in which the store is scanned.
 const PIECE_BYTES: usize = 64 << 10;

@@ -18,8 +18,8 @@ use crate::values::cell::DataType;
 pub const UNSETTLED_MAX_WRITES: usize = 10_000;
 /// The maximum total size of unconfirmed frames. Further writes are rejected.
 pub const UNSETTLED_MAX_BYTES: usize = 4 << 20;
-/// The maximum number of unicast frames whose recipient is remembered, in order to detect lost
-/// inboxes.
+/// The maximum number of unicast frames whose recipient is remembered, so that a failed delivery
+/// can identify the peer whose queue no longer exists.
 const ADDRESSED_MAX: usize = 1024;
 /// The initial delay before a failed frame is resent. It doubles up to `RESEND_MAX_MS`.
 const RESEND_MIN_MS: u64 = 100;
@@ -46,7 +46,8 @@ pub struct PendingWrite {
 }
 
 impl PendingWrite {
-    /// Wraps one piece of the transaction that began at `first`. It has no operations to reapply.
+    /// Creates a pending write for one piece of a transaction that is split across frames. `first`
+    /// is the transaction's first dot. The result holds no operations, so it cannot be reapplied.
     pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
         Self { dots, first, counts: Vec::new(), operations: Vec::new(), observed: None, once: None, wire_bytes }
     }
@@ -67,8 +68,8 @@ struct UnconfirmedFrame {
     first_id: FrameId,
     route: Route,
     body: Vec<u8>,
-    /// For a frame that merges peers' deltas, the number of the first broker message that it
-    /// includes.
+    /// For a frame that merges deltas received from peers, the number of the broker message that
+    /// delivered the first of those deltas.
     first_message: Option<u64>,
     writes: Vec<PendingWrite>,
     /// When to resend the frame, or `None` if its publish has not failed.
@@ -178,8 +179,9 @@ impl Outbox {
         self.send(batch.id, route, body, batch.writes, None)
     }
 
-    /// Creates a frame of merged peer deltas that is kept until it is confirmed. It includes the
-    /// broker messages from `first_message` on.
+    /// Creates a frame that broadcasts the merged deltas of peers, and keeps it until the broker
+    /// confirms it. `first_message` is the number of the broker message that delivered the first of
+    /// those deltas.
     pub fn send_combined(&mut self, body: Vec<u8>, first_message: u64) -> Frame {
         let id = self.next_id();
         self.send(id, Route::Everyone, body, Vec::new(), Some(first_message))
@@ -192,8 +194,8 @@ impl Outbox {
         self.send(id, route, body, Vec::new(), None)
     }
 
-    /// Handles the loss of the inbox `from`. Its unconfirmed frames with local writes are
-    /// redirected to `to` unchanged, and the others are dropped.
+    /// Handles the loss of the broker queue of replica `from`. Unconfirmed frames addressed to it
+    /// are redirected to replica `to` if they carry local writes, and are dropped otherwise.
     pub fn redirect(&mut self, from: &str, to: &str, now: Timestamp) {
         let is_affected = |unsettled: &UnconfirmedFrame| matches!(&unsettled.route, Route::One(name) if name == from);
         let affected: Vec<FrameId> =
@@ -223,8 +225,8 @@ impl Outbox {
         frame
     }
 
-    /// Returns the number of the oldest received broker message whose delta this replica has
-    /// relayed in a merged broadcast that the broker has not confirmed yet.
+    /// Returns the number of the oldest received broker message that cannot be acknowledged yet,
+    /// because the frame that relays its delta is still unconfirmed.
     pub fn first_message(&self) -> Option<u64> {
         self.unsettled.values().filter_map(|unsettled| unsettled.first_message).min()
     }
@@ -335,7 +337,8 @@ mod tests {
         let fail = |outbox: &mut Outbox, frame: &Frame, at| {
             outbox.settle(Receipt { id: frame.id, verdict: PublishOutcome::Failed }, Timestamp(at));
         };
-        // The first frame fails twice, so it has the longer delay and the higher id.
+        // The first frame fails twice, so its backoff is longer than the second frame's. Its resend
+        // also assigns it a higher id.
         let first = outbox.forward(Route::Everyone, vec![1]);
         fail(&mut outbox, &first, 0);
         let second = outbox.forward(Route::Everyone, vec![2]);

@@ -41,7 +41,8 @@ pub const INTERVAL_MAX_MS: u32 = 60_000;
 /// The idle time after which a replica announces its tree position on a link. The tree root
 /// advances its heartbeat at the same rate.
 const ANNOUNCE_AFTER: u64 = 8;
-/// The delay between the last frame with writes and the next announcement on a link.
+/// How many send intervals after its last frame with writes a link sends an announcement of its
+/// tree position and state digest.
 const CLOSE_AFTER: u64 = 2;
 /// The silence after which a neighbour is removed from the tree.
 const SILENT_AFTER: u64 = 20;
@@ -50,7 +51,8 @@ const STABLE_AFTER: u64 = 16;
 /// A repair starts despite ongoing writes if the digest of the parent in the tree has matched no
 /// recent local digest for this many send intervals.
 const AGREE_WITHIN: u64 = 128;
-/// How long the heartbeats of other tree roots are remembered.
+/// For how many send intervals the latest heartbeat number of each spanning tree root is
+/// remembered.
 const REMEMBER_ROOTS_FOR: u64 = 64;
 /// A change to the spanning tree is announced within `1 / FAST_ANNOUNCE_DIVISOR` of a send
 /// interval.
@@ -114,8 +116,9 @@ pub fn check(own: &str, neighbours: &[String], interval_ms: u32) -> Result<(), O
 }
 
 impl OverlayState {
-    /// Creates an overlay. `numbers` is [`Self::numbers`] of this incarnation's previous overlay,
-    /// or 0, so that new frames are not mistaken for old ones.
+    /// Creates an overlay. If this replica had an overlay before, `numbers` is its
+    /// [`Self::numbers`], and otherwise 0. Frame numbering continues from there, so that neighbours
+    /// do not mistake new frames for old ones.
     pub fn new(own: &str, neighbours: &[String], interval_ms: u32, numbers: u64, random: u64, now: Timestamp) -> Self {
         let interval_ms = u64::from(interval_ms);
         let mut overlay = Self {
@@ -248,8 +251,9 @@ impl OverlayState {
         grafted
     }
 
-    /// Returns the neighbours that need a repair: their digest differs from ours and both are
-    /// stable, or the two have differed for very long.
+    /// Returns the neighbours that need a repair because their digest differs from ours and neither
+    /// is changing. The parent in the tree is also returned if the digests keep changing but have
+    /// not matched for `AGREE_WITHIN` send intervals.
     pub fn differing(&mut self, own: Digest, is_past: impl Fn(Digest) -> bool, now: Timestamp) -> Vec<String> {
         let (stable_ms, max_ms) = (STABLE_AFTER * self.interval_ms, AGREE_WITHIN * self.interval_ms);
         let parent = self.tree.parent().map(str::to_owned);
@@ -307,9 +311,10 @@ impl OverlayState {
         self.sync_at = self.sync_at.or(Some(next_turn(now, self.interval_ms, self.phase_ms)));
     }
 
-    /// Skips a frame number on each tree link after a repair has brought new writes, so that the
-    /// neighbours see a gap and start their own repair. The writes are not forwarded, since the
-    /// pieces of a response must stay together.
+    /// Skips a frame number on each tree link after a repair has brought new writes. The neighbours
+    /// see a gap and fetch the writes with their own repair. Forwarding the writes instead would be
+    /// unsafe, since one piece of a repair response can remove an entry whose replacement is in
+    /// another piece.
     pub fn skip(&mut self, now: Timestamp) {
         let announce_by = now.plus_ms(self.interval_ms / FAST_ANNOUNCE_DIVISOR);
         for link in self.links.values_mut() {
@@ -385,8 +390,8 @@ impl OverlayState {
 
     pub fn find(&mut self, prefix: WriterPrefix, store: &Store) -> Option<WriterId> {
         if !self.prefixes.contains_key(&prefix) {
-            // Rebuild the index only for an unknown prefix, which is rare because new writers are
-            // rare.
+            // Rebuild the map from id prefixes to writers only if `prefix` is missing. That is
+            // rare, because new writers are rare.
             self.prefixes.clear();
             for (writer, _) in store.context() {
                 let known = self.prefixes.entry(WriterPrefix::of(writer)).or_insert(Some(writer));
@@ -492,7 +497,8 @@ mod tests {
         let before = put(&mut source, 1, b"a");
         let after = put(&mut source, 2, b"a");
         assert_eq!((after.parts.len(), after.entry_count()), (2, 1), "the delta covers the replaced entry");
-        // A repair has brought the replacement but is still holding back the removal.
+        // Simulate a repair that has delivered the new entry but has not yet removed the entry that
+        // it replaces.
         let mut state = join(Store::new(), &before);
         let mut removals = DotSet::default();
         state.join_piece(&after, &mut removals);

@@ -1,10 +1,10 @@
-//! The sending side of combining: detects a combiner that has stopped publishing this replica's
-//! shares.
+//! Detects that the combiner, the replica that merges all deltas into one broadcast, has stopped
+//! relaying this replica's deltas (shares).
 //!
 //! The broker needs a minute of missed heartbeats to replace a combiner that hangs, for example in
-//! a stopped process. The shares are safe in the queue meanwhile, but no other replica sees them.
-//! So if no combined frame arrives within a few seconds of a share, the replica broadcasts its
-//! recent and subsequent writes directly until one does.
+//! a stopped process. The deltas are safe in the queue meanwhile, but no other replica sees them.
+//! So if the combiner broadcasts nothing within a few seconds of being sent a delta, this replica
+//! broadcasts its recent and subsequent writes directly until the combiner resumes.
 
 use std::collections::VecDeque;
 
@@ -15,13 +15,14 @@ use crate::time::Timestamp;
 /// How long to wait for a merged broadcast after sending a delta to the combiner (the replica that
 /// merges deltas), in addition to its batching interval.
 const SILENCE_MAX_MS: u64 = 3_000;
-/// A delta sent less than this long ago may still be in flight, and so be missing from a merged
-/// broadcast.
+/// A delta sent less than this long ago may not have reached the relaying replica yet, so that
+/// replica's next broadcast may lack it.
 const IN_FLIGHT_MS: u64 = 1_000;
-/// How long writes are broadcast directly if no merged broadcast arrives.
+/// How long this replica broadcasts its own writes after the replica that normally relays them has
+/// stopped responding.
 const DIRECT_MS: u64 = 60_000;
-/// The maximum number of sent deltas remembered for rebroadcast. If the replica that relays them
-/// hangs, older ones are delivered late.
+/// The maximum number of sent deltas that are remembered, so that they can be broadcast directly if
+/// the relaying replica hangs. Older deltas then reach peers late.
 const SHARES_MAX: usize = 1_024;
 
 #[derive(Clone, Debug)]
@@ -37,8 +38,8 @@ struct SentShare {
 pub struct ShareWatch {
     /// Deltas sent for merging that may not have been broadcast yet, oldest first.
     shares: VecDeque<SentShare>,
-    /// Since when this replica has been waiting for a combined frame, or `None` if it is not
-    /// waiting.
+    /// Since when this replica has been waiting for the combiner (the replica that merges and
+    /// relays deltas) to broadcast, or `None` if it is not waiting.
     silent_since: Option<Timestamp>,
     direct_until: Option<Timestamp>,
 }
@@ -57,8 +58,8 @@ impl ShareWatch {
         self.shares.push_back(SentShare { sent: now, dots, live, wire_bytes });
     }
 
-    /// Records the arrival of a merged broadcast. `is_equal` is true if its digest matches ours,
-    /// which means that all local deltas were relayed.
+    /// Records a broadcast from the replica that merges and relays deltas. `is_equal` is true if
+    /// that replica's digest matches ours, which means that it has relayed all local deltas.
     pub fn note_combined_frame(&mut self, is_equal: bool, now: Timestamp) {
         self.direct_until = None;
         if is_equal {
@@ -69,7 +70,8 @@ impl ShareWatch {
         self.silent_since = (!self.shares.is_empty()).then_some(now);
     }
 
-    /// Returns whether this replica is waiting for a combined frame.
+    /// Returns whether this replica has sent deltas to the relaying replica and is waiting for them
+    /// to be broadcast.
     pub fn is_waiting(&self) -> bool {
         self.silent_since.is_some()
     }
@@ -84,11 +86,12 @@ impl ShareWatch {
         self.silent_since.map(|since| since.plus_ms(SILENCE_MAX_MS + u64::from(combine_ms)))
     }
 
-    /// Switches to direct broadcasts, and returns the dots to republish as one set per frame.
+    /// Stops sending through the relaying replica and switches to direct broadcasts. Returns the
+    /// dots of recent writes to broadcast, as one set per frame.
     ///
     /// The newest writes come first, so that the removal of an entry never arrives before the entry
-    /// that replaces it. A write is omitted if its entries were replaced by a write that is not
-    /// republished. Peers get both by repair.
+    /// that replaces it. For the same reason, a write is omitted if a later write replaced its
+    /// entries and is not in the result. Peers get those two writes through repair.
     pub fn bypass(&mut self, fill_bytes: usize, is_live: impl Fn(Dot) -> bool, now: Timestamp) -> Vec<DotSet> {
         self.silent_since = None;
         self.direct_until = Some(now.plus_ms(DIRECT_MS));

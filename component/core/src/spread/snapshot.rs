@@ -25,9 +25,10 @@ const UNSETTLED_MAX: usize = 8;
 /// An upper bound on the broker's overhead per log message. RabbitMQ streams were measured at 210
 /// bytes in 3.10 and 170 in 4.0.
 const MESSAGE_BYTES: u64 = 256;
-/// A snapshot's own size counts towards the log's growth, but only up to `1 / SNAPSHOT_DIVISOR` of
-/// the log's capacity. With the recommended log size (`log-bytes` in `wit/lifecycle.wit`), it never
-/// exceeds that. In a smaller log, one snapshot would otherwise make the next one due immediately.
+/// A snapshot's own size counts towards the log growth that makes the next snapshot due, but only
+/// up to `1 / SNAPSHOT_DIVISOR` of the log's capacity. Without this cap, each snapshot in a small
+/// log would make the next one due immediately. The cap is never reached with the recommended log
+/// size (`log-bytes` in `wit/lifecycle.wit`).
 const SNAPSHOT_DIVISOR: u64 = 8;
 /// A snapshot is due when a quarter of the log's capacity has been written since the last one, and
 /// urgent at half.
@@ -61,11 +62,11 @@ struct SnapshotProgress {
     /// The number of the received message that requested the snapshot.
     message: u64,
     began: Timestamp,
-    /// Whether the log has been replayed since the request, so that the local state includes all of
-    /// it.
+    /// Whether the log has been replayed since the snapshot was requested, so that the local state
+    /// includes every logged write.
     has_read: bool,
-    /// The bytes that had been logged since the previous snapshot when this one began. This
-    /// snapshot makes them redundant.
+    /// The bytes logged between the previous snapshot and the start of this one. The broker can
+    /// safely drop them once this snapshot is complete.
     covered_bytes: u64,
     /// The log space that the snapshot's pieces take, including resent ones.
     written_bytes: u64,
@@ -89,19 +90,20 @@ impl BrokerLog {
         }
     }
 
-    /// Restores the state after instance recycling. `is_kept` is the previous instance's
-    /// [`Self::is_kept`].
+    /// Restores the state when the replica moves to a fresh WebAssembly instance. `is_kept` is the
+    /// previous instance's [`Self::is_kept`].
     pub fn resumed(bound_bytes: u64, mark: LogGrowth, is_kept: bool, written: u64) -> Self {
         Self { is_used_by_peers: is_kept, mark, written, ..Self::new(bound_bytes) }
     }
 
-    /// Returns the log growth to gossip in frame headers.
+    /// Returns the latest snapshot id and the bytes logged since that snapshot, which are gossiped
+    /// in frame headers.
     pub fn mark(&self) -> LogGrowth {
         self.mark
     }
 
-    /// Returns whether broadcasts are logged. If so, they need full writer ids, since a replaying
-    /// replica knows no writers.
+    /// Returns whether broadcasts are stored in the broker log. If so, they must not abbreviate
+    /// writer ids, since a new replica that replays the log could not expand them.
     pub fn is_kept(&self) -> bool {
         self.bound_bytes > 0 || self.is_used_by_peers
     }
@@ -203,8 +205,9 @@ impl BrokerLog {
         self.writing = None;
     }
 
-    /// Returns the number of the message that requested the current snapshot, which must stay
-    /// unacknowledged.
+    /// Returns the number of the broker message that requested the current snapshot. The message
+    /// must stay unacknowledged until the snapshot is complete, so that the broker redelivers it if
+    /// this replica dies.
     pub fn first_message(&self) -> Option<u64> {
         self.writing.as_ref().map(|writing| writing.message)
     }

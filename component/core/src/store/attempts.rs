@@ -27,10 +27,11 @@ pub struct RetriedRequest {
 /// request was applied twice.
 #[derive(Debug, Default)]
 pub(super) struct RetryIndex {
-    /// Idempotency keys whose attempts need to be reconciled.
+    /// Idempotency keys of requests that were applied more than once, and whose duplicate effects
+    /// must be checked and undone.
     due: BTreeSet<String>,
-    /// Maps the dot of an attempt's idempotency record to the first sequence number that the
-    /// attempt wrote, and to its idempotency key.
+    /// Maps the dot of an idempotency record to the first sequence number written by the same
+    /// attempt of the request, and to the request's idempotency key.
     attempts: BTreeMap<Dot, (u64, String)>,
     /// For each counter and writer, the idempotency keys of the retried increments, by sequence
     /// number.
@@ -42,9 +43,9 @@ pub(super) struct RetryIndex {
 }
 
 impl Store {
-    /// Detects a request that was applied twice. Records are sorted by idempotency key, so if a
-    /// neighbour of the new record at `place` may have the same key, that key is queued for
-    /// deduplication.
+    /// Detects a request that was applied twice. Idempotency records are sorted by key, so a
+    /// duplicate of the new record at `place` would be adjacent to it. If an adjacent record may
+    /// have the same key, the key is queued for deduplication.
     pub(super) fn note_request(&mut self, cell: CellRef, place: BlockPosition, payload: &[u8]) {
         let index = &self.cells[cell.0 as usize].entries;
         let neighbours = [index.range(index.start(), place).next_back(), index.get(place)];
@@ -53,8 +54,8 @@ impl Store {
         }
     }
 
-    /// Tracks an attempt, so that its request is reconciled again when one of the attempt's entries
-    /// is removed or one of its increments is deleted.
+    /// Tracks one attempt of a request that was applied more than once. The request is deduplicated
+    /// again if one of the attempt's entries is removed or one of its increments is deleted.
     pub fn watch_attempt(&mut self, request: &RetriedRequest, record: Dot, effect: &Effect) {
         let (Effect(dots_before, added), key) = (effect, &request.key);
         self.retries.attempts.insert(record, (record.seq.0.saturating_sub(*dots_before), key.clone()));
@@ -82,7 +83,8 @@ impl Store {
         }
     }
 
-    /// Takes the set of idempotency keys whose attempts need to be reconciled.
+    /// Takes the idempotency keys of requests that were applied more than once and need
+    /// deduplication.
     pub fn take_retried_keys(&mut self) -> BTreeSet<String> {
         while let Some(total) = self.retries.maybe_deleted.pop_first() {
             let deleted = self.deleted_up_to(&total.0, total.1);

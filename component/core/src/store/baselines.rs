@@ -29,9 +29,9 @@ const REMOVED_MAX: usize = 32_768;
 pub struct RemovedTotals {
     /// The id under which this replica currently writes.
     pub writer: Option<WriterId>,
-    /// Hashes of the counters from which the local writer's total was removed. Also holds hashes of
-    /// leftover restart markers, the zero totals that show that a count began again. A hash
-    /// collision only causes an unnecessary marker.
+    /// Hashes of the counters from which the local writer's total was removed. Also holds the
+    /// hashes of restart markers (zero totals written when a writer counts from zero again) that a
+    /// deletion left behind. A hash collision only causes an unnecessary marker.
     pub cells: BTreeSet<u32>,
 }
 
@@ -114,9 +114,9 @@ impl Store {
         }
     }
 
-    /// Records the restart markers that remain after the local writer's totals in `removed` are
-    /// deleted. A restart marker is a zero total that shows that a count began again. It remains if
-    /// the deleting replica had not received it.
+    /// Before the entries in the slots `removed` are deleted, records which of the local writer's
+    /// restart markers will be left behind. A restart marker is a zero total written when a writer
+    /// counts from zero again. It is left behind if the deleting replica had not received it.
     pub(super) fn note_bare_markers(&mut self, removed: &[u32]) {
         for &slot in removed {
             let (cell, writer) = (CellRef(self.entry(slot).cell), self.dot(EntryRef(slot)).writer);
@@ -225,8 +225,9 @@ impl Store {
         entries.map(parse).filter(move |(_, baseline)| baseline.leaf == leaf)
     }
 
-    /// Returns whether a baseline (a deleted amount) must be subtracted from its writer's total. It
-    /// must if the writer has a later total and has not restarted from zero since.
+    /// Returns whether a baseline (the amount that a deletion observed in one writer's total) must
+    /// be subtracted from that total. It must if the writer stored a newer total after the observed
+    /// one, without restarting from zero.
     pub fn applies(&self, counter: &Cell, Baseline { leaf, up_to, total }: Baseline) -> bool {
         let entries = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, up_to.writer));
         let later = entries.take_while(|entry| self.dot(*entry) > up_to);

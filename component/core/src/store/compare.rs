@@ -33,14 +33,15 @@ pub(super) struct Tags<'a> {
 }
 
 impl Tags<'_> {
-    /// Iterates over all writers that have this tag.
+    /// Iterates over all writers with the abbreviated id `tag`.
     pub fn of(&self, tag: u32) -> impl Iterator<Item = WriterId> + '_ {
         let from = self.writers.partition_point(|(other, _)| *other < tag);
         let same = self.writers[from..].iter().take_while(move |(other, _)| *other == tag);
         same.map(|(_, index)| self.store.writers.get(*index).id())
     }
 
-    /// Returns the writer with this tag, or `None` if the tag is unknown or ambiguous.
+    /// Returns the writer with the abbreviated id `tag`, or `None` if there is none or more than
+    /// one.
     pub fn only(&self, tag: u32) -> Option<WriterId> {
         let mut writers = self.of(tag);
         writers.next().filter(|_| writers.next().is_none())
@@ -83,11 +84,12 @@ impl Store {
         tags.of(item.tag).any(has)
     }
 
-    /// Computes the dots that a peer is missing from its sketch and from `gaps`, the dots that it
-    /// omitted from the sketch. Returns `None` if the difference is too large to decode.
+    /// Computes the dots that a peer lacks, using the peer's sketch `theirs` and `gaps`, the dots
+    /// that the peer omitted from that sketch. Returns `None` if the difference is too large to
+    /// decode.
     ///
-    /// If several writers share a tag, the result includes dots of all of them. Sending extra dots
-    /// is harmless.
+    /// If several writers share an abbreviated id (tag), the result includes dots of all of them.
+    /// Sending extra dots is harmless.
     pub fn missing_by_sketch(&self, theirs: &Sketch, gaps: &DotSet) -> Option<PeerMissing> {
         let layout = ShortDotLayout::WIDE;
         let tags = self.tags(layout);
@@ -114,9 +116,9 @@ impl Store {
             }
         }
         let mine = || difference.mine.iter().map(|word| layout.item(*word));
-        // Our sketch has a last sequence number for this writer that the peer's sketch lacks. If
-        // the peer listed no other number for the writer, it does not know the writer. Use 0 then,
-        // so that all of the writer's dots are sent.
+        // These items are writers whose greatest sequence number here does not appear in the peer's
+        // sketch. If the peer listed no other number for such a writer, it does not know the
+        // writer. Use 0 then, so that all of the writer's dots are sent.
         mine().filter(|item| item.is_tail).for_each(|item| {
             their_tails.entry(item.tag).or_insert(0);
         });
@@ -137,8 +139,8 @@ impl Store {
         }
         let none = Intervals::default();
         missing.peer_has_more |= self.gaps().iter().any(|(writer, unseen)| {
-            // Check whether the peer has seen dots that are missing from our causal context. This
-            // needs a separate pass, because its sketch omits dots that it has seen and removed.
+            // Check whether the peer has seen dots in the gaps of our causal context. The
+            // comparison above can miss them, because a sketch does not list removed dots.
             let their_tail = their_tails.get(&layout.tag(writer)).copied().unwrap_or_else(|| self.tail(writer));
             !unseen.subtract(gaps.of(writer).unwrap_or(&none)).clip(1, their_tail).is_empty()
         });

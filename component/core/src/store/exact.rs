@@ -49,7 +49,8 @@ impl Store {
         let tags = self.tags(layout);
         let own = self.sketch_of(layout, theirs.symbols(), &DotSet::default());
         let items = own.subtract(theirs).decode(|word| self.has_item(layout.item(word), &tags))?;
-        // The peer's greatest sequence number for each writer where it differs from ours.
+        // For each writer whose greatest seen sequence number differs between the two replicas, the
+        // peer's number.
         let mut tails = BTreeMap::new();
         let (mut live_here, mut live_there) = (Vec::new(), Vec::new());
         for (words, is_theirs) in [(&items.mine, false), (&items.theirs, true)] {
@@ -89,9 +90,8 @@ impl Store {
         (peer_digest == root).then_some(difference)
     }
 
-    /// Computes the difference from a peer that is missing the dots in `gaps` and has the state
-    /// digest `root`. Returns `None` if the gaps are not the whole difference, or if that cannot be
-    /// verified.
+    /// Computes the difference from a peer that lacks the dots in `gaps` and has the state digest
+    /// `root`. Returns `None` unless that digest confirms that there is no unexplained difference.
     pub fn differ_by_gaps(&self, gaps: &DotSet, root: Digest) -> Option<StateDifference> {
         let own = self.gaps();
         if own.dot_count() > GUESSED_MAX {
@@ -99,9 +99,9 @@ impl Store {
         }
         let none = Intervals::default();
         let mut unseen_there = DotSet::default();
-        // It is unknown whether the peer has the dots that are missing locally. Compute its
-        // expected digest for three cases: it has seen none of them, it has removed all of them, or
-        // all are live there.
+        // The local causal context has gaps too, and the peer may or may not have those dots.
+        // Compute the peer's expected digest for three cases: it has seen none of them, it has
+        // removed all of them, or all are live there.
         let [mut unseen, mut gone] = [self.root; 2];
         let mut live = Digest::default();
         for (writer, seen) in self.context() {

@@ -51,11 +51,12 @@ pub(super) struct Deadlines {
     /// Slots removed from `pending` because their deadline passed without the item expiring. They
     /// move back when an expiry entry of that item is added or removed.
     outlived: BTreeSet<u32>,
-    /// For each TTL metadata entry whose expired values have been garbage-collected, the time of
-    /// that collection. The entry is rescheduled in `pending` under this time instead of its
-    /// deadline.
+    /// For each TTL metadata entry that was kept when its expired values were removed, the time of
+    /// that removal. `pending` lists the entry under this time instead of its deadline, so that a
+    /// later garbage collection removes it.
     emptied: BTreeMap<u32, Timestamp>,
-    /// Number of TTL metadata entries that require version 6 of the data format.
+    /// Number of TTL metadata entries in the current format (version 6), which older replicas
+    /// cannot decode.
     with_generations: usize,
     /// The earliest deadline added to `pending` since the last call to
     /// `take_earliest_added_deadline`.
@@ -119,9 +120,8 @@ impl Store {
         self.deadlines.pending.range((self.now().plus_ms(1), 0)..).next().map(|(at, _)| *at)
     }
 
-    /// Removes expired entries and the expired idempotency keys of client libraries, up to the
-    /// deadline `horizon` and at most `COLLECTED_MAX` of each kind. Returns whether the state
-    /// changed.
+    /// Removes the values and the library-generated idempotency keys that expired at or before
+    /// `horizon`, at most `COLLECTED_MAX` of each. Returns whether the state changed.
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
         let due = self.deadlines.pending.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX);
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
@@ -132,8 +132,9 @@ impl Store {
                 item.obsolete_covers().filter(|it| !item.is_marker_after(*it, horizon)).collect();
             for lifetime in item.lifetimes().iter().filter(|lifetime| lifetime.expiry.at <= horizon) {
                 let values = if lifetime.expiry.is_lifted { Vec::new() } else { item.values_of(lifetime) };
-                // A write-once register (`ivar`) loses its TTL metadata together with its values,
-                // because its deadline depends on which value wins and would change without them.
+                // Remove the TTL metadata of a first-writer-wins register (`ivar`) together with
+                // its values. The winning value determines the deadline, which could therefore
+                // change if only the values were removed.
                 let is_final = cell.leaf == DataType::IVar || self.may_remove_metadata(lifetime, &values, horizon);
                 let metadata = if is_final { &mut entries } else { &mut kept };
                 metadata.extend(item.metadata_of(lifetime));
@@ -147,8 +148,8 @@ impl Store {
         let has_changed = self.remove(removed).changed() | self.collect_sequenced_keys(horizon);
         items.iter().for_each(|item| self.mark_outlived(item, horizon));
         let Deadlines { now, pending, outlived, emptied, .. } = &mut self.deadlines;
-        // TTL metadata is removed later than its values, so schedule the kept entries for another
-        // collection. Entries that are not in `outlived` are already scheduled.
+        // Schedule the TTL metadata that was kept for removal by a later garbage collection. Only
+        // entries in `outlived` need this, since the others are still in `pending`.
         for EntryRef(slot) in kept.into_iter().filter(|entry| outlived.remove(&entry.0)) {
             emptied.insert(slot, *now);
             pending.insert((*now, slot));
@@ -172,15 +173,15 @@ impl Store {
         }
     }
 
-    /// Returns whether the TTL metadata of an expired item can be removed together with its
-    /// `values`. Otherwise it must wait, since a snapshot with a value but no deadline would
-    /// resurrect the value.
+    /// Returns whether the TTL metadata of an expired item can be removed in the same step as its
+    /// `values`. The risk is a snapshot, taken in pieces, that reads a value before the removal and
+    /// misses its deadline afterwards. That value would never expire.
     fn may_remove_metadata(&self, lifetime: &Lifetime, values: &[EntryRef], horizon: Timestamp) -> bool {
         let expiry_entries: Vec<EntryRef> = lifetime.expiry_entries().collect();
-        // A snapshot must not contain a value without its deadline. It reads each writer's newest
-        // entries first, so this is ensured if there is a single expiry entry and its writer wrote
-        // all the values before it. An empty `values` does not qualify, since a peer may have
-        // collected them only a moment ago.
+        // A snapshot must not contain a value without its deadline. Snapshots read each writer's
+        // entries newest first, so the deadline is read first if there is one expiry entry and its
+        // writer wrote all the values before it. An empty `values` proves nothing, since a peer may
+        // have removed them only a moment ago.
         let follows_values =
             |expiry_entry| values.iter().all(|value| precedes(self.dot(*value), self.dot(expiry_entry)));
         let is_self_contained = matches!(expiry_entries[..], [only] if !values.is_empty() && follows_values(only));
@@ -238,9 +239,9 @@ impl Store {
         self.deadlines.pending.remove(&(at, slot));
     }
 
-    /// Marks an item as changed, and queues its TTL metadata entries whose deadline passed without
-    /// effect (`outlived`) to be checked again. Adding or removing one such entry can change which
-    /// of the others determines the deadline.
+    /// Marks an item as changed after one of its TTL entries was added or removed. That can change
+    /// which TTL applies, so the item's entries whose deadline passed without expiring it
+    /// (`outlived`) are queued to be checked again.
     fn recheck_item(&mut self, slot: u32) {
         let key = self.item_key(EntryRef(slot));
         if !self.deadlines.outlived.is_empty() {

@@ -106,8 +106,8 @@ impl Store {
         cells: &mut KnownCells<'_>,
         joined: &mut JoinStats,
     ) {
-        // Move an inline entry to the table first, so that its slot does not change during the
-        // join.
+        // If the writer's entry is stored inside its struct, move it to the entry table first, so
+        // that the entry's index does not change during the join.
         self.move_to_table(writer);
         for (low, high) in part.context.iter() {
             let incoming = part.entries_of(low, high);
@@ -133,8 +133,8 @@ impl Store {
         joined: &mut JoinStats,
         removals: &mut DotSet,
     ) {
-        // Move an inline entry to the table first, so that its slot does not change during the
-        // join.
+        // If the writer's entry is stored inside its struct, move it to the entry table first, so
+        // that the entry's index does not change during the join.
         self.move_to_table(writer);
         let (mut removed, mut unseen) = (Intervals::default(), Intervals::default());
         for (low, high) in part.context.iter() {
@@ -148,8 +148,8 @@ impl Store {
         }
         removals.extend_writer(part.writer, &unseen);
         removals.extend_writer(part.writer, &removed);
-        // Update the causal context once for all intervals. A piece has thousands of them, and each
-        // update takes time linear in the size of the writer's context.
+        // Update the causal context once for all intervals. A repair response can have thousands of
+        // them, and each update takes time linear in the size of the writer's context.
         joined.dots += self.add_to_context(writer, &part.entries.iter().map(|entry| (entry.seq, entry.seq)).collect());
     }
 

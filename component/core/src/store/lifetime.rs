@@ -31,7 +31,7 @@ use crate::values::payload::expiry::{Cover, Expiry, ExpiryPayload, LifetimeSpan,
 /// How long a TTL extension may take to reach the broker. Hosts time out an unconfirmed publish
 /// sooner than this.
 pub const GRACE_MS: u64 = 15_000;
-/// The earliest that a peer may remove expired entries after their deadline: the grace period minus
+/// The minimum time after a deadline before a peer may remove the expired entries: `GRACE_MS` minus
 /// a margin for clock skew.
 const EARLIEST_COLLECTION_MS: u64 = GRACE_MS - 5_000;
 
@@ -64,8 +64,8 @@ pub enum ItemPiece {
     /// A single entry outside any counter generation. For a counter, this is the newest total of
     /// one writer.
     Entry(EntryRef),
-    /// All totals in a counter's generation cell, identified by its creation time in Unix
-    /// milliseconds.
+    /// All per-writer totals that a counter received in one TTL period. Holds the creation time of
+    /// that period's cell, in Unix milliseconds.
     Generation(u64),
 }
 
@@ -90,7 +90,7 @@ impl Lifetime {
         Self { span: expiry_entry.span, expiry: expiry_entry.expiry, expiry_entries: vec![expiry_entry] }
     }
 
-    /// Adds an expiry entry to this lifetime and recomputes the effective deadline.
+    /// Adds an entry that stores a TTL to this lifetime, and recomputes the effective deadline.
     fn add(&mut self, expiry_entry: ExpiryEntry) {
         self.expiry_entries.push(expiry_entry);
         let written = self.span.written.max(expiry_entry.span.written);
@@ -100,9 +100,9 @@ impl Lifetime {
             |it: &ExpiryEntry| it.expiry.is_lifted || it.expiry.at > written || it.span.written == written;
         let ignored = self.expiry_entries.iter().filter(|it| !outlasts_writes(it)).map(|it| it.expiry);
         let ignored = ignored.max_by_key(|it| (it.stamp, it.at));
-        // Even a TTL that is ignored above still overrides the TTLs that were set before it. The
-        // exception is an older TTL under which the item was written at or after the ignored
-        // deadline.
+        // A TTL whose deadline is not after the latest write is ignored, but still overrides the
+        // TTLs that were set before it. An older TTL is exempt if it records a write at or after
+        // the ignored deadline.
         let is_overruled =
             |it: &ExpiryEntry| ignored.is_some_and(|by| it.expiry.stamp < by.stamp && it.span.written < by.at);
         let order = |it: &&ExpiryEntry| {
@@ -133,7 +133,7 @@ impl Lifetime {
                 .any(|expiry_entry| expiry_entry.dot.writer.has_generations() || expiry_entry.has_span)
     }
 
-    /// Iterates over the expiry entries that make up this lifetime.
+    /// Iterates over the entries that store the TTLs set during this lifetime.
     pub fn expiry_entries(&self) -> impl Iterator<Item = EntryRef> + '_ {
         self.expiry_entries.iter().map(|expiry_entry| expiry_entry.entry)
     }
@@ -177,10 +177,10 @@ impl Store {
         let claims = (cell.leaf == DataType::IVar).then(|| self.find(cell)).flatten().into_iter();
         let mut claims = claims.flat_map(|found| self.entries(found)).filter(|claim| precedes(self.dot(*claim), dot));
         let claim = claims.next_back().map(|claim| Stamp::of_payload(self.payload(claim)));
-        // Derive the start and the latest write time for an expiry entry that stores neither. Older
-        // versions have a single lifetime per item, which starts at time 0. The current version
-        // omits these times only while bootstrapping. Its lifetime then starts at the write, so
-        // that it cannot revive values that expired earlier.
+        // Derive the lifetime's start and latest write time, in case the entry does not store them.
+        // A writer of an older version has one lifetime per item, which starts at time 0. A current
+        // writer omits the times only while bootstrapping. Its lifetime starts at the write, so
+        // that values that expired earlier stay expired.
         let written = expiry.stamp.time().min(Timestamp(expiry.at.0.saturating_sub(1)));
         let born = if dot.writer.has_generations() { written } else { Timestamp(0) };
         ExpiryEntry {
@@ -273,7 +273,7 @@ impl TtlItem<'_> {
         }
     }
 
-    /// Returns the lifetime that `piece` belongs to, or `None` if no TTL applies to it.
+    /// Returns the TTL period in which `piece` expires, or `None` if no TTL applies to it.
     pub fn lifetime_of(&self, piece: ItemPiece) -> Option<&Lifetime> {
         let dot = self.dot_of(piece);
         let covered = |is_weak| self.covered.get(&(is_weak, dot)).map(|index| &self.lifetimes[*index]);
@@ -285,10 +285,10 @@ impl TtlItem<'_> {
         covered(false).or_else(|| own().into_iter().chain(weak()).min_by_key(|lifetime| lifetime.span.born))
     }
 
-    /// Returns whether `piece` is a value of a first-writer-wins register (`ivar`) that is older
-    /// than every value that set a TTL in `lifetime`. Such a value wins, so those TTLs do not apply
-    /// to it. This holds even if a replica assigned it to `lifetime` automatically, since that was
-    /// done for a previous winner that has since been deleted.
+    /// Returns whether `piece` is a value of a first-writer-wins register (`ivar`) and was written
+    /// before every value that set a TTL in `lifetime`. The earlier value wins, so the TTLs of the
+    /// losing values do not apply to it. An assignment to `lifetime` that a replica made without a
+    /// client write is ignored, since it was made for a winning value that has since been deleted.
     fn wins_against_claims(&self, piece: ItemPiece, lifetime: &Lifetime) -> bool {
         let (DataType::IVar, ItemPiece::Entry(entry)) = (self.cell.leaf, piece) else { return false };
         let stamp = Stamp::of_payload(self.store.payload(entry));
@@ -350,16 +350,18 @@ impl TtlItem<'_> {
         };
         let pieces = self.pieces_of(lifetime);
         if pieces.is_empty() && lifetime.may_be_half_collected(self.store.now()) {
-            // Keep the expiry entry even though its values may have been garbage-collected. It may
-            // override an older TTL, which would otherwise apply to the next write.
+            // The expiry entry has no values here, but must be kept: it may override an older TTL,
+            // which would otherwise apply to the next write.
             return false;
         }
-        // An expiry entry without values is removable only before its deadline. Afterwards it is
-        // left to garbage collection, since values that it must hide may still be in transit.
+        // An expiry entry that applies to no values is removable only before its deadline. After
+        // the deadline it must stay until garbage collection, to hide any expired values that are
+        // still in transit.
         let is_idle = was_seen && pieces.is_empty() && !lifetime.has_expired(self.store.now());
         let follows_own = |piece: &ItemPiece| precedes(self.dot_of(*piece), own.dot);
-        // Look for another expiry entry that can take over. Skip those that a peer may already have
-        // garbage-collected, since the values would then never expire at that peer.
+        // Look for another expiry entry that would still make the values expire. Skip entries that
+        // a peer may already have garbage-collected, since the values would never expire at that
+        // peer.
         let others = lifetime.expiry_entries.iter().filter(|other| other.entry != expiry_entry);
         let mut others = others.filter(|other| !may_be_collected(other.expiry, self.store.now()));
         let is_replaceable = others.any(|other| other.span.born <= own.span.born && is_substitute(other.expiry));
@@ -392,7 +394,8 @@ impl TtlItem<'_> {
         lifetime.expiry_entries().chain(covers.map(|(entry, ..)| *entry))
     }
 
-    /// Returns the pieces (entries and counter generations) that belong to `lifetime`.
+    /// Returns the parts of the item that expire with `lifetime`: single entries, and the cells
+    /// that hold a counter's totals for one TTL period.
     pub fn pieces_of(&self, lifetime: &Lifetime) -> Vec<ItemPiece> {
         let mut pieces = self.pieces();
         pieces.retain(|piece| self.lifetime_of(*piece).is_some_and(|own| own.span == lifetime.span));

@@ -11,7 +11,7 @@ pub(super) struct LiveRef(u64);
 /// writer's index. Table slots never reach this bit: at 40 bytes per entry, the table would need 5
 /// GiB, more than a component can address.
 pub(super) const INLINE: u32 = 1 << (SLOT_BITS - 1);
-/// Exclusive upper bound of slot numbers.
+/// Exclusive upper bound of the indices (slots) that identify live entries.
 pub(super) const SLOT_END: u64 = 1 << SLOT_BITS;
 const SLOT_BITS: u32 = 28;
 const _: () = assert!(SEQ_END.trailing_zeros() + SLOT_BITS <= u64::BITS);
@@ -29,7 +29,8 @@ impl LiveRef {
         self.0 >> SLOT_BITS
     }
 
-    /// Returns the entry's slot. For an inline entry, the slot is derived from the index `writer`.
+    /// Returns the index (slot) that identifies the entry. For an entry stored inside its writer's
+    /// struct, the slot is derived from the writer index `writer`.
     pub fn slot(self, writer: u32) -> u32 {
         match self.slot_in_table() {
             INLINE => INLINE | writer,

@@ -15,7 +15,7 @@ use crate::values::payload::fold::{self, CutoffProposal, Fold, GcProgress, Tails
 use crate::wire::chunk::{ChunkEntry, ChunkPart};
 
 /// The replicated state of folding (garbage collection of dead writers), merged from all live
-/// entries of the folding cell.
+/// entries that record its progress.
 #[derive(Clone, Debug, Default)]
 pub struct FoldState {
     /// The pending proposals to garbage-collect old writers, each with the dot of its entry.
@@ -50,7 +50,8 @@ pub(super) struct Retired {
 /// have to be reapplied. Not replicated.
 #[derive(Debug, Default)]
 pub struct LateWrites {
-    /// The dots of the writes that are at risk.
+    /// The dots of the local writes that peers may ignore, because their writer may be
+    /// garbage-collected before they arrive.
     pub dots: DotSet,
     /// The entries of the writes in `dots` that garbage collection has removed from the local
     /// store, saved so that they can be reapplied.
@@ -70,9 +71,9 @@ impl Store {
         !self.fold_state().retired.is_empty() && self.fold_state().retired.contains(writer.rank())
     }
 
-    /// Returns whether a join must skip this chunk part because its writer has been
-    /// garbage-collected. As an exception, a part is accepted if it lists the garbage-collected
-    /// writers of a different database, which happens when two databases are merged.
+    /// Returns whether a join must skip `part` because its writer has been garbage-collected. The
+    /// exception is a part that holds another database's list of garbage-collected writers, which
+    /// can arrive when two databases are merged.
     #[inline]
     pub(super) fn ignores(&self, part: &ChunkPart) -> bool {
         let is_foreign = |entry: &ChunkEntry| matches!(Fold::parse(&entry.payload), Ok(Fold::Retired { origin, .. }) if Some(origin) != self.fold_state().origin);
@@ -86,8 +87,8 @@ impl Store {
     /// repair has delivered all replacements.
     pub fn apply_fold_state(&mut self) -> bool {
         let has_changed = self.retired.is_outdated;
-        // Removing a writer's entries can remove entries from which the garbage collection state is
-        // computed, so repeat until that state is stable.
+        // The garbage collection state is itself stored in entries, and removing a writer may
+        // remove some of those. Repeat until the state is stable.
         while std::mem::take(&mut self.retired.is_outdated) {
             let fold_state = self.read_fold_state();
             let is_kept = |writer: WriterId| !fold_state.retired.contains(writer.rank());

@@ -315,8 +315,8 @@ impl Store {
     /// Inserts an entry into the table and all indexes. The writer's digest is stale until
     /// [`Self::refresh`].
     pub(super) fn link(&mut self, writer: u32, cell: u32, seq: u64, payload: Payload) {
-        // Move the writer's inline entry into the cell's index first, since it can affect the
-        // insertion position.
+        // An entry stored inside the writer's struct is not in its cell's index. Move it there
+        // first, since it can affect the insertion position.
         self.move_to_table(writer);
         let state = &self.cells[cell as usize];
         match self.place(state, state.cell.leaf.element(&payload), writer, seq) {
@@ -422,11 +422,11 @@ impl Store {
         entry
     }
 
-    /// Computes how an entry at `place`, followed in the index by `next`, changes a counter's
-    /// total.
+    /// Computes how much an entry adds to a counter's cached total. `place` is the entry's position
+    /// in the cell's index, and `next` is the entry after it.
     ///
-    /// Only a writer's newest entry counts. An older one can be present too, because repair sends
-    /// the newest dots first and its removal may not have arrived yet.
+    /// Only a writer's newest entry counts. An older one can be present too: repair sends the
+    /// newest dots first, so the removal of the older entry may not have arrived yet.
     fn contribution(
         &self,
         state: &CellState,

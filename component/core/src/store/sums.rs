@@ -47,8 +47,8 @@ impl SumIndex {
 }
 
 impl Store {
-    /// Records that an entry of writer garbage collection was inserted or removed, so that the
-    /// affected counter or the garbage collection state is checked again.
+    /// Records that an entry used for garbage collection of dead writers was inserted or removed,
+    /// so that the affected counter or the collection's progress is checked again.
     pub(super) fn note_fold(&mut self, cell: u32, payload: &[u8]) {
         if let Ok(Fold::CounterSum(sum)) = Fold::parse(payload) {
             self.sums.newest = self.sums.newest.max(sum.anchor.rank());
@@ -96,9 +96,9 @@ impl Store {
         self.find(counter).is_some_and(|found| self.entry_of_writer(found, writer).is_some())
     }
 
-    /// Removes per-writer totals that a garbage-collection sum already includes, since they would
-    /// count twice, and returns how many. This happens if a total arrives after the sum or its
-    /// removal is delayed.
+    /// Removes dead writers' counter totals that would count twice because a combined sum already
+    /// includes them, and returns how many. Such a total exists if it arrived after the sum, or if
+    /// its removal has not arrived yet.
     pub(super) fn drop_summed_totals(&mut self) -> usize {
         let mut summed = Vec::new();
         while let Some(counter) = self.sums.to_check.pop_first() {
@@ -132,8 +132,9 @@ impl Store {
         counters.into_iter().map(|(index, all)| (cell(index), all.into_iter().map(|(_, it)| it).collect())).collect()
     }
 
-    /// Returns the dots of counter metadata (sums, partial deletions and cancelled duplicates) that
-    /// refers to a removed total of a writer below `until` in age order.
+    /// Returns the dots of counter metadata whose writer no longer has a total in that counter and
+    /// is older than rank `until`. The metadata are sums of dead writers' totals, partial deletions
+    /// and cancelled duplicate increments.
     pub fn orphaned_metadata(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
         let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
         let metadata_cells =

@@ -61,8 +61,8 @@ impl Store {
         let changed = &self.cells[cell as usize].cell;
         if changed.leaf == DataType::Catalog || (self.feed.has_keys && !holds_records(changed)) {
             let element = changed.leaf.element(payload);
-            // Skip the first byte of an expiry entry's target, which is the item's type and not
-            // part of the element.
+            // An entry that stores a TTL prefixes the set element with one byte for the data type.
+            // Skip that byte.
             let element = if changed.leaf == DataType::Expiry { &element[1..] } else { element };
             self.feed.changes.insert(CellChange { cell: Rc::clone(changed), element: element.to_vec() });
         }

@@ -83,8 +83,8 @@ impl Store {
         })
     }
 
-    /// Returns the lower bound of the topmost piece of `range`, or `None` if the whole range fits
-    /// in one piece.
+    /// Returns the lowest dot of the first piece when `range` is split from its greatest dot down,
+    /// or `None` if the whole range fits in one piece.
     fn split_point(&self, range: DotRange, only: Option<&DotSet>, target_bytes: usize) -> Option<Dot> {
         if target_bytes == usize::MAX {
             return None;
@@ -102,8 +102,8 @@ impl Store {
         }
     }
 
-    /// Calls `part` with the chunk part of each writer that has dots in `range`, restricted to
-    /// `only` if given.
+    /// For each writer with dots in `range`, calls `part` with that writer's entries and causal
+    /// context. If `only` is given, other dots are omitted.
     fn for_each_part(
         &self,
         range: DotRange,
@@ -142,8 +142,9 @@ impl Store {
         ended.into()
     }
 
-    /// Iterates over the blocks of dots that changed after checkpoint `version`. Each block's
-    /// number comes with its range, which extends to the writer's next separately saved block.
+    /// Iterates over the blocks of dots that changed after checkpoint `version`, as pairs of block
+    /// number and dot range. A range ends where the same writer's next separately saved block
+    /// begins.
     pub fn changed_since(&self, version: u64) -> impl Iterator<Item = (u64, DotRange)> + '_ {
         self.writers.iter().flat_map(move |(_, writer)| {
             let changed = writer.changed().into_owned();
@@ -202,8 +203,8 @@ impl PieceSizer<'_> {
         let writer = self.store.writers.get(index);
         let dot_after = |seq: u64| Some(Dot { writer: writer.id(), seq: Seq(seq.saturating_add(1)) });
         let spans = known_within(writer, range, wanted)?;
-        // A chunk part without dots is invalid, so start a part only if its first interval fits
-        // too.
+        // A writer's section of a chunk must contain a dot, so start a section only if its first
+        // interval fits too.
         if self.bytes + PART_BYTES + INTERVAL_BYTES > self.target_bytes && self.bytes > CHUNK_BYTES {
             return dot_after(range.span_of(writer.id())?.1);
         }

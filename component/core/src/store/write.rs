@@ -117,8 +117,9 @@ impl<'s> Write<'s> {
         !self.pieces.is_empty()
     }
 
-    /// Starts a new piece of the delta before the given entry is removed, if the current piece is
-    /// full. A writer's entries in one counter and their metadata always stay in the same piece.
+    /// Starts a new piece of the delta before the entry with `dot` is removed, if the current piece
+    /// is full. Never splits between one writer's entries in a counter, or between those entries
+    /// and the counter's metadata.
     fn split_before(&mut self, dot: Dot, cell: &Rc<Cell>) {
         let is_same_total = |undo: &UndoEntry| matches!(undo, UndoEntry::Dropped { dot: last, cell: other, .. } if last.writer == dot.writer && other == cell);
         if self.wire_bytes > self.piece_bytes
@@ -137,7 +138,8 @@ impl<'s> Write<'s> {
         self.skipped.push(Skipped::new(cell, element));
     }
 
-    /// Returns the items for which this transaction needed no new entry.
+    /// Returns the items whose write was skipped because an equal or winning value was already
+    /// present.
     pub fn skipped(&self) -> &[Skipped] {
         &self.skipped
     }
@@ -206,7 +208,8 @@ impl<'s> Write<'s> {
     pub fn replace_entry(&mut self, former: EntryRef, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         let dot = self.store.dot(former);
         if self.has_created(dot) || self.check_room(payload).is_err() {
-            // Take the general path, which accounts for the space that the removal frees.
+            // Remove first and then insert, so that the size accounting includes the space that the
+            // removal frees.
             self.drop_entry(former);
             return self.put(cell, payload);
         }
@@ -305,9 +308,9 @@ impl<'s> Write<'s> {
     /// marks a restart of its count.
     pub fn drop_total(&mut self, cell: &Cell, writer: WriterId) {
         while let Some(entry) = self.store.find(cell).and_then(|found| self.store.entry_of_writer(found, writer)) {
-            // Record the removal so that the writer's next increment is marked as a restart from
-            // zero. That is unnecessary for a total that this transaction started, since no client
-            // can have read it.
+            // Record the removal, so that the writer's next increment is marked as counting from
+            // zero again. Skip this if the writer's first total in this counter was created by this
+            // same transaction, since no client can have read it.
             let continues = |count: &CounterChange| count.former.is_some() && count.cell == *cell;
             if !self.has_created(self.store.dot(entry)) || self.counts.iter().any(continues) {
                 self.store.note_removal(entry);
@@ -328,8 +331,8 @@ impl<'s> Write<'s> {
     /// entry and its amount, if any.
     pub fn note_count(&mut self, cell: &Cell, former: Option<(EntryRef, i128)>) {
         let former = former.map(|(entry, amount)| (self.store.dot(entry).seq.0, amount));
-        // Skip a previous total written by this transaction, since no other replica will ever see
-        // it.
+        // Record the change only if the previous total predates this transaction or does not exist.
+        // Other replicas never see a total that one transaction both wrote and replaced.
         if former.is_none_or(|(seq, _)| seq < self.first) {
             if self.counts.is_empty() {
                 // Avoid spare capacity: most writes update one counter, and the outbox keeps this
@@ -397,16 +400,16 @@ impl<'s> Write<'s> {
     }
 
     /// Commits the transaction and returns the dots that its delta covers, which are empty if
-    /// nothing changed. A transaction that only removes entries also takes a dot, so that a lost
-    /// removal shows as a gap at the receiver.
+    /// nothing changed. Even a transaction that only removes entries consumes a sequence number, so
+    /// that a receiver that misses it sees a gap.
     pub fn commit(self) -> DotSet {
         let (earlier, mut last) = self.commit_pieces();
         earlier.iter().for_each(|piece| last.dots.extend(&piece.dots));
         last.dots
     }
 
-    /// Commits the transaction and returns the pieces of its delta: all but the last, and the last.
-    /// Each piece takes a new dot.
+    /// Commits the transaction and returns its delta, split into one piece per frame, as
+    /// `(earlier_pieces, last_piece)`. Each piece consumes a new dot.
     pub fn commit_pieces(mut self) -> (Vec<WritePiece>, WritePiece) {
         if self.context.is_empty() {
             return (Vec::new(), WritePiece::default());
@@ -424,9 +427,9 @@ impl<'s> Write<'s> {
         let writer_index = self.writer_index();
         let created_dots = Intervals::span(self.first, self.next - 1);
         self.store.add_to_context(writer_index, &created_dots);
-        // Discard the undo log, but remember which counter totals of other writers were deleted.
-        // Only each writer's newest total should be remembered. It was removed first, so iterate in
-        // reverse to record it last.
+        // Discard the undo log, but remember the counter totals of other writers that were deleted.
+        // A writer's newest total was deleted first, so iterate in reverse to let it overwrite the
+        // record of any older total.
         for undo in self.undo.drain(..).rev() {
             if let UndoEntry::Dropped { dot, cell, payload } = undo
                 && cell.leaf.is_counter()

@@ -15,16 +15,17 @@ use crate::structures::codec;
 /// Number of consecutive dots of a writer that a checkpoint saves as one block.
 pub const SAVE_BLOCK: u64 = 4096;
 
-/// The state of one writer. It takes 32 bytes in the component, and allocates only if it fits
-/// neither [`WriterRepr::Plain`] nor the inline form.
+/// The state of one writer. It takes 32 bytes on 32-bit WebAssembly, and allocates only if it fits
+/// neither [`WriterRepr::Plain`] nor `WriterRepr::Inline`.
 pub(super) struct Writer {
     pub(super) id: WriterId,
     pub(super) state: WriterRepr,
 }
 
 pub(super) enum WriterRepr {
-    /// The compact form for most writers in a large cluster. All dots up to `newest` have been
-    /// seen, only the newest can be live, and all lie in the first checkpoint block.
+    /// The compact form that most writers in a large cluster use. It requires that all dots up to
+    /// `newest` have been seen, that no earlier dot is live, and that `newest` is below
+    /// `SAVE_BLOCK`.
     Plain {
         /// The greatest sequence number seen, or 0 if there is none.
         newest: u32,
@@ -160,7 +161,8 @@ impl Writer {
         }
     }
 
-    /// Returns the checkpoint version in which each block of this writer's dots last changed.
+    /// Returns, for each block of `SAVE_BLOCK` consecutive dots of this writer, the checkpoint
+    /// version in which it last changed.
     pub fn changed(&self) -> Cow<'_, Changed> {
         match &self.state {
             WriterRepr::Plain { changed: 0, .. } => Cow::Owned(Changed::new()),
@@ -328,8 +330,9 @@ impl Full {
         }
     }
 
-    /// Marks the dots `low..=high` as changed for the next checkpoint. This affects the block that
-    /// contains `low` and any later blocks in the interval that are already listed.
+    /// Marks the dots `low..=high` as changed, so that the next checkpoint saves them. Only the
+    /// block of `low` is added to `changed`. Later blocks are updated if they are already listed,
+    /// and are otherwise saved with the listed block before them.
     fn touch_span(&mut self, low: u64, high: u64, version: u32) {
         self.touch(low, version);
         let from = self.changed.partition_point(|(block, _)| *block < low / SAVE_BLOCK);
@@ -391,9 +394,9 @@ pub(super) fn newest_of(newest: u16) -> u32 {
     (newest & ((1 << NEWEST_BITS) - 1)).into()
 }
 
-/// Computes a writer's contribution to the state digest: each live dot once, plus twice the
-/// difference between the end of each seen interval and the dot before its start. Extending an
-/// interval thus changes only one term, and adjacent intervals hash like their union.
+/// Computes a writer's contribution to the state digest: the hash of each live dot, plus `2 *
+/// (hash(high) - hash(low - 1))` for each seen interval `low..=high`. Extending an interval thus
+/// changes only one term, and adjacent intervals hash like their union.
 fn digest(writer: WriterId, live: Digest, seen: impl Iterator<Item = (u64, u64)>) -> Digest {
     let mut all = seen_digest(writer, seen);
     all.add(live);

@@ -17,8 +17,8 @@ pub(super) struct Writers {
     ordered: u32,
     /// Indices of the writers appended after the sorted prefix, in order of writer id.
     appended: Vec<u32>,
-    /// The overhead that appended writers have caused since the last sort, in units of the time to
-    /// move one writer.
+    /// The extra cost that unsorted writers have caused since the last sort. One unit is the time
+    /// that a sort takes to move one writer.
     unsorted_cost: usize,
     /// Number of writers that use the heap-allocated representation, as of their last
     /// [`Self::refresh`].
@@ -34,8 +34,9 @@ pub(super) struct VacantWriter {
     appended: usize,
 }
 
-/// The overhead of one appended writer, in units of the time to move a writer. It is charged on
-/// insertion and on every scan of all writers.
+/// The estimated cost of keeping one writer outside the sorted part of the list, relative to moving
+/// one writer during a sort. It is added to `unsorted_cost` on insertion and on every scan of all
+/// writers.
 const APPENDED_COST: usize = 8;
 
 impl Writers {
@@ -89,23 +90,24 @@ impl Writers {
     /// Removes the writer `id` if it was the last to be added and has no seen dots.
     pub fn remove_if_unused(&mut self, id: WriterId) {
         if self.writers.last().is_some_and(|last| last.id == id && last.is_unused()) {
-            // An unused writer is never merged into the sorted prefix, so it must be among the
-            // appended writers.
+            // A writer with no seen dots is never merged into the sorted part of the list, so it
+            // must be in `appended`.
             self.appended.remove(self.places(id).1);
             self.writers.pop();
         }
     }
 
-    /// Accounts for the overhead that appended writers add to an upcoming scan of all writers.
+    /// Adds the extra cost of the unsorted writers to `unsorted_cost`, before a scan of all
+    /// writers.
     pub fn note_scan(&mut self) {
         self.unsorted_cost += APPENDED_COST * self.appended.len();
     }
 
-    /// Sorts all writers by id, if that costs no more than the overhead that appended writers have
-    /// caused so far.
+    /// Sorts all writers by id, if that costs no more than the unsorted writers have cost so far.
     ///
-    /// `others` is the number of writer indices stored elsewhere. If it is non-zero and the writers
-    /// were sorted, returns the mapping from old to new indices.
+    /// `others` is the number of writer indices stored outside this list, which the caller must
+    /// update after a sort. If it is non-zero and the writers were sorted, returns the mapping from
+    /// old to new indices.
     pub fn sort_if_worthwhile(&mut self, others: usize) -> Option<Vec<u32>> {
         if self.appended.is_empty() || self.unsorted_cost < self.len() + others {
             return None;
@@ -255,9 +257,9 @@ fn exponential_search(numbers: Range<usize>, is_true: impl Fn(usize) -> bool) ->
 /// appended writers.
 pub(super) struct WritersById<'a> {
     writers: &'a Writers,
-    /// The remaining indices in the sorted prefix.
+    /// The indices not yet visited in the part of the list that is sorted by id.
     ordered: Range<u32>,
-    /// The remaining indices of appended writers.
+    /// The indices not yet visited among the writers appended after the sorted part of the list.
     appended: &'a [u32],
 }
 

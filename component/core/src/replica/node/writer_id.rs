@@ -16,12 +16,13 @@ use crate::store::RemovedTotals;
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::{FrameBody, Handover};
 
-/// Limits on the number of spare ids held and the number of accepted handovers remembered.
+/// Limits on how many unused writer ids a replica holds, and on how many id transfers from peers it
+/// remembers in order to reject duplicates.
 const SPARES_MAX: usize = 16;
 const ACCEPTED_MAX: usize = 1_024;
 
-/// An id that has written to more counters than this is not transferred, since their list would not
-/// fit in the smallest frame.
+/// A writer id that has written to more counters than this is not passed to another replica, since
+/// the list of those counters would not fit in the smallest frame.
 const COUNTERS_MAX: usize = 2_000;
 
 /// The minimum time for which a writer id created during a broker outage stays in use, so that a
@@ -32,17 +33,17 @@ const OFFLINE_MIN_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub struct SpareWriterIds {
     ids: Vec<Handover>,
-    /// The numbers of the accepted handovers, each with the creation time of its id. Used to reject
-    /// duplicates.
+    /// Maps the number of each accepted writer id transfer to the creation time of that writer id.
+    /// Used to reject duplicate transfers.
     accepted: BTreeMap<u64, Timestamp>,
     /// A writer id offered by a peer is rejected if it was created at or before this time.
     /// `accepted` may have forgotten such an id, so a duplicate offer could not be detected.
     pub forgotten_until: Timestamp,
-    /// The last bootstrapping peer that was sent an id. It sends several frames but should get only
-    /// one id.
+    /// The last bootstrapping peer that was sent a spare writer id. Remembered so that its further
+    /// frames do not cause more ids to be sent.
     last_recipient: String,
-    /// Whether this replica received an id while bootstrapping, which it reserves for its first
-    /// write.
+    /// Whether a peer sent this replica a writer id during bootstrap. That id is kept for this
+    /// replica's first write instead of being passed on.
     has_reserved_id: bool,
 }
 

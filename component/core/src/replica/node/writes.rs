@@ -154,9 +154,10 @@ impl Node {
                 }
                 break (PendingWrite { counts, ..PendingWrite::of_piece(last, first) }, outcome);
             }
-            // The write does not fit into the pending frame, so roll it back and send that frame
-            // first. The frame must still hold the entries that this write replaces: its writes are
-            // acknowledged to clients once it is confirmed, while the next frame may be lost.
+            // The write does not fit into the pending frame. Roll it back before sending that
+            // frame, which is built from the store and must include the entries that this write
+            // replaces. Otherwise, if the next frame were lost, peers would get neither the
+            // acknowledged entries nor their replacements.
             drop(write);
             self.flush_all(turn);
         };
@@ -176,7 +177,7 @@ impl Node {
         self.write_as(writer, run, turn);
     }
 
-    /// Like `correct`, but writes under the given writer id.
+    /// Makes an internal write under the given writer id, ignoring the store's size limit.
     pub fn write_as(
         &mut self,
         writer: WriterId,
@@ -188,9 +189,9 @@ impl Node {
             run(write)
         };
         if let Ok((Some(made), ())) = self.transact(writer, None, run, turn) {
-            // Unlike a client write, an internal write is queued without its operations, so it is
-            // not reapplied after a long freeze. By then, peers either have this writer's entries
-            // or never will.
+            // Queue an internal write without its operations. Unlike a client write, it is not
+            // reapplied if the process is paused for so long that the replica must rejoin the
+            // cluster.
             self.outbox.add(made);
         }
     }
@@ -215,15 +216,16 @@ impl Node {
                 self.writer.former_totals.subtract(&cell, total);
                 self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
             } else if self.store.lacks_baseline(&cell, baseline) {
-                // Record the deleted amount in the same entry (a baseline) that the deleting
-                // replica would write, so that it is subtracted only once.
+                // Write the same record of the deleted amount (a baseline) that the deleting
+                // replica would write. If both replicas write it, the amount is still subtracted
+                // only once.
                 self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
             }
         }
     }
 
-    /// Returns the last unconfirmed frame with local writes. Failed frames are resent first, so
-    /// that the returned frame can still be confirmed.
+    /// Returns the id of the last unconfirmed frame with local writes. Resends failed frames first,
+    /// since a resend changes a frame's id and the old id would never be confirmed.
     pub fn last_unconfirmed(&mut self, turn: &Turn<'_>) -> Option<FrameId> {
         if self.outbox.has_failed_writes() {
             self.resend_failed(Timestamp(u64::MAX), turn);

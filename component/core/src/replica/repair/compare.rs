@@ -19,7 +19,8 @@ pub fn with_peer(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) 
         node.include(from, root);
         node.repair.agree(from, complete, turn.now);
     } else if node.recent_roots.has(root) && node.members.get(from).is_some() && !node.members.is_combiner(from) {
-        // The peer is only behind, and will receive the newer writes without a repair.
+        // The peer's digest equals a recent local one, so the peer is merely behind. The newer
+        // writes will reach it without a repair.
         node.include(from, root);
         node.repair.dismiss(from);
     } else if node.members.included(from) == Some(root) {
@@ -40,7 +41,8 @@ pub fn with_combiner(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'
     node.members.mark_combiner(from);
     let round_trip_ms = node.config.combine_ms + SHARE_MS;
     if node.recent_roots.matches_without_own_writes(root, Timestamp(turn.now.0.saturating_sub(round_trip_ms.into()))) {
-        // The combiner lacks only local writes that are still in flight to it.
+        // The sender (the replica that relays all deltas) lacks only this replica's recent writes,
+        // which may still be in flight. Postpone the repair by one round trip.
         node.repair.dismiss(from);
         node.repair.suspect_after(from, round_trip_ms, turn);
     } else if node.overlay.is_none() && (complete || !node.repair.is_complete()) {
@@ -50,8 +52,8 @@ pub fn with_combiner(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'
     }
 }
 
-/// Returns whether the local state includes the state of a member's latest digest, or `None` if the
-/// member has sent no digest or is unresponsive.
+/// Returns whether the local state is known to include the state that member `name` last reported
+/// by digest. Returns `None` if the member has sent no digest or is unresponsive.
 pub fn agrees_with(node: &Node, name: &str) -> Option<bool> {
     let root = if name == node.name { node.store.root() } else { node.members.reported_root(name)? };
     Some(root == node.store.root() || node.recent_roots.has(root) || node.members.included(name) == Some(root))
@@ -70,7 +72,8 @@ pub fn schedule_repair_with(node: &mut Node, sender: FrameSender<'_>, turn: &mut
 /// Schedules a repair with the next divergent peer after a repair has finished.
 pub fn schedule_next_repair(node: &mut Node, turn: &mut Turn<'_>) {
     if node.overlay.is_some() {
-        // An overlay compares digests separately, once writes have stopped.
+        // When replicas send only to configured neighbours (an overlay), each link compares digests
+        // itself once writes have stopped.
         return node.members.forget_roots();
     }
     dismiss_included_peers(node);

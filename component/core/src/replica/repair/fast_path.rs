@@ -47,7 +47,8 @@ impl AntiEntropy {
         node.send_encoded(Route::One(from.name().to_owned()), body, Some(RESPONSE_TTL_MS));
     }
 
-    /// Applies the information that a fast-path request reveals about the requester's state.
+    /// Acts on the difference computed from a peer's repair request. Schedules a repair if the peer
+    /// has writes that are missing here, and otherwise applies the peer's removals.
     fn apply_difference(
         &mut self,
         node: &mut Node,
@@ -101,8 +102,9 @@ impl AntiEntropy {
     }
 }
 
-/// Computes the fast-path response and the difference between the states. Returns `None` if the
-/// requester's digest does not confirm the difference.
+/// Computes the response for a requester with a nearly equal state, and the difference between the
+/// two states. Returns `None` if that difference cannot be verified against the requester's digest
+/// `root`.
 fn compute_fast_path_response(
     node: &Node,
     query: &RepairQuery,
@@ -137,8 +139,8 @@ fn compute_fast_path_response(
     }
 }
 
-/// Replaces each dot by its 1-based index in the request, as if a single writer had created them
-/// all.
+/// Shortens a response by replacing each dot with its 1-based position in `requested`. The result
+/// looks like a delta from a single writer.
 fn dots_to_indices(chunk: Chunk, requested: &[Dot], era: Era) -> CompactDelta {
     if chunk.is_empty() {
         return CompactDelta::default();

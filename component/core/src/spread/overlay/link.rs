@@ -26,8 +26,8 @@ pub(super) struct NeighbourState {
     received: u64,
     pub(super) complete: bool,
     pub(super) root: Option<Digest>,
-    /// Since when the two digests have differed without changing, and the local digest at that
-    /// time.
+    /// When the neighbour's digest was first seen to differ from the local one, and the local
+    /// digest at that time. Reset when either digest changes.
     pub(super) differs_since: Option<(Timestamp, Digest)>,
     agreed_at: Timestamp,
     // State for sending to the neighbour.
@@ -147,7 +147,8 @@ impl NeighbourState {
 
     pub(super) fn set_branch(&mut self, is_branch: bool) {
         if is_branch && !self.is_branch {
-            // Earlier writes were not sent on this link, so make the neighbour start a repair.
+            // The link has just joined the spanning tree, so it did not carry earlier writes. Skip
+            // a frame number, which makes the neighbour start a repair.
             self.skip();
         }
         if !is_branch {
@@ -160,8 +161,8 @@ impl NeighbourState {
         self.is_branch = is_branch;
     }
 
-    /// Returns whether to start a repair: the digests have differed without changing for
-    /// `stable_ms`, or have not matched for `max_ms`.
+    /// Returns whether to start a repair: the local and the neighbour's digest have differed
+    /// without changing for `stable_ms`, or have not matched for `max_ms`.
     pub(super) fn differs(
         &mut self,
         own: Digest,

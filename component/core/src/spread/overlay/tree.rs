@@ -17,7 +17,8 @@ const DISTANCE_MAX: u32 = 1_000;
 /// The maximum number of tree roots whose heartbeats are remembered.
 const ROOTS_MAX: usize = 64;
 
-/// The latest heartbeat of a tree root, and the smallest distance that this replica had for it.
+/// The latest heartbeat number seen from a tree root, and this replica's smallest distance from
+/// that root since receiving that heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FeasibilityDistance {
     heartbeat: u64,
@@ -139,7 +140,8 @@ impl SpanningTree {
             feasibility.distance = feasibility.distance.min(distance);
         }
         if self.feasibility.len() > ROOTS_MAX {
-            // Evict the greatest name, which is the least likely to become the root.
+            // Forget the root with the greatest name. The smallest name wins the root election, so
+            // this one is the least likely to be needed.
             self.feasibility.pop_last();
         }
     }
@@ -187,8 +189,8 @@ mod tests {
         let later = position("a", 6, 7);
         let chosen = choose(&mut tree, &[("c", &child), ("d", &later)], 3);
         assert_eq!(chosen, ("a".to_owned(), 8, Some("d".to_owned())));
-        // Heartbeats are eventually forgotten, so a root that restarted with an earlier clock is
-        // accepted again.
+        // A root that restarts with an earlier clock sends lower heartbeat numbers. They are
+        // rejected until the old, higher number has been forgotten.
         let older = position("a", 1, 0);
         assert_eq!(choose(&mut tree, &[("d", &older)], 4).2, None);
         assert_eq!(choose(&mut tree, &[("d", &older)], 5 + MEMORY_MS).2, Some("d".to_owned()));

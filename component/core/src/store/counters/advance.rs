@@ -9,9 +9,9 @@ use crate::store::writers::Writers;
 use crate::wire::packed::PackedTotal;
 
 impl Writers {
-    /// Replaces the inline total of each writer with [`Writer::advance`]. Stops at the first update
-    /// that is rejected or covers more than `reach_max` earlier dots, and returns the number of
-    /// updates applied.
+    /// Replaces the counter total stored inside each writer's struct, using [`Writer::advance`].
+    /// Stops at the first update that is rejected or supersedes more than `reach_max` earlier dots,
+    /// and returns the number of updates applied.
     pub(super) fn advance(
         &mut self,
         cell: u32,
@@ -70,8 +70,9 @@ pub(super) struct AdvanceBatch<const STEPS: usize> {
     /// Amount by which the counter's value has grown.
     growth: i64,
     root: Digest,
-    /// Changes not yet added to `root`, grouped by old and new sequence number. Many writers
-    /// advance between the same two numbers, so a whole group needs only one hash computation.
+    /// Changes that have not been added to the digest `root` yet, grouped by each writer's old and
+    /// new sequence number. Many writers share the same pair of numbers, and a whole group needs
+    /// only one hash computation.
     steps: [SeqStep; STEPS],
 }
 
@@ -84,9 +85,9 @@ struct SeqStep {
     keys: DigestKeys,
 }
 
-/// Size of the table in which a large batch groups writers by their new sequence number, modulo
-/// this size. Writers that increment every ten seconds and started within ten minutes of each other
-/// are at most 60 apart, so different sequence numbers do not collide.
+/// The number of groups in a large batch of counter updates. A writer's group is its new sequence
+/// number modulo this value. If writers increment every ten seconds and started within ten minutes
+/// of each other, their sequence numbers differ by at most 60 and do not collide.
 const BATCH_STEPS: usize = 64;
 
 impl<const STEPS: usize> AdvanceBatch<STEPS> {

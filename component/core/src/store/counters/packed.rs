@@ -51,8 +51,9 @@ impl Store {
         Some(joined)
     }
 
-    /// Replaces the inline totals of one counter until an update needs the slower path. Returns the
-    /// number of updates applied.
+    /// Applies consecutive updates of one `gcounter` to the totals stored inside the writers'
+    /// structs. Stops at the first update that cannot be applied this way, and returns the number
+    /// applied.
     fn advance_counts(
         &mut self,
         counts: &[PackedTotal],
@@ -95,8 +96,8 @@ impl Store {
         }
     }
 
-    /// Resolves the id prefixes of a group to writer indices, and appends those to `resolved`.
-    /// Returns `None` if a prefix is unknown or the checksum does not match.
+    /// Looks up the writers that `group` identifies by id prefix, and appends their indices to
+    /// `resolved`. Returns `None` if a prefix matches no writer or the group's checksum is wrong.
     fn resolve(&self, group: &PackedGroup, resolved: &mut Vec<u32>) -> Option<()> {
         let PackedGroup { era, prefix_bits: head_bits, prefixes: ref heads, check, .. } = *group;
         let first = u128::from(era.0) << 96;
@@ -131,8 +132,8 @@ impl Store {
 /// Number of writers that a linear scan visits in the time of one binary search.
 const SEARCH_COST: usize = 16;
 
-/// Number of id prefixes needed to resolve one page of writers: one per writer, plus two of
-/// lookahead.
+/// Length of the buffer of id prefixes that is matched against `PAGE` writers at a time: one prefix
+/// per writer, plus two that the loop reads ahead.
 const WINDOW: usize = PAGE + 2;
 /// Sentinel that terminates the list of id prefixes. A writer whose id really has this prefix
 /// (probability 2^-32) may match the sentinel. The delta then fails its checksum, and repair
@@ -158,8 +159,9 @@ fn resolve_many(heads: &mut [u32; WINDOW], head_bits: u8, run: &[Writer], first:
         next = select_unpredictable(is_match, heads[place + 2], next);
         found += usize::from(is_match);
     }
-    // The loop stores an index even without a match, so it overwrote the first unresolved prefix.
-    // Restore that prefix, since its writer may be in the next slice of writers.
+    // The branchless loop writes a writer index to `heads[found]` even without a match, overwriting
+    // the next id prefix to look up. Restore that prefix, since its writer may be in the next slice
+    // of writers.
     heads[found] = head;
     (found, check)
 }

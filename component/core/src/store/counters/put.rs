@@ -12,14 +12,14 @@ use crate::values::cell::DataType;
 use crate::values::payload::total;
 use crate::wire::chunk::{ChunkEntry, ChunkPart};
 
-/// A chunk part whose only entry is a counter total.
+/// One writer's part of a delta, whose only entry is a counter total.
 pub(super) struct CounterUpdate<'a> {
     /// Index of the counter in the chunk's list of cells.
     pub cell: u32,
     pub leaf: DataType,
     pub seq: u64,
     pub payload: &'a [u8],
-    /// The intervals of sequence numbers that the part covers. Only `seq` is live.
+    /// The intervals of this writer's sequence numbers that the update covers. Only `seq` is live.
     pub spans: &'a [(u64, u64)],
 }
 
@@ -32,8 +32,8 @@ impl<'a> CounterUpdate<'a> {
 }
 
 impl Store {
-    /// Joins a chunk part on the fast path if it holds its writer's first or next counter total.
-    /// Otherwise returns `false` and changes nothing.
+    /// Joins one writer's part of a delta directly, if it holds only that writer's first or next
+    /// counter total. Otherwise returns `false` and changes nothing.
     pub(in crate::store) fn put_count(
         &mut self,
         part: &ChunkPart,
@@ -48,8 +48,8 @@ impl Store {
         }
     }
 
-    /// Adds an unknown writer with its first `gcounter` total, provided that the part covers all of
-    /// the writer's dots.
+    /// Adds an unknown writer with its first `gcounter` total, provided that the update covers all
+    /// of the writer's dots.
     fn put_first(
         &mut self,
         writer: WriterId,
@@ -137,10 +137,10 @@ impl Store {
     }
 
     /// Overwrites the entry in `slot` with the new total. Returns `false` if the entry belongs to
-    /// another counter, or if the counter has superseded entries.
+    /// another counter, or if any writer has more than one entry in this counter.
     fn replace_entry(&mut self, slot: u32, new: &CounterUpdate<'_>, cells: &mut KnownCells<'_>) -> bool {
-        // This may create the cell. It does not stay empty even if this function returns `false`,
-        // because the general join then inserts the entry.
+        // This may create an empty cell. If this function then returns `false`, the caller falls
+        // back to the general join, which inserts the entry into that cell.
         let cell = cells.index(self, new.cell);
         let state = &mut self.cells[cell as usize];
         let entry = self.table.get_mut(slot);

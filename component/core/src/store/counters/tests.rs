@@ -76,8 +76,8 @@ enum CounterStep {
     Sync { site: usize, other: usize },
     /// The chunk sent this many chunks ago is delivered again.
     Redeliver(usize),
-    /// The recent writes of all replicas are combined into one delta, with the totals of known
-    /// writers packed.
+    /// The recent writes of all replicas are merged into one delta, in which the ids of known
+    /// writers are abbreviated.
     Combined(usize),
 }
 
