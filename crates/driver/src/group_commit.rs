@@ -13,7 +13,7 @@ use crate::responses::PendingResponses;
 /// While an earlier frame is unconfirmed, the next batch may be delayed by this much for each write
 /// that awaits a response.
 const DELAY_PER_WRITE: Duration = Duration::from_micros(40);
-/// A batch with this many writes is sent even if an earlier frame is still in flight.
+/// A batch with this many writes is sent without waiting for the broker to confirm earlier frames.
 const FULL_BATCH_WRITES: usize = 60;
 /// After acknowledging clients, the replica delays the next batch so that their next writes can
 /// join it. The delay is the broker's confirm latency times the number of clients, divided by this

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 pub use dayfly_amqp::BrokerOutcome;
 
-/// Identifies a frame within one incarnation.
+/// Identifies an outgoing frame. Ids are unique until the replica restarts.
 pub type FrameId = u64;
 
 /// Wall-clock time in milliseconds since the Unix epoch, as used by the component.

@@ -37,11 +37,12 @@ pub fn forget_lease(request: &mut Vec<(String, String)>) {
 /// deadline.
 pub(crate) struct ParkedRequests<R> {
     requests: VecDeque<(Duration, R)>,
-    /// Number of requests at the front of the queue that the current retry pass has yet to visit.
+    /// Waiting requests are retried one by one. This many, at the front of the queue, have not been
+    /// retried in the current pass.
     round: usize,
     /// Time at which the next retry pass over all waiting requests starts.
     due: Duration,
-    /// Deadline of the request currently being retried, kept in case it is parked again.
+    /// Deadline of the request that is being retried, kept in case the request has to wait again.
     retry_deadline: Option<Duration>,
 }
 
@@ -68,8 +69,8 @@ impl<R> ParkedRequests<R> {
         self.due = Duration::ZERO;
     }
 
-    /// Returns the next request to retry. The host must park it again or respond to it before the
-    /// next call.
+    /// Returns the next request to retry. Before calling this again, the host must either respond
+    /// to that request or put it back in the queue.
     pub(crate) fn take(&mut self, now: Duration) -> Option<R> {
         self.retry_deadline = None;
         if self.round == 0 && self.due <= now {

@@ -49,7 +49,7 @@ pub struct Grant {
 /// before that time, so that it is frozen when they expect it to be.
 const FREEZE_MARGIN: Duration = Duration::from_millis(50);
 
-/// Maximum time that an automatic freeze waits for the broker.
+/// Maximum time that a replica waits for the broker when it freezes on its own schedule.
 const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 impl Lease {

@@ -60,7 +60,8 @@ impl<A> PendingResponses<A> {
         self.0.values().map(Vec::len).sum()
     }
 
-    /// Returns each awaited frame id with its number of waiting responses, in ascending id order.
+    /// Returns the id of each frame whose confirmation is awaited, with the number of responses
+    /// waiting for it, in ascending id order.
     pub(crate) fn awaited(&self) -> impl DoubleEndedIterator<Item = (FrameId, usize)> {
         self.0.iter().map(|(id, list)| (*id, list.len()))
     }

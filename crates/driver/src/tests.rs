@@ -334,7 +334,7 @@ fn in_flight_frames_fail_after_reconnect() {
     assert!(rig.advance(199).is_empty());
     assert_eq!(rig.advance(1), ["connect"]);
     // While disconnected, let the replica announce that it stays awake for longer. No peer receives
-    // that announcement, so the driver must repeat `wake` after reconnecting.
+    // that announcement, so the driver must send it again (a `wake` task) after reconnecting.
     assert_eq!(rig.advance(5_000), ["wake 1015300"]);
     rig.driver.linked(0, rig.now());
     assert_eq!(rig.turn(), ["wake 1015300", "reconnected", "unconfirmed one", "settle 1"]);
@@ -411,8 +411,8 @@ fn drain_times_out_without_broker_progress() {
     let mut rig = suspended(2);
     rig.turn();
     rig.advance(4_999);
-    // Just before the 5 s drain timeout, report one of two writes as confirmed. This progress must
-    // restart the timeout.
+    // A suspending replica gives up after 5 s without progress. Just before then, report one of its
+    // two writes as confirmed, which must restart that timeout.
     rig.unsent = 1;
     rig.turn();
     assert!(!rig.advance(4_999).contains(&"disconnect".to_owned()));
@@ -473,8 +473,9 @@ fn pending_responses_are_released_on_freeze_and_leave() {
     rig.driver.suspend(Duration::from_secs(1), rig.now());
     rig.turn();
     assert_eq!(rig.advance(1_000), ["count unsent", "save all", "unconfirmed one", "disconnect"]);
-    // Repeat the scenario with a replica that leaves instead of freezing. It will never resend the
-    // write, so the response must be dropped instead of reported as unconfirmed.
+    // Repeat the scenario with a replica that shuts down instead of freezing. It will never resend
+    // the write, so the driver must drop the client's response instead of reporting the write as
+    // unconfirmed.
     let mut rig = Rig::started(STANDING);
     waiting(&mut rig);
     rig.driver.leave(Duration::from_secs(1), rig.now());

@@ -164,8 +164,8 @@ impl AmqpContext {
             tokio::select! {
                 biased;
                 channel = open => return Ok(PublishChannel { channel: channel?, connection }),
-                // The broker blocked this shared connection because another replica published on it
-                // during a resource alarm. Retry with another connection.
+                // Another replica published on this shared connection during a memory or disk
+                // alarm, so the broker stopped reading from it. Retry with another connection.
                 _ = connection.until_blocked() => {}
             }
         }

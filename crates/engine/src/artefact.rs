@@ -29,8 +29,9 @@ pub struct Artefact {
 }
 
 impl Artefact {
-    /// Writes both files into an existing directory. Each file is replaced by an atomic rename, so
-    /// readers never see a partial file and processes that mapped the old code are unaffected.
+    /// Writes the machine code file and the hash file into an existing directory. Each is replaced
+    /// by an atomic rename, so readers never see a partial file and processes that mapped the old
+    /// code are unaffected.
     ///
     /// # Errors
     /// Returns any I/O error. A file that was already replaced is complete.

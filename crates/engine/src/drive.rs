@@ -243,7 +243,8 @@ impl EventLoop {
                     Some(command) => Some(command),
                     None => self.commands.recv().await,
                 };
-                // Time spent frozen is expected, so reset the stall detector.
+                // The replica was frozen deliberately, so do not let the stall detector count that
+                // time as an unexpected pause of the process.
                 self.expect_wait(Duration::ZERO);
                 self.handle_command(command.ok_or(LoopExit(Ended::Killed))?).await?;
                 continue;
@@ -555,8 +556,8 @@ impl EventLoop {
             }
             self.run_tasks().await?;
         }
-        // Do not replace the instance during a save, because the save refers to state version
-        // numbers that only the current instance knows.
+        // Do not replace the instance during a checkpoint save. The save tracks its progress by
+        // state version numbers, which are valid only in the current instance.
         let is_busy = self.storage.is_saving() || self.replay.is_reading() || self.component.driver.is_waking();
         // Also keep the instance while requests or webhook calls are pending. A request may hold an
         // exclusive claim on a bounded counter, and neither that claim nor a running webhook call
@@ -576,7 +577,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Keeps the stall detector from mistaking a wait of this length for a freeze.
+    /// Keeps the stall detector from mistaking a wait of up to `within` for a pause of the process.
     fn expect_wait(&mut self, within: Duration) {
         self.component.connection.expect_wait(within);
     }

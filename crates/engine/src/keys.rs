@@ -6,7 +6,7 @@ use wasmtime::component::{ComponentType, Lift};
 /// The values of the `token-keys` and `cluster-keys` settings, which the component parses.
 #[derive(Clone, Debug, Default)]
 pub struct Keys {
-    /// The cluster name, which access tokens may specify as their audience.
+    /// The cluster name. An access token may name it in its audience claim.
     pub cluster: String,
     /// Keys that verify access tokens, or `None` if requests need no token.
     pub token_keys: Option<Secret>,

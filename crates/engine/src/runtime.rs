@@ -64,8 +64,9 @@ impl Runtime {
 
     /// Compiles a component for `target`, to be loaded later with [`Runtime::map`].
     ///
-    /// The limits used for loading must result in the same memory layout: either both instance
-    /// counts fit in 64 TiB at 4 GiB each, or neither does and `memory_bytes` is equal.
+    /// The limits passed here and to `map` must result in the same memory layout. That is the case
+    /// if both allow at most about 16,000 instances (64 TiB at 4 GiB each), or if both allow more
+    /// and have the same `memory_bytes`.
     #[cfg(feature = "compiler")]
     pub fn precompile(component: &[u8], limits: Limits, target: Target) -> Result<Artefact, RuntimeError> {
         limits.check()?;

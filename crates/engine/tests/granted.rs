@@ -28,7 +28,8 @@ async fn start(bus: &Bus, name: &str, first: Grant) -> Replica {
     let lease = Lease::Granted { first, margin_ms: 100 };
     let options = ReplicaOptions { lease, ..ReplicaOptions::standing(config) };
     let replica = Replica::start(runtime, Arc::new(bus.clone()), SystemWorld, options).await.expect("it starts");
-    // `grant` completes once the replica is awake, so repeat the first grant to wait for that.
+    // Wait until the replica is awake. `grant` returns only then, so call it again with the period
+    // that the replica already has.
     assert!(replica.grant(first).await);
     replica
 }

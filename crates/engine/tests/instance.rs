@@ -201,8 +201,9 @@ fn artefact_loads_only_with_same_memory_layout() {
         lost(&mut instance, outcome, Cause::OutOfMemory, &limits.memory_bytes.to_string());
     }
 
-    // With this many instances, each reserves only as much address space as its memory limit. That
-    // requires bounds checks, and the artifact was compiled without them.
+    // With this many instances, each can reserve only as much address space as its memory limit, so
+    // memory accesses need bounds checks. The artifact was compiled without them, so loading it
+    // must fail.
     let other = Limits { instances: 100_000, ..limits };
     // SAFETY: the artifact in this directory was written by `precompile` above.
     let error = unsafe { Runtime::map(&directory, other) }.expect_err("another layout");

@@ -10,8 +10,9 @@ use super::published::{PublishedResult, distinct};
 use super::report::ExperimentReport;
 
 impl ExperimentReport {
-    /// Formats the ratio of a published result to this report's metric. Returns `None` unless the
-    /// report references that result, has the same cluster size and has a positive value.
+    /// Formats the ratio of a result from the literature to this report's value for the same
+    /// metric. Returns `None` unless the report cites that result, has the same cluster size and
+    /// has a positive value.
     fn ratio_to(&self, theirs: &PublishedResult) -> Option<String> {
         let places = self.scenario.get("places").and_then(Value::as_array);
         let replicas = places.map(|places| places.iter().filter_map(|place| place.get("replicas")?.as_u64()).sum());

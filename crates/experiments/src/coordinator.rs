@@ -141,7 +141,8 @@ impl ModelCoordinator {
 
     fn schedule_initial_events(&mut self) {
         // `Begin` ends the warm-up and starts measurement. Events with equal times run in insertion
-        // order, so schedule it first to have the others measured.
+        // order, so schedule `Begin` first. Other events at the same time are then included in the
+        // measurement.
         self.schedule(self.begin, ModelEvent::Begin);
         for (slot, at) in self.platform.first_starts().into_iter().enumerate() {
             self.schedule(at, ModelEvent::Fill(slot));

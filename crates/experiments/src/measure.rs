@@ -158,7 +158,8 @@ impl VisibilityTracker {
         }
     }
 
-    /// Returns the number of tracked writes that some replica has not seen yet.
+    /// Returns the number of writes whose propagation time is being measured and that some replica
+    /// has not seen yet.
     pub fn open(&self) -> u64 {
         self.writes.len() as u64
     }
@@ -184,7 +185,8 @@ pub struct Interval {
     pub repair: Flow,
     #[serde(default)]
     pub delivered_bytes: BTreeMap<String, u64>,
-    /// Staleness of the tracked writes applied in this interval, or `None` if there are no samples.
+    /// Statistics of how long the measured writes of this interval took to reach other replicas, or
+    /// `None` if there are no samples.
     pub staleness: Option<DurationSummary>,
 }
 

@@ -17,8 +17,9 @@ impl ModelNodeId {
     }
 }
 
-/// The kind of destination of a frame. Hosts cannot decode frames, so the metrics count everything
-/// sent to `One` or `Anyone` as anti-entropy (repair) traffic.
+/// The kind of destination of a frame. Hosts cannot decode frames, so the metrics classify them by
+/// destination: every frame for a single replica (`One` or `Anyone`) counts as anti-entropy
+/// traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ModelRouteKind {
     Everyone,
@@ -28,7 +29,7 @@ pub enum ModelRouteKind {
     Anyone,
     /// To the combiner, the replica that merges the deltas of all others into one broadcast.
     Combiner,
-    /// To the broker log: snapshots.
+    /// To the broker log only. This route carries full snapshots of the state.
     Log,
 }
 

@@ -58,7 +58,8 @@ pub(super) fn is_type_mismatch(error: &Error) -> bool {
     broker_reply(error).is_some_and(|(code, text)| dayfly_amqp::is_of_other_type(code, text))
 }
 
-/// Returns the name and the existing value of the numeric argument that made a declaration fail.
+/// If a queue declaration failed because a numeric argument differs from that of the existing
+/// queue, returns the argument's name and existing value.
 pub(super) fn existing_number(error: &Error) -> Option<(&str, u64)> {
     broker_reply(error).and_then(|(code, text)| dayfly_amqp::existing_number(code, text))
 }

@@ -40,14 +40,15 @@ fn offset(delivery: &lapin::message::Delivery) -> Option<u64> {
 struct LogConsumer {
     consumer: Consumer,
     channel: Channel,
-    /// The end marker that this reader published.
+    /// The marker message that this reader appended to the log. Reading stops when it arrives.
     mark: LogMark,
     /// A message that did not fit into the previous batch.
     next: Option<lapin::message::Delivery>,
     _connection: ConnectionHandle,
 }
 
-/// Publishes the end marker and starts consuming the log from its oldest message.
+/// Appends a marker message that shows where to stop reading, and starts consuming the log from its
+/// oldest message.
 pub(super) async fn open(
     shared: &Arc<AmqpContext>,
     connection: ConnectionHandle,

@@ -26,8 +26,8 @@ pub(super) struct Pool {
 #[derive(Default)]
 struct PoolState {
     live: Vec<Arc<PooledConnection>>,
-    /// The time and error of the last failed attempt. Callers that were waiting for it get the same
-    /// error.
+    /// The time and error of the last failed connection attempt. Callers that were waiting for that
+    /// attempt get the same error.
     failed: Option<(Instant, BrokerError)>,
 }
 

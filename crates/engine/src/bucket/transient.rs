@@ -37,8 +37,8 @@ pub(crate) fn is_transient(error: &ureq::Error) -> bool {
     }
 }
 
-/// Returns the body if it is an XML document with the root element `Error`. Checkpoint objects
-/// never match, since they start with a magic line.
+/// Returns the body if it is an XML document with the root element `Error`. A checkpoint object is
+/// never mistaken for one, since it starts with Dayfly's magic bytes.
 fn error_document(body: &[u8]) -> Option<&str> {
     let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start();
     let text = body.starts_with(b"<").then(|| str::from_utf8(body).ok())??;

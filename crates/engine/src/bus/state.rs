@@ -237,8 +237,8 @@ impl BusState {
         let now = self.now();
         while let Some(entry) = self.delayed.first_entry().filter(|entry| entry.key().0 <= now) {
             let (to, message) = entry.remove();
-            // Ignore the outcome. The frame was already confirmed, so rejection by a full queue is
-            // just another simulated loss.
+            // Ignore the outcome. The publisher already has its confirm for this delayed frame, so
+            // a rejection by a full queue acts like any other simulated message loss.
             self.broker.publish(&to, &message, now, |_| 1);
         }
         self.wake_ready();

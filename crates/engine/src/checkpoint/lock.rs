@@ -155,8 +155,8 @@ fn owners(locks: &str, lock: &Path) -> Vec<u32> {
     let owner = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let [_, "FLOCK", _, _, pid, place, ..] = fields[..] else { return None };
-        // Compare only the inode, because some file systems report a different device here than in
-        // `stat`.
+        // Compare only the inode, because on some file systems the device number in `/proc/locks`
+        // differs from the one that `stat` reports.
         (place.rsplit(':').next() == Some(&inode)).then(|| pid.parse().ok())?
     };
     locks.lines().filter_map(owner).collect()

@@ -23,8 +23,9 @@ type Attaching = BoxFuture<'static, AttachOutcome>;
 /// The result of a connection attempt.
 pub(super) struct AttachOutcome {
     link: Result<Box<dyn Link>, BrokerError>,
-    /// Whether the broker log may have been lost. This is reported even if the attempt failed,
-    /// since it may have recreated the queues and hidden the loss from the next attempt.
+    /// Whether the broker may have lost its log. This is reported even if the connection attempt
+    /// failed. That attempt may have recreated the missing queues, in which case the next attempt
+    /// would not notice the loss.
     log_may_be_lost: bool,
 }
 

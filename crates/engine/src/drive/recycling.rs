@@ -20,7 +20,8 @@ const MEMORY_BYTES_MIN: u64 = 32 << 20;
 /// must also be at most `USED_BYTES_MAX`, because clients wait while it is copied.
 const USED_PART: u64 = 8;
 const USED_BYTES_MAX: u64 = 32 << 20;
-/// Maximum time to wait for frames in flight before recycling. Clients are blocked meanwhile.
+/// Maximum time to wait for outstanding publish confirms before replacing the instance. Clients are
+/// blocked meanwhile.
 pub(super) const SETTLE_MAX: Duration = Duration::from_millis(200);
 
 pub(super) struct Recycler {

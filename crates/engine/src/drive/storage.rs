@@ -47,8 +47,8 @@ pub(super) struct Checkpointer {
     saved_version: u64,
     /// The result of the last save, or `None` before the first.
     outcome: Option<Result<(), CheckpointError>>,
-    /// The value of `folding.generation` when obsolete parts were last removed from the store. The
-    /// value changes whenever dead writers are garbage-collected.
+    /// The component's garbage collection counter (`folding.generation`) when obsolete parts were
+    /// last removed from the store. The counter changes whenever dead writers are collected.
     generation: Option<u64>,
     /// The stored parts that could not be loaded.
     unread: Arc<[CheckpointError]>,
@@ -327,8 +327,8 @@ impl Checkpointer {
         self.outcome = Some(outcome);
     }
 
-    /// Adds the last save error to a `/v1/status` response as `unstored`, since only the host knows
-    /// about it.
+    /// Adds the last checkpoint save error to a `/v1/status` response, as the field `unstored`. The
+    /// component cannot report this error, since the host performs the saves.
     pub(super) fn complete_status(&self, request: &Request, response: &mut Response) {
         let Some(Err(reason)) = &self.outcome else { return };
         if request.path == "/v1/status"
@@ -353,8 +353,8 @@ impl Checkpointer {
         }
     }
 
-    /// Saves to the object store and cleans it up before a freeze or shutdown, with a timeout.
-    /// Unfinished work continues when the replica wakes.
+    /// Saves to the object store and deletes obsolete objects before a freeze or shutdown, with a
+    /// timeout. After a freeze, unfinished work continues when the replica wakes.
     async fn save_archive(
         &mut self,
         component: &mut DrivenInstance,

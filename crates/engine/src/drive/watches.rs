@@ -34,7 +34,8 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Minimum time between two responses of a watched read, per subscriber: with `n` subscribers,
 /// responses are at least `n` times this far apart. This bounds the cost of sending.
 const PACE: Duration = Duration::from_micros(30);
-/// How long a read waits before it is evaluated again, after its response could not be stored.
+/// Delay before a watched read is run again after a failed attempt to save the data that its
+/// response shows.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const SESSION_HEADER: &str = "dayfly-after";
 
@@ -76,7 +77,8 @@ pub(super) struct WatchedReads {
     by_key: BTreeMap<SharingKey, ReadId>,
     by_watch: BTreeMap<u64, ReadId>,
     schedule: WatchSchedule,
-    /// Responses waiting for a save. Their reads are not evaluated again until it has finished.
+    /// Responses that are withheld until a checkpoint save finishes. Their reads are not run again
+    /// meanwhile.
     held: BTreeMap<ReadId, HeldWatchResponse>,
     /// Watch ids of removed reads, still to be unregistered from the component.
     unused: BTreeSet<u64>,
@@ -261,7 +263,7 @@ impl WatchedReads {
         Ok(watched)
     }
 
-    /// Evaluates the reads that have changed, as far as their time budget allows.
+    /// Reruns the watched reads whose results may have changed, until their time budget is used up.
     pub(super) fn notify(
         &mut self,
         component: &mut DrivenInstance,

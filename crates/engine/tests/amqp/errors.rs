@@ -64,8 +64,8 @@ async fn unknown_vhost_is_rejected() {
     .await;
 }
 
-/// RabbitMQ uses the same reply codes for a wrong setting and for an exhausted limit. Only the
-/// limit must be reported as a transient error.
+/// RabbitMQ uses the same reply codes for a wrong setting and for an exhausted resource limit. An
+/// exhausted limit must be reported as a transient error, and a wrong setting as a permanent one.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn exhausted_user_limits_are_transient_errors() {

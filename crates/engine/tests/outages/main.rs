@@ -243,8 +243,8 @@ async fn published_shares_are_not_redelivered() {
     assert!(a.quiet(TIMEOUT).await, "the combiner publishes all shares");
     a.kill();
     a.ended().await;
-    // Open a new connection, which replaces `a` as the consumer of the deltas to merge. The broker
-    // would redeliver any delta that `a` had not acknowledged.
+    // Open a new connection that replaces `a` as the consumer of the queue of deltas to merge and
+    // rebroadcast. It would receive any delta that `a` had not acknowledged.
     let mut raw_link = cluster.raw_link();
     let quiet = Instant::now();
     while quiet.elapsed() < Duration::from_millis(500) {

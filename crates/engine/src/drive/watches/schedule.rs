@@ -15,7 +15,7 @@ use crate::drive::subscription::ReadId;
 /// delay cheap reads.
 const COSTLY: Duration = Duration::from_millis(2);
 
-/// The stale reads that are waiting to be re-evaluated.
+/// The watched reads whose results may have changed, and that are waiting to be run again.
 pub(super) struct WatchSchedule {
     cheap: BudgetedQueue,
     costly: BudgetedQueue,
