@@ -44,7 +44,7 @@ pub struct StartedNode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvocationTarget {
     PlatformSlot(usize),
-    /// Any replica in the region of the location with this index.
+    /// Any replica in the same region as the entry of the scenario's `places` with this index.
     Region(usize),
 }
 
@@ -178,7 +178,8 @@ impl PlatformModel {
         self.slots.iter().map(|slot| slot.place).collect()
     }
 
-    /// Resets the statistics at the end of the warm-up. Running replicas count as started.
+    /// Resets the statistics at the end of the warm-up. Replicas that are already running are
+    /// included in the new count of started replicas.
     pub fn begin(&mut self, now: VirtualMicros) {
         self.account.begin(now);
         self.frozen_time.begin(self.environments.values().map(|environment| &environment.life), now);
@@ -312,8 +313,8 @@ impl PlatformModel {
         Ok(number)
     }
 
-    /// Chooses an environment for a request: the most recently used idle one, otherwise the least
-    /// loaded one if sharing is enabled, otherwise a new one.
+    /// Chooses a serverless execution environment for a request. Prefers the most recently used
+    /// idle one, then the least loaded one if replicas accept concurrent requests, then a new one.
     fn choose(
         &mut self,
         place: usize,

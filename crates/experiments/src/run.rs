@@ -1,9 +1,10 @@
-//! The simulation's main loop, which advances the hosts and the coordinator in windows of virtual
-//! time.
+//! The simulation's main loop. It advances the hosts, which run the replicas, and the central
+//! coordinator in windows of virtual time.
 //!
 //! Every message between a host and the coordinator takes at least the minimum latency. Hosts can
-//! therefore run independently until one latency after the coordinator's next event. Their own
-//! outputs also need one latency to cause such an event, so a window is up to two latencies long.
+//! therefore run independently until one latency after the coordinator's next event. A message that
+//! a host sends also takes one latency to cause such an event, so a window is up to two latencies
+//! long.
 //!
 //! Within a window, hosts run in parallel. Their outputs are then passed to the coordinator in node
 //! id order, so the result does not depend on the number of threads.

@@ -125,21 +125,21 @@ pub struct ScenarioLocation {
 part! {
     /// The configuration of every replica (see `wit/lifecycle.wit`) and its simulated CPU speed.
     ReplicaPart {
-        /// Target size of a frame, in KiB.
+        /// Target size of a message between replicas, in KiB.
         frame_kib: u32 = 64, 4.0..=1_024.0;
         /// How long the cluster remembers a frozen or dead replica and keeps its broker queue, in
         /// seconds.
         retention_s: f64 = 7_200.0, 1.0..=604_800.0;
         /// The clock skew that replicas tolerate, in milliseconds. Simulated clocks have no skew.
         skew_ms: u64 = 2_000, 0.0..=60_000.0;
-        /// The window in which writes are batched into one frame, in milliseconds.
+        /// How long writes are collected before they are sent as one message, in milliseconds.
         burst_ms: u32 = 5, 0.0..=1_000.0;
-        /// Maximum amount of data fetched by one repair request, in KiB.
+        /// Maximum amount of data fetched by one anti-entropy request, in KiB.
         repair_kib: u32 = 256;
         /// How long a new replica waits for a bootstrap response, in milliseconds. The cluster's
         /// first replica does not bootstrap.
         bootstrap_ms: u32 = 1_000, 1.0..=60_000.0;
-        /// Size limit of the store, in MiB.
+        /// Size limit of each replica's in-memory data, in MiB.
         store_mib: u64 = 64, 1.0..=1_024.0;
         /// When more than this many replicas are awake, they send their deltas to one replica (the
         /// combiner), which merges them into one broadcast.
@@ -147,18 +147,19 @@ part! {
         /// How long the combiner (the replica that merges all deltas into one broadcast) collects
         /// deltas before sending them, in milliseconds.
         combine_ms: u32 = 100, 1.0..=60_000.0;
-        /// Size limit of the broker log, in MiB. 0 disables the log.
+        /// Size limit of the log in which the broker retains broadcasts for replay, in MiB. 0
+        /// disables the log.
         log_mib: u64 = 0;
-        /// How far ahead a long-running replica announces that it will be awake, in seconds. The
-        /// announcement is renewed after half this time.
+        /// How long a long-running replica promises its peers to stay awake, in seconds. It renews
+        /// the promise after half this time.
         lease_s: f64 = 60.0, 1.0..=3_600.0;
         /// Memory limit per instance, in MiB. Defaults to four times `store_mib`.
         memory_mib: Option<u64> = None;
         /// Virtual time taken by each component call, in microseconds.
         call_us: u64 = 5, 0.0..=1_000_000.0;
-        /// Additional virtual time per KiB of frames sent or received, in microseconds. The default
-        /// was measured on a development machine with counters of a thousand writers. Frames with
-        /// fewer, larger entries are faster.
+        /// Additional simulated CPU time per KiB of messages sent or received, in microseconds. The
+        /// default was measured on a development machine, using counters that each had a thousand
+        /// writers. Messages with fewer, larger entries are processed faster.
         kib_us: u64 = 70, 0.0..=1_000_000.0;
     }
 }
@@ -200,7 +201,8 @@ part! {
         region: Option<String> = None;
         /// The broker's zone. Defaults to the zone of the first entry in `places`.
         zone: Option<String> = None;
-        /// Capacity of an inbox, in KiB. A full inbox drops its oldest message.
+        /// Capacity of each replica's queue on the broker, in KiB. A full queue drops its oldest
+        /// message.
         inbox_kib: u64 = 16 << 10, 1.0..=16_777_216.0;
         /// Capacity of the shared queue for requests that any one replica may serve, in KiB.
         /// Publishing to a full queue fails.
@@ -253,8 +255,8 @@ pub enum CpuArchitecture {
 part! {
     Platform {
         kind: PlatformKind = PlatformKind::Standing;
-        /// Delay between an invocation and the start of a new environment's replica, in
-        /// milliseconds.
+        /// Cold start time of a serverless replica: the delay from the invocation until it starts,
+        /// in milliseconds.
         cold_start_ms: f64 = 60.0, 0.0..=600_000.0;
         /// Delay between an invocation and the resumption of a frozen environment, in milliseconds.
         thaw_ms: f64 = 2.0, 0.0..=600_000.0;
@@ -266,7 +268,8 @@ part! {
         /// Whether an awake replica accepts further requests, as on `dayfly up` and Spin. If false,
         /// a replica accepts its next request only after it has been frozen, as on Lambda.
         shares: bool = false;
-        /// How long an environment may stay frozen before it is reclaimed, in seconds.
+        /// How long a serverless execution environment may stay frozen before the platform destroys
+        /// it, in seconds.
         idle_s: f64 = 420.0, 0.1..=604_800.0;
         /// Mean lifetime of a replica, in seconds. Lifetimes are exponentially distributed and
         /// capped at three times this value.
@@ -278,12 +281,13 @@ part! {
         wake_every_s: Option<f64> = None, 0.1..=604_800.0;
         /// Whether stopped replicas are replaced with new ones.
         replaces: bool = true;
-        /// Maximum number of concurrent environments.
+        /// Maximum number of concurrent serverless execution environments, each of which runs one
+        /// replica.
         environments: u32 = 1_000;
         /// Maximum number of serverless environments started for client requests per ten seconds.
         /// Those started to maintain the configured replica count are exempt.
         ramp: u32 = 1_000, 0.0..=1_000_000.0;
-        /// Billed memory per environment, in MiB.
+        /// Billed memory per serverless execution environment, in MiB.
         memory_mib: u32 = 128, 128.0..=10_240.0;
         processor: CpuArchitecture = CpuArchitecture::Arm64;
     }

@@ -24,8 +24,8 @@ use super::published;
 use super::report::ExperimentReport;
 use indicatif::HumanCount;
 
-/// Name of the table that every document must have, which lists each run's resource use and
-/// component.
+/// Name of the table that every document must have. It lists each run's resource use and the build
+/// of the WebAssembly component that it ran.
 const RUNS_TABLE: &str = "runs";
 const NO_VALUE: &str = "–";
 /// Column headings for the cells that [`resource_cells`] returns.

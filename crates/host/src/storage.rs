@@ -31,8 +31,8 @@ use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_
 const SEPARATORS: [char; 2] = [':', '/'];
 /// The key suffix that marks a delta.
 const DELTA_SUFFIX: &str = "-delta";
-/// How many deltas (or write frames stored by older versions) may accumulate before a checkpoint
-/// replaces them.
+/// How many individually stored writes (deltas, or replication messages from older versions) may
+/// accumulate before a checkpoint replaces them.
 pub const WRITES_MAX: usize = 32;
 
 /// An asynchronous key-value store. Errors are human-readable messages.
@@ -51,7 +51,7 @@ pub trait KeyValueBackend {
 pub struct SavedParts {
     /// The state version, to pass as `since` to the next save.
     pub version: u64,
-    /// The parts that changed since the requested version.
+    /// The pieces of the state that changed since the version passed to `checkpoint.save`.
     pub parts: Vec<BundlePart>,
 }
 
@@ -74,7 +74,7 @@ pub struct KeyValueCheckpoints<V> {
 struct KnownValue {
     bytes: usize,
     /// The ids of the writers whose data the value contains, if the value is part of a checkpoint.
-    /// `None` for a delta or a stored frame of writes.
+    /// `None` for a delta, or for a replication message stored by an older version.
     writers: Option<Writers>,
 }
 
@@ -83,8 +83,8 @@ struct KnownValue {
 pub struct LoadedValues {
     /// Chunks for `checkpoint.load`, each with the key that it was read from.
     pub parts: Vec<(String, Vec<u8>)>,
-    /// Delta chunks with their keys. Load them after the parts and after
-    /// [`KeyValueCheckpoints::note_version`].
+    /// Encoded deltas, each with the key that it was read from. First load `parts`, then call
+    /// [`KeyValueCheckpoints::note_version`], then load these.
     pub deltas: Vec<(String, Vec<u8>)>,
     /// Frames of writes, which older versions stored instead of deltas. Pass them to
     /// `checkpoint.replay` after the parts are loaded.
@@ -157,7 +157,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         self.known.borrow_mut().remove(key);
     }
 
-    /// Protects all values known so far from compaction.
+    /// Prevents compaction from deleting any value that this instance has loaded or stored so far.
     pub fn preserve_all(&self) {
         self.known.borrow_mut().clear();
     }
@@ -174,7 +174,7 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         self.version.set(version);
     }
 
-    /// Stores parts from `journal.take` atomically, as one value.
+    /// Atomically stores the changes that the component's `journal.take` returned, as one value.
     ///
     /// # Errors
     /// Fails if the store returns an error. The value may have been stored anyway.
@@ -187,7 +187,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         Ok(())
     }
 
-    /// Returns whether enough deltas and write frames have accumulated to warrant a checkpoint.
+    /// Returns whether enough individually stored writes have accumulated to be worth replacing
+    /// with a checkpoint.
     pub fn has_many_writes(&self) -> bool {
         self.known.borrow().values().filter(|value| value.writers.is_none()).count() >= WRITES_MAX
     }
@@ -246,8 +247,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     }
 
     /// Returns the writers whose data the next checkpoint rewrites, and the keys of the stored
-    /// values that can then be deleted. These include all deltas and write frames, because the
-    /// checkpoint contains their changes.
+    /// values that can then be deleted. The keys include all individually stored writes, because
+    /// the checkpoint contains their changes.
     fn plan(&self, state: &LiveState<'_>) -> (Rewrite, Vec<String>) {
         let known = self.known.borrow();
         let blobs = known.iter().map(|(key, value)| Blob { key, bytes: value.bytes, writers: value.writers.as_ref() });
@@ -271,9 +272,9 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         format!("dayfly{separator}{}{separator}{kind}{separator}", self.cluster)
     }
 
-    /// Classifies a store key: `Some(true)` for a frame of writes from an older version,
-    /// `Some(false)` for a checkpoint or delta, and `None` for a key that does not belong to this
-    /// cluster.
+    /// Classifies a store key: `Some(true)` for a replication message stored by an older Dayfly
+    /// version, `Some(false)` for a checkpoint or delta, and `None` for a key that does not belong
+    /// to this cluster.
     fn is_write(&self, key: &str) -> Option<bool> {
         let has_prefix =
             |kind: &str| SEPARATORS.iter().any(|separator| key.starts_with(&self.prefix(kind, *separator)));

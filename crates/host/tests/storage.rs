@@ -172,7 +172,8 @@ async fn live(store: MockKeyValueStore, acknowledged: Rc<RefCell<Dots>>, number:
         let before = acknowledged.borrow().clone();
         match checkpoints.load().await {
             Ok(loaded) => break (before, loaded),
-            // Sometimes continue without loading, as an instance may after a long freeze.
+            // After a failed load, sometimes continue with an empty state, as a real instance may
+            // when it reloads after a long pause.
             Err(_) if draw(2) == 0 => break (Dots::new(), LoadedValues::default()),
             Err(_) => {}
         }
@@ -247,7 +248,7 @@ fn long_run_leaves_few_values_and_little_waste() {
     let mut component = ModelComponent { version: 1, cut: 100, ..ModelComponent::default() };
     let mut bundled = 0;
     for seq in 1..=20_000_u32 {
-        // Each write removes its predecessor, except that one in a hundred survives.
+        // Each write removes the previous write's dot, except that every hundredth dot is kept.
         let mut write = Dots::from([((1, seq), true)]);
         if seq % 100 != 1 {
             write.insert((1, seq - 1), false);
@@ -373,8 +374,8 @@ fn small_writers_do_not_rewrite_large_ones() {
     let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
     let checkpoints = KeyValueCheckpoints::new(store.clone(), "c", "i");
     let part = |key: String, bytes| BundlePart { key, chunk: vec![0; bytes] };
-    // Each writer has one part that fills a stored value and one small part. The small part lies
-    // between two full ones, so it is stored as a value of its own.
+    // Give each writer one checkpoint part that fills a stored value, and one small part. In key
+    // order, each small part lies between two full ones, so it is stored as a value of its own.
     let large = |writer| [part(format!("a{writer}-0"), BUNDLE_BYTES_MAX), part(format!("a{writer}-1"), 45_000)];
     let mut parts: Vec<BundlePart> = (0..20).flat_map(large).collect();
     let checkpoint = |parts: &[BundlePart]| {

@@ -108,8 +108,8 @@ impl ClusterDataDirectory {
         }
         drop(checkpoint_store);
         let renamed = self.unused_path(owner);
-        // If the rename fails, adopt the directory under its old name. A new replica of that name
-        // then uses a different directory.
+        // If the rename fails, take over the directory under its old name. A new replica with that
+        // name will then use a different directory.
         let path = if fs::rename(&path, &renamed).is_ok() { renamed } else { path };
         DirectoryStore::try_open(&path)
     }
@@ -147,7 +147,8 @@ pub fn replicas_in(root: &Path) -> Result<Vec<PathBuf>, CheckpointError> {
     Ok(directories.map(fs::DirEntry::path).filter(|path| DirectoryStore::is_at(path)).collect())
 }
 
-/// Returns the name of the replica that created a directory, or `None` if the directory is a copy.
+/// Returns the name of the replica that created a directory, or `None` if a user made the directory
+/// by copying another.
 fn original_owner(path: &Path) -> Option<String> {
     let name = path.file_name()?.to_str()?;
     let without_number = |name: &str| name.split(ADOPTED_SEPARATOR).next().unwrap_or_default().to_owned();

@@ -58,8 +58,9 @@ impl LocalPlatform {
         }
     }
 
-    /// Starts a watch on the named replica, or on any if `name` is `None`. The watch counts against
-    /// the replica's concurrency limit only while it is being set up.
+    /// Subscribes to changes in a read's result on the named replica, or on any if `name` is
+    /// `None`. The subscription counts against the replica's concurrency limit only while it is
+    /// being set up.
     pub async fn watch(self: &Arc<Self>, name: Option<&str>, request: Request) -> Result<Watched, HttpServerError> {
         let permit = self.acquire_permit(name, Instant::now() + QUEUE_WAIT).await?;
         let ended = |_| HttpServerError::NoReplica("the replica stopped before accepting the request".to_owned());
@@ -126,7 +127,8 @@ impl LocalPlatform {
         for start in starts {
             let platform = Arc::clone(self);
             self.replicas.spawn(async move {
-                // Each failed start rejects one waiting request, so the retries are bounded.
+                // If the start fails, reject one queued request before dispatching again. The queue
+                // then shrinks with each failure, so starts are not retried forever.
                 if let Err(error) = start.run().await {
                     let first = platform.lock().first_for_any();
                     first.into_iter().for_each(|waiter| waiter.reject(HttpServerError::NoReplica(error.to_string())));
@@ -225,8 +227,8 @@ impl LocalPlatformState {
         self.queue.remove(&number)
     }
 
-    /// Returns whether request `number` is still queued and the queue is over its limit. The limit
-    /// is raised by the number of requests that the replicas now starting will be able to accept.
+    /// Returns whether request `number` is still queued and the queue is over its limit. Replicas
+    /// that are still starting raise the limit by the number of requests that they will accept.
     fn is_backlog_exceeded(&self, number: u64, settings: &LocalClusterSettings) -> bool {
         self.queue.len() > settings.queue_max
             && self.queue.contains_key(&number)

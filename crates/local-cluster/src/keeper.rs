@@ -1,17 +1,18 @@
-//! The keeper of a local cluster, which maintains each region's replica count and ensures that the
-//! data passes from old replicas to new ones.
+//! The keeper, a scheduler that maintains each region's replica count in a local cluster and
+//! ensures that the data passes from old replicas to new ones.
 //!
-//! It uses only what a scheduled function on a real platform could know: which replicas it started,
-//! how long each has been frozen, and the `GET /v1/status` of the awake ones. Its rules are:
+//! It uses only information available to a scheduled job on a real serverless platform: which
+//! replicas it started, how long each has been frozen, and the `GET /v1/status` of the awake ones.
+//! Its rules are:
 //!
-//! 1. A region below its target gets new replicas, which stay awake until they are complete.
-//! 2. [`LocalKeeperPolicy::awake_min`] complete replicas are always awake, as bootstrap sources.
-//! 3. Frozen replicas are woken in turn, so they drain their inboxes and are not reclaimed.
-//! 4. An old replica is no longer woken once others are complete, so the platform reclaims it.
+//! 1. A region below its target gets new replicas, which stay awake until they have bootstrapped.
+//! 2. [`LocalKeeperPolicy::awake_min`] bootstrapped replicas stay awake, for new ones to copy from.
+//! 3. Frozen replicas are woken in turn, so they read their queues and are not killed as idle.
+//! 4. An old replica is no longer woken once others have bootstrapped, so it is killed as idle.
 //!
 //! Rule 3 takes the longest-frozen replica first, and reaches each within
-//! [`LocalKeeperPolicy::wake_within`]. The database survives as long as one complete replica does,
-//! whether awake or frozen.
+//! [`LocalKeeperPolicy::wake_within`]. The database survives as long as one bootstrapped replica
+//! does, whether awake or frozen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -53,8 +54,8 @@ pub struct LocalKeeper {
     /// The old replicas that are deliberately left frozen, so that the platform reclaims them as
     /// idle.
     retired: BTreeSet<String>,
-    /// For each region, the fractional part of the number of replicas that were due to be woken in
-    /// the last scheduling pass. It is added to the number for the next pass.
+    /// For each region, the fractional remainder from the last calculation of how many replicas to
+    /// wake. It is carried over to the next calculation.
     due: Vec<f64>,
     last_round: Instant,
 }
@@ -92,8 +93,8 @@ impl LocalKeeper {
         self.start_missing(&roster);
     }
 
-    /// Stops waking the oldest replica of each region once it reaches `renew_age`, provided that
-    /// enough other replicas hold the whole database.
+    /// Stops waking the oldest replica of each region once it reaches `renew_age`, so that the
+    /// platform kills it as idle. Requires that enough other replicas hold the whole database.
     fn retire(&mut self, roster: &[RosterEntry], policy: LocalKeeperPolicy) {
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let here = || roster.iter().filter(move |entry| entry.region == region);
@@ -109,8 +110,8 @@ impl LocalKeeper {
         }
     }
 
-    /// Wakes replicas that are still bootstrapping, enough bootstrapped ones to reach `awake_min`,
-    /// and the longest-frozen ones in rotation.
+    /// Wakes three groups of frozen replicas: those that are still bootstrapping, enough
+    /// bootstrapped ones to have `awake_min` awake, and those that have been frozen the longest.
     async fn wake(&mut self, roster: &[RosterEntry], policy: LocalKeeperPolicy) {
         let mut wake: BTreeSet<&str> = BTreeSet::new();
         let kept = || roster.iter().filter(|entry| !self.retired.contains(&entry.name));
@@ -121,7 +122,7 @@ impl LocalKeeper {
             }
         }
         let is_complete = |entry: &&RosterEntry| self.complete.contains(&entry.name);
-        // Count replicas that are being phased out too, since new replicas can copy the database
+        // Include old replicas that are being replaced, since new replicas can copy the database
         // from them while they are awake.
         let awake = roster.iter().filter(is_complete).filter(|entry| entry.frozen_for.is_none()).count();
         let longest_frozen = |mut entries: Vec<&'_ RosterEntry>| -> Vec<String> {
@@ -142,8 +143,8 @@ impl LocalKeeper {
         let passed = std::mem::replace(&mut self.last_round, Instant::now()).elapsed();
         for (region, wanted) in self.platform.settings.regions.iter().enumerate() {
             let pace = wanted.number as f64 / policy.wake_within.as_secs_f64();
-            // Wake-ups accrue at `pace` per second. Carry only the fractional part over to the next
-            // pass, so that unused wake-ups do not pile up while no replica is frozen.
+            // Wake `pace` replicas per second. Carry only the fractional remainder over to the next
+            // call, so that the count does not pile up while there is no frozen replica to wake.
             let due = (self.due[region] + passed.as_secs_f64() * pace).min(wanted.number as f64);
             self.due[region] = due.fract();
             let frozen = longest_frozen(kept().filter(|entry| entry.region == region).collect());

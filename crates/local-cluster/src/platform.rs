@@ -103,8 +103,8 @@ pub(crate) struct LocalPlatformState {
     /// A counter that orders replicas by their last use. It is incremented after each request, and
     /// its value becomes that replica's `ReplicaSlot::used`.
     pub(crate) uses: i64,
-    /// A counter that supplies `ReplicaSlot::used` for new replicas. It counts down from zero, so
-    /// that they rank below every replica that has served a request.
+    /// The source of the most-recently-used rank (`ReplicaSlot::used`) of new replicas. It counts
+    /// down from zero, so that they rank below every replica that has served a request.
     pub(crate) unused: i64,
     pub(crate) names: u64,
     pub(crate) rng: Rng,
@@ -202,8 +202,9 @@ impl LocalPlatform {
                 error!(replica = name, "replica lost: {ended}");
             }
         }
-        // Check whether this was the last replica with the whole database. `is_complete` reads the
-        // other replicas' live reports, because their cached `complete` flags may lag.
+        // Check whether this was the last replica with the whole database. For the other replicas,
+        // `is_complete` reads the current status, because their cached `complete` flags may be
+        // stale.
         let was_last = slot.complete && !state.slots.values().any(ReplicaSlot::is_complete) && !state.closed;
         state.stats.complete_losses += u64::from(was_last);
         if state.slots.is_empty() && !state.closed {
@@ -258,8 +259,8 @@ impl LocalPlatform {
         ClusterStats { awake, dormant, complete, ..state.stats }
     }
 
-    /// Queries `GET /v1/status` on all awake replicas, without waking any or extending their awake
-    /// periods.
+    /// Queries `GET /v1/status` on all awake replicas, without waking any or keeping them awake for
+    /// longer.
     pub async fn statuses(&self) -> Vec<(String, StatusMetrics)> {
         let awake: Vec<Replica> = {
             let state = self.lock();
@@ -283,7 +284,8 @@ impl LocalPlatform {
 pub struct QueuedRequest {
     /// The requested replica, or `None` for any.
     pub name: Option<String>,
-    /// Delivers the permit. It is dropped if the replica stops or the cluster shuts down.
+    /// Sends the waiting request its permit to use a replica. The sender is dropped if the
+    /// requested replica stops or the cluster shuts down.
     pub(crate) sender: oneshot::Sender<Result<ReplicaPermit, HttpServerError>>,
 }
 
@@ -294,7 +296,8 @@ impl QueuedRequest {
     }
 }
 
-/// A permit to send one request to a replica. Dropping it passes the capacity to the next request.
+/// A permit to send one request to a replica. Dropping it lets the next queued request use that
+/// replica.
 pub(crate) struct ReplicaPermit {
     pub(crate) platform: Arc<LocalPlatform>,
     pub(crate) replica: Replica,

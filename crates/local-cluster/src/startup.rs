@@ -15,8 +15,8 @@ const STARTS_AT_ONCE: usize = 32;
 /// How long the first replica may take to start before waiting clients are notified of the delay.
 pub const STARTUP_NOTICE_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait for the first replica to finish bootstrapping, as a multiple of the bootstrap
-/// timeout. A replica that takes longer is copying from remote peers, and the other replicas start
-/// without waiting.
+/// timeout. If it takes longer, it must be copying data from peers in other processes, and the
+/// remaining replicas start without waiting for it.
 const FIRST_REPLICA_TIMEOUT_FACTOR: u32 = 3;
 
 /// A replica start in progress. It is counted in `LocalPlatformState::starting` until the replica
@@ -80,7 +80,8 @@ impl LocalPlatform {
         if self.settings.stores() {
             let limit =
                 Duration::from_millis(self.settings.options.config.bootstrap_ms.into()) * FIRST_REPLICA_TIMEOUT_FACTOR;
-            // The outcome is read from the report below, so a timeout needs no handling.
+            // A timeout needs no handling, because the code below checks the replica's status
+            // either way.
             let _ = timeout(limit, settled).await;
         }
         match founder.report().phase {
@@ -134,8 +135,8 @@ impl LocalPlatform {
         if founder {
             config.bootstrap_ms = 0;
         } else if state.slots.values().any(|slot| slot.complete) {
-            // A local replica has the whole database, but may be frozen or busy, so wait longer for
-            // it to serve the bootstrap.
+            // Another replica in this process has the whole database. It may be frozen or busy, so
+            // give it more time to respond to the new replica's bootstrap request.
             config.bootstrap_ms = SERVED_MS;
         }
         PendingReplicaStart { platform: Arc::clone(self), region, options, is_enrolled: false }
@@ -180,8 +181,8 @@ impl PendingReplicaStart {
             }
         });
         platform.wake(&name).await;
-        // Wait for the first wake-up, which means that the stored state is loaded. If the replica
-        // stops instead, the task that awaits `ended` removes it from the platform.
+        // Wait until the replica first wakes, which happens only after it has loaded the stored
+        // state. If it stops instead, the task spawned above calls `remove_stopped`.
         let _ = replica.watch().wait_for(|report| report.wakes > 0 || matches!(report.phase, Phase::Ended(_))).await;
         platform.admit(&name);
         platform.dispatch();
@@ -197,7 +198,8 @@ impl PendingReplicaStart {
         self.is_enrolled = true;
         state.stats.started += 1;
         state.unused -= 1;
-        // A negative `used` value ranks the new replica behind all that have served a request.
+        // `used` orders replicas by most recent use. A negative value ranks the new replica behind
+        // all that have served a request.
         let mut slot = ReplicaSlot::new(replica.clone(), self.region, state.unused);
         if state.is_started {
             slot.set_lifetime(self.platform.lifetime(&mut state.rng));

@@ -1,4 +1,4 @@
-//! Statistics of the local cluster: replica counts, client traffic and the per-replica roster.
+//! Statistics of the local cluster: replica counts, client traffic and a snapshot of each replica.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -80,7 +80,7 @@ pub struct RosterEntry {
     pub age: Duration,
     /// How long the replica has been frozen, or `None` if it is awake.
     pub frozen_for: Option<Duration>,
-    /// Whether the replica has exceeded its lifetime, and is only kept until another replica has
-    /// bootstrapped.
+    /// Whether the replica is due to be killed, but is spared until another replica has copied the
+    /// database from it.
     pub is_overdue: bool,
 }

@@ -130,7 +130,7 @@ impl LocalPlatformState {
             slot.update_frozen_since(now);
             let is_idle = slot.frozen_since.is_some_and(|since| now.saturating_duration_since(since) >= idle);
             match slot.dies_at {
-                // An expired replica is killed even while it is handling requests.
+                // A replica whose lifetime has ended is killed even while it is handling requests.
                 Some(at) if at <= now => Some(KillReason::Killed),
                 // A frozen replica with a pending request is about to wake, so it is not idle.
                 Some(_) | None => (is_idle && slot.in_flight == 0 && slot.is_ready).then_some(KillReason::Reclaimed),
@@ -143,7 +143,7 @@ impl LocalPlatformState {
     /// Kills a replica, unless it has the whole database and no other awake replica does.
     ///
     /// Such a replica is spared until another has copied the database from it. Frozen replicas do
-    /// not count as copies, because their inboxes may have overflowed since they froze.
+    /// not count as copies, because their broker queues may have overflowed and dropped writes.
     fn end(&mut self, name: &str, reason: KillReason) {
         let is_complete = |slot: &ReplicaSlot| slot.kill_reason.is_none() && slot.is_complete();
         let is_needed = self.slots.get(name).is_some_and(is_complete)

@@ -12,8 +12,8 @@ use super::dispatch::{gone, shutting_down};
 use super::platform::{LocalPlatform, LocalPlatformState};
 use super::slot::ReplicaSlot;
 
-/// Reserves a replica for one wake request, so that concurrent requests choose other replicas. If
-/// it is dropped before the replica is awake, the previous reservation is restored.
+/// Reserves a replica for one `/v1/wake` request, so that concurrent requests choose other
+/// replicas. Dropping this guard before the replica is awake restores the previous reservation.
 struct WakeReservation {
     platform: Arc<LocalPlatform>,
     replica: Replica,
@@ -34,9 +34,9 @@ impl Drop for WakeReservation {
 impl LocalPlatform {
     /// Keeps a replica awake for `period`.
     ///
-    /// Without a name, it prefers an unreserved replica: the longest-frozen one, then an awake one.
-    /// If all are reserved, it starts a new replica or, at the replica limit, uses the one whose
-    /// reservation ends first.
+    /// If `name` is `None`, prefers a replica that no other call is keeping awake: the
+    /// longest-frozen one, then an awake one. If there is none, starts a new replica or, at the
+    /// replica limit, uses the one whose requested period ends first.
     pub async fn wake_for(self: &Arc<Self>, name: Option<&str>, period: Duration) -> Result<Woken, HttpServerError> {
         let began = Instant::now();
         let always_awake = !matches!(self.settings.options.lease, Lease::Invoked { .. });

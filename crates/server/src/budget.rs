@@ -1,7 +1,8 @@
 //! The memory budget for request bodies and responses that are buffered for clients.
 //!
-//! Small bodies are not charged, since the connection limit already bounds them. A charge succeeds
-//! while any budget is left, so a response that is larger than the whole budget can still be sent.
+//! Small bodies do not count against it, since the connection limit already bounds their total. A
+//! reservation of any size succeeds while some budget is left, so a response that is larger than
+//! the whole budget can still be sent.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -67,7 +68,8 @@ impl Budget {
         Bytes::from_owner(ChargedBody { _charge: self.charge(body.len()), body })
     }
 
-    /// Returns the body of a watch response without copying it, charging it once for all watchers.
+    /// Returns the body of a response that many subscribed clients share, without copying it. The
+    /// body counts against the budget only once.
     pub fn share(self: &Arc<Self>, response: &Arc<Response>) -> Result<Bytes, HttpServerError> {
         let mut all = self.lock();
         let shared = match all.get(&address(response)).and_then(Weak::upgrade) {
@@ -93,7 +95,7 @@ fn address(response: &Arc<Response>) -> usize {
 }
 
 impl Charge {
-    /// Raises the charge to `bytes`. Fails if the budget is exhausted.
+    /// Grows the reservation to `bytes`. Fails if the budget is exhausted.
     pub fn grow_to(&mut self, bytes: usize) -> Result<(), HttpServerError> {
         if bytes > self.bytes.max(FREE_BYTES) {
             self.budget.check()?;
@@ -113,8 +115,8 @@ impl Drop for Charge {
 impl Drop for SharedResponse {
     fn drop(&mut self) {
         let (mut all, address) = (self.charge.budget.lock(), address(&self.response));
-        // Remove the map entry only if it is dead: another watcher may have registered the same
-        // response again before the lock was taken.
+        // Remove the map entry only if its `Weak` has no strong references. Another client may have
+        // registered the same response again before the lock was taken.
         if all.get(&address).is_some_and(|shared| shared.strong_count() == 0) {
             all.remove(&address);
         }

@@ -23,8 +23,8 @@ use super::budget::Budget;
 use super::socket::Socket;
 use super::{HttpServer, HttpServerError, ReplicaBackend, ResponseSender, files};
 
-/// The maximum size of a request head. A 1 KiB key can take 3 KiB when percent-encoded, and a
-/// session token can list 16 writers.
+/// The maximum size of a request line and headers. It leaves room for a 1 KiB key, which can take 3
+/// KiB when percent-encoded, and for a read-your-writes token that lists 16 writer ids.
 const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// The maximum size of a connection's read buffer. It also limits the bytes queued for writing, not
 /// counting one response body.
@@ -60,8 +60,8 @@ impl ConnectionLimits {
     }
 }
 
-/// One connection's share of the server's limits. While its client waits for a change, the
-/// connection holds a watch permit instead of a connection permit.
+/// Tracks which limit a connection counts against: normally the limit on active connections, but
+/// during a long poll or event stream the separate limit on those.
 pub struct ConnectionSlot {
     connection_permits: Arc<Semaphore>,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
@@ -78,7 +78,8 @@ pub struct WatchPermit {
 }
 
 impl ConnectionSlot {
-    /// Exchanges the connection permit for a watch permit. Fails if the watch limit is reached.
+    /// Counts this connection against the limit on long polls and event streams instead of the
+    /// limit on active connections. Fails if the former limit is reached.
     pub fn wait(self: &Arc<Self>) -> Result<WatchPermit, HttpServerError> {
         let permit = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| HttpServerError::TooManyWatches)?;
         self.set(None);
@@ -96,14 +97,15 @@ impl ConnectionSlot {
 
     /// Waits until the server starts shutting down.
     pub async fn shutdown(&self) {
-        // A dropped sender also counts as a shutdown.
+        // `wait_for` also returns if the channel's sender is dropped, which counts as a shutdown.
         let _ = self.shutdown.clone().wait_for(|shutdown| *shutdown).await;
     }
 }
 
 impl Drop for WatchPermit {
     fn drop(&mut self) {
-        // If no connection permit is free, continue without one. The connection is already open,
+        // The long poll or stream has ended, so count the connection as active again. If the
+        // connection limit is reached, continue without a permit: this connection is already open,
         // and no new ones are accepted until others close.
         self.slot.set(Arc::clone(&self.slot.connection_permits).try_acquire_owned().ok());
     }
@@ -126,7 +128,8 @@ pub async fn serve<H: ReplicaBackend>(
     loop {
         let accepted = tokio::select! {
             accepted = accept(&listener, &connection_permits) => accepted,
-            // A dropped sender also counts as a shutdown.
+            // `wait_for` also returns if the channel's sender is dropped, which counts as a
+            // shutdown.
             _ = shutdown.wait_for(|shutdown| *shutdown) => break,
         };
         match accepted {
@@ -149,7 +152,8 @@ pub async fn serve<H: ReplicaBackend>(
     }
     drop(listener);
     let all_end = async { while connections.join_next().await.is_some() {} };
-    // Connections still open after the grace period are aborted when the set is dropped.
+    // Connections still open after the grace period are aborted when the set of their tasks is
+    // dropped.
     let _ = tokio::time::timeout(GRACE, all_end).await;
 }
 

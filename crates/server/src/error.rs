@@ -32,7 +32,7 @@ pub enum HttpServerError {
     ForeignOrigin(String),
     /// The request's `Host` is not a known name of this server.
     ForeignHost(String),
-    /// The body of a wake request has no valid duration.
+    /// The body of a `/v1/wake` request has no valid duration.
     BadWake,
     /// The `/readyz` check failed.
     NotReady {

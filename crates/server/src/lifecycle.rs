@@ -52,7 +52,8 @@ impl StorageLogState {
 pub fn unstored(reports: &[Report]) -> Option<Readiness> {
     let mut outcomes = reports.iter().filter(|report| is_awake(report)).filter_map(|report| report.stored.as_ref());
     let reason = outcomes.next()?.as_ref().err()?;
-    // One successful save is enough, since every replica holds the whole database.
+    // Report a failure only if every save failed. Each replica holds the whole database, so one
+    // successful save is enough.
     let code = outcomes.all(Result::is_err).then_some("not_stored")?;
     Some(Readiness::NotReady { code, message: format!("writes cannot be saved: {}", reason.0) })
 }
@@ -75,7 +76,8 @@ fn is_awake(report: &Report) -> bool {
     matches!(report.phase, Phase::Awake { .. })
 }
 
-/// Logs a replica's lifecycle events until it stops, and passes each report to `on_report`.
+/// Logs a replica's lifecycle events until it stops, and passes each of its status reports to
+/// `on_report`.
 pub async fn follow(replica: Replica, mut on_report: impl FnMut(&Report)) {
     let name = replica.name().to_owned();
     let mut reports = replica.news();
@@ -169,8 +171,9 @@ fn log_storage_changes(replica: &str, last: &Report, now: &Report) {
         None => {}
     }
     if !is_awake(now) {
-        // A frozen replica does not retry its save. If it stayed in `failing`, the set would not
-        // become empty, and the recovery of the other replicas would not be logged.
+        // Remove a frozen replica from `failing`, because it does not retry its save. Recovery is
+        // logged only when `failing` is empty, so the replica would otherwise suppress that
+        // message.
         storage_log.failing.remove(replica);
     }
 }

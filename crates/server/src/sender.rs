@@ -15,7 +15,8 @@ use tokio::io::AsyncWrite;
 use tokio::net::tcp::OwnedWriteHalf;
 use tokio::sync::mpsc;
 
-/// Smaller batches are written directly, which is faster than waking the sender thread.
+/// A batch of fewer responses than this is written directly, which is faster than waking the sender
+/// thread.
 const BATCH_MIN: usize = 8;
 
 type Batch = Vec<Arc<SharedWriteHalf>>;
@@ -31,8 +32,8 @@ impl ResponseSender {
     /// Starts the thread that writes responses to sockets.
     ///
     /// `takes_writes` selects whether the thread also sends responses to write requests. Pass
-    /// `false` if those wait for the broker: they become ready when the main thread is mostly idle,
-    /// so batching them would only add latency.
+    /// `false` if those responses wait for the broker's confirmation. The main thread is mostly
+    /// idle when confirmations arrive, so batching the responses would only add latency.
     pub fn start(takes_writes: bool) -> io::Result<Self> {
         let send = |batch: Batch| batch.iter().for_each(|outgoing| outgoing.send());
         let (to_thread, batches) = sync_channel(1);
@@ -87,7 +88,7 @@ impl SharedWriteHalf {
     }
 
     /// Queues `bytes` for the sender thread. Writes them directly if there is no such thread, or if
-    /// it does not handle this kind of response.
+    /// they respond to a write request and the thread's `takes_writes` is false.
     pub fn poll_write(
         self: &Arc<Self>,
         cx: &mut Context<'_>,

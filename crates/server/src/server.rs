@@ -39,7 +39,7 @@ pub trait ReplicaBackend: Clone + Send + Sync + 'static {
         request: contract::Request,
     ) -> impl Future<Output = Result<contract::Response, HttpServerError>> + Send;
 
-    /// Starts a watch, which yields a new response whenever the result of the read changes.
+    /// Subscribes to a read request, yielding a new response whenever its result changes.
     fn watch(
         &self,
         name: Option<&str>,
@@ -192,8 +192,8 @@ async fn route<H: ReplicaBackend>(
 
 /// Checks a request's access token, and returns the token's expiry time.
 ///
-/// The token is removed from the request, so that watches of the same key can be shared between
-/// clients.
+/// The token is removed from the request, so that clients that subscribe to the same key have
+/// identical requests and can share one subscription.
 fn authorize(
     gate: Option<&Gate>,
     parts: &Parts,
@@ -275,7 +275,8 @@ async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, HttpSe
             if bytes.len() + data.len() > BODY_BYTES_MAX {
                 return Err(HttpServerError::BodyTooLarge);
             }
-            // Charge bytes as they arrive, so that merely declaring a large body uses no budget.
+            // Count bytes against the memory budget as they arrive, so that merely declaring a
+            // large body reserves no memory.
             charge.grow_to(bytes.len() + data.len())?;
             bytes.extend_from_slice(&data);
         }

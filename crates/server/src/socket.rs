@@ -86,9 +86,9 @@ impl AsyncWrite for Socket {
         true
     }
 
-    /// Flushes only if the sender thread failed to write everything. hyper calls this on every
-    /// wakeup, so always flushing would write the bytes from this thread and bypass the sender
-    /// thread.
+    /// Flushes only if the background thread that sends responses could not write everything. hyper
+    /// calls this on every wakeup, so flushing unconditionally would write all responses here and
+    /// leave that thread unused.
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.outgoing.is_stuck() {
             return Poll::Ready(Ok(()));

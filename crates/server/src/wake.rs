@@ -35,13 +35,14 @@ pub fn period(body: &[u8]) -> Result<Duration, HttpServerError> {
     wake::period(&parsed, SECONDS).ok_or(HttpServerError::BadWake)
 }
 
-/// Waits up to half of the period for the replica to bootstrap, then builds the wake response.
+/// Builds the response to `/v1/wake`, after waiting up to half of `period` for the replica to
+/// bootstrap.
 pub async fn respond(woken: Woken, period: Duration) -> Result<Response<ServerBody>, HttpServerError> {
     let Woken { replica, started, always_awake } = woken;
     let mut report = replica.watch();
     let settled = report.wait_for(|report| report.complete || matches!(report.phase, Phase::Ended(_)));
-    // Ignore the result: after a timeout or a stop, the replica's current report still determines
-    // the response.
+    // Ignore the result. Even if the wait timed out or the replica stopped, the response is built
+    // from the replica's current status.
     let _ = timeout(period / 2, settled).await;
     let bootstrap_time = started.map(|started| started.elapsed());
     let report = replica.report();

@@ -41,8 +41,8 @@ pub async fn long_poll<H: ReplicaBackend>(
     if !is_not_yet(response.status, &response.body) || timeout.is_zero() {
         return Ok(response);
     }
-    // Box the large retry future: clients send `prefer: wait` with every request, but few need to
-    // wait.
+    // Box the large retry future so that it costs memory only when used. Clients send `prefer:
+    // wait` with every request, but few requests need to wait.
     Box::pin(retry(backend, name, request, response, until, slot)).await
 }
 
@@ -58,17 +58,18 @@ async fn retry<H: ReplicaBackend>(
     let _permit = slot.wait()?;
     let is_read = is_read(&request.method, &request.path);
     if !is_read && !request.headers.iter().any(is_after) {
-        // Without a session token, a write has to wait only if it removes entries that have not
-        // reached this replica yet. A watch may not notice when those entries arrive, so poll
-        // instead.
+        // This write does not wait for earlier writes (it has no `dayfly-after` header), so it can
+        // only be waiting to remove entries that have not reached this replica yet. A change
+        // notification may not fire when those entries arrive, so poll.
         while is_not_yet(response.status, &response.body) && Instant::now() < until && !slot.is_shutting_down() {
             sleep(WRITE_RETRY_INTERVAL).await;
             response = backend.invoke(name, request.clone()).await?;
         }
         return Ok(response);
     }
-    // A watch evaluates its request repeatedly, which could apply a write twice. For a write, watch
-    // a harmless read that waits for the same session token (`dayfly-after`) instead.
+    // A watch (a subscription to changes) reruns its request, which could apply a write twice. For
+    // a write, watch a harmless read that waits for the same earlier writes (the `dayfly-after`
+    // header) instead.
     let watched_read = if is_read { request.clone() } else { read_after(&request) };
     while Instant::now() < until && !slot.is_shutting_down() {
         let mut watched = match backend.watch(name, watched_read.clone()).await {
@@ -82,7 +83,8 @@ async fn retry<H: ReplicaBackend>(
         while let Some(update) = next(&mut watched, until, slot).await {
             if !is_not_yet(update.status, &update.body) {
                 if is_read && update.body.len() > FREE_BYTES {
-                    // Each long poll gets a copy of the body, so check the buffer budget.
+                    // Each long poll gets its own copy of the body, so check that the memory budget
+                    // for responses is not exhausted.
                     slot.budget.check()?;
                 }
                 response = if is_read { (*update).clone() } else { backend.invoke(name, request.clone()).await? };
@@ -111,7 +113,8 @@ fn is_after((name, _): &(String, String)) -> bool {
     name == "dayfly-after"
 }
 
-/// Builds a cheap read that waits for the same `dayfly-after` session token as `request`.
+/// Builds a cheap read that waits for the same earlier writes as `request`, as named by its
+/// `dayfly-after` header.
 fn read_after(request: &Request) -> Request {
     Request {
         method: "GET".to_owned(),
@@ -175,7 +178,8 @@ pub async fn stream<H: ReplicaBackend>(
     for (name, value) in STREAM_HEADERS {
         headers.insert(name, HeaderValue::from_static(value));
     }
-    // Forward the headers that name the first replica and show whether it was still bootstrapping.
+    // Copy two headers from the initial response: which replica served it, and whether that replica
+    // had finished bootstrapping.
     for (name, value) in
         first_headers.iter().filter(|(name, _)| matches!(&**name, "dayfly-replica" | "dayfly-complete"))
     {

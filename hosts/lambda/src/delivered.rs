@@ -1,5 +1,5 @@
-//! Tower middleware that records when a response has been delivered to Lambda, so that the
-//! extension can start its post-response work.
+//! Tower middleware that records when a response has been delivered to Lambda. The Lambda extension
+//! waits for this before it starts the work that follows a response.
 
 use std::fmt::Debug;
 use std::pin::Pin;

@@ -15,9 +15,9 @@ use dayfly_host::settings::{
 /// invocation lasts 900 s at most.
 const LINGER_SECONDS: (f64, f64) = (0.0, 900.0);
 const QUIET_SECONDS: (f64, f64) = (0.05, 60.0);
-/// Default idle time before the replica is frozen. The idle time starts after the replica has
-/// broadcast its state digest, and must let a peer request any missing data. That takes one broker
-/// round trip, which is shorter than this within a continent.
+/// Default idle time before the replica is frozen. It is counted from when the replica broadcasts
+/// its state digest, so that a peer whose digest differs has time to request missing data. Within a
+/// continent, that request takes less than this time.
 const QUIET_DEFAULT: Duration = Duration::from_millis(250);
 /// Timeout for connecting to the broker. It is short because a client is waiting.
 const CONNECT_MS: u64 = 5_000;
@@ -33,10 +33,11 @@ pub struct LambdaSettings {
     pub bucket: Option<Arc<Bucket>>,
     pub save_every: Duration,
     pub hold_folding: bool,
-    /// Comma-separated hosts that triggers may call. The component enforces the list.
+    /// Comma-separated host names to which triggers may send webhook requests. The WebAssembly
+    /// component enforces the list.
     pub trigger_hosts: Option<String>,
-    /// Whether a write batch is sent immediately when no frame is in flight. False if a fixed
-    /// batching delay is configured.
+    /// Whether writes are published immediately when no earlier message is in flight to the broker.
+    /// False if a fixed batching delay is configured.
     pub adaptive_batching: bool,
     /// How long a request waits for the bootstrap to finish before it is served from partial state.
     pub bootstrap_wait: Duration,

@@ -6,7 +6,8 @@ mod queue;
 use dayfly_engine::contract::Request;
 use serde_json::Value;
 
-/// The longest period that a wake request may specify, which is Lambda's maximum timeout.
+/// The longest time for which a request may keep the replica awake, in seconds. It equals Lambda's
+/// maximum timeout.
 pub const WAKE_SECONDS_MAX: f64 = 900.0;
 
 #[derive(Debug)]

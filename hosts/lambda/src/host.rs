@@ -24,9 +24,9 @@ use crate::lifecycle::{DEADLINE_MARGIN_MS, ReplicaManager, ReplicaUnavailable, i
 use crate::platform::{Extension, InvokeEvent};
 use crate::response;
 
-/// Minimum time for which the replica announces to its peers that it is awake. This leaves time to
-/// start, respond and get writes confirmed. If the `linger` setting is shorter, the replica freezes
-/// early.
+/// The shortest time for which the replica promises its peers to stay awake: enough to start,
+/// respond and have the broker confirm its writes. The replica still freezes earlier if the
+/// `linger` setting (how long to stay awake after a response) is shorter.
 const MIN_AWAKE_MS: u64 = 5_000;
 /// Time reserved before the invocation's deadline for sending the response to a long poll.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
@@ -35,14 +35,14 @@ const STREAM_MAX: Duration = Duration::from_secs(25);
 /// SSE directive that makes a browser reconnect immediately, since each connection delivers only
 /// one event.
 const RETRY_AT_ONCE: &[u8] = b"retry: 10\n\n";
-/// The host checks for pending triggers this long before the replica is due to freeze after a
-/// response.
+/// How long before the replica's scheduled freeze the host checks whether any triggers still have
+/// to run.
 const TRIGGERS_AHEAD: Duration = Duration::from_millis(400);
-/// How many request ids of completed invocations are remembered. A few suffice, because Lambda runs
-/// one invocation at a time.
+/// How many request ids of completed invocations are remembered. A short history suffices, because
+/// Lambda runs one invocation at a time.
 const COMPLETED_IDS_MAX: usize = 64;
-/// How long before an invocation's deadline the extension stops waiting, even if the replica is not
-/// frozen yet.
+/// The Lambda extension waits for the replica to freeze, but gives up this long before the
+/// invocation's deadline.
 const EXTENSION_MARGIN_MS: u64 = 100;
 
 pub struct LambdaHost {
@@ -217,8 +217,8 @@ impl LambdaHost {
         }
     }
 
-    /// Keeps the replica awake for `seconds`. Responds once it has bootstrapped, or after half of
-    /// that period at the latest.
+    /// Keeps the replica awake for `seconds`. Responds once the replica has bootstrapped, or when
+    /// half of `seconds` has passed.
     async fn wake(&self, seconds: f64, deadline_ms: u64) -> Result<Value, ReplicaUnavailable> {
         let began_ms = now_ms();
         let wanted = Duration::from_secs_f64(seconds);
@@ -239,8 +239,9 @@ impl LambdaHost {
         .to_json())
     }
 
-    /// Delivers messages from a RabbitMQ event source to the replica. Succeeds only once the frames
-    /// produced from them are confirmed, because the event source then acknowledges the messages.
+    /// Delivers messages from Lambda's RabbitMQ event source to the replica. On success, the event
+    /// source removes the messages from their queue, so this first waits until the broker has
+    /// confirmed everything that the replica published in response.
     async fn messages(&self, messages: MessageBatch, deadline_ms: u64) -> Result<Value, Diagnostic> {
         let (received, broken) = (messages.bodies.len(), messages.broken);
         if broken > 0 {
@@ -281,9 +282,9 @@ impl LambdaHost {
         self.lingers.store(true, Ordering::SeqCst);
     }
 
-    /// Runs the extension loop, which after each invocation stops Lambda from freezing the process
-    /// until the replica has suspended. Returns if the extension fails; the replica is then frozen
-    /// before each response.
+    /// Runs the Lambda extension's loop. After each invocation, it stops Lambda from freezing the
+    /// process until the replica has suspended. Returns if the extension fails, after which the
+    /// event handler suspends the replica before each response.
     pub async fn linger(&self, extension: &Extension) {
         loop {
             match extension.next().await {

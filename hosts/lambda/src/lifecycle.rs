@@ -22,16 +22,16 @@ use crate::environment::LambdaSettings;
 /// How long before Lambda's deadline the replica must be frozen, to leave time for detaching from
 /// the broker and reporting to Lambda.
 pub const DEADLINE_MARGIN_MS: u64 = 500;
-/// How long before the end of its awake period the replica starts to freeze. This is enough for a
-/// broker on another continent to confirm the last frames.
+/// How long before its announced freeze time the replica starts to suspend. This is enough for a
+/// broker on another continent to confirm the last messages.
 const FREEZE_MARGIN_MS: u64 = 250;
 /// Time allowed for detaching from the broker at the end of a freeze.
 const DETACH_MAX: Duration = Duration::from_millis(FREEZE_MARGIN_MS);
-/// How long to wait for an unresponsive broker before freezing the replica, when a client's
-/// response cannot be sent until then.
+/// How long to wait for an unresponsive broker before freezing the replica, if a client's response
+/// is held back until the replica is frozen.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long pending triggers can extend an awake period: enough for one webhook call and the broker
-/// round trips around it.
+/// How long the replica may stay awake beyond its scheduled freeze to finish pending triggers:
+/// enough for one webhook call and the broker round trips around it.
 const TRIGGERS_MAX: Duration = Duration::from_secs(15);
 /// Interval for polling whether pending triggers have finished.
 const TRIGGERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -70,9 +70,9 @@ impl RunningReplica {
         timeout_at(until, frozen_report).await.is_ok()
     }
 
-    /// Freezes the replica once all accepted writes are sent, the broker has made no progress for
-    /// the given timeout, or `deadline` passes. Unsent writes stay in memory and are sent after the
-    /// thaw.
+    /// Freezes the replica as soon as one of these happens: all accepted writes are sent, the
+    /// broker makes no progress for `stall_timeout`, or `deadline` passes. Unsent writes stay in
+    /// memory and are sent when the replica resumes.
     pub async fn freeze(&self, stall_timeout: Duration, deadline: Instant) {
         let stall_timeout =
             stall_timeout.min(deadline.saturating_duration_since(Instant::now()).saturating_sub(DETACH_MAX));
@@ -81,8 +81,9 @@ impl RunningReplica {
         let _ = timeout_at(deadline, self.replica.suspend_within(stall_timeout)).await;
     }
 
-    /// Keeps the replica awake while a trigger is due or its webhook call is in progress. This
-    /// extends the awake period, so the caller must freeze the replica afterwards.
+    /// Keeps the replica awake while a trigger (an action that fires when a value reaches a
+    /// threshold) is due or is calling its webhook. This postpones the scheduled freeze, so the
+    /// caller must freeze the replica afterwards.
     pub async fn finish_triggers(&self, deadline: Instant) {
         let last = deadline.checked_sub(Duration::from_millis(DEADLINE_MARGIN_MS)).unwrap_or(deadline);
         let left = TRIGGERS_MAX.min(last.saturating_duration_since(Instant::now()));
@@ -95,7 +96,7 @@ impl RunningReplica {
                 sleep(TRIGGERS_POLL_INTERVAL).await;
             }
         };
-        // A trigger that does not finish in time is left to the next replica that is awake.
+        // If a trigger does not finish in time, the next replica that is awake runs it.
         if !left.is_zero() {
             let _ = timeout(left, finished).await;
         }
@@ -152,8 +153,8 @@ impl ReplicaManager {
         self.running.lock().await.clone()
     }
 
-    /// Returns the replica after waking it for the period in `grant`. Starts a new replica if none
-    /// is running.
+    /// Wakes the replica until the time set by `grant`, and returns it. Starts a new replica if
+    /// none is running.
     ///
     /// # Errors
     /// [`ReplicaUnavailable::NoReplica`] if no replica is available by `deadline`, for example
@@ -208,8 +209,8 @@ impl ReplicaManager {
                 bootstrap_ms.get_or_init(|| u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX));
             }
         });
-        // The replica was already started with this `grant`. Sending it again only serves to wait
-        // until the replica is awake.
+        // `grant` sets how long the replica stays awake, and was already passed at startup. Send it
+        // again because this call waits until the replica is awake.
         if !running.replica.grant(grant).await {
             return Err(ReplicaUnavailable::NoReplica(running.replica.ended().await.to_string()));
         }
@@ -248,7 +249,7 @@ impl ReplicaManager {
 
     pub async fn leave(&self, deadline: Instant) {
         if let Ok(Some(running)) = timeout_at(deadline, self.running()).await {
-            // If the graceful shutdown times out, peers treat the replica as killed.
+            // If the graceful shutdown times out, peers treat the replica as if it had been killed.
             let _ = timeout_at(deadline, running.replica.leave()).await;
         }
     }

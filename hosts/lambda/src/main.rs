@@ -111,8 +111,8 @@ async fn run(address: &str, began: Instant) -> Result<(), String> {
 /// Shuts down gracefully on SIGTERM, which Lambda sends to a function with an extension 500 ms
 /// before it terminates the environment.
 async fn shut_down_on_sigterm(host: Arc<LambdaHost>) {
-    // If the handler cannot be installed, carry on without it. The replica then exits without a
-    // leave message, and peers treat it as frozen.
+    // If the signal handler cannot be installed, carry on without it. The replica then exits
+    // without notifying its peers, which treat it as paused by Lambda.
     let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return };
     sigterm.recv().await;
     host.leave(tokio::time::Instant::now() + SHUTDOWN_TIMEOUT).await;
@@ -131,9 +131,9 @@ fn prepare() -> Result<LambdaHost, InitError> {
     }
     let environment = LambdaSettings::read(variable).map_err(bad)?;
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
-    // A full store with its views needs up to four times the store size, so warn if the function
-    // has less memory. The memory limit in `limits` would be too strict a threshold, because it
-    // covers the worst case.
+    // A full database with its materialized views needs up to four times `store_bytes`, so warn if
+    // the Lambda function has less memory. Comparing with the memory limit in `limits` would warn
+    // too often, because that limit covers the worst case.
     let memory_bytes = 4 * environment.config.store_bytes;
     let given_mib = variable("AWS_LAMBDA_FUNCTION_MEMORY_SIZE").and_then(|mib| mib.parse::<u64>().ok());
     if let Some(given_mib) = given_mib.filter(|mib| *mib < memory_bytes >> 20) {

@@ -247,8 +247,8 @@ fn check_existing_resource(found: &Found, cluster: &str) -> Check {
         return ok(format!("{name} exists"));
     };
     let what = format!("{name}: {messages} messages, {consumers} consumers");
-    // The broker log retains messages by design, and only bootstrapping replicas read it, so a
-    // backlog is normal.
+    // The `.log` stream retains past broadcasts by design, and only bootstrapping replicas read it,
+    // so a backlog is normal.
     if name.ends_with(".log") {
         return ok(what);
     }
@@ -265,7 +265,8 @@ fn check_existing_resource(found: &Found, cluster: &str) -> Check {
     ok(what)
 }
 
-/// Reports a quorum queue that drops redelivered messages.
+/// Reports that a RabbitMQ quorum queue has a delivery limit, beyond which it drops a redelivered
+/// message.
 fn finite_delivery_limit(found: &Found, limit: DeliveryLimit) -> Check {
     let (queue, messages) = (&found.name, found.messages.unwrap_or(0));
     let fix = format!(
@@ -281,7 +282,8 @@ fn finite_delivery_limit(found: &Found, limit: DeliveryLimit) -> Check {
             ),
             &format!("upgrade every replica to this version. Then, {fix}"),
         ),
-        // Only a warning: a policy may have lifted the limit, and AMQP does not show policies.
+        // Only warn, because a RabbitMQ policy may have lifted the default limit, and policies
+        // cannot be inspected over AMQP.
         DeliveryLimit::Unset => warn(
             format!(
                 "{queue} ({messages} messages) has no x-delivery-limit, so RabbitMQ 4 drops a message after 20 \

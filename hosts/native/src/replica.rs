@@ -57,8 +57,8 @@ fn key_limits(values: &SettingValues) -> KeyLimits {
     KeyLimits { window_ms: 1_000 * values.number(&IDEMPOTENCY_SECONDS), budget_bytes }
 }
 
-/// Compiles the component and configures it with the token and cluster keys. Reserves one instance
-/// beyond `limits` for checking access tokens.
+/// Compiles the component, and configures it with the keys for access tokens and for encryption.
+/// Reserves one WebAssembly instance beyond `limits` for checking access tokens.
 pub fn runtime(values: &SettingValues, limits: Limits) -> anyhow::Result<Runtime> {
     let [token_keys, cluster_keys] = [&TOKEN_KEYS, &CLUSTER_KEYS].map(|keys| values.secret_given(keys).cloned());
     let keys = Keys { cluster: values.text(&CLUSTER).to_owned(), token_keys, cluster_keys };
@@ -149,8 +149,8 @@ pub fn run_on_threads<F: Future<Output = anyhow::Result<()>>>(
     ended
 }
 
-/// Runs `run` on a single-threaded runtime that HTTP and replicas share. This avoids passing each
-/// request between threads, which costs a quarter of its CPU time.
+/// Runs `run` on one single-threaded runtime for both the HTTP server and the replicas. This avoids
+/// passing requests between threads, which would take a quarter of each request's CPU time.
 pub fn run_on_this_thread<F: Future<Output = anyhow::Result<()>>>(run: impl FnOnce(Handle) -> F) -> anyhow::Result<()> {
     let both = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let ended = both.block_on(run(both.handle().clone()));

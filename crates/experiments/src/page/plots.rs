@@ -262,7 +262,8 @@ fn line(name: impl Into<String>, points: Vec<(f64, f64)>) -> Series {
     Series { name: name.into(), points, style: SeriesStyle::Line }
 }
 
-/// Plots staleness by time of write. Merged intervals show their worst value.
+/// Plots how long writes took to reach another replica, by time of write. Where intervals are
+/// merged into one point, it shows their worst value.
 fn staleness(sheet: &PageReport) -> Curves {
     let worst = |of: fn(&DurationSummary) -> f64| {
         over_time(sheet, |_, chunk| {

@@ -132,8 +132,8 @@ impl ExperimentScenario {
                 self.replicas()
             ));
         }
-        // Overlay neighbours are fixed by name, so a replacement replica with a new name would have
-        // no neighbours.
+        // In a gossip topology, each replica's neighbours are fixed by name, so a replacement
+        // replica with a new name would have none.
         let platform = &self.platform;
         let stay = platform.kind == super::PlatformKind::Standing && platform.life_s.or(platform.mean_life_s).is_none();
         let is_powered = self.outages.iter().all(|outage| outage.kind != super::OutageKind::Power);

@@ -99,10 +99,12 @@ pub enum AdvertisementSource {
     /// Reads an `orset` and increments a `gcounter`.
     #[default]
     Set,
-    /// Reads the view defined by [`ClientWorkload::Contract`] and increments a `gcounter`.
+    /// Reads the view of advertisements that have a contract (see [`ClientWorkload::Contract`]),
+    /// and increments the chosen one's `gcounter`.
     Contracts,
-    /// Reads the view defined by [`ClientWorkload::Stock`] and decrements a `bcounter`. A rejected
-    /// decrement does not count as an impression.
+    /// Reads the view of advertisements that have impressions left (see [`ClientWorkload::Stock`]),
+    /// and decrements the chosen one's bounded counter. A rejected decrement does not count as an
+    /// impression.
     Stocks,
 }
 

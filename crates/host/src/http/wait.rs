@@ -119,8 +119,9 @@ pub fn event(etag: &str, body: &[u8]) -> Vec<u8> {
 /// Encodes a response as an event if the client has not seen it, and updates `last`, the id of the
 /// client's latest event.
 ///
-/// A response without an entity tag, from an older component, always counts as changed. Responses
-/// of a bootstrapping replica are skipped, because an event cannot be marked as incomplete.
+/// Older versions of the component send no ETag, so their responses always count as changed.
+/// Responses from a bootstrapping replica are skipped, because they may lack data and an event has
+/// no header to indicate that.
 pub fn event_if_changed(
     status: u16,
     headers: &[(String, String)],

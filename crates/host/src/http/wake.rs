@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-/// The path of the wake route.
+/// The path of the route that keeps a replica awake.
 pub const PATH: &str = "/v1/wake";
 /// The content type of a wake response that streams one [`WakeStatus`] per line for as long as the
 /// replica should stay awake. Spin needs this, because it keeps an instance alive only while a
@@ -18,7 +18,7 @@ pub fn period(body: &Value, seconds: impl RangeBounds<f64>) -> Option<Duration> 
     Duration::try_from_secs_f64(body["seconds"].as_f64().filter(|it| seconds.contains(it))?).ok()
 }
 
-/// The body of the response to a wake request.
+/// The body of the response to `POST /v1/wake`.
 #[derive(Debug)]
 pub struct WakeStatus<'a> {
     /// The replica's name.

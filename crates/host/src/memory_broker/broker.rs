@@ -20,8 +20,9 @@ pub struct MemoryDelivery<B> {
     pub message: QueuedMessage<B>,
 }
 
-/// Message counters. Every enqueued copy is either still queued, delivered but unacknowledged, or
-/// counted as acknowledged, expired, dropped or vanished.
+/// Message counters. A published message yields one copy per destination queue. Each copy is still
+/// queued, is awaiting acknowledgement, or is counted in `acknowledged`, `expired`, `dropped` or
+/// `vanished`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MessageCounts {
     /// Message copies that were enqueued.
@@ -32,11 +33,12 @@ pub struct MessageCounts {
     pub acknowledged: u64,
     /// Copies that were discarded because their TTL passed.
     pub expired: u64,
-    /// Copies that full inboxes dropped.
+    /// Message copies that were dropped because a replica's queue was full.
     pub dropped: u64,
     /// Copies that were in an inbox when it expired or was deleted.
     pub vanished: u64,
-    /// Inboxes that expired after the retention period without a consumer.
+    /// Replica queues (inboxes) that were deleted because they had no consumer for longer than
+    /// their expiry time.
     pub expired_inboxes: u64,
 }
 
@@ -88,7 +90,7 @@ struct SharedQueue<N, B> {
 pub struct MemoryBroker<N, B> {
     /// The limits. They may be changed at any time, and apply to later operations.
     pub bounds: MemoryBrokerLimits,
-    /// The broker log, which stays empty if it is disabled.
+    /// The log that retains broadcasts for replay. It stays empty if it is disabled.
     pub log: MemoryLog<B>,
     inboxes: BTreeMap<N, MemoryInbox<B>>,
     /// The two queues that replicas share: `anyone`, which delivers round-robin, and `combiner`,
@@ -222,7 +224,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         BrokerOutcome::Confirmed
     }
 
-    /// Enqueues copies of a message in the inboxes whose names are in the range.
+    /// Enqueues copies of a message in the inbox (private queue) of each replica whose name is
+    /// within `names`.
     fn fan_out(
         &mut self,
         names: impl RangeBounds<N>,
@@ -312,7 +315,8 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
             let expired = queue.expire(now);
             self.counts.expired += expired;
             if assigned.is_some() && expired > 0 {
-                // Expired messages freed prefetch slots, so assign more and retry.
+                // Dropping the expired messages made room in the consumer's prefetch window, so
+                // assign it more messages and retry.
                 self.assign(source, now);
                 continue;
             }

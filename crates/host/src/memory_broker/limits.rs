@@ -15,11 +15,13 @@ pub struct MemoryBrokerLimits {
     /// The capacity in bytes of the queue for the combiner, the replica that merges all deltas into
     /// one broadcast. Publishing fails while the queue is full.
     pub combiner_bytes: usize,
-    /// The maximum unacknowledged messages per consumer of `anyone`. It is small so that a busy
-    /// replica does not hold requests that another could serve.
+    /// The maximum number of unacknowledged messages per consumer of the shared `anyone` queue,
+    /// whose requests any one replica may serve. It is small so that a busy replica does not hold
+    /// requests that another could serve.
     pub anyone_prefetch: usize,
     /// The maximum number of unacknowledged messages per replica. The limit applies separately to
-    /// the replica's inbox and to the shared `combiner` queue.
+    /// the replica's own queue and to the shared queue of deltas that are waiting to be merged into
+    /// one broadcast.
     pub prefetch: usize,
     /// The capacity of the log in bytes, beyond which the oldest entries are dropped. An entry's
     /// size is its body plus [`crate::memory_broker::ENTRY_OVERHEAD_BYTES`]. The default of 0

@@ -7,7 +7,8 @@ use super::{NATIVE, SettingError, SettingValues, table};
 
 /// The minimum default size of the broker log.
 const LOG_MIB_MIN: u64 = 512;
-/// The default size of the broker log as a multiple of the store size (see `wit/lifecycle.wit`).
+/// The default size of the broker's message log, as a multiple of the database size limit (see
+/// `wit/lifecycle.wit`).
 const LOG_STORES: u64 = 8;
 
 /// The settings common to replicas on all hosts.
@@ -61,8 +62,9 @@ impl ReplicaSettings {
 /// Returns the size of the broker log in MiB, or 0 if the log is disabled.
 pub fn log_mib(values: &SettingValues) -> u64 {
     let is_on = values.switch(&table::LOG);
-    // On native hosts, `--broker-log=false` must disable the log even if the settings file sets a
-    // log size, which would otherwise enable it. Other hosts have only one source of settings.
+    // The `dayfly` binary merges several sources of settings, so an explicit `--broker-log=false`
+    // must disable the broker's message log even if the settings file enables it by setting a size.
+    // Lambda and Spin have only one source of settings.
     let is_turned_off = values.host == NATIVE && !is_on && values.is_given(&table::LOG);
     match values.number_given(&table::LOG_MIB) {
         Some(mib @ 1..) if !is_turned_off => mib,

@@ -16,8 +16,9 @@ pub fn used_by(user: &str) -> impl Iterator<Item = &'static Setting> {
     ALL.iter().copied().filter(move |setting| setting.is_used_by(user))
 }
 
-/// Declares one static per setting, and the list `ALL`. Each entry consists of the names, the value
-/// placeholder and the users; the type and default; per-host overrides; and the help text.
+/// Declares one static per setting, and the list `ALL`. Each entry has the setting's names, its
+/// value placeholder in the help, the commands and hosts that read it, its type and default,
+/// per-host overrides, and its help text.
 macro_rules! settings {
     ($($heading:literal {$(
         $name:ident $(needs $needs:ident)?:

@@ -29,7 +29,8 @@ pub enum SettingOrigin {
     Environment(String),
     /// The settings file, with a 1-based line number.
     File(PathBuf, usize),
-    /// A variable on Lambda or Spin, where variables are the only source.
+    /// An environment variable on Lambda or an application variable on Spin. These hosts have no
+    /// other source of settings.
     Variable(String),
     /// The default from the settings table.
     Default,

@@ -1,4 +1,5 @@
-//! Queues journal deltas for a key-value store, and packs them into values in order.
+//! Queues a replica's deltas until they are written to a key-value store, and packs them into
+//! values in order.
 
 use std::collections::VecDeque;
 
@@ -43,7 +44,8 @@ impl Backlog {
         self.needs_checkpoint > self.stored
     }
 
-    /// Records a result of `journal.take`. `None` means that the change has no delta.
+    /// Queues a change returned by the component's `journal.take`. `None` means that no delta is
+    /// available, so only a checkpoint can store the change.
     pub fn push(&mut self, delta: Option<Vec<BundlePart>>) {
         if delta.as_ref().is_some_and(Vec::is_empty) {
             return;
@@ -59,8 +61,8 @@ impl Backlog {
         }
     }
 
-    /// Returns the oldest deltas that fit into one value, and the number of the last of them. A
-    /// delta is never split.
+    /// Returns the oldest deltas that fit into one stored value, and the sequence number of the
+    /// last delta included. A delta is never split.
     pub fn next_value(&self) -> (Vec<BundlePart>, u64) {
         let (mut parts, mut bytes, mut last) = (Vec::new(), 0, self.stored);
         for delta in &self.deltas {

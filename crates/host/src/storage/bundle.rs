@@ -16,7 +16,7 @@ const VERSION: u8 = 1;
 pub struct BundlePart {
     /// The part's name: the writer id, a hyphen, and a suffix that identifies the part.
     pub key: String,
-    /// The encoded chunk.
+    /// The part's CRDT state, encoded.
     pub chunk: Vec<u8>,
 }
 
@@ -26,8 +26,8 @@ impl BundlePart {
         self.key.split('-').next().unwrap_or_default()
     }
 
-    /// Returns whether this part is a delta from `journal.take`, which adds to earlier parts
-    /// instead of replacing one.
+    /// Returns whether this part is a delta from the component's `journal.take`. A delta adds to
+    /// the stored state, whereas a checkpoint part replaces an earlier part.
     pub fn is_delta(&self) -> bool {
         self.key.ends_with("-delta")
     }

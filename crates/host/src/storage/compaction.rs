@@ -1,9 +1,11 @@
-//! The compactor for every store that replicas share without locks: object stores, and Spin's
-//! key-value store. It decides what to write and what to delete. The caller does the I/O.
+//! Plans the compaction of checkpoints in stores that replicas share without locks: object stores,
+//! and Spin's key-value store. It decides what to write and what to delete. The caller does the
+//! I/O.
 //!
-//! A stored blob is never overwritten. A replica deletes one only if its own state contains that
-//! blob, and only after it has stored all parts of every writer that the blob names. Single parts
-//! would not do, since each replica splits a writer's dots into parts differently.
+//! The state is split into parts, each covering some of one writer's dots, and a stored blob holds
+//! several parts. Blobs are never overwritten. A replica deletes a blob only after it has merged
+//! the blob into its state and stored all parts of every writer in the blob. Storing only the
+//! matching parts could lose data, since each replica splits a writer's dots differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +16,8 @@ use super::bundle::{BUNDLE_BYTES_MAX, BundlePart};
 const SMALL_MAX: usize = 16;
 /// A blob below this size always counts as small, regardless of the size of the state.
 const SMALL_BYTES_MIN: usize = 16 << 10;
-/// Small blobs are concatenated instead of rewritten if a rewrite, which uploads all data of the
-/// writers in those blobs, would exceed this multiple of their total size.
+/// Small blobs are normally merged by uploading all data of their writers again. If that would
+/// exceed this multiple of the blobs' total size, they are concatenated instead.
 const REWRITE_FACTOR_MAX: usize = 4;
 
 /// Writer ids, as they appear in the keys of parts.
@@ -62,7 +64,8 @@ pub struct Blob<'a, K> {
 pub struct LiveState<'a> {
     /// The stored size of each part of the state, by its key.
     pub part_bytes: &'a BTreeMap<String, usize>,
-    /// The size of the changes that the caller is about to store in any case.
+    /// The size of the unsaved changes, which the caller is about to store whether or not it
+    /// compacts.
     pub unsaved_bytes: usize,
     /// The ids of dead writers that have been garbage collected. Blobs that contain their data are
     /// outdated.
@@ -74,8 +77,8 @@ pub struct LiveState<'a> {
 pub struct Compaction<K> {
     /// The parts to store again from the replica's state, which drops outdated entries.
     pub rewrite: Rewrite,
-    /// The key and size of each blob to concatenate into one, set if that is much cheaper than
-    /// `rewrite`. Only possible in stores without a size limit.
+    /// The key and size of each blob to concatenate into one. `Some` if concatenating is much
+    /// cheaper than carrying out `rewrite`, and the store does not limit blob size.
     pub concatenate: Option<Vec<(K, usize)>>,
 }
 
@@ -101,9 +104,9 @@ impl<K: Clone + Ord> Compaction<K> {
             return Some(Self::FULL);
         }
         let (small, tolerated) = match tuning.blob_bytes_max {
-            // With a size limit, a rewrite is split into blobs that may be small themselves, so a
-            // cap on the number of small blobs could trigger compaction forever. Merge by size tier
-            // instead.
+            // If the store limits blob size, compaction splits its output into blobs that may be
+            // small themselves, so a cap on the number of small blobs could trigger compaction
+            // forever. Merge blobs of similar size instead.
             Some(bytes_max) => (lowest_tiers(blobs, state.unsaved_bytes, bytes_max / 2), 0),
             None => {
                 let small_bytes = (live / SMALL_MAX).max(SMALL_BYTES_MIN);
@@ -127,9 +130,9 @@ impl<K: Clone + Ord> Compaction<K> {
 }
 
 impl Rewrite {
-    /// Selects the parts to store: those of the writers being rewritten, plus all unsaved parts. A
-    /// rewritten part omits overwritten entries, and the entries that replaced them may be in an
-    /// unsaved part. Leaving that part out would lose both the old and the new value.
+    /// Selects the parts of the state to store: all parts of the writers being compacted, plus all
+    /// parts with unsaved changes. Compaction drops overwritten entries, so if the entries that
+    /// replaced them stayed unsaved, the store would hold neither the old nor the new value.
     pub fn select(
         &self,
         mut parts: Vec<BundlePart>,
@@ -140,9 +143,8 @@ impl Rewrite {
         parts
     }
 
-    /// Returns the keys of the blobs that may be deleted once the parts from `select` are stored.
-    /// The caller must have merged `blobs` into its state before it took those parts from the
-    /// state.
+    /// Returns the keys of the blobs that may be deleted once the parts returned by `select` are
+    /// stored. Those parts must come from a state into which `blobs` were already merged.
     pub fn replaces<K>(&self, blobs: Vec<Blob<'_, K>>) -> impl Iterator<Item = K> {
         blobs
             .into_iter()
@@ -175,8 +177,9 @@ fn smallest<K: Clone + Ord>(mut blobs: Vec<&Blob<'_, K>>) -> Vec<(K, usize)> {
     picked
 }
 
-/// Picks blobs in order of size while each is at most twice the total written so far, as in
-/// size-tiered compaction. This keeps the number of small blobs logarithmic.
+/// Picks blobs to merge, smallest first, as in size-tiered compaction. Stops at the first blob that
+/// exceeds `bytes_max`, or twice the sum of `written` and the blobs picked so far. This keeps the
+/// number of small blobs logarithmic.
 fn lowest_tiers<'b, 'a, K>(blobs: &'b [Blob<'a, K>], mut written: usize, bytes_max: usize) -> Vec<&'b Blob<'a, K>> {
     let mut blobs = Vec::from_iter(blobs);
     blobs.sort_by_key(|blob| blob.bytes);

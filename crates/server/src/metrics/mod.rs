@@ -51,7 +51,7 @@ fn resident_bytes() -> Option<u64> {
     Some(line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()? * 1024)
 }
 
-/// Builds a GET request for `Replica::peek`.
+/// Builds a GET request for `Replica::peek`, which queries a replica without waking it.
 pub fn peek_request(path: &str, query: &str) -> Request {
     let (method, path, query) = ("GET".to_owned(), path.to_owned(), query.to_owned());
     Request { method, path, query, headers: Vec::new(), body: Vec::new() }

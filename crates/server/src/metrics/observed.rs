@@ -40,7 +40,7 @@ pub struct StatusMetrics {
     pub leases: Option<LeaseMetrics>,
 }
 
-/// The store's memory usage by category, and its limits, in bytes.
+/// A replica's memory usage by category, and the limits on it, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[allow(missing_docs, reason = "docs/reference/http-api.md describes these fields of `/v1/status`")]
 pub struct UsageMetrics {
@@ -110,7 +110,7 @@ pub struct RepairMetrics {
 pub struct ObservedReplica {
     /// The replica's name.
     pub name: String,
-    /// The engine's report on the replica.
+    /// The replica's lifecycle status, as tracked by the host.
     pub report: Report,
     /// The replica's broker traffic counters.
     pub traffic: Traffic,
@@ -234,7 +234,7 @@ const FAMILIES: &[Family] = families! {
         "Awake periods (announced intervals of activity) that the replica has begun.";
 };
 
-/// Returns a replica's frame volumes, each labeled with its direction and route.
+/// Returns a replica's broker traffic counters, each labeled with its direction and route.
 fn volumes(traffic: &Traffic) -> [(&'static str, &'static str, Volume); 9] {
     let Traffic { sent, received, replayed, .. } = traffic;
     [
@@ -243,7 +243,8 @@ fn volumes(traffic: &Traffic) -> [(&'static str, &'static str, Volume); 9] {
         ("sent", "anyone", sent.anyone),
         ("sent", "combiner", sent.combiner),
         ("sent", "log", sent.log),
-        // Broadcasts and direct messages share the inbox, and the host cannot distinguish them.
+        // Broadcasts and direct messages arrive in the same broker queue (the inbox), so the host
+        // cannot count them separately.
         ("received", "inbox", received.inbox),
         ("received", "anyone", received.anyone),
         ("received", "combiner", received.combiner),

@@ -97,7 +97,8 @@ fn strip_gateway_prefix<'a>(path: &'a str, stage: Option<&str>) -> &'a str {
         return rest;
     }
     match path.find(API_PREFIX) {
-        // A key may itself contain `/v1/`, so strip only up to the first occurrence.
+        // A database key in the path may also contain `/v1/`, so strip only up to the first
+        // occurrence.
         Some(at) => &path[at..],
         None => path,
     }
@@ -187,7 +188,8 @@ mod tests {
         read(event).expect("valid HTTP event").path
     }
 
-    /// HTTP APIs prepend the stage or base path and decode the path. Parsing must undo both.
+    /// API Gateway's HTTP APIs prepend the stage name or base path to the request path, and
+    /// percent-decode it. Parsing must undo both changes.
     #[test]
     fn gateway_prefix_is_stripped_and_path_is_reencoded() {
         assert_eq!(payload_2("/prod/v1/keys", "prod"), "/v1/keys");

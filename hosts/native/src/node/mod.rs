@@ -156,7 +156,8 @@ async fn node(
     };
     let cluster = values.text(&CLUSTER);
     let name = replica.name().to_owned();
-    // Reuse the name after a crash, so that the new instance takes over the inbox.
+    // Reuse the replica name after a crash, so that the new instance takes over the crashed one's
+    // broker queue.
     options.config.name = Some(name.clone());
     let memory_only = replica::memory_only_notice(values).inspect(|notice| tracing::info!("{notice}")).is_some();
     if json {

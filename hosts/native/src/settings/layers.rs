@@ -30,8 +30,8 @@ fn load_with<S: SettingsScope>(given: &SettingsArgs<S>, path: Option<&Path>) -> 
         ClusterKeys::parse(keys.expose()).map_err(|reason| values.reject(&table::CLUSTER_KEYS, &reason))?;
     }
     let Some(command) = S::COMMAND else { return Ok(values) };
-    // Reject a setting that has no effect only if it came from a flag. Environment variables and
-    // files may be shared with other commands.
+    // Some settings take effect only if another one is enabled. Report a missing prerequisite only
+    // for flags, because environment variables and files may be shared with other commands.
     for setting in table::ALL {
         if let Some(needed) = setting.needs
             && let Some((_, SettingOrigin::Flag(key))) = values.get(setting)

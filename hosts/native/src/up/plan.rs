@@ -23,16 +23,17 @@ pub struct UpPlan {
     pub broker: BrokerChoice,
 }
 
-/// How long the cluster waits for a silent replica by default with `--ephemeral`. The time is short
-/// so that the inboxes of killed replicas expire quickly.
+/// The default time for which the cluster remembers a silent replica with `--ephemeral`. It is
+/// short so that the broker queues of killed replicas expire quickly.
 const EPHEMERAL_RETENTION_MS: u64 = 60_000;
 const EPHEMERAL_AWAKE_S: f64 = 3.0;
-/// Extra instance slots for replicas that have stopped but have not been cleaned up yet.
+/// Extra WebAssembly instances to allow for replicas that have stopped but have not been cleaned up
+/// yet.
 const INSTANCES_SPARE: usize = 32;
 /// Minimum number of fully bootstrapped replicas to keep awake, so that new replicas can copy the
 /// database from them.
 const AWAKE_MIN: usize = 2;
-/// An ephemeral replica that is idle for this long is frozen before its awake period ends.
+/// With `--ephemeral`, a replica that is idle for this long is frozen ahead of schedule.
 const QUIET_MS: u64 = 500;
 const AWAKE_MS_RANGE: (u64, u64) = (60_000, 3_600_000);
 /// Each replica periodically announces that it is still awake. The default period grows by this

@@ -43,7 +43,8 @@ pub enum MockFault {
     BreakBefore,
     /// Applies the request, then closes the connection without responding.
     BreakAfter,
-    /// Returns 400 `bad_context`, as when a session token names too many writers.
+    /// Returns 400 `bad_context`, as when a client's read-your-writes token lists too many writer
+    /// ids.
     TokenFull,
     /// Returns 507 `store_full` without applying the request.
     StoreFull,
@@ -73,7 +74,7 @@ pub struct MockClusterState {
     /// Faults for the next `POST` requests, one per request. Requests succeed once the queue is
     /// empty.
     pub faults: VecDeque<MockFault>,
-    /// Faults for the next validation-only batches, one per request.
+    /// Faults for the next batches that `dayfly load` sends only for validation, one per request.
     pub check_faults: VecDeque<MockFault>,
     /// Faults for the next reads of a key, one per request.
     pub read_faults: VecDeque<MockFault>,

@@ -429,8 +429,8 @@ fn parallel_load_reports_unapplied_lines_as_gaps() {
     assert_eq!(output.code, 5, "{output:?}");
     let summary = output.json();
     let applied = cluster.value("gcounter", "n").and_then(|n| n.as_u64()).expect("some were applied");
-    // The applied lines, the reported gaps and the lines from `next_line` on must add up to the
-    // whole input.
+    // Every input line must be accounted for: it was applied, is in a range listed in `gaps`, or is
+    // at or after `next_line`.
     let doubt = summary["in_doubt"].as_array().expect("a list");
     assert_eq!(doubt.len(), 1, "{summary}");
     let gaps: u64 = summary["gaps"]

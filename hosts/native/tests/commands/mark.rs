@@ -13,7 +13,8 @@ fn increments(count: usize) -> String {
     "{\"type\":\"gcounter\",\"key\":\"n\",\"increment\":1}\n".repeat(count)
 }
 
-/// Loads `lines` in batches of ten, with the mark key `m` and `--settle 0.3`.
+/// Runs `dayfly load` on `lines` in batches of ten, with `--settle 0.3` and with its progress
+/// recorded in the key `m`.
 fn load(cluster: &MockCluster, lines: &str, extra_args: &[&str]) -> CommandOutcome {
     let args = ["load", "-", "--batch", "10", "--mark", "m", "--settle", "0.3", "--json"];
     run_with_input(&cluster.url(), &[&args[..], extra_args].concat(), lines)
@@ -25,7 +26,8 @@ fn counter_and_mark(cluster: &MockCluster) -> (Option<Value>, Option<Value>) {
     (cluster.value("gcounter", "n"), cluster.value("maxregister", "m"))
 }
 
-/// Builds the expected result of [`counter_and_mark`] from a counter value and a mark.
+/// Builds the expected result of [`counter_and_mark`] from a counter value and the last loaded line
+/// number.
 fn expected_state(counter: u64, mark: u64) -> (Option<Value>, Option<Value>) {
     (Some(json!(counter)), Some(json!(mark)))
 }
@@ -62,7 +64,7 @@ fn applied_in_doubt_batch_is_not_resent() {
         assert_in_doubt_counts(&output, 1, 0);
         assert_eq!(counter_and_mark(&cluster), expected_state(30, 30), "{fault:?}");
         assert_eq!(cluster.batches().len(), 3, "{fault:?}");
-        // The loader must read its progress key (the mark) with the session token of the last
+        // The loader must read its progress key with the read-your-writes token of the last
         // acknowledged batch, so that the value is not stale.
         let reads = cluster.reads();
         let last = reads.last().expect("it was read");

@@ -25,7 +25,8 @@ fn shown(report: &Value) -> Vec<u64> {
 fn triggers_withdraw_every_advertisement_at_its_bound() {
     let report = run_with_fast_clients("advertisement-lasp");
     let shown = shown(&report);
-    // Without the triggers, clients would show each advertisement 800 times.
+    // Triggers remove each advertisement once it reaches the target. Without them, clients would
+    // show each one 800 times.
     assert!(shown.iter().all(|shown| (WANTED..2 * WANTED).contains(shown)), "{shown:?}");
     // The view lists only advertisements that have a contract, so it ends up empty even though two
     // without a contract remain in the underlying set.

@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use super::{file, report, run_experiment, stdout_of};
 
-/// Size metrics, each with the simulated hour by which it must stop growing. `writers` and `parts`
-/// take longer: garbage collection replaces dead writers' counter totals with a sum, and their ids
-/// are dropped only after a later collection.
+/// Size metrics, each with the simulated hour by which it must stop growing. `writers` (writer ids)
+/// and `parts` (checkpoint parts) take longer, because one garbage collection merges the counter
+/// contributions of dead writers, and only a later one drops their ids.
 const SIZES: [(&str, &str); 7] = [
     ("store_bytes", "6"),
     ("entries", "6"),
@@ -46,8 +46,8 @@ fn sizes_level_off_with_folding_and_grow_without() {
 fn graceful_shutdowns_leave_fewer_writers() {
     let text = stdout_of(&["show", "month"]).replace("orderly = false", "orderly = true");
     let report = report(&[&file("orderly.toml", &text), "--seconds", "21600"]);
-    // No dead writer has been garbage collected by hour 2, so the two runs differ only in whether
-    // replicas shut down gracefully or are killed.
+    // Compare the runs at simulated hour 2, before any dead writer is garbage collected. Their only
+    // difference is then whether replicas shut down gracefully or are killed.
     let [orderly, killed] = [0, 1].map(|run| figure(&report["runs"][run], "2", "writers"));
     assert!(orderly < killed / 2.0, "{orderly} writers, and {killed} if they are killed");
 }

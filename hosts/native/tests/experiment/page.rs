@@ -128,8 +128,8 @@ fn html_report_is_self_contained_and_deterministic() {
     assert_eq!(page.count("svg"), page.count("figure"), "each figure has its drawing");
     assert!(page.count("polyline") > 5 && page.count("rect") > 10, "something is drawn");
     page.assert_contains(&[
-        // The plots and the table must credit their reference values, which include the lower bound
-        // for a tree.
+        // The page must cite the source of its published comparison values. One of them, 21,000, is
+        // the minimum number of elements sent in a tree topology.
         "Dashed: published by Enes et al., ICDE 2019 (arXiv 1803.02750)",
         "Dayfly: measured over 18 s of virtual time.",
         "tree, delta+BP+RR",

@@ -1,5 +1,5 @@
 //! A mock of the AWS Lambda Invoke API with a concurrency limit. Each invocation occupies an
-//! execution environment for the whole awake period that it requests.
+//! execution environment for as long as it asks the replica to stay awake.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};

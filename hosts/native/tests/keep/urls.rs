@@ -76,8 +76,8 @@ impl Drop for KeepTargetProcess {
 
 #[test]
 fn keeper_preserves_data_across_replica_deaths() {
-    // Replicas freeze after a second and are killed within a minute. Their number and lifetime are
-    // large enough that some survive until a new replica has bootstrapped.
+    // Replicas freeze after a second and are killed within a minute. There are enough of them, and
+    // they live long enough, that some survive until a new replica has bootstrapped.
     let up = KeepTargetProcess::start(&[
         "--replicas",
         "6",

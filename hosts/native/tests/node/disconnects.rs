@@ -27,7 +27,8 @@ fn disconnected_clients_release_their_slots() {
     wait_for(|| process.get("/readyz").status == 200, || process.get("/readyz").text());
     assert_eq!(process.send("POST", VISITS, &json!({ "increment": 1 })).status, 200);
 
-    // With the broker connection cut, writes stay pending and hold their slots.
+    // With the broker connection cut, writes stay pending and keep counting against the node's
+    // request limit.
     line.cut();
     let head = format!(
         "POST {VISITS} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: 15\r\n\r\n"
@@ -43,8 +44,9 @@ fn disconnected_clients_release_their_slots() {
             let mut clients: Vec<_> = (0..QUEUE_SLOTS).map(|_| begin()).collect();
             if sent == request.len() {
                 let is_full = || {
-                    // The read below also counts against the node's request limit, so an earlier
-                    // poll may have displaced one of the writes. Start another write on each poll.
+                    // The GET below also counts against the node's request limit, so an earlier
+                    // call of this closure may have caused one of the writes to be rejected. Start
+                    // another write on each call to keep the node at its limit.
                     if clients.len() + 1 == CONNECTIONS {
                         clients.clear();
                     }

@@ -39,11 +39,12 @@ fn node_releases_memory_after_deletions() {
         }
     }
     assert!(full_mib > empty_mib + 40, "{ELEMENTS} elements took it from {empty_mib} to {full_mib} MiB");
-    // Expect only half to be released: an instance that is recycled during the removals keeps the
-    // memory for the elements that remained at that time.
+    // Expect only half to be released. The node frees memory by moving its state to a new
+    // WebAssembly instance, and a move during the removals still allocates memory for the remaining
+    // elements.
     let is_released = || resident_mib(&process) < empty_mib + (full_mib - empty_mib) / 2;
     wait_for(is_released, || format!("{empty_mib} MiB before, {full_mib} then, {} now", resident_mib(&process)));
-    // The replica must have kept its other data while its instance was recycled.
+    // The replica's other data must have survived the move to a new WebAssembly instance.
     let counted = process.send("POST", VISITS, &json!({ "increment": 2 }));
     assert_eq!((counted.status, counted.json()["value"].as_u64()), (200, Some(3)));
 }
@@ -53,7 +54,7 @@ fn node_releases_memory_after_deletions() {
 fn node_restarts_instance_after_out_of_memory() {
     let cluster = fresh_cluster("trap");
     let _cleanup = Cleanup(cluster.clone());
-    // Writes from peers are merged regardless of the store limit, so a peer with a larger store can
+    // Writes from peers are merged regardless of `--store-mib`, so a peer with a higher limit can
     // exhaust the small node's memory.
     let (small, large) = (node(&cluster, "a", &["--store-mib", "1"]), node(&cluster, "b", &["--store-mib", "128"]));
     for process in [&small, &large] {

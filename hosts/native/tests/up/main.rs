@@ -194,8 +194,8 @@ fn data_outlives_ephemeral_replicas() {
     ]);
     let initial_replicas: BTreeSet<String> = cluster.members().into_iter().collect();
     assert_eq!(initial_replicas.len(), 4);
-    // Each batch also writes a unique marker key, which later shows whether an in-doubt batch was
-    // applied.
+    // Each batch also writes a unique marker key. If a batch's outcome is unknown, the key later
+    // shows whether it was applied.
     let (mut written, mut in_doubt) = (0, Vec::new());
     let began = Instant::now();
     let mut last = Value::Null;

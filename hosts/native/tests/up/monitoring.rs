@@ -45,8 +45,9 @@ fn metrics_of_many_replicas_are_aggregated() {
     let page = cluster.get("/metrics").text();
     let samples = exposition::read(&page);
     assert!(!page.contains("replica=\""), "{page}");
-    // Replicas that start when many others are awake announce themselves through the combiner, the
-    // replica that merges messages into one broadcast, so frames on that route count too.
+    // When many replicas are awake, a new one does not broadcast its arrival itself. It sends the
+    // message to the combiner (the replica that merges messages into one broadcast), so count that
+    // route too.
     let sent = |route: &str| samples[&format!("dayfly_frames_total{{direction=\"sent\",route=\"{route}\"}}")];
     assert!(sent("everyone") + sent("combiner") >= 65.0, "each said that it is awake: {page}");
 }

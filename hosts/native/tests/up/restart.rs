@@ -210,7 +210,7 @@ fn wait_for_checkpoint(directory: &Path) {
     let began = Instant::now();
     let is_part = |entry: fs::DirEntry| entry.path().extension().is_some_and(|found| found == "part");
     let has_part = || fs::read_dir(directory).is_ok_and(|all| all.filter_map(Result::ok).any(is_part));
-    // The `commit` file exists while parts are still being moved into place.
+    // The `commit` file exists while the checkpoint's files are still being moved into place.
     while !has_part() || directory.join("commit").exists() {
         assert!(began.elapsed() < TIMEOUT, "nothing is stored in {}", directory.display());
         thread::sleep(Duration::from_millis(20));
@@ -298,7 +298,8 @@ fn restart_adopts_and_removes_leftover_directories() {
         entries.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.path().is_dir())).count()
     };
     for run in 0..3 {
-        // Each run has one replica fewer, so a remaining replica must adopt a leftover directory.
+        // Each run has one replica fewer than the last, so one replica must also load the data
+        // directory of the missing one.
         let replicas = (4 - run).to_string();
         let cluster =
             UpTestCluster::start(&["--replicas", &replicas, "--data", directory.path_str(), "--save-seconds", "0.2"]);

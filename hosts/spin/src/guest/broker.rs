@@ -153,8 +153,8 @@ impl SpinHost {
         )
     }
 
-    /// Passes all pending session events to the driver and runs its tasks. Messages that arrive
-    /// before the component has started stay queued.
+    /// Passes all pending AMQP session events to `dayfly-driver`, and runs the tasks that it
+    /// requests. Messages that arrive before the component has started stay queued.
     pub fn process_events(self: &Rc<Self>) {
         while self.state.borrow_mut().process_events() {}
         self.run_tasks();
@@ -235,8 +235,8 @@ impl Drop for ConnectGuard {
     }
 }
 
-/// Holds the socket's write half for a writer task. Cancelling the task may truncate an AMQP frame,
-/// so the connection is then dropped.
+/// Holds the socket's write half for a writer task. If the task is cancelled, the guard drops the
+/// connection, because an AMQP frame may have been only partly written.
 struct WriterGuard {
     host: Rc<SpinHost>,
     number: u64,

@@ -14,7 +14,8 @@ pub fn now_ms() -> u64 {
     u64::try_from(now.seconds).unwrap_or(0) * 1_000 + u64::from(now.nanoseconds) / 1_000_000
 }
 
-/// Returns the current time for the driver. The wall clock also serves as its monotonic clock.
+/// Returns the current time in the form that `dayfly-driver` expects, using the wall clock for the
+/// monotonic time too.
 pub fn now() -> Now {
     let wall = Duration::from_millis(now_ms());
     Now { wall, steady: wall }

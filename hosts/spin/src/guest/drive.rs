@@ -32,8 +32,8 @@ pub fn no_effects() -> Effects {
 }
 
 impl SpinHost {
-    /// Passes the effects of a component call to the driver and performs the resulting non-blocking
-    /// actions.
+    /// Passes the effects that a component call returned to the `dayfly-driver` state machine, and
+    /// performs the non-blocking actions that it requests in turn.
     pub fn apply_effects(&self, effects: Effects) {
         let Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
         let mut guard = self.state.borrow_mut();
@@ -113,8 +113,9 @@ impl SpinHost {
                     spawn(run_exclusive(ExclusiveTask(Rc::clone(self)), task));
                     break;
                 }
-                // Neither task applies here: Spin never freezes an instance, and this host sends
-                // write batches after a fixed delay instead of on demand.
+                // Neither task applies to this host. Spin never freezes an instance (`Suspend`),
+                // and batched writes are sent after a fixed delay instead of on demand
+                // (`SendBurst`).
                 Task::Suspend | Task::SendBurst => continue,
             };
             self.apply_effects(effects);
@@ -144,8 +145,8 @@ impl SpinHost {
         }
     }
 
-    /// Returns the milliseconds until the driver's next timer. The result is capped, because
-    /// another task may set an earlier timer and cannot wake this one.
+    /// Returns how long to sleep until the driver's next timer, in milliseconds. The result is
+    /// capped, because another task may set an earlier timer and cannot interrupt the sleep.
     pub fn until_due_ms(&self) -> u64 {
         let now = now();
         let due = self.state.borrow().driver.due(now);
@@ -158,7 +159,7 @@ impl SpinHost {
         self.state.borrow_mut().driver.saved(is_stored, now());
     }
 
-    /// Deletes the inbox and closes the broker connection.
+    /// Deletes this replica's queue on the broker and closes the connection.
     async fn retire(self: &Rc<Self>) {
         let unsent = self.state.borrow().driver.unsent_writes();
         if unsent > 0 {

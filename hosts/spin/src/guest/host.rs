@@ -51,7 +51,7 @@ pub struct HostState {
     /// Whether the background task that services timers is running.
     pub has_timer_task: bool,
     /// Whether a task that must not overlap with others, such as loading the stored state, is
-    /// running. The driver is not polled until that task finishes.
+    /// running. `driver` is not asked for further tasks until that one finishes.
     pub in_exclusive_task: bool,
     /// Whether a task is writing a checkpoint.
     pub is_checkpointing: bool,
@@ -66,12 +66,13 @@ pub struct HostState {
     pub bootstrap_ms: Option<u64>,
     pub writes: PendingFrames,
     pub backlog: Backlog,
-    /// Whether a task is storing the backlog. Only one may do so at a time, or a crash could leave
-    /// a later delta stored without an earlier one.
+    /// Whether a task is writing queued deltas to the key-value store. Only one task may do so at a
+    /// time, or a crash could leave a later delta stored without an earlier one.
     pub is_storing: bool,
     /// Number of failed writes to the key-value store, and the most recent error.
     pub store_failures: (u64, String),
-    /// Whether the component has dropped its state after a long freeze and not reloaded it yet.
+    /// Whether the component has discarded its state as too stale after a long pause, and has not
+    /// reloaded it from the key-value store yet.
     pub awaits_reload: bool,
     pub connection: Option<BrokerConnection>,
     pub is_connecting: bool,
@@ -156,7 +157,8 @@ impl SpinHost {
         }
     }
 
-    /// Handles a request to the HTTP API, and holds the response until it is durable.
+    /// Handles a request to the HTTP API, and delays the response until the data that it depends on
+    /// is durable.
     pub async fn handle_request(self: &Rc<Self>, request: &api::Request) -> SpinResponse {
         let _busy = RequestGuard::new(self);
         if let Err(rejection) = self.ensure_awake().await {
@@ -182,7 +184,8 @@ impl SpinHost {
         }
     }
 
-    /// Waits until the state that a response depends on is as durable as `confirm` requires.
+    /// Waits until the state that a response depends on is as durable as the `confirm` setting
+    /// requires.
     async fn await_durability(
         self: &Rc<Self>,
         disclosure: Disclosure,
@@ -209,9 +212,9 @@ impl SpinHost {
         }
     }
 
-    /// Publishes the pending writes that no request is waiting for, before a response exposes their
-    /// data. Spin may drop this instance right after that response, and running peers would then
-    /// miss the writes, because they do not read the key-value store.
+    /// Publishes the pending writes that no request is waiting for. Call this before a response
+    /// reveals their data, because Spin may drop this instance right after responding. Running
+    /// peers do not read the key-value store, so they would miss any unpublished writes.
     fn send_unawaited_writes(&self) {
         let is_needed =
             Some(self.state.borrow()).is_some_and(|it| !it.backlog.is_empty() && !it.writes.is_batch_open());
@@ -221,7 +224,8 @@ impl SpinHost {
         }
     }
 
-    /// Waits until a write's frame is sent and, if `confirm` requires it, confirmed by the broker.
+    /// Waits until the message that carries a write is sent to the broker and, if the `confirm`
+    /// setting requires it, confirmed.
     async fn await_frame(
         self: &Rc<Self>,
         write: &FrameProgress,

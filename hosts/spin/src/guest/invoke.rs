@@ -1,5 +1,6 @@
-//! Passes requests to the component. A request that needs a counter lease (an exclusive right to
-//! decrement a bounded counter) is parked in the driver, and its task polls for the response.
+//! Passes requests to the component. A request may have to wait for the exclusive right to
+//! decrement a bounded counter. `dayfly-driver` then queues the request, while the request's task
+//! polls for the response.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -45,8 +46,8 @@ impl SpinHost {
 
     fn invoke_once(&self, request: &api::Request) -> InvokeOutput {
         let mut response = api::invoke(request);
-        // Start tracking the frame that carries this write before applying the effects, because
-        // applying them may already publish the frame.
+        // Start tracking the broker message that carries this write now, because `apply_effects`
+        // may publish that message immediately.
         let write = response.after.map(|id| self.state.borrow_mut().writes.expect(id));
         self.apply_effects(std::mem::replace(&mut response.effects, no_effects()));
         self.flush();

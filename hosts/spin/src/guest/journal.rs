@@ -9,7 +9,8 @@ use super::host::{CONFIRM_MS, SpinHost};
 use super::values::to_storage_parts;
 
 impl SpinHost {
-    /// Adds the changes since the last call to the backlog, which is stored in the background.
+    /// Queues the state changes made since the last call. They are written to the key-value store
+    /// in the background.
     pub fn record_changes(&self) {
         let delta = journal::take().map(to_storage_parts);
         self.state.borrow_mut().backlog.push(delta);
@@ -53,7 +54,8 @@ impl SpinHost {
         }
     }
 
-    /// Stores the next batch of deltas as one value, or a full checkpoint if the backlog needs one.
+    /// Stores the next batch of queued deltas as one value. Stores a checkpoint instead if a queued
+    /// change has no delta.
     async fn store_next(&self, _turn: StoreGuard<'_>) {
         let (needs_checkpoint, recorded) = {
             let backlog = &self.state.borrow().backlog;
@@ -73,7 +75,8 @@ impl SpinHost {
     }
 }
 
-/// Guard for the exclusive right to store the backlog, released on completion or cancellation.
+/// Guard for the exclusive right to write queued changes to the key-value store, released on
+/// completion or cancellation.
 struct StoreGuard<'a>(&'a SpinHost);
 
 impl Drop for StoreGuard<'_> {

@@ -15,12 +15,12 @@ use super::host::{RequestGuard, SpinHost};
 use super::policy::AWAKE_PERIOD_MS;
 use super::response::{SpinResponse, error_response};
 
-/// The longest period that a wake request may specify, in seconds.
+/// The longest time for which a `/v1/wake` request may keep the replica awake, in seconds.
 const SECONDS_MAX: f64 = 3_600.0;
 /// Interval between status lines, in milliseconds.
 const LINE_MS: u64 = 1_000;
 
-/// The response to a wake request: an error, or a stream of status lines.
+/// The response to `/v1/wake`: an error, or a stream of status lines.
 pub enum WakeResponse {
     Rejected(SpinResponse),
     Streaming(Result<types::Response, types::ErrorCode>),
@@ -35,7 +35,8 @@ impl IntoResponse for WakeResponse {
     }
 }
 
-/// Validates a wake or linger request and returns the requested period in milliseconds.
+/// Validates a `/v1/wake` or `/v1/linger` request, and returns how many milliseconds the replica
+/// should stay awake.
 fn period_ms(request: &api::Request) -> Result<u64, SpinResponse> {
     let (method, body) = if request.path == wake::PATH {
         ("POST", serde_json::from_slice(&request.body).unwrap_or_default())
@@ -50,8 +51,8 @@ fn period_ms(request: &api::Request) -> Result<u64, SpinResponse> {
     let accepts_stream =
         request.headers.iter().any(|(name, value)| name == "accept" && value.contains(wake::STREAM_TYPE));
     if request.path == wake::PATH && !accepts_stream {
-        // Older versions of `dayfly keep` do not send this `accept` header and cannot read a stream
-        // from this route. A 404 makes them fall back to `/v1/linger`.
+        // Older versions of `dayfly keep` cannot read a streamed response from `/v1/wake`, and are
+        // recognised by the missing `accept` header. A 404 makes them fall back to `/v1/linger`.
         let text = format!("on Spin this route responds with a stream: send `accept: {}`", wake::STREAM_TYPE);
         return Err(error_response(404, "no_such_path", &text));
     }
@@ -59,7 +60,7 @@ fn period_ms(request: &api::Request) -> Result<u64, SpinResponse> {
     wake::period(&body, 1.0..=SECONDS_MAX).map(|period| period.as_millis() as u64).ok_or_else(invalid)
 }
 
-/// Keeps the replica awake for the requested period and streams its status until then.
+/// Keeps the replica awake for the requested period, and streams its status throughout that period.
 pub async fn handle_wake(host: &Rc<SpinHost>, request: &api::Request) -> WakeResponse {
     let period_ms = match period_ms(request) {
         Ok(period_ms) => period_ms,

@@ -1,5 +1,6 @@
-//! Long polls and server-sent event streams (see `dayfly_host::http::wait`). One task cannot wake
-//! another on Spin, so both repeat the request at an interval.
+//! Long polls and server-sent event streams (see `dayfly_host::http::wait`). On Spin, one task
+//! cannot notify another of a change, so both are implemented by repeating the request at an
+//! interval.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -23,8 +24,8 @@ fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Repeats a request until its condition is met or the timeout expires. A request that is rejected
-/// as too early was not applied, so repeating it is safe.
+/// Serves a long poll by repeating the request while its response is 304 or 503 `not_yet`, until
+/// `max_wait` has passed. Those responses mean that nothing was applied, so repeating is safe.
 pub async fn poll(host: &Rc<SpinHost>, request: &api::Request, max_wait: Duration) -> SpinResponse {
     let until_ms = now_ms() + millis(max_wait);
     loop {
@@ -51,8 +52,8 @@ pub async fn stream(
 ) -> EventStreamResponse {
     let ends_ms = waits.valid_for.map_or(u64::MAX, |left| now_ms().saturating_add(millis(left)));
     let first = host.handle_request(&request).await;
-    // Only a permanent error is returned as such. Transient errors are waited out in the stream,
-    // because a browser never reconnects after a status other than 200.
+    // Return an error response only for a permanent error. For a transient error, open the stream
+    // and keep retrying, because a browser never reconnects after a status other than 200.
     if ends_stream(first.status, &first.headers) {
         return EventStreamResponse::Rejected(add_cors(first));
     }

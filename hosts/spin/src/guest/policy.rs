@@ -21,7 +21,8 @@ pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Interval between checkpoints while the replica is awake.
 const SAVE_EVERY: Duration = Duration::from_secs(10);
 
-/// The component's response and, for a write, the progress of the frame that carries it.
+/// The component's response and, for a write, the delivery status of the broker message that
+/// carries the write.
 pub type InvokeOutput = (api::Response, Option<Rc<FrameProgress>>);
 
 /// A request that waits for the right to decrement a bounded counter. The request's task and the
@@ -32,8 +33,9 @@ pub struct SpinParkedRequest {
     pub response: Cell<Option<InvokeOutput>>,
 }
 
-/// The driver's host types for Spin. Each request is handled by its own task, so the driver only
-/// sees requests that must wait for the right to decrement a bounded counter.
+/// The types with which the Spin host instantiates `dayfly-driver`. Each request runs in its own
+/// task, so the driver only handles requests that must wait for the right to decrement a bounded
+/// counter.
 pub struct SpinDriverTypes;
 
 impl dayfly_driver::Host for SpinDriverTypes {

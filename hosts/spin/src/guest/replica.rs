@@ -35,8 +35,8 @@ const SEND_MAX: Duration = Duration::from_secs(5);
 const TRIGGERS_MAX_MS: u64 = 30_000;
 
 impl SpinHost {
-    /// Returns the settings. The first call reads them and passes the keys and the allowed trigger
-    /// hosts to the component.
+    /// Returns the settings. The first call reads them, and passes the access token keys, the
+    /// encryption keys and the allowed webhook hosts to the component.
     pub async fn settings(&self) -> Result<&SpinSettings, SpinResponse> {
         if let Some(known) = self.settings.get() {
             return Ok(known);
@@ -67,7 +67,8 @@ impl SpinHost {
         if !std::mem::replace(&mut self.state.borrow_mut().has_timer_task, true) {
             spawn(run_timers(TimerTaskGuard(Rc::clone(self))));
         }
-        // If the replica is shutting down, let it finish quickly and then wake it again.
+        // If the replica is shutting down, make the shutdown finish quickly so that the replica can
+        // be woken again.
         self.state.borrow_mut().driver.hurry(now());
         self.wait_until(|state| !state.driver.is_leaving() && !state.in_exclusive_task).await;
         if self.state.borrow().driver.is_frozen() {
@@ -75,8 +76,8 @@ impl SpinHost {
         }
         self.run_tasks();
         self.wait_until(HostState::is_ready).await;
-        // Writes cannot be confirmed without a broker connection, so connect first. Skip the wait
-        // if the last attempt failed.
+        // The broker must confirm writes, so connect before serving the request. Skip this if the
+        // last connection attempt failed.
         let (is_connected, last_connect_failed) = {
             let state = self.state.borrow();
             (state.driver.is_linked(), state.last_connect_failed)
@@ -113,8 +114,8 @@ impl SpinHost {
             Err(refused @ Refusal::Refused(_)) => return Err(no_replica(&refused.to_string())),
         };
         let replica = self.replica();
-        // Load after the inbox exists, so that no write is missed: earlier writes are in the store,
-        // and later ones arrive in the inbox.
+        // Load the stored state only after the replica's broker queue exists, so that no write is
+        // missed: earlier writes are in the key-value store, and later ones arrive in the queue.
         let loaded = replica.checkpoints.load().await.map_err(|reason| no_replica(&reason))?;
         let config = config(&replica, bootstrap_peers);
         if replica.settings.shared.hold_folding {
@@ -147,9 +148,9 @@ impl SpinHost {
             log_line(&format!("skipped the stored value {key}, which is corrupt"));
         }
         self.load_chunks(&loaded.parts);
-        // Set the version from which the next checkpoint stores changes. A replica that is already
-        // running may have changes that no checkpoint contains, so use version 0, which makes the
-        // next checkpoint store everything.
+        // The next checkpoint stores the changes made after the state version recorded here. At
+        // startup, that is the current version. A replica that is already running may have unsaved
+        // changes, so it records version 0 to store everything.
         let is_started = self.state.borrow().is_started;
         replica.checkpoints.note_version(if is_started { 0 } else { checkpoint::save(u64::MAX).version });
         self.load_chunks(&loaded.deltas);
@@ -166,7 +167,8 @@ impl SpinHost {
         }
     }
 
-    /// Merges chunks into the component. Each chunk is paired with the store key it was read from.
+    /// Merges encoded pieces of state (chunks) into the component. Each is paired with its key in
+    /// the key-value store.
     fn load_chunks(&self, chunks: &[(String, Vec<u8>)]) {
         for (key, chunk) in chunks {
             match checkpoint::load(chunk) {
@@ -179,8 +181,9 @@ impl SpinHost {
         }
     }
 
-    /// Reloads the state from the key-value store. This is needed after a pause longer than the
-    /// `retention` setting, which makes the component drop its state.
+    /// Reloads the state from the key-value store. The component drops its state, and needs this
+    /// reload, after a pause longer than the cluster waits for a silent replica (the `retention`
+    /// setting).
     pub async fn load(&self) {
         // Store the queued changes first. The component has dropped its state, so it can get them
         // back only from the store. A failure can be ignored: it is logged, and the clients that
@@ -212,9 +215,9 @@ impl SpinHost {
 
     async fn join_stored(&self) -> Result<(), String> {
         let replica = self.replica();
-        // A checkpoint may delete the values that its handle has loaded. Load through a separate
-        // handle, so that this instance does not delete the values of instances that are still
-        // running.
+        // Compaction may delete any value that was loaded through the same `KeyValueCheckpoints`.
+        // Load through a temporary one, so that this instance does not delete values stored by
+        // instances that are still running.
         let loaded =
             KeyValueCheckpoints::new(SpinValues::open().await?, &replica.settings.shared.cluster, &replica.name)
                 .load()
@@ -241,7 +244,8 @@ impl SpinHost {
         self.state.borrow().needs_checkpoint || self.replica().checkpoints.has_retired(folding::retired)
     }
 
-    /// Stores a checkpoint unless another task is doing so. Returns `false` if that fails.
+    /// Stores a checkpoint unless another task is already storing one. Returns `false` only if this
+    /// call's attempt fails.
     pub async fn try_checkpoint(&self) -> bool {
         let is_checkpointing = self.state.borrow().is_checkpointing;
         is_checkpointing || self.checkpoint().await.inspect_err(|reason| log_line(reason)).is_ok()
@@ -289,9 +293,9 @@ async fn read_settings() -> Result<SpinSettings, String> {
 fn config(replica: &ReplicaInfo, bootstrap_peers: Option<u32>) -> Config {
     let settings = &replica.settings;
     let bootstrap_ms = match bootstrap_peers {
-        // No peer can supply the database, so do not wait for one. If the broker log is enabled,
-        // use a 1 ms timeout: 0 would skip the bootstrap request, and with it the replay of the
-        // log.
+        // No peer can supply the database, so set the bootstrap timeout to 0, which skips the
+        // bootstrap. If the broker keeps a log of past writes, use 1 ms instead, because replaying
+        // that log is part of the bootstrap.
         Some(0) => u32::from(settings.shared.log_bytes > 0),
         Some(_) | None => BOOTSTRAP_MS,
     };
@@ -325,8 +329,8 @@ async fn run_timers(guard: TimerTaskGuard) {
         stall_detector.expect(Duration::from_millis(wait_ms), now());
         sleep_ms(wait_ms).await;
         if stall_detector.gap(now()).is_some() {
-            // The instance was paused, so the connection may be dead. The broker redelivers
-            // unacknowledged messages on the next connection.
+            // The instance was paused, so the broker connection may be dead. Dropping it is safe,
+            // because the broker redelivers unacknowledged messages on the next connection.
             host.state.borrow_mut().drop_connection();
         }
         if let Some(link) = &mut host.state.borrow_mut().connection {
@@ -356,8 +360,8 @@ async fn run_timers(guard: TimerTaskGuard) {
     }
 }
 
-/// Guard for a start in progress. Resets the state on failure or cancellation, so that the next
-/// request tries again.
+/// Guard that marks the replica as starting. If the start fails or is cancelled, it resets the
+/// state so that the next request tries again.
 struct StartGuard(Rc<SpinHost>);
 
 impl StartGuard {

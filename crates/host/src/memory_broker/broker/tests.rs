@@ -13,7 +13,8 @@ use super::*;
 const REPLICAS: u8 = 3;
 const RETENTION: Duration = Duration::from_millis(100);
 
-/// Limits small enough to be hit constantly. Test messages count as 64 to 84 bytes.
+/// Limits small enough to be hit constantly. With overhead, a test message has a size of 64 to 84
+/// bytes.
 const BOUNDS: MemoryBrokerLimits = MemoryBrokerLimits {
     inbox_bytes: 400,
     anyone_bytes: 300,
@@ -65,9 +66,9 @@ struct BrokerHarness {
     now: Duration,
     /// Outstanding deliveries by tag, as (replica, copy number).
     taken: BTreeMap<u64, (u8, u64)>,
-    /// The numbers of all copies that were ever delivered.
+    /// The sequence numbers of all message copies that were ever delivered.
     seen: BTreeSet<u64>,
-    /// The numbers of the copies that are queued or unacknowledged.
+    /// The sequence numbers of the message copies that are queued or unacknowledged.
     present: BTreeSet<u64>,
     /// The sequence number of the latest first-time delivery from each ordered queue, used to check
     /// that delivery is FIFO.
