@@ -1,9 +1,9 @@
-//! Tracks which triggers are waiting for their threshold, and schedules the requests that ask a
-//! replica to fire those that have reached it.
+//! Tracks which triggers are waiting for their threshold. When a trigger reaches it, schedules the
+//! requests that ask a replica to fire the trigger.
 //!
-//! Trigger definitions and run records are replicated. That a threshold was reached is local
-//! knowledge until a run record is written. `replica/triggers.rs` sends the requests and executes
-//! the actions.
+//! Trigger definitions are replicated, and so are *run records*, which track the attempts to fire a
+//! trigger. Until the first run record is written, each replica knows only from its own checks that
+//! a threshold was reached. `replica/triggers.rs` sends the requests and executes the actions.
 
 pub mod call;
 pub(crate) mod definition;
@@ -25,12 +25,12 @@ use waiting::WaitingTriggers;
 
 /// Maximum number of triggers, including those that have already fired.
 pub const TRIGGERS_MAX: usize = 10_000;
-/// Initial delay before a fire request is resent if no run record appears. Doubles on every retry,
-/// up to `RESEND_MAX_MS`.
+/// Initial delay before a request to fire a trigger is resent, if no replica has recorded an
+/// attempt. Doubles on every retry, up to `RESEND_MAX_MS`.
 const RESEND_MS: u64 = 2_000;
 const RESEND_MAX_MS: u64 = 32_000;
 
-/// A trigger's definition and latest run record, as read from the store.
+/// A trigger's definition and the latest record of the attempts to fire it, as read from the store.
 pub(crate) struct StoredTrigger<'s> {
     pub id: u64,
     /// The definition as JSON.
@@ -68,18 +68,18 @@ struct DueTrigger {
     attempts: u32,
     /// Earliest time at which the next attempt may start.
     not_before: Timestamp,
-    /// Number of fire requests that this replica has sent for the current attempt.
+    /// Number of times that this replica has asked the cluster to make the current attempt.
     requests_sent: u32,
     request_at: Timestamp,
 }
 
-/// A request that one replica of the cluster fire a trigger.
+/// A message that asks one replica of the cluster to fire a trigger.
 pub(crate) struct FireRequest {
     pub name: Rc<str>,
     pub id: u64,
     /// Whether to route the request to the combiner, the one replica that the broker has elected to
     /// merge deltas. Every second request goes to any replica instead, in case the combiner is
-    /// stalled or cannot reach the target.
+    /// stalled or cannot reach the trigger's target.
     pub is_for_combiner: bool,
 }
 
@@ -110,8 +110,8 @@ impl TriggerScheduler {
         self.has_unchecked() || !self.due.is_empty()
     }
 
-    /// Reloads a trigger after its definition or run record has changed. `delay_ms` is jitter, so
-    /// that replicas do not all send a fire request at once.
+    /// Reloads a trigger after its definition or its recorded progress has changed. `delay_ms` is
+    /// jitter, so that replicas do not all request the firing at once.
     pub fn reload(&mut self, store: &Store, name: &Rc<str>, now: Timestamp, delay_ms: u64) {
         self.waiting.remove(name);
         let previous = self.due.remove(name);
@@ -127,7 +127,8 @@ impl TriggerScheduler {
             };
             self.due.insert(Rc::clone(name), due);
         } else if let Some(due) = previous.filter(|due| stored.is_open(due.id)) {
-            // A due trigger stays due, even if the value has since dropped below the threshold.
+            // A trigger that has reached its threshold must still fire, even if the value has since
+            // dropped below the threshold.
             self.due.insert(Rc::clone(name), due);
         } else if let Ok(TriggerDefinition { when, .. }) = TriggerDefinition::parse(stored.definition) {
             self.waiting.insert(name, stored.id, when);
@@ -153,9 +154,9 @@ impl TriggerScheduler {
         self.due.values().map(|due| due.request_at).min()
     }
 
-    /// Returns the fire requests that are due. `is_final` means that this replica may not run
-    /// again. Requests that have never been sent are then returned early, since this may be the
-    /// only replica that saw the threshold reached.
+    /// Returns the requests to fire triggers that must be sent now. If `is_final` is set, this
+    /// replica may not run again. First-time requests are then returned early, since no other
+    /// replica may have noticed that the threshold was reached.
     pub fn take_requests(&mut self, now: Timestamp, is_final: bool) -> Vec<FireRequest> {
         let is_time = |due: &DueTrigger| due.request_at <= now || (is_final && due.attempts + due.requests_sent == 0);
         let requests = self.due.iter_mut().filter(|(_, due)| is_time(due)).map(|(name, due)| {

@@ -29,8 +29,8 @@ pub use view::View;
 /// Maximum number of views. It is limited because every view inspects every change.
 pub const VIEWS_MAX: usize = 256;
 /// Number of rows that views may process at a time: `TURN_ROWS` after any call into the replica,
-/// `TICK_ROWS` on a timer tick, and `READ_ROWS` before a client reads a view. `READ_ROWS` is enough
-/// for the largest batch.
+/// `TICK_ROWS` on a timer tick, and `READ_ROWS` before a client reads a view. `READ_ROWS` covers
+/// the changes from the largest batch of writes.
 pub const TURN_ROWS: usize = 200;
 pub const TICK_ROWS: usize = 4_000;
 const READ_ROWS: usize = 100_000;
@@ -76,7 +76,7 @@ impl ViewRegistry {
         !self.behind.is_empty()
     }
 
-    /// Returns whether any view is behind or [`Self::changed`] is not empty.
+    /// Returns whether any view has unprocessed input or [`Self::changed`] is not empty.
     pub fn has_pending_work(&self) -> bool {
         self.are_behind() || !self.changed.is_empty()
     }
@@ -124,8 +124,8 @@ impl ViewRegistry {
         }
     }
 
-    /// Processes about `rows` rows, split among the views that are behind. The bound keeps a large
-    /// view from blocking requests.
+    /// Processes about `rows` rows, split among the views that have unprocessed input. The bound
+    /// keeps a large view from blocking requests.
     pub fn advance(&mut self, store: &Store, rows: usize, now: Timestamp) {
         let behind = std::mem::take(&mut self.behind);
         behind.iter().for_each(|name| self.advance_one(name, rows.div_ceil(behind.len()), store, now));

@@ -90,8 +90,8 @@ impl BlockPosition {
 
 impl<T: Copy, const B: usize> Blocks<T, B> {
     pub const fn new() -> Self {
-        // Half of a split block must exceed the inline capacity, and an index must fit in a
-        // position.
+        // The lower bound ensures that half a block holds more than the three elements stored
+        // inline. The upper bound ensures that an index within a block fits in a `BlockPosition`.
         const { assert!(B >= 8 && B <= 1 << 16, "the block size B must be 8 to 65536") };
         Self { repr: BlocksRepr::Empty }
     }

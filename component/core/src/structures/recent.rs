@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-/// A two-generation cache of weighted entries. It retains the most recent entries up to at least a
-/// configured total weight, and at most twice that weight.
+/// A cache of weighted entries that evicts the oldest ones in batches. It retains the most recent
+/// entries up to at least a configured total weight, and at most twice that weight.
 #[derive(Clone, Debug)]
 pub struct Recent<K, V> {
     half: u64,
     /// Total weight of the entries in `latest`.
     weight: u64,
     latest: BTreeMap<K, (V, u64)>,
-    /// The previous generation, which is discarded when `latest` becomes full.
+    /// The older entries, which are all discarded when `latest` becomes full.
     earlier: BTreeMap<K, (V, u64)>,
 }
 

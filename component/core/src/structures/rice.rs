@@ -134,8 +134,8 @@ fn uniform(max: u32) -> (u32, u64) {
     (short, (2 << short) - count)
 }
 
-/// Returns the number of zeros at which a unary prefix stops being a regular code. This is
-/// [`UNARY_MAX`], or less if `parameter` is so large that a longer prefix would overflow 32 bits.
+/// Returns the exclusive limit on the number of leading zeros in an ordinary Rice code. This is
+/// [`UNARY_MAX`], or less if `parameter` is so large that more zeros would overflow 32 bits.
 fn unary_end(parameter: u32) -> u32 {
     UNARY_MAX.min((u32::MAX >> parameter).saturating_add(1))
 }
@@ -159,8 +159,8 @@ impl BitWriter {
                 if distance < first {
                     self.bits(distance, short);
                 } else {
-                    // Write the high bits first, since they signal to the reader that one more bit
-                    // follows.
+                    // Write the high bits first. Their value is at least `first`, which signals to
+                    // the reader that one more bit follows.
                     let code = distance + first;
                     self.bits(code >> 1, short);
                     self.bits(code & 1, 1);

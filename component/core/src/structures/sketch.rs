@@ -61,7 +61,8 @@ pub const SYMBOL_BYTES: usize = size_of::<u64>() + CHECK_BYTES;
 pub struct Sketch {
     /// XOR of the 64-bit checksums of all items.
     total: u64,
-    /// The first symbols of the infinite sequence, at most [`MAX_SYMBOLS`].
+    /// The table's cells, called symbols, each of which holds the XOR of some items. There are at
+    /// most [`MAX_SYMBOLS`].
     symbols: Vec<Symbol>,
 }
 
@@ -201,8 +202,9 @@ impl Sketch {
                 let Some(hashed) = self.single(index) else { continue };
                 for place in hashed.symbol_indices(self.symbols.len()) {
                     if states[place] == SymbolState::Empty {
-                        // This symbol was already emptied by extracting its only item, so it cannot
-                        // contain this one too. One of the two items is a checksum collision.
+                        // This symbol was emptied when its only item was extracted, so it cannot
+                        // also contain the current item. One of the two items must be a false
+                        // positive from a checksum collision.
                         return None;
                     }
                     states[place] = SymbolState::Changed;
@@ -269,9 +271,9 @@ struct Hashed {
 const MIX_MULTIPLIER: u64 = 0xD6E8_FEB8_6659_FD93;
 
 impl Hashed {
-    /// Hashes an item. Items are ids and sequence numbers rather than random values, so the hashes
-    /// must preserve neither their order nor their XOR. The mixing is a bijection, so distinct
-    /// items get distinct seeds.
+    /// Hashes an item. Items are ids and sequence numbers rather than random values, so they are
+    /// mixed to destroy any ordering or XOR relation between them. The mixing is a bijection, so
+    /// distinct items get distinct seeds.
     fn of(item: u64) -> Self {
         let mixed = mix(mix(item.wrapping_add(0x9E37_79B9_7F4A_7C15)));
         let mixed = mixed ^ mixed >> 32;
@@ -329,8 +331,8 @@ impl Iterator for SymbolIndices {
         let greater = (self.state >> 32).max(self.state & 0xFFFF_FFFF) + 1;
         let reach = (2 * index + 3) << 32;
         self.next = if reach >= greater * (2 * self.symbols + 1) {
-            // The next index is past the end. This is the common case, so it is detected without
-            // the expensive division.
+            // The next index is past the end of the sketch. The comparison above detects this
+            // common case without an expensive division.
             self.symbols
         } else {
             ((reach / greater - 1) / 2).max(index + 1)
@@ -514,8 +516,8 @@ mod tests {
             for (number, &bits) in noise.iter().enumerate() {
                 let hashed = Hashed::of(bits);
                 forged.total ^= hashed.check;
-                // Corrupt the sketch: add the item either to a single symbol, or to its proper
-                // symbols with one symbol flipped.
+                // Corrupt the sketch: toggle the item in one arbitrary symbol. For every second
+                // item, also add it to the symbols in which it belongs.
                 for index in hashed.symbol_indices(symbols).skip(number % 2 * 1000).chain([bits as usize % symbols]) {
                     forged.symbols[index].toggle(&hashed);
                 }

@@ -19,7 +19,7 @@ pub struct TriggerCall {
     pub headers: Vec<(String, String)>,
     /// The request body, as JSON.
     pub body: Vec<u8>,
-    /// If set, the host signs the request for AWS Lambda in this region.
+    /// If set, the program that runs the replica signs the request for AWS Lambda in this region.
     pub aws_region: Option<String>,
 }
 
@@ -69,7 +69,8 @@ impl HttpAction {
     ) -> Result<bool, String> {
         let from = self.url.authority();
         match (status, location) {
-            // 303 See Other means that the request was processed, so it is not followed.
+            // 303 See Other means that the request was processed, so treat it as success and do not
+            // follow the redirect.
             (200..=299 | 303, _) => Ok(true),
             (301 | 302 | 307 | 308, Some(location)) if self.aws_region.is_none() => self
                 .redirect(&location, hosts)

@@ -21,14 +21,15 @@ const RESERVED_HEADERS: [&str; 8] =
 pub struct TriggerDefinition {
     pub when: Condition,
     pub action: TriggerAction,
-    /// The pre-rendered JSON members of the event that follow `id` and `trigger`.
+    /// The pre-rendered end of the JSON event that the trigger sends: all members after `id` and
+    /// `trigger`.
     event_suffix: String,
 }
 
 pub enum Condition {
     Key(String, DataType, Threshold),
-    /// A view's name and threshold. The threshold stays JSON, because its meaning depends on the
-    /// view's definition at the time of the check.
+    /// A view's name and threshold. The threshold is kept as unparsed JSON, because its meaning
+    /// depends on the view's definition, which may change before the threshold is checked.
     View(String, String),
 }
 

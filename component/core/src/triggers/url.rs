@@ -1,7 +1,7 @@
 //! Parses the URLs that triggers call, and checks them against the `trigger-hosts` allowlist.
 //!
-//! The host's HTTP client parses each URL again. To rule out parser differences that could bypass
-//! the allowlist, only a simple subset of RFC 3986 is accepted.
+//! The HTTP client that sends the request parses each URL again. If the two parsers disagreed, a
+//! URL could bypass the allowlist, so only a simple subset of RFC 3986 is accepted.
 
 use std::fmt;
 use std::net::Ipv6Addr;

@@ -1,5 +1,5 @@
-//! An index of the triggers that are waiting for their threshold, so that a write needs to check
-//! only the few that it may affect.
+//! An index of the triggers that are waiting for their threshold, so that only the few triggers
+//! that a write may affect need to be checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -16,8 +16,8 @@ type Subject = (Rc<str>, Option<DataType>);
 /// The names of all triggers that watch the same key or view.
 #[derive(Default)]
 struct TriggerGroup {
-    /// Triggers with a numeric threshold, sorted so that a check can stop at the first one not
-    /// reached.
+    /// Triggers with a numeric threshold, sorted by threshold so that a check can stop at the first
+    /// one that the value has not reached.
     by_threshold: BTreeSet<(Decimal, Rc<str>)>,
     others: BTreeSet<Rc<str>>,
 }

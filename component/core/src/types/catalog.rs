@@ -12,7 +12,8 @@ use crate::ids::digest::hash;
 use crate::store::{Store, Write};
 use crate::values::catalog::SystemCatalog;
 
-/// One version of a catalog record, stored as the JSON array `[stamp, id, body]`.
+/// One version of an internal record, such as a view definition, stored as the JSON array `[stamp,
+/// id, body]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version<'s> {
     stamp: u64,

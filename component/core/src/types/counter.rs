@@ -81,8 +81,8 @@ pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&ObservedCont
 }
 
 /// Returns whether a deletion must keep the totals of dead writers that garbage collection has
-/// combined into one sum, or is about to. Those totals can only be deleted together, so this fails
-/// if the client observed just some of them.
+/// summed or is about to sum. These totals can only be deleted together, so the function fails if
+/// the client has read only some of them.
 fn keeps_folded(
     store: &Store,
     cell: &Cell,
@@ -128,8 +128,8 @@ pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> 
         sum.deducted += deductions.get(writer).unwrap_or(&0);
         write.drop_total(cell, *writer);
     }
-    // Readers ignore the sum unless they also have the last writer's total, so send that total in
-    // the same delta.
+    // Readers ignore the sum unless they also have the total of `anchor`, so send that total in the
+    // same delta.
     write.cover_dot(write.store().dot(total(write, anchor).0));
     Ok(write.put(&cell.sums(), &Fold::CounterSum(sum).payload())?)
 }
@@ -139,13 +139,13 @@ fn drop_sums(write: &mut Write<'_>, cell: &Cell, anchor: WriterId) {
     sums.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
-/// Removes a counter's records of partial deletions (baselines) and cancelled duplicate increments
-/// (repeats) that no longer affect its value.
+/// Removes a counter's records of deleted amounts and of cancelled duplicate increments, if they no
+/// longer affect its value.
 pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     let in_force = write.store().effective_baselines(cell);
     let all = write.store().baselines(cell);
-    // A partial deletion can arrive before the total that it applies to, which makes it look
-    // obsolete. Keep it until the dots of the total's writer have arrived.
+    // A record of a deleted amount can arrive before the writer's total that it reduces, and then
+    // looks obsolete. Keep the record until that writer's dots have arrived.
     let is_settled = |Dot { writer, seq }: Dot| {
         let store = write.store();
         store.is_retired(writer) || store.has_seen_up_to(writer, seq.max(Seq(store.tail(writer))))
@@ -158,8 +158,9 @@ pub fn drop_obsolete_deductions(write: &mut Write<'_>, cell: &Cell) {
     obsolete.into_iter().for_each(|(entry, _)| write.drop_entry(entry));
 }
 
-/// Applies a concurrent deletion to the local writer's total. Another replica deleted the total as
-/// of `seq`, when it was `deleted`, so only the remainder must count.
+/// Applies a concurrent deletion to the local writer's total. Another replica deleted the counter
+/// when this writer's total was `deleted`, at sequence number `seq`, so only later changes must
+/// count.
 ///
 /// Writes the remainder as a new total, because older replicas cannot decode a record of a partial
 /// deletion.
@@ -168,15 +169,15 @@ pub fn subtract_deleted(write: &mut Write<'_>, cell: &Cell, (seq, deleted): (u64
     let Some((own, total)) = total_of(write.store(), cell, writer) else { return Ok(()) };
     let higher = write.store().effective_baselines(cell).remove(&writer).filter(|(_, it)| it.up_to.seq.0 > seq);
     let (seq, deducted) = higher.map_or((seq, deleted), |(_, baseline)| (baseline.up_to.seq.0, baseline.total));
-    // Also subtract the duplicate increments from retried requests. The entries that cancel them
-    // apply only to the old total, which is replaced below.
+    // Also subtract the duplicate increments from retried requests. The entries that cancel these
+    // duplicates stop applying once the total is replaced below.
     let left = total - deducted - write.store().repeated_after(cell, writer, seq);
     if !is_within_bounds(cell, left) {
         return Err(RequestError::Overflow);
     }
-    // The caller tracks this writer's earlier totals, and has already subtracted `deleted` from
-    // each. They stay comparable with the new total only if it was reduced by the same amount, so
-    // link the two only in that case.
+    // The caller remembers this writer's earlier totals, and has already subtracted `deleted` from
+    // each. They are comparable with the new total only if it was reduced by the same amount. Only
+    // in that case, report the old entry as the new total's predecessor.
     write.note_count(cell, (left != 0 && higher.is_none() && left == total - deleted).then_some((own, left)));
     write.drop_total(cell, writer);
     drop_obsolete_deductions(write, cell);
@@ -197,8 +198,8 @@ pub fn total_of(store: &Store, cell: &Cell, writer: WriterId) -> Option<(EntryRe
 /// expired.
 pub fn read(store: &Store, cell: CellRef, leaf: DataType, json: &mut String) -> bool {
     let Some(count) = store.visible_count(cell) else { return false };
-    // A bounded counter never reads as negative, but a decrement may arrive before the increment
-    // that allowed it, so clamp at zero.
+    // A decrement may arrive before the increment that allowed it. Clamp at zero, so that a bounded
+    // counter never reads as negative.
     let count = if leaf == DataType::BCounter { count.max(0) } else { count };
     // Format as `i64` when possible, because WebAssembly emulates 128-bit division in software.
     json.push_str(&i64::try_from(count).map_or_else(|_| count.to_string(), |count| count.to_string()));
@@ -333,8 +334,9 @@ mod tests {
         let (leaf, cell) = (DataType::PnCounter, Cell::of_key("key", DataType::PnCounter));
         let (mut writer, mut deleter) = (TestReplica::new(1), TestReplica::new(2));
         run(&mut writer, leaf, &[r#"{"increment":1}"#, r#"{"delete":true}"#, r#"{"increment":2}"#]).unwrap();
-        // Send the deleting replica only the last increment. It lacks the earlier zero entry that
-        // marks the count's restart, so its deletion leaves that marker behind.
+        // After the deletion above, the writer wrote a zero entry to mark that it counts from zero
+        // again. Send `deleter` only the last increment, so that it has not seen the marker and its
+        // own deletion leaves the marker behind.
         let last = writer.run(leaf, r#"{"increment":4}"#).unwrap();
         deleter.store.join(&writer.store.chunk(DotRange::ALL, Some(&last)));
         deleter.run(leaf, r#"{"delete":true}"#).unwrap();

@@ -1,8 +1,9 @@
-//! Writes to items that have a TTL. `store/lifetime.rs` describes how TTLs are represented.
+//! Writes to items (single values or set elements) that have a TTL. `store/lifetime.rs` describes
+//! how TTLs are represented.
 //!
-//! Every write to such an item also writes an expiry entry with the deadline, replacing the earlier
-//! expiry entries of the same lifetime. A value therefore never reaches another replica without its
-//! deadline.
+//! Every write to such an item also writes an *expiry entry*, which holds the deadline and replaces
+//! the entries that held the item's current deadline. A value therefore never reaches another
+//! replica without its deadline.
 
 use std::collections::BTreeSet;
 
@@ -14,12 +15,12 @@ use crate::types::register;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Cover, Expiry, LifetimeSpan, TIME_END, target};
 
-/// An item keeps this many of its oldest expired TTL periods (lifetimes) until garbage collection,
-/// and as many of its newest. Writes drop the rest, which bounds memory use for very short TTLs and
-/// during long outages.
+/// An item that repeatedly expires and is written again accumulates expired versions until garbage
+/// collection. Writes keep this many of the oldest and of the newest versions and drop the rest,
+/// which bounds memory use for very short TTLs and during long outages.
 const KEPT_LIFETIMES: usize = 16;
-/// Maximum number of expiry entries per item while a bootstrapping replica does not yet know which
-/// TTL format the cluster supports.
+/// Maximum number of deadline entries per item while a bootstrapping replica does not yet know
+/// whether some members need the older TTL encoding.
 const PLAIN_EXPIRY_ENTRIES_MAX: usize = 64;
 
 /// The expiry that a write requests with `expires_in` or `expires_at`.
@@ -76,8 +77,8 @@ pub fn deadline(store: &Store, cell: &Cell) -> Option<Timestamp> {
     store.find_value(cell).filter(|found| store.is_visible(*found)).map(|_| lifetime.expiry.at)
 }
 
-/// Returns the TTL period that determines when an item expires. For a write-once register, this is
-/// the period of the winning value.
+/// Returns the period, from first write to deadline, that determines when an item expires. For a
+/// write-once register, this is the period in which the winning value was written.
 fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> Option<&'i Lifetime> {
     match cell.leaf {
         DataType::IVar => item.lifetime_of(ItemPiece::Entry(register::winning_claim(store, store.find(cell)?)?)),
@@ -85,9 +86,9 @@ fn governing_lifetime<'i>(store: &Store, item: &'i TtlItem<'_>, cell: &Cell) -> 
     }
 }
 
-/// Writes to an item that has or is being given a TTL, and updates its expiry entry. `apply` must
-/// write the value to the cell passed to it, because a counter uses a separate cell for each TTL
-/// period.
+/// Writes to an item that has or is being given a TTL, and updates the entry that holds its
+/// deadline. `apply` must write the value to the cell passed to it, because a counter moves to a
+/// new cell each time it restarts after expiring.
 pub fn write_item(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
@@ -106,8 +107,9 @@ pub fn write_item(
     // For types whose value combines several entries, such as counters, keep the expired entries: a
     // peer may have extended their TTL, and they would then count again.
     let keeps_expired = has_spans && cell.leaf.merges_entries();
-    // Even a write without a TTL needs an expiry entry here, to record that it came after the item
-    // expired. The entry gets timestamp 0, so that a TTL extension still in flight overrides it.
+    // If such an item has had a TTL, even a write without one needs an expiry entry, to record that
+    // the write came after the item expired. The entry gets timestamp 0, so that a TTL extension
+    // still in flight overrides it.
     let unbounded = (keeps_expired && !item.lifetimes().is_empty())
         .then(|| Expiry { stamp: Stamp(0), ..TtlSpec::Never.expiry(stamp) });
     let expiry = ttl.map(|ttl| ttl.expiry(stamp)).or(current.map(|(_, expiry)| expiry)).or(unbounded);
@@ -138,8 +140,9 @@ fn record_write_time(write: &mut Write<'_>, (cell, element): (&Cell, &[u8])) -> 
     put_cover(write, (cell, element), &Cover::marker(now, dots))
 }
 
-/// Returns the generation of the counter to increment, which identifies the cell that holds the
-/// totals of one TTL period. Picks the oldest unexpired generation, or starts a new one.
+/// Returns the `generation` of the cell to increment. A counter moves to a new cell, identified by
+/// its creation time, each time it restarts after expiring. Picks the oldest unexpired cell, or
+/// starts a new one.
 fn generation(item: &TtlItem<'_>, span: LifetimeSpan) -> u64 {
     let mut pieces = item.current().into_iter().flat_map(|lifetime| item.pieces_of(lifetime));
     let oldest = pieces.find_map(|piece| match piece {
@@ -149,9 +152,9 @@ fn generation(item: &TtlItem<'_>, span: LifetimeSpan) -> u64 {
     oldest.unwrap_or(span.written.0.max(1))
 }
 
-/// Returns the expired entries that a write to this item removes. Expiry entries that record a time
-/// span are normally left to garbage collection, because values still in flight may need them to
-/// determine their deadline.
+/// Returns the expired entries that a write to this item removes. Deadlines in the newer TTL
+/// encoding (`has_spans`) are normally left to garbage collection, because values still in flight
+/// may need them to determine when to expire.
 fn superseded(
     write: &Write<'_>,
     item: &TtlItem<'_>,
@@ -168,8 +171,9 @@ fn superseded(
     let mut entries: Vec<EntryRef> =
         dropped.iter().filter(|it| !is_emptied(it)).flat_map(|lifetime| item.entries_of(lifetime)).collect();
     if store.ttl_format == TtlFormat::Undecided && !has_spans && cell.leaf.merges_entries() && !entries.is_empty() {
-        // Defer the write: a peer may have extended the TTL, and whether the expired entries can be
-        // kept depends on the TTL format, which is not known yet.
+        // Defer the write: a peer may have extended the TTL, so the expired entries may count
+        // again. Only the newer TTL encoding can keep them, and this replica does not know yet
+        // whether the cluster supports it.
         return Err(RequestError::NotYet);
     }
     if overwrites {
@@ -180,9 +184,9 @@ fn superseded(
     Ok(entries)
 }
 
-/// Writes an item's deadline, replacing the expiry entries of its current TTL period. Values that
-/// took their deadline from the replaced entries are listed in an extra metadata entry, so that
-/// they still expire.
+/// Writes an item's deadline, replacing the entries that hold its current one. Values that took
+/// their deadline from the replaced entries are listed in an extra metadata entry, so that they
+/// still expire.
 fn write_expiry_entry(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),
@@ -195,9 +199,9 @@ fn write_expiry_entry(
         // counter.
         return Ok(());
     }
-    // The older TTL format cannot move other values to this write's deadline, so they need their
-    // own expiry entries. Until the cluster's format is known, replace only expiry entries with the
-    // same writer and deadline.
+    // In the older TTL encoding, a deadline cannot be applied to values from other writes, so those
+    // values must keep their own expiry entries. While the cluster may still need that encoding,
+    // replace only expiry entries with the same writer and deadline.
     let store = write.store();
     let lacks_covers = span.is_none() && store.ttl_format == TtlFormat::Undecided && cell.leaf.merges_entries();
     let is_repeated = |entry: &EntryRef| {
@@ -225,8 +229,8 @@ fn write_expiry_entry(
     }
 }
 
-/// Writes a cover (a metadata entry that assigns values to a TTL period), unless it lists no dots.
-/// Dots that do not fit are left for a later cover.
+/// Writes `cover`, a metadata entry that makes the values with the listed dots expire with the
+/// item. Does nothing if the list is empty. Dots beyond the size limit are left for a later call.
 fn put_cover(write: &mut Write<'_>, (cell, element): (&Cell, &[u8]), cover: &Cover) -> Result<(), RequestError> {
     if cover.dots.is_empty() { Ok(()) } else { Ok(write.put(&cell.expiry(), &cover.payload(cell.leaf, element))?) }
 }
@@ -241,8 +245,8 @@ pub fn remove(write: &mut Write<'_>, cell: &Cell, element: &[u8]) {
     let (item, is_observed) = (store.item(cell, element), |entry: &EntryRef| write.may_remove(*entry));
     let mut needed = Vec::new();
     for lifetime in item.lifetimes() {
-        // An expired value may have been overwritten here but still exist at a peer. Keep its
-        // deadline, so that it stays expired there.
+        // An expired value may have been overwritten on this replica but still exist at a peer.
+        // Keep the value's deadline, so that the peer still treats the value as expired.
         let may_be_overwritten = !cell.leaf.merges_entries() && item.has_spans() && lifetime.has_expired(store.now());
         if may_be_overwritten || lifetime.may_be_half_collected(store.now()) {
             needed.extend(item.metadata_of(lifetime));
@@ -280,13 +284,13 @@ impl Uncovered {
         let lifetime = governing_lifetime(store, &item, cell).filter(|lifetime| !lifetime.expiry.is_lifted)?;
         let (time, review_at, mut dots) = (lifetime.span.born.max(store.now()), lifetime.expiry.at, item.uncovered());
         dots.retain(|dot| item.needs_weak_cover(*dot, lifetime));
-        // These entries may already have expired under an earlier deadline that has not arrived
-        // yet. Mark the assignment as weak, so that such a deadline takes precedence.
+        // These entries may already have expired under an earlier deadline that this replica has
+        // not received yet. Set `is_weak`, so that such a deadline takes precedence.
         (!dots.is_empty()).then_some(Self(Cover { time, review_at, is_weak: true, dots }))
     }
 
-    /// Writes a metadata entry (cover) that makes the entries expire with the item, skipping any
-    /// that have received a TTL since `find`.
+    /// Writes a metadata entry that makes these entries expire with the item. Skips entries that
+    /// have received a TTL since the call to `find`.
     pub fn cover(&self, write: &mut Write<'_>, (cell, element): &ItemKey) -> Result<(), RequestError> {
         let item = write.store().item(cell, element);
         let mut dots = item.lifetime_at(self.0.time).map(|_| item.uncovered()).unwrap_or_default();

@@ -20,9 +20,9 @@ pub fn set(write: &mut Write<'_>, cell: &Cell, value: &str, renews: bool) -> Res
     if renews {
         for entry in &unbeaten {
             let payload = write.store().payload(*entry).to_vec();
-            // Rewrite only the value that the client sent, since a rewritten value survives a
-            // concurrent removal. Other values have their TTL extended by a metadata entry. The
-            // older TTL format has no such entry, so it rewrites all values.
+            // Rewrite only the value that the client sent, because the new dot lets a value survive
+            // a concurrent removal. Other values have their TTL extended by a metadata entry. The
+            // older TTL encoding has no such entry, so in that encoding all values are rewritten.
             if payload == value.as_bytes() || write.store().ttl_format == TtlFormat::Plain {
                 write.drop_entry(*entry);
                 write.put(cell, &payload)?;

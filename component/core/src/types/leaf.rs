@@ -47,9 +47,9 @@ pub fn apply(
     }
 }
 
-/// Applies an operation without updating expiry entries. With `renews`, even an unchanged value is
-/// rewritten under a new dot, because a peer may garbage-collect the old entry as expired before
-/// the TTL extension reaches it.
+/// Applies an operation without updating TTL deadlines. If `renews` is set, the write extends a
+/// TTL, and even an unchanged value is rewritten under a new dot: a peer may garbage-collect the
+/// old entry as expired before it receives the extension.
 fn apply_plain(
     write: &mut Write<'_>,
     cell: &Cell,
@@ -84,8 +84,8 @@ fn apply_plain(
     }
 }
 
-/// Removes the entries of `cells`, limited to the observed ones if the request has
-/// `dayfly-observed`.
+/// Removes the entries of `cells`. If the request has the `dayfly-observed` header, removes only
+/// the entries that the client had read.
 pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), RequestError> {
     // Process TTL metadata last. It is kept while any value that it applies to remains, so the
     // values must be removed first.
@@ -96,15 +96,15 @@ pub fn remove_all(write: &mut Write<'_>, mut cells: Vec<Cell>) -> Result<(), Req
 fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), RequestError> {
     match cell.leaf {
         leaf if leaf.is_counter() => return counter::delete(write, cell, write.observed()),
-        // Records of partial deletions (baselines) and cancelled duplicate increments (repeats) can
-        // outlive a counter that was deleted concurrently, so clean them up here.
+        // Records of deleted amounts and of cancelled duplicate increments can outlive a counter
+        // that was deleted concurrently, so clean them up here.
         DataType::Baseline | DataType::Repeat => {
             for leaf in DataType::ALL.into_iter().filter(|leaf| leaf.is_counter()) {
                 counter::drop_obsolete_deductions(write, &Cell { leaf, ..cell.clone() });
             }
         }
-        // Sums of garbage-collected writers need no action here: `counter::delete` removes them
-        // together with the counter's totals.
+        // These entries hold the summed totals of garbage-collected writers. `counter::delete`
+        // removes them together with the rest of the counter.
         DataType::Fold => {}
         // Internal records (such as view definitions) are stored as maps with reserved names.
         // Deleting a user's map of the same name must not remove them.

@@ -79,8 +79,8 @@ pub(super) fn under_from<'s>(
     })
 }
 
-/// Filters `cells` to those that hold values. A counter with a TTL can have several cells
-/// (generations); only the first is yielded, since reading it includes the others.
+/// Filters `cells` to those that hold user values. A counter that has expired and restarted can
+/// have several cells. Only the first is yielded, since a read of that cell includes the others.
 pub(super) fn leaves<'s>(
     cells: impl Iterator<Item = (&'s Cell, CellRef)>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> {
@@ -188,8 +188,8 @@ mod tests {
         let read = read_map(&site).unwrap();
         let places: Vec<usize> = types.map(|name| read.find(&name).unwrap()).collect();
         assert_eq!(read.matches("\"f\":").count(), 1, "types under one name share its object");
-        // `gcounter` appears twice in the text. `find` returns the outer one, because the nested
-        // map is rendered last.
+        // `gcounter` appears twice in the JSON. `find` returns the occurrence in the outer map,
+        // because the nested map is rendered last.
         assert!(places.is_sorted(), "types are rendered in order");
     }
 

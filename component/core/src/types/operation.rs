@@ -25,9 +25,10 @@ pub enum Operation {
     /// Decrements a bounded counter using the lease (reserved amount) with this dot. Replaces
     /// `Decrement` once the amount has been reserved.
     Spend(u64, Dot),
-    /// Frees the amounts of a bounded counter that are still reserved by expired leases.
+    /// Releases the amounts of a bounded counter that were reserved for decrements, if the
+    /// reservations have expired.
     Unlock,
-    /// Writes a JSON record to a catalog (such as a view definition), or deletes it if `None`.
+    /// Writes an internal JSON record, such as a view definition, or deletes the record if `None`.
     Record(SystemCatalog, Option<String>),
     /// Adds elements to a set. They are canonical JSON, sorted and deduplicated.
     Add(Vec<String>),

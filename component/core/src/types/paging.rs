@@ -13,7 +13,8 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::json;
 use crate::values::payload::as_text;
 
-/// Maximum length of the element prefix in a position, which has to fit in a URL.
+/// A pagination cursor holds at most this many bytes of a set element, because the cursor has to
+/// fit in a URL.
 pub const ELEMENT_PREFIX_BYTES: usize = 512;
 
 /// Identifies the item at which a page starts.
@@ -43,7 +44,7 @@ pub struct PageWindow<'a> {
 /// One rendered page of a value.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ValuePage {
-    /// The page as JSON, or `None` if the window contains no items.
+    /// The page as JSON, or `None` if there are no items to render.
     pub json: Option<String>,
     /// Where the next page starts, or `None` if this is the last page.
     pub next: Option<PagePosition>,
@@ -65,8 +66,8 @@ impl PagePosition {
         if similar.peek().is_none() {
             return Ok(&self.element);
         }
-        // If the element was removed, there is no way to know which elements with the same prefix
-        // were already returned.
+        // The cursor holds only a prefix and a hash of the element. If that element was removed,
+        // there is no way to know which elements with the same prefix were already returned.
         similar.find(|element| digest(element) == wanted).ok_or_else(|| {
             RequestError::BadRequest(
                 "the element at which this page starts was removed; read the key again from the first page".into(),
@@ -124,7 +125,8 @@ struct PageWriter<'a> {
     store: &'a Store,
     json: &'a mut String,
     max_bytes: usize,
-    /// If the page starts within a set: that set and the element from which to resume.
+    /// If the page starts in the middle of a set, the set's cell and the element from which to
+    /// resume.
     resumed: Option<(CellRef, &'a [u8])>,
     has_item: bool,
     /// The first item that did not fit on the page.

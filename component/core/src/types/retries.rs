@@ -19,7 +19,8 @@ use crate::values::payload::baseline::Baseline;
 use crate::values::payload::expiry::{Expiry, of_target, target_of};
 use crate::values::payload::request::{Effect, Overwritten, Recorded, Skipped};
 
-/// Clock skew may reverse the order of two attempts whose timestamps differ by less than this.
+/// If the timestamps of two attempts differ by less than this, their order may be due to clock
+/// skew.
 const SIMULTANEOUS_MS: u64 = 2_000;
 
 /// One replica's execution of a request that has an idempotency key.
@@ -41,8 +42,8 @@ type ItemRef<'s> = (Cell, &'s [u8]);
 pub struct Cancellation {
     counter: Cell,
     repeat: Baseline,
-    /// Whether a deletion of the counter removed another copy of this increment. If so, every copy
-    /// must be cancelled.
+    /// Whether a deletion of the counter removed the same increment as applied by another replica.
+    /// If so, every copy of the increment must be cancelled.
     is_deleted: bool,
 }
 
@@ -67,13 +68,13 @@ impl WriteAttempt {
         store.entries_within(record.writer, self.first_seq(), record.seq.0).filter(move |it| store.dot(*it) != record)
     }
 
-    /// Returns whether this attempt is taken to have created an entry for an item (a cell or set
+    /// Returns whether this attempt is assumed to have created an entry for an item (a cell or set
     /// element) that `other`, another attempt of the same request, wrote.
     ///
     /// Some types, such as `gset`, skip the write if the value is already present. For these types,
-    /// the attempt's idempotency record lists the items that it may have skipped. Records in older
-    /// formats have no such list. The attempt is then assumed to have written the item if it came
-    /// after `other` (`is_later`), or if it created at least as many dots as `other`.
+    /// the attempt's idempotency record lists the items that it may have skipped. Records from
+    /// older versions have no such list. In that case, returns true if this attempt came after
+    /// `other` (`is_later`) or created at least as many dots as `other`.
     fn has_written(&self, (cell, element): &ItemRef<'_>, other: &Self, is_later: bool) -> bool {
         match self.record.writer.has_generations() {
             _ if !may_skip(cell.leaf) => true,
@@ -82,8 +83,8 @@ impl WriteAttempt {
         }
     }
 
-    /// Returns the range of `Overwritten` identifiers that this attempt's entries in the given item
-    /// can have. An idempotency record that lists one of them has overwritten this attempt.
+    /// Returns the range of identifiers under which another request's idempotency record would list
+    /// this attempt's entries for the given item, had that request overwritten them.
     fn dots_in(&self, (cell, element): &ItemRef<'_>) -> RangeInclusive<Overwritten> {
         let entry = |seq| Overwritten::new(cell, element, Dot { seq: Seq(seq), ..self.record });
         entry(self.first_seq())..=entry(self.record.seq.0)
@@ -130,8 +131,9 @@ fn may_skip(leaf: DataType) -> bool {
 }
 
 impl Retried {
-    /// Returns the retried requests whose attempts must be compared again, and removes their stale
-    /// values and expiry entries. The removal is local: it creates no dot and sends no frame.
+    /// Returns the requests that were applied more than once and need another check for duplicates.
+    /// Also removes their stale values and TTL deadlines. The removal is local: it creates no dot
+    /// and sends no message.
     pub fn take_due(store: &mut Store) -> Vec<(String, Self)> {
         let keys = store.take_retried_keys().into_iter();
         let due: Vec<_> =
@@ -170,11 +172,12 @@ impl Retried {
     }
 
     /// Returns whether the value that `attempt` wrote was overwritten only by a late retry of an
-    /// older request. If so, `copy`, another attempt of this request, keeps its value. Otherwise
-    /// two requests retried in opposite order would each remove the other's value, leaving none.
+    /// older request. If so, the value written by `copy`, another attempt of this request, must be
+    /// kept. Without this exception, two requests retried in opposite order would each remove the
+    /// other's value, leaving none.
     ///
-    /// If `copy` ran much later than `attempt`, it is kept only if it overwrote the older request
-    /// in turn.
+    /// If `copy` ran much later than `attempt`, also requires that `copy` overwrote the older
+    /// request's value.
     fn was_reordered(&self, store: &Store, attempt: &WriteAttempt, copy: &WriteAttempt, item: &ItemRef<'_>) -> bool {
         let is_later = copy.stamp.time().since_ms(attempt.stamp.time()) > SIMULTANEOUS_MS;
         let has_overwritten = |other: &RetriedRequest| {
@@ -211,9 +214,9 @@ impl Retried {
         stale
     }
 
-    /// Returns the dots of the attempts' expiry entries to remove. An entry is removed if its value
-    /// is gone, or if it belongs to a retry and would override a TTL that was set after the first
-    /// attempt. It is kept if other entries depend on it.
+    /// Returns the dots of the TTL deadlines that these attempts wrote and that must be removed. A
+    /// deadline is removed if its value is gone, or if a retry wrote it and it would override a TTL
+    /// set after the first attempt. A deadline that other entries depend on is kept.
     fn stale_expiry_entries(&self, store: &Store) -> DotSet {
         let expiring_items = |attempt: &WriteAttempt| {
             let items = attempt.entries(store).map(|entry| item_of(store, entry));
@@ -236,8 +239,9 @@ impl Retried {
                     let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
-                // A write that had seen the TTL would have replaced an expiry entry. So if every
-                // attempt still has one, no later write has seen the TTL, and it must still apply.
+                // A later write that had seen this request's TTL would have replaced an attempt's
+                // expiry entry. If every attempt still has its entry, there was no such write, and
+                // the TTL must still apply.
                 let was_seen = !expiring_items.iter().all(|items| items.contains(&(cell.clone(), element)));
                 if item.is_removable(entry, own.stamp == attempt.stamp, was_seen, overrules) {
                     stale.insert(store.dot(entry));
@@ -257,7 +261,8 @@ impl Retried {
             attempts.sort_by_key(|it| (it.is_late(store), it.record.writer.rank()));
         } else {
             // At least one attempt comes from a replica that runs an older version. Older versions
-            // keep the earliest attempt made while online, so choose the same attempt here.
+            // keep the earliest attempt whose replica was online when it wrote, so choose the same
+            // attempt here.
             let is_folded = |it: &WriteAttempt| {
                 it.increments()
                     .any(|(cell, added)| increment_state(store, &cell, added.up_to) == IncrementState::Folded)
@@ -297,9 +302,10 @@ impl Retried {
 
     /// Returns the idempotency records to remove once the duplicate increments are cancelled.
     ///
-    /// An attempt that arrived after its writer was garbage-collected ranks last, but this fact is
-    /// eventually forgotten, so its record could win later. If any attempt comes from an older
-    /// version, the records of all duplicates are removed, as that version expects.
+    /// An attempt that arrived after its writer was garbage-collected has the lowest precedence.
+    /// Replicas eventually forget that it arrived late, and might then count it in place of another
+    /// attempt, so its record is removed. If any attempt comes from an older version, the records
+    /// of all duplicates are removed, as that version expects.
     pub fn settled_records(&self, store: &Store) -> Vec<Dot> {
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
@@ -307,8 +313,8 @@ impl Retried {
 }
 
 impl Cancellation {
-    /// Returns whether another copy of the increment was deleted, so that reads show a wrong value
-    /// until this copy is cancelled.
+    /// Returns whether a deletion removed the same increment as applied by another replica. Reads
+    /// then show a wrong value until this duplicate is cancelled.
     pub fn is_urgent(&self) -> bool {
         self.is_deleted
     }
@@ -325,8 +331,8 @@ impl Cancellation {
         write.put(&counter.repeats(), &repeat.payload())?;
         let (store, writer) = (write.store(), repeat.up_to.writer);
         let is_whole_total = |(entry, total)| store.dot(entry) == repeat.up_to && total == repeat.total;
-        // Leave an expired total to garbage collection, since other totals may need its expiry
-        // entry.
+        // Only an unexpired total may be removed below. An expired one is left to garbage
+        // collection, since other writers' totals may depend on the entry that holds its deadline.
         let is_visible = store.find(counter).is_some_and(|found| store.is_visible(found));
         if *is_deleted
             && is_visible

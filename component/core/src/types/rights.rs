@@ -1,10 +1,10 @@
-//! Decrement rights for bounded counters. See Balegas et al., *Extending eventually consistent
-//! cloud databases for enforcing numeric invariants* (2015).
+//! Reservations for decrements of bounded counters. See Balegas et al., *Extending eventually
+//! consistent cloud databases for enforcing numeric invariants* (2015).
 //!
-//! A counter has as many rights as its value. A lease reserves some of them for one decrement,
-//! which removes the lease in the same transaction. A replica that has seen a lease therefore
-//! always subtracts its amount, first as the lease and then as the decrement. `replica/leases.rs`
-//! acquires the leases.
+//! A counter's *rights* are the amount by which it may be decremented, which equals its value. A
+//! *lease* reserves part of that amount for one decrement, which removes the lease in the same
+//! transaction. A replica that has seen a lease therefore always subtracts its amount, first as the
+//! lease and then as the decrement. `replica/leases.rs` acquires the leases.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::time::Timestamp;
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::{Cell, DataType};
 
-/// The rights that one decrement requires: the counter's name and the amount.
+/// A bounded counter's name and the amount to reserve for one decrement.
 pub type Need = (String, u64);
 
 /// Returns a bounded counter's leases (amounts reserved for pending decrements), excluding those
@@ -35,8 +35,8 @@ fn remaining_rights(store: &Store, name: &str, counts: impl Fn(&CounterLease) ->
     all - leases(store, name).filter(counts).map(|lease| lease.amount).sum::<i128>()
 }
 
-/// Returns the amount reserved by expired leases. It stays unavailable to other decrements, because
-/// the lease holder's decrement may still arrive.
+/// Returns the amount of a bounded counter held by expired reservations. It stays unavailable to
+/// other decrements, because the decrements that reserved it may still arrive.
 pub fn locked(store: &Store, name: &str, now: Timestamp) -> i128 {
     leases(store, name).filter(|lease| lease.until < now).map(|lease| lease.amount).sum()
 }
@@ -48,7 +48,7 @@ fn need_of(data_type: DataType, operation: &Operation) -> Option<u64> {
     }
 }
 
-/// Returns the rights required by each `bcounter` decrement in `operations`.
+/// Returns the counter name and amount to reserve for each `bcounter` decrement in `operations`.
 pub fn needed_by(operations: &[(String, DataType, Operation)]) -> Vec<Need> {
     let needs = operations
         .iter()
@@ -62,9 +62,9 @@ fn by_counter(needs: &[Need]) -> BTreeMap<&str, i128> {
     sums
 }
 
-/// Fails if a bounded counter's value is too low for `needs`, so that waiting to reserve the amount
-/// (a lease) would be pointless. `is_own` identifies leases of requests pending at this replica,
-/// which will be spent or released even if they have expired.
+/// Fails if a bounded counter's value, minus expired reservations, is too low for `needs`, so that
+/// waiting would be pointless. Reservations for which `is_own` returns true are not subtracted:
+/// they belong to requests pending at this replica, which will use or release them.
 pub fn check(store: &Store, needs: &[Need], now: Timestamp, is_own: impl Fn(Dot) -> bool) -> Result<(), RequestError> {
     let is_locked = |lease: &CounterLease| lease.until < now && !is_own(store.dot(lease.entry));
     for (name, needed) in by_counter(needs) {
@@ -96,9 +96,10 @@ pub fn are_covered(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_keys().all(|name| remaining_rights(store, name, |_| true) >= 0)
 }
 
-/// Returns whether this request must release its reservations (`own`) because too much of a counter
-/// is reserved. Reservations with lower dots have priority, so those with greater dots are ignored,
-/// unless they have expired and will never be released.
+/// Returns whether this request must release its reservations (`own`) because a counter's
+/// reservations exceed its value. Lower dots have priority, so reservations with dots greater than
+/// `own` are not counted. Expired reservations always count, since their holders will never release
+/// them.
 pub fn must_release(store: &Store, needs: &[Need], own: &[Dot], now: Timestamp) -> bool {
     let stays = |lease: &CounterLease| lease.until < now || Some(&store.dot(lease.entry)) <= own.last();
     by_counter(needs).into_keys().any(|name| remaining_rights(store, name, stays) < 0)
@@ -114,7 +115,8 @@ pub fn lease(write: &mut Write<'_>, (name, amount): &Need, until: Timestamp) -> 
     Ok(dot)
 }
 
-/// Turns each `bcounter` decrement in `operations` into a `Spend` of the corresponding lease.
+/// Turns each `bcounter` decrement in `operations` into a `Spend` that uses the corresponding
+/// reservation in `leases`.
 pub fn attach(operations: &mut [(String, DataType, Operation)], leases: &[Dot]) {
     let decrements = operations
         .iter_mut()
@@ -125,8 +127,8 @@ pub fn attach(operations: &mut [(String, DataType, Operation)], leases: &[Dot]) 
     }
 }
 
-/// Removes a lease and decrements the counter by `amount`. Fails if the lease is gone because the
-/// counter was deleted, unlocked or has expired.
+/// Removes the reservation `lease` and decrements the counter by `amount`. Fails if the reservation
+/// is gone, because `unlock` removed it or the counter was deleted or has expired.
 pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Result<(), RequestError> {
     let store = write.store();
     let entry = leases(store, &cell.name).map(|it| it.entry).find(|entry| store.dot(*entry) == lease);
@@ -141,8 +143,8 @@ pub fn unlock(write: &mut Write<'_>, name: &str, now: Timestamp) {
     expired.into_iter().for_each(|lease| write.drop_entry(lease.entry));
 }
 
-/// Removes all leases of a counter that is being deleted. Rejects a partial deletion with
-/// `dayfly-observed`.
+/// Removes all reservations of a bounded counter that is being deleted. Fails if the request has
+/// the `dayfly-observed` header, which would delete only the amounts that the client has read.
 pub fn delete(write: &mut Write<'_>, name: &str) -> Result<(), RequestError> {
     if write.observed().is_some() {
         let reason = "a bcounter can only be deleted entirely, or later decrements could take it below zero; \

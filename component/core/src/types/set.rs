@@ -15,8 +15,8 @@ use crate::values::payload::as_text;
 const REMOVED: u8 = 0;
 const ADDED: u8 = 1;
 
-/// Adds `elements`, which are canonical JSON. With `renews`, elements already in a `gset` are
-/// rewritten too, to extend their TTL.
+/// Adds `elements`, which are canonical JSON. A `gset` normally skips elements that it already has.
+/// If `renews` is set, it rewrites them to extend their TTL.
 pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool) -> Result<(), RequestError> {
     for element in elements {
         match cell.leaf {
@@ -31,8 +31,8 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, elements: &[String], renews: bool
     Ok(())
 }
 
-/// Removes `elements`, which are canonical JSON. If an element is absent, its form with rounded
-/// numbers is removed too, since older versions stored numbers that way.
+/// Removes `elements`, which are canonical JSON. Older versions stored numbers rounded to 64 bits,
+/// so if an element is not found, its rounded form is removed as well.
 pub fn remove(write: &mut Write<'_>, cell: &Cell, elements: &[String]) -> Result<(), RequestError> {
     for element in elements {
         let rounded = (!has_add_entry(write.store(), cell, element)).then(|| json::rounded(element));
@@ -95,8 +95,8 @@ pub fn is_finally_removed(store: &Store, cell: &Cell, element: &str) -> bool {
         && observed(store, cell, element).iter().any(|entry| store.payload(*entry)[0] == REMOVED)
 }
 
-/// Returns whether `element` has an entry that adds it. This also works for untagged payloads,
-/// because JSON never starts with the `REMOVED` byte.
+/// Returns whether `element` has an entry that adds it. This also works for set types whose
+/// payloads have no leading added/removed byte, because JSON never starts with the `REMOVED` byte.
 fn has_add_entry(store: &Store, cell: &Cell, element: &str) -> bool {
     observed(store, cell, element).into_iter().any(|entry| store.payload(entry)[0] != REMOVED)
 }

@@ -102,7 +102,8 @@ impl TestReplica {
     /// Sets the clock and immediately garbage-collects the expired entries.
     pub fn set_time(&mut self, now: Timestamp) {
         self.set_clock(now);
-        // Collect twice, because expiry entries may be removed one pass after their values.
+        // Collect twice, because the entry that holds a deadline may be removed one pass after the
+        // expired value.
         self.store.collect_expired(now);
         self.store.collect_expired(now);
         self.store.assert_invariants();

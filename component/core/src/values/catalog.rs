@@ -14,7 +14,7 @@ pub enum SystemCatalog {
     Triggers,
     /// The execution progress of triggers that have fired.
     Runs,
-    /// The leases that allow replicas to decrement bounded counters.
+    /// The reservations that replicas must make before they decrement bounded counters.
     Rights,
 }
 

@@ -54,10 +54,10 @@ pub struct Cell {
     pub path: Vec<Rc<str>>,
     /// The type of the entries in this cell.
     pub leaf: DataType,
-    /// Distinguishes the TTL periods of a counter: the time at which this cell was created, in Unix
-    /// milliseconds. It is 0 for all other cells, which are called *base cells*.
+    /// Separates a counter's totals from those that it had before it expired: the time at which
+    /// this cell was created, in Unix milliseconds. It is 0 except for counters with a TTL.
     ///
-    /// A separate cell per period lets a writer count from zero again while its expired total is
+    /// A new cell after each expiry lets a writer count from zero again while its expired total is
     /// still stored. Metadata about a total has the same generation as that total.
     pub generation: u64,
 }
@@ -69,23 +69,24 @@ impl Cell {
         Self { name: name.into(), key_type, path: Vec::new(), leaf: key_type, generation: 0 }
     }
 
-    /// Returns a copy of this cell with the given generation.
+    /// Returns a copy of this cell with the `generation` field replaced.
     pub fn in_generation(&self, generation: u64) -> Self {
         Self { generation, ..self.clone() }
     }
 
-    /// Returns a copy of this cell with generation 0, which belongs to no particular TTL period.
+    /// Returns a copy of this cell with `generation` set to 0, so that all cells of a counter that
+    /// has expired and restarted map to the same cell.
     pub fn base(&self) -> Self {
         self.in_generation(0)
     }
 
-    /// Returns whether the two cells are equal apart from their generations.
+    /// Returns whether the two cells are equal apart from the `generation` field.
     pub fn has_base(&self, other: &Self) -> bool {
         (self.leaf, self.key_type, &self.name, &self.path) == (other.leaf, other.key_type, &other.name, &other.path)
     }
 
-    /// Returns whether the cell satisfies the type's invariant and the size limits. Only a corrupt
-    /// or malicious frame can contain an invalid cell.
+    /// Returns whether the cell satisfies the invariant documented on `Cell` and the size limits.
+    /// Only a corrupt or malicious message can contain an invalid cell.
     pub fn is_valid(&self) -> bool {
         let is_name = |name: &str| (1..=NAME_MAX_BYTES).contains(&name.len());
         let form = match self.key_type {
@@ -107,19 +108,20 @@ impl Cell {
             && self.path.iter().map(|field| field.len()).sum::<usize>() <= PATH_MAX_BYTES
     }
 
-    /// Returns the companion cell that stores the TTLs of this cell, for all of its generations.
+    /// Returns the metadata cell that stores the TTLs of this cell. The result does not depend on
+    /// `generation`.
     pub fn expiry(&self) -> Self {
         Self { leaf: DataType::Expiry, generation: 0, ..self.clone() }
     }
 
-    /// Returns the companion cell that stores this counter's baselines, the amounts that were
-    /// deleted from writers' totals.
+    /// Returns the metadata cell that records how much of each writer's total was deleted from this
+    /// counter.
     pub fn baselines(&self) -> Self {
         Self { leaf: DataType::Baseline, ..self.clone() }
     }
 
-    /// Returns the companion cell that stores this counter's repeats, which cancel duplicate
-    /// increments from retried requests.
+    /// Returns the metadata cell whose entries cancel this counter's duplicate increments from
+    /// retried requests.
     pub fn repeats(&self) -> Self {
         Self { leaf: DataType::Repeat, ..self.clone() }
     }
@@ -141,8 +143,8 @@ impl Cell {
         self.path.starts_with(path)
     }
 
-    /// Returns a stable 32-bit hash, which identifies the cell in the observed context that a
-    /// client sends back after a read.
+    /// Returns a stable 32-bit hash. It identifies the cell in the causal context that a client
+    /// receives from a read and sends back with a removal.
     pub fn hash(&self) -> u32 {
         let texts = [&self.name].into_iter().chain(&self.path).map(|text| text.as_bytes());
         let generation = self.generation.to_be_bytes();
@@ -151,8 +153,8 @@ impl Cell {
         hash(texts.chain([&[self.type_number()][..]]).chain(generation)) as u32
     }
 
-    /// Returns the wire number of the leaf type, with `IN_PAIR` set if the key is a pair. The flag
-    /// distinguishes the cell from a map's cell with the same name and path.
+    /// Returns the wire number of the `leaf` type, with `IN_PAIR` set if the key has the data type
+    /// `pair`. The flag distinguishes the cell from a map's cell with the same name and path.
     pub fn type_number(&self) -> u8 {
         self.leaf as u8 | if self.key_type == DataType::Pair { IN_PAIR } else { 0 }
     }

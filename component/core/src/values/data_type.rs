@@ -39,19 +39,20 @@ pub enum DataType {
     /// Internal type that cancels a duplicate counter increment caused by a retried request (see
     /// `store/repeats.rs`).
     Repeat = 16,
-    /// Internal type for the entries of folding, the garbage collection of dead writers (see
+    /// Internal type for records about the garbage collection of dead writers (see
     /// `values/payload/fold.rs`).
     Fold = 17,
     /// Bounded counter, which never falls below zero.
     BCounter = 18,
-    /// Lexicographic counter. It is stored like a `pncounter`: for each writer, the total with the
-    /// greatest dot counts.
+    /// Lexicographic counter. It is stored like a `pncounter`, as a running total per writer, and
+    /// each writer's most recent total applies.
     LexCounter = 19,
     /// Two-phase set, in which a removed element can never be added again.
     TwoPSet = 20,
     /// Pair of two CRDTs, stored as a map with the fields `fst` and `snd`.
     Pair = 21,
-    /// Internal type for views, triggers and counter leases (see `values/catalog.rs`).
+    /// Internal type for view definitions, triggers and reservations on bounded counters (see
+    /// `values/catalog.rs`).
     Catalog = 22,
 }
 
@@ -156,7 +157,7 @@ impl DataType {
     }
 
     /// Returns whether the entries of this type are indexed by element. This holds for sets and for
-    /// expiry cells.
+    /// the internal type that stores TTL deadlines.
     pub fn is_set(self) -> bool {
         matches!(self, Self::GSet | Self::OrSet | Self::RwSet | Self::TwoPSet | Self::Expiry)
     }

@@ -9,8 +9,8 @@ use super::query::AggregateFunction;
 use super::row::{Pointer, Row, elements};
 use crate::values::number::Decimal;
 
-/// Sums use fixed-point arithmetic, because floating-point sums would depend on the order of
-/// changes.
+/// Maximum number of integer digits in an input to a sum. Sums use fixed-point arithmetic, because
+/// floating-point sums would depend on the order of changes.
 const WHOLE_DIGITS: i64 = 28;
 const PLACES: usize = 18;
 const ONE: i128 = 10_i128.pow(PLACES as u32);

@@ -30,9 +30,9 @@ impl Meter {
         self.work += 1 + row.len() / 128;
     }
 
-    /// Rejects a value before it is rendered, if copies of it could exceed the memory limit.
-    /// `bytes` estimates the value's size, and is called only if the store is large enough to hold
-    /// such a value.
+    /// Rejects a value before it is rendered as JSON, if it would take more than half of the memory
+    /// limit. `bytes` estimates the value's size, and is called only if the whole store exceeds
+    /// that threshold.
     pub fn admit(&self, store: &Store, bytes: impl FnOnce() -> usize) -> Result<(), TooLarge> {
         let max_bytes = self.limit_bytes / 2;
         if store.bytes() > max_bytes && bytes() > max_bytes { Err(TooLarge) } else { Ok(()) }

@@ -29,7 +29,7 @@ enum Operator {
 struct Combine {
     how: Combination,
     other: Pipeline,
-    /// The current rows of the left input and of `other`.
+    /// The current rows of this operator's two inputs: the preceding operator and `other`.
     sides: [Bag<Row>; 2],
 }
 

@@ -33,8 +33,8 @@ fn uses_value(pointer: &Pointer) -> bool {
     pointer.names().first().is_none_or(|name| name == "value")
 }
 
-/// Returns a filter made of the leading tests that do not use the value, so that rows can be
-/// rejected before their value is rendered.
+/// Returns a filter made of the query's leading predicates that do not read a row's `value` member,
+/// so that rows can be rejected before that member is rendered as JSON.
 pub fn prefilter(steps: &[RowStep]) -> Option<RowStep> {
     let filters = steps.iter().map_while(|step| if let RowStep::Filter(tests) = step { Some(tests) } else { None });
     let tests =

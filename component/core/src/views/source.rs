@@ -29,7 +29,8 @@ pub struct RowSource {
     /// The rows last emitted for each item, which are retracted when the item changes.
     rows: BTreeMap<Rc<str>, Box<[Row]>>,
     changed: BTreeSet<Rc<str>>,
-    /// The backfill resumes at the first item at or after this one. `None` once it is complete.
+    /// The item at which the initial scan of existing data resumes, or `None` once the scan is
+    /// complete.
     backfill_from: Option<String>,
 }
 
@@ -71,7 +72,8 @@ impl RowSource {
         self.backfill_from.is_some() || !self.changed.is_empty()
     }
 
-    /// Reads one changed or backfilled item, and returns the changes to its rows.
+    /// Reads one item that has changed or is next in the initial scan, and returns the changes to
+    /// its rows.
     pub fn pull(&mut self, store: &Store, meter: &mut Meter) -> Result<Delta, TooLarge> {
         let Some(item) = self.changed.pop_first().or_else(|| self.next_backfill_item(store)) else {
             return Ok(Delta::new());

@@ -28,7 +28,7 @@ pub const SEQ_END: u64 = 1 << 36;
 pub struct Chunk {
     /// The cells that the entries refer to by index.
     pub cells: Vec<Cell>,
-    /// The parts, one for each writer.
+    /// The causal context and live entries, split into one part per writer.
     pub parts: Vec<ChunkPart>,
 }
 
@@ -43,7 +43,7 @@ pub struct ChunkPart {
     pub entries: ChunkEntries,
 }
 
-/// The entries of a part. There is nearly always just one, which is stored inline.
+/// One writer's entries in a chunk. There is nearly always just one, which is stored inline.
 pub type ChunkEntries = SmallVec<[ChunkEntry; 1]>;
 
 /// A live entry in a chunk.
@@ -63,7 +63,7 @@ impl Chunk {
         self.parts.is_empty()
     }
 
-    /// Returns the number of live entries, called *elements* by Enes et al. (ICDE 2019).
+    /// Returns the number of live entries.
     pub fn entry_count(&self) -> usize {
         self.parts.iter().map(|part| part.entries.len()).sum()
     }
@@ -74,7 +74,8 @@ impl Chunk {
         self.parts.iter().flat_map(move |part| part.entries.iter().map(dot(part.writer)))
     }
 
-    /// Drops unused cells and renumbers the rest in order of first use, after parts were removed.
+    /// Drops unused cells and renumbers the rest in order of first use. Call this after removing a
+    /// writer's entries from the chunk.
     pub fn put_cells_in_order(&mut self) {
         let mut numbers: BTreeMap<u32, u32> = BTreeMap::new();
         let before = std::mem::take(&mut self.cells);
@@ -118,7 +119,7 @@ pub struct PartsWriter {
 }
 
 impl PartsWriter {
-    /// Appends a part.
+    /// Appends one writer's causal context and entries.
     pub fn add(&mut self, part: &ChunkPart) {
         self.dots.add(part.writer, &part.context);
         self.seqs.number(part.entries.len() as u64);
@@ -212,7 +213,7 @@ impl<'a> ChunkPartReader<'a> {
         Ok((cells, Self { dots, seqs, numbers, payloads: PayloadReader::of(lengths, reader), cells_used: 0 }))
     }
 
-    /// Returns the number of parts left to decode.
+    /// Returns the number of writers left to decode.
     pub fn count(&self) -> usize {
         self.dots.count()
     }
@@ -222,8 +223,8 @@ impl<'a> ChunkPartReader<'a> {
         self.payloads.trust();
     }
 
-    /// Decodes the next part and appends its entries to `entries`, or only validates them if
-    /// `entries` is `None`. Returns `None` at the end.
+    /// Decodes the next writer's data and appends its entries to `entries`, or only validates them
+    /// if `entries` is `None`. Returns `None` at the end.
     pub fn walk(
         &mut self,
         cells: &[Cell],
@@ -308,7 +309,7 @@ pub fn read_dot_set(reader: &mut ByteReader<'_>) -> Result<DotSet, CodecError> {
 struct DotSetReader<'a> {
     writers: ByteReader<'a>,
     spans: ByteReader<'a>,
-    /// The previous writer, used to check the order.
+    /// The previous writer, used to check that writers are in ascending order.
     last: Option<WriterId>,
 }
 
@@ -378,20 +379,19 @@ fn read_interval(reader: &mut ByteReader<'_>, least: u64) -> Result<(u64, u64), 
     }
 }
 
-/// Set in the key type byte if the cell holds expiry entries. Maps and pairs do not use this flag,
-/// because they encode the entry type in a separate byte.
+/// Flag set in the byte that encodes the key's type, if the cell holds TTL deadlines. Maps and
+/// pairs do not use this flag, because they encode the entry type in a separate byte.
 const EXPIRY: u8 = 0x80;
-/// The flag in the key type byte for a cell with counter baselines, which record the amounts that
-/// deletions subtract.
+/// Like `EXPIRY`, but for a cell that records the amounts deleted from a counter.
 const BASELINE: u8 = 0x40;
-/// The flags in the key type byte for a cell with entries that cancel retried increments.
+/// Like `EXPIRY`, but for a cell whose entries cancel duplicate increments from retried requests.
 const REPEAT: u8 = EXPIRY | BASELINE;
 
-/// The flag in the key type byte for a cell with records of garbage-collected writers (folding).
+/// Like `EXPIRY`, but for a cell with records about garbage-collected writers.
 const FOLD: u8 = 0x20;
 
-/// The byte that precedes a cell's generation (the TTL period of a counter), unless that is 0. It
-/// cannot be mistaken for a data type, since none has this number.
+/// Tag byte that precedes a cell's `generation` field. Both are omitted if the field is 0. The tag
+/// cannot be mistaken for a data type, since no type has the number 0.
 const GENERATION: u8 = 0;
 
 /// Appends the encoding of a cell.
@@ -473,8 +473,9 @@ fn type_of(number: u8) -> Result<DataType, CodecError> {
 pub const CHUNK_BYTES: usize = 32;
 /// An upper bound on the overhead of each writer's part in an encoded chunk, in bytes.
 pub const PART_BYTES: usize = 24;
-/// The bytes budgeted for each interval in an encoded chunk. Nearly all numbers are below 2^16 and
-/// take at most 3 bytes. Larger ones fit in the slack that frames have above their target size.
+/// The bytes budgeted for each interval in an encoded chunk. Nearly all bounds are below 2^16 and
+/// take at most 3 bytes each. Larger bounds are safe too, because a frame may exceed its target
+/// size by a margin.
 pub const INTERVAL_BYTES: usize = 6;
 
 /// Returns an upper bound on the encoded size of an entry. If the entry is the first in its cell,

@@ -1,9 +1,10 @@
-//! Compact deltas: a shorter chunk encoding for overlay links, where both ends already know most
-//! writers.
+//! Compact deltas: a shorter encoding of state deltas, sent between neighbouring replicas that both
+//! know most writer ids already.
 //!
 //! A writer that the receiver should know is identified by a prefix of its id. The receiver may
-//! know no such writer or several, so a checksum over the full ids verifies the resolution. A delta
-//! that fails the check counts as lost. Each cell is encoded relative to the previous one.
+//! know no such writer or several, so it verifies the ids that it picks against a checksum over the
+//! full ids. A delta that fails the check counts as lost. Each cell is encoded relative to the
+//! previous one.
 
 use crate::ids::digest::Digest;
 use crate::ids::dot::{Era, WriterId};
@@ -15,9 +16,9 @@ use crate::wire::chunk::{
     write_cell, write_intervals,
 };
 
-/// The number of a writer id's random bits that its prefix includes.
+/// The number of random bits that an abbreviated writer id keeps.
 const PREFIX_BITS: u32 = 24;
-/// The size of a prefix's random bits in bytes.
+/// The size in bytes of the random part of an abbreviated writer id.
 const PREFIX_BYTES: usize = PREFIX_BITS as usize / 8;
 /// The size of a full writer id's random part in bytes.
 const FULL_BYTES: usize = 12;
@@ -27,7 +28,7 @@ const FULL_BYTES: usize = 12;
 pub struct WriterPrefix(pub u64);
 
 impl WriterPrefix {
-    /// Returns the prefix of a writer id.
+    /// Abbreviates a writer id to its prefix.
     pub fn of(writer: WriterId) -> Self {
         Self((writer.0 >> (96 - PREFIX_BITS)) as u64)
     }
@@ -50,14 +51,14 @@ impl WriterPrefix {
 pub enum WriterRef {
     /// The full writer id.
     Full(WriterId),
-    /// A prefix of the id, which the receiver must resolve.
+    /// An abbreviated id, which the receiver must expand to a full id that it already knows.
     WriterPrefix(WriterPrefix),
 }
 
-/// A chunk whose writer ids may be abbreviated.
+/// A state delta whose writer ids may be abbreviated.
 ///
 /// Decoding checks the same invariants as for [`Chunk`], except for the order of writers, which can
-/// be checked only once the prefixes are resolved.
+/// be checked only once the abbreviated ids are expanded.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactDelta {
     /// The cells of the entries, as in [`Chunk`].
@@ -69,7 +70,8 @@ pub struct CompactDelta {
 }
 
 impl CompactDelta {
-    /// Converts a chunk, abbreviating the writers for which `knows` returns true.
+    /// Converts a chunk to the compact form, abbreviating each writer id for which `knows` returns
+    /// true.
     pub fn of(chunk: Chunk, mut knows: impl FnMut(WriterId) -> bool) -> Self {
         let check = writers_checksum(chunk.parts.iter().map(|part| part.writer));
         let parts = chunk.parts.into_iter().map(|part| {
@@ -101,8 +103,8 @@ impl CompactDelta {
         self.parts.iter().map(|(.., entries)| entries.len()).sum()
     }
 
-    /// Expands the writer prefixes with `find`. Returns `None` if any prefix is unknown or resolves
-    /// to the wrong writer.
+    /// Expands each abbreviated writer id with `find`. Returns `None` if an id is unknown, or if
+    /// the checksum shows that `find` picked the wrong writer.
     pub fn resolve(self, mut find: impl FnMut(WriterPrefix) -> Option<WriterId>) -> Option<Chunk> {
         let has_prefixes = self.has_prefixes();
         let part = |(name, context, entries)| {
@@ -171,14 +173,15 @@ pub struct CompactPartReader<'a> {
     spans: ByteReader<'a>,
     runs: CellRunReader<'a>,
     payloads: PayloadReader<'a>,
-    /// The total number of parts.
+    /// The total number of writers in the delta.
     count: usize,
     /// The checksum over the full writer ids. See [`CompactDelta::check`].
     check: u32,
 }
 
 impl<'a> CompactPartReader<'a> {
-    /// Consumes the rest of `reader`, and returns the delta's cells and a decoder for its parts.
+    /// Consumes the rest of `reader`. Returns the delta's cells and a decoder that yields the data
+    /// of one writer at a time.
     pub fn of(era: Era, reader: &mut ByteReader<'a>) -> Result<(Vec<Cell>, Self), CodecError> {
         let mut column = || reader.bytes().map(ByteReader::new);
         let (names, spans) = (column()?, column()?);
@@ -201,7 +204,7 @@ impl<'a> CompactPartReader<'a> {
         Ok((cells, Self { era, names, spans, runs, payloads, count, check }))
     }
 
-    /// Returns the total number of parts.
+    /// Returns the total number of writers in the delta.
     pub fn count(&self) -> usize {
         self.count
     }
@@ -211,15 +214,16 @@ impl<'a> CompactPartReader<'a> {
         self.payloads.trust();
     }
 
-    /// Decodes the next part, or returns `None` at the end.
+    /// Decodes the next writer with its causal context and live entries, or returns `None` at the
+    /// end.
     pub fn read(&mut self, cells: &[Cell]) -> Result<Option<(WriterRef, Intervals, ChunkEntries)>, CodecError> {
         let mut entries = ChunkEntries::new();
         let part = self.walk(cells, Some(&mut entries))?;
         Ok(part.map(|(name, context)| (name, context, entries)))
     }
 
-    /// Decodes the next part and appends its entries to `entries`. If `entries` is `None`, they are
-    /// only validated.
+    /// Decodes the next writer's data and appends its entries to `entries`. If `entries` is `None`,
+    /// the entries are only validated.
     pub fn walk(
         &mut self,
         cells: &[Cell],
@@ -255,8 +259,8 @@ pub fn writers_checksum(writers: impl Iterator<Item = WriterId>) -> u32 {
     (all.0[0] ^ all.0[1]) as u32
 }
 
-/// Encodes a writer as a tag followed by its random bits. The tag is twice the writer's age in eras
-/// (hours) relative to the frame, plus one for a full id.
+/// Encodes a writer id as a tag followed by the id's random bits. The tag is twice the number of
+/// hours from the id's creation to `era`, plus one if the id is not abbreviated.
 fn write_name(out: &mut ByteWriter, era: Era, name: WriterRef) {
     let tag = |of: Era, is_full: bool| u64::from(era.0.wrapping_sub(of.0)) << 1 | u64::from(is_full);
     match name {
@@ -359,7 +363,8 @@ fn read_context(
     Ok(context)
 }
 
-/// Returns the last field of the cell's path if that is its only difference from the previous cell.
+/// Returns the last field name in `cell`'s path, if `cell` otherwise equals the previous cell,
+/// `last`.
 fn sibling_field<'a>(last: Option<&Cell>, cell: &'a Cell) -> Option<&'a str> {
     let last = last?;
     let (field, path) = cell.path.split_last()?;
@@ -398,8 +403,9 @@ fn read_cells(column: &[u8]) -> Result<Vec<Cell>, CodecError> {
     reject_duplicates(cells)
 }
 
-/// Run-length encodes the cell indices of the entries as (kind, length) pairs. Kind 0 means that
-/// each entry uses the next new cell. Any other kind is the index of a repeated cell plus one.
+/// Run-length encodes the cell index of each entry, as (kind, length) pairs. In a run of kind 0,
+/// each entry refers to the next cell that no earlier entry has used. In a run of kind `n + 1`, all
+/// entries refer to cell `n`.
 #[derive(Default)]
 struct CellRuns {
     out: ByteWriter,
@@ -436,7 +442,7 @@ impl CellRuns {
 #[derive(Clone)]
 struct CellRunReader<'a> {
     reader: ByteReader<'a>,
-    /// The kind of the current run and the number of entries left in it.
+    /// The current run of cell indices: its kind (see `CellRuns`) and the number of entries left.
     run: Option<(u64, u64)>,
     used: u32,
     cells: usize,

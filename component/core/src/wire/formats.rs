@@ -1,26 +1,27 @@
-//! Member formats: the version of the features that a replica can decode.
+//! Feature versions, which identify the data that a replica can decode.
 //!
-//! Replicas of the oldest builds drop any frame with unknown content, even a new field in a member
-//! record, but they relay a member's host string unchanged. The format is therefore announced as a
-//! suffix of that string, as in `native+6`. No suffix means the format of those builds.
+//! Each replica gossips a *host string* that names its platform, such as `native`. The oldest
+//! builds drop any frame with unknown content, even a new membership field, but they relay this
+//! string unchanged. The version is therefore announced as a suffix, as in `native+6`. A string
+//! without a suffix comes from one of those builds.
 
 /// The version of the features that a replica can decode. Each version includes the features of all
 /// earlier ones.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Formats(u8);
 
-/// The maximum length of a host string in bytes, including the suffix.
+/// The maximum length in bytes of a platform name with its version suffix, such as `native+6`.
 const HOST_MAX_BYTES: usize = 32;
-/// A second suffix, added to the host string by a replica that has disabled folding (garbage
-/// collection of dead writers). Older versions read only the last suffix, so they take the replica
-/// for format 3, which does not support folding.
+/// An extra version suffix, as in `native+6+3`, added by a replica that has disabled the garbage
+/// collection of dead writers. Older builds read only the last suffix, so they assume version 3,
+/// which does not support that garbage collection.
 const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
-    /// Adds expiry entries and write-once registers.
+    /// Adds TTLs and write-once registers.
     pub const WITH_EXPIRY: Self = Self(1);
-    /// Adds the `dayfly-observed` header, which earlier versions ignore, and counter baselines
-    /// (records of deleted amounts).
+    /// Adds removals limited to the writes that a client has read (the `dayfly-observed` header,
+    /// which earlier versions ignore), and records of the amounts deleted from counters.
     pub const WITH_OBSERVED: Self = Self(2);
     /// Adds the `idempotency-key` header and the entries that cancel a retried increment.
     pub const WITH_IDEMPOTENCY: Self = Self(3);
@@ -29,26 +30,27 @@ impl Formats {
     pub const WITH_FOLDING: Self = Self(4);
     /// Adds views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
     pub const WITH_PROGRAMS: Self = Self(5);
-    /// Adds the TTL encoding that separates an item's successive lifetimes (generations), and
-    /// idempotency keys scoped to an access token's subject.
+    /// Adds a TTL encoding that distinguishes an expired item from its later re-creation, and
+    /// separate idempotency keys for each access token subject.
     pub const WITH_GENERATIONS: Self = Self(6);
-    /// The format of this build.
+    /// The feature version of this build.
     pub const OWN: Self = Self::WITH_GENERATIONS;
 
-    /// Appends this format as a suffix to a host string. Returns `host` unchanged if the result
-    /// would be too long.
+    /// Appends this version to the platform name `host`, as in `native+6`. Returns `host` unchanged
+    /// if the result would be too long.
     pub fn tag_host(self, host: &str, holds_folding: bool) -> String {
         let tagged = format!("{host}+{}{}", self.0, if holds_folding { HOLDS_FOLDING } else { "" });
         if tagged.len() <= HOST_MAX_BYTES { tagged } else { host.to_owned() }
     }
 
-    /// Returns whether the replica with this host string supports the garbage collection of dead
-    /// writers and has not disabled it.
+    /// Returns whether the replica that announced `tagged` (such as `native+6`) supports the
+    /// garbage collection of dead writers and has not disabled it.
     pub fn allows_folding(tagged: &str) -> bool {
         Self::split_suffix(tagged).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
     }
 
-    /// Splits a host string built by [`Self::tag_host`] into the host name and the format.
+    /// Splits a string built by [`Self::tag_host`], such as `native+6`, into the platform name and
+    /// the feature version.
     pub fn of_host(tagged: &str) -> (&str, Self) {
         let holding = tagged.strip_suffix(HOLDS_FOLDING).and_then(Self::split_suffix);
         let holding = holding.filter(|(_, formats)| *formats >= Self::WITH_PROGRAMS);

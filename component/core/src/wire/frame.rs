@@ -1,8 +1,8 @@
 //! Frames, the messages that replicas exchange through the broker.
 //!
-//! The header holds a version byte, the cluster name, the era, and the sender's member record,
-//! state digest and bootstrap status. Every frame therefore gossips membership and lets the
-//! receiver compare states.
+//! The header holds a version byte, the cluster name, the hour of sending, and the sender's
+//! membership details, state digest and bootstrap status. Every frame therefore gossips membership
+//! and lets the receiver compare states.
 
 use crate::config::is_name;
 use crate::ids::digest::Digest;
@@ -19,11 +19,11 @@ pub use crate::wire::repair::{
 use crate::wire::roster::Roster;
 use crate::wire::writes::EncodedWrites;
 
-/// The wire version, which is the first byte of a frame. Frames of another version are dropped and
-/// counted in the status.
+/// The wire version, which is the first byte of a frame. A replica drops frames of another version,
+/// and counts them in its status report.
 pub const VERSION: u8 = 3;
 
-/// The maximum size of a frame header: version, cluster, era, member record, digest and log growth.
+/// The maximum size of a frame's header in bytes.
 pub const HEADER_MAX_BYTES: usize = 340;
 
 /// A decoded message between replicas.
@@ -31,20 +31,22 @@ pub const HEADER_MAX_BYTES: usize = 340;
 pub struct Frame {
     /// The hour in which the frame was sent.
     pub era: Era,
-    /// The sender's member record.
+    /// The membership details that the sender gossips about itself, such as its name and region.
     pub sender: MemberRecord,
     /// Whether the sender has finished bootstrapping.
     pub complete: bool,
     /// The sender's state digest at the time of sending.
     pub root: Digest,
-    /// The sender's estimate of the broker log's growth since the last snapshot.
+    /// The sender's estimate of how much the broker's log of broadcast frames has grown since a
+    /// full copy of the state (a snapshot) was last written to it.
     pub log: LogGrowth,
     /// The content of the frame.
     pub body: FrameBody,
 }
 
-/// The gossiped growth of the broker log since the last snapshot. When two values are merged, the
-/// later snapshot wins, then the larger byte count.
+/// A gossiped estimate of how much the broker's log of broadcast frames has grown since a full copy
+/// of the state (a snapshot) was last written to it. When two estimates are merged, the one with
+/// the later snapshot wins, then the one with more bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogGrowth {
     /// When the last snapshot was started, in milliseconds since the Unix epoch, or 0 if there is
@@ -66,34 +68,37 @@ pub enum FrameBody {
     Wake,
     /// A delta with new writes.
     Delta(Chunk),
-    /// A repair or bootstrap request.
+    /// A request for missing entries, sent during anti-entropy or bootstrap.
     RepairRequest(RepairRequest),
-    /// One piece of a repair response.
+    /// One piece of the response to a `RepairRequest`.
     RepairResponse(RepairResponse),
-    /// A list of members, for a bootstrapping replica or an overlay neighbour.
+    /// A list of cluster members, sent to a bootstrapping replica or to a configured neighbour.
     Members(Roster),
     /// A possibly empty delta for the combiner, the replica that merges all deltas into one
     /// broadcast.
     Share(Chunk),
-    /// The merged broadcast of all deltas that the combiner replica received in one interval.
+    /// The merged deltas of one time interval, broadcast by the replica that collects them (the
+    /// combiner).
     Combined(Combined),
-    /// A request to write a snapshot to the broker log, sent to the replica that currently merges
-    /// deltas (the combiner).
+    /// Asks the replica that currently merges deltas (the combiner) to write a full copy of the
+    /// state to the broker's log.
     SnapshotDue,
-    /// A frame for an overlay neighbour. Versions without overlays drop it as malformed.
+    /// A frame for a neighbour, used when replicas forward writes between configured neighbours (an
+    /// overlay) instead of broadcasting them. Versions without overlays drop it as malformed.
     Link(OverlayDelta),
-    /// A response to a fast-path repair request.
+    /// A response in the fast variant of the anti-entropy protocol.
     FastRepair(FastRepair),
-    /// A marker with a random number, which a replica sends to its own inbox. Once it arrives, the
-    /// replica has received every frame that the broker confirmed before it. It can also be sent to
-    /// a peer, which replies with another probe.
+    /// A marker with a random number, which a replica sends to its own queue on the broker. Once
+    /// the marker arrives, the replica has received every frame that the broker confirmed earlier.
+    /// A probe can also be sent to a peer, which replies with another probe.
     Probe(u64),
-    /// Transfers a writer id to the recipient.
+    /// Transfers a departing replica's writer id to the recipient.
     Handover(Handover),
-    /// A broadcast of leases, which reserve amounts of bounded counters. Receivers ignore the
-    /// digest in its header.
+    /// A broadcast of leases, which reserve part of a bounded counter's value for a decrement.
+    /// Receivers ignore the state digest in this frame's header.
     Lease(Chunk),
-    /// Requests that the recipient, which the broker picks, fire the trigger with this name and id.
+    /// Asks the recipient to fire the trigger with this name and id. The broker picks the
+    /// recipient.
     Fire(String, u64),
 }
 
@@ -118,7 +123,7 @@ impl FrameBody {
     }
 }
 
-/// The join of several replicas' deltas, with the updated member records of their senders.
+/// The join of several replicas' deltas, with the updated membership details of those replicas.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Combined {
     /// The members whose records have changed.
@@ -126,28 +131,30 @@ pub struct Combined {
     /// Counter totals in a compressed form that abbreviates writer ids. Used for writers that all
     /// replicas should already know.
     pub packed: PackedCounters,
-    /// The writes that are not in the packed counter delta.
+    /// All writes that are not in `packed`.
     pub chunk: Chunk,
 }
 
-/// The body of a frame on an overlay link.
+/// The body of a frame sent between two neighbouring replicas in the overlay network.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct OverlayDelta {
-    /// The link's sequence number, which advances with each frame that has writes. A gap means a
-    /// lost frame or a period in which the link carried no writes.
+    /// A sequence number per pair of neighbours, which advances with each frame that has writes. A
+    /// gap means a lost frame, or a period in which no writes were sent to this neighbour.
     pub number: u64,
-    /// The sender's position in the spanning tree. A frame with writes omits it if it is unchanged.
+    /// The sender's position in the spanning tree of replicas. A frame with writes omits an
+    /// unchanged position.
     pub position: Option<TreePosition>,
     /// The writes, which may be empty.
     pub chunk: CompactDelta,
 }
 
-/// A replica's position in the spanning tree of an overlay.
+/// A replica's position in the spanning tree that connects the replicas of the overlay network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreePosition {
     /// The name of the tree's root replica.
     pub root: String,
-    /// The latest heartbeat number received from the root, which increases while the root is alive.
+    /// The latest heartbeat number received from the root. It increases as long as the root is
+    /// alive.
     pub heartbeat: u64,
     /// The distance from the root, in links.
     pub distance: u32,
@@ -191,7 +198,7 @@ impl Frame {
         out.into_bytes()
     }
 
-    /// Encodes the frame up to its chunk, which the caller must append.
+    /// Encodes the frame except for its trailing state delta (chunk), which the caller must append.
     pub fn begin(&self, cluster: &str) -> ByteWriter {
         let mut out = ByteWriter::new();
         out.byte(VERSION);
@@ -270,8 +277,8 @@ impl Frame {
         Ok(frame)
     }
 
-    /// Decodes a frame but leaves its chunk empty, and returns the chunk separately for incremental
-    /// decoding. An [`OverlayDelta`] is always decoded in full.
+    /// Decodes a frame but leaves its state delta empty, and returns the encoded delta separately
+    /// for incremental decoding. An [`OverlayDelta`] is always decoded in full.
     pub fn open<'a>(bytes: &'a [u8], cluster: &str) -> Result<(Self, EncodedWrites<'a>), FrameDecodeError> {
         let mut reader = ByteReader::new(bytes);
         match reader.byte()? {

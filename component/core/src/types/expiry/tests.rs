@@ -477,8 +477,8 @@ fn a_cover_that_arrives_before_its_total_is_kept() {
     assert_eq!(late.read(counter), None);
 }
 
-/// Returns two bootstrapping replicas, which do not know yet whether the cluster has members that
-/// need the older TTL format.
+/// Returns two bootstrapping replicas, which do not know yet whether the cluster has older members
+/// that cannot decode the current TTL encoding.
 fn undecided_pair() -> [TestReplica; 2] {
     [1, 2].map(|number| {
         let writer = WriterId::generate(Timestamp(START), &mut || number << 32).with_generations();

@@ -16,7 +16,8 @@ fn sites(has_generations: bool) -> [TestReplica; 2] {
     })
 }
 
-/// Returns replica pairs for both writer id versions, in both orders.
+/// Returns four pairs of replicas: with writer ids of the current and of an older version, each in
+/// both orders.
 fn cases() -> impl Iterator<Item = [TestReplica; 2]> {
     [(false, false), (false, true), (true, false), (true, true)].into_iter().map(|(has_generations, is_swapped)| {
         let [one, other] = sites(has_generations);
@@ -138,7 +139,8 @@ fn retry_ignores_ttl_collected_by_peer() {
     cut_off.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
 
     // Merge the writes of `first` into `cut_off` before `first` garbage-collects them. This mimics
-    // real delivery, where writes arrive through the inbox and removals only later, through repair.
+    // real delivery, where writes arrive through the broker and removals only later, through
+    // anti-entropy.
     cut_off.set_clock(start.plus_ms(60_000));
     cut_off.merge_from(&first);
     cut_off.merge_attempts();

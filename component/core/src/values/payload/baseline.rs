@@ -7,8 +7,8 @@ use crate::values::cell::DataType;
 
 /// The deleted part of a writer's counter total. Reads subtract it from that writer's later totals.
 ///
-/// The entries that cancel duplicate increments (`store/repeats.rs`) use the same format. In those,
-/// `up_to` is the dot of the duplicate increment, and `total` is its amount.
+/// The entries that cancel duplicate increments (`store/repeats.rs`) reuse this struct, with the
+/// duplicate's dot in `up_to` and its amount in `total`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Baseline {
     /// The type of the counter. It is needed because a map can have counters of different types
@@ -16,7 +16,7 @@ pub struct Baseline {
     pub leaf: DataType,
     /// The writer's last dot that the deletion covers.
     pub up_to: Dot,
-    /// The writer's total as of that dot.
+    /// The writer's total as of the dot `up_to`.
     pub total: i128,
 }
 

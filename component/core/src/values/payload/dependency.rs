@@ -1,8 +1,9 @@
-//! Dependency entries, which record the writers that were removed from a session token to keep it
-//! short (see `replica/tokens.rs`).
+//! Dependency entries. A session token lists the writes that a client must see, by writer. To keep
+//! a token short, a replica moves some of its writers into the store as dependency entries (see
+//! `replica/tokens.rs`).
 //!
-//! Like an idempotency record, a dependency is stored as the expiry entry of an element in a set
-//! with a reserved name. The element is `"WRITER SEQ"`.
+//! A dependency is stored as the TTL deadline of an element in a set with a reserved name. The
+//! element is `"WRITER SEQ"`.
 
 use super::expiry::target;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -10,12 +11,12 @@ use crate::values::cell::{Cell, DataType};
 
 const NAME: &str = "\0dayfly-context";
 
-/// Returns the reserved cell that holds all session token dependencies.
+/// Returns the reserved cell that holds the dots moved out of session tokens to keep them short.
 pub fn cell() -> Cell {
     Cell::of_key(NAME, DataType::GSet).expiry()
 }
 
-/// Returns whether `cell` is the reserved cell for session token dependencies.
+/// Returns whether `cell` holds the dots moved out of session tokens to keep them short.
 pub fn is_cell(cell: &Cell) -> bool {
     (cell.leaf, cell.key_type, &*cell.name) == (DataType::Expiry, DataType::GSet, NAME)
 }
@@ -32,8 +33,8 @@ pub fn element(dot: Dot) -> String {
     format!("\"{:?} {}\"", dot.writer, dot.seq.0)
 }
 
-/// Decodes the dot of a dependency entry. Returns `None` if other data was written under the
-/// reserved name.
+/// Decodes the dot stored in a dependency entry. Returns `None` if the payload is other data that
+/// was written to the same reserved key.
 pub fn parse(payload: &[u8]) -> Option<Dot> {
     let element = str::from_utf8(&DataType::Expiry.element(payload)[1..]).ok()?;
     let (writer, seq) = element.trim_matches('"').split_once(' ')?;

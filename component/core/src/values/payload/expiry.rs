@@ -1,14 +1,14 @@
-//! The payloads of an expiry cell: expiry entries, which set a deadline, and covers, which assign
-//! other entries to a lifetime.
+//! The payloads of TTL metadata. An *expiry entry* sets the deadline of an item (a value or set
+//! element). A *cover* lists other entries that must expire with the item.
 //!
 //! | form | bytes |
 //! |---|---|
 //! | plain entry | stamp (8), deadline (6), target |
-//! | entry with a span | stamp (8), deadline (6), `SPAN`, start (6), last write (6), target |
+//! | with times | stamp (8), deadline (6), `SPAN`, first write (6), last write (6), target |
 //! | cover | stamp (8), deadline (6), `COVER`, count (2), dots (24 each), target |
 //!
 //! Numbers are big-endian. The target is the item's type number and, for a set, its element. The
-//! last two forms require member format 6. `store/lifetime.rs` defines their semantics.
+//! last two forms require feature version 6. `store/lifetime.rs` defines their semantics.
 
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -25,8 +25,8 @@ pub const COVER_DOTS_MAX: usize = 256;
 const TIME_BYTES: usize = 6;
 const HEAD_BYTES: usize = Stamp::BYTES + TIME_BYTES;
 const DOT_BYTES: usize = 24;
-/// Tags that follow the stamp and deadline. Both exceed every type number, which is what a plain
-/// expiry entry has in this position.
+/// Tags that identify the payload's form, stored after the timestamp and deadline. The untagged
+/// form has a data type's number in this position, so both tags exceed every type number.
 const SPAN: u8 = 0x80;
 const COVER: u8 = 0x81;
 
@@ -46,32 +46,32 @@ pub struct Expiry {
 /// The period during which the writer of an expiry entry knew the item to exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LifetimeSpan {
-    /// The time at which the item's current lifetime began.
+    /// The time at which the item was created, or re-created after it last expired.
     pub born: Timestamp,
     /// The time of the latest write to the item.
     pub written: Timestamp,
 }
 
-/// A decoded entry of an expiry cell.
+/// A decoded entry of TTL metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExpiryPayload {
-    /// An entry that sets a deadline. The span is `None` in entries written in a format before 6.
+    /// An entry that sets a deadline. The times of the item's first and last write are `None` in
+    /// the older encoding.
     Deadline(Expiry, Option<LifetimeSpan>),
-    /// A cover, which lists other entries that expire together with one TTL period (lifetime) of
-    /// the item.
+    /// A list of other entries that must expire together with the item.
     Cover(Cover),
 }
 
-/// Metadata that makes the listed entries expire with one TTL period (lifetime) of an item. It sets
-/// no deadline itself.
+/// Metadata that makes the listed entries expire together with an item. It sets no deadline itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cover {
-    /// Identifies the TTL period by any time within it.
+    /// Selects which deadline applies if the item expires and is re-created: any time between the
+    /// item's creation and that deadline.
     pub time: Timestamp,
-    /// The time at which to check whether the cover is still needed.
+    /// The time at which to check whether this metadata entry is still needed.
     pub review_at: Timestamp,
-    /// Whether this cover can only make its entries expire earlier, never later. Encoded in the bit
-    /// that otherwise flags a removed TTL.
+    /// Whether this metadata can only make the listed entries expire earlier, never later. Encoded
+    /// in the bit that deadline entries use for `is_lifted`.
     pub is_weak: bool,
     /// The dots of the covered entries. Only the first [`COVER_DOTS_MAX`] are encoded.
     pub dots: Vec<Dot>,
@@ -83,13 +83,14 @@ impl Expiry {
         !self.is_lifted && (other.is_lifted || self.at < other.at)
     }
 
-    /// Encodes an expiry entry without a span, for the item identified by `leaf` and `element`.
+    /// Encodes this deadline in the older form, without write times, for the item identified by
+    /// `leaf` and `element`.
     pub fn payload(self, leaf: DataType, element: &[u8]) -> Vec<u8> {
         self.encode(&[], leaf, element)
     }
 
-    /// Encodes an expiry entry with the period in which the item was written. Only replicas that
-    /// support format 6 can decode it.
+    /// Encodes this deadline with the times of the item's first and last write. Only replicas with
+    /// feature version 6 or later can decode this form.
     pub fn payload_with(self, LifetimeSpan { born, written }: LifetimeSpan, leaf: DataType, element: &[u8]) -> Vec<u8> {
         self.encode(&[&[SPAN][..], &time_bytes(born, 0), &time_bytes(written, 0)].concat(), leaf, element)
     }
@@ -118,7 +119,7 @@ impl Cover {
         !self.is_weak && self.review_at == self.time
     }
 
-    /// Encodes the cover for the item identified by `leaf` and `element`.
+    /// Encodes this metadata entry for the item identified by `leaf` and `element`.
     pub fn payload(&self, leaf: DataType, element: &[u8]) -> Vec<u8> {
         let dots = &self.dots[..self.dots.len().min(COVER_DOTS_MAX)];
         // The cast is lossless because `COVER_DOTS_MAX` is below 2^16.
@@ -184,21 +185,21 @@ pub fn target_of(payload: &[u8]) -> &[u8] {
     find_target(payload).expect("payloads are checked on decoding")
 }
 
-/// Encodes the target of an expiry entry or cover: the item's type number, followed by its set
-/// element.
+/// Encodes the item that a TTL metadata entry applies to: the item's type number, followed by its
+/// set element, if any.
 pub fn target(leaf: DataType, element: &[u8]) -> Vec<u8> {
     [&[leaf as u8], element].concat()
 }
 
-/// Splits a target into the item's type and set element. Returns `None` if the type is missing or
-/// unknown.
+/// Splits the output of `target` into the item's type and set element. Returns `None` if the type
+/// is missing or unknown.
 pub fn of_target(target: &[u8]) -> Option<(DataType, &[u8])> {
     let (number, element) = target.split_first()?;
     DataType::from_number(*number).map(|leaf| (leaf, element))
 }
 
-/// Validates the payload of an expiry cell. If the target is a set element, `check_element`
-/// validates that element.
+/// Validates the payload of a TTL metadata entry. If the entry applies to a set element,
+/// `check_element` validates that element.
 pub fn check(payload: &[u8], check_element: impl FnOnce(&[u8]) -> Result<(), CodecError>) -> Result<(), CodecError> {
     const MALFORMED: CodecError = CodecError::Malformed("invalid deadline target");
     match find_target(payload).and_then(of_target) {

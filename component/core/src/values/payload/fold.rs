@@ -17,7 +17,7 @@ pub fn state_cell() -> Cell {
     Cell::of_key("\0folding", DataType::GCounter).sums()
 }
 
-/// A decoded entry of folding, the garbage collection of dead writers.
+/// A decoded record about the garbage collection of dead writers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fold {
     /// The combined totals of dead writers in one counter.
@@ -54,13 +54,13 @@ pub struct CounterSum {
     pub from: Rank,
     /// The sum of the replaced totals.
     pub totals: i128,
-    /// The amount to subtract for the replaced writers' partial deletions (baselines) and duplicate
-    /// increments (repeats).
+    /// The amount to subtract from `totals`, for amounts that were deleted and for duplicate
+    /// increments that were cancelled.
     pub deducted: i128,
 }
 
-/// A proposal to garbage-collect old writers. It takes effect after the retention period (how long
-/// the cluster waits for an absent replica), unless a replica withdraws it.
+/// A proposal to garbage-collect old writers. Unless a replica withdraws it, it takes effect after
+/// the time for which the cluster waits for absent replicas (`--retention`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutoffProposal {
     /// The time at which the proposal was made.
@@ -70,7 +70,8 @@ pub struct CutoffProposal {
     pub until: Rank,
     /// The proposer's digest of the causal context of the writers below `until`.
     pub seen: Digest,
-    /// The writers, by rank, that have no live entry and will be removed from the causal context.
+    /// The writers that have no live entry and will be removed from the causal context, identified
+    /// by their position in age order.
     pub empty: Intervals,
 }
 
@@ -87,12 +88,14 @@ pub struct GcProgress {
 }
 
 /// The last sequence numbers of the most recently garbage-collected writers. A replica that was
-/// disconnected uses them to find out which of its writes had arrived.
+/// disconnected uses them to find out which of its writes had reached the cluster before the
+/// collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tails {
-    /// Inclusive lower bound of the writer ranks that this record covers.
+    /// The oldest writer that this record covers, identified by its position in age order.
     pub from: Rank,
-    /// Exclusive upper bound of the writer ranks that this record covers.
+    /// The exclusive end of the range of writers that this record covers, as a position in age
+    /// order.
     pub until: Rank,
     /// The last sequence number received from each writer, keyed by the writer's rank (position in
     /// age order).
@@ -100,13 +103,15 @@ pub struct Tails {
 }
 
 impl Tails {
-    /// Returns the last sequence number of `writer` that had arrived, or 0 if none had. Returns
-    /// `None` if this record does not cover the writer.
+    /// Returns the last sequence number that the cluster had received from `writer` when it was
+    /// garbage-collected, or 0 if there was none. Returns `None` if this record does not cover the
+    /// writer.
     pub fn of(&self, writer: WriterId) -> Option<u64> {
         (self.from..self.until).contains(&writer.rank()).then(|| self.last.get(&writer.rank()).copied().unwrap_or(0))
     }
 
-    /// Raises the recorded last sequence number for `rank` to at least `seq`.
+    /// Raises the last sequence number recorded for the writer identified by `rank` to at least
+    /// `seq`.
     pub fn raise(&mut self, rank: Rank, seq: u64) {
         let last = self.last.entry(rank).or_default();
         *last = seq.max(*last);
@@ -141,8 +146,9 @@ impl Fold {
             Self::Tails(Tails { from, until, last }) => {
                 [4, *from, *until].into_iter().for_each(|number| out.number(number));
                 last.iter().fold(0, |least, (rank, seq)| {
-                    // The high 32 bits of a rank delta are a few seconds, and suit a varint. The
-                    // low 32 bits are random, so they are written raw.
+                    // A writer's rank is a time in seconds followed by 32 random bits. The high
+                    // half of the difference between two ranks is therefore small and suits a
+                    // varint. The low half is written raw.
                     out.number((rank - least) >> 32);
                     out.raw(&((rank - least) as u32).to_be_bytes());
                     out.number(*seq);
@@ -206,8 +212,8 @@ fn read_amount(reader: &mut ByteReader<'_>) -> Result<i128, CodecError> {
     Ok((zigzag >> 1) ^ -(zigzag & 1))
 }
 
-/// Writes intervals of ranks with delta encoding: each bound is stored as its distance from the
-/// smallest value that it could have.
+/// Writes ranges of writers, identified by their position in age order. Each bound is stored as its
+/// distance from the smallest value that it could have.
 fn write_ranks(out: &mut ByteWriter, ranks: &Intervals) {
     ranks.iter().fold(1, |least, (low, high)| {
         out.number(low - least);

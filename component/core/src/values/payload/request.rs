@@ -1,8 +1,8 @@
 //! Idempotency records, the entries that record which requests have been applied.
 //!
-//! A record is stored as the expiry entry of an element that is never added to its set, and the set
-//! has a reserved name. The record is therefore invisible to clients, expires automatically, and
-//! needs only one entry. The element is the JSON array `[key, digest, effect]`.
+//! A record is stored as the TTL deadline of a set element. The set has a reserved name, and the
+//! element is never added to it. The record is therefore invisible to clients, expires
+//! automatically, and needs only one entry. The element is the JSON array `[key, digest, effect]`.
 
 use std::ops::RangeInclusive;
 
@@ -31,8 +31,8 @@ pub fn prefix(key: &str) -> Vec<u8> {
     target(DataType::GSet, format!("[{},", serde_json::Value::from(key)).as_bytes())
 }
 
-/// Prefix of a sequenced idempotency key, which client libraries generate. It is followed by a
-/// client id, a colon and a sequence number.
+/// Prefix of the idempotency keys that client libraries generate. It is followed by a client id, a
+/// colon and a sequence number.
 pub const SEQUENCED: &str = "dayfly-seq:";
 /// Prefix of the idempotency key of a trigger's write. Clients cannot send it, since HTTP headers
 /// cannot contain a null byte.
@@ -138,14 +138,15 @@ pub fn prefix_of_sequenced(payload: &[u8]) -> &[u8] {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Recorded(pub String, pub String, #[serde(default)] pub Option<Effect>);
 
-/// The effect of a request: the number of dots that it created before its record, and the amounts
-/// that it added to counters. With this, any replica can undo a duplicate attempt.
+/// The changes that a request made: the number of dots that it created, not counting its
+/// idempotency record, and the amounts that it added to counters. Any replica can use these to undo
+/// a duplicate execution.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Effect(pub u64, pub Vec<Added>);
 
-/// One counter update in an idempotency record. The fields are the counter's name, path and type
-/// number, how far the new total's dot precedes the record's dot, the amount, and the counter's
-/// generation (omitted if 0).
+/// One counter update in an idempotency record. The fields are, in order: the counter's name, path
+/// and type number; the record's sequence number minus that of the updated total; the amount; and
+/// `Cell::generation` (omitted if 0).
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Added(
     String,
@@ -177,8 +178,8 @@ impl Overwritten {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Skipped(u32);
 
-/// Maximum number of skipped items that a record lists. With more, it only records that some items
-/// were skipped.
+/// Maximum number of items that an idempotency record lists as skipped because their value was
+/// already present. If there are more, it records only that some were skipped.
 const SKIPPED_MAX: usize = 64;
 
 impl Skipped {
@@ -197,8 +198,9 @@ impl Effect {
     /// Records which entries the request overwrote, which items it left unchanged (`skipped`), and
     /// the timestamp of the TTL that it replaced.
     ///
-    /// These are stored in a dummy counter update of type 0, which older replicas ignore. They
-    /// occupy its name, path and dot offset, respectively. Its amount is 1 if any item was skipped.
+    /// So that older replicas ignore these three values, they are stored in a dummy `Added` with
+    /// type number 0, in its name, path and sequence number offset. The dummy's amount is 1 if any
+    /// item was skipped.
     pub fn with_notes(mut self, overwritten: &[Overwritten], skipped: &[Skipped], replaced_ttl: Option<Stamp>) -> Self {
         if !overwritten.is_empty() || !skipped.is_empty() || replaced_ttl.is_some() {
             let texts: Vec<String> = overwritten.iter().map(|it| format!("{:08x}{:x}", it.hash, it.seq)).collect();
@@ -238,8 +240,8 @@ impl Effect {
 }
 
 impl Recorded {
-    /// Decodes an idempotency record. Returns `None` if other data was written under the reserved
-    /// name.
+    /// Decodes an idempotency record. Returns `None` if the payload is other data that was written
+    /// to the same reserved key.
     pub fn parse(payload: &[u8]) -> Option<Self> {
         serde_json::from_slice(&DataType::Expiry.element(payload)[1..]).ok()
     }
