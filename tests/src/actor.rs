@@ -1,4 +1,5 @@
-//! An actor is one incarnation of a replica in virtual time, plus the host's bookkeeping for it.
+//! A replica under virtual-time simulation. An *actor* is one lifetime of a replica, from start to
+//! stop, together with the state that its simulated host tracks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,7 +20,8 @@ pub const AWAKE_PERIOD_MS: u64 = 3_600_000;
 pub enum ActorPhase {
     /// The actor receives frames, handles requests and is ticked.
     Awake,
-    /// The actor has suspended, and only receives the publish outcomes of its frames.
+    /// The replica is about to be frozen or stopped. It only receives the broker's confirmations or
+    /// rejections of the frames that it has already published.
     Suspending,
     /// The actor is paused and receives no calls.
     Frozen,
@@ -41,8 +43,8 @@ pub struct Actor {
     pub phase: ActorPhase,
     /// The offset of the replica's clock from the true time, in milliseconds. Positive is ahead.
     pub clock_ms: i64,
-    /// The time for which the replica announces that it will run, in milliseconds. `None` means
-    /// [`AWAKE_PERIOD_MS`], extended automatically.
+    /// How long the replica promises its peers that it will keep running, in milliseconds. `None`
+    /// means [`AWAKE_PERIOD_MS`], renewed automatically.
     pub awake_period_ms: Option<u64>,
     /// The replica instance under test.
     pub(crate) instance: Box<dyn SimInstance>,
@@ -52,7 +54,8 @@ pub struct Actor {
     pub(crate) next_tick: Option<Timestamp>,
     /// The time of the replica's latest tick.
     pub(crate) ticked: Option<Timestamp>,
-    /// Whether the replica consumes the shared queue whose messages go to any one replica.
+    /// Whether the replica consumes the shared queue that delivers each message to just one of its
+    /// consumers.
     pub(crate) serves_anyone: bool,
     /// Whether the replica last reported that it has no pending work.
     pub(crate) quiet: bool,
@@ -65,9 +68,11 @@ pub struct Actor {
     pub(crate) ids: BTreeSet<FrameId>,
     /// Published frames whose outcome the broker has not reported yet.
     pub outstanding: BTreeSet<FrameId>,
-    /// Frames that a response waits for, but that the replica has not emitted yet.
+    /// Frames that the replica has not emitted yet, and that the broker must confirm before a
+    /// pending HTTP response can be sent.
     pub awaited: BTreeSet<FrameId>,
-    /// Frames that a response waits for, and that are published but not yet confirmed.
+    /// Published frames that the broker must still confirm before a pending HTTP response can be
+    /// sent.
     pub(crate) unconfirmed: BTreeSet<FrameId>,
     /// The publish outcomes received so far, by frame.
     pub outcomes: BTreeMap<FrameId, PublishOutcome>,

@@ -41,8 +41,8 @@ impl SpinRuntime {
         (self == Self::Real && env::var_os(SPIN_VARIABLE).is_none()).then_some("no spin: set DAYFLY_SPIN")
     }
 
-    /// Returns the arguments that recycle an instance after `requests` requests. The emulator then
-    /// drops the instance's background work, as Spin 4.0 does.
+    /// Returns the arguments that make the runtime replace an instance after `requests` requests.
+    /// The emulator then also cancels the instance's background tasks, as Spin 4.0 does.
     pub fn recycling_after(self, requests: &str) -> Vec<&str> {
         match self {
             Self::Emulator => vec!["--drop-background-work", "--max-requests", requests],
@@ -202,8 +202,8 @@ impl SpinApplication {
         serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Keeps an instance awake for `seconds` with a linger request, and returns the status lines
-    /// that it streamed.
+    /// Sends a request that keeps an instance running for `seconds`, and returns the status reports
+    /// that the instance streamed in that time.
     pub fn linger(&self, seconds: u64) -> Result<Vec<Value>> {
         linger(&mut self.client()?, seconds)
     }

@@ -19,7 +19,8 @@ pub enum BrokerQueue {
     SimulatedInbox(String),
     /// The queue whose messages go to any one of its competing consumers.
     Anyone,
-    /// The queue of deltas to merge into one broadcast. Its single active consumer is the combiner.
+    /// The queue of deltas to merge into one broadcast. The broker delivers them all to one
+    /// replica, called the combiner.
     Combiner,
 }
 
@@ -94,7 +95,8 @@ impl Default for VirtualTimeBroker {
 }
 
 impl VirtualTimeBroker {
-    /// Creates an inbox unless it exists, and marks it as in use.
+    /// Creates an inbox unless it exists, and marks it as having a consumer, so that it does not
+    /// expire.
     pub fn declare(&mut self, cluster: &str, name: &str, bytes_max: usize, expiry_ms: u64) {
         let inbox = self.inboxes.entry((cluster.to_owned(), name.to_owned())).or_insert_with(|| SimulatedInbox {
             ready: VecDeque::new(),
@@ -118,7 +120,7 @@ impl VirtualTimeBroker {
         self.inboxes.remove(&(cluster.to_owned(), name.to_owned()));
     }
 
-    /// Deletes the inboxes that have had no consumer for their expiry time.
+    /// Deletes each inbox that has been without a consumer for longer than its configured expiry.
     pub fn expire(&mut self, now: Timestamp) {
         self.inboxes.retain(|_, inbox| inbox.unused_since.is_none_or(|since| now.since_ms(since) < inbox.expiry_ms));
     }
@@ -128,8 +130,8 @@ impl VirtualTimeBroker {
         self.logs.get(cluster).map_or(&[], Vec::as_slice)
     }
 
-    /// Publishes a frame. Returns one message per destination queue, and the publish outcome unless
-    /// the fault mode withholds it.
+    /// Publishes a frame. Returns one message per destination queue, and the broker's confirmation
+    /// or rejection, unless an injected fault withholds that.
     pub fn publish(
         &mut self,
         from: ActorId,
@@ -220,8 +222,8 @@ impl VirtualTimeBroker {
         self.held.push(message);
     }
 
-    /// Replaces the current partition. Returns the held messages, which the caller must route
-    /// again.
+    /// Replaces the current network partition. Returns the messages that the old partition blocked,
+    /// which the caller must route again.
     #[must_use]
     pub fn set_partition(&mut self, partition: Partition) -> Vec<VirtualBrokerMessage> {
         self.partition = Some(partition);

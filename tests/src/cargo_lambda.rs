@@ -110,8 +110,8 @@ impl CargoLambdaEmulator {
             .env("AWS_REGION", "eu-north-1")
             .env("DAYFLY_BROKER", broker_url()?)
             .env("DAYFLY_CLUSTER", &self.cluster)
-            // The emulator sends the extension deadlines that have already passed. Hide the
-            // resulting warnings.
+            // The emulator passes invocation deadlines that are already in the past to the
+            // function's Lambda extension. Hide the resulting warnings.
             .env("DAYFLY_LOG_LEVEL", "error")
             .envs(variables.iter().copied());
         let process = command.stdin(Stdio::null()).spawn();
@@ -132,8 +132,7 @@ impl CargoLambdaEmulator {
         client.send("POST", &path, &[], event.to_string().as_bytes())
     }
 
-    /// Wakes a function repeatedly until its replica has bootstrapped. Returns the last wake
-    /// response.
+    /// Invokes a function repeatedly until its replica has bootstrapped. Returns the last response.
     pub fn wake(&self, function: &str) -> Result<Value> {
         let until = Instant::now() + TIMEOUT;
         loop {

@@ -215,7 +215,8 @@ impl SimulatedFunction {
         self.request(&TestRequest { method: "POST".into(), path: path.into(), headers, body, ..TestRequest::default() })
     }
 
-    /// Keeps the function awake for `seconds`, and returns its response to the wake event.
+    /// Invokes the function with an event that keeps it running for `seconds`, and returns its
+    /// response.
     pub fn wake(&self, seconds: f64) -> Result<Value> {
         self.invoke(json!({"wake": {"seconds": seconds}}))?.response()
     }

@@ -55,7 +55,8 @@ struct GateState {
 /// treated as a broadcast.
 const ROUTE_SEARCH_FRAMES: usize = 1_000;
 
-/// The tag of injected deliveries. The bus never uses it, and ignores its acknowledgement.
+/// The delivery tag for messages that the test injects. The bus never assigns this tag, and ignores
+/// acknowledgements that carry it.
 const NO_TAG: u64 = u64::MAX;
 
 impl GateShared {
@@ -184,8 +185,8 @@ struct GatedLink {
 }
 
 impl GatedLink {
-    /// Returns the next event that does not come from the bus: failed publishes or extra
-    /// deliveries.
+    /// Returns the next event that fault injection has generated: a failed publish, or an injected,
+    /// delayed or duplicated delivery.
     fn injected_event(&mut self) -> Option<LinkEvent> {
         if !self.failed.is_empty() {
             let failed = self.failed.drain(..).map(|id| Receipt { id, verdict: Verdict::Failed });

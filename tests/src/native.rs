@@ -69,7 +69,8 @@ pub fn too_slow(scenario: &ConformanceScenario) -> Option<String> {
         | ScenarioStep::CheckTraffic(_) => 0,
     });
     let ms: u64 = advances.sum();
-    // Omit the scenario's duration, so that the summary groups all these skips under one reason.
+    // Leave the scenario's duration out of the skip reason, so that the test summary groups all
+    // overlong scenarios together.
     let limit = REAL_MS_MAX / 1000;
     (ms > REAL_MS_MAX).then(|| format!("it lets more than {limit} s pass, and this runner has no virtual clock"))
 }
@@ -249,8 +250,8 @@ impl NativeStage {
             ensure!(Instant::now() < until, "{label} did not consume the injected frames");
             std::thread::sleep(Duration::from_millis(1));
         }
-        // The replica handles requests only between calls, so a response proves that it has
-        // processed the frames.
+        // The host passes frames and requests to the replica one call at a time, so a response to
+        // this request proves that the replica has processed the frames.
         self.status(label).map(|_| ())
     }
 

@@ -339,8 +339,9 @@ impl TestBackend for NodeStage {
                 let node = self.node(&thaw.label)?;
                 node.thaw()?;
                 if thaw.anew {
-                    // The replica restarts on its first tick after the thaw, and a request may
-                    // arrive before that.
+                    // A replica that was frozen for too long restarts itself on its first timer
+                    // tick after resuming. A request may be handled before that tick, so wait for
+                    // the restart.
                     await_that("the replica restarts", || Ok(node.status()?.incarnation > incarnation_at_freeze))?;
                 }
                 self.replica(&thaw.label)?.is_frozen = false;

@@ -3,8 +3,8 @@
 //! configurable age.
 //!
 //! An invocation reuses a frozen environment, or else cold-starts a new one. An environment handles
-//! one invocation at a time, and stays busy while it lingers, until it is frozen again.
-//! [`LambdaUsage`] tracks what AWS would charge.
+//! one invocation at a time. It may keep running after its response, and stays busy until it is
+//! frozen again. [`LambdaUsage`] tracks what AWS would charge.
 
 mod bill;
 mod environment;
@@ -185,7 +185,7 @@ impl LambdaPlatform {
         read_response(&self.invoke(url_event(request))?.response()?)
     }
 
-    /// Sends `count` concurrent wake events, so that each keeps a separate environment awake for
+    /// Makes `count` concurrent invocations, each of which keeps a separate environment running for
     /// `seconds`. Returns their responses.
     ///
     /// # Errors
@@ -296,8 +296,9 @@ impl LambdaPlatformShared {
         }
     }
 
-    /// Takes a frozen environment, or reserves the number for a new one. Returns `None` during
-    /// shutdown. Dead and expired environments are moved to `gone` for the caller to kill.
+    /// Takes a frozen environment, or assigns a sequence number to a new one that the caller must
+    /// start. Returns `None` during shutdown. Environments that have died or are too old are moved
+    /// to `gone` for the caller to kill.
     fn take_idle(
         &self,
         gone: &mut Vec<ExecutionEnvironment>,

@@ -61,7 +61,8 @@ impl UpProcess {
         Ok(known)
     }
 
-    /// Returns the names of the members that a replica lists, except those that are gone.
+    /// Returns the names of the cluster members that a replica lists, except those that have left
+    /// or timed out.
     pub fn members(&self) -> Result<Vec<String>> {
         let response = RawHttpClient::new(self.url())?.get("/v1/members")?;
         let body: Value = serde_json::from_slice(&response.body).context("the members are no JSON")?;
@@ -74,7 +75,8 @@ impl UpProcess {
 /// Idle `dayfly up` processes that another scenario can reuse, keyed by their number of replicas.
 type IdlePool = Arc<Mutex<BTreeMap<usize, Vec<UpProcess>>>>;
 
-/// Runs scenarios on `dayfly up`. A process is reused unless the scenario could observe the reuse.
+/// Runs scenarios on `dayfly up`. A process is reused for later scenarios, unless the reuse could
+/// affect their results.
 pub struct ProgramRunner {
     idle: IdlePool,
 }
@@ -97,7 +99,7 @@ impl Default for ProgramRunner {
     }
 }
 
-/// Returns the number of replicas that a scenario starts before its first other step.
+/// Returns the number of consecutive start steps at the beginning of a scenario.
 fn replicas(scenario: &ConformanceScenario) -> usize {
     let starts = |step: &ScenarioStep| matches!(step, ScenarioStep::Control(act) if matches!(&**act, ControlStep::StartReplica(_)));
     scenario.steps.iter().take_while(|line| starts(&line.step)).count()

@@ -31,8 +31,8 @@ pub trait ServerlessEnvironment: Send + Sync {
     /// Sends an HTTP request to the environment and waits for the response.
     fn request(&self, request: &TestRequest) -> Result<TestResponse>;
 
-    /// Keeps the replica awake for `seconds`, then returns a status with at least `complete` and
-    /// `root`.
+    /// Keeps the replica running for `seconds`, then returns its status as JSON. The status
+    /// includes `complete` (whether it has bootstrapped) and `root` (its state digest).
     fn wake(&self, seconds: f64) -> Result<Value>;
 
     /// Keeps the replica awake for `seconds`, without blocking the caller.
@@ -123,18 +123,18 @@ fn refuses_step(step: &ScenarioStep, defaults: &ScenarioSettings) -> Option<&'st
     }
 }
 
-/// A function that the scenario has started, and its current state.
+/// A Lambda or Spin replica that the scenario has started, and its current state.
 struct ServerlessReplica {
     label: String,
     /// The name of the replica that handled the latest request.
     name: String,
     /// The function's environment, or `None` once it was killed.
     function: Option<Box<dyn ServerlessEnvironment>>,
-    /// Whether the scenario has frozen the function, so that it must not be woken.
+    /// Whether the scenario has frozen this replica, in which case it must not be invoked.
     is_frozen: bool,
 }
 
-/// Executes the steps of a scenario on serverless functions.
+/// Executes the steps of a scenario on Lambda or Spin replicas.
 pub struct FunctionStage {
     defaults: ScenarioSettings,
     launcher: Box<dyn EnvironmentLauncher>,
@@ -142,7 +142,7 @@ pub struct FunctionStage {
 }
 
 impl FunctionStage {
-    /// Creates a backend for `scenario`, with no function running yet.
+    /// Creates a backend for `scenario`, with no replica running yet.
     pub fn new(scenario: &ConformanceScenario, launcher: Box<dyn EnvironmentLauncher>) -> Self {
         Self { defaults: scenario.config.clone(), launcher, replicas: Vec::new() }
     }
@@ -176,8 +176,8 @@ impl FunctionStage {
         found.with_context(|| format!("no replica has been started as {label:?}"))
     }
 
-    /// Wakes all functions at the same time, so that they can exchange frames. Returns their
-    /// statuses.
+    /// Invokes all serverless replicas at the same time, so that they can exchange frames. Returns
+    /// their statuses.
     fn wake_all(&self) -> Result<Vec<Value>> {
         let awake =
             self.replicas.iter().filter(|replica| !replica.is_frozen).filter_map(|replica| replica.function.as_ref());

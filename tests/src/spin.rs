@@ -1,9 +1,9 @@
 //! Runs conformance scenarios on the Spin host.
 //!
-//! Each replica of a scenario is a separate application, with a separate process and key-value
-//! store. Spin starts and drops instances on demand, and each instance is a new replica. A linger
-//! request keeps one awake while waiting for convergence. A freeze is a SIGSTOP. A kill is a
-//! SIGKILL, after which the store is discarded.
+//! Each replica of a scenario is a separate Spin application, with its own process and key-value
+//! store. Spin starts and drops instances of an application on demand, and each instance joins the
+//! cluster as a new replica. While waiting for convergence, a long-running request keeps one
+//! instance alive. A freeze is a SIGSTOP. A kill is a SIGKILL, after which the store is discarded.
 
 use anyhow::Result;
 use dayfly_conformance::backend::{Runner, TestBackend};

@@ -32,7 +32,7 @@ pub struct StatusResponse {
 /// Statistics on folding, the garbage collection of dead writers.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct FoldingStatusFields {
-    /// The number of internal entries that hold metadata for garbage collection and tokens.
+    /// The number of internal store entries that hold metadata instead of user data.
     pub entries: u64,
 }
 
@@ -40,19 +40,21 @@ pub struct FoldingStatusFields {
 /// broadcast.
 #[derive(Clone, Debug, Deserialize)]
 pub struct CombiningStatusFields {
-    /// The number of deltas that the replica has received for merging into a combined broadcast.
+    /// The number of deltas that other replicas have sent to this one, to be merged and broadcast
+    /// together.
     pub shares: u64,
 }
 
 /// A replica's view of the broker log.
 #[derive(Clone, Debug, Deserialize)]
 pub struct LogStatusFields {
-    /// The start time of the latest snapshot that the replica knows of, or 0 if there is none.
+    /// The time at which the latest full copy of the state began to be written to the broker log,
+    /// or 0 if the replica knows of none.
     pub snapshot: u64,
     /// Whether the log may lack data that the replica holds. Older versions omit this field.
     #[serde(default)]
     pub checking: bool,
-    /// The number of snapshots that the replica has written.
+    /// The number of full copies of its state that the replica has written to the broker log.
     pub written: u64,
 }
 
@@ -61,7 +63,7 @@ pub struct LogStatusFields {
 pub struct RepairStatusFields {
     /// The number of repair sessions in progress.
     pub sessions: u64,
-    /// The number of ranges that have not been requested yet.
+    /// The number of ranges of missing entries that the replica has yet to request from a peer.
     pub pending_ranges: u64,
     /// The total size of the repair responses received, in bytes.
     pub received_bytes: u64,

@@ -23,7 +23,8 @@ use crate::world::VirtualCluster;
 /// The default inbox capacity in bytes.
 const INBOX_BYTES: usize = 16 << 20;
 
-/// How long the host waits for the publish outcomes of a suspended replica's last frames.
+/// How long the host waits for the broker to confirm or reject the last frames of a replica that is
+/// being suspended.
 const DRAIN_MS: u64 = 1_000;
 
 /// How long the host waits for the broker to confirm a write before it responds with an error.

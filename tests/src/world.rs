@@ -44,7 +44,8 @@ pub struct VirtualCluster {
     waiting: Vec<VirtualBrokerMessage>,
     events_made: u64,
     turns: usize,
-    /// The number of frames and bytes delivered since the last mark step, by receiver label.
+    /// The number of frames and bytes delivered to each replica, by label. A scenario resets these
+    /// counts with a `mark` step.
     pub delivered: BTreeMap<String, (u64, u64)>,
     /// The total number of frames delivered, by receiver label and sender label.
     pub delivered_ever: BTreeMap<(String, String), u64>,
@@ -74,8 +75,8 @@ impl VirtualCluster {
         Timestamp(self.now.0.saturating_add_signed(ahead_ms))
     }
 
-    /// Adds a started instance as a frozen actor. Its inbox is declared here, before any of its
-    /// frames are published.
+    /// Adds a started replica instance to the simulation, initially frozen. Creates its inbox on
+    /// the broker before any of its frames are published.
     pub fn add_actor(
         &mut self,
         label: &str,
@@ -114,8 +115,9 @@ impl VirtualCluster {
         let actor = &mut self.actors[id.0];
         let response = actor.instance.invoke(now, request)?;
         if let Some(after) = response.after {
-            // A response can wait for a frame that the replica emitted earlier. Record the frame as
-            // pending only if it has not been emitted yet.
+            // The host must hold this response until the broker confirms the frame `after`. The
+            // replica may have emitted that frame in an earlier call. If not, record that it still
+            // has to.
             if !actor.ids.contains(&after) {
                 actor.awaited.insert(after);
             }
@@ -208,8 +210,8 @@ impl VirtualCluster {
         self.requeue(id);
     }
 
-    /// Returns an actor's unacknowledged messages to the `combiner` queue, so that the queue's next
-    /// consumer merges and broadcasts them.
+    /// Puts the deltas that a replica took for merging, but did not acknowledge, back on the
+    /// `combiner` queue. The queue's next consumer then merges and broadcasts them.
     fn requeue(&mut self, id: ActorId) {
         for (_, message) in std::mem::take(&mut self.actors[id.0].unacknowledged) {
             self.send(message, 0);
@@ -302,8 +304,8 @@ impl VirtualCluster {
         }
     }
 
-    /// Picks the actor that consumes `message`. For an inbox, that is the latest actor with its
-    /// name.
+    /// Picks the replica that consumes `message`. A message for an inbox goes to the latest
+    /// incarnation of the replica that owns the inbox.
     fn receiver(&mut self, message: &VirtualBrokerMessage) -> Option<ActorId> {
         let here = |actor: &Actor| actor.config.cluster == message.cluster;
         let candidates: Vec<usize> = match &message.queue {

@@ -12,7 +12,8 @@ use crate::workspace::Workspace;
 /// Path of the golden file with the replica component's WIT, relative to the workspace root.
 pub const REPLICA_GOLDEN: &str = "tests/fixtures/golden/component.wit";
 
-/// The only interfaces that the replica component may import. A simulating host virtualises both.
+/// The only interfaces that the replica component may import. Simulations replace both with
+/// deterministic implementations.
 pub const REPLICA_IMPORTS: [&str; 2] = ["wasi:clocks/wall-clock", "wasi:random/random"];
 
 /// A built component and the expectations to check it against.
@@ -77,8 +78,8 @@ fn printed_wit(bytes: &[u8]) -> Result<String> {
     Ok(printer.output.to_string())
 }
 
-/// Checks the component's imports against the allowlist. The golden file covers them too, but can
-/// be blessed by mistake.
+/// Checks the component's imports against the allowlist. The golden file lists the imports too, but
+/// someone could regenerate it without noticing a new one.
 fn imports_are_permitted(artifact: &Artifact<'_>) -> Result<()> {
     let DecodedWasm::Component(resolve, world) = wit_component::decode(artifact.bytes)? else {
         bail!("the file is not a WebAssembly component");

@@ -58,8 +58,8 @@ pub struct BenchArgs {
 }
 
 impl BenchArgs {
-    /// Returns whether the filter selects `bench`. A filter selects the benchmark whose name it
-    /// starts with, or `operations` if there is none.
+    /// Returns whether the filter selects `bench`. A filter that starts with a benchmark's name
+    /// selects that benchmark. Any other filter selects `operations`.
     fn selects(&self, bench: &str) -> bool {
         if self.json && bench == OPERATIONS {
             return false;

@@ -22,8 +22,8 @@ const APT_LIMIT: Duration = Duration::from_secs(600);
 pub struct Debian {
     /// Path of the active toolchain's `rust-lld`.
     linker: PathBuf,
-    /// The directory of the standard library's source, under each path that the compiler may use
-    /// for it.
+    /// The directory of the standard library's source. It is listed once for each path by which the
+    /// compiler may refer to it.
     pub sources: Vec<PathBuf>,
 }
 

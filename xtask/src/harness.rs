@@ -21,8 +21,9 @@ use crate::workspace::Workspace;
 const BINARY_TIMEOUT: Duration = Duration::from_secs(1_500);
 /// The slowest test binaries. They start first, so that none is left running alone at the end.
 const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
-/// This test binary runs last, when the machine is nearly idle. While the conformance suite loads
-/// the machine, a broker start can take longer than this test's replicas wait for a silent peer.
+/// The test binary that runs last, when the machine is nearly idle. Its replicas give up on a
+/// silent peer after a short time, and under the load of the conformance suite a broker can take
+/// longer than that to start.
 const LAST: &str = "mixed";
 /// CPU-bound test binaries that need no broker. They run separately, because they would make broker
 /// tests miss their deadlines.

@@ -47,7 +47,8 @@ const UNOPTIMISED: [&str; 18] = [
 /// Time limit for a write to reach the other replicas.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Installs by both methods, smoke-tests each binary, and removes the installations.
+/// Installs `dayfly` from a git URL and from the source package, smoke-tests each binary, and
+/// removes the installations.
 pub fn test(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
     let directory = workspace.cleared("test-install")?;
     // Reuse the existing release build, so that most dependencies, especially wasmtime's compiler,

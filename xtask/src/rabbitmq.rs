@@ -192,8 +192,9 @@ impl RabbitMq {
         Ok(RabbitMqNodes::start(installation, directory, &[free_port()?])?.0.remove(0))
     }
 
-    /// Ties the broker's lifetime to `command` by passing it the supervisor's pipe as stdin. The
-    /// broker then survives an `exec` of that command.
+    /// Keeps the broker running for as long as `command` runs, even if this process `exec`s it. The
+    /// broker stops when the pipe to its supervisor script closes, so this passes that pipe to
+    /// `command` as stdin.
     pub fn tie_lifetime_to(mut self, command: &mut Command) {
         if let Some(pipe) = self.supervisor.stdin.take() {
             command.stdin(pipe);
@@ -234,8 +235,8 @@ impl RabbitMq {
         }
         fs::write(directory.join("environment"), exports)?;
         let (server, control) = (text(&scripts.join("rabbitmq-server"))?, text(&scripts.join("rabbitmqctl"))?);
-        // This marker file is created after a successful start, and makes the supervisor restart
-        // the server.
+        // This marker file is created after the first successful start. Once it exists, the
+        // supervisor script restarts the server whenever it exits.
         let started = directory.join("started");
         if started.exists() {
             fs::remove_file(&started)?;

@@ -18,7 +18,7 @@ use crate::workspace::Workspace;
 /// release.
 const PACKAGE_VARIABLE: &str = "DAYFLY_SPIN_PACKAGE";
 
-/// The cargo package of the guest.
+/// The cargo package of the guest, the Wasm component that hosts a replica inside Spin.
 const GUEST: &str = "dayfly-spin";
 
 /// Directory of the manifest templates, relative to the workspace root.
@@ -147,7 +147,8 @@ fn render_template(template: &str, values: &[(&str, String)]) -> Result<String> 
     let is_placeholder =
         |word: &&str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'_');
     let pieces: Vec<&str> = text.split('@').collect();
-    // Skip the first and last pieces, which are not enclosed by two `@` signs.
+    // The text was split at `@`. Its first and last pieces are not between two `@` signs, so they
+    // cannot be placeholders.
     let unresolved = pieces[1..].iter().rev().skip(1).copied().find(is_placeholder);
     ensure!(unresolved.is_none(), "no value for the placeholder @{}@", unresolved.unwrap_or_default());
     Ok(text)

@@ -46,8 +46,9 @@ const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
 /// The conformance runners that need no Lambda or Spin package.
 const NATIVE_RUNNERS: &str = "core,component,native,program,node";
 
-/// Test binaries that run only with `--all`. Most need the Lambda or Spin package or an earlier
-/// component, which double the build time; `restart` waits minutes for the broker.
+/// Test binaries that run only with `--all`. Most need the Lambda package, the Spin package or a
+/// component from an earlier commit, and building those doubles the build time. `restart` spends
+/// minutes waiting for the broker.
 const SLOW_BINARIES: [&str; 14] = [
     "bucket",
     "deployments",
@@ -261,8 +262,9 @@ impl<'a> Suite<'a> {
         })
     }
 
-    /// Builds the earlier components and checks the Spin applications and Lambda templates. Returns
-    /// the newest Spin application and the earlier components.
+    /// Builds the components of earlier commits for the upgrade tests, and checks the Spin
+    /// applications and Lambda templates. Returns the application for the newest Spin release, and
+    /// those components.
     fn build_guests(
         &mut self,
         toolchain: &Toolchain,
@@ -323,8 +325,8 @@ impl<'a> Suite<'a> {
         outcome.and(ConformanceMatrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
     }
 
-    /// Sets or removes the bless variable for a test command. Removing it stops an inherited value
-    /// from disabling the golden file comparisons.
+    /// Sets or removes `DAYFLY_BLESS`, which makes tests overwrite their golden files. Removing it
+    /// stops an inherited value from disabling the golden file comparisons.
     fn set_bless_variable(&self, test: &mut Command) {
         match self.bless {
             true => test.env(BLESS_VARIABLE, "1"),

@@ -51,7 +51,7 @@ impl EarlierBuild {
     }
 }
 
-/// Exports the paths of the earlier components to a test command.
+/// Passes a test command the paths of the components that were built from earlier commits.
 pub fn export_to(earlier: &[EarlierBuild], command: &mut Command) -> Result<()> {
     let paths = env::join_paths(earlier.iter().map(|earlier| &earlier.0));
     command.env(VARIABLE, paths.context("the path of the target directory contains a path list separator")?);
@@ -74,7 +74,7 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) 
     command::run(test.args(["--release", "--test", "upgrade", "--", crate::harness::WITH_SERVICES]))
 }
 
-/// Parses the commit hashes from the contents of the pin file.
+/// Parses the commit hashes from the contents of `tests/upgrade.toml`.
 fn commits(text: &str) -> Result<Vec<String>> {
     let pins: toml::Table = text.parse()?;
     let pins = pins.get("earlier").and_then(toml::Value::as_array).context("the array `earlier` is missing")?;

@@ -45,8 +45,8 @@ fn snapshot_frames(cluster: &SimCluster<'_>) -> usize {
     cluster.published.iter().flatten().filter(|published| published.route == Route::Log).count()
 }
 
-/// Pads the broker log until it is large enough to need a snapshot. Then writes `element`, so that
-/// a frame announces the new log size.
+/// Pads the broker log until it is large enough to need a snapshot. Then writes `element`, because
+/// replicas learn the new log size from the frame that this write publishes.
 fn trigger_snapshot(cluster: &mut SimCluster<'_>, id: SimNodeId, element: u64) {
     cluster.pad_log();
     add(cluster, id, element..element + 1);
@@ -149,7 +149,8 @@ fn heartbeats_do_not_evict_the_database_from_the_log() {
     converge(&mut cluster);
     add(&mut cluster, ids[0], 0..20);
     let mut elapsed_ms = 0;
-    // Extend the replica's announced running time whenever half of it has passed, as real hosts do.
+    // Each replica promises its peers to keep running for a limited time. Renew that promise
+    // whenever half of the time has passed, as real hosts do.
     while !cluster.broker.log.is_trimmed() {
         ids.iter().for_each(|id| drop(cluster.wake(*id, 2 * HEARTBEAT_MS).expect("a wake")));
         cluster.run_for(HEARTBEAT_MS).expect("a run");
@@ -219,7 +220,8 @@ fn lose_disk(cluster: &mut SimCluster<'_>) {
     cluster.broker = dayfly_host::memory_broker::MemoryBroker::new(cluster.broker.bounds.clone());
 }
 
-/// Wakes a replica and makes it verify the log, as a host does on finding that its inbox is gone.
+/// Resumes a replica and makes it check whether the broker log has lost data. A real host does this
+/// when it finds that the broker has lost the replica's inbox.
 fn wake_and_verify_log(cluster: &mut SimCluster<'_>, id: SimNodeId) {
     cluster.wake(id, crate::AWAKE_MS).expect("a wake");
     cluster.call_core(id, Replica::doubt_log).expect("a call");

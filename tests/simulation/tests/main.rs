@@ -31,8 +31,8 @@ use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::types::{KeyAction, SimOperation};
 use serde_json::Value;
 
-/// The time for which test replicas announce that they will run. It is longer than the tests that
-/// use it.
+/// How long test replicas promise their peers that they will keep running. No test that uses this
+/// value runs that long.
 const AWAKE_MS: u64 = 3_000_000;
 
 /// Creates an empty cluster of native replicas, with a fixed seed.
@@ -51,7 +51,7 @@ fn config(plan: &SimPlan, name: &str, is_founder: bool) -> Config {
     config
 }
 
-/// Starts a replica and wakes it for `AWAKE_MS`.
+/// Starts a replica and lets it run for `AWAKE_MS`.
 fn join(cluster: &mut SimCluster<'_>, name: &str, is_founder: bool) -> SimNodeId {
     let config = config(&cluster.plan, name, is_founder);
     let id = cluster.start(config, 0).expect("a start");
@@ -59,7 +59,8 @@ fn join(cluster: &mut SimCluster<'_>, name: &str, is_founder: bool) -> SimNodeId
     id
 }
 
-/// Starts the first replica of a cluster with `set` already loaded. Does not call `wake` on it.
+/// Starts the first replica of a cluster with `set` already loaded. The replica stays idle until
+/// the caller calls `wake` on it.
 fn start_preloaded(
     cluster: &mut SimCluster<'_>,
     name: &str,

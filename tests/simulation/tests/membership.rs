@@ -1,5 +1,5 @@
-//! Tests that replicas list each member as awake, dormant or gone, depending on how long that
-//! member announced it would run.
+//! Tests that replicas track each member's state: awake for as long as the member announced it
+//! would run, then dormant (possibly frozen or dead), and finally gone.
 
 use dayfly_core::frame::{Frame, FrameBody};
 use dayfly_core::http::Request;

@@ -57,8 +57,9 @@ fn closing_heartbeat_reveals_a_lost_last_frame() {
     assert_eq!(value(&mut cluster, second, "k", DataType::GCounter), 2);
     let took_ms = converge(&mut cluster);
     assert_eq!(value(&mut cluster, second, "k", DataType::GCounter), 3);
-    // At most 500 ms until the heartbeat, 1,250 ms until repair starts, and 500 ms until the new
-    // state digest is announced.
+    // The upper bound adds three waits: 500 ms until the writer's heartbeat reveals the lost delta,
+    // 1,250 ms until repair starts, and 500 ms until the repaired replica announces its new state
+    // digest.
     assert!((400..=2_350).contains(&took_ms), "it took {took_ms} ms");
     let repairs = cluster.repairs(None);
     assert_eq!((repairs.requests, repairs.responses), (1, 1));
@@ -103,9 +104,9 @@ fn loss_is_repaired_even_if_other_peers_share_it() {
     }));
     count(&mut cluster, first);
     cluster.filter = None;
-    // `second` and `third` both missed the write. Make them announce their equal state digests
-    // around the heartbeat that `first` sends after writing. Agreeing with each other must not stop
-    // them from repairing.
+    // `second` and `third` both missed the write, so their state digests are equal. Make them
+    // announce these digests at about the time of the next heartbeat from `first`, the writer. They
+    // must still repair from `first`, although they agree with each other.
     cluster.run_for(480).expect("a run");
     for id in [second, third] {
         cluster.wake(id, crate::AWAKE_MS).expect("a wake");
@@ -116,8 +117,8 @@ fn loss_is_repaired_even_if_other_peers_share_it() {
     }
 }
 
-/// Starts a founder, and a second replica that cannot bootstrap during its first 800 ms. The second
-/// replica makes a write whose delta never reaches the founder.
+/// Starts a cluster's first replica, and a second replica that cannot bootstrap during its first
+/// 800 ms. The second replica makes a write whose delta never reaches the first.
 fn cluster_with_slow_joiner() -> (SimCluster<'static>, SimNodeId, SimNodeId) {
     let mut cluster = cluster(SimPlan::fault_free());
     let founder = join(&mut cluster, "founder", true);
@@ -294,8 +295,9 @@ fn replicas_with_different_losses_converge_quickly() {
         cluster.run_for(7).expect("a run");
     }
     cluster.plan.disable_faults();
-    // Frames were lost, so each replica has announced a state digest that no other replica ever
-    // had. A replica must converge without querying every peer in turn.
+    // Because frames were lost, each replica has announced a state digest that no other replica
+    // ever had. Even so, convergence must be fast, without each replica querying every peer in
+    // turn.
     let took_ms = converge(&mut cluster);
     assert!(took_ms < 2_500, "it took {took_ms} ms");
 }

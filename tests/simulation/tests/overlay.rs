@@ -55,8 +55,8 @@ fn elements(cluster: &mut SimCluster<'_>, id: SimNodeId) -> usize {
     value(cluster, id, "set", DataType::GSet).as_array().map_or(0, Vec::len)
 }
 
-/// Returns the number of entries in captured overlay frames, and the number of repair requests.
-/// Asserts that no frame was broadcast.
+/// Returns the number of store entries in the captured frames that replicas sent to their
+/// neighbours, and the number of repair requests. Asserts that no frame was broadcast.
 fn overlay_traffic(cluster: &SimCluster<'_>) -> (usize, usize) {
     let (mut elements, mut requests) = (0, 0);
     for (published, frame) in cluster.captured() {

@@ -22,8 +22,8 @@ use crate::config;
 
 /// The allowlist of hosts for trigger calls.
 const HOSTS: &str = "hooks.example,other.example";
-/// Time after which a stopped replica no longer counts as awake, and its leases (exclusive claims
-/// on a bounded counter's amount) have expired.
+/// The time after which peers no longer consider a stopped replica to be running, and its
+/// reservations on bounded counters have expired.
 const LEASE_EXPIRY_MS: u64 = 15_000;
 
 fn plan() -> SimPlan {
@@ -53,8 +53,9 @@ struct LeaseWaiter {
     sent_generation: u64,
 }
 
-/// A simulated cluster whose hosts also resend waiting bounded counter decrements, and collect the
-/// HTTP calls that triggers make.
+/// A simulated cluster that also does two jobs of a real host: it resends bounded counter
+/// decrements that are waiting to reserve their amount, and it collects the HTTP calls that
+/// triggers make.
 struct ProgramHarness {
     cluster: SimCluster<'static>,
     tickets: u64,
@@ -99,8 +100,9 @@ impl ProgramHarness {
         self.cluster.thaw(id).expect("a thaw");
     }
 
-    /// Runs one event, then resends held requests and collects trigger calls as a host would.
-    /// Returns `false` if no event was due by `until`.
+    /// Runs one simulation event. Then, as a host would, resends the bounded counter decrements
+    /// that are still waiting and collects the triggers' HTTP calls. Returns `false` if no event
+    /// was due by `until`.
     fn step(&mut self, until: u64) -> bool {
         let has_happened = self.cluster.step(until).expect("an event");
         let is_due = |_: &RequestTicket, held: &mut LeaseWaiter| {
@@ -110,8 +112,9 @@ impl ProgramHarness {
         for (ticket, held) in self.held.extract_if(.., is_due).collect::<Vec<_>>() {
             self.dispatch(ticket, held.node, held.request);
         }
-        // The resends above advanced `timer_generation`. Record the new value, or held requests
-        // would keep triggering each other's resends.
+        // A waiting request is resent whenever its node's `timer_generation` changes, and the
+        // resends above have changed it. Record the new value, or the requests would cause each
+        // other to be resent forever.
         for held in self.held.values_mut().filter(|held| self.cluster.node(held.node).phase == SimNodePhase::Awake) {
             held.sent_generation = self.cluster.node(held.node).timer_generation;
         }

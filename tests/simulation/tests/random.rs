@@ -52,9 +52,9 @@ fn random_clusters_are_safe_and_converge() {
     assert!(moves > 0, "no instance was recycled");
     assert!(count < 200 || sum(|v| v.baselines) > 0, "no deleted total came back without its writer noticing");
     assert!(count < 200 || sum(|v| v.own_baselines) > 0, "no counter was deleted concurrently with an increment");
-    // A replica only rarely receives abbreviated writer ids that it cannot resolve. Check that this
-    // still occurs, so that a change to the workload or the faults cannot silently remove its
-    // coverage.
+    // Compact counter deltas abbreviate writer ids, and on rare occasions the receiver does not
+    // know the full id. Check that the runs still hit this case, so that a change to the workload
+    // or the faults cannot silently stop testing it.
     assert!(count < 200 || sum(|v| v.unresolved) > 0, "no replica received packed counts of unknown writers");
 }
 

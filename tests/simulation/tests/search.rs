@@ -37,8 +37,9 @@ fn new_replica_waits_for_a_peer_loading_a_checkpoint() {
     let config = config(&cluster.plan, "loader", false);
     let loader = cluster.start(config, 0).expect("a start");
     let joiner = join(&mut cluster, "newcomer", false);
-    // Simulate `loader` taking a minute to read its checkpoint. Each empty `replay` call lets it
-    // announce that it is loading, so `joiner` must keep waiting.
+    // Simulate `loader` taking a minute to read its checkpoint. Each `replay` call, even without
+    // frames, lets `loader` announce that it is still loading. `joiner` must therefore keep waiting
+    // instead of concluding that the database is empty.
     for _ in 0..200 {
         cluster.replay(loader, &[], false).expect("a replay");
         cluster.run_for(300).expect("a run");

@@ -24,7 +24,8 @@ pub struct LambdaUsage {
     pub reclaimed: u64,
     /// The number of environments that exited or failed to freeze.
     pub died: u64,
-    /// The total initialization time in milliseconds, each rounded up. Included in `billed_ms`.
+    /// The total initialization time of all cold starts, each rounded up to a millisecond. Included
+    /// in `billed_ms`.
     pub init_ms: u64,
     /// The total billed duration in milliseconds.
     pub billed_ms: u64,

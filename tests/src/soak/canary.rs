@@ -11,25 +11,25 @@ use serde_json::{Value, json};
 use super::finding::Key;
 use crate::client::RawHttpClient;
 
-/// The number of canary keys (constant keys that must always be readable) written between two
-/// checkpoints.
+/// The number of canary keys (constant keys that must always be readable) in each test round.
 const KEYS: u64 = 100;
 /// The time limit for reading keys from a newly started replica. Within that limit, at least
 /// `PROBES_MIN` keys are read, even if the replica has already bootstrapped.
 const PROBE_DURATION: Duration = Duration::from_secs(2);
 const PROBES_MIN: usize = 20;
 
-/// Returns one of a generation's canary keys. `number` wraps around.
+/// Returns one of the canary keys of test round `generation`. `number` is taken modulo the key
+/// count.
 pub fn key(generation: u64, number: u64) -> Key {
     (format!("g{generation}.stock.{}", number % KEYS), DataType::LwwRegister)
 }
 
-/// Returns all canary keys of a generation.
+/// Returns all canary keys (constant keys that must always be readable) of test round `generation`.
 pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
     (0..KEYS).map(move |number| key(generation, number))
 }
 
-/// Writes a generation's canary keys.
+/// Writes the canary keys (constant keys that must always be readable) of test round `generation`.
 ///
 /// # Errors
 /// Fails if the replica at `url` rejects the write.
@@ -65,8 +65,8 @@ pub fn success(response: TestResponse) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a response claims that the key does not exist: 404 without `dayfly-complete:
-/// false`.
+/// Returns whether a response claims that the key does not exist. A 404 with `dayfly-complete:
+/// false` makes no such claim, because its replica is still bootstrapping.
 pub fn is_denial(response: &TestResponse) -> bool {
     response.status == 404 && response.header("dayfly-complete") != Some("false")
 }
@@ -75,7 +75,7 @@ pub fn is_denial(response: &TestResponse) -> bool {
 pub struct Denial {
     /// The names of the keys.
     pub names: Vec<String>,
-    /// The replica's status right after the first wrong response.
+    /// The replica's status right after it first reported an existing key as missing.
     pub status: Value,
 }
 

@@ -36,11 +36,11 @@ use crate::rng::SimRng;
 const KEYS_MAX: u32 = 2_000;
 /// The minimum pause between two cases of one client.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The maximum number of entries that one write attempt leaves in the store: one for its
-/// idempotency key, and one that cancels it as a duplicate.
+/// The maximum number of store entries that one attempt of a retried write leaves behind: one
+/// records its idempotency key, and another cancels the attempt if it was a duplicate.
 const ENTRIES_PER_ATTEMPT: u64 = 2;
 
-/// The family of scripts that a client runs.
+/// The kind of test scripts that a client runs: TTLs or retries.
 #[derive(Clone, Copy, Debug)]
 pub enum Family {
     /// Scripts with sliding TTLs and fixed windows.
@@ -50,7 +50,8 @@ pub enum Family {
 }
 
 impl Family {
-    /// Returns the pause between two cases, if `clients` clients of this family run for `duration`.
+    /// Returns the pause between two test scripts of one client. Retry scripts are slowed down, so
+    /// that `clients` clients start at most about `KEYS_MAX` of them in `duration`.
     pub fn pause(self, clients: u32, duration: Duration) -> Duration {
         match self {
             Self::Ttl => PAUSE,
@@ -77,23 +78,27 @@ fn view_path(generation: u64) -> String {
     format!("/v1/views/g{generation}.cases")
 }
 
-/// Defines the view that has a row for each key of a generation's cases.
+/// Defines the view that has a row for each key that the test scripts write in round `generation`.
 ///
 /// # Errors
-/// The replica at `url` rejects the definition.
+/// Fails if the replica at `url` rejects the definition.
 pub fn define_view(url: &str, generation: u64) -> Result<()> {
     canary::send(url, "PUT", &view_path(generation), &json!({"from": {"prefix": prefix(generation)}}))
 }
 
-/// The expected state of a case's key, which is verified at the next checkpoint.
+/// The expected state of the key that one test script wrote. It is verified at the end of the test
+/// round.
 #[derive(Clone, Debug)]
 struct CaseRecord {
     item: CaseItem,
-    /// The states that the item may be in. Empty if the guarantees do not determine it.
+    /// The states that the tested key, field or element may be in. Empty if the documented
+    /// guarantees allow any state.
     states: Vec<CaseItemState>,
-    /// The interval in which a wrong clock could change the result. `None` unless the TTL is short.
+    /// The period during which a replica with a wrong clock could change the script's result.
+    /// `None` unless the script uses a short TTL.
     clock_span: Option<WallClockSpan>,
-    /// The number of times that the case's trigger must write, or `None` if it has no trigger.
+    /// The number of writes expected from the trigger that the script defined, or `None` if it
+    /// defined none.
     trigger_writes: Option<u64>,
     /// For each TTL extension, the interval from the time it was sent until the item's previous
     /// deadline.
@@ -118,10 +123,11 @@ impl CaseRecord {
     }
 }
 
-/// Runs cases and collects their results.
+/// Runs the TTL and retry test scripts, and collects their results.
 #[derive(Debug, Default)]
 pub struct Cases {
-    /// Running cases hold the read lock. A checkpoint takes the write lock to pause them.
+    /// Each running test script holds the read lock. Data verification takes the write lock to
+    /// pause the scripts.
     running: RwLock<()>,
     results: Mutex<Results>,
 }
@@ -129,7 +135,7 @@ pub struct Cases {
 #[derive(Debug, Default)]
 struct Results {
     started: u64,
-    /// The records of the cases that have finished since the last checkpoint.
+    /// The expected results of the test scripts that have finished in the current round.
     records: Vec<CaseRecord>,
     /// The writes with idempotency keys from the previous round of the soak test. The data that
     /// they wrote has since been deleted.
@@ -145,7 +151,8 @@ impl Cases {
     pub fn run(&self, fleet: &Fleet, family: Family, mut rng: SimRng, pause: Duration, stop: &AtomicBool) {
         loop {
             let running = self.running.read().unwrap_or_else(PoisonError::into_inner);
-            // Checked under the lock, so that no case starts after the last checkpoint.
+            // Check for the end of the run while holding the lock, so that no script starts after
+            // the final data verification.
             if stop.load(Ordering::Relaxed) {
                 return;
             }
@@ -174,8 +181,8 @@ impl Cases {
         self.running.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Discards the records of the cases that were just verified. Keeps their writes with
-    /// idempotency keys, which are retried again later.
+    /// Discards the expected results that were just verified. Keeps the write requests that have
+    /// idempotency keys, so that they can be retried again in the next round.
     pub fn next_generation(&self) {
         let mut results = self.results();
         let records = std::mem::take(&mut results.records);
@@ -187,13 +194,15 @@ impl Cases {
         self.results().situations.add(situation, 1);
     }
 
-    /// Returns how often each situation occurred, and the number of cases by type and family.
+    /// Returns how often each named situation (such as a retry racing its first attempt) occurred,
+    /// and the number of test scripts run, by data type and by kind (TTL or retry).
     pub fn counts(&self) -> (NamedCounts, OutcomeCounts) {
         let results = self.results();
         (results.situations.clone(), results.by_type.clone())
     }
 
-    /// Returns the maximum number of store entries that the cases' idempotency keys can occupy.
+    /// Returns the maximum number of store entries that the test scripts' idempotency keys can
+    /// occupy.
     pub fn idempotency_entries(&self) -> u64 {
         ENTRIES_PER_ATTEMPT * self.results().attempts
     }

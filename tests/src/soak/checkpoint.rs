@@ -25,14 +25,16 @@ use crate::status::StatusResponse;
 
 /// The timeout for convergence, which allows for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
-/// How long a single request is retried.
+/// How long a failing request is retried.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(100);
-/// How long expired items may stay in memory: 20 s until they are freed, plus the retention (the
-/// wait for absent replicas) after a restart from saved state, plus a margin for a busy machine.
+/// How long expired items may stay in memory. Freeing them normally takes 20 s. After a restart
+/// from saved state, a replica first waits for absent peers for up to `--retention`. The rest is a
+/// margin for a busy machine.
 const FREE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The number of lanes (sequential workloads) verified on Lambda, where every request is slow.
-/// Equal state digests imply that the other lanes match too.
+/// How many of the clients' write sequences are verified on Lambda, where every request is slow.
+/// The others need no check there, because Lambda replicas have the same state digest as the
+/// replicas that are checked in full.
 const LANES_CHECKED_ON_LAMBDA: usize = 8;
 /// How long each Lambda replica is kept running to collect its state digest, in seconds.
 const WAKE_SECONDS: u64 = 3;
@@ -44,7 +46,7 @@ const DEFINITION_KINDS: [&str; 2] = ["trigger", "view"];
 /// The state on which all replicas have converged.
 #[derive(Clone, Debug)]
 pub struct ConvergedState {
-    /// The common state digest.
+    /// The state digest that all replicas reported.
     pub root: String,
     /// The number of replicas that reported the digest.
     pub replicas: usize,
@@ -96,7 +98,8 @@ fn roots(fleet: &Fleet) -> Result<BTreeMap<String, (String, bool)>> {
     Ok(roots)
 }
 
-/// Keeps a Spin instance awake for one second, and returns the last status line that it streamed.
+/// Keeps a Spin instance running for one second, during which it streams status reports. Returns
+/// the last report.
 fn last_line(fleet: &Fleet, slot: usize) -> Result<Value> {
     let place = fleet.spin(slot);
     let application = place.application.as_ref().context("a Spin application is not running")?;
@@ -154,9 +157,9 @@ fn read(fleet: &Fleet, target: &RequestTarget, keys: impl IntoIterator<Item = Ke
     Ok(reading)
 }
 
-/// Makes the last writes before verification: decrements the bounded counters to their limit,
-/// retries the scripted cases' writes, and waits for the triggers. The replicas must have
-/// converged.
+/// Finishes the workloads before their data is verified: decrements the bounded counters as far as
+/// possible, retries the writes of the TTL and retry test scripts, and waits for the triggers to
+/// fire. The replicas must have converged.
 ///
 /// # Errors
 /// Fails if a replica does not respond.
@@ -166,7 +169,7 @@ pub fn conclude(fleet: &Fleet, rng: &mut SimRng, counts: &mut NamedCounts) -> Re
     triggers::await_done(fleet, &fleet.pick(SoakHost::Native, rng).context("no node is available")?)
 }
 
-/// The amount of data that a checkpoint verified.
+/// The amount of data that was verified at the end of a test round.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Compared {
     /// The number of keys read.
@@ -245,7 +248,8 @@ fn compare_features(
     Ok(findings.chain(views::check(fleet, reading, counts, second)?).collect())
 }
 
-/// Merges identical findings from different hosts into one that lists all locations.
+/// Merges violations that differ only in where they were seen into one that lists all those
+/// replicas.
 fn merged(findings: Vec<Finding>) -> Vec<Finding> {
     let mut merged: Vec<Finding> = Vec::new();
     for finding in findings {
@@ -260,8 +264,8 @@ fn merged(findings: Vec<Finding>) -> Vec<Finding> {
     merged
 }
 
-/// Reports keys that no workload has written since the last checkpoint, such as deleted keys that
-/// reappeared.
+/// Reports keys that exist although no workload wrote them in this test round, such as deleted keys
+/// that reappeared.
 fn unexpected_keys(listed: &BTreeSet<Key>, sessions: &[&SoakClient], fleet: &Fleet) -> Vec<Finding> {
     let generation = fleet.generation();
     let known: BTreeSet<String> = sessions
@@ -322,9 +326,9 @@ pub fn clear(fleet: &Fleet, rng: &mut SimRng, counts: &NamedCounts, second: u64)
         }
         findings.extend(left.into_iter().map(|finding| finding.located(&at, second)));
     }
-    // Idempotency keys are stored for a day, so their entries outlive the deletion. Allow two
-    // entries per trigger that wrote: one for its idempotency key, and one that cancels a duplicate
-    // write by a second replica.
+    // Idempotency keys are stored for a day, so their entries remain after all data is deleted.
+    // Allow two entries for each trigger that made a write: one for the write's idempotency key,
+    // and one that cancels the duplicate if a second replica also fired the trigger.
     let kept = 2 * counts.of(triggers::WRITTEN) + fleet.cases.idempotency_entries();
     let until = Instant::now() + FREE_TIMEOUT;
     let (natives, _) = fleet.sizes();

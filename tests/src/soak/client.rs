@@ -1,6 +1,6 @@
-//! A soak test client. It writes sequentially to its own keys (`Lane`), writes concurrently to
-//! shared keys (`CrowdHistory`) and decrements bounded counters ("purchases"). It reads its writes
-//! back at other replicas and records every outcome.
+//! A soak test client. It writes sequentially to private keys (`Lane`), writes concurrently with
+//! other clients to shared keys (`CrowdHistory`), and decrements bounded counters ("purchases"). It
+//! reads its writes back at other replicas and records every outcome.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -47,8 +47,8 @@ const DISCONNECT_MS: u64 = 12;
 /// value.
 const BUYERS: usize = 3;
 
-/// The number of the first generation. Key names include the generation, which increases at each
-/// checkpoint.
+/// The number of the first test round. Each round ends by verifying and deleting all data, and key
+/// names include the round number.
 pub const FIRST_GENERATION: u64 = 1;
 
 /// Counts of requests, by kind and then by outcome.
@@ -65,9 +65,9 @@ pub struct SoakClient {
     rng: SimRng,
     begun: Instant,
     generation: u64,
-    /// The client's sequential writes since the last checkpoint.
+    /// The client's sequences of causally ordered writes in the current test round.
     pub lanes: Vec<Lane>,
-    /// The client's writes to the shared keys since the last checkpoint.
+    /// The client's writes in the current test round to the keys that all clients share.
     pub crowd: CrowdHistory,
     /// Write outcomes by data type. A write with several operations counts as a batch.
     pub writes: OutcomeCounts,
@@ -75,7 +75,7 @@ pub struct SoakClient {
     pub by_host: OutcomeCounts,
     /// Outcomes of purchases (bounded counter decrements), by the host that received the request.
     pub purchases: OutcomeCounts,
-    /// Read outcomes by the property that the read checked.
+    /// Counts of reads, grouped by the guarantee that the read checked and then by outcome.
     pub reads: OutcomeCounts,
     /// The violations that this client has detected.
     pub findings: Vec<Finding>,
@@ -99,7 +99,8 @@ impl SoakClient {
         }
     }
 
-    /// Switches to the key names of `generation`, and forgets the writes to the previous keys.
+    /// Switches to the key names of test round `generation`, and forgets the writes of the previous
+    /// round.
     pub fn begin(&mut self, generation: u64) {
         self.generation = generation;
         self.lanes.clear();
@@ -276,8 +277,8 @@ impl SoakClient {
         })
     }
 
-    /// Reads the set to which each of the client's concurrent batches adds a unique marker, and
-    /// checks that it contains the marker of the last confirmed batch.
+    /// Checks read-your-writes for this client's last confirmed batch. Each batch adds a unique
+    /// marker to a per-client set, so that set must contain the marker of the batch.
     fn read_own_mark(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
         let Some((mark, token)) = self.crowd.last().map(|(mark, token)| (mark, token.to_owned())) else { return true };
         let key = (self.crowd.marks_name(), DataType::GSet);
@@ -287,8 +288,9 @@ impl SoakClient {
         })
     }
 
-    /// Reads a key with `dayfly-after` and checks the value with `shows`. A failing read is retried
-    /// for a while, so that the finding can say whether the write was late or lost.
+    /// Reads a key with a session token in `dayfly-after`, and checks the value with the predicate
+    /// `shows`. If the check fails, the read is retried for a while to determine whether the write
+    /// was late or lost.
     fn read_own(
         &mut self,
         fleet: &Fleet,

@@ -24,25 +24,27 @@ const AMOUNT_MAX: u64 = 20;
 /// The exclusive upper bound of the numbers written to the max and min registers.
 const NUMBER_MAX: u64 = 1_000_000;
 
-/// The updates that one batch makes to the shared keys. The batch's *element*, which it writes to
-/// sets and registers, is the unique marker string that identifies the batch.
+/// The updates that one batch makes to the keys that all clients share. Each batch has a unique
+/// marker string, its *element*, which is the value that it writes to sets and registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CrowdUpdates {
     /// The amount added to the `gcounter`.
     count: u64,
     /// The amount added to the `pncounter`.
     balance: i64,
-    /// Whether the batch adds its element to the `orset` and the `rwset`.
+    /// Whether the batch adds its unique marker string to the `orset` and the `rwset`.
     adds: bool,
-    /// The number of an earlier write whose element is removed from both sets.
+    /// The number of an earlier batch whose marker string this batch removes from the `orset` and
+    /// the `rwset`.
     removes: Option<u64>,
     /// The number written to the `maxregister` and the `minregister`.
     number: Option<u64>,
-    /// Whether the batch writes its element to the `lwwregister` and the `mvregister`.
+    /// Whether the batch writes its unique marker string to the `lwwregister` and the `mvregister`.
     sets: bool,
     /// The number of the client's earlier register write that this batch has seen and replaces.
     replaces: Option<u64>,
-    /// Whether the batch adds its element to both fields of the map.
+    /// Whether the batch adds its unique marker string to the set-valued map fields `left` and
+    /// `right`.
     pair: bool,
 }
 
@@ -69,26 +71,27 @@ struct CrowdWrite {
     attempt: SoakWriteAttempt,
 }
 
-/// The history of one client's writes to the shared keys.
+/// The history of one client's writes to the keys that all clients write concurrently.
 #[derive(Clone, Debug)]
 pub struct CrowdHistory {
     generation: u64,
     client: usize,
     next: u64,
     writes: Vec<CrowdWrite>,
-    /// The numbers and session tokens of confirmed writes whose elements are still in the sets.
+    /// The number and session token of each confirmed batch whose marker string has not been
+    /// removed from the `orset` and the `rwset`.
     removable: Vec<(u64, String)>,
     last_set: Option<(u64, String)>,
     last: Option<(u64, String)>,
 }
 
-/// Returns the name of the keys that all clients write in `generation`.
+/// Returns the key name that all clients write to in test round `generation`.
 pub fn common_name(generation: u64) -> String {
     format!("g{generation}.crowd")
 }
 
 impl CrowdHistory {
-    /// Creates an empty history for `client` in `generation`.
+    /// Creates an empty write history for `client` in test round `generation`.
     pub fn new(generation: u64, client: usize) -> Self {
         Self { generation, client, next: 1, writes: Vec::new(), removable: Vec::new(), last_set: None, last: None }
     }
@@ -98,12 +101,13 @@ impl CrowdHistory {
         format!("g{}.c{}.marks", self.generation, self.client)
     }
 
-    /// Returns the name of the keys that all clients write.
+    /// Returns the key name that all clients write to. There is one such key per data type.
     pub fn common_name(&self) -> String {
         common_name(self.generation)
     }
 
-    /// Returns the unique marker element and the session token of the last confirmed batch.
+    /// Returns the string that uniquely identifies this client's last confirmed batch, and the
+    /// session token of that batch.
     pub fn last(&self) -> Option<(String, &str)> {
         self.last.as_ref().map(|(number, token)| (self.element(*number), token.as_str()))
     }
@@ -212,8 +216,8 @@ impl CrowdHistory {
     }
 }
 
-/// Returns a description of the elements that are in only one of the map's two fields, or `None` if
-/// the fields are equal.
+/// Compares two set-valued map fields that are always written together. Describes the elements that
+/// are in only one of them, or returns `None` if they are equal.
 pub fn torn_pair(value: &Value) -> Option<String> {
     let [left, expected_reading] = PAIR.map(|field| elements(&value[field]["gset"]));
     let alone: Vec<&String> = left.symmetric_difference(&expected_reading).collect();
@@ -240,8 +244,9 @@ pub fn check(
     findings
 }
 
-/// Returns a client's applied writes, identified by their markers. Adds a finding for each marker
-/// whose presence or absence contradicts its write's outcome.
+/// Returns the writes of one client that were applied. Each write adds a unique marker to a set, so
+/// a marker that is present identifies an applied write. Reports a violation if the presence or
+/// absence of a marker contradicts the outcome that the client saw.
 fn applied_of<'l>(
     history: &'l CrowdHistory,
     reading: &Reading,
@@ -286,8 +291,8 @@ fn elements(value: &Value) -> BTreeSet<String> {
     value.as_array().into_iter().flatten().map(text).collect()
 }
 
-/// Checks the shared keys against the batches known to be applied, which are those whose unique
-/// marker is in their client's marker set.
+/// Checks the keys that all clients write against the batches that were applied. Each batch adds a
+/// unique marker to a per-client set, so those sets show which batches were applied.
 struct CrowdChecker<'l> {
     name: String,
     histories: &'l [&'l CrowdHistory],
@@ -308,7 +313,7 @@ impl CrowdChecker<'_> {
         Finding::of_key(kind, &self.key(data_type), message)
     }
 
-    /// Describes the write that added `element`, for use in a finding.
+    /// Describes the write that added `element`, for a violation report.
     fn describe_write(&self, element: &str) -> String {
         let of = |history: &&CrowdHistory| {
             let write = history.writes.iter().find(|write| history.element(write.number) == element)?;
@@ -452,8 +457,8 @@ mod tests {
         [first, other]
     }
 
-    /// Returns the correct values after `histories()`, assuming that the one batch without a
-    /// response was not applied.
+    /// Returns the values expected after the batches in `histories()`, assuming that the batch that
+    /// got no response was not applied.
     fn expected_reading() -> Reading {
         let crowd = |data_type| (common_name(1), data_type);
         Reading::from([
@@ -505,8 +510,8 @@ mod tests {
         assert_eq!(found(&reading), [FindingKind::Torn]);
         reading.insert((common_name(1), DataType::RwSet), elements);
         assert_eq!(found(&reading), []);
-        // Batch `c0-3` added its element to the `orset` but not to its client's marker set, so it
-        // was only partly applied.
+        // Every batch records its id in a per-client set. `c0-3` is in the `orset` but missing from
+        // that per-client set, so the batch was only partly applied.
         assert_eq!(found(&with(DataType::OrSet, json!(["c0-2", "c0-3", "c1-1"]))), [FindingKind::Torn]);
     }
 

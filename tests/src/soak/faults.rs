@@ -90,7 +90,8 @@ pub struct SoakFaultKind {
     pub name: &'static str,
     /// The part of the system that the fault affects.
     pub group: FaultGroup,
-    /// The number of times that the fault is injected per cycle through all kinds.
+    /// The relative frequency of this fault. The scheduler repeats a shuffled list of all faults,
+    /// in which this one appears `weight` times.
     pub weight: usize,
     /// Whether the fault lasts too long for the short soak test.
     pub is_long: bool,
@@ -144,14 +145,14 @@ impl FaultContext<'_> {
         self.heal_actions.push((Instant::now() + after, Box::new(heal)));
     }
 
-    /// Picks a random native replica slot other than the first, whose replica is never killed.
+    /// Picks the index of a random native replica, other than the first, which is never killed.
     fn killable_slot(&mut self) -> usize {
         let (natives, _) = self.fleet.sizes();
         1 + self.rng.below(natives as u64 - 1) as usize
     }
 
-    /// Removes and returns the node in `slot`, or `None` if the slot is empty or the node is
-    /// frozen.
+    /// Removes and returns the native replica at index `slot`. Returns `None` if there is none or
+    /// it is frozen.
     fn take_awake(&self, slot: usize) -> Option<NodeProcess> {
         let mut guard = self.fleet.native(slot);
         if guard.frozen.is_some() { None } else { guard.node.take() }
@@ -224,8 +225,8 @@ impl FaultScheduler {
         self.next = Instant::now() + self.every / 2;
     }
 
-    /// Injects the next fault of the cycle. A fault that is not possible right now moves to the end
-    /// of the cycle, or is skipped if it is the last.
+    /// Injects the next fault from the shuffled list. A fault that is not possible right now moves
+    /// to the end of the list, or is skipped if no other remains.
     fn inject_next(&mut self, fleet: &Fleet) {
         let kind = match self.deck.pop() {
             Some(kind) => kind,
@@ -260,7 +261,7 @@ impl FaultScheduler {
     }
 }
 
-/// Reports processes that exited unexpectedly, and starts a replacement in every vacant slot.
+/// Reports processes that exited unexpectedly, and starts a replacement for every missing replica.
 fn replace_exited(fleet: &Fleet) {
     let (natives, spins) = fleet.sizes();
     for slot in 0..natives {

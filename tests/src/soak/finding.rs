@@ -32,7 +32,7 @@ pub enum FindingKind {
     /// A bounded counter rejects a decrement although enough of its value is not reserved by any
     /// replica.
     Unsold,
-    /// A value is not among those that the oracle allows.
+    /// A value is not one that the recorded writes could have produced.
     Wrong,
     /// A read with `dayfly-after` did not reflect the writes that the token covers.
     UnseenOwnWrite,

@@ -1,7 +1,7 @@
-//! Starts and tracks the soak test's replicas on all three hosts, and sends requests to them.
+//! Starts and tracks the soak test's native, Lambda and Spin replicas, and sends requests to them.
 //!
-//! Three things make the data durable: the broker log is on, each Spin application's key-value
-//! store survives restarts, and the first native replica is never killed.
+//! Three things make the data durable: the broker keeps a log of all broadcasts, each Spin
+//! application's key-value store survives restarts, and the first native replica is never killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
@@ -45,10 +45,10 @@ const LOG_MIB: &str = "128";
 /// The seconds for which a Lambda function keeps running after a response. It is a fixed time
 /// rather than an idle timeout, because under load the function never becomes idle.
 const LINGER: &str = "0.2";
-/// The age at which a Lambda environment is reclaimed.
+/// The age at which the emulated platform kills a Lambda execution environment.
 const RECLAIM_AFTER: Duration = Duration::from_secs(45);
-/// The maximum number of rounds for collecting the status of every Lambda environment. Retries are
-/// needed because an environment may be reclaimed between being woken and being queried.
+/// The maximum number of attempts to collect the status of every Lambda environment. Retries are
+/// needed because the platform may kill an environment after it is woken but before it is queried.
 const STATUS_ROUNDS: usize = 4;
 /// How long to wait for the broker to accept connections.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -58,7 +58,7 @@ const BROKER_POLL: Duration = Duration::from_millis(200);
 /// not confirm may have been lost when that replica died.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaIdentity {
-    /// One incarnation of a native replica.
+    /// One `dayfly node` process. A replacement process has a different identity.
     Native {
         /// The replica's index in the list of native replicas. A replacement reuses the index.
         slot: usize,
@@ -131,14 +131,15 @@ pub struct NativeSlot {
     pub directory: Option<SpinStateDirectory>,
 }
 
-/// A slot for one Spin application, whose key-value store survives restarts.
+/// Holds one Spin application and its successors after restarts, which all use the same key-value
+/// store.
 #[derive(Debug)]
 pub struct SpinSlot {
     /// The running application, or `None` while it is being restarted.
     pub application: Option<SpinApplication>,
     /// Whether the Spin runtime process is frozen.
     pub is_frozen: bool,
-    /// The number of instances that earlier runtime processes in this slot started.
+    /// The number of instances that this Spin application started before its latest restart.
     pub former_instances: u64,
     /// Declared last, so that the directory is deleted after the application has stopped.
     state: SpinStateDirectory,
@@ -158,8 +159,8 @@ pub struct Fleet {
     /// The value of `--combine-above`: with more awake replicas than this, one of them merges all
     /// deltas into one broadcast.
     combine_above: String,
-    /// The number in the current key names. It increases at each checkpoint, when all keys are
-    /// verified and deleted.
+    /// The number of the current test round, which is part of every key name. Each round ends by
+    /// verifying and deleting all keys.
     generation: AtomicU64,
     /// Whether clients currently disconnect before they receive a response.
     pub clients_disconnect_early: AtomicBool,
@@ -170,7 +171,7 @@ pub struct Fleet {
     /// A separate cluster that tests recovery from data directories. The first fault that needs it
     /// starts it.
     pub recovery: Mutex<RecoveryCluster>,
-    /// The purchases from bounded counters.
+    /// The record of the clients' bounded counter decrements.
     pub shop: Shop,
     /// The results of the scripts that combine TTLs, retries and deletion.
     pub cases: Cases,
@@ -242,7 +243,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Returns the number of native replica slots and of Spin application slots.
+    /// Returns the configured numbers of native replicas and of Spin applications.
     pub fn sizes(&self) -> (usize, usize) {
         (self.natives.len(), self.spins.len())
     }
@@ -258,12 +259,12 @@ impl Fleet {
         self.natives.len() + self.spins.len() + self.wanted_functions
     }
 
-    /// Locks and returns a native replica's slot.
+    /// Locks and returns the state of the native replica at index `slot`.
     pub fn native(&self, slot: usize) -> MutexGuard<'_, NativeSlot> {
         self.natives[slot].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Locks and returns a Spin application's slot.
+    /// Locks and returns the state of the Spin application at index `slot`.
     pub fn spin(&self, slot: usize) -> MutexGuard<'_, SpinSlot> {
         self.spins[slot].lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -316,8 +317,8 @@ impl Fleet {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// Starts a new generation and writes its initial data. The previous one must have been
-    /// deleted.
+    /// Starts test round `generation` and writes its initial data. The keys of the previous round
+    /// must have been deleted.
     ///
     /// # Errors
     /// Fails if the first native replica rejects the writes.
@@ -411,7 +412,8 @@ impl Fleet {
     }
 
     fn native_target(&self, slot: usize) -> Option<RequestTarget> {
-        // Skip a locked slot, since a fault may be acting on it.
+        // Skip this replica if its lock is held, since a fault may be in the middle of acting on
+        // it.
         let guard = self.natives[slot].try_lock().ok()?;
         let node = guard.node.as_ref().filter(|_| guard.frozen.is_none())?;
         let name = node.name().to_owned();

@@ -26,19 +26,20 @@ use crate::simulation::types::{KeyAction, ModelTransaction, SimOperation};
 /// The maximum number of writes in a lane (one client's sequence of writes). The limit keeps the
 /// lane's state small.
 const STEPS_MAX: usize = 120;
-/// The single writer id that the sequential model uses.
+/// The writer id under which the reference model applies all writes, one after another.
 const WRITER: WriterId = WriterId(1);
-/// The number of recent writes that a finding lists.
+/// The number of recent writes that a violation report lists.
 const WRITES_PER_FINDING: usize = 3;
 
-/// One atomic write of a lane, with its outcome.
+/// One atomic write in a client's sequence of writes, with its outcome.
 #[derive(Clone, Debug)]
 struct LaneWrite {
     operations: Vec<SimOperation>,
     attempt: SoakWriteAttempt,
 }
 
-/// A series of causally ordered writes by one client, to keys that share a name.
+/// A series of causally ordered writes by one client. The writes go to keys that have the same name
+/// but different data types.
 #[derive(Clone, Debug)]
 pub struct Lane {
     name: String,
@@ -48,31 +49,34 @@ pub struct Lane {
     is_full: bool,
 }
 
-/// The values of a lane's existing keys, by data type.
+/// The values of the keys that one write sequence has created. The keys share a name, so they are
+/// indexed by data type.
 type Values = BTreeMap<DataType, Value>;
 
 impl Lane {
-    /// Creates an empty lane. `name` must be unique.
+    /// Creates an empty sequence of writes to the keys called `name`, which must be unique.
     pub fn new(name: String) -> Self {
         Self { name, applied: Vec::new(), doubtful: None, token: None, is_full: false }
     }
 
-    /// Returns the name that the lane's keys share.
+    /// Returns the name of the keys that this sequence writes. The keys differ only in their data
+    /// type.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Returns whether the lane accepts more writes.
+    /// Returns whether more writes may be added to this sequence.
     pub fn is_open(&self) -> bool {
         !self.is_full && self.doubtful.is_none() && self.applied.len() < STEPS_MAX
     }
 
-    /// Returns the session token that covers all of the lane's confirmed writes.
+    /// Returns the session token that covers all confirmed writes in this sequence.
     pub fn token(&self) -> Option<&str> {
         self.token.as_deref()
     }
 
-    /// Builds the request for `operations`, ordered after the lane's earlier writes.
+    /// Builds the request for `operations`, causally ordered after the earlier writes in this
+    /// sequence.
     pub fn request(&self, operations: &[SimOperation]) -> Request {
         let mut request = write_request(operations);
         if let Some(token) = &self.token {
@@ -102,8 +106,9 @@ impl Lane {
         self.run_model(&self.applied).read(&self.name, data_type)
     }
 
-    /// Checks the values in `reading` against the lane's valid states. `is_alive` reports whether a
-    /// replica's unconfirmed writes must have survived.
+    /// Checks that the values in `reading` are a valid result of this sequence of writes.
+    /// `is_alive` returns whether a replica is guaranteed to have kept the writes that the broker
+    /// did not confirm.
     pub fn check(&self, reading: &Reading, is_alive: &dyn Fn(&ReplicaIdentity) -> bool) -> Vec<Finding> {
         let read: Values = self.values(|key| reading.get(&key).cloned());
         let allowed = self.allowed(is_alive);
@@ -159,8 +164,8 @@ impl Lane {
         view
     }
 
-    /// Builds the finding for a batch with an unknown outcome that is visible in only some of its
-    /// keys, which violates atomicity.
+    /// Reports an atomicity violation: a batch whose outcome is unknown changed some of its keys
+    /// but not the others.
     fn torn(&self, allowed: &[Values], read: &Values) -> Finding {
         let doubtful = self.doubtful.as_ref().expect("there are two states");
         let with = |of: &&DataType| allowed[1].get(of) == read.get(of) && allowed[0].get(of) != read.get(of);
@@ -202,7 +207,7 @@ impl Lane {
         }
     }
 
-    /// Returns whether `element` was ever added to the lane's set of this type.
+    /// Returns whether any write in this sequence added `element` to the set of type `of`.
     fn has_written(&self, of: DataType, element: &Value) -> bool {
         let text = element.to_string();
         let adds = |operation: &SimOperation| match &operation.action {
@@ -213,7 +218,7 @@ impl Lane {
     }
 }
 
-/// Describes a write and its outcome, for use in a finding.
+/// Describes a write and its outcome for a violation report.
 fn describe(step: &LaneWrite) -> String {
     let operation = |operation: &SimOperation| {
         format!("{} {}", operation.data_type.name(), Value::Object(Map::from_iter(operation.action.to_json())))

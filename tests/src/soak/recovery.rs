@@ -29,8 +29,8 @@ const REPLICAS: usize = 3;
 const DISCONNECTING_CLIENTS: usize = 16;
 const DISCONNECT_AFTER: Duration = Duration::from_millis(3);
 const VISITS: &str = "/v1/data/gcounter/visits";
-/// The number of keys that one batch overwrites repeatedly until the cluster is killed.
-/// `OVERWRITING_MS` is the range of the time until the kill.
+/// The number of keys in a batch that is rewritten repeatedly until the cluster is killed. The kill
+/// follows after a random time in the range `OVERWRITING_MS`.
 const OVERWRITTEN: u64 = 500;
 const OVERWRITING_MS: (u64, u64) = (500, 4_000);
 /// The checkpoint interval in seconds. It is short, so that kills often interrupt a save.
@@ -39,7 +39,7 @@ const SAVE_SECONDS: &str = "0.5";
 const TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(100);
 
-/// How the recovery cluster's replicas are run.
+/// The process layout of the cluster that tests recovery from data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LaunchMode {
     /// One `dayfly node` process per replica.
@@ -54,15 +54,15 @@ pub struct RecoveryCluster {
     cluster: String,
     directory: ScratchPath,
     running: Vec<DayflyProcess>,
-    /// The number of increments of the visits counter that are certainly applied, and the number
-    /// that may be applied in addition.
+    /// Bounds on the test counter `visits`: the number of increments that were certainly applied,
+    /// and the number of further increments that may have been.
     visits: (u64, u64),
-    /// The number of batches sent that overwrite the same keys. `seen` is the number of the latest
-    /// such batch that survived the last crash.
+    /// The number of batches sent so far that overwrite one fixed set of keys. The next field,
+    /// `seen`, is the number of the batch whose values were found after the last crash.
     overwritten: u64,
     seen: u64,
-    /// The state that the last graceful shutdown is known to have saved: the value of the visits
-    /// counter, and the number of the latest overwrite batch. A later crash must not lose either.
+    /// The state that the last graceful shutdown saved: the value of the test counter, and the
+    /// number of the last batch that overwrote the test keys. A later crash must not lose either.
     stored: (u64, u64),
 }
 
@@ -148,8 +148,8 @@ impl RecoveryCluster {
         self.running.iter().map(DayflyProcess::url)
     }
 
-    /// Increments the visits counter from clients that disconnect early, then from one that waits
-    /// for its response.
+    /// Increments the test counter, first from clients that disconnect before the response, then
+    /// from one client that waits for it.
     fn visit(&mut self) -> Result<()> {
         let urls: Vec<String> = self.urls().map(str::to_owned).collect();
         thread::scope(|scope| {
@@ -174,8 +174,9 @@ impl RecoveryCluster {
         Ok(())
     }
 
-    /// Returns the number of the overwrite batch that survived the crash. Fails if the keys come
-    /// from different batches, or from a batch older than the last one known to be saved.
+    /// Returns the number of the batch whose values the repeatedly overwritten keys hold after a
+    /// crash. Fails if the values come from different batches, or from a batch older than the last
+    /// one known to be saved.
     fn surviving_round(&self) -> Result<u64> {
         let mut client = RawHttpClient::new(self.urls().next().context("no replica is running")?)?;
         let mut rounds = BTreeSet::new();
@@ -270,8 +271,8 @@ impl RecoveryCluster {
         Ok(())
     }
 
-    /// Waits until all replicas have converged, with every key and a visit count in the expected
-    /// range.
+    /// Waits until all replicas have converged, hold every key, and have a test counter value
+    /// within the expected range.
     fn await_all(&self) -> Result<()> {
         let until = Instant::now() + TIMEOUT;
         let (least, most) = (self.visits.0, self.visits.0 + self.visits.1);
@@ -314,12 +315,13 @@ fn set(number: u64, value: u64) -> Value {
     json!({"type": data_type.name(), "key": name, "set": value})
 }
 
-/// Builds overwrite batch number `round`. Each value encodes both the round and its key.
+/// Builds batch number `round` of the batches that overwrite one fixed set of keys. Each value
+/// encodes both `round` and its key.
 fn overwrite_batch(round: u64) -> Value {
     (0..OVERWRITTEN).map(|number| set(number, round * KEYS + number)).collect()
 }
 
-/// Returns a replica's status and its value of the visits counter.
+/// Returns a replica's status, and the value of the test counter at that replica.
 fn state(url: &str) -> Result<(Value, u64)> {
     let mut client = RawHttpClient::new(url)?;
     let (status, visits) = (client.get("/v1/status")?, client.get(VISITS)?);

@@ -46,30 +46,31 @@ pub struct SoakReport {
     pub seconds: u64,
     /// Whether the run was stopped before its planned end.
     pub was_ended_early: bool,
-    /// A description of the durability setup.
+    /// A description of the mechanisms that keep the cluster's data durable during the run.
     pub guarantee: &'static str,
     /// Write counts by data type and outcome.
     pub writes: CountTable,
     /// Write counts by host and outcome.
     pub writes_by_host: CountTable,
-    /// Counts of purchases from bounded counters, by host and outcome.
+    /// Counts of bounded counter decrements, by host and outcome.
     pub purchases: CountTable,
-    /// Statistics on bounded counters, triggers and views, collected at the checkpoints.
+    /// Statistics on bounded counters, triggers and views, collected whenever the data is verified.
     pub programs: NamedCounts,
     /// Counts of scripted cases, by data type and by whether they test TTLs or retries.
     pub cases: CountTable,
     /// How often each named situation, such as a retry racing its first attempt, occurred in the
     /// scripted test cases.
     pub situations: NamedCounts,
-    /// Read counts by checked property and outcome.
+    /// Counts of reads, grouped by the guarantee that the read checked and then by outcome.
     pub reads: CountTable,
-    /// Fault counts by affected group and kind.
+    /// Counts of injected faults, grouped by the affected part of the system and then by kind.
     pub faults: CountTable,
     /// The number of replicas started, by host.
     pub lives: BTreeMap<String, u64>,
-    /// The number of checkpoints at which the replicas converged and the data was verified.
+    /// The number of times that the load was paused, the replicas converged and the data was
+    /// verified.
     pub checkpoints: u64,
-    /// The number of replicas that converged at the last checkpoint.
+    /// The number of replicas that had converged when the data was last verified.
     pub replicas: u64,
     /// The number of keys read and verified.
     pub keys: u64,

@@ -1,5 +1,5 @@
-//! Drives a soak run: starts the load and fault threads, takes samples and checkpoints, and builds
-//! the report.
+//! Drives a soak run: starts the load and fault threads, samples resource use, periodically
+//! verifies the data, and builds the report.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -39,7 +39,7 @@ pub struct SoakProgress {
     pub in_doubt: u64,
     /// The number of faults injected.
     pub faults: u64,
-    /// The number of completed checkpoints.
+    /// The number of times that the data has been verified so far.
     pub checkpoints: u64,
     /// The number of violations detected.
     pub findings: usize,
@@ -97,12 +97,14 @@ struct SoakRun<'a> {
     settings: &'a SoakSettings,
     begun: Instant,
     fleet: &'a Fleet,
-    /// Each client holds its lock during a request. A checkpoint takes all locks to pause the load.
+    /// The clients, each of which is locked during a request. Data verification takes all these
+    /// locks to pause the load.
     sessions: Vec<Mutex<SoakClient>>,
-    /// The event stream clients, which keep running during checkpoints.
+    /// The clients that watch a counter through an event stream. They keep running while the data
+    /// is verified.
     watchers: Vec<Watcher>,
-    /// Each scheduler is locked while it injects a fault. A checkpoint takes all locks to pause
-    /// faults.
+    /// The fault schedulers, each of which is locked while it injects a fault. Data verification
+    /// takes all these locks to pause fault injection.
     faults: [Mutex<FaultScheduler>; FaultGroup::ALL.len()],
     is_stopping: AtomicBool,
 }
@@ -131,7 +133,8 @@ impl SoakRun<'_> {
     fn inject_faults(&self, faults: &Mutex<FaultScheduler>) {
         loop {
             let mut held = lock(faults);
-            // Check under the lock, so that no fault is injected after the last checkpoint.
+            // Check for the end of the run while holding the lock, so that no fault is injected
+            // after the final data verification.
             if self.is_stopping.load(Ordering::Relaxed) {
                 return;
             }
@@ -175,11 +178,11 @@ impl SoakRun<'_> {
         Ok(report)
     }
 
-    /// Pauses load and faults, verifies all data, and starts the next generation. Errors become
-    /// findings.
+    /// Pauses load and faults, verifies all data, and starts the next test round with new key
+    /// names. Errors are reported as violations.
     fn checkpoint(&self, report: &mut SoakReport, rng: &mut SimRng, generation: &mut u64, is_last: bool) {
-        // Pause the scripted cases first. That waits for the running ones to finish, and load and
-        // faults should continue meanwhile.
+        // Pause the TTL and retry test scripts first. Pausing waits for the running scripts to
+        // finish, and the main load and the faults should continue during that wait.
         let _cases = self.fleet.cases.suspend();
         let mut sessions: Vec<MutexGuard<'_, SoakClient>> = self.sessions.iter().map(lock).collect();
         let mut faults = self.faults.each_ref().map(lock);
@@ -239,7 +242,7 @@ impl SoakRun<'_> {
             checkpoints: report.checkpoints,
             findings: report.findings.len(),
         };
-        // Locking waits for each client's current request, so that it is counted too.
+        // Taking a client's lock waits for its current request, so the totals include that request.
         for session in &self.sessions {
             let session = lock(session);
             let ended = |outcome: &str| session.by_host.values().filter_map(|ended| ended.get(outcome)).sum::<u64>();
@@ -273,7 +276,8 @@ impl SoakRun<'_> {
         report.findings.extend(self.fleet.log.findings());
         report.events = self.fleet.log.events();
         let bill = self.fleet.functions.stats().bill;
-        // Every invocation ends with a freeze, unless its environment died.
+        // Derive the number of Lambda freezes: every invocation ends with one, unless its
+        // environment died.
         let freezes = bill.requests.saturating_sub(bill.died);
         let of_functions = report.faults.entry("lambda".to_owned()).or_default();
         of_functions.insert("freeze by the platform".to_owned(), freezes);

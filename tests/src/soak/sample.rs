@@ -40,7 +40,7 @@ pub struct ResourceSample {
     pub members: u64,
     /// The number of live entries in one replica's store.
     pub entries: u64,
-    /// The number of writers that one replica tracks.
+    /// The number of writer ids that one replica tracks.
     pub writers: u64,
     /// The number of writers that the cluster has folded (garbage-collected).
     pub folded: u64,
@@ -120,7 +120,8 @@ pub struct Growth {
     pub early: u64,
     /// The median of the last third of the samples.
     pub late: u64,
-    /// The upper limit for the field `late`, or `None` if the metric is reported but not checked.
+    /// The highest allowed median for the last third of the samples, or `None` if the metric is
+    /// reported but not checked.
     pub bound: Option<u64>,
     /// An explanation of the limit.
     pub reason: &'static str,
@@ -149,7 +150,8 @@ enum GrowthLimit {
     ByPeak(fn(u64) -> u64),
 }
 
-/// Returns the memory limit for a process with one replica: its early use plus an eighth and 6 MiB.
+/// Returns the memory limit for a process with one replica: 9/8 of its memory use early in the run,
+/// plus 6 MiB.
 fn replica_memory_limit(early_kib: u64) -> u64 {
     early_kib + early_kib / 8 + (6 << 10)
 }
@@ -229,8 +231,9 @@ const METRICS: [SampledMetric; 11] = [
 /// the broker expires it, plus one sampling interval.
 const RECENT_S: u64 = 2 * SoakSettings::RETENTION_S;
 
-/// Subtracts one queue per recently started replica from each sample. The number of such replicas
-/// depends on the machine's speed, so their queues could be mistaken for a leak.
+/// Subtracts from each sample's queue count the number of recently started replicas. Each has a
+/// broker queue that lingers after the replica stops. A faster machine starts more replicas, so
+/// these queues could be mistaken for a leak.
 fn without_recent(samples: &[ResourceSample]) -> Vec<ResourceSample> {
     let lives_at = |second: u64| {
         let before = samples.iter().rev().find(|sample| sample.second <= second);

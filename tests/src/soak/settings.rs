@@ -12,7 +12,7 @@ pub struct SoakSettings {
     pub seed: u64,
     /// The total duration of the load.
     pub duration: Duration,
-    /// The duration of the load between two checkpoints.
+    /// How long the load runs before it is paused to verify the data.
     pub checkpoint_every: Duration,
     /// The interval between samples of resource use.
     pub sample_every: Duration,
@@ -24,9 +24,9 @@ pub struct SoakSettings {
     pub applications: usize,
     /// The number of clients that generate the main load.
     pub clients: usize,
-    /// The number of clients that run scripted cases with TTLs.
+    /// The number of clients that run test scripts for TTLs.
     pub ttl_clients: u32,
-    /// The number of clients that run scripted cases with retries.
+    /// The number of clients that run test scripts for retried writes.
     pub retry_clients: u32,
     /// The number of clients that follow a counter through an event stream.
     pub watchers: usize,
@@ -38,7 +38,8 @@ pub struct SoakSettings {
     pub fault_every: Duration,
     /// The mean interval from the end of one broker fault to the next.
     pub broker_every: Duration,
-    /// The mean interval between restarts of the recovery cluster.
+    /// The mean interval between restarts of the separate cluster that tests recovery from data
+    /// directories.
     pub recovery_every: Duration,
     /// The number of awake replicas above which one of them (the combiner) merges all deltas into
     /// one broadcast.
@@ -78,7 +79,7 @@ impl SoakSettings {
         let duration = Duration::from_secs(40);
         let kinds = SoakFaultKind::all().into_iter().filter(|kind| !kind.is_long).collect();
         Self {
-            // The interval exceeds the run, so that only the final checkpoint takes place.
+            // The interval is longer than the run, so the data is verified only once, at the end.
             checkpoint_every: Duration::from_secs(3_600),
             clients: 6,
             pause: Duration::from_millis(50),

@@ -1,5 +1,6 @@
-//! The bounded counter workload: clients buy from counters until they are sold out. A purchase is a
-//! batch of a decrement and a receipt, so the receipts show which purchases were applied.
+//! The bounded counter workload: clients decrement counters ("buy" from them) until they reach
+//! zero. Each purchase is an atomic batch that decrements a counter and adds a unique receipt to a
+//! set, so that set shows which purchases were applied.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -20,20 +21,21 @@ use super::write::{ExpectedVisibility, SoakHost, SoakWriteAttempt, SoakWriteOutc
 use crate::rng::SimRng;
 use crate::simulation::client::read_request;
 
-/// The number of bounded counters, which is more than the clients use up between two checkpoints.
+/// The number of bounded counters. There are more than the clients can decrement to zero in one
+/// test round.
 const COUNTERS: u64 = 24;
 /// The time allowed for a dead replica's lease (its exclusive claim on part of a bounded counter)
 /// to expire, even if its clock was ahead.
 const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 
-/// Returns a counter's initial value. The first counters are small, so that a short run sells some
-/// out.
+/// Returns a bounded counter's initial value. The first counters start small, so that some reach
+/// zero even in a short run.
 fn supply(counter: u64) -> u64 {
     3 * (counter + 1)
 }
 
-/// Returns the name prefix of a generation's bounded counters.
+/// Returns the name prefix of the bounded counters in test round `generation`.
 pub fn prefix(generation: u64) -> String {
     format!("g{generation}.shop.")
 }
@@ -46,12 +48,13 @@ fn receipts_key(generation: u64) -> Key {
     (format!("g{generation}.receipts"), DataType::GSet)
 }
 
-/// Returns the keys of a generation's bounded counters and of its set of receipts.
+/// Returns the keys used in test round `generation`: the bounded counters, and the set that records
+/// each applied decrement.
 pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
     (0..COUNTERS).map(move |counter| key(generation, counter)).chain([receipts_key(generation)])
 }
 
-/// A purchase that has not been sent yet.
+/// A bounded counter decrement that has not been sent yet.
 #[derive(Clone, Copy, Debug)]
 pub struct PurchaseOrder {
     receipt: u64,
@@ -60,7 +63,7 @@ pub struct PurchaseOrder {
 }
 
 impl PurchaseOrder {
-    /// Builds the batch request for the purchase.
+    /// Builds the atomic batch that decrements the counter and records the decrement in a set.
     pub fn request(self, generation: u64) -> Request {
         let batch = json!([
             {"type": "bcounter", "key": key(generation, self.counter).0, "decrement": self.amount},
@@ -76,20 +79,21 @@ impl PurchaseOrder {
     }
 }
 
-/// The purchases of all clients since the last checkpoint.
+/// The bounded counter decrements of all clients in the current test round.
 #[derive(Debug, Default)]
 pub struct Shop(Mutex<PurchaseHistory>);
 
 #[derive(Debug, Default)]
 struct PurchaseHistory {
-    /// The index of the first counter that is not known to be sold out.
+    /// The index of the first bounded counter that is not known to have reached zero.
     on_sale: u64,
     receipts: u64,
     purchases: Vec<(PurchaseOrder, SoakWriteAttempt)>,
 }
 
 impl Shop {
-    /// Stocks the counters of a generation through the replica at `url`.
+    /// Sets the initial values of the bounded counters for test round `generation`, through the
+    /// replica at `url`.
     ///
     /// # Errors
     /// Fails if the replica rejects the write.
@@ -100,14 +104,14 @@ impl Shop {
         canary::write(url, &(0..COUNTERS).map(fill).collect())
     }
 
-    /// Picks a counter to buy from. Sometimes picks one that is sold out, which a lagging replica
-    /// may not know yet.
+    /// Picks a bounded counter to decrement. Sometimes picks one that has reached zero, since a
+    /// lagging replica may still see a positive value.
     pub fn pick_counter(&self, rng: &mut SimRng) -> u64 {
         let back = if rng.below(4) == 0 { 1 + rng.below(3) } else { 0 };
         self.history().on_sale.saturating_sub(back)
     }
 
-    /// Creates an order with a unique receipt number.
+    /// Creates a decrement of `counter` by `amount`, with a unique number that identifies it.
     pub fn order(&self, counter: u64, amount: u64) -> PurchaseOrder {
         let mut history = self.history();
         history.receipts += 1;
@@ -123,8 +127,8 @@ impl Shop {
         history.purchases.push((order, attempt));
     }
 
-    /// Buys all stock that is neither sold nor reserved from every counter that was on sale,
-    /// rotating through the hosts. The replicas must have converged.
+    /// Decrements each bounded counter that clients have used by its whole unreserved value,
+    /// sending the requests to each kind of host in turn. The replicas must have converged.
     ///
     /// # Errors
     /// Fails if a replica does not respond.
@@ -170,7 +174,8 @@ impl Shop {
         bought
     }
 
-    /// Checks the counters and receipts in `reading` against the recorded purchases.
+    /// Checks the bounded counters in `reading`, and the set that lists the applied decrements,
+    /// against the decrements that the clients sent.
     pub fn check(
         &self,
         generation: u64,
@@ -198,7 +203,8 @@ impl Shop {
                     ExpectedVisibility::Applied | ExpectedVisibility::NotApplied | ExpectedVisibility::Either => {}
                 }
                 applied += if is_there { *amount } else { 0 };
-                // A confirmed purchase counts as sold, even if its decrement was lost.
+                // A decrement that was confirmed to its client counts against the counter's initial
+                // value, even if it was later lost.
                 if is_there || matches!(attempt.outcome, SoakWriteOutcome::Confirmed { .. }) {
                     sales.push((*amount, attempt));
                 }
@@ -227,8 +233,9 @@ mod tests {
 
     const CONFIRMED: SoakWriteOutcome = SoakWriteOutcome::Confirmed { token: None };
 
-    /// Returns the findings after these purchases from the first counter, which holds 3. Receipts
-    /// are numbered from 1.
+    /// Returns the violations detected after `purchases`, which are decrements of a bounded counter
+    /// with initial value 3. `receipts` lists the applied decrements, numbered from 1, and `value`
+    /// is the counter's final value.
     fn found(purchases: &[(u64, SoakWriteOutcome)], receipts: &[u64], value: u64) -> Vec<FindingKind> {
         let shop = Shop::default();
         for (amount, outcome) in purchases {

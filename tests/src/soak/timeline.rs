@@ -1,5 +1,5 @@
-//! Records when replicas were down, frozen or had a wrong clock, for the TTL oracle. Times are in
-//! Unix milliseconds.
+//! Records when replicas were down, were frozen or had a wrong clock, because the TTL checks must
+//! allow for these faults. Times are in Unix milliseconds.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -53,7 +53,8 @@ impl Timeline {
     }
 
     /// Records that the replica with the wrong clock has stopped. A clock that was ahead has also
-    /// advanced the other replicas' hybrid logical clocks, so the interval is extended by `ahead`.
+    /// advanced the other replicas' hybrid logical clocks, so the recorded period of wrong clocks
+    /// is extended by `ahead`.
     pub fn end_wrong_clock(&self, index: usize, ahead: Duration) {
         lock(&self.wrong_clocks)[index].to_ms = system_now_ms() + ahead.as_millis() as u64;
     }

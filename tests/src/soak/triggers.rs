@@ -21,8 +21,8 @@ use crate::simulation::client::read_request;
 /// The number of trigger thresholds. On a busy machine, a test round ends before the watched
 /// counter reaches the highest one.
 const STEPS: u64 = 18;
-/// The time allowed for triggers to finish after all faults are healed. It is long because each
-/// attempt that dies with its replica doubles the retry delay.
+/// The time allowed for triggers to finish after all faults are healed. It is long because a
+/// trigger's retry delay doubles each time a replica dies while firing it.
 const TIMEOUT: Duration = Duration::from_secs(150);
 const POLL: Duration = Duration::from_millis(200);
 
@@ -44,13 +44,13 @@ fn caller(generation: u64, step: u64) -> String {
     format!("g{generation}.call.{step}")
 }
 
-/// Returns all keys that a generation's triggers may write.
+/// Returns all keys that the triggers of test round `generation` may write.
 pub fn keys(generation: u64) -> impl Iterator<Item = Key> {
     (0..STEPS).map(move |step| (writer(generation, step), DataType::GCounter))
 }
 
-/// Defines a generation's triggers at the replica at `url`. The triggers of every second threshold
-/// watch the counter through a view.
+/// Defines the triggers of test round `generation` at the replica at `url`. Triggers for alternate
+/// thresholds watch the counter through a view instead of directly.
 ///
 /// # Errors
 /// Fails if the replica rejects a definition.
@@ -70,7 +70,8 @@ pub fn define(url: &str, generation: u64, webhook: &WebhookServer) -> Result<()>
     Ok(())
 }
 
-/// Lists the triggers, except those of the scripted cases, which have a separate oracle.
+/// Lists the triggers, except those that the TTL and retry test scripts define and check
+/// themselves.
 ///
 /// # Errors
 /// Fails if the replica does not respond.
@@ -80,8 +81,8 @@ pub fn list(fleet: &Fleet, target: &RequestTarget) -> Result<TriggerListing> {
     Ok(listing)
 }
 
-/// Waits until every trigger is either done or below its threshold. On timeout it returns anyway,
-/// and [`check`] reports the late triggers.
+/// Waits until every trigger whose threshold has been reached has finished its action. A timeout is
+/// not an error here, because [`check`] reports the unfinished triggers.
 ///
 /// # Errors
 /// Fails if the replica does not respond.
@@ -153,7 +154,7 @@ pub fn check(generation: u64, reading: &Reading, listing: &TriggerListing, log: 
     findings
 }
 
-/// Adds a generation's trigger statistics to `counts`.
+/// Adds the trigger statistics of test round `generation` to `counts`.
 pub fn count(generation: u64, reading: &Reading, log: &WebhookLog, counts: &mut NamedCounts) {
     counts.add("triggers defined", 2 * STEPS);
     counts.add(WRITTEN, keys(generation).filter(|key| reading.contains_key(key)).count() as u64);
@@ -165,7 +166,7 @@ pub fn count(generation: u64, reading: &Reading, log: &WebhookLog, counts: &mut 
     }
 }
 
-/// The name of the report's counter for triggers that have written.
+/// The label under which the report counts the triggers that have performed their write action.
 pub const WRITTEN: &str = "triggers that wrote";
 
 #[cfg(test)]

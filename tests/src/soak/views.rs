@@ -19,8 +19,8 @@ pub fn total_name(generation: u64) -> String {
     format!("g{generation}.total")
 }
 
-/// Returns a generation's views, each as its name, its definition and the value expected for
-/// `reading`.
+/// Returns the name, definition and expected value of each view in test round `generation`. The
+/// expected values are computed from the key values in `reading`.
 fn views(generation: u64, reading: &Reading) -> [(String, Value, Value); 3] {
     let positive = |data_type: DataType| {
         let of_type = reading.iter().filter(move |((_, other), _)| *other == data_type);
@@ -48,7 +48,7 @@ fn views(generation: u64, reading: &Reading) -> [(String, Value, Value); 3] {
     ]
 }
 
-/// Defines a generation's views at the replica at `url`.
+/// Defines the views of test round `generation` at the replica at `url`.
 ///
 /// # Errors
 /// Fails if the replica rejects a definition.

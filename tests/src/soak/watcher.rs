@@ -27,13 +27,13 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 const RETRY: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(20);
 
-/// A client that follows the counter that all clients increment.
+/// A client that watches, through an event stream, the counter that all load clients increment.
 #[derive(Debug, Default)]
 pub struct Watcher(Mutex<SoakWatcherState>);
 
 #[derive(Debug, Default)]
 struct SoakWatcherState {
-    /// The generation whose counter is being followed.
+    /// The test round whose counter is being watched. Each round uses a new key.
     generation: u64,
     /// The id and value of the last event received.
     last: Option<(String, Value)>,
@@ -55,8 +55,8 @@ impl Watcher {
         }
     }
 
-    /// Closes the current stream, so that the watcher reconnects and follows the current counter,
-    /// whose key changes at each checkpoint.
+    /// Closes the current event stream, so that the watcher reconnects. Needed at the start of each
+    /// test round, when the watched counter moves to a new key.
     pub fn interrupt(&self) {
         if let Some(stream) = self.state().stream.take() {
             // Ignore errors, since the connection may be closed already.
@@ -102,9 +102,9 @@ impl Watcher {
         let (path, last) = {
             let mut state = self.state();
             state.stream = Some(stream.try_clone()?);
-            // Read the generation, which determines the key to watch, after storing the stream. A
-            // checkpoint changes the generation and then calls `interrupt`, so either the new value
-            // is read here or this stream is closed.
+            // The key to watch depends on the number of the test round. Read that number only after
+            // storing the stream. A new round first changes the number and then calls `interrupt`,
+            // so either this read sees the new number or `interrupt` closes this stream.
             let generation = fleet.generation();
             if state.generation != generation {
                 (state.generation, state.last) = (generation, None);

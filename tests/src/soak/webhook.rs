@@ -20,17 +20,18 @@ pub struct WebhookCall {
     pub id: Value,
     /// The value of the `idempotency-key` header.
     pub key: Option<String>,
-    /// The value of [`WebhookLog::ceiling`] when the call arrived.
+    /// An upper bound on the value of the counter that the triggers watch, at the time the call
+    /// arrived (see [`WebhookLog::ceiling`]).
     pub ceiling: u64,
     /// Whether the server responded with 200.
     pub was_accepted: bool,
 }
 
-/// The trigger calls since the last checkpoint, and the data needed to verify them.
+/// The HTTP calls that triggers made in the current test round, and the data needed to verify them.
 #[derive(Clone, Debug, Default)]
 pub struct WebhookLog {
-    /// An upper bound on the value that any replica can have seen of the counter that the triggers
-    /// watch. It is the sum of all increments that were sent and not rejected.
+    /// An upper bound on the value of the counter that the triggers watch, at any replica. It is
+    /// the sum of all increments that were sent and not rejected.
     pub ceiling: u64,
     /// The calls received, by trigger name.
     pub calls: BTreeMap<String, Vec<WebhookCall>>,

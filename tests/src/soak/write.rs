@@ -50,7 +50,8 @@ pub enum SoakWriteOutcome {
     NoResponse,
     /// The write was rejected and not applied.
     Rejected,
-    /// The write was rejected because its session token would list more writer ids than allowed.
+    /// The write was rejected because its session token would have exceeded the maximum number of
+    /// writer ids.
     TokenFull,
 }
 
@@ -85,8 +86,8 @@ impl SoakWriteOutcome {
         }
     }
 
-    /// Returns whether the write must be visible after convergence. `is_alive` reports whether a
-    /// replica's unconfirmed writes must have survived.
+    /// Returns whether the write must be visible after convergence. `is_alive` returns whether a
+    /// replica is guaranteed to have kept the writes that the broker did not confirm.
     pub fn visibility(&self, is_alive: &dyn Fn(&ReplicaIdentity) -> bool) -> ExpectedVisibility {
         match self {
             Self::Confirmed { .. } => ExpectedVisibility::Applied,

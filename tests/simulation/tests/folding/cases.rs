@@ -77,8 +77,8 @@ fn sequenced_keys_do_not_keep_dead_writers_from_being_folded() {
     harness.advance(2 * FOLDED_MS);
     harness.assert_count(120);
     let left = harness.store(a).writer_ids().filter(|writer| !writer.is_for_folding()).count();
-    // Allow one writer to remain: the sum that replaces the dead writers' counter entries is
-    // attached to one of those entries, which must be kept.
+    // Allow one dead writer id to remain. The dead writers' counter entries are replaced by one
+    // sum, which is attached to one of those entries, so the writer id of that entry must be kept.
     assert!(left <= 1, "{left} writers are left");
 }
 
@@ -139,8 +139,8 @@ fn fold_waits_until_all_members_have_the_writes() {
 
 #[test]
 fn partition_beyond_the_retention_loses_nothing() {
-    // Vary the length of the outage, so that `b` reconnects before and after each step of
-    // garbage-collecting its writer id: proposing a cutoff, summing the counter entries and
+    // Vary the length of the outage, so that `b` reconnects at each stage of the garbage collection
+    // of its writer id: choosing the last of its writes to keep, summing its counter entries, and
     // forgetting the id.
     for halves in 1..12 {
         let (mut harness, a, b) = pair();
@@ -150,7 +150,8 @@ fn partition_beyond_the_retention_loses_nothing() {
         harness.disconnect(b);
         harness.increment(b, 16);
         harness.set(b, "name", 2);
-        // The client times out at the disconnected replica and retries at the connected one.
+        // In every second run, simulate a client that times out at the disconnected replica `b` and
+        // retries at `a`.
         let keyed = halves % 2 == 0;
         for id in if keyed { vec![b, a] } else { vec![a] } {
             assert_eq!(harness.write(id, KeyAction::Count(64), ("idempotency-key", "retried")).status, 200);

@@ -1,5 +1,6 @@
-//! Tests garbage collection of dead writers (folding) under random faults, for twenty retention
-//! periods per seed. Runs a tenth of `DAYFLY_SEEDS` seeds, starting at `DAYFLY_FIRST_SEED`.
+//! Tests garbage collection of dead writers (folding) under random faults. Each seed runs for
+//! twenty times as long as the cluster waits for a silent replica. Runs a tenth of `DAYFLY_SEEDS`
+//! seeds, starting at `DAYFLY_FIRST_SEED`.
 //!
 //! The first replica never stops, and other replicas are only killed or frozen once it has their
 //! writes. Every accepted write must therefore survive.
@@ -91,7 +92,7 @@ impl FoldingFaultRun {
         let name = format!("k{}", self.rng.below(6));
         let expected = self.keys.entry((name.clone(), data_type)).or_default();
         // Only write at a replica that has all earlier writes to the key. The values are large and
-        // random, so reading the expected value proves that.
+        // random, so a replica that returns the expected value must have received those writes.
         if value(&mut self.harness.cluster, id, &name, data_type).as_i64() != *expected {
             return;
         }

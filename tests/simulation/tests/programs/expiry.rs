@@ -45,7 +45,8 @@ fn a_backlog_of_expired_writes_leaves_nothing_behind() {
             harness.write(disconnected, write);
             harness.advance(4_000);
         }
-        // Keep other keys expiring, so that garbage collection is always about to run.
+        // Keep writing other keys with short TTLs, so that the connected replica always has expired
+        // data to garbage-collect.
         for round in 0..12 {
             let write = json!({ "increment": 1, "expires_in": 1 });
             harness.write(connected, request("POST", &format!("/v1/data/gcounter/other-{round}"), &write));

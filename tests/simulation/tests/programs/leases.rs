@@ -54,8 +54,9 @@ fn concurrent_decrements_sell_exactly_the_stock() {
         // peers, which would hide the race tested below.
         nodes.into_iter().for_each(|node| assert_eq!(harness.sell(node, 1), 200));
         harness.advance(1_000);
-        // Poll slowly for some seeds, so that the broker confirms a replica's claim on the stock
-        // before that replica has read the competing claims in its inbox.
+        // A replica reserves an amount by publishing a claim. For some seeds, poll inboxes slowly,
+        // so that the broker confirms a replica's claim before that replica has read the competing
+        // claims.
         harness.cluster.plan.poll_ms = [3, 3, 100][seed as usize % 3];
         let tickets = [nodes, nodes].concat().into_iter().map(|node| harness.send(node, by(-1))).collect::<Vec<_>>();
         let mut statuses: Vec<u16> = tickets.into_iter().map(|ticket| harness.status_of(ticket)).collect();
@@ -183,8 +184,8 @@ fn retried_increment_is_not_sold_twice() {
     assert_eq!([harness.sell(c, 6), harness.sell(c, 5)], [409, 200]);
 }
 
-/// Sells the whole stock at the first replica while `fault` makes `count` other replicas miss the
-/// frames. Then checks that each of those rejects a further decrement.
+/// Decrements a bounded counter to zero at the first replica, while `fault` makes `count` other
+/// replicas miss the frames. Then checks that each of those replicas rejects a further decrement.
 fn check_missed_sale(count: usize, fault: ProtocolFault) {
     for seed in 0..8 {
         let (mut harness, [seller, others @ ..]) = cluster_with_stock::<4>(seed, plan(), 2);
@@ -233,8 +234,9 @@ fn equally_stale_replicas_do_not_oversell() {
 #[test]
 fn bootstrap_from_a_lagging_peer_does_not_oversell() {
     let (mut harness, [_lagging, seller]) = cluster_with_stock(1, plan(), 1);
-    // Drop all frames to the inbox of `r0`, so that it misses the sale. It still serves bootstrap
-    // requests from the shared `anyone` queue, so the new replica receives stale stock.
+    // Drop all frames to the inbox of `r0`, so that it misses the decrement. Bootstrap requests
+    // arrive on a separate, shared queue, so `r0` still serves them and sends the new replica an
+    // outdated counter value.
     harness.cluster.filter = Some(Box::new(|in_transit| in_transit.to != Some("r0")));
     assert_eq!(harness.sell(seller, 1), 200);
     harness.advance(100);
@@ -261,9 +263,9 @@ fn sales_resume_after_broker_restart_with_dead_member() {
 
 #[test]
 fn own_expired_lease_does_not_reject_a_decrement() {
-    // Before a decrement, a replica reserves the amount. The reservation expires when the replica's
-    // announced running time ends, possibly while the request still waits. Vary the timing to hit
-    // that case, which must not be reported as insufficient stock.
+    // Before a decrement, a replica reserves the amount. The reservation lasts only as long as the
+    // replica has promised its peers to keep running, so it can expire while the request still
+    // waits. Vary the timing to hit that case, which must not be rejected as `insufficient`.
     for (offset_ms, events) in (0..20).flat_map(|step| (0..8).map(move |events| (step * 500, events))) {
         let (mut harness, [seller, _]) = cluster_with_stock(0, plan(), 4);
         assert_eq!(harness.sell(seller, 1), 200);

@@ -61,9 +61,10 @@ struct ProgramFaultRun {
     /// faults are injected into the first replica, so that one replica that has missed no frame can
     /// always respond to the others.
     drops: bool,
-    /// Whether publishes may fail. If so, increments are never retried. A lost frame takes the
-    /// idempotency key with it, but the increment still arrives as part of that replica's next
-    /// counter total. A retry would then be counted twice, permanently.
+    /// Whether publishes may fail. If so, the test never retries an increment, because it could be
+    /// counted twice permanently. A failed frame loses the idempotency key, but the increment
+    /// itself still spreads, since the replica's next frame carries its running total for the
+    /// counter.
     fails: bool,
     /// The requests that await a response, each with its request number (shared by retries) and
     /// amounts.
@@ -73,8 +74,8 @@ struct ProgramFaultRun {
     /// Upper bound on the value of `n`. It includes retries, because a replica that missed frames
     /// may briefly count an increment twice.
     max_visible: u64,
-    /// For each replica, the amounts requested since all of its writes were last confirmed. These
-    /// may be lost or stay locked if the replica dies.
+    /// For each replica, the amounts requested since the broker last confirmed all its writes. If
+    /// the replica dies, these amounts may be lost or stay reserved.
     in_flight: BTreeMap<SimNodeId, CounterTotals>,
     away: BTreeMap<SimNodeId, (ProtocolFault, u64)>,
     triggers: BTreeMap<String, ExpectedTrigger>,
@@ -314,8 +315,9 @@ impl ProgramFaultRun {
         }
     }
 
-    /// Runs the seed. Returns the amount sold, the amount still locked, the number of
-    /// garbage-collected writers and the number of frames dropped by inboxes.
+    /// Runs the test for one seed. Returns the total of the bounded counter decrements, the amount
+    /// still reserved, the number of garbage-collected writer ids and the number of frames dropped
+    /// by inboxes.
     fn run(mut self) -> [u64; 4] {
         self.harness.cluster.is_workload_running = true;
         (0..STEPS).for_each(|number| self.step(number));

@@ -1,5 +1,6 @@
-//! Sends the requests of one case and checks the responses. Each request carries the session token
-//! of all earlier ones, so the case is sequential even though it uses many replicas.
+//! Sends the requests of one test script and checks the responses. Each request carries a session
+//! token that covers all earlier ones, so the script is sequential even though it uses many
+//! replicas.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -28,7 +29,8 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The timeout of a request to a frozen replica. It outlasts a short freeze.
 pub const FROZEN_TIMEOUT: Duration = Duration::from_secs(13);
 
-/// Returned to end a script early. The case's record still holds the expected state of the key.
+/// Returned to end a test script early. The key's expected state stays recorded for later
+/// verification.
 pub struct StopCase;
 
 /// The outcome of a write.
@@ -48,7 +50,7 @@ pub enum CaseWriteReply {
 pub struct Exchange {
     pub reply: CaseWriteReply,
     pub span: WallClockSpan,
-    /// A description of the attempt, for the case's history.
+    /// A description of the attempt, printed if the test script fails.
     pub line: String,
 }
 
@@ -122,7 +124,7 @@ impl<'a> SoakCase<'a> {
         self.rng.below(times) == 0
     }
 
-    /// Records that, from now on, a replica with a wrong clock could change the case's result.
+    /// Records that, from now on, a replica with a wrong clock could change this script's result.
     pub fn depend_on_clocks(&mut self) {
         self.record.clock_span = Some(WallClockSpan { from_ms: system_now_ms(), to_ms: u64::MAX });
     }
@@ -197,9 +199,9 @@ impl<'a> SoakCase<'a> {
                         Ok(())
                     }
                     "insufficient" if is_sale && phase == ExpiryPhase::Unknown => Ok(()),
-                    // This decrement needs the counter's whole value. Part of it may still be
-                    // reserved by a replica that died during an earlier attempt, so the rejection
-                    // is not an error.
+                    // This decrement would take the counter to zero. A replica that died during an
+                    // earlier attempt may still hold a reservation on part of the value, so the
+                    // rejection is not an error.
                     "insufficient" if is_sale && before.writes.iter().sum::<i64>() == -number => Err(StopCase),
                     "bad_value" if is_ttl_over => Ok(()),
                     "bad_context" => Err(StopCase),
@@ -295,15 +297,16 @@ impl<'a> SoakCase<'a> {
         });
         let path = format!("/v1/triggers/{name}");
         let request = Request { method: "PUT".into(), body: definition.to_string().into(), ..get_request(&path) };
-        // The trigger's write also stores an idempotency key, so count it among the requests that
-        // do.
+        // The trigger's write stores an idempotency key. Count it, so that the leak check allows
+        // for the store entries of that key.
         self.fleet.cases.results().attempts += 1;
         if matches!(self.send(request).reply, CaseWriteReply::Confirmed(_)) {
             self.record.trigger_writes = Some(writes);
         }
     }
 
-    /// Ends the case because the guarantees do not determine the item's value any more.
+    /// Ends the script, because the documented guarantees no longer determine which value to
+    /// expect.
     pub fn give_up(&mut self, situation: &'static str) -> StopCase {
         self.count(situation);
         self.record.states.clear();
@@ -318,13 +321,14 @@ impl<'a> SoakCase<'a> {
     }
 
     pub fn finish(mut self) -> CaseRecord {
-        /// How long after an item's deadline a wrong clock can still affect the result. Replicas
-        /// free the item within 20 s, but one whose clock is 30 s behind still sees it for 30 s.
+        /// How long after an item's expiry time a wrong clock can still affect the result. Replicas
+        /// free an expired item within 20 s, but a replica whose clock is 30 s behind treats it as
+        /// live for 30 s.
         const AFTERMATH_MS: u64 = 30_000;
         let now_ms = system_now_ms();
         let deadlines = self.record.states.iter().filter_map(|state| state.deadline);
-        // Find the deadlines that are less than a minute away. A script that stopped early may not
-        // have waited for them.
+        // A script that stopped early may have left expiry times in the near future, and a wrong
+        // clock matters until they have passed. Find those less than a minute away.
         let short = deadlines.chain(self.record.extensions.iter().copied()).filter(|it| it.to_ms < now_ms + 60_000);
         let last_ms = short.map(|deadline| deadline.to_ms).fold(now_ms, u64::max);
         if let Some(span) = &mut self.record.clock_span {

@@ -1,15 +1,16 @@
 //! Models the section "TTLs" of docs/reference/guarantees.md, for causally ordered writes.
 //!
-//! A replica handles a request at some instant between its sending and its response. The model uses
-//! only that interval, so on a slow machine it leaves more results undecided, but is never wrong.
+//! A replica handles a request at some instant between the client sending it and receiving the
+//! response. The model assumes nothing more precise. On a slow machine it therefore allows more
+//! results, but it never rejects a correct one.
 
 use serde_json::Value;
 
 use super::item::CaseItem;
 use crate::soak::timeline::WallClockSpan;
 
-/// The tolerance on both sides of a deadline, since a host reads its clock once per batch of
-/// requests.
+/// The timing tolerance before and after an expiry time. It is needed because a host reads its
+/// clock only once for a whole batch of requests.
 pub const MARGIN_MS: u64 = 100;
 
 /// The TTL option that a write carries.
@@ -26,7 +27,7 @@ pub enum CaseTtl {
 }
 
 impl CaseTtl {
-    /// A TTL that is long enough to outlast the next checkpoint.
+    /// A TTL so long that the item still exists when the data is next verified.
     pub const LONG: Self = Self::Seconds(3_600);
 }
 
@@ -60,8 +61,9 @@ impl CaseItemState {
         }
     }
 
-    /// Returns the state after a confirmed write, or `None` if the request overlapped the deadline.
-    /// A TTL extension therefore counts only if it was confirmed before the old deadline.
+    /// Returns the state after a confirmed write. Returns `None` if the item's expiry time may fall
+    /// within the interval `request`, since the write may then have been applied before or after
+    /// the expiry.
     pub fn after(&self, number: i64, ttl: CaseTtl, request: WallClockSpan) -> Option<Self> {
         let mut next = match self.phase(request) {
             ExpiryPhase::Live => self.clone(),

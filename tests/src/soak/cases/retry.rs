@@ -22,8 +22,8 @@ use crate::soak::fleet::{Fleet, REQUEST_TIMEOUT, RequestTarget};
 
 /// How long a write with an idempotency key is retried. This outlasts most broker outages.
 const RETRY_FOR: Duration = Duration::from_secs(25);
-/// The amounts or values of a script's three writes: before the retried write, the retried write
-/// itself, and after it.
+/// The amounts or values of a test script's three writes: an initial write, the write that is
+/// retried, and a follow-up write.
 const EARLIER: i64 = 1_000;
 const RETRIED: i64 = 1;
 const LATER: i64 = 100;
@@ -68,13 +68,14 @@ fn retry_after_selling_out(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     repeat(case, request, "retries after the counter ran out")
 }
 
-/// Sends a write with an idempotency key so that a single replica applies it. Returns the request.
+/// Sends a write with an idempotency key in such a way that only one replica applies it. Returns
+/// the request, so that the caller can retry it.
 fn write_once(case: &mut SoakCase<'_>, number: i64, ttl: CaseTtl) -> Result<Request, StopCase> {
     let (request, before) = (keyed(case, number, ttl), case.state()?);
     case.fleet.cases.results().attempts += 1;
     case.write_as(request.clone(), number, ttl)?;
     if case.state()? == before {
-        // The deadline had passed before the write was accepted.
+        // The write had no effect, because its expiry time had passed before a replica accepted it.
         return Err(StopCase);
     }
     case.record.keyed_write = Some((request.clone(), system_now_ms()));
@@ -100,15 +101,15 @@ fn keyed(case: &SoakCase<'_>, number: i64, ttl: CaseTtl) -> Request {
     with_header(case.item().write(number, ttl), "idempotency-key", Some(&case.item().name))
 }
 
-/// Sends a write to one replica, retries it at others without waiting, and then performs a
-/// follow-up operation. The first attempt may be applied at any later time (rules 1 and 3 of
-/// "Retries").
+/// Sends a write to one replica, retries it at others without waiting for the response, and then
+/// performs a follow-up operation. The first attempt may be applied at any later time (rules 1 and
+/// 3 of "Retries" in docs/reference/guarantees.md).
 fn retry_after_timeout(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     let next_step = random_follow_up(case);
     let mut number = RETRIED;
-    // Increment the counter beforehand only if the script will not delete it. If the retried
-    // increment races with the deletion, it may bring back the earlier increments of the same
-    // replica.
+    // Make an initial increment only if the script will not delete the counter. A replica publishes
+    // its increments as one running total, so a retried increment that races with the deletion
+    // could bring back the initial one.
     if case.item().class() == Class::Counter && matches!(next_step, FollowUp::Nothing | FollowUp::Write(_)) {
         case.write(EARLIER, CaseTtl::Keep)?;
         number = if case.item().can_decrement() && case.one_in(2) { -RETRIED } else { RETRIED };
@@ -138,15 +139,17 @@ fn retry_after_timeout(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
             case.count("first attempts confirmed after the retry");
         }
         if case.item().class() == Class::Counter && case.record.states.contains(&CaseItemState::default()) {
-            // If an increment arrives after the counter was deleted, its amount may be cancelled by
-            // a subtraction. The counter then reads as 0 instead of being absent.
+            // An increment that arrives after the counter's deletion may recreate the counter, even
+            // if its amount is then cancelled by a subtraction. So allow 0 wherever the counter may
+            // be absent.
             case.record.allow(CaseItemState::of(&[0]));
         }
         let may_be_late = is_first_late || matches!(first.reply, CaseWriteReply::InDoubt) || !matches!(result, Ok(0));
         if may_be_late && matches!(next_step, FollowUp::Write(_)) && case.item().class() != Class::Counter {
             // Allow the item to be absent, which is a documented limitation. A delayed attempt of
-            // the retried write may overwrite the follow-up write. That attempt is a duplicate of a
-            // write that was already overwritten, so neither value remains.
+            // the retried write may overwrite the follow-up write. The delayed attempt is then
+            // discarded as a duplicate of the original, which the follow-up had already
+            // overwritten, so no value remains.
             case.record.allow(CaseItemState::default());
         }
         result.map(drop)
@@ -257,9 +260,9 @@ fn observe(case: &mut SoakCase<'_>) -> Result<String, StopCase> {
     let (response, _, source) = case.fetch(case.item().read()).ok_or(StopCase)?;
     let value = case.item().value_in(&response.value().unwrap_or_default());
     case.record.history.push(format!("{source}{value}"));
-    // Stop if the item is absent, because this replica has then seen no attempt of the retried
-    // write. A counter that was written earlier can pass this check without any attempt. That is
-    // harmless: the next write to it is an increment, and increments commute.
+    // Stop if the item is absent, because this replica has then received no attempt of the retried
+    // write. A counter with an earlier increment is present even if no attempt has arrived. That is
+    // harmless: the script's next write to it is an increment, and increments commute.
     let context = response.header("dayfly-context").filter(|_| !value.is_null()).ok_or(StopCase)?;
     case.token = Some(context.to_owned());
     Ok(context.to_owned())
@@ -280,14 +283,16 @@ fn change(
         }
         CaseWriteReply::InDoubt => {
             case.record.allow(next);
-            // Allow the item to be absent. Garbage collection of dead writers may discard this
-            // write if it arrives too late, while the value that it replaced stays removed.
+            // Also allow the item to be absent. If this write reaches the other replicas after they
+            // have garbage-collected its writer id, they may discard the new value while the old
+            // value stays removed.
             if case.item().class() != Class::Counter {
                 case.record.allow(CaseItemState::default());
             }
         }
         CaseWriteReply::Unavailable => {}
-        // The session token has too many writers, or the `dayfly-observed` token is too old.
+        // Not a violation: either the session token lists too many writer ids, or the token in the
+        // `dayfly-observed` header is too old.
         CaseWriteReply::Rejected(code) if code == "bad_context" => {}
         CaseWriteReply::Rejected(code) => {
             return Err(case.fail(FindingKind::Answer, &format!("a write is rejected with {code}")));

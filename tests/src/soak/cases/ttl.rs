@@ -30,9 +30,9 @@ pub fn run(fleet: &Fleet, rng: &mut SimRng, name: String) -> CaseRecord {
     case.finish()
 }
 
-/// Simulates a sliding TTL: most writes extend the item's deadline. At the end, the item either
-/// expires or gets a long TTL. A long TTL lets the later verification detect whether a replica with
-/// outdated state reverted an extension.
+/// Simulates a sliding TTL: most writes postpone the item's expiry. At the end, the item either
+/// expires or gets a long TTL. In the second case it must still exist when the data is verified,
+/// which detects a replica with outdated state undoing an extension.
 fn sliding(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     case.count(match (case.item().leaf, case.item().class()) {
         (DataType::BCounter, _) => "sliding TTLs: bounded counters",
@@ -69,16 +69,18 @@ fn sliding(case: &mut SoakCase<'_>) -> Result<(), StopCase> {
     if has_trigger_type(case.item()) && case.one_in(2) {
         case.define_trigger(state.writes.iter().sum(), 1);
     }
-    // Send a write to a frozen replica only if the counter still includes its first increment. On a
-    // slow machine, the counter may have expired between two writes.
+    // The next step checks that a write at a frozen replica preserves the counter's total. Run it
+    // only if that total still includes the first increment, since on a slow machine the counter
+    // may have expired between two writes.
     if case.item().class() == Class::Counter && state.writes.first() == Some(&amount(0)) {
         write_at_stale_replica(case, &state, first_token.as_deref())?;
     }
     Ok(())
 }
 
-/// Sends an increment to a frozen replica, which may apply it before reading the TTL extensions in
-/// its inbox. The counter must keep both that increment and its earlier total (rule 5 of "TTLs").
+/// Sends an increment to a frozen replica, which on resuming may apply it before reading the TTL
+/// extensions in its inbox. The counter must keep both that increment and its earlier total (rule 5
+/// of "TTLs" in docs/reference/guarantees.md).
 fn write_at_stale_replica(
     case: &mut SoakCase<'_>,
     state: &CaseItemState,

@@ -36,8 +36,8 @@ impl Cases {
         self.results().records.iter().flat_map(names).collect()
     }
 
-    /// Retries the idempotent writes of this and the previous generation once more, then waits for
-    /// the cases' triggers. The replicas must have converged.
+    /// Retries the idempotent writes of this and the previous test round once more, then waits for
+    /// the triggers that the test scripts defined. The replicas must have converged.
     ///
     /// A retry that wrongly takes effect shows up as a wrong value or as a resurrected key.
     ///
@@ -46,8 +46,8 @@ impl Cases {
     pub fn conclude(&self, fleet: &Fleet, rng: &mut SimRng) -> Result<()> {
         let mut writes = self.results().earlier_writes.clone();
         writes.extend(self.results().records.iter().filter_map(|record| record.keyed_write.clone()));
-        // Only native nodes are known to have bootstrapped. Other hosts may start a new instance
-        // for the request.
+        // Use only native nodes, which are known to have finished bootstrapping. Lambda and Spin
+        // may handle the request in a new replica that has not.
         let mut node = || fleet.pick(SoakHost::Native, rng).context("no node is running");
         let status = request_with_retries(fleet, &node()?, &get_request("/v1/status"))?.json()?;
         for (request, confirmed_ms) in writes {
@@ -84,7 +84,8 @@ impl Cases {
                 self.count("extensions with a replica away until expiry");
             }
         }
-        // A record is dropped at its first mismatch, so that it is reported once.
+        // Stop checking a key after its first mismatch, so that it is not reported once per
+        // replica.
         for target in SoakHost::ALL.into_iter().flat_map(|host| fleet.targets(host)) {
             let items: Vec<CaseItem> = records.iter().map(|record| record.item.clone()).collect();
             let sent_ms = system_now_ms();
@@ -125,7 +126,8 @@ impl Cases {
     }
 }
 
-/// Returns whether any case's trigger has reached its threshold but has not finished.
+/// Returns whether a trigger defined by a test script has reached its threshold but has not
+/// finished its action.
 fn is_trigger_due(fleet: &Fleet, target: &RequestTarget) -> Result<bool> {
     let of_cases = prefix(fleet.generation());
     for (name, trigger) in definitions(fleet, target, "trigger")? {
@@ -162,8 +164,8 @@ impl CaseRecord {
         }
     }
 
-    /// Returns the kind and description of the violation if a request during `span` must not return
-    /// `value`.
+    /// Checks `value`, which a read returned during `span`. Returns the kind and description of the
+    /// violation, or `None` if the value is allowed.
     pub(super) fn mismatch(&self, value: &Value, span: WallClockSpan) -> Option<(FindingKind, String)> {
         let allowed: Vec<Value> = self.states.iter().flat_map(|state| state.values(&self.item, span)).collect();
         if allowed.is_empty() || allowed.contains(value) {
@@ -180,8 +182,8 @@ impl CaseRecord {
         Some((kind, format!("it is {value} instead of {}", Value::from(allowed))))
     }
 
-    /// Returns whether a wrong clock may explain a mismatch. Each replica evaluates deadlines with
-    /// its local clock.
+    /// Returns whether a replica with a wrong clock may explain an unexpected value. That is
+    /// possible because each replica compares expiry times with its local clock.
     fn is_excused(&self, fleet: &Fleet) -> bool {
         self.clock_span.is_some_and(|span| fleet.timeline.was_clock_wrong(span))
     }

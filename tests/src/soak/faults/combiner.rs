@@ -16,8 +16,8 @@ use crate::soak::write::SoakHost;
 pub(super) const KIND: SoakFaultKind =
     SoakFaultKind { name: "stopped-combiner", group: FaultGroup::Replicas, weight: 1, is_long: false, inject };
 
-/// The range of the freeze's duration in milliseconds. The broker takes a minute to fail over to
-/// another consumer.
+/// The range of the freeze's duration in milliseconds. The frozen replica consumes the queue of
+/// deltas to merge, and the broker takes a minute to hand that queue to another replica.
 const DURATION_MS: (u64, u64) = (20_000, 50_000);
 /// How long to watch the replicas' send counters to identify the combiner (the replica that merges
 /// and broadcasts all deltas), which sends at least one frame in this time.
@@ -67,7 +67,8 @@ fn await_write(fleet: &Fleet) -> Result<Duration> {
     let (key, data_type) = canary::key(fleet.generation(), 0);
     let path = format!("/v1/data/{}/{key}", data_type.name());
     let json = ("content-type".to_owned(), b"application/json".to_vec());
-    // Rewrite the key's existing value, because other checks rely on canary keys never changing.
+    // Write the value that the key already has, because other checks rely on this key never
+    // changing.
     let body = serde_json::json!({ "set": key }).to_string();
     let began = Instant::now();
     let token = loop {

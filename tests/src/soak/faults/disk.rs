@@ -22,7 +22,7 @@ pub(super) const KIND: SoakFaultKind =
 /// A shell script that mounts a small tmpfs and then execs its arguments. It runs in a private
 /// mount namespace, so the mount disappears with the process.
 const ON_A_SMALL_DISK: &str = "mount -t tmpfs -o size=32m tmpfs /mnt && exec \"$@\"";
-/// The size of the filler file, which exceeds the tmpfs.
+/// The size of the file that fills the disk. It is larger than the tmpfs that serves as the disk.
 const FILLER_BYTES: usize = 33 << 20;
 /// The range of the time for which the disk stays full, in milliseconds.
 const DURATION_MS: (u64, u64) = (3_000, 10_000);
@@ -30,7 +30,8 @@ const DURATION_MS: (u64, u64) = (3_000, 10_000);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 
-/// Replaces a node with one on a small disk, fills that disk, and schedules the check and cleanup.
+/// Replaces a node with one that saves to a small disk, and fills that disk. Schedules a later
+/// check that the node reports the failure, and the cleanup.
 fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     let (slot, duration) = (context.killable_slot(), context.between(DURATION_MS));
     let Some(previous) = context.take_awake(slot) else { return Ok(None) };

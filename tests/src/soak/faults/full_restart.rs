@@ -1,5 +1,5 @@
-//! Faults that shut down or kill every replica of the recovery cluster, and restart them all at
-//! once from their data directories.
+//! Faults for the separate cluster that tests recovery. They shut down or kill all its replicas,
+//! and restart them at once from their data directories.
 
 use std::sync::PoisonError;
 

@@ -23,8 +23,9 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     shut_down(context.fleet, node, overslept, is_disk_full).map(Some)
 }
 
-/// Shuts a node down gracefully. After exit code 0, the oracle requires its unconfirmed writes to
-/// survive. Another code is an error unless the disk was full or the broker had an outage.
+/// Shuts a node down gracefully. If it exits with code 0, all writes that it accepted must survive,
+/// even those that the broker had not confirmed. Any other exit code is an error, unless the disk
+/// was full or the broker had an outage.
 pub(super) fn shut_down(fleet: &Fleet, node: NodeProcess, overslept: bool, is_disk_full: bool) -> Result<String> {
     let (name, outages) = (node.name().to_owned(), fleet.outages.count());
     fleet.log.record(format!("{name} is shutting down"));
