@@ -41,7 +41,8 @@ thread_local! {
     /// Whether the host has asked this replica to block folding (garbage collection of dead
     /// writers) across the cluster.
     static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
-    /// This setting and the next two are held here until the replica starts.
+    /// If the host sets `KEY_LIMITS`, `TRIGGER_HOSTS` or `CLUSTER_KEYS` before the replica starts,
+    /// the value is kept here and applied at startup.
     static KEY_LIMITS: Cell<Option<KeyLimits>> = const { Cell::new(None) };
     static TRIGGER_HOSTS: RefCell<Option<TriggerHosts>> = const { RefCell::new(None) };
     static CLUSTER_KEYS: RefCell<Option<ClusterKeys>> = const { RefCell::new(None) };
@@ -50,7 +51,8 @@ thread_local! {
 /// Implements the WIT exports. They take no `self`, so their state lives in [`REPLICA`].
 struct ReplicaComponent;
 
-// Native linkers reject the export names. On those targets the crate is compiled only for linting.
+// Export only on WebAssembly, because native linkers reject the WIT export names. Native builds of
+// this crate are used only for linting.
 #[cfg(target_family = "wasm")]
 bindings::export!(ReplicaComponent with_types_in bindings);
 

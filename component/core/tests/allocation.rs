@@ -29,7 +29,8 @@ use proptest::sample::Index;
 /// worst case is an input of deeply nested map paths, which takes 35 bytes per input byte after the
 /// join.
 const PER_BYTE: usize = 64;
-/// Fixed allowance regardless of input size, for the first page of a table.
+/// Bytes that may be allocated regardless of input size, since even a nearly empty data structure
+/// allocates an initial block.
 const BASE_BYTES: usize = 8 * 1024;
 
 thread_local! {
@@ -348,7 +349,8 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
     let mut members = ByteWriter::new();
     members.byte(4);
     for number in 0..count {
-        // Give each member a distinct zone, so that the table of shared attributes fills up.
+        // Give each member a distinct zone. This fills the decoder's table of the host, region and
+        // zone combinations that it has seen.
         members.byte(255);
         (0..2).for_each(|_| members.flag(false));
         (0..2).for_each(|_| members.text(""));
@@ -479,7 +481,8 @@ fn length_prefixes_do_not_preallocate() {
 /// Maximum memory per member, in bytes.
 const PER_MEMBER: usize = 24;
 
-/// Registers 10,000 members. Their names arrive in random order, which wastes the most capacity.
+/// Measures the memory per member with 10,000 members. They are added in random name order, which
+/// leaves the most unused capacity in the member table.
 #[test]
 fn a_member_takes_little_memory() {
     const COUNT: u64 = 10_000;
@@ -623,8 +626,9 @@ mod temporary_memory {
         (driven, woken)
     }
 
-    /// Runs `run`, and returns its peak memory use minus the memory still allocated afterwards. The
-    /// frames that `run` returns count as already freed.
+    /// Calls `run`, and returns the size of its temporary allocations: the peak memory use minus
+    /// the memory still allocated afterwards. The outgoing frames that `run` returns count as
+    /// temporary.
     fn temporary_bytes_of(run: impl FnOnce() -> Effects) -> (usize, Effects) {
         PEAK.set(NOW.get());
         let effects = run();

@@ -165,8 +165,9 @@ fn totals_of_unknown_writers_apply_after_repair() {
     assert_eq!(behind.replica.store().root(), known[0].replica.store().root());
 }
 
-/// Each key is written twice, so every second dot belongs to a removed entry. The server keeps
-/// writing between bootstrap responses, so each response comes from a different state.
+/// Bootstrap must leave no gaps in the new replica's causal context, even if the serving replica's
+/// state changes between its responses. Each key is written twice, so every second dot belongs to a
+/// removed entry.
 #[test]
 fn bootstrap_during_writes_leaves_no_gaps() {
     let (mut server, mut joiner) = (SteppedReplica::start("server", 32, 1), SteppedReplica::joiner("newcomer", 2));

@@ -27,8 +27,9 @@ pub const NONCE_BYTES: usize = 24;
 /// Number of bytes by which sealed data is longer than its plaintext.
 pub const OVERHEAD_BYTES: usize = HEAD_BYTES + NONCE_BYTES + 16;
 
-/// The destination that sealed data is bound to. The discriminants are persisted, so they must
-/// never change.
+/// The intended destination of encrypted data. It is authenticated with the data, so that the data
+/// cannot be replayed to another destination. The discriminants are persisted, so they must never
+/// change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SealDestination {
     /// A broadcast to the inboxes of all replicas and to the broker log.
@@ -55,14 +56,16 @@ pub struct ClusterKeys(Vec<Option<([u8; 4], XChaCha20Poly1305)>>);
 pub struct Opened<'b> {
     /// The plaintext.
     pub bytes: Cow<'b, [u8]>,
-    /// Whether a key other than the first was used, so that the data should be sealed again.
+    /// Whether the data needs to be encrypted again, because it was not encrypted with the current
+    /// key (the first in `cluster-keys`).
     pub is_outdated: bool,
 }
 
 /// The reason why data could not be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnsealError {
-    /// The data is not sealed, and `cluster-keys` does not include `none`.
+    /// The data is not encrypted, and the `cluster-keys` setting lacks the `none` entry that
+    /// permits plaintext.
     Unsealed,
     /// The data was sealed for the given destination with a key that is not configured.
     OtherKey(SealDestination),

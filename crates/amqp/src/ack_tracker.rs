@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 pub struct AckTracker {
     /// All tags up to and including this one are settled.
     floor: u64,
-    /// Settled tags beyond the first gap. Each is greater than `floor + 1`.
+    /// Tags that were acknowledged or rejected while a lower tag is still outstanding. Each is
+    /// greater than `floor + 1`.
     above: BTreeSet<u64>,
 }
 
@@ -71,7 +72,8 @@ mod tests {
         assert_eq!(tracker.answer([1, 3, 4]), [ack(1, false), ack(3, false), ack(4, false)]);
         assert_eq!(tracker.answer([6]), [ack(6, false)]);
         assert_eq!(tracker.answer([2]), [ack(2, false)]);
-        // Tags 3, 4 and 6 are already settled, so tag 5 closes the last gap.
+        // Tags 3, 4 and 6 were settled earlier. Adding 5 and 7 leaves no outstanding tag up to 7,
+        // so one cumulative ack suffices.
         assert_eq!(tracker.answer([5, 7]), [ack(7, true)]);
     }
 

@@ -43,7 +43,8 @@ pub struct Bounds {
     /// The capacity of the broker log, or 0 to disable it. Must match the replicas'
     /// `config.log-bytes`. The broker trims the log in segments of a sixteenth of this size.
     pub log_bytes: u64,
-    /// The type of newly created queues, except the log. Existing queues keep their type.
+    /// The type of newly created queues. It does not apply to the broker log, which is always a
+    /// stream. Existing queues keep their type.
     pub queue_type: QueueType,
 }
 

@@ -23,7 +23,8 @@ pub enum DeliveryLimit {
 }
 
 impl DeliveryLimit {
-    /// Returns the form that means "unlimited" on a broker with these server properties.
+    /// Returns the form of `x-delivery-limit` that allows unlimited redeliveries on a broker with
+    /// this product name and version.
     pub fn unlimited_on(product: &str, version: &str) -> Self {
         let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
         if product.eq_ignore_ascii_case("rabbitmq") && major >= Some(4) { Self::MinusOne } else { Self::Unset }

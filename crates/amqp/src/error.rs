@@ -76,10 +76,10 @@ impl Hints {
     /// `doing` describes the request, such as "declaring the queue x".
     pub fn of_request(&self, doing: &str, code: u16, reply_text: &str) -> Refusal {
         match code {
-            // `PRECONDITION_FAILED` can be permanent or transient (a limit was reached, or an ack
-            // timed out), so check the reply text. For mismatched settings, the next arm suggests
-            // `dayfly purge`. That advice is unsafe for the broker log, which may hold the only
-            // copy of the data.
+            // `PRECONDITION_FAILED` can be permanent (mismatched settings) or transient (a limit
+            // was reached, or an ack timed out), so check the reply text. A size mismatch of the
+            // broker log needs its own message: the next arm suggests `dayfly purge`, which would
+            // delete the log, and the log may hold the only copy of the data.
             code::PRECONDITION_FAILED if is_log_size_mismatch(reply_text) => Refusal::Refused(format!(
                 "{doing}: the broker log already exists with a different size ({reply_text}); set log-mib to its current \
                  size in bytes divided by 1048576"

@@ -6,16 +6,19 @@
 
 use std::fmt;
 
-/// The AMQP `type` of an end marker. Its `message-id` is the [`LogMark`].
+/// The AMQP `type` of the marker message that a reader appends to the broker log to find its end.
+/// The marker's `message-id` is a [`LogMark`].
 pub const LOG_MARK: &str = "dayfly.log-end";
 
-/// The body of an end marker. It is only meant for operators who inspect the stream.
+/// The body of the marker message that a reader appends to the broker log to find its end. It is
+/// only meant for operators who inspect the stream.
 pub const LOG_MARK_BODY: &[u8] = b"end";
 
 /// Consumer arguments that start reading the log at its oldest message.
 pub const LOG_START: [(&str, crate::Argument); 1] = [("x-stream-offset", crate::Argument::Word("first"))];
 
-/// Identifies the end marker that one reader published to the broker log.
+/// The id of a marker message. A reader appends the marker to the broker log, and stops reading
+/// when it reaches that marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogMark {
     /// Distinguishes this marker from those of other readers.

@@ -10,7 +10,7 @@ pub enum Route<N> {
     Everyone,
     /// The inbox of the named replica.
     One(N),
-    /// Any one replica that consumes the `anyone` queue.
+    /// Any one replica. The frame goes to a shared queue whose consumers compete for messages.
     Anyone,
     /// The combiner: the replica that currently merges its peers' deltas into one broadcast.
     Combiner,

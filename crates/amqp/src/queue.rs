@@ -40,14 +40,15 @@ pub struct Queue {
     pub hears_everyone: bool,
 }
 
-/// The number of segments in the broker log. The broker trims the log one segment at a time.
-/// `SEGMENT_BYTES` clamps the resulting segment size.
+/// The number of segments into which the broker log's capacity is divided. The broker deletes old
+/// messages one segment at a time. The segment size is clamped to the range `SEGMENT_BYTES`.
 const SEGMENTS: u64 = 16;
 const SEGMENT_BYTES: (u64, u64) = (1 << 20, 500 << 20);
 
 impl Queue {
-    /// Returns the queues that all replicas share: `anyone`, `combiner` and, if enabled, the log.
-    /// The exchange must be declared before them.
+    /// Returns the queues that all replicas share: the request queue (`anyone`), the queue of
+    /// deltas to merge (`combiner`) and, if enabled, the broker log. The exchange must be declared
+    /// before them.
     pub fn shared(names: &Names, bounds: &Bounds) -> Vec<Self> {
         let bounded = |bytes| {
             vec![("x-max-length-bytes", Argument::Number(bytes)), ("x-overflow", Argument::Word("reject-publish"))]
@@ -81,10 +82,11 @@ impl Queue {
         queues
     }
 
-    /// Returns the inbox of the replica `name`.
+    /// Returns the declaration of the inbox queue for the replica `name`.
     ///
-    /// The broker deletes the inbox once it has been unused for `expires_ms`. This is the retention
-    /// period, or less for replicas that never restart.
+    /// The broker deletes the inbox once it has been unused for `expires_ms`. Callers pass the time
+    /// for which the cluster waits for a silent replica to return (`--retention`), or less for
+    /// replicas that never restart.
     pub fn inbox(names: &Names, name: &str, bounds: &Bounds, expires_ms: u64) -> Self {
         let arguments = vec![
             ("x-expires", Argument::Number(expires_ms)),

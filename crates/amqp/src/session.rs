@@ -68,7 +68,8 @@ const UNEXPECTED_METHOD: AmqpProtocolError = AmqpProtocolError("received an unex
 const CONNECTION: u16 = 0;
 /// The channel for publishing. It is separate because publisher confirms apply to a whole channel.
 const PUBLISH: u16 = 1;
-/// The channel that consumes the replica's inbox and the shared `combiner` and `anyone` queues.
+/// The channel that consumes the replica's inbox, the shared queue of deltas to merge (`combiner`),
+/// and the shared request queue (`anyone`).
 const CONSUME: u16 = 2;
 /// The channel that reads the broker log. It is only open during a read.
 const LOG: u16 = 3;
@@ -99,10 +100,11 @@ pub struct AmqpSession {
     heartbeats: HeartbeatTimers,
     /// The requests that await a reply, per channel.
     pending_requests: [VecDeque<AmqpRequest>; CHANNELS],
-    /// Maps the name of each queue that already exists with another type to the arguments to
-    /// declare it with. The value is an index into the list that [`crate::Queue::ways`] returns.
+    /// For each queue that already exists with another type, the alternative arguments to declare
+    /// it with. Maps the queue name to an index into the list that [`crate::Queue::ways`] returns.
     declaration_variants: BTreeMap<String, usize>,
-    /// The delivery limit that means "unlimited" on this broker. Set from `connection.start`.
+    /// The form of the `x-delivery-limit` queue argument that allows unlimited redeliveries on this
+    /// broker. Derived from the broker version in `connection.start`.
     unlimited: DeliveryLimit,
     /// Whether the broker log was missing at connection time. `take_absent_log` clears the flag.
     log_was_absent: bool,
@@ -110,8 +112,8 @@ pub struct AmqpSession {
     contents: [MessageAssembly; CHANNELS],
     outbox: SessionOutbox,
     ack_tracker: AckTracker,
-    /// The number of acknowledgements deferred until the next write. `ack_deadline_ms` is their
-    /// deadline.
+    /// The number of acknowledgements that are held back to be sent with the next outgoing frame,
+    /// or at `ack_deadline_ms` at the latest.
     deferred_acks: u16,
     ack_deadline_ms: Option<u64>,
     /// The highest delivery tag received on the consuming channel. Acknowledging a higher tag would
@@ -274,7 +276,8 @@ impl AmqpSession {
     ///
     /// Emits any number of [`SessionEvent::LogBatch`] events, then [`SessionEvent::LogEnd`]. Does
     /// nothing if a read is in progress. A cluster without a log behaves as if the log were empty.
-    /// `random` identifies this reader's end marker.
+    /// To find the end, the session first publishes a marker message to the log. `random`
+    /// distinguishes that marker from those of other readers.
     pub fn read_log(&mut self, random: u64) {
         if matches!(self.phase, SessionPhase::Ready) {
             self.open_log(random);

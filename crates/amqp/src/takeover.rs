@@ -19,10 +19,12 @@ use std::time::Duration;
 /// disconnect. It is published directly to the inbox, and is neither mandatory nor persistent.
 pub const TAKE_OVER: &str = "dayfly.take-over";
 
-/// The body of a takeover message. It is only meant for operators who inspect the queue.
+/// The body of the message that asks an older connection to stop consuming an inbox. It is only
+/// meant for operators who inspect the queue.
 pub const TAKE_OVER_BODY: &[u8] = b"take-over";
 
-/// The TTL of a takeover message, in milliseconds.
+/// The TTL of the message that asks an older connection to stop consuming an inbox, in
+/// milliseconds.
 pub const TAKE_OVER_TTL_MS: u64 = 60_000;
 
 /// How long a new connection waits for the previous consumer, which may be frozen, to release the
@@ -46,8 +48,9 @@ impl Birth {
         Some(Self { ms: ms.parse().ok()?, random: random.parse().ok()? })
     }
 
-    /// Returns whether a takeover message with this `message-id` comes from a newer connection, in
-    /// which case this connection must release the inbox.
+    /// Returns whether this connection must stop consuming its inbox, because another connection
+    /// has asked it to and is newer. `id` is the `message-id` of that request, which holds the
+    /// sender's creation time.
     pub fn must_yield_to(&self, id: Option<&str>) -> bool {
         id.and_then(Self::read).is_some_and(|other| other > *self)
     }

@@ -39,8 +39,9 @@ pub fn has_bare_separator(url: &str) -> bool {
     let rest = url.split_once(SLASHES).map_or(url, |(_, rest)| rest);
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let behind = rest[authority.len()..].rsplit_once('@').map(|(_, host)| host);
-    // An `@` after the authority may also belong to the vhost. Treat it as the end of the
-    // credentials only if a port or path follows it.
+    // An `@` after the first `/`, `?` or `#` either ends credentials that contain that character,
+    // or is part of the vhost name. Assume that it ends the credentials only if a port or path
+    // follows it.
     !authority.contains('@') && authority.contains(':') && behind.is_some_and(|host| host.contains([':', '/']))
 }
 

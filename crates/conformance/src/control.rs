@@ -75,8 +75,8 @@ pub struct StartReplica {
     /// Offset of the replica's clock from the true time, in milliseconds. Positive means ahead.
     #[serde(default)]
     pub clock_ms: i64,
-    /// How long the replica stays awake, in milliseconds. The default is one hour, renewed until
-    /// the replica is frozen.
+    /// How long the replica stays awake, in milliseconds. By default, it stays awake until a step
+    /// freezes it, by renewing for one hour at a time.
     pub lease_ms: Option<u64>,
     /// Name of a checkpoint store to load before the replica wakes.
     pub load: Option<String>,
@@ -124,7 +124,8 @@ pub struct ScenarioSettings {
     /// Number of awake replicas above which deltas are sent to one replica (the combiner), which
     /// merges them into a single broadcast.
     pub combine_above: Option<u32>,
-    /// How long the combiner collects deltas before it broadcasts them, in milliseconds.
+    /// How long the replica that merges its peers' deltas collects them before broadcasting the
+    /// result, in milliseconds.
     pub combine_ms: Option<u32>,
     /// Size limit of the broker log, in bytes.
     pub log_bytes: Option<u64>,
@@ -357,7 +358,8 @@ pub struct Save {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CorruptCheckpoint {
-    /// Name of the checkpoint store. Its first part in key order is truncated to half its length.
+    /// Name of the checkpoint store to corrupt. A checkpoint is stored as several parts, and the
+    /// part with the lowest key is truncated to half its length.
     #[serde(rename = "spoil")]
     pub store: String,
 }
@@ -382,7 +384,7 @@ pub struct Unbind {
     pub label: String,
 }
 
-/// A `mark` step, which resets the traffic counters.
+/// A `mark` step, which resets the frame and byte counts that `traffic` steps check.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ResetTraffic {

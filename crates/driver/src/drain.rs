@@ -16,7 +16,7 @@ const WAKE_GRACE_PERIOD: Duration = Duration::from_millis(500);
 pub(crate) struct DrainProgress {
     /// Whether the replica leaves the cluster instead of freezing.
     pub(crate) leaves: bool,
-    /// How long to wait for a broker that confirms no writes.
+    /// How long to keep flushing writes while the broker confirms none of them.
     pub(crate) timeout: Duration,
     /// How long to wait for the outcomes of frames that contain no writes.
     settle: Duration,
@@ -26,8 +26,9 @@ pub(crate) struct DrainProgress {
     /// Whether to wait for one connection attempt in order to send the leave message, even if there
     /// are no writes to flush.
     pub(crate) needs_leave_message: bool,
-    /// Whether the replica had finished bootstrapping when the drain began. A draining replica
-    /// stops serving peers, so this flag remembers that it holds a full copy of the data.
+    /// Whether the replica had finished bootstrapping, and so held all the data, when it began
+    /// flushing its writes. This is recorded up front because the replica stops serving peers
+    /// during the flush.
     pub(crate) was_complete: bool,
     /// Whether `unsent` is up to date for the current iteration of the driver's loop.
     pub(crate) is_counted: bool,
@@ -35,7 +36,8 @@ pub(crate) struct DrainProgress {
     pub(crate) unsent: Option<usize>,
     /// Time at which the broker last made progress, or at which waiting began.
     pub(crate) stuck_since: Option<Duration>,
-    /// Deadline for the drain, set when a wake request interrupts it.
+    /// The time at which to stop flushing writes. Set if the replica is asked to wake again during
+    /// the flush.
     pub(crate) wake_deadline: Option<Duration>,
     /// Whether an early checkpoint of the unconfirmed writes was saved, in case the process is
     /// killed before the broker recovers.

@@ -129,14 +129,14 @@ pub struct Driver<H: Host> {
     is_attached: bool,
     /// Whether a lost broker connection still has to be reported to the component.
     has_lost_link: bool,
-    /// Whether a possible loss of the broker log still has to be reported to the component.
+    /// Whether the component still has to be notified that the broker log may have lost data.
     log_may_be_lost: bool,
     backoff: Backoff,
     /// Index of the next step to run in `STEPS`.
     step: usize,
     actions: VecDeque<Action<H>>,
 
-    // Values from the component's most recent effects.
+    // Values that the component returned from its most recent call.
     next_tick: Option<Duration>,
     serves_anyone: bool,
     is_quiet: bool,
@@ -151,8 +151,8 @@ pub struct Driver<H: Host> {
     /// Wall-clock time until which the replica has announced that it stays awake, or `None` while
     /// frozen.
     awake_until: Option<Duration>,
-    /// Whether the component's last `wake` call happened while disconnected, so that no peer
-    /// learned how long this replica stays awake.
+    /// Whether the broker was disconnected at the last call to the component's `wake`. If so, peers
+    /// have not been notified of how long this replica stays awake.
     is_unannounced: bool,
     /// Requested new value for `awake_until`, not yet passed to the component.
     extend_until: Option<Duration>,
@@ -163,8 +163,8 @@ pub struct Driver<H: Host> {
     held_until: Duration,
     /// Time of the most recent request or incoming message.
     idle_since: Duration,
-    /// After a component restart, the time at which the checkpoint is reloaded even if the broker
-    /// is still not connected.
+    /// After the component restarts with empty state, reloading its checkpoint waits for a broker
+    /// connection. This is the deadline for that wait.
     reload_deadline: Option<Duration>,
     catch_up: Option<CatchUp>,
     is_reading_log: bool,
@@ -232,10 +232,11 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Starts the replica's lifecycle according to `Policy::lease`.
+    /// Starts the replica's lifecycle. `Policy::lease` determines whether the replica wakes now or
+    /// at its first request.
     ///
-    /// Call this after starting the component, loading any checkpoint and trying to connect. The
-    /// driver does not wait for the broker if that attempt failed.
+    /// Call this after starting the component, loading any checkpoint and trying to connect to the
+    /// broker. If that attempt failed, the replica wakes without waiting for a connection.
     pub fn begin(&mut self, now: Now) {
         match self.policy.lease {
             Lease::Standing { .. } => self.wake(None, now),
@@ -253,8 +254,8 @@ impl<H: Host> Driver<H> {
     /// here.
     pub fn take(&mut self, effects: Effects<H::Frame>, now: Now) {
         self.next_tick = effects.next_tick.map(Duration::from_millis);
-        // Delay the next tick only if these effects came from a tick, so that a component that
-        // always requests an immediate tick cannot cause a busy loop.
+        // If these effects came from a tick, wait at least `TICK_MIN` before the next tick. Without
+        // that delay, a component that always requests an immediate tick would cause a busy loop.
         let ticked = std::mem::take(&mut self.is_ticking);
         self.tick_after = if ticked { now.steady + TICK_MIN } else { Duration::ZERO };
         self.is_quiet = effects.quiet;
@@ -286,8 +287,9 @@ impl<H: Host> Driver<H> {
         if !effects.frames.is_empty() {
             self.actions.push_back(Action::Publish(effects.frames));
         }
-        // Queue the acknowledgements after the frames. A peer's request then stays in the broker's
-        // queue until our response has been sent.
+        // Acknowledge incoming messages only after publishing the outgoing frames, which may
+        // include responses to them. The broker then keeps a peer's request until our response has
+        // been sent.
         if !done.is_empty() {
             self.actions.push_back(Action::Acknowledge(done));
         }
@@ -337,8 +339,9 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Reports that the broker did not confirm closing a connection, so it may still hold
-    /// unacknowledged messages for that connection.
+    /// Reports that the host dropped a connection without the broker confirming the close. The
+    /// broker may still consider messages to be delivered to that connection, and so not redeliver
+    /// them yet.
     pub fn abandoned_link(&mut self) {
         self.has_lost_link = true;
     }
@@ -400,16 +403,16 @@ impl<H: Host> Driver<H> {
 
     /// Queues a client request, which is served once the replica is awake.
     ///
-    /// The request wakes a frozen replica. If the platform decides when the replica runs
-    /// (`Lease::Granted`), a frozen replica drops the request instead.
+    /// The request normally wakes a frozen replica. However, if the platform decides when the
+    /// replica runs (`Lease::Granted`), a frozen replica drops the request.
     pub fn ask(&mut self, request: H::Request) {
         if !self.is_frozen() || self.policy.lease.span().is_some() {
             self.requests.push_back(request);
         }
     }
 
-    /// Queues a request that neither extends the awake period nor waits for the inbox backlog. A
-    /// frozen replica drops the request.
+    /// Queues a request that does not keep the replica awake any longer, and is served without
+    /// waiting for the messages queued in the inbox. A frozen replica drops the request.
     pub fn look(&mut self, request: H::Request) {
         if self.awake_until.is_some() {
             self.passive_requests.push_back(request);
@@ -422,20 +425,20 @@ impl<H: Host> Driver<H> {
         self.group_commit.note_write();
     }
 
-    /// Sets aside a request that [awaits a counter lease](crate::awaits_lease), an exclusive claim
-    /// on a bounded counter's remaining amount. It is retried whenever the component's state may
+    /// Sets aside a bounded counter decrement that [must wait](crate::awaits_lease) until this
+    /// replica has reserved the amount. The request is retried whenever the component's state may
     /// have changed.
     ///
-    /// The request is dropped when the awake period ends, or after 10 s. The host then reports to
-    /// the client that nothing was applied.
+    /// It is dropped when the replica begins to freeze, or after 10 s. The host then reports to the
+    /// client that nothing was applied.
     pub fn park(&mut self, request: H::Request, now: Now) {
         if self.is_awake() {
             self.parked.add(request, now.steady);
         }
     }
 
-    /// Sets whether a trigger's webhook call is in progress. Like a request, a pending call extends
-    /// the awake period.
+    /// Sets whether a trigger's webhook call is in progress. Like a client request, a pending call
+    /// keeps the replica from freezing.
     pub fn calling(&mut self, is_calling: bool) {
         self.is_calling = is_calling;
     }
@@ -474,9 +477,9 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Keeps the replica awake for the time that the platform has granted. A grant can postpone the
-    /// time at which the replica freezes, but cannot bring it forward, because all peers already
-    /// expect the replica to be awake until that time.
+    /// Keeps the replica awake for the run time that the hosting platform has granted. This can
+    /// only postpone the freeze, never bring it forward, because peers already expect the replica
+    /// to stay awake until the time that it last announced.
     pub fn grant(&mut self, grant: Grant, now: Now) {
         let until = Duration::from_millis(grant.until_ms);
         match grant.quiet_ms {
@@ -511,8 +514,8 @@ impl<H: Host> Driver<H> {
         let was_complete = self.awake_until.is_some() && self.serves_anyone;
         let drain = DrainProgress::new(leaves, timeout, self.policy.settle, self.is_linked(), was_complete);
         self.phase = DriverPhase::Draining(drain);
-        // Drop the requests that are waiting for a counter lease, because the component abandons
-        // those leases when it is suspended.
+        // Drop the bounded counter decrements that are waiting to reserve their amount, because the
+        // component abandons those reservations when it is suspended.
         self.parked = ParkedRequests::default();
         if !self.is_linked() {
             // Reconnect immediately, because the current backoff delay may be long.
@@ -520,7 +523,8 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Cuts short a suspension in progress, because the replica needs to wake again.
+    /// Shortens the flush of unconfirmed writes that precedes a freeze, because the replica needs
+    /// to wake again. Does nothing if no flush is in progress.
     pub fn hurry(&mut self, now: Now) {
         let is_linked = self.is_linked();
         if let DriverPhase::Draining(drain) = &mut self.phase {

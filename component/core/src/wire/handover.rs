@@ -12,13 +12,15 @@ pub struct Handover {
     /// The recipient's incarnation. The frame may be redelivered to a later incarnation, which must
     /// ignore it.
     pub to: u64,
-    /// A random number that distinguishes a duplicate frame from a later handover of the same id.
+    /// A random id for this transfer. It distinguishes a redelivered frame from a later transfer of
+    /// the same writer id.
     pub number: u64,
     /// The last dot created under the transferred writer id.
     pub last: Dot,
-    /// The hashes of the counters that this writer id has incremented. If the recipient counts from
-    /// zero again in one of them, it must first write a marker, so that deletions of the old total
-    /// do not apply to the new one.
+    /// Hashes that identify the counters that this writer id has incremented. A writer's running
+    /// total in a counter can restart from zero. Before the recipient restarts its total in one of
+    /// these counters, it must write a marker entry, so that a deletion of the old total does not
+    /// affect the new total.
     pub counters: BTreeSet<u32>,
 }
 

@@ -1,10 +1,11 @@
-//! Packed counter deltas: the latest counter totals of many writers at a few bits each, for
-//! receivers that already know the writers. They make up most of a combined frame when many
-//! replicas increment counters.
+//! Packed counter deltas: a compact encoding of counter updates from many writers, for receivers
+//! that already know those writers. Each writer's running total takes only a few bits. When one
+//! replica merges its peers' counter increments into a single broadcast, these totals make up most
+//! of that broadcast.
 //!
 //! A writer is identified by the shortest prefix of its id that is unique among the writers that
-//! the sender knows. The receiver may know other writers, so a checksum over the full ids verifies
-//! the resolution. Prefixes are sorted and delta-encoded.
+//! the sender knows. The receiver may know other writers with the same prefix, so a checksum over
+//! the full ids verifies that it has matched the right ones. Prefixes are sorted and delta-encoded.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -19,21 +20,23 @@ use crate::wire::chunk::{Chunk, ChunkPart, read_cell, write_cell};
 /// A packed counter delta, which holds the latest counter totals of many writers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PackedCounters {
-    /// The counter cells that the totals refer to, at most [`CELLS_MAX`].
+    /// The location (key, path and type) of each counter in this delta. There are at most
+    /// [`CELLS_MAX`].
     pub cells: Vec<Cell>,
     /// The totals, grouped by the era (creation hour) and prefix length of their writer ids.
     pub groups: Vec<PackedGroup>,
 }
 
-/// The counter totals of writers whose ids share an era (creation hour) and a prefix length.
+/// The counter totals of writers whose ids were created in the same hour and are abbreviated to the
+/// same number of bits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PackedGroup {
     /// The hour in which all writer ids in the group were created.
     pub era: Era,
     /// The length of each writer prefix in bits, from 1 to 32.
     pub prefix_bits: u8,
-    /// Whether each total also removes all of its writer's dots between the replaced entry and the
-    /// new one.
+    /// Each total replaces an earlier entry of its writer. If this is set, the writer's dots
+    /// between the replaced entry and the new entry also count as removed.
     pub covers_span: bool,
     /// The checksum over the full writer ids. See [`add_to_checksum`].
     pub check: u32,
@@ -44,14 +47,16 @@ pub struct PackedGroup {
     columns: PackedColumns,
 }
 
-/// A writer's newest entry in a counter. The fields are narrow because a frame may hold very many.
+/// A writer's newest entry in a counter. The fields use small integer types to save memory, because
+/// one frame may hold thousands of these entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PackedTotal {
     /// The writer's total in the counter.
     pub total: i32,
     /// The sequence number of the entry.
     pub seq: u16,
-    /// The distance back to the sequence number of the replaced entry, or 0 if there is none.
+    /// `seq` minus the sequence number of the entry that this total replaces, or 0 if it replaces
+    /// none.
     pub reach: u8,
     /// The index of the counter in the delta's `cells`.
     pub cell: u8,
@@ -59,14 +64,17 @@ pub struct PackedTotal {
 
 /// The maximum number of counters in a packed delta.
 pub const CELLS_MAX: usize = 1 << u8::BITS;
-/// The minimum number of writers worth packing, since a group has about 25 bytes of overhead.
+/// The minimum number of writers in a packed group. Each group has about 25 bytes of overhead, so a
+/// smaller group is not worth packing.
 const GROUP_MIN: usize = 2;
 
-/// The maximum size of a packed total: 32 bits each for prefix gap and total, 16 for the sequence
-/// number, 8 each for the other two fields, plus coding overhead.
+/// The maximum encoded size of one writer's total, in bytes: 32 bits each for the difference from
+/// the previous id prefix and for `total`, 16 for `seq`, 8 each for `reach` and `cell`, plus coding
+/// overhead.
 pub const COUNT_BYTES: usize = 13;
 
-/// The Rice coding parameters for each column of a group.
+/// The Rice coding parameters of a group. Each field of the totals is encoded as a separate column,
+/// with its own parameters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct PackedColumns {
     step: Column,
@@ -87,19 +95,21 @@ pub fn add_to_checksum(others: u32, writer: WriterId) -> u32 {
 }
 
 impl PackedTotal {
-    /// Returns the first and last sequence number that this total covers.
+    /// Returns the sequence numbers of the replaced entry and of this entry. They are equal if no
+    /// entry was replaced.
     pub fn span(self) -> (u64, u64) {
         (u64::from(self.seq) - u64::from(self.reach), self.seq.into())
     }
 
-    /// Returns the total minus the sequence number, modulo 2^32. This compresses well, since it is
-    /// equal for all writers that increment one counter by one.
+    /// Returns the total minus the sequence number, modulo 2^32. The difference compresses well: it
+    /// is the same for all writers whose every write increments the same counter by one.
     fn ahead(&self) -> u32 {
         (self.total as u32).wrapping_sub(self.seq.into())
     }
 }
 
-/// A chunk part that can be packed, with the minimum prefix length for its writer.
+/// One writer's counter total that can be packed. `bits` is the length of the shortest id prefix
+/// that identifies the writer.
 struct PackCandidate {
     writer: WriterId,
     bits: u8,
@@ -120,8 +130,8 @@ impl PackedCounters {
 
     /// Moves the packable counter totals out of `chunk` into a packed delta.
     ///
-    /// `prefix_bits` returns the prefix length that makes a writer unique in its era, or `None` to
-    /// leave the writer in the chunk.
+    /// `prefix_bits` returns how many bits of a writer's id distinguish it from the other ids
+    /// created in the same hour, or `None` to leave that writer's data in the chunk.
     pub fn take(chunk: &mut Chunk, prefix_bits: impl Fn(WriterId) -> Option<u32>) -> Self {
         let mut cells: Vec<u32> = Vec::new();
         let mut candidates = Vec::new();
@@ -215,8 +225,8 @@ impl PackedCounters {
     }
 }
 
-/// Returns the length in bytes of the common prefix of two names, leaving at least one character of
-/// `name`.
+/// Returns the length in bytes of the common prefix of `last` and `name`. The prefix never includes
+/// the final character of `name`.
 fn common_prefix_len(last: &str, name: &str) -> usize {
     let pairs = name.char_indices().zip(last.chars());
     let own = pairs.take_while(|((_, a), b)| a == b).map(|((at, a), _)| at + a.len_utf8()).last().unwrap_or(0);
@@ -228,8 +238,11 @@ pub fn can_pack(chunk: &Chunk, part: &ChunkPart) -> bool {
     count_of(chunk, part).is_some()
 }
 
-/// Converts a chunk part that holds a single counter total. Returns whether the part covers every
-/// dot in its span, the index of its cell in the chunk, and the total with its `cell` field unset.
+/// Converts one writer's part of a chunk to a packed total, or returns `None` if the part is not a
+/// single packable counter entry.
+///
+/// The tuple holds the value for `PackedGroup::covers_span`, the counter's index in `chunk.cells`,
+/// and the total with its `cell` field unset.
 fn count_of(chunk: &Chunk, part: &ChunkPart) -> Option<(bool, u32, PackedTotal)> {
     let [entry] = &part.entries[..] else { return None };
     let leaf = chunk.cells[entry.cell as usize].leaf;
@@ -250,8 +263,8 @@ fn count_of(chunk: &Chunk, part: &ChunkPart) -> Option<(bool, u32, PackedTotal)>
     Some((covers_span && reach > 1, entry.cell, PackedTotal { total, seq, reach, ..PackedTotal::default() }))
 }
 
-/// Returns the prefix length with the smallest estimated size. Writers that need longer prefixes go
-/// into another group.
+/// Returns the length of the writer id prefixes that minimizes the estimated encoded size. Writers
+/// that need longer prefixes go into another group.
 fn cheapest_bits(candidate: &[&(usize, PackCandidate)]) -> u8 {
     let mut of_bits = [0_usize; u32::BITS as usize + 1];
     candidate.iter().for_each(|(_, candidate)| of_bits[usize::from(candidate.bits)] += 1);
@@ -312,8 +325,8 @@ impl PackedGroup {
 
     /// Returns the totals in consecutive runs that belong to the same counter.
     pub fn by_cell(&self) -> impl Iterator<Item = &[PackedTotal]> {
-        // Fast path: the cell column is nearly always constant, which makes the whole group one
-        // run.
+        // Fast path: all totals in a group nearly always belong to the same counter, and then form
+        // a single run.
         let of_one = self.columns.cell.only().map(|_| &self.counts[..]);
         let others = if of_one.is_some() { &[] } else { &self.counts[..] };
         of_one.into_iter().chain(others.chunk_by(|a, b| a.cell == b.cell))
@@ -333,13 +346,14 @@ impl PackedGroup {
         let bytes = reader.bytes()?;
         let count = usize::try_from(count).ok().filter(|count| (1..=counts_max(bytes.len())).contains(count));
         let count = count.ok_or(CodecError::Malformed("invalid length of a packed counter delta"))?;
-        // Prefill the `reach` and `cell` columns, which are nearly always constant. If a cast
-        // truncates, validation below rejects the group.
+        // The `reach` and `cell` fields are nearly always the same for all totals, so fill them in
+        // up front. If a cast truncates, the validation below rejects the group.
         let [reach, cell] = [columns.reach, columns.cell].map(|column| column.only().unwrap_or_default() as u8);
         let (mut prefixes, mut counts) =
             (vec![0; count], vec![PackedTotal { reach, cell, ..PackedTotal::default() }; count]);
         let mut bits = BitReader::new(bytes);
-        // Sums of 32-bit gaps cannot overflow 64 bits, so checking the last prefix bounds them all.
+        // Each prefix is the sum of the 32-bit differences up to it. Summed as `u64`, they cannot
+        // overflow, so the last prefix is the largest and only it needs a range check.
         let end = bits.column(columns.step, &mut prefixes, 0_u64, |next, prefix, step| {
             let this = next + u64::from(step);
             // If this cast truncates, validation below rejects the group.
@@ -386,9 +400,9 @@ impl PackedGroup {
     }
 }
 
-/// Returns the maximum number of totals accepted in `bytes`: one per two bits, plus a margin.
-/// Random writer ids cannot be packed more densely, so a higher count is forged and could force a
-/// huge allocation.
+/// Returns the maximum number of counter totals that an encoding of `bytes` bytes may declare: one
+/// per two bits, plus a margin. Random writer ids cannot be packed more densely, so a higher count
+/// must be forged. Accepting it could force a huge allocation.
 fn counts_max(bytes: usize) -> usize {
     4 * bytes + 64
 }

@@ -18,7 +18,8 @@ pub struct MemberRecord {
     pub left: bool,
     /// The time until which the replica has announced that it stays awake.
     pub awake_until: Timestamp,
-    /// The kind of host, with the replica's feature version as a suffix, as in `native+6`.
+    /// The kind of host, followed by a version number that indicates which features the replica can
+    /// decode, as in `native+6`.
     pub host: Rc<str>,
     /// The region in which the replica runs.
     pub region: Rc<str>,
@@ -72,7 +73,8 @@ pub struct Member<'a> {
     pub awake_until: Timestamp,
     /// Whether the member had finished bootstrapping, as last reported.
     pub complete: bool,
-    /// The kind of host, with the member's feature version as a suffix, as in `native+6`.
+    /// The kind of host, followed by a version number that indicates which features the member can
+    /// decode, as in `native+6`.
     pub host: &'a str,
     /// The region in which the member runs.
     pub region: &'a str,

@@ -1,4 +1,5 @@
-//! The messages of the repair protocol and their encodings.
+//! The messages of the repair (anti-entropy) protocol, with which a replica fetches missing entries
+//! from a peer, and their encodings.
 
 use crate::ids::dot::{Dot, Era, Seq, WriterId};
 use crate::ids::intervals::DotSet;
@@ -11,11 +12,13 @@ use crate::wire::compact::CompactDelta;
 use crate::wire::formats::Formats;
 use crate::wire::short_dots::{ShortDotLayout, ShortDots};
 
-/// The offset added to the send time in a repair request. Older versions treat that time as a
-/// deadline on their own clock, so adding a day makes them respond despite any skew.
+/// The offset that a requester adds to the current time to compute a request's `until_ms`. Older
+/// versions treat that field as a deadline and ignore late requests. An offset of one day makes
+/// them respond even if their clock is ahead.
 pub const REQUEST_AHEAD_MS: u64 = 24 * 3_600_000;
-/// Older versions set a request's `until_ms` at most 16 s ahead. A value within this distance of
-/// now is assumed to come from such a version, and is not used to measure clock skew.
+/// Threshold for recognizing repair requests from older versions, which set `until_ms` at most 16 s
+/// ahead instead of one day. If an older sender's `until_ms` is within this many milliseconds of
+/// the current time, it is not used to measure clock skew.
 const LEGACY_AHEAD_MAX_MS: u64 = 600_000;
 
 /// A repair request. The responder keeps no state for it.
@@ -25,9 +28,9 @@ pub struct RepairRequest {
     pub session: u64,
     /// The maximum size of the response in bytes. One frame is always allowed.
     pub budget_bytes: u32,
-    /// The send time on the sender's clock plus [`REQUEST_AHEAD_MS`], from which the receiver
-    /// estimates clock skew. Requests expire through a broker TTL instead of this field, since
-    /// clocks differ.
+    /// The send time on the sender's clock, plus [`REQUEST_AHEAD_MS`]. The receiver uses it to
+    /// estimate clock skew. Despite its name, it is not a deadline: clocks may differ, so the
+    /// broker expires requests with a TTL instead.
     pub until_ms: u64,
     /// The data that is requested.
     pub query: RepairQuery,
@@ -45,20 +48,21 @@ pub enum RepairQuery {
     },
     /// The entries that the requester lacks according to a sketch of its state.
     Sketched {
-        /// A sketch of the requester's state, excluding its gaps.
+        /// A sketch (compact summary) of the requester's state. It leaves out the dots in `gaps`.
         sketch: Sketch,
         /// The known gaps in the requester's causal context.
         gaps: DotSet,
     },
-    /// The entries in a range that the requester lacks according to an exact description.
+    /// Requests the missing entries in one range of dots. The requester lists exactly which dots in
+    /// that range it has seen and which are live.
     Described {
         /// The range of dots that is described.
         range: DotRange,
         /// The requester's seen and live dots in the range.
         description: Description,
     },
-    /// Fast path: the entries at the listed dots, which are gaps in the requester's causal context.
-    /// Succeeds only if the requester lacks nothing else.
+    /// Requests the entries at the listed dots, which are gaps in the requester's causal context.
+    /// This is a fast path that succeeds only if the requester lacks nothing else.
     ///
     /// Older versions drop fast-path requests as malformed. After a timeout, the requester retries
     /// with [`Self::Sketched`].
@@ -67,7 +71,7 @@ pub enum RepairQuery {
     /// entries. The responder finds them from a sketch of the requester's dots, with writer ids
     /// shortened to hashes.
     FastRepair {
-        /// The bit layout of the short dots in the sketch.
+        /// How many bits the sketch uses for each dot's writer id hash and sequence number.
         layout: ShortDotLayout,
         /// A sketch of the requester's state.
         sketch: Sketch,
@@ -81,15 +85,16 @@ pub struct RepairResponse {
     pub session: u64,
     /// The range of dots that this piece covers.
     pub covers: DotRange,
-    /// Whether this is the last piece. Ranges that were not covered must be requested again.
+    /// Whether this is the last frame of the response. The requester must send a new request for
+    /// any range of dots that the response did not cover.
     pub last: bool,
     /// Whether the difference was too large to decode from the sketch, so the requester must send
     /// an exact description of its state.
     pub undecoded: bool,
     /// The number of live entries in the responder's store, used to show progress.
     pub entries: u64,
-    /// The dots at which to split the remaining ranges, in order to request them from several peers
-    /// in parallel.
+    /// Suggested split points for the dots that have not been sent yet. The requester can fetch the
+    /// resulting ranges from several peers in parallel.
     pub outline: Vec<Dot>,
     /// The missing writes in the range.
     pub chunk: Chunk,
@@ -101,20 +106,20 @@ pub struct RepairResponse {
 pub struct FastRepair {
     /// The session id from the request.
     pub session: u64,
-    /// The missing writes, or the signal to fall back to a full request.
+    /// The missing writes, or a notice that the requester must retry with `RepairQuery::Sketched`.
     pub result: FastRepairResult,
 }
 
 /// The result of a fast-path repair request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FastRepairResult {
-    /// The difference could not be verified or does not fit in a frame. The requester should retry
-    /// with [`RepairQuery::Sketched`].
+    /// The responder could not verify which writes the requester lacks, or those writes do not fit
+    /// in one frame. The requester should retry with [`RepairQuery::Sketched`].
     Inconclusive,
-    /// The requested writes. To save space, their dots all have one placeholder writer, and each
-    /// sequence number is the position of the real dot in the request.
+    /// The requested writes. To save space, their real dots are omitted: each dot has a placeholder
+    /// writer id, and its sequence number is the position of the real dot in the request's list.
     Missed(CompactDelta),
-    /// The difference that the responder decoded from the sketch.
+    /// The difference between the two replicas' states, as computed from the requester's sketch.
     Lacking {
         /// The dots that are live on the requester but removed on the responder.
         gone: ShortDots,

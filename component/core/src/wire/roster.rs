@@ -21,18 +21,19 @@ pub struct Roster {
 
 const READ: &str = "the member list must decode, because it was encoded locally or validated on receipt";
 
-/// Written in place of an index when a member's shared fields (host, region, zone and flags) follow
-/// in full.
+/// Marks a member whose host, region, zone and flags are written out in full. Otherwise, this byte
+/// is the index of an identical combination earlier in the list.
 const NEW: u8 = u8::MAX;
 /// The maximum number of distinct combinations of host, region, zone and flags that get an index.
 /// Further combinations are written in full for each member.
 const INDEXED_MAX: usize = NEW as usize;
-/// The maximum encoded size of a member: an index and two flags, three labels and a name with their
-/// lengths, and two numbers.
+/// The maximum encoded size of a member: an index byte and two flags; the host, region, zone and
+/// name, each with a length byte; and the `incarnation` and `awake_until` numbers.
 const MEMBER_MAX_BYTES: usize = 3 + 3 * 33 + 65 + 2 * 9;
 
 impl Roster {
-    /// Encodes members from the iterator for as long as another is certain to fit in `fill_bytes`.
+    /// Encodes members from the iterator, and stops when one more member could make the encoding
+    /// exceed `fill_bytes`.
     pub fn fill<'a>(members: &mut impl Iterator<Item = (&'a str, Member<'a>)>, fill_bytes: usize) -> Self {
         let (mut context, mut out) = (RosterContext::default(), ByteWriter::new());
         while out.len() + MEMBER_MAX_BYTES <= fill_bytes
@@ -43,7 +44,8 @@ impl Roster {
         Self { bytes: out.into_bytes() }
     }
 
-    /// Encodes all given records, each paired with its `complete` flag.
+    /// Encodes all given records. Each is paired with whether that member has finished
+    /// bootstrapping.
     pub fn of<'a>(records: impl IntoIterator<Item = &'a (MemberRecord, bool)>) -> Self {
         let members = records.into_iter().map(|(record, complete)| (&*record.name, record.member(*complete)));
         Self::fill(&mut members.into_iter(), usize::MAX)
@@ -162,7 +164,8 @@ mod tests {
         let zones: Vec<String> = (0..2 * (INDEXED_MAX + 10)).map(|number| format!("{:032}", number / 2)).collect();
         let name = "n".repeat(64);
         let members = zones.iter().enumerate().map(|(number, zone)| {
-            // Alternate the times to get the largest possible differences.
+            // Alternate between distant timestamps. Each is encoded as the difference from the
+            // previous member's, so this maximizes the encoded size.
             let time = if number % 2 == 0 { 0 } else { u64::MAX / 2 };
             let (left, complete) = (false, true);
             let member = Member {

@@ -11,24 +11,25 @@ use crate::wire::compact::writers_checksum;
 
 /// The maximum number of bits in a sequence number. See [`crate::wire::chunk::SEQ_END`].
 const SEQ_BITS_MAX: u32 = 36;
-/// The minimum number of bits for a sequence number, which leaves room for a new writer's next
-/// dots.
+/// The minimum number of bits for a sequence number. Even if all known sequence numbers are small,
+/// the layout then has room for writes that the peer has seen and this replica has not.
 const SEQ_BITS_MIN: u32 = 8;
 const TAG_BITS_MAX: u32 = 27;
-/// The minimum number of bits in a tag, the hash of a writer id. Among 1,000 writers, there is a 40
-/// % chance that any two tags collide, but only a 2 % chance that a collision involves one of 20
-/// given writers.
+/// The minimum number of bits in a tag, the hash of a writer id. Among 1,000 writers, the chance of
+/// at least one tag collision is 40%. The chance that a collision involves one of 20 given writers
+/// is only 2%.
 const TAG_BITS_MIN: u32 = 20;
 
-/// The number of bits for the sequence number and the writer tag in a short dot. One more bit marks
-/// a *tail*, the highest sequence number seen from a writer.
+/// The bit layout of a short dot, which packs a sequence number and a hash of the writer id (its
+/// tag) into one word. One more bit indicates that the sequence number is the highest one seen from
+/// that writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShortDotLayout {
     seq_bits: u32,
     tag_bits: u32,
 }
 
-/// The decoded fields of a short dot.
+/// The decoded fields of a short dot: a dot whose writer id is replaced by a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShortDot {
     /// The hash of the writer id.
@@ -52,8 +53,8 @@ impl ShortDotLayout {
         (1..=SEQ_BITS_MAX).contains(&seq_bits).then_some(Self { seq_bits, tag_bits })
     }
 
-    /// Returns a layout for sequence numbers up to at least twice `greatest`, since the peer may
-    /// have seen more.
+    /// Returns a layout that can hold sequence numbers up to at least twice `greatest`. The
+    /// headroom is for a peer that has seen higher sequence numbers than this replica.
     pub fn for_seqs_to(greatest: u64) -> Self {
         let bits = (u64::BITS - greatest.leading_zeros() + 1).max(SEQ_BITS_MIN);
         let bytes = (bits + 1 + TAG_BITS_MIN).div_ceil(8);
@@ -118,8 +119,9 @@ impl ShortDots {
         self.layout
     }
 
-    /// Expands the tags with `find`, keeping the order. Returns `None` if any tag is unknown or
-    /// resolves to the wrong writer.
+    /// Restores the full dots in their original order, using `find` to map each writer id hash to a
+    /// writer. Returns `None` if a hash is unknown, or if the checksum shows that `find` returned
+    /// the wrong writer.
     pub fn resolve(&self, mut find: impl FnMut(u32) -> Option<WriterId>) -> Option<Vec<Dot>> {
         let dot = |word: &u64| {
             let item = self.layout.item(*word);

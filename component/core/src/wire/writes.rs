@@ -26,8 +26,8 @@ pub struct EncodedWrites<'a> {
 enum RemainingParts<'a> {
     None,
     Chunk(ChunkPartReader<'a>),
-    /// The unread parts of a `CompactDelta` with unabbreviated writer ids. The second field is the
-    /// last writer read, used to check that writers are sorted.
+    /// The undecoded remainder of a `CompactDelta` whose writer ids are all written in full. The
+    /// second field is the last writer id decoded, used to check that the ids are sorted.
     Compact(CompactPartReader<'a>, Option<WriterId>),
 }
 
@@ -51,7 +51,7 @@ impl<'a> EncodedWrites<'a> {
         Self::begin(cells, RemainingParts::Compact(parts, None), count)
     }
 
-    /// Decodes the first batch of parts, and validates the rest.
+    /// Decodes the data of the first `BATCH_PARTS` writers, and only validates that of the others.
     fn begin(cells: Vec<Cell>, mut rest: RemainingParts<'a>, count: usize) -> Result<Self, CodecError> {
         let mut parts = Vec::with_capacity(count.min(BATCH_PARTS));
         while let Some(part) = rest.read(&cells)? {

@@ -20,7 +20,8 @@ pub struct LoadCluster {
     pub now: u64,
     /// Size of each broadcast frame so far, in bytes.
     pub frame_bytes: Vec<usize>,
-    /// If set, the broadcast with this index in `frame_bytes` is confirmed but never delivered.
+    /// Simulates a lost message: the broker confirms the broadcast with this zero-based number, but
+    /// never delivers it.
     pub lost_frame: Option<usize>,
     next_ticks: Vec<Option<Timestamp>>,
     renew_at: u64,

@@ -1,12 +1,12 @@
-//! Tests that a view renders only the parts of a value that its steps use.
+//! Tests that a view converts to JSON only the parts of a value that its query uses.
 
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
 use crate::cluster::{LoadCluster, config, json_of, request};
 
-/// Returns a cluster with one small key, and one key that would exceed the views' memory limit if
-/// it were rendered.
+/// Returns a cluster with a small key and a large key. Converting the large key's value to JSON
+/// would exceed the memory limit for views.
 fn cluster_with(data_type: &str, operation: fn(Value) -> Value) -> LoadCluster {
     let mut cluster = LoadCluster::new(1, &Config { store_bytes: 1 << 20, ..config() });
     for number in 0..12 {

@@ -15,8 +15,8 @@ use crate::execution::{Execution, RngExt};
 use crate::history::{REPLICAS, any_history, fill_bytes};
 use crate::reconcile::check_tiling;
 
-/// Bytes by which an encoded chunk may exceed its target size, for column lengths and its first
-/// writer, cell and entry.
+/// Bytes by which an encoded chunk may exceed its target size. This allows for the length prefixes
+/// in the encoding, and for the chunk's first entry with its writer id and key.
 const SURPLUS_BYTES: usize = 64;
 
 /// Returns a random range whose bounds are near existing dots or at the ends of the dot space.
@@ -54,8 +54,9 @@ fn only(execution: &Execution, rng: &mut Rng) -> DotSet {
 }
 
 proptest! {
-    /// Each piece contains exactly the requested dots and entries in its range. The pieces cover
-    /// the range without gaps and respect the target size.
+    /// When a range of dots is split into chunks, each chunk contains exactly the requested dots
+    /// and entries in its own subrange. The chunks cover the range without gaps and respect the
+    /// target size.
     #[test]
     fn pieces_match_their_declared_ranges(
         history in any_history(), from in 0..REPLICAS, target_bytes in fill_bytes(), seed in any::<u64>(), all in any::<bool>(),
@@ -79,8 +80,8 @@ proptest! {
         }
     }
 
-    /// Joining pieces in any order, with duplicates, equals joining the whole state. If some are
-    /// lost, only their ranges need to be resent.
+    /// Splitting a state into chunks and joining them in any order, with duplicates, equals joining
+    /// the whole state. If some chunks are lost, only their ranges of dots need to be resent.
     #[test]
     fn pieces_join_in_any_order(
         history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, target_bytes in fill_bytes(), seed in any::<u64>(),
@@ -111,8 +112,9 @@ proptest! {
         prop_assert_eq!(Contents::of(&store), Contents::of(&expected));
     }
 
-    /// Deferring all removals until the last piece yields the same state, and no entry disappears
-    /// before then.
+    /// When a state arrives in several chunks, applying all removals only with the last chunk
+    /// yields the same state as applying them immediately. No entry disappears before the last
+    /// chunk.
     #[test]
     fn deferred_removals_yield_same_state(
         history in any_history(), from in 0..REPLICAS, to in 0..REPLICAS, target_bytes in fill_bytes(), seed in any::<u64>(),

@@ -120,7 +120,8 @@ fn non_utf8_values_are_rejected() {
     assert!(matches!(Chunk::decode(&chunk(b"\"\xff\"").encode()), Err(CodecError::Malformed(_))));
 }
 
-/// Returns a valid chunk with two writers and two cells, for the tests to corrupt.
+/// Returns a valid chunk with two writers and two entry locations (`cells`), for the tests to
+/// corrupt.
 fn sample() -> Chunk {
     let entry = |seq, cell| ChunkEntry { seq, cell, payload: b"1"[..].into() };
     let part = |writer, entries: Vec<ChunkEntry>| {
@@ -136,8 +137,8 @@ fn sample() -> Chunk {
 /// A description of a corruption, and the function that applies it.
 type Corruption = (&'static str, fn(&mut Chunk));
 
-/// Each corruption makes the chunk either meaningless or a second encoding of a valid chunk, so the
-/// decoder must reject it.
+/// Each corruption makes the chunk either invalid or a non-canonical encoding of a valid chunk. The
+/// decoder must reject both.
 #[test]
 fn invalid_chunks_are_rejected() {
     let corruptions: [Corruption; 10] = [

@@ -193,7 +193,7 @@ impl Execution {
 /// The result of a committed write.
 pub struct CommittedWrite {
     pub dots: DotSet,
-    /// The write's own upper bound on the encoded size of its delta.
+    /// An upper bound on the encoded size of the write's delta, as estimated by `Write`.
     pub wire_bytes: usize,
 }
 

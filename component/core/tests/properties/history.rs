@@ -26,7 +26,7 @@ pub enum HistoryStep {
     PartialSync { from: usize, to: usize, part: PartialTransfer },
 }
 
-/// The method by which a full state is transferred.
+/// How a test transfers one replica's full state to another.
 #[derive(Clone, Debug)]
 pub enum SyncMethod {
     /// Sends the whole state as one chunk.
@@ -37,7 +37,8 @@ pub enum SyncMethod {
     Deltas { order: u64 },
     /// Finds the difference with a sketch, and sends only that.
     Sketch,
-    /// Finds the difference with exact descriptions of dot ranges, and sends only that.
+    /// Compares the dots of the two stores range by range, and sends only the differing dots.
+    /// `weight` is the approximate size of each range.
     Description { weight: usize },
 }
 
@@ -46,7 +47,8 @@ pub enum SyncMethod {
 pub enum PartialTransfer {
     /// The delta of one write that the sender has seen.
     Delta { which: prop::sample::Index },
-    /// A random subset of the state's pieces, selected by the seed `keep`.
+    /// Splits the state into chunks of about `fill_bytes`, and sends a random subset of them,
+    /// selected by the seed `keep`.
     Pieces { fill_bytes: usize, keep: u64 },
     /// A random subset of the state's dots, selected by the seed `keep`.
     Dots { keep: u64 },
@@ -85,7 +87,8 @@ pub fn any_history() -> impl Strategy<Value = Vec<HistoryStep>> {
     prop::collection::vec(prop_oneof![4 => write, 1 => sync_step(), 2 => partial_sync_step()], 0..24)
 }
 
-/// Generates a bit mask that selects the operations that get a TTL, and their deadline.
+/// Generates a bit mask and an expiry time. The mask selects which operations of a write get that
+/// expiry time.
 fn ttls() -> impl Strategy<Value = (u8, u64)> {
     (any::<u8>(), 1..100_u64)
 }
@@ -142,7 +145,8 @@ fn method() -> impl Strategy<Value = SyncMethod> {
     ]
 }
 
-/// Generates target sizes for pieces, ranging from one entry per piece to the whole state.
+/// Generates a target chunk size in bytes for splitting a state. The sizes range from one entry per
+/// chunk to the whole state in one chunk.
 pub fn fill_bytes() -> impl Strategy<Value = usize> {
     prop_oneof![4 => 1..400_usize, 1 => 400..4000_usize, 1 => Just(usize::MAX)]
 }
@@ -158,7 +162,8 @@ fn operation(types: &'static [DataType]) -> impl Strategy<Value = KeyedOperation
 /// Generates a valid operation for `data_type`. Maps nest at most `depth` levels.
 fn on_type(data_type: DataType, depth: usize) -> BoxedStrategy<Operation> {
     match data_type {
-        // Decrementing a `bcounter` needs leases, which only a full `Replica` can acquire.
+        // Only increment a bounded counter. A decrement requires coordination between replicas,
+        // which these tests of bare stores do not simulate.
         DataType::GCounter | DataType::BCounter => amount().prop_map(Operation::Increment).boxed(),
         DataType::PnCounter | DataType::LexCounter => {
             prop_oneof![amount().prop_map(Operation::Increment), amount().prop_map(Operation::Decrement)].boxed()

@@ -49,8 +49,8 @@ pub struct Author {
     pub stamp: u64,
 }
 
-/// The model rejects a write, because a counter would overflow or an `ivar` already has another
-/// value.
+/// The error for a write that the model rejects, because a counter would overflow or a write-once
+/// register (`ivar`) already has another value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RejectedByModel;
 
@@ -61,8 +61,8 @@ pub struct ReferenceModel {
 }
 
 impl ReferenceModel {
-    /// Applies a write at a replica that has seen `view`, and adds its events to `view`. Returns
-    /// whether it created any event.
+    /// Applies a write at a replica that has seen the events in `view`, and adds the write's events
+    /// to `view`. Returns whether the write created any event.
     pub fn write(
         &mut self,
         view: &mut SeenEvents,
@@ -173,7 +173,7 @@ impl ReferenceModel {
         Ok(())
     }
 
-    /// Records a `Drop` event for each existing leaf of the key whose path starts with `path`.
+    /// Records a `Drop` event for every existing value under `path` in the key that `at` refers to.
     fn drop_under(&mut self, view: &mut SeenEvents, author: Author, at: &ModelTarget, path: &[String]) {
         for target in self.targets(view, &at.name, at.key_type) {
             if target.path.starts_with(path) && self.value(view, &target).is_some() {
@@ -312,7 +312,7 @@ impl ReferenceModel {
     }
 
     /// Returns the elements of a set. If an add and a remove are concurrent, the add wins, except
-    /// in sets that keep removals.
+    /// in remove-wins and two-phase sets.
     fn elements(&self, view: &SeenEvents, at: &ModelTarget) -> BTreeSet<&str> {
         let (mut added, mut removed) = (BTreeSet::new(), BTreeSet::new());
         for id in view {

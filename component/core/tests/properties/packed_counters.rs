@@ -36,7 +36,8 @@ fn round_trip(packed: &PackedCounters) -> PackedCounters {
     read
 }
 
-/// Generates writers, each as an id and a list of counter indices with amounts.
+/// Generates a list of writers. Each has an id and its increments, as `(counter index, amount)`
+/// pairs.
 fn counting() -> impl Strategy<Value = Vec<(u128, Vec<(usize, u64)>)>> {
     let id = prop_oneof![
         any::<u128>(),
@@ -73,8 +74,8 @@ proptest! {
         count(&mut sender, &before);
         let mut receiver = store_of([&crate::contents::whole(&sender)]);
         let mut rng = Rng::new(after);
-        // Some writers update again. In half of the cases, the receiver misses an earlier round of
-        // updates.
+        // Let a random subset of the writers increment again. In half of the test cases this
+        // happens twice, and the receiver misses the first round.
         let again = |rng: &mut Rng, of: usize| -> Vec<(u128, Vec<(usize, u64)>)> {
             before.iter().filter(|_| rng.index(of) > 0).map(|(id, adds)| (*id, adds[..1].to_vec())).collect()
         };
@@ -106,9 +107,9 @@ proptest! {
     fn any_chunk_equals_packed_delta_plus_rest(history in any_history(), order in any::<u64>()) {
         let (mut apart, mut together) = (Store::new(), Store::new());
         for chunk in Rng::new(order).shuffled(Execution::of(&history).chunks()) {
-            // Pack the chunk's counter updates as a real sender would. Writers that the receiver
-            // knows are packed under an id prefix that is unique among all writers, including new
-            // ones. New writers stay in `rest` with their full ids.
+            // Encode the chunk's counter updates as a real sender would. If the receiver knows a
+            // writer, abbreviate its id to a prefix that is unique among all writers, including new
+            // ones. Updates from new writers stay in `rest` with their full ids.
             let known: BTreeSet<WriterId> = together.context().map(|(writer, _)| writer).collect();
             together.join(&chunk);
             let mut rest = chunk;

@@ -124,8 +124,9 @@ proptest! {
         prop_assert_eq!(rest, PeerMissing::default());
     }
 
-    /// The fast-path sketch, which abbreviates writer ids, yields the exact difference whenever its
-    /// result matches the requester's state digest. A large enough sketch always decodes.
+    /// Checks the sketch variant that abbreviates writer ids. If the difference that it decodes is
+    /// consistent with the requester's state digest, that difference is exact. A large enough
+    /// sketch always decodes.
     #[test]
     fn compact_sketch_finds_exact_difference(
         history in any_history(), a in 0..REPLICAS, b in 0..REPLICAS, symbols in 0..300_usize,
@@ -217,8 +218,8 @@ fn sketch_detects_removal_missed_by_responder() {
     assert!(!lack_by_sketch(&responder, requester).dots.is_empty());
 }
 
-/// The requester has seen removed dots that the responder has not, while live entries and the
-/// newest dots are equal on both sides.
+/// A sketch must reveal that the responder missed an addition and its removal, even though both
+/// stores have the same live entries and the same newest dot.
 #[test]
 fn sketch_detects_removed_dots_unseen_by_responder() {
     let mut execution = Execution::new();

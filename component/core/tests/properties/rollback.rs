@@ -10,8 +10,8 @@ use crate::execution::{Execution, NO_LIMIT};
 use crate::history::{REPLICAS, any_batch, any_history};
 
 proptest! {
-    /// Dropping a write leaves the store's contents, state digest and counts unchanged, for both
-    /// new and existing writers.
+    /// Dropping a write without committing it leaves the store's contents, state digest and size
+    /// statistics unchanged, whether or not the writer has written before.
     #[test]
     fn a_dropped_write_leaves_no_trace(
         history in any_history(), replica in 0..REPLICAS, batch in any_batch(), fresh in any::<bool>(), after in any_batch(),
@@ -59,8 +59,8 @@ proptest! {
             prop_assert_eq!(&Contents::of(&peer.store), &before);
         } else {
             write.commit();
-            // The store was already at its size limit, so a write that succeeded can barely have
-            // grown it.
+            // The store was already at its size limit, so a write may succeed only if it adds very
+            // few bytes.
             prop_assert!(peer.store.bytes() <= limit + 600, "{} bytes, of {limit} at most", peer.store.bytes());
         }
     }

@@ -15,7 +15,8 @@ use crate::contents::Contents;
 use crate::execution::{Execution, RngExt};
 use crate::history::{HistoryStep, REPLICAS, any_history};
 
-/// A host's checkpoint storage: the newest part for each writer and block of dots.
+/// Simulated checkpoint storage. A checkpoint is split into parts, one per writer and block of
+/// consecutive sequence numbers. Only the newest version of each part is kept.
 #[derive(Default)]
 struct CheckpointParts {
     parts: BTreeMap<(WriterId, u64), Chunk>,
@@ -55,8 +56,8 @@ fn chunk_at(writer: WriterId, (low, high): (u64, u64), time: u64, seed: u64) -> 
 }
 
 proptest! {
-    /// Saving only the changed parts, at arbitrary points in a history, restores the state at the
-    /// last save.
+    /// A checkpoint is saved at arbitrary points in a history, each time writing only the parts
+    /// that changed. Loading it restores the state as of the last save.
     #[test]
     fn incremental_saves_restore_state(history in any_history(), replica in 0..REPLICAS, seed in any::<u64>()) {
         let mut rng = Rng::new(seed);
@@ -77,8 +78,8 @@ proptest! {
         prop_assert_eq!(store.changed_since(checkpoint.version).count(), 0, "nothing has changed since");
     }
 
-    /// Incremental saves also restore the state when a writer's dots span several blocks and arrive
-    /// in any order.
+    /// Incremental checkpoints restore the state even if a writer's dots are spread over several
+    /// checkpoint parts and arrive in any order.
     #[test]
     fn incremental_saves_span_several_blocks(
         spans in prop::collection::vec((0..2_u128, 1..5 * SAVE_BLOCK, prop_oneof![0..40_u64, 0..9000_u64], any::<bool>()), 1..12),

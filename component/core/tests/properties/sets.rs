@@ -7,8 +7,8 @@ use dayfly_core::intervals::{DotSet, Intervals};
 use dayfly_core::store::{DotRange, DotRanges};
 use proptest::prelude::*;
 
-/// Generates the offset of the small test universe, including both ends of the `u64` range to catch
-/// overflows.
+/// Generates the start of the `UNIVERSE` consecutive numbers that a test uses. Both ends of the
+/// `u64` range are included, to catch overflows.
 fn origin() -> impl Strategy<Value = u64> {
     prop_oneof![Just(0), Just(1_000), Just(u64::MAX - UNIVERSE + 1)]
 }
@@ -21,7 +21,7 @@ enum IntervalChange {
     Remove(u64, u64),
 }
 
-/// Generates insertions and removals of inclusive `(low, high)` spans within the universe.
+/// Generates insertions and removals of inclusive `(low, high)` intervals within `0..UNIVERSE`.
 fn changes() -> impl Strategy<Value = Vec<IntervalChange>> {
     let span = (0..UNIVERSE, 0..8_u64).prop_map(|(low, more)| (low, (low + more).min(UNIVERSE - 1)));
     let change = (span, prop::bool::weighted(0.7)).prop_map(|((low, high), insert)| {

@@ -26,7 +26,8 @@ use crate::history::any_history;
 /// The cluster name with which test frames are encoded.
 pub const CLUSTER: &str = "a-cluster";
 
-/// Generates a frame of any kind. Its chunks come from a random execution.
+/// Generates a frame of any kind. Any state that it carries comes from running random writes and
+/// syncs on several stores.
 pub fn frame() -> impl Strategy<Value = Frame> {
     let mark = (number(), number()).prop_map(|(snapshot, bytes)| LogGrowth { snapshot, bytes });
     let head = (any::<u32>(), record(), any::<bool>(), any::<[u64; 2]>(), mark);
@@ -114,7 +115,8 @@ fn members() -> impl Strategy<Value = Roster> {
     prop::collection::vec(record, 0..12).prop_map(|records| Roster::of(&records))
 }
 
-/// Generates a chunk taken from a random execution.
+/// Generates a chunk of the state that results from running random writes and syncs on several
+/// stores.
 pub fn chunk() -> impl Strategy<Value = dayfly_core::chunk::Chunk> {
     (any_history(), any::<Index>()).prop_map(|(history, which)| which.get(&Execution::of(&history).chunks()).clone())
 }

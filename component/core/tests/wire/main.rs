@@ -22,9 +22,9 @@ use serde_json::Value;
 use crate::render::KINDS;
 use crate::vectors::{GoldenVector, VectorDirectory, from_hex};
 
-/// The wire versions that this core can decode. Frames of any other version must be rejected.
-/// Replicas of such a version cannot share a cluster with this one, which the changelog must
-/// mention.
+/// The wire versions that this build can decode. It must reject frames of any other version, so it
+/// cannot share a cluster with replicas that send them. The changelog must mention any such
+/// incompatibility.
 const SUPPORTED_VERSIONS: [u8; 1] = [VERSION];
 
 fn text<'v>(vector: &'v GoldenVector, member: &str) -> &'v str {

@@ -215,7 +215,7 @@ fn repair_request(repair_request: &RepairRequest) -> Value {
     json!({ "session": session, "budget_bytes": budget_bytes, "until": until_ms, "want": want })
 }
 
-/// Renders short dots as their encoded bytes in hexadecimal.
+/// Renders a list of dots with hashed writer ids as its encoded bytes, in hexadecimal.
 fn short_dots(short_dots: &ShortDots) -> Value {
     let mut bytes = ByteWriter::new();
     short_dots.write(&mut bytes);

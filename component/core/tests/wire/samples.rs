@@ -106,8 +106,8 @@ fn whole(store: &Store) -> Chunk {
     store.walk_down(DotRange::ALL, None, usize::MAX).next().map(|piece| piece.chunk).unwrap_or_default()
 }
 
-/// Builds a delta as sent between neighbours, for a receiver that already knows the writers in
-/// `known`.
+/// Builds a delta that one replica sends directly to a neighbouring replica. The ids of the writers
+/// in `known` are abbreviated, since the receiver already has them.
 fn overlay_delta(number: u64, claim: Option<TreePosition>, chunk: &Chunk, known: &[WriterId]) -> FrameBody {
     FrameBody::Link(OverlayDelta {
         number,
@@ -455,8 +455,9 @@ fn folding() -> Chunk {
     whole(&store)
 }
 
-/// Returns a chunk with a `bcounter`, a `lexcounter`, a two-phase set and a pair, plus the entries
-/// that store a view, a trigger and a trigger's run.
+/// Returns a chunk with a `bcounter`, a `lexcounter`, a two-phase set and a pair. It also has the
+/// entries that store a view definition, a trigger definition and the record of that trigger
+/// firing.
 fn programs() -> Chunk {
     let record = |catalog, text: &str| (DataType::Catalog, Operation::Record(catalog, Some(text.to_owned())));
     let in_pair = vec![("fst".to_owned(), DataType::LexCounter, Operation::Decrement(2))];

@@ -108,8 +108,8 @@ fn read(version: u8) -> VectorDirectory {
     VectorDirectory { version, path, vectors }
 }
 
-/// Writes a vector and checksum for each sample that has neither yet. Existing or deleted vectors
-/// are left alone, so that [`VectorDirectory::check_sums`] reports them.
+/// Writes a golden vector and its checksum for each sample that has neither yet. A vector that was
+/// edited or deleted is not regenerated, so that [`VectorDirectory::check_sums`] reports it.
 fn add_samples() {
     let path = path_of(VERSION);
     fs::create_dir_all(&path).expect("the directory can be created");

@@ -1,4 +1,5 @@
-//! Handles deliveries and acknowledgements for the inbox, `combiner` and `anyone` queues.
+//! Handles deliveries and acknowledgements for the queues that a replica consumes: its inbox, the
+//! shared queue of deltas to merge (`combiner`), and the shared request queue (`anyone`).
 
 use crate::{ANYONE_PREFETCH, Ack, PREFETCH, Refusal, Source, TAKE_OVER};
 use amq_protocol::protocol::{AMQPClass, basic};
@@ -23,7 +24,8 @@ pub(super) enum AnyoneConsumer {
 /// The longest time for which an acknowledgement is deferred, in milliseconds. If the instance dies
 /// meanwhile, the broker redelivers the messages.
 const ACK_DELAY_MS: u64 = 1_000;
-/// The maximum number of deferred acknowledgements, chosen so that the prefetch window never fills.
+/// The maximum number of deferred acknowledgements. It is well below the prefetch count, so that
+/// deferring never makes the broker pause deliveries.
 const ACKS_MAX: u16 = PREFETCH / 8;
 
 /// Converts an acknowledgement to the codec's `basic.ack` method.
@@ -135,7 +137,8 @@ impl AmqpSession {
             }
             return Ok(());
         }
-        // Deliveries can arrive until the broker confirms the cancellation. Requeue them.
+        // We have cancelled our consumer on the shared request queue, but deliveries can arrive
+        // until the broker confirms that. Requeue them for other replicas.
         if source == Source::Anyone && matches!(self.anyone, AnyoneConsumer::Cancelling { .. }) {
             self.requeue(tag);
             return Ok(());

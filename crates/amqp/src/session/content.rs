@@ -14,7 +14,7 @@ pub(super) const BODY_BYTES_MAX: u64 = 2 << 20;
 pub(super) enum MessageAssembly {
     #[default]
     None,
-    /// The method has arrived, and the header frame comes next.
+    /// The `basic.deliver` or `basic.return` method has arrived, and the content header comes next.
     AwaitingHeader(MessageCause),
     /// The header has arrived. The number is the count of body bytes still missing.
     AwaitingBody(AmqpMessage, u64),

@@ -86,8 +86,9 @@ impl AmqpSession {
                 }
                 let error = HINTS.of_request(&self.activity(number), code, reply_text);
                 if matches!(self.phase, SessionPhase::Closing) {
-                    // The error is irrelevant while closing, but the broker waits for the channel's
-                    // `close-ok` before it confirms the connection close.
+                    // We are already closing the connection, so the channel error can be ignored.
+                    // Still send the channel's `close-ok`, because the broker waits for it before
+                    // confirming that the connection is closed.
                     let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
                     self.writer.method(number, AMQPClass::Channel(ok));
                 } else {
@@ -158,7 +159,8 @@ impl AmqpSession {
         Ok(())
     }
 
-    /// Describes the channel's oldest pending request, or else its purpose, for error messages.
+    /// Describes the activity on channel `number` for an error message: its oldest pending request,
+    /// or the channel's general purpose if no request is pending.
     pub(super) fn activity(&self, number: u16) -> String {
         match self.pending_requests[index(number)].front() {
             Some(request) => request.describe(&self.options.names, &self.inbox),

@@ -24,8 +24,8 @@ pub struct SessionOptions {
     pub heartbeat_s: u16,
     /// The timeout for the session to become ready, in milliseconds.
     pub connect_ms: u64,
-    /// The session's creation time and a fresh random value. If two sessions consume the same
-    /// inbox, the newer one wins.
+    /// The session's creation time and a random tie-breaker. If two sessions consume the same
+    /// inbox, the older session must disconnect.
     pub birth: Birth,
 }
 

@@ -1,5 +1,5 @@
-//! Brings a session from `connection.start` to ready: authentication, queue declarations and inbox
-//! takeover.
+//! Brings a session from `connection.start` to ready. It authenticates, declares the queues, and
+//! asks any older session to stop consuming this replica's inbox.
 //!
 //! Requests are pipelined, because round trips to the broker dominate a cold start.
 
@@ -30,8 +30,9 @@ pub(super) enum SessionPhase {
     Declaring {
         deadline_ms: u64,
     },
-    /// Waiting for an older session to release the inbox after our takeover message. We poll the
-    /// inbox's consumer count at `poll_ms`, and stop waiting at `until_ms`.
+    /// We have asked an older session to stop consuming this replica's inbox, and are waiting for
+    /// it to do so. We next poll the inbox's consumer count at `poll_ms`, and stop waiting at
+    /// `until_ms`.
     TakingOver {
         deadline_ms: u64,
         until_ms: u64,
@@ -175,10 +176,12 @@ impl AmqpSession {
         queues
     }
 
-    /// Retries the declarations after the broker closed a channel, and returns whether it did.
+    /// Retries declaring the queues if the broker closed a channel with a recoverable error.
+    /// Returns whether it retried.
     ///
-    /// Two errors are recoverable: the log does not exist yet, or a queue exists with another type.
-    /// In the second case, that queue is declared with its next candidate arguments.
+    /// Two errors are recoverable: the broker log does not exist yet, or a queue exists with
+    /// another type. In the second case, that queue is declared with the next argument list from
+    /// `Queue::ways`.
     pub(super) fn retry_declarations(&mut self, number: u16, code: u16, reply_text: &str) -> bool {
         let is_declaring = number == CONSUME && matches!(self.phase, SessionPhase::Declaring { .. });
         match self.pending_requests[index(number)].front() {
@@ -313,8 +316,9 @@ impl AmqpSession {
             }
             SessionPhase::Consuming { .. } => {
                 self.phase = SessionPhase::Ready;
-                // Queue `Ready` at the front, because it must be the first event and one consumer
-                // may have delivered messages while the other was still starting.
+                // `Ready` must be the first event, so insert it at the front. Events may already be
+                // queued, because one queue's consumer can receive messages while another's is
+                // still starting.
                 self.events.push_front(SessionEvent::Ready { backlog: self.backlog, servers: self.servers });
                 self.write_frames();
             }

@@ -10,7 +10,8 @@ pub(super) struct ConnectionStart {
     pub(super) version: (u8, u8),
     /// Whether the broker offers SASL PLAIN authentication.
     pub(super) offers_plain: bool,
-    /// The delivery limit that means "unlimited" on this broker.
+    /// The form of the `x-delivery-limit` queue argument that allows unlimited redeliveries on this
+    /// broker version.
     pub(super) unlimited: DeliveryLimit,
 }
 

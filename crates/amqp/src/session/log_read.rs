@@ -1,4 +1,5 @@
-//! Reads the broker log from its first message up to an end marker published when the read starts.
+//! Reads the broker log, the stream of past broadcasts. The stream does not report its end, so the
+//! reader first publishes a marker message, then reads from the beginning up to that marker.
 
 use crate::{Ack, LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LOG_START, LogMark, Logged, Refusal};
 use amq_protocol::protocol::basic::{self, AMQPProperties};
@@ -23,8 +24,9 @@ pub(super) enum LogReadState {
         mark: LogMark,
         upto: u64,
     },
-    /// The end marker was found and the channel is closing. `next` is the marker for another read
-    /// that was requested meanwhile.
+    /// The read has reached the end of the log, and its channel is closing. If the host has
+    /// requested another read meanwhile, `next` identifies the message that will mark the end of
+    /// that read.
     Closing {
         next: Option<LogMark>,
     },
@@ -66,7 +68,8 @@ impl AmqpSession {
         }
     }
 
-    /// Fails the session because the log was deleted after we declared it.
+    /// Fails the session after the broker returns our end-of-log marker as unroutable, which means
+    /// that the log was deleted after we declared it.
     pub(super) fn on_mark_returned(&mut self) {
         let reason = format!(
             "the broker log {} no longer exists: the broker could not route a message to it",
@@ -76,7 +79,8 @@ impl AmqpSession {
     }
 
     pub(super) fn on_logged(&mut self, tag: u64, header: &Header, body: Vec<u8>) {
-        // Ignore deliveries that arrive after the end marker, while the channel is closing.
+        // Ignore deliveries unless a read is in progress. The broker can still deliver messages
+        // after the read has finished, until the channel is closed.
         let LogReadState::Reading { mark, .. } = self.log_read else { return };
         if matches!(self.phase, SessionPhase::Closing) {
             return;

@@ -26,7 +26,8 @@ pub(super) struct SessionOutbox {
 #[derive(Debug)]
 struct QueuedPublish {
     id: u64,
-    /// `None` if the destination cannot exist, which makes the frame unroutable.
+    /// The AMQP parameters for publishing the frame, or `None` if its destination cannot exist. In
+    /// that case, the frame is reported as unroutable.
     publication: Option<Publication>,
     body: Vec<u8>,
 }
@@ -86,7 +87,7 @@ impl SessionOutbox {
         }
     }
 
-    /// Publishes a takeover message that asks an older session to release the inbox.
+    /// Publishes a message to `inbox` that asks an older session to stop consuming that queue.
     pub(super) fn take_over(&mut self, inbox: &str, birth: &Birth, writer: &mut AmqpFrameWriter) {
         let properties = AMQPProperties::default()
             .with_type(TAKE_OVER.into())
@@ -127,9 +128,9 @@ impl SessionOutbox {
     pub(super) fn settled(&mut self) -> Vec<(u64, BrokerOutcome)> {
         let mut settled = Vec::new();
         while let Some(InFlightPublish { id, number, outcome: Some(outcome) }) = self.in_flight.front() {
-            // A frame with no valid destination is never sent, and shares the previous frame's
-            // sequence number. The lookup cannot confuse the two: if the broker returned the
-            // previous frame, its number was removed from `returned` when that frame was settled.
+            // Report the frame as unroutable if the broker returned it. A frame that was never sent
+            // shares the previous frame's sequence number, but cannot match by mistake: the
+            // previous frame has already removed that number from `returned`.
             let outcome = if self.returned.remove(number) { BrokerOutcome::Unroutable } else { *outcome };
             settled.extend(id.map(|id| (id, outcome)));
             self.in_flight.pop_front();
@@ -137,7 +138,8 @@ impl SessionOutbox {
         settled
     }
 
-    /// Returns the number of the host's frames whose outcome has not been reported.
+    /// Returns how many frames the host has queued whose publish outcome has not been reported to
+    /// it yet.
     pub(super) fn len(&self) -> usize {
         self.waiting.len() + self.in_flight.iter().filter(|frame| frame.id.is_some()).count()
     }

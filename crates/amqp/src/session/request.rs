@@ -11,8 +11,9 @@ pub(super) const LOG_TAG: &str = "log";
 
 /// A request that awaits a reply from the broker.
 ///
-/// The broker processes a channel's requests in order, but replies that involve a queue process,
-/// such as `consume-ok`, may arrive after later replies.
+/// The broker processes a channel's requests in order, but its replies can be reordered. For
+/// example, `consume-ok` waits for the queue to register the consumer, so it may arrive after the
+/// replies to later requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AmqpRequest {
     OpenChannel,
@@ -25,7 +26,7 @@ pub(super) enum AmqpRequest {
     Prefetch,
     /// Checks whether the broker log exists.
     FindLog,
-    /// Polls the inbox's consumer count during a takeover.
+    /// Polls the inbox's consumer count, to detect when an older session has stopped consuming it.
     PollInbox,
     /// Starts the consumer with this tag.
     Consume(&'static str),

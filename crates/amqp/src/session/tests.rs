@@ -260,8 +260,9 @@ fn queued_frames_are_split_and_published_when_ready() {
     assert_eq!(pieces.len(), 3);
     assert!(pieces.iter().all(|piece| piece.len() <= 4_096 - FRAME_OVERHEAD));
     assert_eq!(pieces.into_iter().flatten().copied().collect::<Vec<u8>>(), body);
-    // The last message has an empty body, so its header is the final frame. Being published as
-    // `mandatory`, it carries its confirm sequence number (2) as its message id.
+    // The last message has an empty body, so its content header is the final frame. The message is
+    // `mandatory`, so its message id must be its confirm sequence number, 2. That id identifies the
+    // message if the broker returns it.
     let Some(AMQPFrame::Header(_, _, last)) = frames.last() else { panic!("expected a header frame last") };
     assert_eq!(last.properties.message_id().as_ref().map(|id| id.as_str()), Some("2"));
     assert_eq!(session.in_flight(), 2);
@@ -364,8 +365,8 @@ fn missing_log_is_created_and_reported_once() {
 fn ready_precedes_early_deliveries() {
     let mut session = AmqpSession::new(options(), 0);
     session.receive(&[start(), tune(0, 0), open_ok(), declared(3, 0, 2)].concat(), 0);
-    // The broker sends `consume-ok` once the queue has registered the consumer, so replies can be
-    // reordered.
+    // The broker sends each `consume-ok` only after the queue has registered the consumer. Simulate
+    // the inbox's `consume-ok` arriving after the replies to later requests.
     let qos_ok = || method(CONSUME, AMQPClass::Basic(Basic::QosOk(basic::QosOk {})));
     let consume_ok = |tag: &str| {
         let ok = basic::ConsumeOk { consumer_tag: tag.into() };
@@ -391,8 +392,8 @@ fn newer_session_takes_over_inbox() {
         _ => None,
     });
     assert_eq!(id.as_deref(), Some("1000-5"));
-    // Simulate an old consumer that never releases the inbox. The session must keep polling the
-    // consumer count until the takeover times out.
+    // Simulate an older connection that never stops consuming the inbox. The session must keep
+    // polling the inbox's consumer count until its wait for that connection times out.
     let mut now_ms = 100;
     let mut polls = 0;
     loop {
@@ -409,8 +410,9 @@ fn newer_session_takes_over_inbox() {
     session.receive(&both_consuming(), now_ms);
     assert_eq!(events(&mut session), [SessionEvent::Ready { backlog: 7, servers: 0 }]);
 
-    // Takeover messages carry the sender's creation stamp, and this session's is `1000-5`. It must
-    // ignore an older sender (`1000-4`) and yield the inbox to a newer one (`1000-6`).
+    // A connection claims an inbox by sending a `dayfly.take-over` message whose id is its creation
+    // time and a random number. This session's id is `1000-5`. It must ignore an older sender
+    // (`1000-4`) and give up the inbox to a newer one (`1000-6`).
     let actual = |id: &str| AMQPProperties::default().with_type("dayfly.take-over".into()).with_message_id(id.into());
     session.receive(&delivery(CONSUME, "inbox", 1, actual("1000-4"), b"x"), now_ms);
     assert_eq!(events(&mut session), []);

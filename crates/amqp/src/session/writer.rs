@@ -16,8 +16,8 @@ const BODY: u8 = 3;
 #[derive(Debug)]
 pub(super) struct AmqpFrameWriter {
     bytes: Vec<u8>,
-    /// Encoded frames that are held back until another frame is written. Empty whenever `bytes` is
-    /// not.
+    /// Encoded frames that are held back until another frame is written. This buffer and `bytes`
+    /// are never both non-empty.
     deferred: Vec<u8>,
     /// The maximum frame size in bytes, including framing.
     frame_max: usize,
@@ -42,8 +42,8 @@ impl AmqpFrameWriter {
         self.bytes.is_empty()
     }
 
-    /// Encodes a method and defers it if no other output is pending. Returns whether it was
-    /// deferred.
+    /// Encodes a method. If no other output is pending, holds it back so that it is sent together
+    /// with the next frame. Returns whether it was held back.
     pub(super) fn deferred_method(&mut self, channel: u16, class: AMQPClass) -> bool {
         let is_alone = self.bytes.is_empty();
         self.method(channel, class);

@@ -255,8 +255,8 @@ pub fn read(path: &str, args: &ReadArgs) -> anyhow::Result<()> {
     let outcome = match server.execute_with_retries(request, false) {
         Err(Failure::Rejected(absent)) if absent.status == 404 && wait.is_some() => {
             match server.execute_with_retries(ClusterRequest { if_none_match: Some(ABSENT), ..request }, false) {
-                // 304 Not Modified: the key was not created during the wait, so report the original
-                // 404.
+                // The long poll ended with 304 Not Modified, so the key still does not exist.
+                // Report the 404 from the first request.
                 Err(Failure::Rejected(refusal)) if refusal.status == 304 => {
                     return Err(Failure::Rejected(absent).into());
                 }

@@ -33,8 +33,9 @@ pub fn parse(type_name: &str, words: &[String], as_text: bool) -> Result<String,
     let value = |word: &String| {
         let text = Value::from(word.as_str()).to_string();
         match is_json(word) && !as_text {
-            // `add` sends a number like `8.10` as a string, but the set may also contain it as a
-            // number, so remove both forms.
+            // A set would normalize a number like `8.10`, so the `add` command sends it as a
+            // string. The set may also contain it as a number, so `remove` sends both the string
+            // and the number.
             true if is_lossy_number(type_name, word)
                 && verb == "remove"
                 && serde_json::from_str::<Number>(word).is_ok() =>

@@ -90,7 +90,8 @@ pub fn follow(path: &str, args: &FollowArgs) -> anyhow::Result<()> {
     loop {
         let stream = match server.follow(path, last.as_deref()) {
             Ok(stream) => stream,
-            // The watch has delivered events before, so treat this as a temporary outage.
+            // An earlier connection delivered at least one event, so treat this failure as a
+            // temporary outage and keep reconnecting.
             Err(failure) if last.is_some() && is_transient(&failure) => {
                 if unavailable_since.is_none() {
                     eprintln!("dayfly: note: no replica is responding; retrying");

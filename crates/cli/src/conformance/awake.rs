@@ -1,5 +1,5 @@
 //! Keeps replicas awake during a conformance run. This is a simplified `dayfly keep`: it wakes one
-//! replica per target, and repeats the request shortly before the awake period ends.
+//! replica per target, and repeats the request shortly before that replica would freeze.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

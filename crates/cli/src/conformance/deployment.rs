@@ -163,8 +163,9 @@ impl TestedDeployment {
                     token = None;
                     continue;
                 }
-                // Tolerate a 503, such as a deletion that the broker has not confirmed yet: any
-                // keys that survive appear in the next listing and are deleted again.
+                // Accept a 503 response too, which can mean that the broker has not confirmed the
+                // deletion yet. Any key that was not deleted appears in the next listing and is
+                // deleted again.
                 let text = String::from_utf8_lossy(&response.body);
                 ensure!(matches!(response.status, 200 | 503), "{}: {text}", delete.path);
                 token = response.header("dayfly-context").map(str::to_owned).or(token);
@@ -187,8 +188,8 @@ fn deletion(keys: &[Value], prefix: &str) -> Result<TestRequest> {
     Ok(TestRequest { method: "POST".into(), path: "/v1/batch".into(), body, ..TestRequest::default() })
 }
 
-/// Runs scenarios against a deployment. They must run sequentially, because the key prefix comes
-/// from a shared scenario counter.
+/// Runs scenarios against a deployment. Scenarios must run one at a time, because the current key
+/// prefix is derived from the number of scenarios started so far.
 pub struct DeploymentRunner {
     deployment: Arc<TestedDeployment>,
     opened: AtomicU64,

@@ -66,7 +66,8 @@ impl KeyNamespace {
     pub fn strip_response(&self, response: TestResponse) -> TestResponse {
         let Ok(mut body) = response.json() else { return response };
         if body.get("view").or(body.get("trigger")).is_some() {
-            // View rows and definitions can contain names anywhere, so strip the prefix textually.
+            // Prefixed key names can appear anywhere in a response about a view or trigger, so
+            // remove the prefix from the whole JSON text.
             return TestResponse { body: body.to_string().replace(&self.prefix, "").into_bytes(), ..response };
         }
         let restore_key = |key: &mut Value| {

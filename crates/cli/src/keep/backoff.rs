@@ -6,8 +6,8 @@ use dayfly_host::Rng;
 
 /// Maximum delay after the first failure. It doubles with each further failure.
 const FIRST: Duration = Duration::from_millis(500);
-/// Upper limit of the backoff delay. Kept short so that a retry can still wake a successor before
-/// the currently awake replica freezes.
+/// Upper limit of the backoff delay. It is short so that, after a failure, a replacement replica
+/// can still be woken before the current replica freezes.
 const LONGEST: Duration = Duration::from_secs(10);
 /// Upper limit for a delay that the target requests with `retry-after`.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
@@ -27,9 +27,9 @@ pub struct WakeBackoff {
 impl WakeBackoff {
     /// Records the failure of a request sent at `begun`.
     ///
-    /// The delay doubles and is jittered to 50–100 %, so that keepers do not retry in lockstep. It
-    /// is at least `retry_after`. Requests that were already in flight when the current delay began
-    /// do not count as further failures.
+    /// The delay doubles and is scaled by a random 50–100%, so that several `dayfly keep` processes
+    /// do not retry in lockstep. It is at least `retry_after`. Requests that were already in flight
+    /// when the current delay began do not count as further failures.
     pub fn failed(&mut self, now: Duration, begun: Duration, retry_after: Option<Duration>, rng: &mut Rng) {
         let retry_after = retry_after.unwrap_or_default().min(RETRY_AFTER_MAX);
         self.until = self.until.max(now + retry_after);

@@ -25,8 +25,8 @@ pub struct WakeClient {
 }
 
 impl WakeClient {
-    /// Creates a client that requests awake periods of `seconds`. `endpoint` is the URL of a Lambda
-    /// emulator, without a trailing slash.
+    /// Creates a client whose requests ask a replica to stay awake for `seconds`. `endpoint` is the
+    /// URL of a Lambda emulator, without a trailing slash.
     pub fn new(seconds: u64, endpoint: Option<String>, access: Access) -> Self {
         let agents = Agents::with_timeouts(Duration::from_secs(seconds) + RESPONSE_MAX, CONNECT_MAX, &access);
         Self { agents, endpoint, seconds, access }

@@ -372,8 +372,11 @@ impl RemoteKeeper {
     }
 
     /// Returns the current status of all targets, with monthly usage extrapolated from the elapsed
-    /// time. The first wake requests are all sent at startup, which would inflate the request rate,
-    /// so their count is divided by at least one full interval between wake requests.
+    /// time.
+    ///
+    /// All replicas are woken at once at startup, so extrapolating from the first seconds would
+    /// overestimate the request rate. For that rate, the elapsed time is therefore rounded up to at
+    /// least the interval at which each replica is replaced.
     fn status(&self, now: Duration) -> KeeperStatus {
         let overlap = self.planner.overlap();
         let round_s = (self.options.policy.awake - overlap).as_secs_f64();

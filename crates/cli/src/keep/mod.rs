@@ -1,7 +1,7 @@
-//! `dayfly keep`: keeps serverless replicas awake, overlapping their awake periods so that each can
-//! bootstrap from its predecessor.
+//! `dayfly keep`: keeps serverless replicas awake. Each replica runs for a limited time, so its
+//! replacement is woken early enough to copy the data from it.
 //!
-//! - `target` parses the functions and URLs to keep awake.
+//! - `target` parses the Lambda functions and URLs to keep awake.
 //! - `planner` schedules wake requests, using `backoff` after failures.
 //! - `call` sends the requests through `lambda` or `url`.
 //! - `keeper` is the event loop that connects these parts.

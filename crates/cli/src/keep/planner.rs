@@ -26,7 +26,7 @@ const MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WakePolicy {
-    /// Length of each awake period. Must not be zero.
+    /// How long a replica stays awake after each wake request. Must not be zero.
     pub awake: Duration,
     pub overlap_min: Duration,
 }
@@ -42,8 +42,8 @@ pub struct Wake {
 pub struct AwakeReport {
     pub until: Duration,
     pub complete: bool,
-    /// How long the replica took to bootstrap, if known. The planner assumes the longer of this and
-    /// the time from wake request to response.
+    /// How long the replica took to bootstrap, if known. The planner uses either this value or the
+    /// time from wake request to response, whichever is longer.
     pub bootstrap_time: Option<Duration>,
 }
 
@@ -70,8 +70,9 @@ pub struct Planner {
 
 #[derive(Clone, Debug, Default)]
 struct TargetPlan {
-    /// One chain (a sequence of overlapping awake periods) per replica to keep awake. Only the
-    /// first `wanted` chains are renewed, and the rest are left to expire.
+    /// One element per replica that should be awake. Each tracks a series of replicas, where each
+    /// new replica is woken shortly before the previous one freezes. Only the first `wanted` series
+    /// are continued.
     chains: Vec<PeriodChain>,
     wanted: usize,
     backoff: WakeBackoff,
@@ -84,8 +85,8 @@ struct TargetPlan {
 struct PeriodChain {
     /// The id and start time of the wake request in flight, if any.
     in_flight: Option<(u64, Duration)>,
-    /// The time spans for which these replicas are awake. `Planner::due` removes those that have
-    /// ended.
+    /// The start and end times of the awake replicas in this series. `Planner::due` removes those
+    /// that have ended.
     periods: Vec<Period>,
 }
 
@@ -114,7 +115,8 @@ impl Planner {
         self.targets.len() - 1
     }
 
-    /// Sets the number of replicas to keep awake on a target. Surplus replicas are not renewed.
+    /// Sets the number of replicas to keep awake on a target. If more are awake, the extra replicas
+    /// are not replaced when they freeze.
     pub fn set_wanted(&mut self, target: usize, wanted: usize) {
         let plan = &mut self.targets[target];
         plan.wanted = wanted;
@@ -153,16 +155,16 @@ impl Planner {
         wakes
     }
 
-    /// Returns the next time at which a wake request is due or an awake period ends, or `None` if
-    /// neither is scheduled.
+    /// Returns the next time at which a wake request is due or a replica is expected to freeze, or
+    /// `None` if neither is scheduled.
     pub fn next(&self, now: Duration) -> Option<Duration> {
         let wakes = self.schedule().into_iter().map(|(target, _, at)| at.max(self.targets[target].backoff.until()));
         let ends = self.chains().flat_map(|chain| chain.periods.iter().map(|period| period.until));
         wakes.chain(ends.filter(|end| *end > now)).min()
     }
 
-    /// Returns when to wake the next replica of each chain (sequence of awake periods), as
-    /// `(target, chain index, time)`. Omits surplus chains and those with a request in flight.
+    /// Returns when to wake the replacement for each wanted replica, as `(target, index in chains,
+    /// time)`. Omits replacements whose wake request is already in flight.
     fn schedule(&self) -> Vec<(usize, usize, Duration)> {
         let overlap = self.overlap();
         let round = self.policy.awake - overlap;
@@ -171,9 +173,9 @@ impl Planner {
             plan.flat_map(|(target, plan)| (0..plan.wanted).map(move |index| (target, index, &plan.chains[index])))
         };
         let number = wanted().count() as u32;
-        // Spread wake requests evenly over time. `pace` is when the first wanted replica must next
-        // be replaced. The loop below schedules the other replacements at evenly spaced offsets
-        // from it.
+        // Spread wake requests evenly over time. The reference point `pace` is the time at which
+        // the first replica's replacement must be woken. The loop below schedules the other
+        // replacements at evenly spaced offsets from `pace`.
         let pace = wanted().next().and_then(|(_, _, first)| match first.in_flight {
             Some((_, begun)) => Some(begun + round),
             None => first.end().map(|end| end.saturating_sub(overlap)),
@@ -247,7 +249,8 @@ impl Planner {
         }
     }
 
-    /// Marks the wake request `id` as finished, and returns its target, chain index and start time.
+    /// Marks the wake request `id` as finished. Returns its target, its index in that target's
+    /// `chains`, and the time at which it was sent.
     fn finish_request(&mut self, id: u64) -> Option<(usize, usize, Duration)> {
         for (target, plan) in self.targets.iter_mut().enumerate() {
             for (index, chain) in plan.chains.iter_mut().enumerate() {

@@ -32,22 +32,23 @@ pub struct WakeFailure {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WakeFailureKind {
-    /// The platform's concurrency limit was reached, and the function did not run.
+    /// The platform's concurrency limit was reached, so the serverless function that hosts the
+    /// replica did not run.
     Throttled,
-    /// A permanent error, such as an unknown function or missing permission. The function did not
-    /// run.
+    /// A permanent error, such as an unknown Lambda function or a missing permission. No replica
+    /// was invoked.
     Rejected,
-    /// The connection failed, or the platform failed before running the function.
+    /// The connection failed, or the platform failed before invoking a replica.
     Unreachable,
     Function,
     InvalidResponse,
-    /// The response timed out or was cut off. The function may have run.
+    /// The response timed out or was cut off. A replica may have been invoked.
     NoResponse,
 }
 
 impl WakeFailureKind {
-    /// Returns whether the function ran or may have run, in which case the invocation counts as
-    /// billed.
+    /// Returns whether a replica was or may have been invoked, in which case the invocation counts
+    /// as billed.
     pub fn is_billed(self) -> bool {
         match self {
             Self::Function | Self::InvalidResponse | Self::NoResponse => true,
@@ -84,13 +85,14 @@ impl WakeFailure {
     }
 }
 
-/// An event in the life of a wake request. For a streaming request, `Ended` follows the response.
+/// An event reported for a wake request. Some requests keep the replica awake by holding a response
+/// stream open. These report `Ended` when the stream closes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WakeEvent {
     Responded(WakeResult),
     Failed(WakeFailure),
-    /// The streaming request that kept the replica awake has ended, possibly earlier than
-    /// announced.
+    /// The response stream that kept the replica awake has closed. The replica may therefore freeze
+    /// earlier than it announced.
     Ended,
 }
 

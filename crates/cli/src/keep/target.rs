@@ -34,8 +34,8 @@ impl WakeTarget {
         if let Self::Url(url) = self { Some(url) } else { None }
     }
 
-    /// Returns whether Lambda pricing applies, which is the case for a function or a URL on an AWS
-    /// domain.
+    /// Returns whether AWS Lambda pricing applies, because the target is a Lambda function or a URL
+    /// on an AWS domain.
     pub fn is_billed(&self) -> bool {
         match self {
             Self::Lambda { .. } => true,

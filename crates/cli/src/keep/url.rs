@@ -17,9 +17,11 @@ use crate::client::error_response::HttpErrorResponse;
 
 const LINE_BYTES_MAX: u64 = 64 * 1_024;
 
-/// Wakes a replica for `seconds`, and reports the response and the end of any stream to `on_event`.
-/// `uses_linger` caches that the host supports only `/v1/linger`, so that later calls skip
-/// `/v1/wake`.
+/// Wakes a replica for `seconds`. Reports the response to `on_event` and, if the response is
+/// streamed, also reports when it ends.
+///
+/// If the host has no `/v1/wake`, a streaming `/v1/linger` request keeps the replica awake instead.
+/// `uses_linger` records this, so that later calls skip `/v1/wake`.
 pub fn wake(
     agent: &Agent,
     base: &str,
@@ -92,8 +94,9 @@ fn linger(
     follow(response, base, begun + Duration::from_secs(seconds) / 2, on_event)
 }
 
-/// Reads a stream of status lines until it ends. Reports one line as the wake response: the first
-/// that shows a finished bootstrap or arrives after `deadline`.
+/// Reads a streamed response, in which each line is a replica status, until it ends. Reports the
+/// replica as awake once, at the first line that shows a finished bootstrap or arrives after
+/// `deadline`.
 fn follow(
     mut response: Response<Body>,
     base: &str,

@@ -9,12 +9,13 @@ const KEY_BYTES: usize = 1024;
 pub struct LoadOperation {
     pub line: u64,
     pub json: String,
-    /// Whether the operation is safe to send twice, regardless of later operations of its type.
+    /// Whether the operation is safe to send twice, even if later lines update the same key.
     ///
     /// Counter updates are not, because they would count twice. Neither are writes that a later
-    /// line can undo (`orset`, `rwset`, `mvregister`, flags): the later line may remove only the
-    /// second copy, and a delayed first copy then restores the value. The same race with a later
-    /// deletion of the whole key is accepted, and is documented in the help text.
+    /// line can undo (`orset`, `rwset`, `mvregister`, flags): if the first copy is delayed, the
+    /// later line undoes only the second copy, and the first copy then restores the value. The same
+    /// race exists with a later deletion of the whole key, but is tolerated and documented in the
+    /// help text.
     pub idempotent: bool,
 }
 

@@ -40,10 +40,10 @@ pub enum MarkError {
 }
 
 impl ProgressMark {
-    /// Creates a handle for the mark stored at `key`.
+    /// Creates a handle for `key`, which stores the number of the last loaded line.
     ///
-    /// `settle` is the time allowed for in-flight batches to arrive before the value is trusted.
-    /// Failed reads are retried for an additional `retry`.
+    /// `settle` is how long to wait for in-flight batches to be applied before the stored number is
+    /// considered final. Failed reads are retried for `retry` beyond that time.
     pub fn new(key: &str, settle: Duration, retry: Duration) -> Self {
         Self { key: key.to_owned(), path: path::data(TYPE, key), settle, retry }
     }
@@ -78,9 +78,9 @@ impl ProgressMark {
             let requested_at = Instant::now();
             let problem = match self.read(server, after) {
                 Ok(line) if line >= goal => return Ok(line),
-                // The stored line number is below `goal`. It is final only if this read started
-                // after the time `settled`. An earlier read may have missed a batch that was still
-                // in flight.
+                // The stored line number is below `goal`. Accept it as final only if this read
+                // started at or after `settled`, the deadline for in-flight batches to be applied.
+                // An earlier read may have missed such a batch.
                 Ok(line) if line >= known && requested_at >= settled => return Ok(line),
                 Ok(line) if line >= known => {
                     known = line;

@@ -23,8 +23,8 @@ pub enum BatchOutcome {
     },
     /// The batch may or may not have been applied. Contains the error message.
     InDoubt(String),
-    /// The batch must be split, either because it fails only as a whole or because the error does
-    /// not identify the invalid operation.
+    /// The batch must be retried in smaller parts. Either the parts may succeed separately, or the
+    /// error does not identify the invalid operation and splitting is needed to find it.
     Split { reason: String, too_large: bool },
     /// The operation at `index` was rejected, so the batch was not applied.
     BadOperation { index: usize, reason: String },
@@ -63,8 +63,9 @@ pub fn classify(result: Result<ClusterResponse, TransportError>, operations: usi
         FailedWriteOutcome::Rejected => match (error.status, error.code.as_deref(), error.operation()) {
             (413, Some("batch_too_large" | "body_too_large"), _) => split(reason, true),
             (400, Some("bad_context"), _) => BatchOutcome::TokenRejected,
-            // A bounded counter's decrement cannot use increments from the same batch, so splitting
-            // the batch may make it succeed.
+            // A bounded counter was too low for a decrement. Increments in the same batch do not
+            // count towards the available amount, so the decrement may succeed if the batch is
+            // split.
             (409, Some("insufficient"), _) => split(reason, false),
             (400 | 409 | 413 | 422, Some(_), Some(index)) if index < operations => {
                 BatchOutcome::BadOperation { index, reason }

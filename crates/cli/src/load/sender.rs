@@ -31,13 +31,15 @@ const SMALLEST_BATCH_BYTES: usize = 1024;
 
 const WARN_AFTER: Duration = Duration::from_secs(2);
 
-/// How long to sleep so that earlier batches reach all replicas. Used when the session token cannot
-/// enforce their order, because it has no room for more writer ids or its response was lost.
+/// How long to sleep so that earlier batches reach all replicas before the next one is sent. A
+/// session token normally enforces this order. The sleep is the fallback when the token has no room
+/// for more writer ids, or when the response that carried it was lost.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WrittenRange {
-    /// The lines that the token covers. The range may include lines sent by other connections.
+    /// The input lines whose writes `token` covers. The range may also span lines that were sent on
+    /// other connections.
     pub range: LineRange,
     /// The session token for these writes. A token holds a limited number of writers, so a long
     /// load may need several.
@@ -49,8 +51,9 @@ pub struct LoadState {
     pub server: ClusterClient,
     pub mark: Option<ProgressMark>,
     pub first_line: u64,
-    /// Session tokens to verify at the end of the load. Each active sender holds its current token
-    /// separately.
+    /// Session tokens of applied batches. At the end of the load, they are used to verify that a
+    /// replica has all the writes. A sender adds its token here only when it stops using that
+    /// token.
     pub written: Mutex<Vec<WrittenRange>>,
     pub tracking: Mutex<(LineTracker, LoadCounts)>,
     pub flag: StopFlag,
@@ -124,7 +127,8 @@ enum SendAction {
     Done,
     /// Send these smaller batches instead of the current one.
     Instead(Vec<Batch>),
-    /// Send the remaining batch, if any, then stop the load.
+    /// Stop the load, after first sending the given batch, if any. That batch holds the lines
+    /// before the one that failed.
     End(Option<Batch>, LoadStopReason),
     /// The load was stopped by another thread or a signal.
     Ended,
@@ -214,10 +218,11 @@ impl<'a> BatchSender<'a> {
                         true,
                     );
                 }
-                // The session token makes a replica apply this batch after the earlier ones. It was
-                // rejected, because it has no room for more writer ids or is invalid after a
-                // restart, so retry with a new token. The new token does not cover the earlier
-                // batches. If order matters, pause until they have reached all replicas.
+                // The server rejected the session token, which makes a replica apply this batch
+                // after the earlier ones. Either the token has no room for more writer ids, or a
+                // restart made it invalid. Retry with a new token. The new token cannot enforce the
+                // order, so if order matters, first pause until the earlier batches have reached
+                // all replicas.
                 BatchOutcome::TokenRejected => {
                     if !joins {
                         run.remember(self.written.take());

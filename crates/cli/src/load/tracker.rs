@@ -38,7 +38,8 @@ pub struct RemainingLines {
     pub gaps: Vec<LineRange>,
     /// The first line after the last finished range.
     pub from: u64,
-    /// Ranges that may or may not have been applied. Each lies in a gap, or at or after `from`.
+    /// Line ranges that may or may not have been applied. Each lies within one of `gaps`, or starts
+    /// at or after `from`.
     pub in_doubt: Vec<LineRange>,
 }
 
@@ -51,8 +52,9 @@ impl LineTracker {
         self.in_flight.push(range);
     }
 
-    /// Marks `range` as no longer in flight. Its lines count as not applied unless
-    /// [`LineTracker::done`] or [`LineTracker::mark_in_doubt`] is also called.
+    /// Marks `range` as no longer in flight. Its lines count as not applied, unless the caller also
+    /// records them as applied ([`LineTracker::done`]) or as possibly applied
+    /// ([`LineTracker::mark_in_doubt`]).
     pub fn clear_in_flight(&mut self, range: LineRange) {
         self.in_flight.retain(|&other| other != range);
     }
@@ -76,7 +78,8 @@ impl LineTracker {
         self.in_doubt.push(range);
     }
 
-    /// Returns the lines that remain to be loaded. Ranges still in flight are reported as in doubt.
+    /// Returns the lines that remain to be loaded. Ranges still in flight are reported as possibly
+    /// applied.
     pub fn remaining(&self) -> RemainingLines {
         let mut gaps = Vec::new();
         let mut from = self.start;

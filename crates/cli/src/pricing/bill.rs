@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use super::price::BillableUsage;
 
-/// The accumulated Lambda usage of one target. Times are relative to the keeper's start.
+/// The accumulated Lambda usage of one target. Times are relative to the start of `dayfly keep`.
 ///
-/// An invocation is billed from its request to the end of its awake period, rounded up to a
-/// millisecond. This includes the init phase of a cold start. Invocations rejected before they ran
-/// are free. Those without a response are billed until the client gave up.
+/// An invocation is billed from its request until the replica freezes, rounded up to a millisecond.
+/// This includes the init phase of a cold start. Invocations rejected before they ran are free.
+/// Those without a response are billed until the client gave up.
 #[derive(Clone, Debug, Default)]
 pub struct LambdaBill {
     /// Total number of invocations, including rejected ones.
@@ -41,7 +41,8 @@ impl LambdaBill {
         }
     }
 
-    /// Finishes invocation `id`, billing it until `now` or its announced end, whichever is earlier.
+    /// Finishes invocation `id`. It is billed until `now`, or until the end time that was passed to
+    /// `responded` if that is earlier.
     pub fn ended(&mut self, id: u64, now: Duration) {
         if let Some((begun, end)) = self.running.remove(&id) {
             self.billed += 1;
@@ -54,7 +55,8 @@ impl LambdaBill {
         self.running.remove(&id);
     }
 
-    /// Finishes all invocations whose announced end has passed.
+    /// Finishes all invocations whose expected end time, as passed to `responded`, has been
+    /// reached.
     pub fn settle(&mut self, now: Duration) {
         let over =
             |(id, (_, end)): (&u64, &(Duration, Option<Duration>))| end.is_some_and(|end| end <= now).then_some(*id);

@@ -106,9 +106,8 @@ fn a_complete_replica_is_always_awake() {
         let mut planner = planner(&wanted, seed);
         let stats = run(&mut planner, &mut world, ms(600_000));
         let chains: usize = wanted.iter().sum();
-        // Every finished wake request must have taken over the data from a predecessor that was
-        // still awake. The exception is the first request for each wanted replica, which has no
-        // predecessor.
+        // Every replica woken so far must have finished bootstrapping while the replica that it
+        // replaces was still awake. The initial replicas are exempt, because they replace none.
         let waking = planner.waking() as u64;
         assert_eq!(stats.handed_over, stats.wakes - chains as u64 - waking, "{wanted:?} {bootstrap_ms} {cut_ms}");
         for (target, wanted) in wanted.iter().enumerate() {
@@ -136,7 +135,7 @@ fn the_overlap_follows_the_longest_bootstrap_seen() {
     let mut wake_taking = |planner: &mut Planner, took: Duration| {
         let wake = loop {
             // Advance the clock until a wake request is due. This can take several steps, because
-            // `next` also stops at the end of each awake period.
+            // `next` also returns the times at which replicas freeze.
             if let Some(wake) = planner.due(now).pop() {
                 break wake;
             }
@@ -165,7 +164,8 @@ fn renewals_are_spread_evenly_over_a_round() {
             let gap = (pair[1] - pair[0]).as_millis();
             assert!(gap * 2 >= wanted_gap && gap <= wanted_gap * 2, "{wanted:?}: {gap} ms beside {wanted_gap} ms");
         }
-        // Spreading the renewals must not cause extra wake requests.
+        // Sending some wake requests early to space them evenly must not increase the number of
+        // requests.
         let most = (700_000 / 28_000 + 1) * number;
         assert!(late.len() <= most, "{wanted:?}: {} wakes, {most} would do", late.len());
     }
