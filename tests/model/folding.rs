@@ -44,11 +44,11 @@ struct ModelSum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ModelProposal {
     writers: Set,
-    /// The dots of the dead `writers` that were known to the replica that proposed to
-    /// garbage-collect them.
+    /// The dead writers' dots that the proposing replica had seen when it proposed to
+    /// garbage-collect `writers`.
     seen: Set,
-    /// The replicas that have checked this proposal to garbage-collect `writers`, and have not
-    /// withdrawn it.
+    /// The replicas that have checked and accepted this proposal to garbage-collect `writers`, and
+    /// have not withdrawn their agreement.
     agreed: Set,
 }
 
@@ -71,9 +71,8 @@ struct FoldingModelState {
     frames: [ModelChunk; 6],
 }
 
-/// Index in `frames` of the delayed frame with the second dead writer's counter entry. Indexes 0
-/// and 1 hold the frames in which replicas 0 and 1 replace the dead writers' entries with their
-/// sum.
+/// Index in `frames` of the delayed frame that carries the second dead writer's counter entry.
+/// Frames 0 and 1 come from replicas 0 and 1, and replace the dead writers' entries with a sum.
 const LATE_TOTAL: usize = 2;
 const DELETION: usize = 3;
 const RETIRING: usize = 4;

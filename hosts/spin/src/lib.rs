@@ -1,4 +1,5 @@
-//! The Spin host: an HTTP component around the replica component.
+//! The Spin host: a WebAssembly component that handles HTTP requests and runs the replica, which is
+//! another component.
 
 // Alias either SDK version to `spin_sdk`, the crate name that the SDK's macros expand to.
 #[cfg(all(target_arch = "wasm32", feature = "sdk-6"))]

@@ -4,16 +4,17 @@ use dayfly_amqp::Secret;
 use dayfly_host::http::origin::{OriginPolicy, host_of, is_loopback};
 use dayfly_host::settings::{ReplicaSettings, SPIN, SettingOrigin, SettingValues, spin_variable, table};
 
-/// The point at which a write is acknowledged. With `Both` and `Store`, reads do not reveal a write
-/// before it is in the key-value store either.
+/// The point at which a write is acknowledged. With `Both` and `Store`, reads also do not reveal a
+/// write until it is in the key-value store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpinConfirm {
     /// Acknowledge once the write is in the key-value store and confirmed by the broker.
     Both,
-    /// Acknowledge once the write is in the key-value store. It survives the loss of all Spin
-    /// instances, and reaches other replicas when an instance is awake.
+    /// Acknowledge once the write is in the key-value store. The write survives the loss of all
+    /// Spin instances, but reaches other replicas only while an instance is running.
     Store,
-    /// Acknowledge once the broker has confirmed the write. It is stored shortly afterwards.
+    /// Acknowledge once the broker has confirmed the write. The write is saved to the key-value
+    /// store shortly afterwards.
     Broker,
     /// Acknowledge once this replica has applied the write. It is lost if the instance dies within
     /// the next few milliseconds.
@@ -47,10 +48,10 @@ pub struct SpinSettings {
     pub zone: String,
     pub component_hash: String,
     pub confirm: SpinConfirm,
-    /// How long a new instance waits for its bootstrap before it serves the first request.
+    /// How long a new Spin instance waits to load the database before it serves its first request.
     pub bootstrap_wait_ms: u64,
-    /// Idle time after which an instance disconnects from the broker, since Spin is about to drop
-    /// it.
+    /// Time without a request after which an instance disconnects from the broker, because Spin is
+    /// about to drop the idle instance.
     pub idle_ms: u64,
     /// Origins that may make cross-origin requests.
     pub allow_origin: Vec<String>,
@@ -64,7 +65,7 @@ pub struct SpinSettings {
     pub aws_session_token: Option<Secret>,
 }
 
-/// Name of the variable with the component's hash, which is set during packaging.
+/// Name of the Spin variable that holds the replica component's hash. Packaging sets its value.
 const COMPONENT_HASH: &str = "component_hash";
 
 /// Returns the names of all variables that [`SpinSettings::read`] may look up.

@@ -239,8 +239,8 @@ fn unicast_to_missing_inbox_is_unroutable() {
         [BrokerOutcome::Confirmed, BrokerOutcome::Unroutable, BrokerOutcome::Confirmed, BrokerOutcome::Unroutable]
     );
     assert_eq!(b.bodies(2), [b"1", b"3"]);
-    // Without a broker log, a frame for the log is unroutable, and its outcome is still reported in
-    // order.
+    // This cluster has no broker log (a stream of all broadcasts), so a frame addressed to the log
+    // is unroutable. The results must still be reported in publishing order.
     let outcomes = a.publish_all(vec![(Route::Log, vec![1]), (Route::One("b"), vec![2])]);
     assert_eq!(outcomes, [BrokerOutcome::Unroutable, BrokerOutcome::Confirmed]);
     b.bodies(1);
@@ -351,8 +351,8 @@ fn a_dropped_socket_loses_nothing() {
     a.assert_no_event();
     drop(a);
     assert_eq!(b.publish(Route::One("a"), &[4]), BrokerOutcome::Confirmed);
-    // The broker may not have noticed the closed socket yet, so only the undelivered message is
-    // certain to be in the backlog.
+    // The broker may not have noticed the closed socket, and so may not have requeued the
+    // unacknowledged messages yet. Only the message just published is sure to count in `backlog`.
     let later = Birth { ms: opening.birth.ms + 1, ..opening.birth };
     let (mut a, backlog, _) = TestSession::ready(SessionOptions { birth: later, ..opening });
     assert!((1..=3).contains(&backlog), "{backlog}");
@@ -386,8 +386,8 @@ fn newer_session_takes_over_the_inbox() {
     assert_eq!(late.publish(Route::One("a"), b"mine"), BrokerOutcome::Confirmed);
     assert_eq!(late.bodies(1), [b"mine"]);
 
-    // A newer session can take over the inbox even if the current one is frozen and never responds.
-    // The frozen session learns of the takeover when it reads its socket again.
+    // A newer session can become the inbox's consumer even if the current session is frozen and
+    // never responds. The frozen session learns that it was replaced when it next reads its socket.
     let latest = Birth { ms: opening.birth.ms + 2, ..opening.birth };
     let mut latest = TestSession::open(&SessionOptions { birth: latest, ..opening });
     assert_eq!(late.next(), SessionEvent::TakenOver);
@@ -436,8 +436,8 @@ fn heartbeats_keep_a_session_open() {
     let mut opening = opening("alive");
     opening.heartbeat_s = 1;
     let (mut a, mut silent) = (TestSession::open(&opening), TestSession::open(&with_name(&opening, "silent")));
-    // `silent` reads but sends no heartbeats, so the broker disconnects it after a little over two
-    // intervals.
+    // The session `silent` reads but sends no heartbeats, so the broker disconnects it after a
+    // little over two heartbeat intervals.
     let until = Instant::now() + TIMEOUT;
     let mut buffer = [0; 4_096];
     loop {
@@ -501,7 +501,7 @@ fn conflicting_queue_settings_are_reported() {
 fn deleting_the_inbox_breaks_the_session() {
     let opening = opening("deleted");
     let mut a = TestSession::open(&opening);
-    // A second session declares the same inbox and then deletes it.
+    // A second session opens the same inbox queue as the first, and then deletes the queue.
     let mut b = TestSession::open(&SessionOptions { birth: Birth { ms: 0, ..opening.birth }, ..opening.clone() });
     b.session.delete_inbox();
     b.close();

@@ -16,7 +16,8 @@ pub enum DisseminationMode {
     },
 }
 
-/// The modes to compare: direct, combined at the default interval, and combined at a short one.
+/// The modes to compare: each replica broadcasts its own deltas, or one replica merges and
+/// broadcasts them all, at the default interval or at a short one.
 pub const MODES: [DisseminationMode; 3] = [
     DisseminationMode::Direct,
     DisseminationMode::Combined { interval_ms: 100 },

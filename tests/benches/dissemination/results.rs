@@ -60,8 +60,8 @@ pub struct LoadResults {
     pub catch_up_s: Option<f64>,
     /// Seconds from convergence until all replicas are idle, or `None` on timeout.
     pub rest_s: Option<f64>,
-    /// Acknowledged writes, including the warm-up, per second from the first request until
-    /// convergence.
+    /// Throughput in writes per second: all acknowledged writes, including the warm-up, divided by
+    /// the time from the first request until convergence.
     pub everywhere_a_second: Option<f64>,
     /// Broker traffic per acknowledged write, counted until the cluster was idle or the wait timed
     /// out.
@@ -70,14 +70,14 @@ pub struct LoadResults {
     pub refused: u64,
     /// Messages still undelivered when the last write was acknowledged.
     pub waiting: u64,
-    /// Longest gap between broadcasts in milliseconds. In combined mode, this is the longest stall
-    /// of the replica that merges and broadcasts all deltas.
+    /// Longest gap between broadcasts in milliseconds. If one replica merges and broadcasts all
+    /// deltas, this is that replica's longest stall.
     pub longest_pause_ms: f64,
     /// Repair requests sent.
     pub repairs_asked: u64,
 }
 
-/// Counters that should stay at zero throughout a case.
+/// Counts of anomalies, which should stay at zero throughout a benchmark case.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct AnomalyCounts {
     /// Frames that the broker rejected, returned or never confirmed.
@@ -113,7 +113,7 @@ pub struct CaseResults {
     pub spaced: Option<TrafficPerWrite>,
     /// The results of the load phase.
     pub load: LoadResults,
-    /// Counters that should be zero.
+    /// Counts of anomalies, such as reconnections and lost messages, which should all be zero.
     pub trouble: AnomalyCounts,
     /// Total duration of the case in seconds.
     pub took_s: f64,

@@ -31,7 +31,8 @@ pub struct LingerCase {
     pub name: &'static str,
     /// The column label in the results table.
     pub shown: &'static str,
-    /// The value of `DAYFLY_LINGER`.
+    /// The value of `DAYFLY_LINGER`, which sets how long a function keeps running after it
+    /// responds.
     linger: &'static str,
 }
 

@@ -20,9 +20,9 @@ pub const LARGE_KEY: &str = "large";
 pub const SMALL_KEY: &str = "small";
 pub const COUNTER_KEY: &str = "counter";
 
-/// The start time of every implementation under test. Writer ids are derived from the time and a
-/// random value. Both are fixed, so that every implementation gets the id of the database's first
-/// writer.
+/// The start time of every implementation under test. A writer id is derived from the start time
+/// and a random value. The benchmarks fix both, so that every implementation writes under the same
+/// id as the first writer in the prepared database.
 pub const NOW: Timestamp = Timestamp(1_750_000_000_000);
 pub const RANDOM_VALUE: u64 = 0x1234_5678_9abc_def0;
 

@@ -57,8 +57,8 @@ pub fn measure(size: &ColdCase, times: usize) -> Result<ColdResults> {
         ensure!(status.complete && status.entries == elements as u64, "{status:?}");
         requests.push(time);
         application.evict()?;
-        // Let the broker notice the eviction, or the next instance would wait to bootstrap from the
-        // dead one.
+        // Let the broker notice that the instance was evicted. Otherwise the next instance would
+        // wait for the evicted one to send it the database.
         sleep(Duration::from_millis(300));
     }
     Ok(ColdResults {

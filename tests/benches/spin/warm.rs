@@ -12,7 +12,7 @@ pub struct WarmCase {
     value: &'static str,
 }
 
-/// The confirmation modes to measure.
+/// The values of the `confirm` setting to measure, which decides when a write is acknowledged.
 pub const CONFIRMS: [WarmCase; 3] = [
     WarmCase { name: "spin/warm/both", value: "both" },
     WarmCase { name: "spin/warm/store", value: "store" },

@@ -61,8 +61,8 @@ fn stored_writes_survive_killing_a_local_cluster() -> Result<()> {
 fn stored_writes_survive_killing_functions() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
-    // A function also saves its state just before it is frozen. Keep it running for 30 s after each
-    // response, so that it is killed before that save can hide a lost write.
+    // A Lambda replica also saves its state just before it is frozen. Keep it running for 30 s
+    // after each response, so that it is killed before that save can hide a lost write.
     let settings = [("DAYFLY_CONFIRM", "stored"), ("DAYFLY_LINGER", "30"), ("DAYFLY_FILL_SECONDS", "0")];
     for visits in 1..=3 {
         let function = function(garage, &cluster, &settings)?;

@@ -21,7 +21,8 @@ use crate::{
 
 const SLOW_DOWN: S3Fault = S3Fault::Status(503, "SlowDown");
 
-/// Faults of every kind that fails immediately. Retrying all of them takes 2 to 4 seconds.
+/// One fault of each kind that makes a request fail immediately. Retrying through all of them takes
+/// 2 to 4 seconds.
 const FAULTS: [S3Fault; 10] = [
     SLOW_DOWN,
     S3Fault::Status(500, "InternalError"),

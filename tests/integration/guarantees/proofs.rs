@@ -1,5 +1,5 @@
-//! Collects the proofs of each guarantee from the scenarios' `proves` lists and from
-//! `tests/guarantees.toml`.
+//! Collects the scenarios and tests that cover each guarantee, from the scenarios' `proves` lists
+//! and from `tests/guarantees.toml`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ pub struct Proof {
     pub is_scenario: bool,
 }
 
-/// Maps each guarantee id to its proofs.
+/// Maps each guarantee id to the scenarios and tests that cover it.
 pub type Proofs = BTreeMap<String, Vec<Proof>>;
 
 /// The contents of `tests/guarantees.toml`.
@@ -37,7 +37,8 @@ struct Proven {
     tests: Vec<String>,
 }
 
-/// Reads all proofs in the workspace at `root`. Scenarios come before tests, each in file order.
+/// Finds the scenarios and tests that cover each guarantee in the workspace at `root`. Scenarios
+/// come before tests, each in file order.
 pub fn read(root: &Path) -> Result<Proofs> {
     let mut proofs = Proofs::new();
     for scenario in read_directory(&root.join("crates/conformance/scenarios"))? {

@@ -27,11 +27,12 @@ fn buy(url: &str, is_doomed: bool, sold: &AtomicU64) -> Result<()> {
             response => response?,
         };
         match (response.status, json_of(&response)["error"]["code"].as_str()) {
-            // An unconfirmed write has been applied, so it counts as a sale.
+            // A decrement that the broker did not confirm has still been applied, so it counts as a
+            // sale.
             (200, _) | (503, Some("unconfirmed")) => drop(sold.fetch_add(1, Ordering::SeqCst)),
             (409, Some("insufficient")) => return Ok(()),
-            // The frozen node and the killed node may hold the remaining rights (the quota for
-            // decrements), so `no_rights` is acceptable when the stock is nearly sold out.
+            // The frozen node and the killed node may have reserved the remaining stock. The error
+            // `no_rights` (no stock could be reserved) is therefore acceptable when little is left.
             (503, Some("no_rights")) if sold.load(Ordering::SeqCst) >= STOCK - 2 * CLIENTS => return Ok(()),
             (503, Some("no_rights")) => {}
             _ => bail!("{} {}", response.status, json_of(&response)),

@@ -81,8 +81,8 @@ fn decrements_wait_for_their_leases(url: &str) -> Result<()> {
     let mut last = expect(url, "POST", PATH, &json!({"increment": 5}), 200)?;
     for (status, left) in [(200, json!(3)), (200, json!(1)), (409, Value::Null)] {
         let after = last.header("dayfly-context").context("a write has a token")?;
-        // The host must strip a client's `dayfly-lease` header, which the component would reject as
-        // an unknown lease.
+        // `dayfly-lease` is an internal header between host and replica, so the host must strip it
+        // from client requests. Otherwise the replica would reject the unknown lease id.
         let headers = [("dayfly-after", after), ("prefer", "wait=30"), ("dayfly-lease", "7")];
         last = send_request(url, "POST", PATH, &headers, &json!({"decrement": 2}))?;
         ensure!((last.status, &json_of(&last)["value"]) == (status, &left), "{} {}", last.status, json_of(&last));

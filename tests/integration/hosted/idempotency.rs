@@ -24,8 +24,8 @@ pub fn count_once(urls: &[&str], counter: &str) -> Result<()> {
         races += u32::from(last.iter().filter(|response| json_of(response)["changed"] == json!([true])).count() >= 2);
         Ok(races == RACES)
     })?;
-    // Poll, because a replica that has merged the others' writes overcounts until all duplicates
-    // are undone.
+    // Poll, because a replica that receives the same increment from several peers counts it several
+    // times until the duplicates are undone.
     for (url, write) in urls.iter().flat_map(|url| last.iter().map(move |write| (url, write))) {
         let token = write.header("dayfly-context").context("a write has a token")?;
         let (path, mut read) = (format!("/v1/data/gcounter/{counter}"), Value::Null);

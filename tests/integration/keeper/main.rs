@@ -1,5 +1,5 @@
-//! Tests `dayfly keep` on a simulated Lambda platform that reclaims environments, and a cluster
-//! that mixes functions with native replicas. Both tests use a real RabbitMQ.
+//! Tests the scheduler `dayfly keep` on a simulated Lambda platform that reclaims environments, and
+//! a cluster that mixes Lambda and native replicas. Both tests use a real RabbitMQ.
 
 use std::collections::BTreeSet;
 use std::env;
@@ -154,7 +154,7 @@ fn value_outlives_every_environment() -> Result<()> {
     let awake = |status: &Value| status["targets"][0]["awake"].as_u64().unwrap_or_default();
     await_that("four replicas are awake", || Ok(keeper.events("status").last().map(awake) >= Some(KEPT as u64)))?;
     ensure!(keeper.events("nobody_holds").is_empty());
-    // Find the fewest replicas awake at any time after the target was first reached.
+    // Find the lowest number of running replicas after that number first reached `KEPT`.
     let least = keeper.events("status").iter().map(awake).skip_while(|awake| *awake < KEPT as u64).min();
     let least = least.unwrap_or_default();
     let last_status = keeper.stop()?;

@@ -33,7 +33,8 @@ fn consumed_queues(cluster: &str) -> Result<Vec<String>> {
     Ok(ours.map(str::to_owned).collect())
 }
 
-/// Waits until `witness` lists `replica` as awake until at least `until`.
+/// Waits until the member list of `witness` shows that `replica` will keep running until at least
+/// `until`.
 fn await_announced_awake(witness: &NodeProcess, replica: &str, until: u64) -> Result<()> {
     await_that("the awake period is announced", || {
         let members: Value = serde_json::from_slice(&witness.client()?.get("/v1/members")?.body)?;
@@ -43,8 +44,8 @@ fn await_announced_awake(witness: &NodeProcess, replica: &str, until: u64) -> Re
     })
 }
 
-/// Wakes the function repeatedly until it has finished bootstrapping, and returns the last wake
-/// response.
+/// Sends wake events to the Lambda function until its replica has finished bootstrapping, and
+/// returns the last response.
 fn bootstrap(function: &SimulatedFunction) -> Result<Value> {
     let until = Instant::now() + TIMEOUT;
     loop {
@@ -181,15 +182,16 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
     first.post("/v1/data/pncounter/k", &json!({"increment": 3}))?.value()?;
     first.await_frozen()?;
     let second = SimulatedFunction::start(&cluster, &[])?;
-    // Keep the first function awake, as `dayfly keep` would, so that the second function has a peer
-    // to bootstrap from.
+    // Keep the first Lambda replica running, as the scheduler `dayfly keep` would, so that the
+    // second has a peer to copy the database from.
     let id = first.begin(json!({"wake": {"seconds": 10}}))?;
     let woken = bootstrap(&second)?;
     ensure!(woken["filled_ms"].is_u64(), "{woken}");
     first.outcome(&id)?;
     ensure!(second.get("/v1/data/pncounter/k")?.value()? == json!(3));
 
-    // A function that was frozen during a write sees that write on its next invocation.
+    // A Lambda replica that was frozen while another replica wrote must see that write on its next
+    // invocation.
     second.await_frozen()?;
     first.post("/v1/data/pncounter/k", &json!({"increment": 2}))?.value()?;
     first.await_frozen()?;
@@ -236,11 +238,11 @@ fn awake_period_is_capped_at_the_invocation_deadline() -> Result<()> {
     let until = woken["awake_until"].as_u64().context("no time")?;
     let deadline_ms = system_now_ms() + limit.as_millis() as u64;
     ensure!((before_ms + 1..deadline_ms).contains(&until), "{woken} of {before_ms} to {deadline_ms}");
-    // The function must announce to its peers the same awake-until time that it returned in the
-    // wake response.
+    // The response to the wake event states until when the Lambda replica will keep running. The
+    // replica must announce the same time to its peers.
     await_announced_awake(&witness, woken["replica"].as_str().context("no name")?, until)?;
-    // The function must end its invocation by itself. The platform would not stop it before the
-    // invocation's deadline.
+    // The Lambda function must end its invocation by itself, because the platform stops it only at
+    // the invocation's deadline.
     function.await_frozen()?;
     let frozen_ms = system_now_ms();
     // Allow one second: the function stops slightly early to prepare for the freeze.
@@ -324,7 +326,8 @@ fn requests_fail_until_the_broker_is_reachable() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn frames_from_an_event_source_are_merged() -> Result<()> {
     let cluster = fresh_cluster("lambda");
-    // Capture all broadcasts, as an event source's queue bound to the exchange would.
+    // Capture all broadcasts in a queue, like the one from which a Lambda event source mapping
+    // would read.
     let bodies = tokio().block_on(async {
         let broker = AmqpBroker::new(AmqpConfig::new(broker_url()?, cluster.as_str()))?;
         let attachment = Attachment { name: "tap".to_owned(), retention_ms: 7_200_000 };
@@ -350,7 +353,8 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
         anyhow::Ok(bodies)
     })?;
     ensure!(!bodies.is_empty());
-    // The replica that made the write has been killed, so a new replica starts without it.
+    // The only replica that had the write has been killed, so a new replica starts without the
+    // write.
     let function = SimulatedFunction::start(&cluster, &[])?;
     bootstrap(&function)?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);
@@ -383,7 +387,7 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
             function.post("/v1/data/pncounter/n", &json!({"increment": 1}))?.value()?;
         }
     }
-    // Each function is woken separately by a request, and is frozen again afterwards.
+    // Wake each Lambda replica separately with a request. Each is frozen again afterwards.
     await_that("the functions converge", || {
         let read = |function: &SimulatedFunction| {
             let set = function.get("/v1/data/gset/k")?.value()?;

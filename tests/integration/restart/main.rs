@@ -74,8 +74,9 @@ fn lose_disk() -> Result<()> {
     ["stop_app", "reset", "start_app"].into_iter().try_for_each(|command| control(&[command]).map(drop))
 }
 
-/// A counter that is not written after the broker loses its log, so that only a snapshot can bring
-/// it into the new log. An increment would do so too, since it carries its writer's whole total.
+/// A counter that is never written after the broker loses its log, so that only a snapshot can
+/// bring it into the new log. Any later increment would restore the value without a snapshot, since
+/// an increment carries its writer's whole total.
 const UNTOUCHED: &str = "/v1/data/gcounter/untouched";
 
 /// Waits until the log has a snapshot, kills `nodes`, and starts a node that can bootstrap only
@@ -192,8 +193,8 @@ fn alarm() -> Result<()> {
     let ready = nodes[0].client()?.get("/readyz")?;
     let text = String::from_utf8_lossy(&ready.body).into_owned();
     ensure!(ready.status == 503 && text.contains("blocked") && text.contains("memory"), "{} {text}", ready.status);
-    // A node that starts during the alarm cannot send a bootstrap request, and must not assume that
-    // it is the first replica.
+    // A node that starts during the memory alarm cannot ask its peers for the database. It must not
+    // conclude that it is the cluster's first replica.
     let late = NodeProcess::start(&cluster, "late", &[])?;
     drop(alarm);
 

@@ -70,8 +70,9 @@ fn confirmed_write_is_stored_with_inherited_writes() -> Result<()> {
         await_that("the node knows the instance", || has_member(&node.client()?.get("/v1/members")?, "spin", "awake"))?;
         post(&node, ADS, &json!({"add": ["kiwi"]}))?;
         node.leave()?;
-        // As it leaves, the node hands its writer id over to the Spin instance. Wait for that by
-        // listing members, which does not make the instance save its state.
+        // When the native node shuts down, the Spin instance continues writing under the node's
+        // writer id. Wait for the shutdown by listing members, because that request does not make
+        // the instance save its state.
         await_that("the node has left", || has_member(&application.get("/v1/members")?, "native", "gone"))?;
         let written = application.post(ADS, &json!({"add": ["lime"]}))?;
         ensure!(written.value()? == json!(["kiwi", "lime"]));
@@ -195,8 +196,8 @@ fn on_each_platform(test: impl Fn(&SpinDeployment) -> Result<()>) -> Result<()> 
     platforms.try_for_each(|platform| test(&SpinDeployment::new(platform)?).with_context(|| format!("on {platform:?}")))
 }
 
-/// Uses four requests to make a trigger remove `kiwi` from the set of ads. Returns the read that
-/// revealed the trigger's write.
+/// Makes a trigger remove `kiwi` from the set `ads`, in exactly four requests. Returns the response
+/// to the read that showed the removal.
 fn fire_trigger(application: &SpinApplication) -> Result<TestResponse> {
     application.post(ADS, &json!({"add": ["kiwi", "lime"]}))?.value()?;
     let trigger = json!({

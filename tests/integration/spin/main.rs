@@ -322,8 +322,8 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
     let response = add(&by_both, "unconfirmed")?;
     ensure!(response.status == 503 && response.code()? == "unconfirmed", "{response:?}");
     replica(&response)?;
-    // An unconfirmed write is applied and stored locally, so it survives the eviction of all
-    // instances.
+    // A write that the broker did not confirm is still applied and saved to the key-value store, so
+    // it survives the eviction of all instances.
     for application in [&by_both, &by_store] {
         application.evict()?;
     }
@@ -445,8 +445,8 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
         await_that("the inbox of an idle instance is gone", || Ok(inboxes(&cluster)?.is_empty()))?;
         application.kill()?;
     }
-    // An instance that is dropped without notice leaves its inbox behind until the retention
-    // expires.
+    // An instance that is dropped without notice leaves its inbox queue behind, until the queue
+    // expires after `retention` seconds.
     let state = SpinStateDirectory::new()?;
     let application = start(&cluster, &state, &[("retention", "10")])?;
     add(&application, "y")?.value()?;

@@ -33,7 +33,7 @@ pub enum OpenTime {
 }
 
 impl OpenTime {
-    /// All moments, in chronological order.
+    /// All times at which a fixture is opened, in chronological order.
     pub const ALL: [Self; 3] = [Self::SameDay, Self::YearsLater, Self::AfterDeadline];
 
     fn time_ms(self, manifest: &FixtureManifest) -> u64 {

@@ -23,7 +23,7 @@ pub const MANIFEST: &str = "manifest.json";
 /// Maximum number of differences listed in an error message.
 const MAX_DIFFERENCES: usize = 5;
 
-/// The data that one release stored, either plain or sealed.
+/// The data that one release stored, in either its unencrypted or its encrypted variant.
 #[derive(Clone, Debug)]
 pub struct Fixture {
     /// The fixture's directory name, which is the version or commit that wrote it.
@@ -43,7 +43,7 @@ pub struct FixtureManifest {
     pub written_at: u64,
     /// The far-future deadline that the fixture's `expires_at` values use.
     pub deadline: u64,
-    /// The dummy cluster key of the sealed variant.
+    /// The dummy key with which the fixture's encrypted variant is encrypted.
     pub cluster_key: String,
 }
 
@@ -140,38 +140,41 @@ impl Fixture {
         Ok(Self { name: name.to_owned(), manifest, is_sealed: false, directory })
     }
 
-    /// Returns the unencrypted variant, and the sealed one if the release supported encryption.
+    /// Returns the fixture's unencrypted variant, and its encrypted variant if the release
+    /// supported encryption.
     pub fn variants(self) -> Vec<Self> {
         let sealed = self.manifest.is_some().then(|| Self { is_sealed: true, ..self.clone() });
         std::iter::once(self).chain(sealed).collect()
     }
 
-    /// Returns the prefix of this variant's test names.
+    /// Returns the prefix of the names of the tests that open this fixture.
     pub fn label(&self) -> String {
         format!("{}{}", self.name, if self.is_sealed { "-sealed" } else { "" })
     }
 
-    /// Returns the name of the cluster that wrote `store` for this variant.
+    /// Returns the name of the cluster that wrote this fixture's data for the storage kind `store`.
     pub fn cluster(&self, store: &str) -> String {
         format!("stored-{store}-{}", self.label())
     }
 
-    /// Returns the cluster key, if this variant is sealed.
+    /// Returns the encryption key, if this is the encrypted variant of the fixture.
     pub fn key(&self) -> Option<&str> {
         self.manifest.as_ref().filter(|_| self.is_sealed).map(|manifest| manifest.cluster_key.as_str())
     }
 
-    /// Returns `arguments`, with `--cluster-keys` added if this variant is sealed.
+    /// Returns `arguments`, with `--cluster-keys` added if this is the encrypted variant of the
+    /// fixture.
     pub fn with_key<'a>(&'a self, arguments: &[&'a str]) -> Vec<&'a str> {
         arguments.iter().copied().chain(self.key().into_iter().flat_map(|key| ["--cluster-keys", key])).collect()
     }
 
-    /// Returns the path of a file that both variants share.
+    /// Returns the path of a file that the fixture's encrypted and unencrypted variants share.
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    /// Returns the path of one of this variant's stores.
+    /// Returns the path of the stored data `name` in this variant (encrypted or not) of the
+    /// fixture.
     pub fn stored(&self, name: &str) -> PathBuf {
         if self.is_sealed { self.path("sealed").join(name) } else { self.path(name) }
     }

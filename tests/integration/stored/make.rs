@@ -26,7 +26,7 @@ use crate::stream;
 /// A function that writes one store of a fixture.
 pub type Make = fn(&Fixture) -> Result<()>;
 
-/// The file of each store, and the function that writes it.
+/// For each kind of storage, its file name in the fixture and the function that writes the file.
 pub const STORES: [(&str, Make); 4] =
     [("data", directory), ("log.jsonl", log), ("spin.jsonl", spin), ("bucket.jsonl", bucket)];
 
@@ -35,7 +35,8 @@ const LOG_MIB: u32 = 16;
 /// Seconds for which the cluster waits for a silent replica, short enough that dead writers are
 /// garbage collected within a minute.
 const RETENTION: &str = "8";
-/// Long enough for a replica to switch writer ids, which it does after a quarter of the retention.
+/// Long enough for a replica to switch to a new writer id, which it does after a quarter of
+/// `RETENTION`.
 const WRITER_LIFETIME: Duration = Duration::from_secs(3);
 const FOLD_TIMEOUT: Duration = Duration::from_secs(300);
 /// Polling interval, shorter than the idle time after which Spin drops an instance.
@@ -104,11 +105,12 @@ fn up_arguments<'a>(fixture: &'a Fixture, proxy: &'a BrokerProxy, cluster: &'a s
     fixture.with_key(&[&store[..], &["--broker", &proxy.url, "--cluster", cluster]].concat())
 }
 
-/// Writes the broker log fixture. Like a full broker log, it keeps only the tail: a snapshot of the
-/// first phase, followed by the frames of the second.
+/// Writes the broker log fixture. Like a log that has reached its size limit, it keeps only the
+/// newest messages: a snapshot of the writes before the script's restart, followed by the frames
+/// sent after the restart.
 fn log(fixture: &Fixture) -> Result<()> {
     let (proxy, cluster, log_mib) = (BrokerProxy::start()?, fixture.cluster("log"), LOG_MIB.to_string());
-    // A failed attempt may have left a log behind.
+    // An earlier, failed run may have left a broker log behind.
     stream::remove(&cluster)?;
     let start = |name: &str| -> Result<NodeProcess> {
         let arguments = fixture.with_key(&["--log-mib", &log_mib, "--retention", RETENTION]);
@@ -148,8 +150,8 @@ fn queue_arguments(queue: &str) -> Result<BTreeMap<String, Value>> {
     Ok(arguments.into_iter().map(|(name, _, value)| (name, value)).collect())
 }
 
-/// Writes the Spin fixture, with compacted state from the first phase and individual frames from
-/// the second.
+/// Writes the Spin fixture. The writes before the script's restart are stored as compacted state,
+/// and the later ones as individual frames.
 fn spin(fixture: &Fixture) -> Result<()> {
     let (state, proxy, cluster) = (SpinStateDirectory::new()?, BrokerProxy::start()?, fixture.cluster("spin"));
     let address = proxy.address.to_string();
@@ -184,7 +186,8 @@ fn phases(fixture: &Fixture) -> Result<(Vec<FixtureStep>, Vec<FixtureStep>)> {
     Ok((steps[..restart].to_vec(), steps[restart + 1..].to_vec()))
 }
 
-/// Runs one phase. The caller stops or kills the server afterwards.
+/// Runs the script's steps from before or after its restart. The caller stops or kills the server
+/// afterwards.
 fn run(steps: &[FixtureStep], url: &str, proxy: &BrokerProxy) -> Result<()> {
     let mut session = FixtureSession::new(url);
     for step in steps {

@@ -81,7 +81,8 @@ impl FixtureSession {
         Self { url: url.to_owned(), token: None }
     }
 
-    /// Sends a request, repeats it while the response is `not_yet`, and checks the response.
+    /// Sends a request and checks the response. Retries while the replica returns the temporary
+    /// error `not_yet`.
     pub fn check(&mut self, call: &FixtureCall) -> Result<()> {
         let mut last: Option<TestResponse> = None;
         await_that(&call.request, || {

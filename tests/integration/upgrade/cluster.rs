@@ -22,9 +22,9 @@ use crate::earlier::EarlierComponent;
 const POLL: Duration = Duration::from_millis(20);
 const CLUSTER: &str = "upgrade";
 const INBOX_BYTES: usize = 64 << 20;
-/// How long a replica announces that it will stay awake. The period is short because a lost frame
-/// may only be noticed at the next heartbeat, after half a period, and a killed replica appears
-/// awake until its period runs out.
+/// How long a replica promises its peers to keep running. The time is short for two reasons:
+/// heartbeats, which reveal lost frames, are sent at half this interval, and a killed replica
+/// appears to be running until the time is up.
 const AWAKE_PERIOD_MS: u64 = 6_000;
 
 /// The version of the component that a replica runs.
@@ -63,7 +63,7 @@ pub struct CommonStatus {
     pub complete: bool,
     /// Statistics on the replica's work as combiner, which merges all deltas into one broadcast.
     pub combining: CombiningStatusFields,
-    /// The replica's view of the broker log.
+    /// The broker log's status, as this replica reports it.
     pub log: LogStatusFields,
     root: String,
     unsettled: u64,
@@ -87,7 +87,8 @@ impl CommonStatus {
 /// Maps each key, as (type, name), to its value.
 pub type Contents = BTreeMap<(String, String), Value>;
 
-/// Returns the default configuration of these tests. Frames are small, so that a repair needs many.
+/// Returns the default configuration of these tests. The frame size limit is low, so that
+/// anti-entropy responses span many frames.
 pub fn config() -> Config {
     Config { frame_bytes: 8 << 10, repair_bytes: 32 << 10, burst_ms: 2, combine_ms: 20, ..default_config(CLUSTER) }
 }
@@ -187,8 +188,8 @@ impl<'e> MixedCluster<'e> {
         Ok(())
     }
 
-    /// Removes a replica from the cluster's records, after checking its dropped frames and noting
-    /// the kinds that it sent.
+    /// Removes a replica from the cluster's records. First checks that it dropped no frame that it
+    /// should have decoded, and records which kinds of frames it sent.
     async fn unregister(&mut self, replica: &Replica) -> Result<()> {
         self.status(replica.name()).await?;
         let kinds = self.kinds_of(replica);
@@ -216,9 +217,9 @@ impl<'e> MixedCluster<'e> {
         serde_json::from_value(body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Returns the number of repair requests sent in the compact (fast-path) format. Replicas of
-    /// the earlier version cannot decode and drop them, and the sender then falls back to a full
-    /// request.
+    /// Returns the number of anti-entropy requests sent in the compact format. A replica of the
+    /// earlier version drops these because it cannot decode them, and the sender then repeats the
+    /// request in the full format.
     fn count_fast_path_requests(&self) -> u64 {
         let present = self.running.values().filter(|running| running.side == Side::Current);
         let from_running: usize = present.map(|running| self.count(&running.replica, "fast-path request")).sum();

@@ -33,7 +33,8 @@ pub struct PinnedCommit {
     commit: String,
     /// The wire format version, which is the first byte of the component's frames.
     pub wire: u8,
-    /// The expected result of `EarlierComponent::has_all_features`, which selects the tests.
+    /// The expected result of `EarlierComponent::has_all_features`, which decides which tests run
+    /// for this commit.
     pub all_features: bool,
     why: String,
 }
@@ -81,10 +82,11 @@ impl EarlierComponent {
         Ok(pins.earlier.into_iter().find(|pin| pin.commit == self.commit))
     }
 
-    /// Returns whether the component has TTLs, idempotency keys, folding, views and triggers.
+    /// Returns whether the component supports TTLs, idempotency keys, garbage collection of dead
+    /// writers, views and triggers.
     ///
-    /// Triggers were added last, so the first call starts a replica and tries to list them. That
-    /// call must be made outside a Tokio runtime.
+    /// Triggers are the newest of these features, so the first call starts a replica and tries to
+    /// list its triggers. That call must be made outside a Tokio runtime.
     pub fn has_all_features(&self) -> Result<bool> {
         if let Some(known) = self.has_all_features.get() {
             return Ok(*known);

@@ -16,7 +16,8 @@ use crate::cluster::{Contents, MixedCluster, Side, config, get, header, post};
 use crate::earlier::EarlierComponent;
 use crate::scenarios::block_on;
 
-/// The TTLs to try. If a busy machine misses the deadline, the test restarts with the next one.
+/// The TTLs to try, in order. If a busy machine is too slow to finish its steps before the keys
+/// expire, the test restarts with the next TTL.
 const TTLS_MS: [u64; 4] = [8_000, 20_000, 60_000, 180_000];
 /// How long to wait after a deadline before checking that keys have expired. Earlier releases keep
 /// an expired counter for one more second.
@@ -187,9 +188,9 @@ pub fn stale_replica(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Checks that folding (garbage collection of dead writers) in a mixed-version cluster loses no
-/// increment of a counter with a sliding TTL, and that a retry of a folded write is not counted
-/// again.
+/// Checks that garbage collection of dead writers in a mixed-version cluster loses no increment of
+/// a counter whose TTL keeps being extended. Also checks that a retry is not counted again after
+/// its original writer was collected.
 pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, Config { retention_ms: 6_000, ..config() });
@@ -218,7 +219,7 @@ pub fn folding(earlier: &EarlierComponent) -> Result<()> {
 #[derive(Clone, Copy, Debug)]
 struct Tenant {
     name: &'static str,
-    /// When the tenant's TTLs expire unless extended, in milliseconds since the Unix epoch.
+    /// When the TTLs of these keys expire unless extended, in milliseconds since the Unix epoch.
     deadline: u64,
 }
 
@@ -231,7 +232,8 @@ impl Tenant {
         format!("/v1/data/{data_type}/{}", self.key(key))
     }
 
-    /// Returns the tenant's write without TTLs, which is also retried after the deadline.
+    /// Returns the request that writes this group's keys without TTLs. It is also retried after the
+    /// other keys' deadline.
     fn permanent_write(&self) -> Request {
         let operations = json!([
             { "type": "gcounter", "key": self.key("orders"), "increment": 1 },
@@ -302,7 +304,8 @@ impl Tenant {
         send(replica, &Request { method: "DELETE".into(), headers, ..post(&cancelled, "") }).await.map(drop)
     }
 
-    /// Returns the tenant's expected keys after the update and the original deadline.
+    /// Returns the keys and values expected in this group after `update` has run and the original
+    /// TTLs have expired.
     fn expected(&self) -> Contents {
         let keys = [
             ("gcounter", "orders", json!(1)),
@@ -319,7 +322,7 @@ impl Tenant {
         keys.into_iter().map(|(data_type, key, value)| ((data_type.to_owned(), self.key(key)), value)).collect()
     }
 
-    /// Checks the tenant's deadlines, expired counter, bounded counter, pending trigger and view.
+    /// Checks this group's deadlines, expired counter, bounded counter, pending trigger and view.
     async fn finish(&self, replica: &Replica) -> Result<()> {
         let extended = json!(self.deadline + EXTENSION_MS);
         for (path, deadline) in [
@@ -344,7 +347,8 @@ impl Tenant {
     }
 }
 
-/// Retries the tenants' idempotent writes at every replica, once all replicas have seen them.
+/// Waits until all replicas have converged, then retries the idempotent writes of each key group
+/// (`tenants`) at every replica.
 async fn retry_everywhere(cluster: &MixedCluster<'_>, tenants: &[Tenant]) -> Result<()> {
     let before = cluster.settle().await?;
     for replica in cluster.awake() {

@@ -66,7 +66,8 @@ impl WorkloadProgress {
         Self { clients: Vec::new() }.with_new_clients()
     }
 
-    /// Creates new clients whose numbers, and therefore private keys, differ from those in `self`.
+    /// Creates new clients with numbers that differ from those in `self`, so that the keys private
+    /// to each client differ too.
     pub fn with_new_clients(&self) -> Self {
         let first = self.clients.iter().map(|client| client.number + 1).max().unwrap_or(0);
         let others = (first..first + CLIENTS).map(|number| WorkloadClient { number, ..WorkloadClient::default() });
@@ -131,7 +132,8 @@ impl WorkloadProgress {
         Ok(())
     }
 
-    /// Returns the expected value of every key except the contended ones.
+    /// Returns the expected value of every key, except the keys whose value depends on the order of
+    /// concurrent writes.
     fn expected(&self) -> Contents {
         let mut expected: Contents = self.clients.iter().flat_map(WorkloadClient::expected).collect();
         let most = self.clients.iter().map(|client| client.rounds).max().unwrap_or(0);
@@ -198,7 +200,8 @@ impl WorkloadClient {
         Ok(self)
     }
 
-    /// Sends a round's batch to the replicas in turn until one accepts it, and returns that turn.
+    /// Sends the batch for `round` to one replica after another, starting at position `turn`, until
+    /// one accepts it. Returns the final value of `turn`.
     async fn send(&mut self, targets: &Targets, round: u64, mut turn: u64) -> Result<u64> {
         let request = self.request(round);
         let until = Instant::now() + TIMEOUT;

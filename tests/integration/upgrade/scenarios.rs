@@ -17,14 +17,16 @@ use crate::cluster::{MixedCluster, Side, config, post};
 use crate::earlier::EarlierComponent;
 use crate::load::{CONTENDED, Targets, WorkloadProgress};
 
-/// A `combine_above` value at which these small clusters broadcast directly.
+/// A value of `combine_above` (the cluster size above which one replica merges all deltas) that is
+/// high enough for each test replica to broadcast its own deltas.
 pub const DIRECT: u32 = 32;
 /// A `combine_above` value that sends all deltas through the combiner, the replica that merges them
 /// into one broadcast.
 pub const COMBINED: u32 = 0;
 
-/// Batches per client that make replicas differ only slightly. `MANY` creates more dots than fit in
-/// one frame or in a sketch, the summary that repair uses to find differences.
+/// Numbers of batches per client. `FEW` makes replicas differ only slightly. `MANY` creates more
+/// dots than fit in one frame, or in the compact summary from which anti-entropy computes
+/// differences.
 const FEW: u64 = 3;
 const MANY: u64 = 60;
 /// How long clients write between two steps of an upgrade.
@@ -376,9 +378,10 @@ pub fn rolling(earlier: &EarlierComponent, from: Side, combine_above: u32) -> Re
             }
             tokio::time::sleep(STEP).await;
             targets.remove(leaving).await;
-            // Shut down every second replica gracefully, and kill the others. But a killed replica
-            // remains a member, which keeps new data formats disabled. So one variant of the test
-            // kills no replica, to make the formats change under load.
+            // Shut down every second replica gracefully, and kill the others. A killed replica of
+            // the old version stays in the member lists, which keeps the new data formats disabled.
+            // One variant of the test therefore kills no replica, so that the formats change under
+            // load.
             if number % 2 == 0 || (has_features && combine_above == DIRECT) {
                 cluster.leave(leaving).await?;
             } else {

@@ -36,8 +36,8 @@ pub fn all_features(earlier: &EarlierComponent) -> Result<()> {
     Ok(())
 }
 
-/// A replica that is cut off for longer than the retention forgets the other members. It must still
-/// write TTLs that the older ones can read.
+/// Checks that a replica still writes TTLs in a format that the earlier version can read, even
+/// after being disconnected for so long that it has forgotten the other members.
 pub fn long_outage(earlier: &EarlierComponent) -> Result<()> {
     let factory = EarlierReplicaFactory(earlier.runtime(Side::Earlier)?);
     let mut plan = SimPlan { folds: true, is_broker_ordered: true, awake_ms: 10_000, ..SimPlan::fault_free() };
@@ -80,8 +80,8 @@ struct EarlierReplica {
     instance: Instance,
     clock: VirtualClock,
     name: String,
-    /// A counter that changes when the replica discards its state, which is all that the model
-    /// needs.
+    /// A counter that changes when the replica discards its state. The model only detects changes,
+    /// so this need not be the replica's real incarnation number.
     incarnation: u64,
 }
 

@@ -104,7 +104,7 @@ pub enum DivergenceKind {
     Missed,
     /// One replica has removed entries that are still live at the other.
     Removed,
-    /// Each replica has missed half of the differing additions.
+    /// Each replica lacks half of the differing entries, which only the other has.
     Both,
 }
 

@@ -93,7 +93,7 @@ impl SimCluster<'_> {
         self.apply_effects(id, &effects)
     }
 
-    /// Wakes a node, or extends its awake period, until `awake_ms` from now.
+    /// Lets a node run until `awake_ms` from now, waking it if necessary.
     pub fn wake(&mut self, id: SimNodeId, awake_ms: u64) -> Result<Effects> {
         let until = self.node(id).clock(self.now).plus_ms(awake_ms);
         let node = &mut self.nodes[id.0];
@@ -121,8 +121,8 @@ impl SimCluster<'_> {
         Ok(effects)
     }
 
-    /// Ends a node's awake period. The node also stops consuming the `combiner` queue, so that
-    /// another replica takes over merging the cluster's deltas.
+    /// Notifies a node that it is about to be frozen. The node also stops consuming the queue of
+    /// deltas to merge into one broadcast, so that another replica takes over the merging.
     pub fn suspend(&mut self, id: SimNodeId) -> Result<()> {
         self.log(|| format!("{} is suspended", self.node(id).name));
         let effects = self.call(id, "suspend", |instance, now| instance.suspend(now))?;
@@ -167,7 +167,8 @@ impl SimCluster<'_> {
         self.apply_observed_effects(id, &effects)
     }
 
-    /// Reports publish outcomes to a node, and acknowledges the confirmed writes to their clients.
+    /// Reports to a node which of its publishes succeeded, and acknowledges the writes in those
+    /// frames to their clients.
     pub fn settle(&mut self, id: SimNodeId, receipts: &[Receipt]) -> Result<()> {
         let effects = self.call(id, "settle", |instance, now| instance.settle(now, receipts))?;
         self.observe_reset(id, &effects);
@@ -184,8 +185,9 @@ impl SimCluster<'_> {
     pub fn replay(&mut self, id: SimNodeId, bodies: &[Vec<u8>], end: bool) -> Result<()> {
         self.log(|| format!("{} reads {} messages of the log, end {end}", self.node(id).name, bodies.len()));
         let effects = self.call(id, "replay", |instance, now| instance.replay(now, bodies, end))?;
-        // While it replays the log, a replica announces how long it will stay awake, although
-        // `wake` was not called. Record that time, because member lists are checked against it.
+        // While it replays the log, a replica announces how long it will keep running, although
+        // `wake` was not called. Record the announced time, because the simulation checks each
+        // member's reported state against it.
         for frame in &effects.frames {
             let sender = Frame::decode(&frame.body, &self.plan.config.cluster).map(|frame| frame.sender);
             let sender = sender.map_err(|error| anyhow::anyhow!("the replica sent an invalid frame: {error:?}"))?;
@@ -229,7 +231,8 @@ impl SimCluster<'_> {
         Ok(response)
     }
 
-    /// Adds the parts that changed since the node's last save to the shared checkpoint.
+    /// Saves the pieces of the node's state that changed since its last save to the checkpoint that
+    /// all nodes share.
     pub fn save(&mut self, id: SimNodeId) -> Result<()> {
         let since = self.node(id).saved;
         let saved = self.call(id, "save", |instance, now| instance.save(now, since))?;

@@ -56,8 +56,8 @@ impl SimCluster<'_> {
         published.map(|frame| (frame, decoded(frame))).collect()
     }
 
-    /// Counts the frames published since [`Self::start_capture`], except overlay heartbeats and
-    /// snapshot traffic (the request, the snapshot itself and the announcements that follow it).
+    /// Counts the frames published since [`Self::start_capture`]. Excludes heartbeats between
+    /// neighbours, and the frames that request, carry or announce a snapshot for the broker log.
     pub fn count_foreground_frames(&self) -> usize {
         let mut is_written = false;
         let is_other = |(published, frame): &(&PublishedFrame, Frame)| {
@@ -71,8 +71,9 @@ impl SimCluster<'_> {
                 // Replicas that send deltas to neighbours (an overlay) use empty frames as
                 // heartbeats, so count only frames with data.
                 FrameBody::Link(link) => !link.chunk.is_empty(),
-                // Ignore member lists if replicas send along a tree of neighbours (an overlay): a
-                // late heartbeat rebuilds the tree, which resends the list even in an idle cluster.
+                // Ignore member lists if replicas forward deltas along a tree instead of
+                // broadcasting. A late heartbeat makes them rebuild the tree and resend the member
+                // list, even in an idle cluster.
                 FrameBody::Members(_) => self.plan.overlay_ms.is_none(),
                 FrameBody::Wake
                 | FrameBody::RepairRequest(_)
@@ -87,8 +88,8 @@ impl SimCluster<'_> {
         self.captured().into_iter().filter(is_other).count()
     }
 
-    /// Measures the repair traffic since [`Self::start_capture`]. With `of`, counts only the repair
-    /// sessions that this node started.
+    /// Measures the anti-entropy traffic since [`Self::start_capture`]. If `of` names a node,
+    /// counts only the exchanges that this node started.
     pub fn repairs(&self, of: Option<SimNodeId>) -> RepairTraffic {
         let mut count = RepairTraffic::default();
         let mut sessions = BTreeSet::new();

@@ -36,8 +36,8 @@ pub struct SimClients {
     pub after_served: u64,
     /// Number of reads with `dayfly-after` that were rejected with 503.
     pub after_rejected: u64,
-    /// Number of times a read with `dayfly-after` was served while an entry that one of the
-    /// session's writes had removed was still live.
+    /// Number of times a read-your-writes request (`dayfly-after`) was served while an entry that
+    /// the same client had removed was still live.
     pub after_torn: u64,
 }
 
@@ -233,10 +233,10 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Returns whether the run has no lost or reordered frames, kills, checkpoints or merged
-    /// broadcasts. Only then is a replica sure to learn a write's removals together with its dot.
-    /// Otherwise the dot can arrive first, in a later write that removed it or in a repair
-    /// response.
+    /// Returns whether a replica always learns of a write's removals together with the write's dot.
+    /// This holds if the run has no lost or reordered frames, kills, checkpoints or merging of
+    /// deltas. Otherwise the dot can arrive first, in an anti-entropy response or in a later write
+    /// that removed it.
     fn has_causal_delivery(&self) -> bool {
         let plan = &self.plan;
         let is_orderly = plan.loss == 0 && plan.lateness == 0 && plan.failure == 0 && self.broker.counts().dropped == 0;
@@ -247,8 +247,8 @@ impl SimCluster<'_> {
         let response = self.query(id, &Request { query: "limit=1000".into(), ..get_request("/v1/keys") })?;
         let Some(oracle) = &self.oracle else { return Ok(()) };
         let view = oracle.view(id.0);
-        // Skip keys without a value. A deleted counter can leave a bookkeeping entry (a baseline)
-        // behind, but must not be listed.
+        // Skip keys without a value. A deleted counter can leave behind an entry that records the
+        // deleted amount, but the key must not be listed.
         let cells = view.cells().filter(|cell| view.read(&cell.name, cell.key_type).is_some());
         let mut keys: Vec<(String, &str)> = cells.map(|cell| (cell.name.to_string(), cell.key_type.name())).collect();
         keys.sort_by_key(|(name, data_type)| (name.clone(), DataType::from_name(data_type)));
@@ -260,8 +260,8 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Lists a node's members, and checks that each member's state matches the awake period that
-    /// the member announced.
+    /// Lists a node's members, and checks that each member's state agrees with the time until which
+    /// that member announced it would keep running.
     fn list_members(&mut self, id: SimNodeId) -> Result<()> {
         let response = self.query(id, &get_request("/v1/members"))?;
         let body: Value = serde_json::from_slice(&response.body).context("the member listing is not JSON")?;

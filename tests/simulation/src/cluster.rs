@@ -34,13 +34,12 @@ pub enum SimEvent {
     Publish(SimNodeId),
     /// The broker reports the outcome of a publish.
     PublishOutcome(SimNodeId, Receipt),
-    /// The node's timer fires. Ignored if the number no longer matches the node's
-    /// `timer_generation`.
+    /// The node's timer fires. Ignored if the `u64` no longer equals the node's `timer_generation`.
     Tick(SimNodeId, u64),
-    /// The time for which the node was woken runs out. Ignored if the number no longer matches the
-    /// node's `period`.
+    /// The time for which the node was allowed to run ends. Ignored if the `u64` no longer equals
+    /// the node's `period` counter.
     PeriodEnd(SimNodeId, u64),
-    /// A suspended node is frozen, or terminated if it was shutting down.
+    /// The platform freezes a suspended node, or terminates a node that was shutting down.
     Freeze(SimNodeId, u64),
     /// A frozen node resumes.
     Thaw(SimNodeId, u64),
@@ -107,16 +106,18 @@ pub struct SimCluster<'m> {
     pub published: Option<Vec<PublishedFrame>>,
     /// Every saved version of each checkpoint part, oldest first, by part key.
     pub checkpoint: BTreeMap<String, Vec<Vec<u8>>>,
-    /// Every time until which a replica has announced that it will keep running, keyed by replica
-    /// name and incarnation.
+    /// The times until which each replica has promised its peers to keep running, keyed by replica
+    /// name and incarnation (which changes on restart).
     pub announced: BTreeMap<(String, u64), BTreeSet<u64>>,
-    /// The highest log mark (last snapshot, and bytes logged since then) in any published frame.
+    /// The furthest progress of the broker log that any published frame has reported: the last
+    /// snapshot, and the bytes logged since.
     pub log_mark: LogGrowth,
-    /// Whether the next broadcast frame also appends filler to the broker log, to trigger a
-    /// snapshot.
+    /// Whether the next broadcast also appends a large dummy message to the broker log, so that
+    /// replicas write a snapshot.
     pub(super) should_pad_log: bool,
-    /// Length of the write history when all nodes were last killed at once without losing a
-    /// confirmed write. Every confirmed write before this index must be in the final state.
+    /// Length of the write history the last time that all nodes were killed at once and the broker
+    /// still had every confirmed write. Every confirmed write before this index must be in the
+    /// final state.
     pub(super) writes_before_outage: usize,
     /// Number of times all nodes were killed at once.
     pub outages: u64,
@@ -272,7 +273,8 @@ impl<'m> SimCluster<'m> {
         Ok(())
     }
 
-    /// Returns the frames without a TTL that are in a node's inbox or in transit to it.
+    /// Returns the frames that are in a node's inbox or in transit to it, except messages that the
+    /// broker may expire.
     pub fn pending_frames(&self, id: SimNodeId) -> Vec<Rc<[u8]>> {
         let name = &self.node(id).name;
         let in_transit = self.events.values().filter_map(|event| match event {
@@ -291,7 +293,7 @@ impl<'m> SimCluster<'m> {
         waiting.chain(taken).map(|message| &message.body)
     }
 
-    /// Returns whether no frame is waiting to be published, delivered or combined.
+    /// Returns whether no frame is waiting to be published, delivered, or merged into a broadcast.
     pub fn is_network_idle(&self) -> bool {
         let is_delivery = |event: &SimEvent| matches!(event, SimEvent::Arrive(..) | SimEvent::Poll(_));
         self.nodes.iter().all(|node| node.outgoing.is_empty())

@@ -15,8 +15,8 @@ use super::node::{SimNodeId, SimNodePhase};
 use super::oracle::{ObservedCall, SimOracle};
 use super::summary::summary;
 
-/// Size of the filler that is appended to the broker log to make a snapshot due. Real frames are
-/// always shorter, so the length identifies filler.
+/// Size of the dummy message that is appended to the broker log, so that the log grows enough for
+/// replicas to write a snapshot. Real frames are always shorter, so the length identifies it.
 const FILLER_BYTES: usize = 5 << 20;
 
 fn decoded(body: &[u8], cluster: &str) -> Decoded {
@@ -53,15 +53,17 @@ impl SimCluster<'_> {
         self.apply_observed_effects(id, effects)
     }
 
-    /// Checks a call's effects with the oracle, and applies them as a host would. The caller must
-    /// already have reported any state reset to the oracle.
+    /// Checks the output of a call into a replica against the reference model, and acts on it as a
+    /// host would. If the replica discarded its state, the caller must already have reported that
+    /// to the oracle.
     pub(super) fn apply_observed_effects(&mut self, id: SimNodeId, effects: &Effects) -> Result<()> {
         self.trace.effects(effects);
         self.with_oracle(id, |oracle, context| oracle.finish_call(context, effects))?;
         let node = &mut self.nodes[id.0];
         if effects.started_anew {
-            // The replica reset itself after a very long freeze. A real host's broker connection
-            // would have closed meanwhile, so drop the frames that it had not sent.
+            // The replica discarded its state after a very long freeze. A real host's broker
+            // connection would have closed during the freeze, so drop the frames that the host had
+            // not published.
             node.outgoing.clear();
             let key = (node.name.clone(), node.instance.incarnation());
             let last = self.announced.iter().filter(|((name, _), _)| *name == key.0).filter_map(|(_, at)| at.last());
@@ -165,8 +167,8 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Acknowledges to the broker the deltas that this node took from the `combiner` queue for
-    /// merging, up to its `done_with`-th received frame.
+    /// Acknowledges to the broker the deltas that this node has consumed for merging into one
+    /// broadcast. Covers only those among the first `done_with` frames that the node received.
     fn acknowledge(&mut self, id: SimNodeId, done_with: u64) -> Result<()> {
         let now = self.time();
         let node = &mut self.nodes[id.0];
@@ -212,7 +214,8 @@ impl SimCluster<'_> {
         self.schedule_polls();
     }
 
-    /// Returns the frames at positions `span` of the broker log, skipping filler.
+    /// Returns the frames at positions `span` of the broker log, skipping the dummy messages that
+    /// pad it.
     pub(super) fn logged(&self, span: Range<usize>) -> impl Iterator<Item = &Rc<[u8]>> {
         self.broker.log.read(span).filter(|body| body.len() < FILLER_BYTES)
     }
@@ -322,17 +325,18 @@ impl SimCluster<'_> {
         self.schedule(after_ms, SimEvent::PublishOutcome(id, receipt));
     }
 
-    /// Records the broker log position that the frame reports (the last snapshot, and the bytes
-    /// logged since), and returns the body to deliver. If `pad_log` was called, also appends filler
-    /// to the log and adds its size to the reported position.
+    /// Records the broker log's growth as reported in the frame (the last snapshot, and the bytes
+    /// logged since), and returns the body to deliver. If `pad_log` was called, also appends a
+    /// large dummy message to the log and adds its size to the frame's byte count.
     fn track_log_mark(&mut self, route: &Route, body: Rc<[u8]>) -> Rc<[u8]> {
         let log_bytes = self.broker.bounds.log_bytes;
         if log_bytes == 0 {
             return body;
         }
         let mut frame = decoded(&body, &self.plan.config.cluster);
-        // Report the filler only in a frame that refers to the latest snapshot. Replicas ignore a
-        // log size that is counted from an older snapshot, so they would not notice the growth.
+        // Each frame reports how many bytes were logged since a given snapshot. Add the padding
+        // only to a frame that counts from the latest snapshot, because replicas ignore older
+        // counts.
         let has_latest_snapshot = frame.log.snapshot >= self.log_mark.snapshot;
         if *route == Route::Everyone && has_latest_snapshot && std::mem::take(&mut self.should_pad_log) {
             self.broker.log.push(vec![0; FILLER_BYTES].into(), log_bytes);
@@ -342,15 +346,15 @@ impl SimCluster<'_> {
         frame.encode(&self.plan.config.cluster).into()
     }
 
-    /// Requests filler for the broker log, to simulate many writes. Does nothing until a snapshot
-    /// has covered the previous filler.
+    /// Requests that a large dummy message be appended to the broker log, to simulate many writes.
+    /// Does nothing if no snapshot has been written since the previous dummy message.
     pub fn pad_log(&mut self) {
         self.should_pad_log |= self.log_mark.bytes < self.plan.config.log_bytes / 4;
     }
 
-    /// Schedules a message's arrival in the inbox `to`, or in the `anyone` queue if `None`, with
-    /// random loss, delay and duplication. Returns the first copy's delay in milliseconds, or 0 if
-    /// the message is lost.
+    /// Schedules a message's arrival in the inbox `to`, or in the queue that all replicas share if
+    /// `to` is `None`. Applies random loss, delay and duplication. Returns the first copy's delay
+    /// in milliseconds, or 0 if the message is lost.
     pub(super) fn transmit(&mut self, from: SimNodeId, to: Option<String>, message: &SimMessage) -> u64 {
         let in_transit = FrameInTransit { from, to: to.as_deref(), body: &message.body };
         if let Some(filter) = &mut self.filter

@@ -39,35 +39,35 @@ pub struct RunStats {
     pub writes: usize,
     /// Number of confirmed writes that were lost because every replica that had them died.
     pub lost: usize,
-    /// Number of writes that survived only partially.
+    /// Number of writes of which only some changes reached the final state.
     pub torn: usize,
     /// Number of final reads that differed from the value computed from the write history. This is
-    /// tolerated only in runs that may load outdated checkpoint parts.
+    /// tolerated only in runs where a replica may load a mix of old and new checkpoint pieces.
     pub holes: u64,
     /// Number of unconfirmed writes that replicas applied again after a long freeze made them
     /// discard their state.
     pub reapplied: u64,
-    /// Number of baselines (entries that subtract a deleted counter amount) written by the writer
-    /// whose amount another replica had deleted.
+    /// Number of entries that subtract a deleted amount from a counter, written by the replica that
+    /// had added the amount, after another replica deleted it.
     pub own_baselines: u64,
-    /// Number of baselines (entries that subtract a deleted counter amount) written by the deleting
-    /// replica for another writer's amount.
+    /// Number of entries that subtract a deleted amount from a counter, written by the deleting
+    /// replica for an amount that another writer had added.
     pub baselines: u64,
     /// Number of times all replicas were killed at once.
     pub outages: u64,
     /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
     /// writes.
     pub combined: u64,
-    /// Number of times a replica received a merged broadcast with abbreviated writer ids that it
-    /// could not resolve.
+    /// Number of times a replica could not decode a broadcast, because the broadcast carried only a
+    /// prefix of each writer id and the replica could not identify the writers.
     pub unresolved: u64,
     /// Number of frames with writes that were sent between neighbours (the overlay) instead of
     /// being broadcast.
     pub overlay_frames: u64,
     /// Number of snapshot frames written to the broker log.
     pub snapshots: u64,
-    /// Counts for reads with `dayfly-after`: served, rejected, and served before all removals of
-    /// the session's writes had arrived.
+    /// Counts of read-your-writes requests (`dayfly-after`): served, rejected, and served while an
+    /// entry that the client had removed was still live.
     pub after: [u64; 3],
 }
 
@@ -113,8 +113,8 @@ impl SimCluster<'_> {
     }
 
     /// Returns the state that must survive: the join of all living replicas and of the frames
-    /// queued for them. A frame with abbreviated writer ids is included only if the living replicas
-    /// know those writers, since it cannot be decoded otherwise.
+    /// queued for them. Some frames carry only a prefix of each writer id. Such a frame is included
+    /// only if the living replicas know the full ids, since it cannot be decoded otherwise.
     fn surviving_state(&self) -> Result<ExpectedState> {
         let mut surviving_state = ExpectedState::default();
         let Some(oracle) = &self.oracle else { return Ok(surviving_state) };
@@ -283,9 +283,9 @@ impl SimCluster<'_> {
                 let value = (response.status == 200).then(|| body["value"].clone());
                 let kind = data_type.name();
                 if value != expected && self.plan.checkpoints {
-                    // Count the mismatch instead of failing. If a replica loaded checkpoint parts
-                    // of different ages, a newer part may have removed an entry whose replacement
-                    // is missing from an older part.
+                    // Count the mismatch instead of failing. A checkpoint is saved in parts, and a
+                    // replica may have loaded parts of different ages. A newer part may then remove
+                    // an entry whose replacement is missing from an older part.
                     stats.holes += 1;
                     continue;
                 }

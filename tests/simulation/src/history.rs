@@ -53,7 +53,7 @@ impl RecordedWrite {
     }
 }
 
-/// All writes of a run, with indexes for checking counters.
+/// All writes of a run, with lookup tables for checking counter values.
 #[derive(Clone, Debug, Default)]
 pub struct WriteHistory {
     /// The writes in the order in which replicas applied them.
@@ -68,8 +68,8 @@ pub struct WriteHistory {
     deleted_totals: BTreeSet<Dot>,
     /// Which writers have ever written to which counters, as (writer, counter location) pairs.
     pub with_total: BTreeSet<(WriterId, Cell)>,
-    /// The dots of restart markers. A restart marker is a total of 0 that a write stores before its
-    /// real total, to show that the writer counts from zero again.
+    /// The dots of counter entries with a total of 0 that a write stores before its real total, to
+    /// show that the writer counts from zero again after a deletion.
     pub markers: BTreeSet<Dot>,
 }
 
@@ -162,8 +162,8 @@ impl WriteHistory {
         Some(counted.map(|(_, by)| by).sum())
     }
 
-    /// Returns the expected value of a non-counter key, from the entries that the writes seen by
-    /// `view` added and did not remove.
+    /// Returns the expected value of a non-counter key in the state `view`. The value consists of
+    /// the entries that were added, and not removed, by the writes that `view` has seen.
     pub fn value(&self, name: &str, data_type: DataType, view: &ExpectedState) -> Option<Value> {
         let known: Vec<&RecordedWrite> =
             self.writes.iter().filter(|write| write.own_dots().any(|dot| view.has_seen(dot))).collect();

@@ -19,7 +19,8 @@ use crate::rng::SimRng;
 pub trait SimInstance {
     /// Returns the replica's name.
     fn name(&self) -> String;
-    /// Returns the replica's incarnation number.
+    /// Returns the number that identifies the replica's current lifetime. It changes when the
+    /// replica restarts or discards its state.
     fn incarnation(&self) -> u64;
     /// Calls the `lifecycle.wake` export.
     fn wake(&mut self, now: Timestamp, awake_until: Timestamp) -> Result<Effects>;
@@ -91,7 +92,7 @@ pub struct CoreFactory;
 /// recycling must be invisible to clients and peers.
 #[derive(Default)]
 pub struct RecyclingFactory {
-    /// Number of times any of the replicas was recycled.
+    /// Number of times any replica moved its state to a fresh instance.
     pub recycle_count: Arc<AtomicU64>,
 }
 
@@ -101,18 +102,18 @@ struct NativeCoreInstance {
     recycling: Option<PeriodicRecycling>,
 }
 
-/// The state needed to recycle an instance periodically.
+/// The state needed to move a replica to a fresh instance periodically.
 struct PeriodicRecycling {
     config: Config,
     recycle_count: Arc<AtomicU64>,
     ticks: u64,
-    /// Whether the instance was recycled since the last save. Recycling resets the checkpoint
-    /// version, so the next save must be a full one.
+    /// Whether the replica has moved to a fresh instance since the last save. The move resets the
+    /// checkpoint version, so the next save must be a full one.
     was_just_recycled: bool,
     holds_folding: bool,
 }
 
-/// Number of ticks between attempts to recycle an instance.
+/// Number of timer ticks between attempts to move the replica to a fresh instance.
 const TICKS_PER_RECYCLE: u64 = 16;
 
 impl InstanceFactory for CoreFactory {

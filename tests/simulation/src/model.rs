@@ -146,9 +146,10 @@ impl ExpectedState {
         found.next().filter(|_| found.next().is_none())
     }
 
-    /// Expands a combined frame (a merged broadcast with abbreviated writer ids) into a chunk, as a
-    /// replica with this state would. Each id prefix resolves to the first known writer that
-    /// matches. Returns `None` if a prefix is unknown or the checksum shows a wrong match.
+    /// Expands a broadcast that carries only a prefix of each writer id into a delta with full ids,
+    /// as a replica with this state would. Each prefix stands for the first known writer that
+    /// matches. Returns `None` if a prefix matches no writer or the frame's checksum shows a wrong
+    /// match.
     pub fn expand_combined(&self, combined: &Combined) -> Option<Chunk> {
         let Combined { members: _, packed: tally, chunk } = combined;
         let mut expanded = Chunk { cells: [&chunk.cells[..], &tally.cells].concat(), parts: chunk.parts.clone() };
@@ -188,13 +189,13 @@ impl ExpectedState {
         self.seen.iter().flat_map(of)
     }
 
-    /// Returns the live entries of a cell.
+    /// Returns the live entries at the location `cell` (a key and a path within it).
     pub fn of_cell(&self, cell: &Cell) -> impl Iterator<Item = (Dot, &Rc<ModelEntry>)> + use<'_> {
         let dots = self.cells.get(cell).into_iter().flatten();
         dots.map(|dot| (*dot, &self.live[dot]))
     }
 
-    /// Returns the cells that have live entries.
+    /// Returns the locations (a key and a path within it) that have live entries.
     pub fn cells(&self) -> impl Iterator<Item = &Cell> + '_ {
         self.cells.keys()
     }
@@ -207,9 +208,9 @@ impl ExpectedState {
         value::of_key(data_type, &cells)
     }
 
-    /// Returns whether this counter may read too low because a deleted amount (a baseline) is
-    /// wrongly subtracted. That can happen if the writer has since restarted counting from zero,
-    /// and the entry that marks the restart has not arrived.
+    /// Returns whether this counter may read too low. After a deletion, reads subtract the deleted
+    /// amount from its writer's running total. That is wrong if the writer has since begun counting
+    /// from zero again, and the entry that records this has not arrived.
     pub fn may_lack_a_restart(&self, name: &str, data_type: DataType) -> bool {
         self.of_cell(&Cell::of_key(name, data_type).baselines()).any(|(_, fact)| match fact.content {
             EntryContent::Baseline(_, Dot { writer, seq }, _) => {
@@ -260,8 +261,8 @@ impl ExpectedState {
         dead
     }
 
-    /// Applies the removals in `dead` that the real `store` has applied, and returns the remaining
-    /// ones.
+    /// Removes those dots in `dead` that the real `store` has already removed, and returns the
+    /// other dots.
     pub fn follow_removals(&mut self, dead: BTreeSet<Dot>, store: &Store) -> BTreeSet<Dot> {
         let mut live: BTreeMap<WriterId, BTreeSet<u64>> = BTreeMap::new();
         for dot in &dead {
@@ -373,7 +374,7 @@ impl ExpectedState {
         self.live.range(range).map(|(dot, _)| *dot)
     }
 
-    /// Checks that the entries in `store` have exactly the expected cells and payloads.
+    /// Checks that the entries in `store` have exactly the expected locations and payloads.
     pub fn check_contents(&self, store: &Store) -> Result<()> {
         let mut count = 0;
         for (cell, found) in store.cells_from(&Cell::of_key("", DataType::ALL[0])) {

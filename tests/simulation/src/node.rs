@@ -49,10 +49,11 @@ pub struct SimNode {
     pub tick_at: Option<Timestamp>,
     /// Incremented whenever the tick is rescheduled, so that stale tick events can be ignored.
     pub timer_generation: u64,
-    /// Whether the replica wants to consume the shared `anyone` queue, which carries peers'
-    /// bootstrap requests. Tests use this as the sign that it has finished bootstrapping.
+    /// Whether the replica wants to consume the queue that all replicas share, which carries new
+    /// replicas' requests for a copy of the database. Tests take this as the sign that the replica
+    /// has its own full copy.
     pub serve_anyone: bool,
-    /// Whether the replica has no pending work, according to its latest effects.
+    /// Whether the replica reported in its latest call that it has no pending work.
     pub quiet: bool,
     /// Frames that the host has not published yet.
     pub outgoing: VecDeque<Frame>,
@@ -60,14 +61,15 @@ pub struct SimNode {
     pub is_publishing: bool,
     /// Whether an event is scheduled to poll the inbox.
     pub is_polling: bool,
-    /// Published frames whose outcome has not been reported to the replica yet.
+    /// Published frames for which the replica has not yet been notified of success or failure.
     pub outstanding: BTreeMap<FrameId, ()>,
-    /// Publish outcomes that arrived while the node was frozen.
+    /// Publish confirmations and failures that arrived while the node was frozen.
     pub late_receipts: Vec<Receipt>,
     /// Number of frames passed to `receive` since the node started.
     pub received: u64,
-    /// Deltas that this node took from the broker for merging into one broadcast, and has not
-    /// acknowledged. Each is paired with its number among the frames that the node has received.
+    /// Deltas that this node has consumed from the broker to merge into one broadcast, but not yet
+    /// acknowledged. Each is paired with its position in the sequence of all frames that the node
+    /// has received.
     pub unacked_shares: VecDeque<(u64, MemoryDelivery<Rc<[u8]>>)>,
     /// Whether the node has lost its broker connection and not reconnected yet.
     pub is_detached: bool,

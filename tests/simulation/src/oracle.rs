@@ -26,17 +26,19 @@ use super::value;
 struct NodeModel {
     view: ExpectedState,
     writer: Option<WriterId>,
-    /// Dots that repair responses marked as removed. The replica may defer these removals, so the
-    /// model applies them only once the store has.
+    /// Dots that anti-entropy responses marked as removed. The replica may apply these removals
+    /// later, so the model applies each one only after the replica's store has.
     deferred_removals: BTreeSet<Dot>,
-    /// History indexes of the writes that no frame has carried yet.
+    /// Indexes into the write history of the writes that the node has not yet sent in any frame.
     unsent_writes: Vec<usize>,
-    /// The body and the writes of each unconfirmed frame that carries local writes.
+    /// For each unconfirmed frame with writes of this node: the encoded frame, and the indexes of
+    /// those writes in the history.
     carried: BTreeMap<FrameId, (Vec<u8>, Vec<usize>)>,
-    /// Unconfirmed writes of an earlier incarnation, which the replica must reapply.
+    /// Writes that were unconfirmed when the replica discarded its state, and that it must apply
+    /// again.
     to_reapply: Vec<usize>,
-    /// The state that the replica discarded after being frozen for longer than the retention
-    /// period. The replica restores this state if no peer has a copy of the database.
+    /// The state that the replica discarded after being frozen for longer than the cluster waits
+    /// for a silent replica. The replica restores this state if no peer has a copy of the database.
     before_reset: Option<ExpectedState>,
     /// The dots that the node sent to the combiner, the replica that merges all deltas into one
     /// broadcast. The node may broadcast them directly if the combiner does not.
@@ -45,25 +47,29 @@ struct NodeModel {
     awaited: BTreeMap<FrameId, Vec<usize>>,
     /// The ids of all frames that the node has emitted, to check that none is reused.
     emitted: BTreeSet<FrameId>,
-    /// The deltas that this node has received from peers and forwarded in merged broadcasts.
+    /// The deltas that this node has received from peers to merge into one broadcast, and its
+    /// broadcasts of them.
     shares: CombinerModel,
     /// The recipient of each frame that was addressed to a single replica.
     addressed: BTreeMap<FrameId, String>,
-    /// Replicas whose inbox no longer exists. Retransmissions to them go to other replicas.
+    /// Replicas whose inbox no longer exists. A frame addressed to one of them is resent to a
+    /// different replica.
     gone: BTreeSet<String>,
-    /// Merged broadcasts whose abbreviated writer ids the node could not resolve. The node merges
-    /// them later or receives their contents through repair.
+    /// Broadcasts that the node could not decode, because they carry only a prefix of each writer
+    /// id and the node could not identify the writers. The node merges them later or receives their
+    /// contents through anti-entropy.
     unresolved: Vec<Rc<[u8]>>,
-    /// For each compact (fast-path) repair frame just received, the sender's state. The oracle
-    /// cannot decode these frames, so it accepts any change that matches that state.
+    /// The sender's state for each anti-entropy frame just received in the compact format. The
+    /// oracle cannot decode that format, so it accepts any change that agrees with the sender's
+    /// state.
     fast_path_states: Vec<Rc<ExpectedState>>,
     /// Number of calls since the last full comparison with the store.
     unchecked: u32,
 }
 
 impl NodeModel {
-    /// Returns whether a frame is a fallback broadcast: it holds only dots that the node had
-    /// earlier sent to another replica for merging, and is not a retransmission.
+    /// Returns whether a frame rebroadcasts dots that the node had earlier sent to another replica
+    /// for merging. The frame must hold no other dots, and must not be a retransmission.
     fn has_shared(&self, body: &[u8], chunk: &Chunk) -> bool {
         context_dots(chunk).is_subset(&self.shared) && !self.carried.values().any(|(carried, _)| carried == body)
     }
@@ -80,35 +86,35 @@ pub struct SimOracle {
     /// Number of unconfirmed writes that replicas applied again after a long freeze made them
     /// discard their state.
     pub reapplied: u64,
-    /// Number of baselines (entries that subtract a deleted counter amount) written by the writer
-    /// whose amount another replica had deleted.
+    /// Number of entries that subtract a deleted amount from a counter, written by the replica that
+    /// had added the amount, after another replica deleted it.
     pub own_baselines: u64,
-    /// Number of baselines (entries that subtract a deleted counter amount) written by the deleting
-    /// replica for another writer's amount.
+    /// Number of entries that subtract a deleted amount from a counter, written by the deleting
+    /// replica for an amount that another writer had added.
     pub baselines: u64,
-    /// The dots that have been forwarded in a merged broadcast that the broker confirmed.
+    /// The dots that a replica has merged into a broadcast for its peers, and whose broadcast the
+    /// broker has confirmed.
     broadcast_dots: BTreeSet<Dot>,
-    /// The full contents of merged broadcasts that abbreviate writer ids, keyed by the encoded
-    /// frame. Recorded at the sender, because a receiver that knows different writers may be unable
-    /// to expand them.
+    /// The full contents of broadcasts that carry only a prefix of each writer id, keyed by the
+    /// encoded frame. Recorded at the sender, because a receiver may not know the full ids.
     expanded: BTreeMap<Vec<u8>, Chunk>,
-    /// For each compact repair frame, the sender's state, keyed by the encoded frame. Only the
-    /// sender and the recipient can decode such a frame, so the oracle uses this state in place of
-    /// its contents.
+    /// The sender's state for each anti-entropy frame in the compact format, keyed by the encoded
+    /// frame. Only the sender and the recipient can decode that format, so the oracle uses the
+    /// sender's state in place of the frame's contents.
     fast_path_states: BTreeMap<Vec<u8>, Rc<ExpectedState>>,
     /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
     /// writes.
     pub combined: u64,
-    /// Number of times a replica received a merged broadcast with abbreviated writer ids that it
-    /// could not resolve.
+    /// Number of times a replica could not decode a broadcast, because the broadcast carried only a
+    /// prefix of each writer id and the replica could not identify the writers.
     pub unresolved: u64,
     /// Number of frames with writes that were sent between neighbours (the overlay) instead of
     /// being broadcast.
     pub overlay_frames: u64,
     /// Number of snapshot frames written to the broker log.
     pub snapshots: u64,
-    /// Whether any checkpoint part was loaded. If so, a newer part may have removed an entry whose
-    /// replacement is missing from an older part.
+    /// Whether any part of a checkpoint was loaded. Parts can differ in age, so a newer part may
+    /// have removed an entry whose replacement is missing from an older part.
     is_loaded: bool,
 }
 
@@ -154,7 +160,8 @@ impl SimOracle {
         self.nodes[node].to_reapply.len()
     }
 
-    /// Records that a node discarded its state after a freeze longer than the retention.
+    /// Records that a node discarded its state, because it was frozen for longer than the cluster
+    /// waits for a silent replica.
     pub fn record_reset(&mut self, node: usize) {
         let node_model = &mut self.nodes[node];
         let carried = std::mem::take(&mut node_model.carried).into_values().flat_map(|(_, writes)| writes);
@@ -272,7 +279,7 @@ impl SimOracle {
         self.model.check(&chunk).context("a saved checkpoint part")
     }
 
-    /// Records publish outcomes, and marks the writes in confirmed frames as acknowledged.
+    /// Records which publishes succeeded, and marks the writes in those frames as acknowledged.
     pub fn settled(&mut self, node: usize, receipts: &[Receipt]) {
         let node_model = &mut self.nodes[node];
         for receipt in receipts {
@@ -362,8 +369,8 @@ impl SimOracle {
         let node_model = &mut self.nodes[call.node];
         let writer = match new.first().copied().or(node_model.writer) {
             Some(writer) => writer,
-            // The node has no writer id yet, so use a placeholder. A check below fails if the
-            // operations should have written anything.
+            // The node has no writer id yet, so use a placeholder. If the model finds that the
+            // operations write anything, a check below fails.
             None => WriterId(0),
         };
         let first = node_model.view.max_seq(writer) + 1;
@@ -705,9 +712,9 @@ impl SimOracle {
             None => std::mem::take(&mut node_model.unsent_writes),
         };
         let context_dots = context_dots(chunk);
-        // Detect a merged broadcast that consists only of peers' deltas. A peer may have obtained
-        // this node's unsent writes through repair, so their dots can appear in its delta. That
-        // does not count as this node sending the writes.
+        // Detect a broadcast that merges only peers' deltas. A peer may have fetched this node's
+        // unsent writes through anti-entropy, so the dots of those writes can appear in the peer's
+        // delta. Forwarding that delta does not count as sending the writes.
         let is_others = combines
             && again.is_none()
             && !node_model.awaited.contains_key(&frame.id)
@@ -750,8 +757,8 @@ impl SimOracle {
     }
 }
 
-/// Resolves the abbreviated writer ids of an overlay delta against `view`. Returns `None` if an id
-/// is unknown or ambiguous.
+/// Expands the writer id prefixes in a delta from a neighbour into the full ids known to `view`.
+/// Returns `None` if a prefix matches no writer or several.
 pub fn resolve_overlay_delta(link: &OverlayDelta, view: &ExpectedState) -> Option<Chunk> {
     link.chunk.clone().resolve(|head| view.writer_with(head))
 }

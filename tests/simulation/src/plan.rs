@@ -22,21 +22,22 @@ pub struct SimPlan {
     pub request_ms: u64,
     /// Whether clients delete keys and remove map fields.
     pub deletes: bool,
-    /// Whether clients mostly write counters, which exercises the compact counter encoding in
-    /// merged broadcasts.
+    /// Whether clients mostly write counters. This exercises the compact encoding that counters get
+    /// when several replicas' deltas are merged into one broadcast.
     pub counts: bool,
     /// Mean interval between platform actions, such as starting or freezing a node.
     pub platform_ms: u64,
     /// Whether all replicas are occasionally killed at once. Requires the broker log.
     pub has_outages: bool,
-    /// Whether filler is appended to the broker log to trigger snapshots.
+    /// Whether large dummy messages are appended to the broker log, so that replicas write
+    /// snapshots.
     pub pads_log: bool,
     /// Whether replicas are killed or shut down.
     pub kills: bool,
     /// Whether replicas are frozen.
     pub freezes: bool,
-    /// Whether some freezes outlast the retention period, which makes the replica discard its
-    /// state.
+    /// Whether some freezes last longer than the cluster waits for a silent replica, which makes
+    /// the frozen replica discard its state.
     pub long_sleeps: bool,
     /// Whether replicas' clocks jump within the allowed skew.
     pub jumps: bool,
@@ -58,14 +59,14 @@ pub struct SimPlan {
     pub confirm_ms: u64,
     /// Capacity of each inbox, in bytes.
     pub inbox_bytes: usize,
-    /// How long a replica announces that it will keep running each time it is woken.
+    /// The running time that a replica announces to its peers each time it is woken.
     pub awake_ms: u64,
     /// Maximum number of frames per call to `receive`.
     pub batch: u64,
     /// Maximum delay before a host polls its inbox.
     pub poll_ms: u64,
-    /// Whether dead writers are garbage-collected (folded). The oracle tracks every dot and cannot
-    /// model that, so such runs have no oracle.
+    /// Whether the ids of dead writers are garbage-collected. The reference model tracks every dot
+    /// and cannot represent this, so such runs are not checked against it.
     pub folds: bool,
     /// Whether the broker provides the guarantees that bounded counters need: it keeps each
     /// sender's frames in order, and confirms a frame only once it is in every inbox. Hosts then
@@ -121,8 +122,8 @@ impl SimPlan {
             folds: false,
             is_broker_ordered: false,
         };
-        // Draw the remaining parameters last, so that they do not shift the random numbers from
-        // which a seed's earlier parameters are drawn.
+        // Draw the remaining parameters last. Drawing them earlier would change the values that
+        // existing seeds produce for the parameters above.
         if pick(&[0, 0, 1]) == 1 {
             plan.config.combine_above = pick(&[0, 1, 2, 3]) as u32;
             plan.config.combine_ms = pick(&[20, 50, 200]) as u32;
@@ -133,8 +134,8 @@ impl SimPlan {
             plan.pads_log = pick(&[0, 1]) == 1;
         }
         let overlay_ms = pick(&[0, 0, 0, 20, 100, 300]) as u32;
-        // Frames sent between neighbours (the overlay) bypass the broker log, so enable the overlay
-        // only in runs without a log.
+        // Frames that replicas send directly to a few peers never enter the broker log, so enable
+        // that mode only in runs without a log.
         plan.overlay_ms = (overlay_ms > 0 && plan.config.log_bytes == 0).then_some(overlay_ms);
         if pick(&[0, 0, 0, 1]) == 1 {
             // Simulate an overloaded machine, whose hosts poll rarely and receive large batches.

@@ -68,8 +68,9 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Arranges the living nodes in an overlay ring, with two neighbours on each side. Frozen nodes
-    /// are only updated when they resume, so some links are temporarily one-sided.
+    /// Arranges the living nodes in a ring, in which each sends its deltas to two neighbours on
+    /// each side. A frozen node learns its new neighbours only when it resumes, so some links are
+    /// temporarily one-way.
     pub fn update_overlay(&mut self) -> Result<()> {
         let Some(interval_ms) = self.plan.overlay_ms else { return Ok(()) };
         let ring: Vec<SimNodeId> = self.living().into_iter().filter(|id| !self.node(*id).is_leaving).collect();
@@ -93,7 +94,8 @@ impl SimCluster<'_> {
         nodes.get(at).copied()
     }
 
-    /// Performs one random platform action and schedules the next.
+    /// Performs one random platform action, such as starting, freezing or killing a node, and
+    /// schedules the next.
     pub fn random_platform_action(&mut self) -> Result<()> {
         let pause_ms = self.random_delay(self.plan.platform_ms);
         self.schedule(pause_ms, SimEvent::Platform);
@@ -135,13 +137,14 @@ impl SimCluster<'_> {
         self.update_overlay()
     }
 
-    /// Ticks a node at an unrequested time, and checks that it sends nothing before it is due.
+    /// Fires a node's timer at a time that the node did not request, and checks that the node sends
+    /// nothing before the requested time.
     fn tick_early(&mut self, id: SimNodeId) -> Result<()> {
         let (due, now) = (self.node(id).tick_at, self.node(id).clock(self.now));
         let effects = self.tick(id)?;
         ensure!(
-            // Skip the check if clocks jump: after a backward jump, timers other than the requested
-            // tick may be due.
+            // Sending early is allowed in runs with clock jumps: after a backward jump, other
+            // timers of the replica may be due before the tick that it requested.
             effects.frames.is_empty() || due.is_some_and(|due| due <= now) || self.plan.jumps,
             "node {} was ticked at {now:?}, before {due:?}, and sent {:?}",
             id.0,
@@ -150,8 +153,8 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Called when the time for which a node was woken runs out. Either keeps the node awake for
-    /// longer, or suspends and freezes it.
+    /// Handles the end of the time for which a node was allowed to run. Either extends that time,
+    /// or suspends and freezes the node.
     pub fn end_period(&mut self, id: SimNodeId, period: u64) -> Result<()> {
         if self.node(id).phase != SimNodePhase::Awake || self.node(id).period != period {
             return Ok(());
@@ -170,8 +173,8 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Freezes a suspended node, or terminates a leaving one, after it had time to publish its last
-    /// frames.
+    /// Freezes a suspended node, or terminates a node that is shutting down. Called once the node
+    /// has had time to publish its last frames.
     pub fn freeze_suspended(&mut self, id: SimNodeId, period: u64) {
         if self.node(id).phase == SimNodePhase::Ending && self.node(id).period == period {
             if self.node(id).is_leaving {
@@ -241,8 +244,8 @@ impl SimCluster<'_> {
         self.report_late_receipts(id)
     }
 
-    /// Reports publish outcomes to a resumed node. If its connection survived the freeze, the node
-    /// gets the real outcomes. Otherwise all outstanding publishes fail.
+    /// Reports to a resumed node which of its publishes succeeded. If its broker connection did not
+    /// survive the freeze, all outstanding publishes are reported as failed.
     fn report_late_receipts(&mut self, id: SimNodeId) -> Result<()> {
         let late = std::mem::take(&mut self.nodes[id.0].late_receipts);
         if self.happens(500) {
@@ -281,8 +284,9 @@ impl SimCluster<'_> {
         let writes = &oracle.history.writes;
         let missing = writes.iter().filter(|write| write.confirmed && !write.is_known_to(&kept));
         let missing: Vec<_> = missing.collect();
-        // Once the log has been trimmed, require only the writes that every dying node had. A write
-        // whose only holders died earlier is in no snapshot, so trimming may have lost it.
+        // Once the log has dropped its oldest frames, older writes survive only in snapshots. A
+        // write is in no snapshot if all replicas that had it died earlier. So require only the
+        // writes that all nodes killed just now had.
         let is_common = |write: &RecordedWrite| dying.iter().all(|id| write.is_known_to(oracle.view(id.0)));
         let due = missing.iter().find(|write| !self.broker.log.is_trimmed() || is_common(write));
         ensure!(due.is_none(), "all are dead, and neither the log nor the queue `combiner` has {due:?}");

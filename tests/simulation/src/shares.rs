@@ -18,10 +18,11 @@ pub struct CombinerModel {
     /// The received deltas that may not have been forwarded yet, in arrival order. Each is stored
     /// as its causal context and its live dots.
     gathered: VecDeque<(BTreeSet<Dot>, BTreeSet<Dot>)>,
-    /// The possible numbers of deltas at the front of `gathered` that were already forwarded. There
-    /// can be several, because a merged frame often matches more than one prefix.
+    /// The possible numbers of deltas at the front of `gathered` that were already broadcast. There
+    /// can be several, because joining different numbers of deltas often produces the same frame.
     sent: BTreeSet<usize>,
-    /// The body and causal context of each merged frame that the broker has not confirmed.
+    /// The encoded body and causal context of each broadcast of merged deltas that the broker has
+    /// not confirmed.
     unsettled: BTreeMap<FrameId, (Vec<u8>, BTreeSet<Dot>)>,
 }
 
@@ -34,16 +35,17 @@ impl CombinerModel {
         self.gathered.push_back((context_dots(share), live(share)));
     }
 
-    /// Records a combined frame, whose causal context is `all`. `own` holds the dots of the
-    /// combiner's own writes in the frame.
+    /// Records a broadcast of merged deltas, whose causal context is `all`. `own` holds the dots
+    /// that the merging replica wrote itself.
     ///
     /// # Errors
-    /// Fails if the rest of the frame is not the join of a prefix of the pending shares.
+    /// Fails unless the rest of the frame is the join of the oldest pending deltas, for some number
+    /// of them.
     pub fn sent(&mut self, frame: &Frame, chunk: &Chunk, own: &BTreeSet<Dot>, all: &BTreeSet<Dot>) -> Result<()> {
         let (mut ends, mut is_live_wrong) = (BTreeSet::new(), false);
-        // A frame with the same bytes as an unconfirmed one is ambiguous. It may be a
-        // retransmission, so keep the current counts of forwarded deltas as candidates. It may also
-        // be a new merge of identical deltas, so search for higher counts too.
+        // A frame with the same bytes as an unconfirmed one may be a retransmission, which forwards
+        // no further deltas. It may also be a new merge of identical deltas, which does. Keep both
+        // possibilities for the number of deltas forwarded so far.
         if self.unsettled.values().any(|(body, _)| *body == frame.body) {
             ends.extend(&self.sent);
         }

@@ -359,7 +359,7 @@ impl<'v> ModelTransaction<'v> {
         Ok(())
     }
 
-    /// Returns the live entries of a cell, including the request's changes so far.
+    /// Returns the live entries at the location `cell`, including the request's changes so far.
     fn live(&self, cell: &Cell) -> Vec<(Dot, EntryContent)> {
         let new = self.puts.iter().filter(|(_, fact)| fact.cell == *cell);
         let new = new.map(|(dot, fact)| (*dot, fact.content.clone()));
@@ -373,9 +373,9 @@ impl<'v> ModelTransaction<'v> {
         cells.into_iter().cloned().collect()
     }
 
-    /// Removes the entries at the location `cell`. An entry that subtracts a writer's deleted
-    /// counter amount (a baseline) is kept while some of that writer's dots are missing: a missing
-    /// dot may be a running total that still includes the amount.
+    /// Removes the entries at the location `cell`, with one exception. An entry that subtracts a
+    /// deleted amount from a writer's counter total is kept while some of that writer's dots are
+    /// missing, because a missing dot may hold a total that still includes the amount.
     fn delete(&mut self, cell: &Cell) {
         let view = self.view;
         self.drop_where(cell, |_, content| match *content {
@@ -398,7 +398,7 @@ impl<'v> ModelTransaction<'v> {
         self.puts.insert(dot, Rc::new(ModelEntry { cell: cell.clone(), content }));
     }
 
-    /// Finishes the request. A request that only removed entries still consumes one dot.
+    /// Finishes the request. A request that only removed entries still uses up one sequence number.
     pub fn end(&mut self) {
         if self.puts.is_empty() && !self.drops.is_empty() {
             self.next += 1;

@@ -1,4 +1,4 @@
-//! Reference semantics of reads: computes a key's JSON value from the live entries of its cells.
+//! Reference semantics of reads: computes a key's JSON value from its live entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,10 +8,11 @@ use serde_json::{Map, Value};
 
 use super::types::EntryContent;
 
-/// Live entries by cell.
+/// Live entries, grouped by location (a key and a path within it).
 pub type Cells = BTreeMap<Cell, Vec<(Dot, EntryContent)>>;
 
-/// Returns the value of the key that consists of `cells`, or `None` if it has no entries.
+/// Returns the value of the key whose live entries are in `cells`, or `None` if there are no
+/// entries.
 pub fn of_key(data_type: DataType, cells: &Cells) -> Option<Value> {
     let less_deleted = |(cell, entries): (&Cell, &Vec<(Dot, EntryContent)>)| {
         let mut entries = entries.clone();
@@ -53,7 +54,7 @@ pub fn empty_value(data_type: DataType) -> Value {
     }
 }
 
-/// The cells under one map field, each with its live entries.
+/// The locations nested under one map field, each with its live entries.
 type Leaves<'a> = Vec<(&'a Cell, &'a Vec<(Dot, EntryContent)>)>;
 
 fn of_map<'c>(depth: usize, cells: impl Iterator<Item = (&'c Cell, &'c Vec<(Dot, EntryContent)>)>) -> Option<Value> {

@@ -177,8 +177,9 @@ fn partial_bootstrap_survives_loss_of_only_server() {
     let kept = status(&mut cluster, joiner, "entries").as_u64().expect("a number");
     assert!((5_000..BULK_SET.len()).contains(&kept), "it has {kept} entries");
     assert_eq!(status(&mut cluster, joiner, "complete"), false, "it knows that there is more");
-    // The only peer was killed but still counts as awake, so the new replica waits for it. Within
-    // 30 seconds it must give up and finish with the data that it has.
+    // The only peer was killed, but the time for which it promised to keep running has not ended,
+    // so the new replica waits for it. Within 30 seconds the new replica must give up and finish
+    // bootstrapping with the data that it has.
     cluster.run_for(30_000).expect("a run");
     assert_eq!(status(&mut cluster, joiner, "complete"), true, "no other replica has the database");
     let third = join(&mut cluster, "third", false);
@@ -218,8 +219,8 @@ fn set_all(cluster: &mut SimCluster<'_>, id: SimNodeId, names: &[String], value:
 #[test]
 fn interrupted_repair_never_leaves_a_register_empty() {
     let mut partial_runs = 0;
-    // Repair sends entries in writer id order, and the two writer ids are random. Four seeds cover
-    // both orders.
+    // Anti-entropy sends entries in order of writer id, and the two writer ids are random. Across
+    // these four seeds, each writer comes first at least once.
     for (seed, killed_after) in (1..=4).flat_map(|seed| (1..8).map(move |frames| (seed, frames))) {
         let mut cluster = SimCluster::new(seed, small_frames(), &CoreFactory);
         let server = join(&mut cluster, "server", true);

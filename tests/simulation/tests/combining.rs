@@ -47,8 +47,9 @@ fn all_write(cluster: &mut SimCluster<'_>, ids: &[SimNodeId]) {
     }
 }
 
-/// Counts the captured frames: non-empty deltas sent for merging, merged broadcasts with writes,
-/// and repair requests. Panics if a delta was broadcast directly.
+/// Returns three counts of captured frames: non-empty deltas sent to the merging replica, its
+/// broadcasts that carry writes, and anti-entropy requests. Panics if a replica broadcast its delta
+/// directly.
 fn counts(cluster: &SimCluster<'_>) -> (usize, usize, usize) {
     let (mut shares, mut combined, mut requests) = (0, 0, 0);
     for (published, frame) in cluster.captured() {
@@ -121,8 +122,9 @@ fn long_rounds_start_no_repair() {
     // the frame's state digest would include a write that the frame lacks.
     cluster.run_for(ROUND_MS - 60).expect("a run");
     for _ in 0..6 {
-        // Write continuously for 120 ms around each merged broadcast, so that many replicas have
-        // writes that it lacks. The first write after the broadcast starts the next merge interval.
+        // Write continuously for 120 ms around each broadcast of merged deltas, so that many
+        // replicas have writes that the broadcast lacks. The first write after a broadcast starts
+        // the timer for the next one.
         for nth in 0..120 {
             operate(&mut cluster, ids[nth % COUNT], "all", DataType::GCounter, KeyAction::Count(1));
             cluster.run_for(1).expect("a run");
@@ -178,14 +180,14 @@ fn run_until_taken(cluster: &mut SimCluster<'_>, combiner: SimNodeId, shares: us
     }
 }
 
-/// Returns, for each dot, the number of captured combined frames that contain it.
+/// Returns, for each dot, how many captured broadcasts of merged deltas contain it.
 fn broadcast_counts(cluster: &SimCluster<'_>) -> Vec<usize> {
     let mut broadcast_counts: BTreeMap<_, usize> = BTreeMap::new();
     combined(cluster).into_iter().flatten().for_each(|dot| *broadcast_counts.entry(dot).or_default() += 1);
     broadcast_counts.into_values().collect()
 }
 
-/// Returns the dots in the causal context of each captured combined frame.
+/// Returns the dots in the causal context of each captured broadcast of merged deltas.
 fn combined(cluster: &SimCluster<'_>) -> Vec<BTreeSet<Dot>> {
     let oracle = cluster.oracle.as_ref().expect("the oracle is enabled");
     let frames = cluster.captured().into_iter().filter(|(_, frame)| matches!(frame.body, FrameBody::Combined(_)));
@@ -218,8 +220,8 @@ fn killed_combiner_duplicates_at_most_one_round() {
     let (mut cluster, ids) = members(plan, 4);
     cluster.start_capture();
     all_write(&mut cluster, &ids[1..]);
-    // Run until the merging replica (`ids[0]`) has broadcast the first three writes. Then give it
-    // three more, and kill it while all six are unacknowledged.
+    // Run until the replica that merges all deltas (`ids[0]`) has broadcast the first three writes.
+    // Then send it three more, and kill it before it has acknowledged any of the six to the broker.
     let until = cluster.now + 1_000;
     while broadcast_counts(&cluster).is_empty() {
         assert!(cluster.step(until).expect("a step"), "it sends");
@@ -288,8 +290,8 @@ fn combiner_forwards_a_share_it_already_has() {
     cluster.run_for(40).expect("a run");
     let share = cluster.node(ids[0]).unacked_shares.front().expect("it has the share").1.message.clone();
     let name = cluster.plan.config.cluster.clone();
-    // Drop the merged broadcast, then redeliver the same delta to the merging replica. It must
-    // forward the delta again even though it already has the contents.
+    // Drop the broadcast of merged deltas, then deliver the same delta to the merging replica
+    // again. That replica must broadcast the delta again, even though it already has the contents.
     cluster.filter = Some(Box::new(|_| false));
     cluster.run_for(1_000).expect("a run");
     cluster.filter = None;
@@ -342,15 +344,15 @@ fn is_share_of_writes(body: &[u8], route: &Route) -> bool {
     *route == Route::Combiner && matches!(frame.body, FrameBody::Share(chunk) if !chunk.is_empty())
 }
 
-/// Returns the number of counter totals that captured combined frames carried in packed form, with
-/// abbreviated writer ids.
+/// Returns how many counter totals the captured broadcasts of merged deltas carried in the compact
+/// encoding, which shortens writer ids.
 fn packed_counts(cluster: &SimCluster<'_>) -> usize {
     let counts =
         |frame: Frame| if let FrameBody::Combined(combined) = frame.body { combined.packed.entry_count() } else { 0 };
     cluster.captured().into_iter().map(|(_, frame)| counts(frame)).sum()
 }
 
-/// Drops all combined frames addressed to the replica `to`.
+/// Drops every broadcast of merged deltas on its way to the replica `to`.
 fn lose_combined(cluster: &mut SimCluster<'_>, to: SimNodeId) {
     let name = cluster.node(to).name.clone();
     cluster.filter = Some(Box::new(move |in_transit| {
@@ -470,8 +472,9 @@ fn direct_writes_are_not_rebroadcast_in_the_next_round() {
     let mut plan = combining();
     plan.config.combine_above = 2;
     let (mut cluster, ids) = members(plan, 3);
-    // Shrink the cluster to two members, too few for merged broadcasts. `ids[0]` then broadcasts
-    // its pending writes directly when it suspends, and must not repeat them once merging resumes.
+    // Shrink the cluster to two members, so few that each broadcasts its own deltas. `ids[0]` then
+    // broadcasts its pending writes when it is suspended. It must not repeat them after the cluster
+    // has grown and it merges all deltas again.
     cluster.leave(ids[1]).expect("a leave");
     cluster.run_for(1_000).expect("a run");
     cluster.kill(ids[1]);
@@ -482,8 +485,8 @@ fn direct_writes_are_not_rebroadcast_in_the_next_round() {
     cluster.wake(ids[0], crate::AWAKE_MS).expect("a wake");
     let third = join(&mut cluster, "third", false);
     converge(&mut cluster);
-    // `ids[2]` took over merging deltas while `ids[0]` was suspended. Suspend it briefly to return
-    // that role to `ids[0]`.
+    // `ids[2]` became the replica that merges all deltas while `ids[0]` was suspended. Suspend
+    // `ids[2]` briefly to return that role to `ids[0]`.
     cluster.suspend(ids[2]).expect("a suspension");
     cluster.wake(ids[2], crate::AWAKE_MS).expect("a wake");
     converge(&mut cluster);

@@ -65,12 +65,14 @@ pub fn check_cluster_keys() -> Result<(), SpinResponse> {
     access::needs_resealing().map(drop).map_err(|reason| no_replica(&reason))
 }
 
-/// Returns the error for a write that was applied, but is less durable than `confirm` requires.
+/// Returns the error for a write that was applied, but is less durable than the `confirm` setting
+/// requires.
 pub fn unconfirmed(cause: &str) -> SpinResponse {
     error_response(503, "unconfirmed", &durability::unconfirmed(cause))
 }
 
-/// Returns the error that replaces a response when the state it depends on could not be stored.
+/// Returns the error to send instead of a response whose data could not be saved to the key-value
+/// store.
 pub fn not_stored(disclosure: Disclosure, reason: &str) -> SpinResponse {
     match disclosure {
         Disclosure::Acknowledgement => unconfirmed(&durability::store_cause(reason)),

@@ -56,8 +56,8 @@ impl Drop for CallGuard {
 async fn run_call(guard: CallGuard, wakes: u64, call: Call) {
     let (host, id) = (&guard.0, call.id);
     let replica = host.replica();
-    // The call reveals the write that fired the trigger, so store the write first if `confirm`
-    // requires that.
+    // A webhook call shows its receiver that the triggering write happened. If the `confirm`
+    // setting requires writes to be stored before they are visible, save the state first.
     let stored = if replica.settings.confirm.requires_store() { host.persist().await } else { Ok(()) };
     let outcome = match stored {
         Ok(()) => timeout_ms(CALL_MS, post(call, &replica.settings)).await,
@@ -67,8 +67,8 @@ async fn run_call(guard: CallGuard, wakes: u64, call: Call) {
     if let Err(reason) = &outcome {
         log_line(&format!("trigger call failed: {reason}"));
     }
-    // Discard the result if the replica has shut down since the call began, even if it has woken
-    // again, because the call belongs to the earlier run.
+    // Discard the result if the replica has shut down since the webhook call began, even if the
+    // replica has been started again.
     let is_wanted = Some(host.state.borrow()).is_some_and(|it| it.driver.is_awake() && it.driver.wakes() == wakes);
     if is_wanted {
         host.apply_effects(calls::settle(id, outcome.as_ref().map_err(String::as_str)));

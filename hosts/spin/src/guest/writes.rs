@@ -1,4 +1,5 @@
-//! Tracks the progress of outgoing frames for the requests that wait for them.
+//! Tracks whether outgoing frames have been sent and confirmed by the broker, so that write
+//! requests can wait for that.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -6,17 +7,18 @@ use std::rc::Rc;
 
 use super::bindings::dayfly::replica::outbox::Verdict;
 
-/// The frames that have no publish outcome yet, by frame id.
+/// The frames that the broker has neither confirmed nor rejected yet, by frame id.
 #[derive(Default)]
 pub struct PendingFrames(BTreeMap<u64, Rc<FrameProgress>>);
 
-/// The progress of one frame. Several requests may share it.
+/// Whether one frame has been sent and confirmed. Several requests may wait for the same frame.
 #[derive(Default)]
 pub struct FrameProgress {
     /// Whether the component has emitted the frame. Until then, it is still batching writes into
     /// the frame.
     pub is_sent: Cell<bool>,
-    /// The publish outcome, once known. The component resends a failed frame under a new id.
+    /// Whether publishing succeeded, once that is known. The replica resends a failed frame under a
+    /// new id.
     pub outcome: Cell<Option<Verdict>>,
 }
 
@@ -31,7 +33,7 @@ impl PendingFrames {
         self.0.entry(id).or_default().is_sent.set(true);
     }
 
-    /// Records the publish outcome of a frame.
+    /// Records whether publishing a frame to the broker succeeded.
     pub fn record_outcome(&mut self, id: u64, outcome: Verdict) {
         if let Some(write) = self.0.remove(&id) {
             write.outcome.set(Some(outcome));

@@ -22,7 +22,8 @@ const TOKENS: [&str; 2] = [
 ];
 
 impl FeatureScenario<'_> {
-    /// Sends a request with the access token of the first or second subject.
+    /// Sends a request with the access token of one of the two test users, selected by `subject` (0
+    /// or 1).
     pub fn send_as(&mut self, node: SimNodeId, subject: usize, mut request: Request) -> Result<(Response, Value)> {
         request.headers.push(("authorization".into(), format!("Bearer {}", TOKENS[subject])));
         let keys = TokenKeys::parse(TOKEN_KEYS).map_err(|error| anyhow!(error))?;

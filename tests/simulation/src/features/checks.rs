@@ -14,7 +14,7 @@ use super::writes::{Observation, json_request};
 use crate::client::{get_request, header};
 use crate::node::SimNodeId;
 
-/// A trigger that increments the `gcounter` with the same name.
+/// A test trigger that counts its firings in a `gcounter` named after the trigger.
 #[derive(Clone, Debug)]
 pub struct CountingTrigger {
     name: String,
@@ -46,8 +46,9 @@ impl FeatureScenario<'_> {
             return Ok(());
         }
         self.check_key(node, key, &body);
-        // Remember only a third of the reads for later removals to cite in `dayfly-observed`. Some
-        // removals then cite an older read, and must spare the writes made since.
+        // Keep only a third of the reads for later removals, which delete just what the kept read
+        // saw (`dayfly-observed`). Some removals then refer to an outdated read, and must leave
+        // newer writes in place.
         if let Some(context) = header(&response, "dayfly-context").filter(|_| response.status == 200)
             && self.rng.below(3) == 0
         {
@@ -120,8 +121,8 @@ impl FeatureScenario<'_> {
         }
     }
 
-    /// Reports a violation for an item, unless it already has one. Items that expired or were
-    /// retried in a mixed-version cluster are exempt, since they only have to converge.
+    /// Reports a violation for an item, unless one was already reported. Items that expired or were
+    /// retried during an upgrade are exempt, since they are checked only for convergence.
     pub fn report_item_violation(&mut self, rule: Rule, index: usize, problem: &str) {
         let item = &mut self.items[index];
         // Until the replicas converge, tolerate a counter that reads too high after a retry: an
@@ -253,8 +254,8 @@ impl FeatureScenario<'_> {
         if response.status == 204 {
             self.triggers.push(CountingTrigger { name, bound });
         } else {
-            // A replica that lacks the view rejects the definition. Record the trigger as one that
-            // must never fire, so that its name is not reused.
+            // A replica rejects a trigger on a view that it has not received yet. Record the
+            // trigger as one that must never fire, so that its name is not reused.
             self.triggers.push(CountingTrigger { name, bound: None });
         }
         Ok(())

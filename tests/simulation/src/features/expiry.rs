@@ -24,8 +24,8 @@ impl ItemChecker<'_> {
     }
 
     /// Returns whether `event` may count as made before the deadline of `ttl`. This is possible
-    /// even if the event's own clock was past the deadline, because the replica that first receives
-    /// both may have a slower clock (TTL rule 6).
+    /// even if the clock of its replica was past the deadline, because the first replica to receive
+    /// both `event` and `ttl` may have a slower clock (TTL rule 6).
     fn may_precede_deadline(&self, event: usize, ttl: usize) -> bool {
         let ItemEvent { at, seen, .. } = self.event(event);
         let is_under_ttl = |write| self.event(write).seen.may.has(ttl) && self.is_before_deadline(write, ttl);
@@ -33,9 +33,9 @@ impl ItemChecker<'_> {
         self.is_before_deadline(event, ttl) || (*at < self.item.deadline(ttl) && !seen.must.contains(under_ttl))
     }
 
-    /// Returns whether `event` may count as made after the deadline of `ttl`. Even if its own clock
-    /// was before the deadline, its replica may have seen a write from a faster clock that already
-    /// started a new value after the expiry (TTL rule 2).
+    /// Returns whether `event` may count as made after the deadline of `ttl`. This is possible even
+    /// if the clock of its replica was before the deadline: a replica with a faster clock may
+    /// already have expired the value and written a new one, which `event` then saw (TTL rule 2).
     fn may_follow_deadline(&self, event: usize, ttl: usize) -> bool {
         let writes = (self.event(event).seen.may & self.item.writes) | EventSet::of(event);
         writes.any(|write| !self.is_before_deadline(write, ttl))
@@ -46,8 +46,9 @@ impl ItemChecker<'_> {
         self.is_before_deadline(first, second) && self.is_before_deadline(second, first)
     }
 
-    /// Returns whether the TTL `winner` certainly takes precedence over `loser`. The later TTL
-    /// wins, except in an `ivar` (TTL rule 4).
+    /// Returns whether the TTL `winner` certainly takes precedence over `loser`. The TTL that was
+    /// set last wins, except in an `ivar` (a write-once register), where the first wins (TTL rule
+    /// 4).
     fn outranks(&self, winner: usize, loser: usize) -> bool {
         if self.item.address.leaf == DataType::IVar {
             self.precedes(winner, loser)
@@ -109,8 +110,8 @@ impl ItemChecker<'_> {
             })
     }
 
-    /// Returns whether the `ivar` write `claim` may have expired, under its own or an earlier
-    /// write's TTL, before the write `later` was made.
+    /// Returns whether the write `claim` to an `ivar` (a write-once register) may have expired
+    /// before the write `later` was made. The TTL may be that of `claim` or of an earlier write.
     fn may_have_lost_claim(&self, claim: usize, later: usize) -> bool {
         self.item.address.leaf == DataType::IVar
             && self.attempts(claim).any(|claim| {
@@ -119,8 +120,8 @@ impl ItemChecker<'_> {
     }
 
     /// Returns whether the TTL `other` may have failed to replace `ttl`. That happens if a third
-    /// TTL replaced `other` before any replica had both `other` and `ttl`, and the third TTL then
-    /// had no effect itself (TTL rule 4).
+    /// TTL replaced `other` before any replica had received both `other` and `ttl`, and the third
+    /// TTL then expired unnoticed or was ignored (TTL rule 4).
     fn may_lapse_unnoticed(&self, other: usize, ttl: usize) -> bool {
         let competitors =
             (self.ttls() - self.attempts(other)).filter(|next| next != ttl && !self.outranks(other, next));
@@ -128,8 +129,8 @@ impl ItemChecker<'_> {
             && competitors.any(|next| self.may_expire_unnoticed(next, ttl) || self.may_be_ignored(next))
     }
 
-    /// Returns the writes that may keep `ttl` in force although the TTL `other` replaces it: those
-    /// that may have seen `ttl` and may be concurrent with `other`.
+    /// Returns the writes that may keep `ttl` in force although the TTL `other` replaces it. These
+    /// are the writes that may have inherited `ttl` concurrently with `other`.
     fn carriers(&self, ttl: usize, other: usize) -> EventSet {
         ((self.item.writes & self.known.may) - EventSet::of(other)).filter(|write| {
             let seen = self.event(write).seen;
@@ -176,8 +177,8 @@ impl ItemChecker<'_> {
         counterparts.any(|counterpart| events.any(|event| self.may_erase(event, counterpart)))
     }
 
-    /// Returns whether a replica that had not received `ttl` may have kept writing under another
-    /// TTL after the deadline, which voids that deadline (TTL rule 4).
+    /// Returns whether the deadline of `ttl` may be void. That happens if a replica that had not
+    /// received `ttl` kept writing the value with a different TTL after that deadline (TTL rule 4).
     fn may_be_ignored(&self, ttl: usize) -> bool {
         (self.item.writes & self.known.may).any(|write| {
             let seen = self.event(write).seen;
@@ -191,9 +192,9 @@ impl ItemChecker<'_> {
     /// a replica that has not received `ttl` adds to it after the deadline.
     fn may_be_ignored_without_ttl(&self, ttl: usize) -> bool {
         let writes = self.item.writes & self.known.may;
-        // Collect `ttl` and the writes made under it concurrently with a TTL that replaces it. A
-        // replica that has the replacement but lacks these writes may act as if `ttl` no longer
-        // applied.
+        // Collect the write that set `ttl`, and the writes that inherited `ttl` concurrently with a
+        // newer TTL. A replica that has the newer TTL but lacks these writes may act as if `ttl` no
+        // longer applied.
         let replacements = self.ttls().filter(|other| self.event(other).seen.may.has(ttl));
         let under_ttl = writes.filter(|it| it == ttl || replacements.any(|other| self.carriers(ttl, other).has(it)));
         let is_new_generation = |first: usize| {
@@ -210,8 +211,9 @@ impl ItemChecker<'_> {
             })
     }
 
-    /// Returns whether a replica that had not received `ttl` certainly kept writing under another
-    /// TTL after the deadline, which keeps `write` alive (TTL rule 4).
+    /// Returns whether `write` certainly outlives the deadline of `ttl`, because a replica that had
+    /// not received `ttl` kept writing the value with a different TTL after that deadline (TTL rule
+    /// 4).
     fn is_ignored(&self, ttl: usize, write: usize) -> bool {
         (self.item.removals & self.known.may).is_empty()
             && (self.item.writes & self.known.must).any(|later| {
@@ -227,7 +229,8 @@ impl ItemChecker<'_> {
             })
     }
 
-    /// Returns whether `ttl` and all writes under it were deleted before `write` was made.
+    /// Returns whether `ttl`, and all writes that it applied to, were deleted before `write` was
+    /// made.
     fn is_deleted_before(&self, ttl: usize, write: usize) -> bool {
         (self.item.removals & self.event(write).seen.must).any(|removal| {
             let deleted = self.event(removal).unexpired.must;
@@ -243,8 +246,9 @@ impl ItemChecker<'_> {
 
     /// Returns whether `write` has expired under every deadline that may apply to it.
     pub fn must_be_expired(&self, write: usize) -> bool {
-        // Assume that a write's own TTL arrived with it, except for counters: an increment can
-        // arrive without its TTL, as part of its writer's later running total.
+        // A replica that has a write also has the TTL that was sent with it. Counters are the
+        // exception: each entry holds its writer's running total, so an increment can arrive inside
+        // a later total, without its TTL.
         let own = if is_counter(self.item.address.leaf) { EventSet::default() } else { EventSet::of(write) };
         (self.item.ttls & (self.known.must | own)).any(|ttl| {
             self.item.deadline(ttl) <= self.clock
@@ -254,8 +258,9 @@ impl ItemChecker<'_> {
         })
     }
 
-    /// Returns `attempt` and the earlier attempts that its replica may have had. If the replica had
-    /// one, `attempt` was deduplicated and set no TTL ("Retries" guarantee 2).
+    /// Returns `attempt` and the earlier attempts of the same request that its replica may have
+    /// received. If the replica had an earlier attempt, it ignored `attempt` as a duplicate, so
+    /// `attempt` set no TTL ("Retries" guarantee 2).
     fn possible_originals(&self, attempt: usize) -> EventSet {
         (self.event(attempt).attempts & self.event(attempt).seen.may) | EventSet::of(attempt)
     }
@@ -267,9 +272,9 @@ impl ItemChecker<'_> {
         let shared_ttls = setter.unexpired.must & event.unexpired.must & self.item.ttls;
         let is_in_force =
             |shared| self.item.deadline(shared) != NEVER && !self.attempts(shared).any(|it| self.may_be_removed(it));
-        // Having seen `write` is not enough for `ttl` to apply to it. If `write` had already
-        // expired at the replica that set `ttl`, then `ttl` belongs to a new value, even if `write`
-        // is revived later.
+        // `ttl` does not always apply to a write that its replica had seen. If `write` had already
+        // expired there, `ttl` belongs to a new value. This holds even if `write` becomes visible
+        // again later.
         let may_be_revived = |old| !self.is_before_deadline(ttl, old) && self.may_be_ignored(old);
         let is_continued = setter.unexpired.must.has(write) || !(setter.seen.may & self.item.ttls).any(may_be_revived);
         ttl == write
@@ -287,8 +292,9 @@ impl ItemChecker<'_> {
         self.event(ttl).merged_with.has(write) && settled.has(ttl) && settled.has(write)
     }
 
-    /// Returns whether the increment `write` may outlive `ttl` as part of its writer's total,
-    /// because that writer incremented again without knowing of the TTL (TTL rule 6).
+    /// Returns whether the increment `write` may outlive `ttl`. That happens if its writer
+    /// incremented again without knowing of the TTL, since the new running total includes `write`
+    /// (TTL rule 6).
     fn may_survive_in_total(&self, ttl: usize, write: usize) -> bool {
         is_counter(self.item.address.leaf)
             && (self.item.writes & self.known.may).any(|later| {
@@ -300,8 +306,9 @@ impl ItemChecker<'_> {
             })
     }
 
-    /// Returns whether a replica that had not received `ttl` may have set the TTL `other` on a
-    /// value from before the deadline of `ttl`. The value then lives on under `other` (TTL rule 4).
+    /// Returns whether the TTL `other` may keep a value alive past the deadline of `ttl`. That
+    /// happens if a replica that had not received `ttl` set `other` on a value written before that
+    /// deadline (TTL rule 4).
     fn may_continue_past(&self, other: usize, ttl: usize) -> bool {
         let event = self.event(other);
         self.is_before_deadline(ttl, other)
@@ -309,7 +316,7 @@ impl ItemChecker<'_> {
             && (event.unexpired.may & self.item.writes).any(|write| self.is_before_deadline(write, ttl))
     }
 
-    /// Returns `ttl` and, transitively, every TTL that may apply instead of it.
+    /// Returns `ttl`, the TTLs that may apply in its place, and so on transitively.
     fn with_competitors(&self, ttl: usize) -> EventSet {
         let (mut competitors, mut visited) = (EventSet::of(ttl), EventSet::default());
         while let Some(competitor) = (competitors - visited).iter().next() {
@@ -329,9 +336,9 @@ impl ItemChecker<'_> {
     /// Returns whether `write` has certainly expired, assuming that `ttl` is the TTL that applies.
     fn expires(&self, ttl: usize, write: usize) -> bool {
         let may_start_generation = self.may_follow_deadline(write, ttl) && self.event(write).seen.may.has(ttl);
-        // When another writer increments a counter, its entry copies the TTL but not the earlier
-        // amount. A removal that saw only this entry can delete the TTL and leave the earlier
-        // increment.
+        // When another writer increments a counter, the new entry inherits the TTL but does not
+        // include the first writer's amount. A removal that saw only the new entry can therefore
+        // delete the TTL and leave the first increment.
         let may_lose_ttl = (ttl != write || is_counter(self.item.address.leaf))
             && (self.item.removals & self.known.may).any(|removal| {
                 let ItemEvent { seen, unexpired, .. } = self.event(removal);
@@ -351,9 +358,9 @@ impl ItemChecker<'_> {
             && !self.may_be_ignored_without_ttl(ttl)
     }
 
-    /// Returns whether `ttl` may have been lost before it applied to `write`. That happens if the
-    /// write that carries the TTL is deleted because another attempt of the same request was
-    /// removed or overwritten ("Retries" guarantee 3).
+    /// Returns whether `ttl` may have been lost before it applied to `write`. Removing or
+    /// overwriting one attempt of a retried request deletes its other attempts too, and one of
+    /// those may carry the TTL ("Retries" guarantee 3).
     fn may_lose_ttl_with_retry(&self, ttl: usize, write: usize) -> bool {
         let may_be_erased = |carrier| !self.event(carrier).seen.must.has(write) && self.may_lose_counterpart(carrier);
         let writes = self.item.writes & self.known.may;

@@ -33,8 +33,8 @@ pub struct ReplicaKnowledge {
     pub known: Vec<EventBounds>,
     /// The replica's current fault and the time at which the fault ends.
     pub fault: Option<(ReplicaFault, u64)>,
-    /// The last time at which this replica had the same state digest as the anchor, the replica
-    /// that the test never kills.
+    /// The last time at which this replica had the same state digest as the one replica that the
+    /// test never kills.
     pub synced_at: u64,
     /// The replica's last reported state digest, or empty if the replica has written since.
     pub digest: String,
@@ -77,8 +77,8 @@ impl FeatureScenario<'_> {
         let mut text = format!("r{} starts with {version}, clock +{offset_ms}", node.0);
         if let Some(SavedReplica { parts, member: saved, saved_at }) = checkpoint {
             parts.iter().try_for_each(|part| self.cluster.load(node, part))?;
-            // Garbage collection of dead writers may discard parts of an old checkpoint. So its
-            // events count as ones that the new replica may have, not ones that it must have.
+            // Garbage collection of dead writers may discard parts of an old checkpoint. The new
+            // replica therefore may have the checkpoint's events, but is not required to.
             member.known.iter_mut().zip(saved.known).for_each(|(known, saved)| known.may = saved.may);
             member.synced_at = saved.synced_at;
             text += &format!(", from a checkpoint saved at {}", self.elapsed(saved_at));
@@ -129,7 +129,7 @@ impl FeatureScenario<'_> {
             self.save_checkpoint(node)?;
         }
         // Always stop a replica of the earlier version gracefully. If killed, it would stay in the
-        // member lists until the retention period ends, which delays the upgrade.
+        // member lists until it timed out, which delays the upgrade.
         let is_graceful = self.members[node.0].is_earlier_version || self.rng.below(2) == 0;
         self.stop(node, is_graceful)
     }
@@ -154,8 +154,8 @@ impl FeatureScenario<'_> {
         }
     }
 
-    /// Updates the model if the replica has a new incarnation, which means that it discarded its
-    /// state after being frozen for longer than the retention.
+    /// Updates the model if the replica has discarded its state, which it does after being frozen
+    /// for longer than the cluster waits for a silent replica.
     pub fn notice_reset(&mut self, node: SimNodeId) {
         let incarnation = self.cluster.node(node).instance.incarnation();
         if std::mem::replace(&mut self.members[node.0].incarnation, incarnation) != incarnation {
@@ -185,8 +185,8 @@ impl FeatureScenario<'_> {
                 self.upgrade(node)?;
             }
         }
-        // Wait until no replica lists an old-version member. If such a member's leave message was
-        // lost, this takes the whole retention period.
+        // Wait until no replica lists a member of the earlier version. If such a member's shutdown
+        // message was lost, peers drop it only after their timeout for silent members.
         loop {
             self.converge()?;
             let mut has_earlier = false;
@@ -222,9 +222,9 @@ impl FeatureScenario<'_> {
         if node == self.anchor {
             duration_ms = duration_ms.min(3_000);
         } else if fault != ReplicaFault::Partition && !self.is_redundant(node) {
-            // This replica may hold writes that no other has, so keep the pause well below the
-            // retention period. After a longer one it would reset and reapply its unconfirmed
-            // writes as new ones.
+            // This replica may hold writes that no other has. Keep the pause well below the time
+            // for which the cluster waits for a silent replica. After a longer pause, the replica
+            // would discard its state and apply its unconfirmed writes again as new ones.
             duration_ms = duration_ms.min(retention_ms / 3);
         }
         self.report
@@ -293,8 +293,8 @@ impl FeatureScenario<'_> {
         }
     }
 
-    /// Records that each connected replica may now have any event that another connected replica
-    /// may have.
+    /// Assumes that connected replicas may have exchanged everything: any event that one of them
+    /// may have received, the others may now have too.
     pub fn widen_upper_bounds(&mut self) {
         let connected = |(index, member): &(usize, &mut ReplicaKnowledge)| {
             member.fault.is_none() && self.cluster.nodes[*index].is_alive()
@@ -307,8 +307,8 @@ impl FeatureScenario<'_> {
         }
     }
 
-    /// Reads each awake replica's status. Replicas with equal state digests must have the same
-    /// events, so their lower bounds are merged.
+    /// Reads each running replica's status. Replicas with equal state digests have the same events,
+    /// so an event that one is known to have is recorded for the others too.
     fn compare_replicas(&mut self) -> Result<()> {
         let (awake, now) = (self.cluster.in_phase(SimNodePhase::Awake), self.cluster.now);
         for &node in &awake {
@@ -333,9 +333,9 @@ impl FeatureScenario<'_> {
             }
         }
         let living = self.cluster.living();
-        // A confirmation normally proves that a frame is in every inbox. That fails if the broker
-        // loses frames, or if the frame may be queued for a stalled combiner (the replica that
-        // merges deltas into one broadcast).
+        // A confirmation from the broker normally proves that a frame is in every inbox. It does
+        // not if the broker loses frames, or if the frame may be queued for a paused replica that
+        // is supposed to merge all deltas into one broadcast.
         let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((ReplicaFault::Stall, _))));
         let may_wait = has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32;
         let is_direct = !self.is_lossy && !may_wait;
@@ -343,9 +343,9 @@ impl FeatureScenario<'_> {
             let must = |node: &SimNodeId| self.members[node.0].known[index].must;
             let undelivered = item.all().filter(|event| item.events[event].delivered_at == NEVER);
             for (number, event) in item.events.iter_mut().enumerate() {
-                // If a replica loaded a request's first attempt from a checkpoint, it sends no
-                // frame for the retry. It then reports all its writes as confirmed, although this
-                // one may never have reached the broker.
+                // If a replica loaded a request's first attempt from a checkpoint, it treats the
+                // retry as a duplicate and sends no frame. The replica then reports all its writes
+                // as confirmed, although the first attempt may never have reached the broker.
                 let may_be_unsent = !(event.seen.may & event.attempts & undelivered).is_empty();
                 let is_confirmed = self.members[event.node.0].is_confirmed && is_direct && !may_be_unsent;
                 if event.delivered_at == NEVER && (is_confirmed || living.iter().all(|node| must(node).has(number))) {
@@ -365,8 +365,8 @@ impl FeatureScenario<'_> {
         Ok(())
     }
 
-    /// Exempts items from all checks but convergence if their deadline passes while a replica of
-    /// the earlier version is a member.
+    /// Relaxes the checks for items that expire while the cluster still has a member running the
+    /// earlier version. Such items only have to converge.
     pub fn weaken_expired_items(&mut self) {
         let latest_clock = self.cluster.now + self.limits.skew_ms;
         for item in self.items.iter_mut().filter(|_| self.is_mixed) {

@@ -16,7 +16,8 @@ pub const OFF: i64 = 0;
 /// The modelled value of a write that enables a flag or adds an element to a set.
 pub const ON: i64 = 1;
 
-/// The effect of one successful attempt of a request on one item.
+/// The effect that one successful attempt of a request had on one item (a key, field or set
+/// element).
 #[derive(Clone, Debug)]
 pub struct ItemEvent {
     /// Index of the request, shared by all of its attempts.
@@ -31,27 +32,27 @@ pub struct ItemEvent {
     pub at: u64,
     /// Time of the event on the replica's clock, which may be skewed.
     pub clock: u64,
-    /// The event's causal past: the events that its replica had or, with `dayfly-observed`, the
-    /// events that the observed read had.
+    /// The event's causal past: the events that its replica had received. For a removal limited to
+    /// an earlier read (`dayfly-observed`), the events that the read saw.
     pub seen: EventBounds,
     /// The events in `seen` that had not expired when they were seen.
     pub unexpired: EventBounds,
-    /// The events that a removal may leave in place because it deletes only what an earlier read
-    /// saw (`dayfly-observed`). They may have reached the replica, but the read may have missed
-    /// them. `None` unless this event is such a removal.
+    /// For a removal that deletes only what an earlier read saw (`dayfly-observed`): the events
+    /// that the read may have missed, and that may therefore survive. `None` for all other events.
     pub spared: Option<EventSet>,
     /// Whether the write may have been a no-op, such as adding an element that is already in a
     /// `gset`.
     pub may_be_redundant: bool,
     /// The last time before the event at which its replica was in sync with the cluster.
     pub synced_at: u64,
-    /// The time by which the event had certainly reached the broker, or every replica if the broker
-    /// loses frames. `NEVER` until then.
+    /// The time by which the event had certainly reached the broker. If the broker loses frames,
+    /// the time by which it had reached every replica. `NEVER` while delivery is not certain.
     pub delivered_at: u64,
-    /// For a write that sets a TTL, the events that some replica had together with this write
-    /// before the deadline.
+    /// For a write that sets a TTL: the events that reached a common replica with this write before
+    /// the TTL's deadline.
     pub merged_with: EventSet,
-    /// The events that this event's replica had when it stopped. `None` while the replica runs.
+    /// The events that had reached this event's replica when that replica stopped. `None` while it
+    /// runs.
     pub known_at_stop: Option<EventSet>,
 }
 
@@ -68,8 +69,8 @@ pub struct ModelItem {
     pub settled: EventSet,
     /// Number of values generated for this item so far, used to make each value distinct.
     pub values_drawn: u32,
-    /// Whether the item only has to converge, because it expired or was retried while a replica of
-    /// the earlier version was a member.
+    /// Whether the item is checked only for convergence, because it expired or was retried during
+    /// an upgrade, while the cluster had a member running the earlier version.
     pub has_weak_rules: bool,
     /// Whether a violation was reported for this item. Later ones are suppressed as consequences.
     pub is_broken: bool,
@@ -101,7 +102,8 @@ pub struct ModelLimits {
     pub retention_ms: u64,
 }
 
-/// Evaluates the guarantees for one item, given the events that a replica has and its clock.
+/// Evaluates the guarantees for one item (a key, field or set element), given the events that a
+/// replica has received and that replica's clock.
 #[derive(Clone, Copy)]
 pub struct ItemChecker<'i> {
     pub item: &'i ModelItem,
@@ -193,8 +195,9 @@ impl<'i> ItemChecker<'i> {
         let removed = writes.filter(|write| self.must_be_removed(write));
         let at_risk =
             expired | (writes - expired).filter(|write| self.may_be_removed(write) || self.may_be_expired(write));
-        // Find the attempts that the replica has certainly received, and can therefore deduplicate.
-        // A removal proves receipt of what it removed, unless it cites a client's read
+        // Find the attempts that the replica has certainly received, and can therefore recognize
+        // when they are retried. A replica that has a removal also knows the attempts that it
+        // removed. The exception is a removal limited to a client's earlier read
         // (`dayfly-observed`), which can name an attempt that has not arrived yet.
         let unobserved = (self.item.all() & self.known.must).filter(|event| self.event(event).spared.is_none());
         let received = self.known.must | removed.filter(|it| unobserved.any(|by| self.event(by).seen.must.has(it)));
@@ -221,7 +224,8 @@ impl<'i> ItemChecker<'i> {
         write_states
     }
 
-    /// Returns the rule that is violated if `write` is visible although it is not in `possible`.
+    /// Returns the guarantee that is violated if a read shows `write` although the model says that
+    /// it must not be visible.
     pub fn rule_against(&self, write_states: &WriteStates, write: usize) -> Rule {
         if write_states.expired.has(write) {
             Rule::AbsentAfterDeadline
@@ -260,8 +264,9 @@ impl<'i> ItemChecker<'i> {
         }
     }
 
-    /// Returns whether `event` may have removed or overwritten `write`. In types that keep one
-    /// entry per write, which is most of them, a write also replaces expired entries.
+    /// Returns whether `event` may have removed or overwritten `write`. Most types keep one entry
+    /// per write, and there an event also replaces expired entries. In the types that merge
+    /// entries, it replaces only unexpired ones.
     pub fn may_erase(&self, event: usize, write: usize) -> bool {
         let (event, leaf) = (self.event(event), self.item.address.leaf);
         match event.value {
@@ -310,9 +315,10 @@ impl<'i> ItemChecker<'i> {
         unseen.filter(|write| !self.event(write).seen.must.has(removal))
     }
 
-    /// Returns whether a deleted increment may survive permanently. This happens if the deleting
-    /// replica stopped before it could subtract the amount, or if the deletion arrived too late
-    /// (see "Deleting a counter" and "Folding" in the guarantees).
+    /// Returns whether a deleted increment may stay in the counter permanently. A deletion that
+    /// races with a later increment is corrected by subtracting the deleted amount. The correction
+    /// is missed if the deleting replica stopped first, or if the deletion arrived too late (see
+    /// "Deleting a counter" and "Folding" in the guarantees).
     fn may_miss_total(&self, removal: usize, write: usize) -> bool {
         if !is_counter(self.item.address.leaf) {
             return false;
@@ -325,8 +331,9 @@ impl<'i> ItemChecker<'i> {
         })
     }
 
-    /// Returns whether a counter's deletion races with an increment and has not yet been corrected
-    /// on all replicas. Until then, the deleted total may reappear.
+    /// Returns whether a counter's deletion is concurrent with an increment, and some replica has
+    /// yet to subtract the deleted amount. The increment's running total includes that amount, so
+    /// reads may still show it.
     pub fn has_open_deletion_race(&self) -> bool {
         is_counter(self.item.address.leaf)
             && (self.item.removals & self.known.may).any(|removal| {

@@ -6,7 +6,7 @@
 use std::num::NonZeroU64;
 use std::ops::{BitAnd, BitOr, BitOrAssign, Sub};
 
-/// A bit set of indexes into one item's events.
+/// A set of events from one item's history, stored as one bit per event index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventSet(u64);
 

@@ -31,8 +31,8 @@ impl ItemChecker<'_> {
         let number = || value.as_i64().ok_or(malformed);
         // Returns the writes with the given value, or an error if none of them may be visible.
         let shown = |wanted: i64| self.check_possible(states, with(wanted)).map(|()| with(wanted));
-        // Find the writes that could be live without contradicting the value that was read. A
-        // required write outside this set may have been lost.
+        // Find the writes that could be live without contradicting the value that was read. If a
+        // write that the replica must have is not among them, that write may have been lost.
         let compatible = match leaf {
             RwSet | TwoPSet if value.is_null() && !(with(OFF) & states.possible).is_empty() => all,
             GCounter | PnCounter | LexCounter | BCounter => return self.check_counter(states, value),
@@ -97,7 +97,8 @@ impl ItemChecker<'_> {
         Err((latest.map_or(Rule::ValueWasWritten, |write| self.rule_against(states, write)), latest))
     }
 
-    /// Returns one attempt of each write that the replica may have.
+    /// Returns the writes that the replica may have, with each retried write represented by only
+    /// one of its attempts.
     fn distinct_writes(&self) -> EventSet {
         (self.item.writes & self.known.may).filter(|write| self.attempts(write).iter().next() == Some(write))
     }
@@ -131,9 +132,9 @@ impl ItemChecker<'_> {
         } else if value.is_null() && !states.required.is_empty() {
             return Err((self.rule_for_loss(), states.required.iter().next()));
         } else if !states.possible.is_empty() {
-            // A bounded counter is written with small, repeating amounts so that it runs out. Its
-            // value therefore cannot be decomposed into writes, and only its range is checked. A
-            // negative balance reads as 0.
+            // The test writes small, repeating amounts to a bounded counter, so that the counter
+            // runs out. The value therefore does not reveal which writes it includes, and only its
+            // range is checked. A negative balance reads as 0.
             let range = self.sum_range(states);
             if sum < *range.start() || sum > *range.end().max(&0) {
                 return Err((self.likely_rule(states), None));

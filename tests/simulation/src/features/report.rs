@@ -14,8 +14,8 @@ const PRINTED_LINES: usize = 40;
 pub enum Rule {
     /// A write stays visible until it is removed or overwritten.
     WriteSurvives,
-    /// A write outlives a deadline that was extended, removed or ignored (TTL guarantees 2, 4 and
-    /// 5).
+    /// A write stays visible past a deadline that was extended, was removed, or is void because of
+    /// concurrent writes (TTL guarantees 2, 4 and 5).
     ExtensionKeepsValue,
     /// An item is absent from its deadline on, and expired writes never reappear (TTL guarantees 1,
     /// 2 and 6).
@@ -64,7 +64,8 @@ pub enum Situation {
     Read,
     /// An item was read, and the model knew for each of its writes whether it must be visible.
     ExactRead,
-    /// A read had to include a write whose original deadline had passed.
+    /// A read had to include a write whose TTL was extended, after the original deadline had
+    /// passed.
     ReadOfExtendedWrite,
     /// A read had to omit an expired write.
     ReadOfExpiredWrite,
@@ -75,7 +76,7 @@ pub enum Situation {
     WriteJustAfterDeadline,
     /// A deadline was moved to an earlier time.
     TtlShortened,
-    /// A deadline was removed with `null`.
+    /// A request removed a TTL by setting it to `null`.
     TtlCleared,
     /// A replica missed a TTL extension, and was frozen or disconnected until after the old
     /// deadline.
@@ -92,8 +93,8 @@ pub enum Situation {
     RetryAfterDeadline,
     /// Two users (subjects of access tokens) sent the same idempotency key.
     KeySharedBySubjects,
-    /// A removal limited to the result of an earlier read (`dayfly-observed`) kept a write that
-    /// this read had not seen.
+    /// A removal that was limited to the data seen by an earlier read (`dayfly-observed`) left in
+    /// place a write that the read had not seen.
     ObservedRemoval,
     /// A bounded counter rejected a decrement.
     SoldOut,
@@ -103,7 +104,7 @@ pub enum Situation {
     TriggerFired,
     /// A replica started from an old checkpoint.
     RestartFromCheckpoint,
-    /// A replica was frozen for longer than the retention.
+    /// A replica was frozen for longer than the cluster waits for a silent replica.
     LongFreeze,
     /// After an upgrade, a read had to omit an expired write whose TTL was set before the upgrade.
     /// Not part of `ALL`, since it needs two versions.
@@ -147,8 +148,8 @@ pub struct FeatureReport {
     pub violations: BTreeMap<Rule, BTreeMap<u64, String>>,
     /// Number of occurrences of each situation.
     pub situations: BTreeMap<Situation, u64>,
-    /// Number of `ExactRead` situations by type name. A read of a field counts for both the field's
-    /// type and the enclosing `map` or `pair`.
+    /// Number of reads for which the model knew exactly which writes must be visible, by type name.
+    /// A read of a field counts for both the field's type and the enclosing `map` or `pair`.
     pub exact_reads: BTreeMap<&'static str, u64>,
 }
 

@@ -58,7 +58,7 @@ pub struct FeatureScenario<'m> {
     /// For each item, the events that may have reached the broker.
     pub published: Vec<EventSet>,
     pub checkpoints: Vec<SavedReplica>,
-    /// Whether a replica of the earlier version may still be a member.
+    /// Whether the cluster may still have a member that runs the version from before the upgrade.
     pub is_mixed: bool,
     /// The time at which the rolling upgrade completed, or 0 if it has not.
     pub upgraded_at: u64,
@@ -164,7 +164,8 @@ impl<'m> FeatureScenario<'m> {
             let common = [DataType::PnCounter, DataType::BCounter, DataType::Map];
             let types: &[DataType] = if keys.len() == 1 { &common } else { &DataType::ALL };
             let data_type = pick(&mut rng, types);
-            // A `bcounter` only keeps its bound if the broker loses no confirmed frame.
+            // A bounded counter is guaranteed not to be overdrawn only if the broker loses no
+            // confirmed frame.
             if data_type != DataType::BCounter || plan.loss == 0 {
                 keys.push(ModelKey::draw(&mut rng, keys.len(), data_type, &mut items));
             }

@@ -55,7 +55,8 @@ fn idempotency_key(request: usize) -> String {
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub context: String,
-    /// The replica's events and clock at the time of the read, indexed by item.
+    /// For each item, the events that the replica had received at the time of the read, and the
+    /// replica's clock.
     pub viewpoints: Vec<Viewpoint>,
     pub at: u64,
 }
@@ -95,8 +96,8 @@ impl FeatureScenario<'_> {
         if self.rng.below(6) == 0 {
             keys.push((self.focus + 1) % self.keys.len());
         }
-        // Skip keys whose history is nearly full. Stop one short of `MAX_VALUES`, because
-        // `raise_level` needs a final increment to fire all triggers.
+        // Skip keys whose items are close to the model's limits on events and values. Leave room
+        // for one more value, because `raise_level` needs a final increment to fire all triggers.
         keys.retain(|key| {
             self.has_room(*key, 8)
                 && self.keys[*key].items.iter().all(|it| self.items[*it].values_drawn < MAX_VALUES - 1)
@@ -136,8 +137,9 @@ impl FeatureScenario<'_> {
         }
         let (value, mut json) = self.draw_value(item);
         let address = self.items[item].address.clone();
-        // Re-adding a removed `twopset` element is ignored and sets no TTL. The model cannot always
-        // know whether that happened, so send no TTL.
+        // A two-phase set ignores an attempt to add a removed element again, including the
+        // attempt's TTL. The model cannot always know whether the element was removed, so send no
+        // TTL.
         let is_final =
             address.leaf == DataType::TwoPSet && self.items[item].events.iter().any(|it| it.value == Some(OFF));
         let ttl = (self.keys[key].has_ttls && !is_final).then(|| self.draw_ttl(node)).flatten();
@@ -252,7 +254,7 @@ impl FeatureScenario<'_> {
     }
 
     /// Starts a new replica, which has not yet learned which requests were applied, and retries a
-    /// random sample of the requests there.
+    /// random sample of the earlier requests at that replica.
     pub fn retry_after_folding(&mut self) -> Result<()> {
         let node = self.start_replica(None)?;
         for request in 0..self.requests.len() {
@@ -282,8 +284,8 @@ impl FeatureScenario<'_> {
         self.begin_attempt(node, request)
     }
 
-    /// Returns the index of the request's first item, and the request's attempts recorded for that
-    /// item.
+    /// Returns the index of the first item that the request affects, and the request's attempts in
+    /// that item's history.
     fn attempts_of(&self, request: usize) -> (usize, EventSet) {
         let item = self.requests[request].operations[0].items[0];
         (item, self.items[item].attempts_of(request))
@@ -296,8 +298,8 @@ impl FeatureScenario<'_> {
             .any(|it| matches!(it.ttl, Some(RequestedTtl::At(at)) if at <= self.clock(node)))
     }
 
-    /// Resends the decrements that are waiting for a lease (an exclusive claim on a bounded
-    /// counter's amount), as a host does after each call.
+    /// Resends the bounded counter decrements that are waiting for their replica to claim the
+    /// amount exclusively. A real host resends them after each call into the replica.
     pub fn repeat_held_requests(&mut self) -> Result<()> {
         if self.held.is_empty() {
             return Ok(());
@@ -377,8 +379,8 @@ impl FeatureScenario<'_> {
             RequestedTtl::At(at) => at,
             RequestedTtl::Never => NEVER,
         });
-        // An `ivar` takes the TTL of the winning write, so a write without a TTL counts as setting
-        // `NEVER`.
+        // An `ivar` (a write-once register) takes the TTL of the winning write, so a write without
+        // a TTL counts as setting the deadline `NEVER`.
         let is_claim = operation.value.is_some() && self.items[operation.items[0]].address.leaf == DataType::IVar;
         deadline.or(is_claim.then_some(NEVER))
     }
@@ -475,22 +477,23 @@ impl FeatureScenario<'_> {
         self.report.count(Situation::ObservedRemoval, is_observed && has_later);
     }
 
-    /// Checks that a write to an `ivar` or a bounded counter was allowed to succeed.
+    /// Checks that a successful write was allowed: it must not overwrite a write-once register
+    /// (`ivar`) or overdraw a bounded counter.
     fn check_precondition(&mut self, node: SimNodeId, index: usize, value: Option<i64>) {
         let (mut checker, Some(value)) = (self.checker(node, index), value) else { return };
         let item = checker.item;
         if item.address.leaf == DataType::IVar && !checker.write_states().required.is_empty() {
             self.report_item_violation(checker.rule_for_loss(), index, &format!("r{} overwrites an ivar", node.0));
         } else if item.address.leaf == DataType::BCounter && value < 0 && !checker.has_open_deletion_race() {
-            // Before decrementing, a replica takes a lease (an exclusive claim), which makes it
-            // account for every earlier decrement. So treat them all as known, unless the counter
-            // was deleted or expired.
+            // Before it decrements a bounded counter, a replica claims the amount exclusively, and
+            // in doing so learns of every earlier decrement. So treat all decrements as known to
+            // the replica, unless the counter was deleted or expired.
             if item.removals.is_empty() && checker.write_states().intact == item.writes & checker.known.may {
                 let sales = item.writes.filter(|write| checker.value(write) < 0);
                 checker.known.add(sales);
-                // Also allow for the increments that each decrement's replica may have seen.
-                // Otherwise the model would count the decrement without the increments that funded
-                // it.
+                // Also treat as possibly known the increments that each decrementing replica may
+                // have seen. Otherwise the model would count a decrement without the increments
+                // that made it affordable.
                 sales.iter().for_each(|sale| checker.known.may |= checker.event(sale).seen.may & item.writes);
             }
             let stock = *checker.sum_range(&checker.write_states()).end();
@@ -581,8 +584,9 @@ impl FeatureScenario<'_> {
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
             self.report_violation(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));
         }
-        // Skip the per-user check below where it does not apply: older versions share idempotency
-        // keys between users, and so do keys with a sequence number.
+        // Skip the check below that each user has separate idempotency keys. It does not apply to
+        // older versions, or to keys made of a client id and a sequence number, which all users
+        // share.
         if self.is_mixed || is_sequenced(request) {
             return Ok(());
         }
