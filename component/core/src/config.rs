@@ -54,9 +54,10 @@ pub const FRAME_SLACK_BYTES: u32 = 8 * 1024;
 /// Limits on client-supplied idempotency keys, as defined in `wit/idempotency.wit`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyLimits {
-    /// How long a key is kept: 1 min to 7 days.
+    /// How long an idempotency key is remembered, from 1 min to 7 days.
     pub window_ms: u64,
-    /// How much memory the keys may take: 1 MiB to 2 GiB. `None`: as much as the store.
+    /// The memory limit for idempotency keys, from 1 MiB to 2 GiB. If `None`, it equals the store's
+    /// size limit.
     pub budget_bytes: Option<u64>,
 }
 
@@ -169,7 +170,8 @@ pub(crate) struct FoldTiming {
 
 impl FoldTiming {
     pub fn of(config: &Config) -> Self {
-        // A writer id records its creation time only to the second, so enforce a minimum wait.
+        // A writer id records its creation time only to the second. Wait at least 4 s, so that the
+        // intervals derived below are not much shorter than that.
         let wait_ms = config.retention_ms.max(4_000) + config.skew_ms;
         let writer_ms = WRITER_MAX_MS.min(wait_ms / 4);
         Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms: writer_ms + wait_ms / 8 + config.skew_ms }

@@ -45,13 +45,13 @@ pub struct Effects {
     pub frames: Vec<Frame>,
     /// The deadline for the next call of `tick`, or `None` if no timer is pending.
     pub next_tick: Option<Timestamp>,
-    /// Whether the host should deliver frames from the shared queue `anyone`, such as bootstrap
-    /// requests, to this replica.
+    /// Whether the host should let this replica consume the queue that all bootstrapped replicas
+    /// share, which carries bootstrap requests.
     pub serve_anyone: bool,
     /// Whether the replica has no unfinished work.
     pub quiet: bool,
-    /// Whether the replica reset itself after a freeze longer than the retention. If so, the host
-    /// must load the checkpoint again.
+    /// Whether the replica reset itself because it was frozen for longer than `retention_ms`. If
+    /// so, the host must load the checkpoint again.
     pub started_anew: bool,
     /// Whether the host should replay the broker log to the replica.
     pub replay: bool,
@@ -85,7 +85,7 @@ pub struct Receipt {
 pub struct Part {
     /// The storage key: at most 64 characters of `a-z`, `0-9` and `-`.
     pub key: String,
-    /// An encoded chunk.
+    /// The encoded delta that holds this part of the state.
     pub chunk: Vec<u8>,
 }
 

@@ -36,11 +36,11 @@ pub fn name_from(random: u64) -> String {
 pub enum MemberPresence {
     /// The time until which the member announced that it would keep running has not passed.
     Awake,
-    /// The member's announced running time is over, so it may be frozen or dead, but the retention
-    /// period has not passed yet.
+    /// The time until which the member announced that it would run has passed, so it may be frozen
+    /// or dead. It stays a member for `retention_ms`.
     Dormant,
-    /// The member has shut down gracefully. Members past the retention are removed from the table
-    /// instead.
+    /// The member has shut down gracefully. A member that merely stays silent for `retention_ms` is
+    /// removed from the table instead.
     Gone,
 }
 
@@ -67,8 +67,8 @@ struct PeerSyncState {
 #[derive(Clone, Debug)]
 pub struct Members {
     table: MemberDirectory,
-    /// The sync state of each member that has sent a digest, by name. There are few such members
-    /// when one replica (the combiner) broadcasts for all.
+    /// The digests and repair status of each member that has sent a digest, by name. Few members
+    /// send one when a single replica relays all deltas.
     sync_states: BTreeMap<String, PeerSyncState>,
     retention_ms: u64,
     skew_ms: u64,
@@ -131,9 +131,9 @@ impl Members {
             Ok(at) => {
                 let known = self.table.at(at);
                 let is_newer = !is_expired && member.order() > known.order();
-                // Trust a relayed `complete` flag (bootstrap finished) only if the member has not
-                // reported to this replica directly. That lookup runs only if the flag would
-                // change.
+                // The `complete` flag (bootstrap finished) in a relayed record is trusted only if
+                // the member has not sent this replica a digest directly. The closure defers that
+                // lookup until the flag would change.
                 let has_reported = || self.sync_states.get(name).is_some_and(|source| source.reported.is_some());
                 let is_believed = reports_complete && member.complete != known.complete && !has_reported();
                 let complete = if is_believed { member.complete } else { known.complete };
@@ -175,9 +175,9 @@ impl Members {
         });
     }
 
-    /// Returns whether the member's frames have arrived without a long gap for `for_ms`, which
-    /// rules out that a frame was delayed for that long. Also true for a member that has sent no
-    /// digest yet.
+    /// Returns whether the member's frames have arrived without a long gap during the last
+    /// `for_ms`, so that none can have been delayed for that long. Also true for a member that has
+    /// sent no digest yet.
     pub fn is_heard_steadily(&self, name: &str, for_ms: u64, now: Timestamp) -> bool {
         self.sync_states.get(name).is_none_or(|source| {
             let is_present = source.heard_at == Timestamp(0) || now.since_ms(source.heard_at) <= HEARD_MS;
@@ -196,7 +196,8 @@ impl Members {
     /// deltas into one broadcast.
     ///
     /// The combiner does not compare digests, so it learns of missing writes only from repair
-    /// requests. Clearing `included` ensures that this replica sends one while the digests differ.
+    /// requests. This method therefore forgets that the local state includes the combiner's, so
+    /// that any digest mismatch leads to a request.
     pub fn mark_combiner(&mut self, name: &str) {
         self.update_sync_state(name, |source| PeerSyncState { included: None, is_combiner: true, ..source });
     }
@@ -234,9 +235,9 @@ impl Members {
         self.sync_states.get(name)?.included
     }
 
-    /// Passes each member's latest digest to `is_here`. If that returns `true`, records that the
-    /// local state includes the member's state and calls `with` with its name. Skips any member
-    /// that broadcasts for all (the combiner).
+    /// Calls `is_here` with each member's latest digest to test whether the local state includes
+    /// that member's state. If so, records that and calls `with` with the member's name. Skips the
+    /// combiner, the replica that relays all deltas.
     pub fn include_where(&mut self, is_here: impl Fn(Digest) -> bool, mut with: impl FnMut(&str)) {
         for (name, source) in &mut self.sync_states {
             let PeerSyncState { reported, included, is_combiner, .. } = *source;
@@ -311,7 +312,7 @@ impl Members {
         expired(awake_until, now, self.retention_ms, self.skew_ms)
     }
 
-    /// Returns whether the member is awake, dormant or gone at `now`.
+    /// Returns whether the member is running, possibly frozen (dormant), or shut down at `now`.
     pub fn presence(&self, member: Member<'_>, now: Timestamp) -> MemberPresence {
         if member.left {
             MemberPresence::Gone
@@ -342,14 +343,15 @@ impl Members {
         }
     }
 
-    /// Returns the name of a member that does not support folding or has disabled it, if there is
-    /// one.
+    /// Returns the name of a member, if any, that has disabled the garbage collection of dead
+    /// writers or does not support it.
     pub fn member_blocking_folding(&self, now: Timestamp) -> Option<&str> {
         self.find_by_host(|host| !Formats::allows_folding(host), now)
     }
 
     fn find_by_host(&self, lacks: impl Fn(&str) -> bool + Copy, now: Timestamp) -> Option<&str> {
-        // Fast path: host strings are shared between members, so there are few to check.
+        // Fast path: many members have the same `host` description, so test the few distinct ones
+        // before scanning all members.
         if !self.table.hosts().any(lacks) {
             return None;
         }
@@ -366,9 +368,9 @@ impl Members {
         self.table.len() == 0
     }
 
-    /// Returns the awake members other than `own`, ordered by name.
+    /// Returns the running members other than `own`, ordered by name.
     pub fn awake_peers<'a>(&'a self, own: &'a str, now: Timestamp) -> impl Iterator<Item = (&'a str, Member<'a>)> + 'a {
-        // No separate expiry check is needed, since an expired member is never awake.
+        // Expired records need no separate filter, since they never count as running.
         let is_awake = move |member| self.presence(member, now) == MemberPresence::Awake;
         self.table.iter().filter(move |(name, member)| is_awake(*member) && *name != own)
     }

@@ -45,14 +45,16 @@ const INITIAL_TIMEOUT_MS: u64 = 1_000;
 /// How long a session delays retries after a freeze, since the response may be waiting in the
 /// inbox.
 const DRAIN_MS: u64 = 250;
-/// The maximum time for which an awake replica is assumed to leave a frame unread in its inbox.
+/// The maximum time for which a running replica is assumed to leave a frame unread in its inbox.
 ///
-/// Once a bootstrapping replica has had an inbox for this long, a digest equal to a peer's proves
-/// that nothing is missing: any frame that the peer has not read yet was delivered to both inboxes.
+/// Once a bootstrapping replica has had an inbox for this long, any frame that a peer has not read
+/// yet was also delivered to that inbox. Equal digests then prove that the bootstrap missed
+/// nothing.
 const BEHIND_MS: u64 = 10_000;
 /// The maximum number of peers remembered as not supporting fast-path repair.
 const LEGACY_PEERS_MAX: usize = 64;
-/// The delay before a timed-out request is retried once its peer sends a frame again.
+/// The delay between receiving a frame from a peer and retrying a repair request to that peer that
+/// had timed out.
 const RETRY_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -103,10 +105,10 @@ pub struct Repair {
     /// the replicas that have them may be gone soon. A request to the inbox is handled only after
     /// those writes.
     unconfirmed: DotRanges,
-    /// Whether the last response arrived in full and all of its removals were applied. Later
-    /// removals by the responder reach this replica's inbox directly.
+    /// Whether the last repair response arrived in full and all of its removals were applied.
+    /// Removals made after that response arrive as ordinary broadcasts.
     has_removed_all: bool,
-    /// When this replica first woke. Its inbox has existed at least since then.
+    /// When this replica first started running. Its inbox has existed at least since that time.
     joined_at: Option<Timestamp>,
     /// The fully bootstrapped peer to query next, through its inbox, to confirm that this replica's
     /// bootstrap missed nothing.
@@ -114,8 +116,8 @@ pub struct Repair {
     /// Whether only some pieces of a response have been applied, because the rest is pending or
     /// lost.
     is_partial: bool,
-    /// Whether a session was abandoned halfway, or removals were skipped, since repair was last
-    /// idle.
+    /// Whether removals from a repair response were skipped, or a repair session was abandoned
+    /// halfway, since the last time that no session was open.
     was_abandoned: bool,
     /// The largest entry count that a peer has reported, used to show bootstrap progress.
     pub expected_entries: u64,
@@ -141,8 +143,8 @@ impl Repair {
         Self { complete: false, wants_replay: false, ..Self::founder(limits) }
     }
 
-    /// Creates the repair state for a replica that had already finished bootstrapping before it
-    /// moved to a fresh WebAssembly instance.
+    /// Creates the repair state with bootstrap already finished. Used when a running replica is
+    /// transferred to a fresh WebAssembly instance.
     pub fn complete(limits: RepairLimits) -> Self {
         Self { complete: true, wants_replay: false, ..Self::founder(limits) }
     }
@@ -234,8 +236,8 @@ impl Repair {
         self.divergence.suspect(peer, turn);
     }
 
-    /// Like `suspect`, but waits an extra `next_ms` because the peer's next frame may bring the
-    /// missing writes.
+    /// Records that a peer's digest differs, and delays the repair by an extra `next_ms` because
+    /// the peer's next frame may bring the missing writes.
     pub fn suspect_after(&mut self, peer: &str, next_ms: u32, turn: &mut Turn<'_>) {
         self.divergence.suspect_after(peer, next_ms, turn);
     }
@@ -291,8 +293,8 @@ impl Repair {
         });
     }
 
-    /// Records a frame from a peer. A timed-out request to that peer is retried soon instead of
-    /// being abandoned.
+    /// Records that a peer is alive because a frame from it arrived. Any timed-out repair request
+    /// to that peer is retried soon instead of being abandoned.
     pub fn note_peer_alive(&mut self, peer: &str, now: Timestamp) {
         for session in self.sessions.iter_mut().filter(|session| session.tries > 1) {
             if session.peer.as_deref() == Some(peer) {
@@ -307,8 +309,9 @@ impl Repair {
         std::mem::take(&mut self.unresponsive)
     }
 
-    /// Returns and clears the flag that prompts the combiner (the replica that broadcasts for all)
-    /// to send its digest, which reveals the peers that really differ.
+    /// Returns and clears the flag for requesting a digest broadcast from the combiner, the replica
+    /// that relays all deltas. Peers whose state differs from that digest then identify themselves
+    /// by requesting a repair.
     pub fn take_wants_combiner_root(&mut self) -> bool {
         std::mem::take(&mut self.wants_combiner_root)
     }

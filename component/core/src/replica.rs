@@ -58,11 +58,11 @@ use sealing::Sealing;
 use triggers::TriggerRunner;
 use watches::WatchRegistry;
 
-/// After a longer gap between calls, the replica drains its inbox before it retries any repair
-/// request.
+/// A gap between two host calls that is longer than this counts as a pause. After a pause, the
+/// replica reads its inbox backlog before it retries any repair request.
 const PAUSE_THRESHOLD_MS: u64 = 1_000;
-/// The delay between waking and broadcasting the state digest. It is long enough to drain the
-/// inbox, and shorter than the delay before peers start a repair.
+/// The delay before a replica that has started or resumed broadcasts its state digest. It is long
+/// enough to read the inbox backlog, and shorter than the delay before peers start a repair.
 const WAKE_HEARTBEAT_MS: u64 = 250;
 /// A running replica of the database.
 ///
@@ -112,8 +112,8 @@ pub struct Replica {
     watches: WatchRegistry,
     sealing: Sealing,
     journal: DeltaJournal,
-    /// Unconfirmed writes of an earlier incarnation, to be reapplied after bootstrap unless a peer
-    /// has them.
+    /// Writes that the broker had not confirmed when this replica reset itself. They are reapplied
+    /// after bootstrap unless a peer has them.
     to_redo: Vec<PendingWrite>,
     calls: CallHistory,
 }
@@ -122,9 +122,9 @@ pub struct Replica {
 #[derive(Default)]
 struct CallHistory {
     last_at: Timestamp,
-    /// The deadline that the replica set for its next call. `None` while it is dormant.
+    /// The time by which the replica asked the host to call it again. `None` while it is suspended.
     wanted_at: Option<Timestamp>,
-    /// Whether the current call began a new incarnation.
+    /// Whether the replica reset itself during the current call, after a long freeze.
     has_restarted: bool,
     /// The number of messages received since the start.
     messages: u64,
@@ -179,7 +179,8 @@ impl Replica {
         self.node.is_awake = true;
         self.node.loading.announce_at = None;
         if std::mem::take(&mut self.node.has_left) {
-            // The leave message ended the previous incarnation, so begin a new one.
+            // This replica had announced that it left the cluster, so it rejoins as a new
+            // incarnation.
             self.node.incarnation = turn.now.0.max(self.node.incarnation + 1);
             // The replica had no inbox after it left, so it may have missed frames.
             self.node.inbox_check.invalidate();
@@ -192,9 +193,9 @@ impl Replica {
         self.node.announce(body, turn);
         if is_new_period {
             self.node.repair.wake(turn, &self.node.store);
-            // Schedule a heartbeat with the state digest for when the inbox backlog has been read.
-            // This is needed only with direct broadcasts; otherwise another replica's frames supply
-            // a digest to compare with.
+            // Schedule a heartbeat with the state digest, late enough to read the inbox backlog
+            // first. Skip it if writes are relayed instead of broadcast directly, since the
+            // relaying replica's frames already carry a digest to compare with.
             self.node.broadcast.heartbeat_at =
                 self.node.is_direct(turn.now).then(|| turn.now.plus_ms(WAKE_HEARTBEAT_MS));
         }
@@ -250,8 +251,8 @@ impl Replica {
         self.node.flush_all(turn);
     }
 
-    /// Shuts down gracefully: sends all pending frames, transfers writer ids and broadcasts a leave
-    /// message.
+    /// Shuts down gracefully: sends all pending frames, transfers this replica's writer ids to a
+    /// peer, and announces that it leaves the cluster.
     pub fn leave(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
         self.send_pending(turn);
@@ -293,7 +294,8 @@ impl Replica {
             self.node.repair.settle(*receipt, turn.now);
             self.claims.settle(&mut self.node, *receipt, turn);
             if self.node.log.settle(*receipt, turn.now) {
-                // A snapshot has completed. Announce it with an immediate heartbeat.
+                // A snapshot of the state has been written to the broker log. Send a heartbeat
+                // immediately.
                 self.node.broadcast.heartbeat_at = Some(turn.now);
             }
         }
@@ -351,7 +353,8 @@ impl Replica {
         self.collector.advance_time(&mut self.node, turn.now);
     }
 
-    /// Resets the replica after a freeze longer than the retention, since its inbox has expired.
+    /// Resets the replica after it was frozen for so long that the cluster dropped it as a member
+    /// and its inbox expired.
     fn restart(&mut self, turn: &mut Turn<'_>) {
         let unsettled = self.node.reincarnate(turn);
         self.claims.reset(&unsettled);
@@ -362,8 +365,8 @@ impl Replica {
         self.journal = DeltaJournal::default();
         self.views = ViewRegistry::new(self.node.config.store_bytes);
         self.triggers.restart();
-        // Discard the deltas collected for merging. They were never acknowledged, so the broker
-        // redelivers them to the replica that takes over as combiner.
+        // Discard the peers' deltas that were collected for a merged broadcast. They were never
+        // acknowledged, so the broker redelivers them to the next replica that does the merging.
         self.combiner = Combiner::default();
         self.anti_entropy.restart();
         if !self.log_check.is_done() {

@@ -12,7 +12,7 @@ use crate::types::{self, map, paging};
 use crate::values::cell::{Cell, DataType};
 
 /// Returns the first visible store position of each key that starts with `prefix`, beginning at
-/// `first`. A map has one position per field, and the remaining ones are skipped with a seek.
+/// `first`. A map has one position per field, so a seek skips its other fields.
 fn keys<'s>(store: &'s Store, first: &Cell, prefix: &'s str) -> impl Iterator<Item = &'s Cell> + 's {
     let mut cells = store.cells_from(first);
     let mut last: Option<&Cell> = None;

@@ -39,8 +39,8 @@ pub fn token<'k>(
         let sums = if cell.leaf.is_counter() { store.effective_sums(cell) } else { Vec::new() };
         for entry in store.entries(found) {
             let dot = store.dot(entry);
-            // A token entry claims that all earlier dots of the writer were seen too, so leave out
-            // any dot whose predecessors have not all arrived.
+            // Listing a dot in the token claims that the client also saw all earlier dots of that
+            // writer. So leave out any dot whose predecessors have not all arrived.
             if !observed.covers(dot) && store.has_seen_up_to(dot.writer, dot.seq) {
                 observed.writers.insert(dot.writer, dot.seq);
             }
@@ -169,8 +169,8 @@ mod tests {
         let (mut writer, mut all) = (TestReplica::new(1), TestReplica::new(0));
         for number in 0..4 * WRITERS_MAX {
             let dots = writer.run(counter, r#"{"increment":1}"#).unwrap();
-            // Drop every second delta. Each would have removed the previous total, so stale totals
-            // pile up.
+            // Lose every second delta. A lost delta would have removed the writer's previous total,
+            // so the receiver accumulates outdated totals.
             if number % 2 == 0 {
                 all.store.join(&writer.store.extract(&dots));
             }
@@ -205,7 +205,7 @@ mod tests {
 
     proptest! {
         /// Compares the counter with a model that stores every increment separately. Writers never
-        /// react to a deletion, as if they were dead.
+        /// correct their totals after a concurrent deletion, as if they had died.
         #[test]
         fn counter_sums_increments_unseen_by_deletes(
             can_decrement: bool,

@@ -25,8 +25,8 @@ pub fn document() -> Vec<u8> {
     let mut document = json!({
         "openapi": "3.1.0",
         "info": {"title": "Dayfly", "version": env!("CARGO_PKG_VERSION"), "summary": "A fully replicated CRDT database"},
-        // The empty requirement makes authentication optional, since it depends on the
-        // configuration.
+        // The empty security requirement marks authentication as optional, since only some clusters
+        // are configured to require it.
         "security": [{}, {"token": []}, {"ticket": []}],
     });
     (document["paths"], document["components"]) = (paths, components);

@@ -186,8 +186,8 @@ impl KeyCursor {
     pub fn next_cell(&self) -> Cell {
         match DataType::ALL.into_iter().find(|data_type| *data_type > self.data_type) {
             Some(next) => Cell::of_key(&self.name, next),
-            // This is the last type, so move to the smallest greater name: this name plus a zero
-            // byte.
+            // No data type sorts after the cursor's, so continue at the next possible key name:
+            // this name plus a zero byte.
             None => Cell::of_key(&format!("{}\0", self.name), DataType::ALL[0]),
         }
     }
@@ -293,8 +293,8 @@ mod tests {
             }
         }
 
-        /// `next_cell` sorts after every cell of the cursor's key, and at or before every cell of
-        /// later keys.
+        /// `next_cell` returns a store position after all positions of the cursor's key, and at or
+        /// before all positions of later keys.
         #[test]
         fn next_cell_separates_key_from_later_keys(
             here in ("[\0ab]{1,3}", 1..=13_u8),

@@ -26,7 +26,7 @@ pub struct ApiResponse {
     /// Header names and values. Names are lowercase.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
-    /// Whether the body is the result of a view that is still backfilling.
+    /// Whether the body is the result of a view that has not yet processed all existing data.
     pub is_backfilling: bool,
 }
 
@@ -38,7 +38,8 @@ impl ApiResponse {
         Self::json(200, item(name, data_type, Some(value), expires_at).into_bytes())
     }
 
-    /// Adds a bounded counter's `locked` amount to the JSON body, if the amount is positive.
+    /// Adds the `locked` field to the JSON body if it is positive. It is the amount of a bounded
+    /// counter that expired reservations still hold.
     pub fn with_locked(mut self, locked: i128) -> Self {
         if locked > 0 {
             self.body.pop();
@@ -50,7 +51,8 @@ impl ApiResponse {
     /// Builds the response with a view's current result.
     pub fn view(name: &str, view: &View, is_backfilling: bool) -> Result<Self, RequestError> {
         let value = match view.value(RESPONSE_MAX_BYTES) {
-            // The result is too large now, but may shrink before the backfill completes.
+            // The view is still processing existing data, and its oversized result may yet shrink.
+            // Return a retryable error.
             Err(_) if is_backfilling => return Err(RequestError::NotYet),
             value => value?,
         };
@@ -543,7 +545,8 @@ mod tests {
 
     #[test]
     fn key_listing_skips_map_fields() {
-        // If listing visited every map field, this test would scan 20,000 cells a thousand times.
+        // If the key listing visited every map field, this test would scan 20,000 fields a thousand
+        // times.
         let mut store = Store::new();
         let mut write = Write::begin(&mut store, WriterId(1), usize::MAX);
         for field in 0..20_000 {

@@ -13,8 +13,8 @@ use crate::ids::dot::WriterId;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Digest(pub [u64; 2]);
 
-/// Hashes a sequence number. Multiplying the result by a writer's keys yields the digest of that
-/// writer's dot.
+/// Hashes a sequence number. Multiplying the result by a writer's `DigestKeys` yields the digest of
+/// that writer's dot.
 pub fn hash_seq(seq: u64) -> Digest {
     // The fractional parts of the golden ratio and of the square root of 2, made odd.
     Digest([0x9e37_79b9_7f4a_7c15, 0x6a09_e667_f3bc_c909].map(|odd| mix(seq.wrapping_add(1).wrapping_mul(odd))))
@@ -61,14 +61,14 @@ impl Digest {
 pub struct DigestKeys([u64; 2]);
 
 impl DigestKeys {
-    /// Derives the keys from a writer id.
+    /// Derives a writer's hash multipliers from its id.
     #[inline]
     pub fn of(writer: WriterId) -> Self {
         let (high, low) = ((writer.0 >> 64) as u64, writer.0 as u64);
         Self([low, high ^ low.rotate_left(32)])
     }
 
-    /// Adds the keys of other writers to this sum.
+    /// Adds the hash multipliers of other writers to these.
     #[inline]
     pub fn add(&mut self, others: Self) {
         self.0[0] = self.0[0].wrapping_add(others.0[0]);

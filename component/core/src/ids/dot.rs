@@ -40,15 +40,17 @@ const FOR_FOLDING: u128 = 1 << 44;
 /// Flag bit of a writer id that is used while the broker is unreachable.
 const OFFLINE: u128 = 1 << 45;
 
-/// Flag bit of a writer id that is used only while every known replica supports version 6 of the
-/// data format, which changed the TTL and retry rules.
+/// Flag bit that marks a writer id as following the TTL and retry rules of data format version 6.
+/// It is set only while every known replica supports that version.
 const GENERATIONS: u128 = 1 << 46;
 
-/// How much later an offline writer id is garbage-collected (folded) than a normal one: a week.
+/// The extra delay, one week, before a writer id that was used during a broker outage is
+/// garbage-collected.
 const OFFLINE_MS: u64 = 7 * 24 * ERA_MS;
 
-/// The id under which a replica creates dots. From the most significant end, it holds 32 bits each
-/// of: era, randomness, flags with the second within the era, and more randomness.
+/// The id under which a replica creates dots. It consists of four 32-bit fields, most significant
+/// first: the hour of creation, random bits, flags with the second within that hour, and more
+/// random bits.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 // Use 8-byte alignment. With 16-byte alignment the component's allocator takes a slow path, and
 // dots are a third larger.
@@ -131,7 +133,8 @@ pub type Rank = u64;
 /// Exclusive upper bound of writer ranks, which is reached in the year 2156.
 pub const RANK_END: Rank = u64::MAX << 32;
 
-/// Returns the lowest possible rank of a writer created in the same second as `at`.
+/// Returns the lowest rank (position in the age order of writers) that a writer created in the same
+/// second as `at` can have.
 pub fn first_rank(at: Timestamp) -> Rank {
     ((at.0.saturating_sub(ERA_ZERO_MS) / 1000).min((RANK_END >> 32) - 2) << 32) + 1
 }

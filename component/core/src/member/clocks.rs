@@ -9,8 +9,8 @@ use crate::time::Timestamp;
 
 /// The maximum number of peers whose offset is tracked.
 const CLOCKS_MAX: usize = 64;
-/// The age at which an offset is replaced by the next sample. Until then, the least delayed sample
-/// wins.
+/// The age at which a peer's measured clock offset is replaced by any new sample. A younger offset
+/// is replaced only by a sample with less message delay.
 const SAMPLE_MS: u64 = 300_000;
 
 /// How long after resuming a replica may still receive frames that were queued during the pause.
@@ -38,14 +38,15 @@ pub struct Clocks {
 }
 
 impl Clocks {
-    /// Ignores negative samples for the next `BACKLOG_MS`. A frame that has waited in the inbox
-    /// would make its sender's clock seem behind, and items would then expire late.
+    /// For the next `BACKLOG_MS`, ignores samples in which a peer's clock seems behind ours. Frames
+    /// that waited in the inbox during a pause would wrongly suggest that, and items would then
+    /// expire late.
     pub fn resume(&mut self, now: Timestamp) {
         self.resumed_at = Some(now);
     }
 
-    /// Records a sample of a peer's offset. Message delay only lowers a sample, so the largest is
-    /// kept.
+    /// Records a sample of how far a peer's clock is ahead of ours. Message delay can only lower a
+    /// sample, so the largest recent one is kept.
     pub fn note(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
         if ahead_ms < 0 && self.resumed_at.is_some_and(|at| now.0.abs_diff(at.0) < BACKLOG_MS) {
             return;
@@ -74,8 +75,8 @@ impl Clocks {
         self.seen.len()
     }
 
-    /// Returns whether the peer's offset is confirmed or too large to be caused by one delayed
-    /// frame.
+    /// Returns whether the peer's clock offset was confirmed by a second sample or is too large to
+    /// be caused by one delayed frame.
     pub fn is_certain(&self, name: &str) -> bool {
         self.seen.get(name).is_some_and(|offset| offset.is_confirmed || offset.ahead_ms.unsigned_abs() > FAR_MS)
     }

@@ -12,8 +12,8 @@ use crate::wire::record::Member;
 /// The maximum number of members. Further records are counted and dropped.
 pub const MEMBERS_MAX: usize = 65_536;
 
-/// The number of name bytes stored inline, enough for a generated name. A longer name costs about
-/// 150 bytes.
+/// The number of bytes of a member's name that are stored inline, enough for a generated name. A
+/// longer name takes about 150 bytes of extra memory.
 pub(super) const HEAD_BYTES: usize = 11;
 
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,8 @@ struct MemberRow {
 #[derive(Clone, Debug, Default)]
 struct SharedMemberFields {
     members: u32,
-    /// The high 32 bits of the incarnation, a time in milliseconds. They change every 50 days.
+    /// The high 32 bits of the member's incarnation number. That number is a time in milliseconds,
+    /// so these bits change only every 50 days.
     incarnation: u64,
     /// The high 32 bits of the time until which the member has announced that it will run.
     awake_until: u64,
@@ -50,8 +51,8 @@ struct SharedMemberFields {
     host: String,
     region: String,
     zone: String,
-    /// The full name if it does not fit inline, otherwise empty. A record with a long name is never
-    /// shared.
+    /// The member's full name if it is too long to store inline, otherwise empty. If it is set,
+    /// these fields belong to that member alone.
     long_name: String,
 }
 
@@ -90,13 +91,15 @@ impl SharedMemberFields {
 struct SharedFieldPool {
     all: Vec<SharedMemberFields>,
     free: Vec<u16>,
-    /// The indices of the records that new members may reuse, at most [`SHARED_MAX`].
+    /// The indices of the field sets that further members with equal values may share, at most
+    /// [`SHARED_MAX`].
     shared: Vec<u16>,
 }
 
 const _: () = assert!(MEMBERS_MAX <= 1 << 16, "MEMBERS_MAX is too large for each member to have its own 16-bit index");
-/// The maximum number of shareable records, which are searched linearly. It allows 64 zones in
-/// every combination of `complete` and `left`. Further records are not shared.
+/// The maximum number of field sets that members can share, limited because the sets are searched
+/// linearly. It allows 64 zones with every combination of the `complete` and `left` flags. Beyond
+/// it, each member gets its own copy.
 const SHARED_MAX: usize = 256;
 
 impl SharedFieldPool {

@@ -12,7 +12,8 @@ const PEERS_MAX: usize = 16;
 /// How long digests may differ before a repair starts. This exceeds the normal delivery time of a
 /// frame.
 const SETTLE_MS: u64 = 500;
-/// How long a replica without known gaps waits for its peer to send the first request.
+/// After a digest mismatch, how long a replica with no gaps in its causal context waits for the
+/// peer to request the repair instead.
 const PRECEDENCE_MS: u64 = 250;
 /// The upper limit for the backoff between repairs that change nothing.
 const PAUSE_MAX_MS: u64 = 16_000;
@@ -29,7 +30,8 @@ pub struct DivergenceTracker {
     has_overflowed: bool,
     /// When to start a repair.
     check_at: Option<Timestamp>,
-    /// Whether this replica has already waited for its peer to send the first request.
+    /// Whether this replica has already delayed the repair once, to let the peer request it
+    /// instead.
     has_waited: bool,
     /// The delay before the next repair. It doubles after each repair that changes nothing.
     pause_ms: u64,
@@ -57,8 +59,8 @@ impl DivergenceTracker {
         self.suspect_after(peer, 0, turn);
     }
 
-    /// Like `suspect`, but waits an extra `next_ms` because the peer's next frame may bring the
-    /// missing writes.
+    /// Records that a peer's digest differs, and delays the repair by an extra `next_ms` because
+    /// the peer's next frame may bring the missing writes.
     pub fn suspect_after(&mut self, peer: &str, next_ms: u32, turn: &mut Turn<'_>) {
         if self.check_at.is_none() {
             // Add jitter, so that replicas that missed the same frame do not all send requests at
@@ -92,8 +94,9 @@ impl DivergenceTracker {
 
     /// Returns whether to start a repair now, and clears the divergent peers if so.
     ///
-    /// `lacks_something` reports whether this replica has known gaps. If it has none, it lets the
-    /// peer send the first request. Otherwise both would send one, and one would be wasted.
+    /// `lacks_something` reports whether the local causal context has gaps. If it has none, this
+    /// replica first waits for the peer to request the repair, so that the two do not both send a
+    /// request.
     pub fn take_due(&mut self, now: Timestamp, lacks_something: impl FnOnce() -> bool) -> bool {
         if self.check_at.is_none_or(|at| at > now) {
             return false;

@@ -63,35 +63,38 @@ struct PieceOrigin {
     root: Digest,
 }
 
-/// The removals that can be applied once all pieces have arrived.
+/// The removals that can be applied once all pieces of a repair response have arrived.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReleasedRemovals {
     pub removals: Removals,
     /// Removals from pieces that the responder built after its state had changed mid-response. If
-    /// an entry that they remove is still live here, a broadcast with its removal and replacement
-    /// is already on the way.
+    /// an entry that they remove is still live here, a broadcast with the removal and the replacing
+    /// entry is already on the way.
     pub later: Removals,
 }
 
 #[derive(Clone, Debug, Default)]
 pub struct Holdback {
-    /// The removals collected so far, from the first piece's state and from later states.
+    /// The removals collected so far from the pieces of a repair response.
     held: ReleasedRemovals,
-    /// The state from which the first piece was taken.
+    /// The responder that sent the first piece of the repair response, and its state digest at that
+    /// time.
     origin: Option<PieceOrigin>,
     /// Whether a piece came from a second responder with a different state, which may lack the
     /// entries that replace the removed ones.
     is_mixed: bool,
-    /// Whether removals were discarded because their piece came from another replica's state.
+    /// Whether removals were discarded because their piece came from a different responder, with a
+    /// different state, than the first piece.
     has_discarded: bool,
 }
 
 impl Holdback {
-    /// Adds the removals of a piece that replica `from` took from its state with digest `root`.
+    /// Buffers the removals in one piece of a repair response. Replica `from` built the piece when
+    /// its state digest was `root`.
     ///
-    /// A replica's state only grows, so a later piece has the replacements for the removals in an
-    /// earlier one. The reverse need not hold: the replacement for a removal in a later piece may
-    /// belong to a range that was already sent.
+    /// Removals from the first piece's state are kept apart from later ones. The entries that
+    /// replace the former are in some piece, because a replica's state only grows. The replacement
+    /// for a later removal may be in a range that was sent before the replacement existed.
     pub fn add(&mut self, from: &str, incarnation: u64, root: Digest, mut removals: Removals) {
         let piece = PieceOrigin { name: from.to_owned(), incarnation, root };
         let origin = self.origin.get_or_insert_with(|| piece.clone());
@@ -105,7 +108,7 @@ impl Holdback {
         }
     }
 
-    /// Returns whether all removals come from a single state.
+    /// Returns whether the responder's state was the same for all buffered removals.
     pub fn is_consistent(&self) -> bool {
         self.held.later.is_empty() && !self.is_torn()
     }
@@ -116,8 +119,8 @@ impl Holdback {
         self.has_discarded || (self.is_mixed && self.held != ReleasedRemovals::default())
     }
 
-    /// Returns the removals that are safe to apply after the last piece. The next repair fetches
-    /// the others.
+    /// Returns the buffered removals after the last piece of a repair response. Returns none if the
+    /// pieces came from responders with different states; the next repair then fetches them again.
     pub fn release(&mut self) -> ReleasedRemovals {
         let held = std::mem::take(self);
         if held.is_mixed { ReleasedRemovals::default() } else { held.held }

@@ -5,32 +5,33 @@
 
 use crate::time::Timestamp;
 
-/// The upper limit on a measured gap between two pieces.
+/// The upper limit on the measured time between two pieces of a repair response.
 const GAP_MAX_MS: u64 = 4_000;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TransferPace {
-    /// When the last piece arrived, or `None` if the measurement was paused since.
+    /// When the last piece of a repair response arrived, or `None` after `pause`.
     last_at: Option<Timestamp>,
     last_gap_ms: u64,
-    /// The estimated transfer time of one piece. It decays slowly, since the last piece of a
-    /// response is short.
+    /// The estimated transfer time of one piece of a repair response. It decreases only slowly, so
+    /// that a response's small final piece does not distort it.
     piece_ms: u64,
 }
 
 impl TransferPace {
-    /// Updates the estimate on the arrival of a piece.
+    /// Updates the estimated transfer time when a piece of a repair response arrives.
     pub fn note(&mut self, now: Timestamp) {
         if let Some(last_at) = self.last_at.replace(now) {
             let gap_ms = now.since_ms(last_at).min(GAP_MAX_MS);
-            // Take the smaller of the last two gaps: a single long gap means a lost request or a
-            // dead peer.
+            // Use the shorter of the last two intervals between pieces. A single long interval
+            // indicates a lost request or a dead peer, not a slow connection.
             self.piece_ms = gap_ms.min(self.last_gap_ms).max(self.piece_ms * 7 / 8);
             self.last_gap_ms = gap_ms;
         }
     }
 
-    /// Excludes the gap before the next piece from the estimate, for example after a freeze.
+    /// Excludes the wait for the next response piece from the estimated transfer time, for example
+    /// because the process was frozen.
     pub fn pause(&mut self) {
         self.last_at = None;
     }

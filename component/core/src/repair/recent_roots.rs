@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use crate::ids::digest::Digest;
 use crate::time::Timestamp;
 
-/// The maximum number of digests kept, at 16 bytes each. This covers a few seconds of writes in a
-/// cluster without a combiner.
+/// The maximum number of digests kept, at 16 bytes each. This covers a few seconds of writes when
+/// every replica broadcasts its own deltas.
 const ROOTS_MAX: usize = 256;
 
 const OWN_MAX: usize = 16;
@@ -17,7 +17,8 @@ const OWN_MAX: usize = 16;
 #[derive(Clone, Debug, Default)]
 pub struct RecentRoots {
     roots: VecDeque<Digest>,
-    /// The time and digest difference of each recent local write, oldest first.
+    /// The time of each recent local write and the amount by which it changed the state digest,
+    /// oldest first.
     own: VecDeque<(Timestamp, Digest)>,
 }
 

@@ -10,8 +10,9 @@ use crate::store::{DotRange, DotRanges, Store};
 use crate::time::{Timestamp, Turn};
 use crate::wire::frame::{REQUEST_AHEAD_MS, RepairRequest};
 
-/// The size of the part of the state that one `Describe` request covers, in the units of
-/// [`Store::split_range`]. A unit takes at most three bytes, so the request fits in a frame.
+/// The size of the part of the state that one exact (`Describe`) repair request covers, in the
+/// units of [`Store::split_range`]. Describing one unit takes at most three bytes, so the request
+/// fits in a frame.
 const DESCRIBED_WEIGHT: usize = 12_000;
 /// The upper limit for the exponential backoff of a request timeout.
 const TIMEOUT_MAX_MS: u64 = 8_000;
@@ -21,8 +22,8 @@ const BOOTSTRAP_TIMEOUT_MS: u64 = 333;
 /// The number of consecutive timeouts after which a session is abandoned. A remaining digest
 /// mismatch starts a new session.
 const TRIES_MAX: u32 = 5;
-/// The number of consecutive timeouts after which a sketch session is abandoned. Its peer then gets
-/// no requests until it sends a frame.
+/// The number of consecutive timeouts after which a sketch-based repair with one peer is abandoned.
+/// That peer gets no further requests until it sends a frame.
 pub(super) const SKETCH_TRIES_MAX: u32 = 3;
 
 /// A view of the peers that repair can query. It borrows the member table, which may be very large.
@@ -99,8 +100,8 @@ impl Repair {
         while self.sessions.len() < SESSIONS_MAX
             && let Some((kind, range, peer)) = self.backlog.pop_front()
         {
-            // During bootstrap, leave the peer unset, so that the request goes to the shared queue
-            // `anyone`. The known members may be dead, and the broker picks a live one.
+            // During bootstrap the known members may be dead, so leave the peer unset. The request
+            // then goes to a shared queue, and the broker picks a live replica.
             let peer = peer.or_else(|| self.complete.then(|| peers.pick(turn)).flatten());
             self.open(kind, DotRanges::from_iter([range]), peer, turn);
         }
@@ -108,8 +109,8 @@ impl Repair {
         let complete = self.complete;
         let (was_abandoned, unresponsive) = (&mut self.was_abandoned, &mut self.unresponsive);
         self.sessions.retain(|session| {
-            // A sketch session targets writes that one particular peer has. It cannot be retried
-            // with another peer, so it gives up sooner.
+            // A sketch-based repair fetches writes that one particular peer has. It cannot be
+            // retried with another peer, so it is abandoned after fewer tries.
             let tries_max = if session.kind == RepairKind::Sketch { SKETCH_TRIES_MAX } else { TRIES_MAX };
             let is_abandoned = session.retry_at <= now && session.tries >= tries_max && complete;
             if is_abandoned {
@@ -120,13 +121,13 @@ impl Repair {
         });
         let bounds = self.limits;
         for session in self.sessions.iter_mut().filter(|session| session.retry_at <= now) {
-            // Switch peers if this one is no longer running. A bootstrapping replica skips this
-            // test, which relies on its own clock, because that clock may be wrong.
+            // Switch to another peer if this one is no longer running. That test depends on the
+            // local clock, so a bootstrapping replica, whose clock may be wrong, skips it.
             let is_away = |peer: &String| complete && !peers.contains(peer);
             if session.tries > 0 || session.peer.as_ref().is_some_and(is_away) {
                 if !(complete && session.kind == RepairKind::Sketch && session.peer.is_some()) {
                     // Most members known during bootstrap may be dead, so every other retry goes to
-                    // the shared queue `anyone`, which only live replicas consume.
+                    // a shared broker queue that only live replicas consume.
                     let is_for_anyone = !complete && session.tries % 2 == 1;
                     session.peer = if is_for_anyone { None } else { peers.pick(turn) };
                 }
@@ -178,16 +179,16 @@ impl Repair {
         self.sessions.clear();
         self.backlog.clear();
         if self.limits.has_log {
-            // Replay even if part of the state has arrived, since the replicas with the rest may be
-            // dead.
+            // Replay the broker log even if peers have sent part of the state, since the replicas
+            // with the rest may be dead.
             self.wants_replay = true;
         } else {
             self.finish_bootstrap();
         }
     }
 
-    /// Starts a session that fetches all of a peer's writes that are missing here, including those
-    /// of abandoned sessions.
+    /// Starts a repair that fetches all entries that `peer` has and this replica lacks, including
+    /// any that an abandoned repair failed to fetch.
     fn compare_with(&mut self, peer: String, store: &Store, turn: &mut Turn<'_>) {
         self.was_abandoned = false;
         self.held.forget();
@@ -209,8 +210,8 @@ impl Repair {
         }
     }
 
-    /// Queues sessions that describe the whole local state to `peer`. They all go to one peer so
-    /// that the responses are consistent.
+    /// Queues repair requests that describe the whole local state exactly, so that `peer` can send
+    /// the difference. They all go to one peer so that the responses are consistent.
     pub(super) fn describe(&mut self, peer: &str, store: &Store) {
         self.held.forget();
         let parts = store.split_range(DotRange::ALL, DESCRIBED_WEIGHT).into_iter();
@@ -223,8 +224,8 @@ impl Repair {
         }
     }
 
-    /// Returns the dots that a session's fast-path request listed, or `None` if the session has
-    /// ended or fallen back to the full form.
+    /// Returns the dots that a repair session's compact (fast-path) request listed, or `None` if
+    /// the session has ended or now sends full requests.
     pub fn fast_path_dots(&self, session: u64) -> Option<Vec<Dot>> {
         self.sessions.iter().find(|open| open.request_id() == session).and_then(|open| match &open.form {
             RepairRequestForm::FastPath(dots) => Some(dots.clone()),
@@ -232,7 +233,8 @@ impl Repair {
         })
     }
 
-    /// Retries a request in the full form because the fast path could not determine the difference.
+    /// Retries a repair with a full request, because the compact one was not enough to determine
+    /// the difference between the two states.
     pub fn fall_back_to_full_request(&mut self, session: u64, now: Timestamp) {
         if let Some(session) = self.sessions.iter_mut().find(|open| open.request_id() == session) {
             session.form = RepairRequestForm::Full;

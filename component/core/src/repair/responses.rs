@@ -22,8 +22,8 @@ pub struct RepairPieceInfo<'a> {
 }
 
 impl Repair {
-    /// Holds back the removals in a response piece. Returns the removals to apply now, which
-    /// [`Holdback`] releases with the last piece.
+    /// Buffers the removals in one piece of a repair response. Returns the removals to apply now,
+    /// which is none until the last piece arrives.
     pub fn hold_back(
         &mut self,
         response: &RepairResponse,
@@ -39,7 +39,8 @@ impl Repair {
             return ReleasedRemovals { removals, later: Removals::default() };
         }
         let Some(session) = self.sessions.iter().find(|session| session.matches_response(response)) else {
-            // The piece's session has ended. The next repair fetches its removals again.
+            // No open repair session matches this piece, so skip its removals. The next repair
+            // fetches them again.
             self.note_skipped_removals(!removals.is_empty());
             return ReleasedRemovals::default();
         };
@@ -50,17 +51,18 @@ impl Repair {
         if !is_end || self.was_abandoned {
             return ReleasedRemovals::default();
         }
-        // A `Fetch` session drops its removals unless all pieces came from one state, since a
-        // follow-up repair fetches them again. Other sessions must accept pieces from a changing
-        // state, or their removals might never be applied under steady writes.
+        // A `Fetch` (bootstrap) session drops its removals unless the responder's state was the
+        // same for all pieces, since a follow-up repair fetches them again. Other sessions must
+        // accept a state that changes between pieces, or their removals might never be applied
+        // under steady writes.
         let is_fetch = session.kind == RepairKind::Fetch;
         self.has_removed_all = if is_fetch { self.held.is_consistent() } else { !self.held.is_torn() };
         self.note_skipped_removals(!self.has_removed_all);
         if is_fetch { self.held.release_if_consistent() } else { self.held.release() }
     }
 
-    /// Marks the state as partial until the next repair if removals were skipped, since they may
-    /// apply to local entries.
+    /// If a response's removals were skipped, marks the local state as partly repaired, since it
+    /// may still hold entries that the peer has removed.
     fn note_skipped_removals(&mut self, were_skipped: bool) {
         self.was_abandoned |= were_skipped;
         self.is_partial |= were_skipped;
@@ -88,7 +90,8 @@ impl Repair {
             waiting.retry_at = waiting.retry_at.max(deadline);
         }
         let Some(at) = self.sessions.iter().position(|session| session.matches_response(response)) else {
-            // The piece's session has ended. The caller has already joined its entries.
+            // No open repair session matches this piece. The caller has already joined its entries,
+            // so nothing is left to do.
             return None;
         };
         if !self.complete && info.complete {
@@ -121,8 +124,8 @@ impl Repair {
         session.retry_at = deadline;
         // Pin the session to this peer, which sends the remaining pieces.
         session.peer = Some(info.from.to_owned());
-        // A duplicate response must not trigger the next request again, or all later responses
-        // would be duplicated too.
+        // Send the next request only if this piece covers a range that is still missing. Otherwise
+        // one duplicate response would cause duplicates of all later requests.
         let is_new =
             session.pending.iter().any(|range| range.low < response.covers.high && response.covers.low < range.high);
         if !response.undecoded {
@@ -158,7 +161,8 @@ impl Repair {
         included
     }
 
-    /// Finishes bootstrap if all ranges are confirmed, or otherwise schedules another repair.
+    /// Once no repair session is open, finishes bootstrap if a fully bootstrapped peer has checked
+    /// all dot ranges. Otherwise schedules another repair.
     fn end_bootstrap(&mut self, from: &str, turn: &mut Turn<'_>) {
         if self.complete || !self.is_idle() {
             return;

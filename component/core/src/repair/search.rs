@@ -9,29 +9,33 @@ use std::collections::BTreeMap;
 use crate::effect::{FrameId, PublishOutcome, Receipt};
 use crate::time::Timestamp;
 
-/// The number of wait periods without a response after which bootstrap stops waiting for members
-/// that are listed as complete.
+/// The number of consecutive timeouts after which bootstrap gives up, even though some members
+/// claim to have the whole database.
 const WAITS_MAX: u32 = 10;
 /// How long a peer counts as loading a checkpoint after it last announced so. It repeats the
 /// announcement every [`LOADING_ANNOUNCE_MS`].
 pub const LOADING_MS: u64 = 10_000;
 /// The interval at which a replica announces that it is loading a checkpoint. See [`LOADING_MS`].
 pub const LOADING_ANNOUNCE_MS: u64 = 2_000;
-/// The maximum number of loading peers to track. One is enough to prolong the search.
+/// The maximum number of peers remembered as loading a checkpoint. A low limit is harmless, since
+/// one such peer is enough to keep bootstrap waiting.
 const LOADING_MAX: usize = 16;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct BootstrapSearch {
     wait_ms: u64,
-    /// The end of the current wait period, or `None` if no search is running.
+    /// When the current wait for a peer to bootstrap from times out, or `None` if no search is
+    /// running.
     ends_at: Option<Timestamp>,
-    /// The number of wait periods since a peer with the whole database last responded.
+    /// The number of timeouts since a peer with the whole database last responded.
     waits: u32,
     responded_at: Option<Timestamp>,
-    /// Whether any peer with the whole database has responded. If so, the search waits longer even
-    /// if that peer seems dormant, since its heartbeat may be queued behind its responses.
+    /// Whether any peer with the whole database has responded. If so, bootstrap waits longer even
+    /// if that peer seems to have stopped running, since its heartbeat may be queued behind its
+    /// responses.
     was_served: bool,
-    /// The frame id and send time of the first request since the broker last confirmed one.
+    /// The frame id and send time of the first bootstrap request sent after the broker's last
+    /// confirmation of such a request.
     unconfirmed: Option<(FrameId, Timestamp)>,
     /// The peers that are loading a checkpoint, each with the time at which that status expires.
     loading: BTreeMap<String, Timestamp>,
@@ -50,7 +54,8 @@ impl BootstrapSearch {
         self.ends_at = None;
     }
 
-    /// Returns the end of the current wait period, or `None` if no search is running.
+    /// Returns when the current wait for a peer to bootstrap from times out, or `None` if no search
+    /// is running.
     pub fn ends_at(&self) -> Option<Timestamp> {
         self.ends_at
     }
@@ -77,7 +82,8 @@ impl BootstrapSearch {
         }
         self.unconfirmed = None;
         if self.ends_at.is_some() && self.is_long(sent_at, now) {
-            // The request has only just reached the peers, so give them a full period to respond.
+            // The broker was slow to confirm the bootstrap request, so peers have only just
+            // received it. Restart the timeout.
             self.begin(now);
         }
     }
@@ -100,8 +106,9 @@ impl BootstrapSearch {
         }
     }
 
-    /// Returns whether the search has failed, or starts another wait period if a response may still
-    /// come. `is_known` is true if an awake member is known to have the whole database.
+    /// Returns whether the search for a peer to bootstrap from has failed. Restarts an expired
+    /// timeout if a response may still come. `is_known` is true if a running member is known to
+    /// have the whole database.
     pub fn has_failed(&mut self, is_known: bool, now: Timestamp) -> bool {
         if self.ends_at.is_none_or(|at| at > now) {
             return false;
@@ -121,8 +128,8 @@ impl BootstrapSearch {
         true
     }
 
-    /// Returns whether half a wait period has passed since `since`, which leaves too little time
-    /// for a response.
+    /// Returns whether at least half of the bootstrap timeout has passed since `since`, which
+    /// leaves peers too little time to respond.
     fn is_long(&self, since: Timestamp, now: Timestamp) -> bool {
         now.since_ms(since) >= self.wait_ms / 2
     }

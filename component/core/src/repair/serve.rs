@@ -14,10 +14,10 @@ pub const RESPONSE_MAX_BYTES: usize = 16 << 20;
 const OUTLINE_PARTS: usize = 8;
 
 pub struct ServedRepair {
-    /// The response pieces, newest dots first. Their chunks are empty, and [`Store::write_chunk`]
-    /// encodes them later.
+    /// The pieces of the response, newest dots first. They hold no entries yet:
+    /// [`Store::write_chunk`] encodes those later.
     pub responses: Vec<RepairResponse>,
-    /// The dots to send, or `None` to send all dots in the ranges of the pieces.
+    /// The dots to send, or `None` to send every dot in the ranges that `responses` cover.
     pub only: Option<DotSet>,
     /// Whether the request shows that the requester has writes that this replica lacks.
     pub requester_has_more: bool,
@@ -115,7 +115,8 @@ fn append_pieces(
     responses: &mut Vec<RepairResponse>,
 ) {
     for covers in store.split_down(range, only, fill_bytes) {
-        // All frames but the last are full, so the number of frames bounds the size.
+        // Each piece but the last fills one frame, so estimate the response size from the number of
+        // pieces.
         if !responses.is_empty() && (responses.len() + 1) * fill_bytes > budget_bytes {
             break;
         }

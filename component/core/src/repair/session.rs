@@ -8,16 +8,16 @@ use crate::time::Timestamp;
 use crate::wire::frame::{RepairQuery, RepairResponse};
 use crate::wire::short_dots::{ShortDotLayout, ShortDots};
 
-/// The number of symbols in a sketch. 46 symbols take 468 bytes and decode a difference of 20 in 97
-/// % of cases.
+/// The number of symbols in a set reconciliation sketch. 46 symbols take 468 bytes and recover 20
+/// differences between two states in 97% of cases.
 const SKETCH_SYMBOLS: usize = 46;
-/// The maximum number of gaps that one request lists. With more gaps, the replica sends an exact
-/// description instead.
+/// The maximum number of gaps in the causal context that one repair request lists. With more gaps,
+/// the replica sends an exact description of its state instead.
 const GAPS_MAX: usize = 2_000;
-/// The number of symbols in the sketch of a fast-path request. This decodes a difference of 20 in
-/// 91 % of cases.
+/// The number of symbols in the set reconciliation sketch of a compact (fast-path) repair request.
+/// This recovers 20 differences between two states in 91% of cases.
 const FAST_PATH_SYMBOLS: usize = 40;
-/// The maximum number of missing dots that a fast-path request lists.
+/// The maximum number of missing dots that a compact (fast-path) repair request lists.
 const FAST_PATH_DOTS_MAX: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,10 +31,11 @@ pub(super) enum RepairKind {
 /// for nearly equal states.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum RepairRequestForm {
-    /// The fast-path form. Holds the requested dots, since the response refers to them by index.
+    /// The compact repair request for nearly equal states. Holds the requested dots, since the
+    /// response refers to them by index.
     FastPath(Vec<Dot>),
-    /// The full form, after a fast-path request timed out. The peer's version may lack the fast
-    /// path.
+    /// The full repair request, sent because the compact one timed out. The peer may run a version
+    /// that cannot decode the compact form.
     Fallback,
     Full,
 }
@@ -44,7 +45,7 @@ pub(super) struct RepairSession {
     pub(super) id: u64,
     pub(super) kind: RepairKind,
     pub(super) form: RepairRequestForm,
-    /// The peer to query, or `None` to use the shared queue `anyone`.
+    /// The peer to query, or `None` to let the broker pick any bootstrapped replica.
     pub(super) peer: Option<String>,
     /// The ranges that no response has covered yet. Never empty.
     pub(super) pending: DotRanges,
@@ -63,8 +64,8 @@ pub(super) struct RepairSession {
 
 impl RepairSession {
     /// Returns the session id to put in the next request. The lowest bit is flipped if the request
-    /// goes to the shared queue `anyone` instead of a peer's inbox, so that a response shows which
-    /// route its request took.
+    /// goes to the queue that all peers share instead of one peer's inbox, so that a response shows
+    /// which route its request took.
     pub(super) fn request_id(&self) -> u64 {
         self.id ^ u64::from(self.peer.is_none())
     }
@@ -100,8 +101,9 @@ impl RepairSession {
     }
 }
 
-/// Builds a fast-path query and returns it with the dots that it lists. The query holds the gaps,
-/// or a sketch if there are none. Returns `None` if there are too many gaps.
+/// Builds a compact repair query and returns it with the dots that it lists. It lists the dots
+/// missing from the causal context or, if none are missing, holds a set reconciliation sketch.
+/// Returns `None` if too many are missing.
 fn fast_path_query(store: &Store) -> Option<(RepairQuery, Vec<Dot>)> {
     let gaps = store.gaps();
     if gaps.is_empty() {

@@ -15,13 +15,13 @@ pub struct Combiner {
 }
 
 impl Combiner {
-    /// Returns when to broadcast the deltas collected so far.
+    /// Returns when to broadcast the join of the deltas collected from other replicas.
     pub fn due(&self) -> Option<Timestamp> {
         self.batch.due()
     }
 
-    /// Returns the number of the oldest collected broker message, which must stay unacknowledged
-    /// until its delta has been broadcast.
+    /// Returns the number of the oldest broker message whose delta is waiting to be broadcast. That
+    /// message must not be acknowledged before the broadcast.
     pub fn first_message(&self) -> Option<u64> {
         self.batch.first_message()
     }
@@ -62,17 +62,18 @@ impl Combiner {
         }
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
-            // The sender's digest equals ours, which proves that an abandoned repair left nothing
-            // missing. Use that proof here, because a replica that merges deltas for the cluster
+            // A repair was left unfinished, but the sender's digest equals ours, so nothing is
+            // missing. Record that here, because the replica that merges the cluster's deltas
             // compares digests nowhere else.
             node.repair.agree(from.name(), from.complete, turn.now);
         }
     }
 
-    /// Broadcasts the join of the collected shares.
+    /// Broadcasts the join of the collected deltas as one frame.
     ///
-    /// Local writes go through the combiner queue like any others, so they are confirmed just as
-    /// quickly. The frame's digest may therefore cover local writes that are still in that queue.
+    /// This replica's own writes reach it through the same broker queue as those of its peers, so
+    /// that the broker confirms them just as quickly. The frame's digest may therefore cover local
+    /// writes that are still queued and not in the frame.
     pub fn send_combined(&mut self, node: &mut Node, turn: &Turn<'_>) {
         let known = (!node.log.is_kept()).then_some(&node.store);
         let Some((combined, first_message)) = self.batch.take(known) else { return };

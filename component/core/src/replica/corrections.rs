@@ -3,8 +3,8 @@
 //! | race | correction |
 //! |---|---|
 //! | two replicas applied one request | merge the attempts (`types/retries.rs`) |
-//! | a counter was deleted during an increment | a baseline that subtracts the deleted total |
-//! | a write missed the first TTL of its item | a cover, so that it expires with the item |
+//! | a counter was deleted during an increment | an entry that subtracts the deleted total |
+//! | a write was concurrent with its item's first TTL | an entry that applies the TTL to it |
 //!
 //! Each correction is idempotent. For the first two, the affected writer acts immediately. Other
 //! replicas wait briefly and act only if it has not, since it may be frozen or dead.
@@ -21,8 +21,9 @@ use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
 use crate::wire::formats::Formats;
 
-/// Replicas other than the affected writer wait a random time between this and twice this, so that
-/// usually only one of them writes the correction.
+/// The minimum delay before a replica corrects a race that affects another replica's write. The
+/// actual delay is random and up to twice as long, so that usually only one replica writes the
+/// correction.
 const WAIT_MS: u64 = 250;
 /// How many times to postpone subtracting a deleted amount from a counter while dots of the
 /// incrementing writer are missing. A missing dot may show that the writer has already subtracted
@@ -51,7 +52,8 @@ impl Corrections {
 
     /// Schedules corrections for the races that the store detected during joins.
     pub fn plan(&mut self, node: &mut Node, idempotency: &mut Idempotency, turn: &mut Turn<'_>) {
-        // During a repair an entry that seems removed may just not have arrived.
+        // Look for requests that were applied twice only if no repair is half applied. During a
+        // repair, an entry that seems to have been removed may simply not have arrived yet.
         if node.is_consistent() && idempotency.merge_attempts(node) {
             self.due = Some(turn.now);
         }

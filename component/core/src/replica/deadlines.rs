@@ -22,13 +22,14 @@ pub enum Deadline {
     /// Broadcast directly, because the combiner (the replica that merges and relays deltas) has
     /// been silent for too long.
     CombinerSilent,
-    /// Send or retry repair requests, or end the bootstrap search.
+    /// Send or retry repair requests, or stop waiting for a peer to bootstrap from.
     Repair,
     /// Send a heartbeat with the state digest and the time until which this replica will run.
     Heartbeat,
-    /// Send to overlay neighbours, or detect silent ones.
+    /// Send pending frames to the neighbours in the spanning tree, or detect neighbours that have
+    /// stopped sending.
     Overlay,
-    /// Request or continue a snapshot for the broker log.
+    /// Request or continue writing a full copy of the state to the broker log.
     Snapshot,
     /// Replay the broker log to check that it contains this replica's state.
     LogCheck,
@@ -36,15 +37,16 @@ pub enum Deadline {
     Records,
     /// Hide an item whose TTL runs out, and report that to views and watches.
     Expire,
-    /// Begin a garbage collection of expired items, or give one up.
+    /// Start removing expired items, or time out a removal that is waiting for the inbox backlog.
     Collect,
-    /// Write the pending corrections for races between writes.
+    /// Make the writes that correct the result of a race, such as an increment applied by two
+    /// replicas.
     Correct,
     /// Check whether a step in the garbage collection of dead writers (folding) is due.
     Fold,
     /// Continue evaluating views that lag behind the store.
     Views,
-    /// Request a trigger attempt, or time out one that was assigned to this replica.
+    /// Request that a trigger's action be run, or time out a run that was assigned to this replica.
     Trigger,
     /// Time out a client request that is on hold (for a bounded-counter reservation, or because its
     /// rejection is delayed), or retry the check for missed frames.
@@ -52,8 +54,8 @@ pub enum Deadline {
     /// Resend a probe, a message to this replica's own inbox that shows when earlier frames have
     /// been read.
     Probe,
-    /// Request a call with no work to do, so that an idle replica does not mistake the pause for a
-    /// freeze.
+    /// Have the host call the replica although there is no work. Otherwise an idle replica would
+    /// mistake the long gap between calls for a freeze.
     KeepAlive,
 }
 
@@ -178,7 +180,7 @@ impl Replica {
     }
 
     /// Returns when `deadline` is due, or `None` if it is not scheduled.
-    // Every call evaluates each deadline twice. Inlining eliminates the `match`.
+    // Every call from the host evaluates each deadline twice. Inlining eliminates the `match`.
     #[inline(always)]
     fn due_at(&self, deadline: Deadline, now: Timestamp) -> Option<Timestamp> {
         match deadline {
@@ -217,7 +219,8 @@ impl Replica {
 
     /// Returns the earliest of all deadlines, by which the host must call again.
     pub(super) fn next_tick(&self, now: Timestamp) -> Option<Timestamp> {
-        // This runs in every call, and a single list would be too long for the compiler to unroll.
+        // This runs in every call from the host. The deadlines are split into two lists so that
+        // each loop is short enough for the compiler to unroll.
         let both = [self.earliest(Deadline::OF_REPLICATION, now), self.earliest(Deadline::OF_PROGRAMS, now)];
         both.into_iter().flatten().min()
     }

@@ -9,10 +9,11 @@ use super::node::barrier::{BarrierMark, PROBE_MS};
 use crate::store::GRACE_MS;
 use crate::time::{Timestamp, Turn};
 
-/// Collections are aligned to multiples of this interval, so that replicas pass through the same
-/// state digests.
+/// Expired entries are removed at multiples of this interval. All replicas then remove the same
+/// entries together, so their state digests stay comparable.
 const ROUND_MS: u64 = 5_000;
-/// How long a collection waits for confirmation that the inbox is drained and no frame was missed.
+/// How long the removal of expired entries waits for proof that the inbox backlog has been read and
+/// no frame was missed.
 const TIMEOUT_MS: u64 = 2 * PROBE_MS as u64;
 
 /// The state of garbage collection for expired entries.
@@ -23,13 +24,14 @@ pub struct Collector {
     /// How far the local clock may be ahead. Garbage collection of expired items cannot be undone,
     /// so it waits that much longer.
     suspected_ahead_ms: u64,
-    /// The inbox position that the current collection must read up to, and the time at which the
-    /// collection began.
+    /// The inbox position that must be reached before expired entries are removed, and the time at
+    /// which the wait began.
     waiting: Option<(BarrierMark, Timestamp)>,
-    /// Whether the current collection has run one step and has more entries to remove.
+    /// Whether the removal of expired entries has begun and needs further steps.
     is_in_progress: bool,
     not_before: Timestamp,
-    /// Whether the replica has loaded a checkpoint, which may be older than those of its peers.
+    /// Whether the replica has loaded a checkpoint. If so, a peer may have a newer one that extends
+    /// some TTLs.
     has_loaded: bool,
 }
 
@@ -63,24 +65,27 @@ impl Collector {
         }
     }
 
-    /// Converts a deadline to this replica's clock.
+    /// Converts an expiry time to this replica's clock, which may be ahead of the cluster's.
     fn local_time(&self, deadline: Timestamp) -> Timestamp {
         deadline.plus_ms(self.clock_ahead_ms)
     }
 
-    /// Returns how long after its deadline an item is collected.
+    /// Returns how long an item is kept after it expires, before it is garbage-collected.
     fn grace_ms(&self, node: &Node, now: Timestamp) -> u64 {
-        // Use the much longer retention period if the item may still be live elsewhere. Either this
-        // replica is alone after loading a checkpoint, so a peer with a newer one may still start,
-        // or a member runs an older version, whose later writes to the item can look expired.
+        // Keep expired items much longer (`retention_ms`) if they may still be live elsewhere. That
+        // is possible if this replica loaded a checkpoint and is alone, since a peer with a newer
+        // checkpoint may still start. It is also possible if a member runs an older version, whose
+        // new writes to an expired item can look expired too.
         let is_unsure = (self.has_loaded && node.members.len() <= 1) || node.has_older_members(now);
         if is_unsure && !is_short_of_memory(node) { node.config.retention_ms.max(GRACE_MS) } else { GRACE_MS }
     }
 
-    /// Returns when the next collection begins or the current one times out.
+    /// Returns when to next remove expired entries, or when a removal that is waiting for the inbox
+    /// backlog times out.
     pub fn collection_due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
         if let Some((_, began)) = self.waiting {
-            // A clock that jumps back must not postpone the timeout.
+            // Continue an unfinished removal at once. Also time out at once if the clock has jumped
+            // back, which would otherwise prolong the wait.
             let is_due = self.is_in_progress || began > now;
             return node.is_awake.then(|| if is_due { now } else { began.plus_ms(TIMEOUT_MS) });
         }
@@ -90,10 +95,10 @@ impl Collector {
         Some(at.plus_ms(self.suspected_ahead_ms)).max(not_before)
     }
 
-    /// Postpones garbage collection if a TTL that has just arrived ran out so long ago that its
-    /// item is about to be collected. Such a TTL comes from a backlog or a repair. The rest of that
-    /// data may extend the TTL, or hold values that would never expire if the TTL were already
-    /// removed.
+    /// Postpones garbage collection if a newly received TTL ran out so long ago that its item is
+    /// about to be collected. Such a TTL is part of delayed data, from an inbox backlog or a
+    /// repair. Data that is still to come may extend the TTL, or hold values that would never
+    /// expire if the TTL were already removed.
     fn await_backlog(&mut self, node: &mut Node, now: Timestamp) {
         let earliest = node.store.take_earliest_added_deadline();
         let is_late = |at: Timestamp| self.local_time(at).plus_ms(GRACE_MS - ROUND_MS) <= now;
@@ -103,7 +108,7 @@ impl Collector {
         }
     }
 
-    /// Begins, continues or completes a collection.
+    /// Begins, continues or completes the garbage collection of expired entries.
     pub fn collect_expired(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         if !node.store.has_ttls() && node.store.sequenced_key_bytes() == 0 && !self.is_waiting() {
             return;
@@ -121,8 +126,9 @@ impl Collector {
         if !is_sure && !is_due {
             return;
         }
-        // If the inbox may have dropped frames, collect only items that expired a full retention
-        // period ago. That leaves repair enough time to recover the frames.
+        // If the inbox may have dropped frames, one of them could have extended a TTL. Collect only
+        // items that expired at least `retention_ms` ago, which leaves repair enough time to
+        // recover such frames.
         let grace_ms = if is_sure { self.grace_ms(node, turn.now) } else { node.config.retention_ms.max(GRACE_MS) };
         let round = began.min(turn.now).0.saturating_sub(self.suspected_ahead_ms) / ROUND_MS * ROUND_MS;
         let horizon = Timestamp(round.saturating_sub(grace_ms));
@@ -134,8 +140,8 @@ impl Collector {
         }
         self.waiting = None;
         self.not_before = if is_sure { turn.now } else { turn.now.plus_ms(ROUND_MS) };
-        // Record the digest only after the last step. Replicas remove expired entries in different
-        // orders, so intermediate digests would not match those of peers.
+        // Add the state digest to the history only once all due entries are removed. Replicas
+        // remove them in different orders, so intermediate digests would not match those of peers.
         if has_changed || was_in_progress {
             node.recent_roots.note(node.store.root());
         }

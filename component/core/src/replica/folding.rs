@@ -37,15 +37,17 @@ pub struct FoldScheduler {
     has_lost_probe: bool,
     /// When this replica last vetoed proposals to garbage-collect dead writers.
     withdrew_at: Option<Timestamp>,
-    /// The node's `fold_generation` at the time `check_at` was set.
+    /// The value of the garbage collection change counter (`Node::fold_generation`) when `check_at`
+    /// was set.
     generation: u64,
 }
 
 impl FoldScheduler {
     /// Returns when to next check whether a garbage collection step is due.
     pub fn due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
-        // If the garbage collection state has changed, check immediately. A new proposal may need a
-        // veto, which would come too late if this replica were frozen first.
+        // If the garbage collection state has changed, check immediately. A peer may have proposed
+        // a collection that this replica must veto, and the replica could be frozen before a later
+        // check.
         let at = if self.generation == node.fold_generation { self.check_at } else { Timestamp(0) };
         // A clock that jumps back must not postpone the check.
         let is_far = at.since_ms(now) > node.config.retention_ms + WRITER_MAX_MS;
@@ -61,7 +63,8 @@ impl FoldScheduler {
     }
 
     fn has_work(&self, node: &Node, now: Timestamp) -> bool {
-        // Pause after vetoing a proposal, so that two replicas that keep disagreeing take turns.
+        // After vetoing a garbage collection proposal, pause before the next step. Two replicas
+        // that keep disagreeing then take turns at proposing.
         let pauses = self.withdrew_at.is_some_and(|at| now.0.abs_diff(at.0) < node.fold_timing().round_ms / 8);
         let round = round(node, now);
         let has_room = !node.outbox.is_busy() && !node.log.is_full();
@@ -79,7 +82,8 @@ impl FoldScheduler {
             self.schedule(node, sent.plus_ms(PROBE_MS.into()));
             return;
         }
-        // Stagger the checks by replica name, so that usually only one replica writes.
+        // Offset the next garbage collection check by a hash of the replica's name, so that
+        // replicas rarely perform the same step at once.
         let pause_ms = if node.store.is_empty() { age_ms } else { round_ms / 8 };
         self.schedule(node, turn.now.plus_ms(pause_ms + hash([node.name.as_bytes()]) % (round_ms / 8)));
         if self.probe.take().is_some() {
@@ -194,9 +198,10 @@ fn write_fold_entries(node: &mut Node, writer: WriterId, entries: Vec<Fold>, tur
     }
 }
 
-/// Prepares for a counter deletion with `dayfly-observed` by marking in the store which dead
-/// writers may have their totals merged into one sum before the deletion reaches all replicas.
-/// Replication is assumed to take at most half the retention period.
+/// Prepares for a counter deletion that subtracts the per-writer totals that a client has read.
+/// Garbage collection may merge some of those totals into one sum before the deletion reaches all
+/// replicas, so the affected writers are marked in the store. Replication is assumed to take at
+/// most half as long as a garbage collection proposal must wait.
 pub fn expect_sums(node: &mut Node, now: Timestamp) {
     node.store.expect_sums(round(node, now).until(node.fold_timing().wait_ms / 2));
 }

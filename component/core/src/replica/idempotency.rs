@@ -1,10 +1,10 @@
 //! Idempotency keys: recognizes retries, and merges attempts that two replicas have both applied.
-//! The records themselves are entries (`types/idempotency.rs`, `types/retries.rs`).
+//! The record of each key is stored as CRDT entries (`types/idempotency.rs`, `types/retries.rs`).
 //!
 //! The rejection of a write that may be a retry is delayed. If the first attempt was applied
 //! elsewhere, its frame may still be in this replica's inbox, and a rejection would wrongly report
-//! that nothing was applied. So the host holds the request, as it does for a counter lease, until
-//! the replica has drained its inbox.
+//! that nothing was applied. So the host holds the request until the replica has read its inbox
+//! backlog.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,8 @@ pub struct Idempotency {
     /// The writes whose rejection is delayed until the inbox is drained, by idempotency key, with
     /// the start of the wait.
     held: BTreeMap<String, (BarrierMark, Timestamp)>,
-    /// The idempotency keys with a duplicate attempt that still has to be cancelled by a write.
+    /// The idempotency keys of increments that were applied twice and still need a write to cancel
+    /// the duplicate.
     duplicated: BTreeSet<String>,
 }
 
@@ -54,9 +55,10 @@ impl Idempotency {
         self.held.retain(|_, (_, began)| now.0.abs_diff(began.0) < TIMEOUT_MS);
     }
 
-    /// Returns the error for a write that has an idempotency key and failed a check. If an earlier
-    /// attempt may have caused the failure, the rejection is delayed until the inbox is drained.
-    /// `claim` is the `dayfly-lease` id, which the host sets when it retries a delayed request.
+    /// Returns the error for a write that has an idempotency key and failed a check. An earlier
+    /// attempt, applied by another replica, may have caused the failure. The rejection is then
+    /// delayed until the inbox backlog, which may hold that attempt, has been read. `claim` is the
+    /// id that the host sends in `dayfly-lease` when it retries a delayed request.
     pub fn reject(
         &mut self,
         node: &mut Node,

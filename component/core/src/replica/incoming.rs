@@ -147,8 +147,8 @@ impl Replica {
         }
         let (from, FrameSender { record, complete, root, .. }) = (sender.name(), sender);
         if from == self.node.name {
-            // This replica stored these writes in its own inbox before it restarted, because it had
-            // no overlay neighbour to send them to.
+            // The frame is from this replica itself. It had no neighbour to relay these writes to,
+            // so it stored them in its own inbox, and may have restarted since.
             if let Some(chunk) = self.node.resolve(link.chunk) {
                 self.node.make_room(&chunk, turn);
                 self.node.join(&chunk, None, turn);

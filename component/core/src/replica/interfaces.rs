@@ -119,8 +119,9 @@ impl Replica {
         self.journal.reset(&mut self.node);
     }
 
-    /// Returns the changes since the last call as one unencrypted part per writer, or `None` if
-    /// they are so large that the host should store a checkpoint instead.
+    /// Returns the state changes since the last call, as one unencrypted checkpoint part per
+    /// writer. Returns `None` if the changes are so large that the host should store a whole
+    /// checkpoint instead.
     pub fn take_journal(&mut self) -> Option<Vec<Part>> {
         self.journal.take(&mut self.node)
     }

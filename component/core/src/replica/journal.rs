@@ -13,11 +13,12 @@ use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::store::{DotRange, Store};
 
-/// The maximum size of a delta, in frames. It leaves room for the largest write and its bookkeeping
-/// entries.
+/// The maximum size of a journal delta, as a multiple of the frame size. It leaves room for the
+/// largest write and its bookkeeping entries.
 const DELTA_MAX_FRAMES: usize = 4;
 
-/// The state as of the last delta, without its values.
+/// A summary of the store's dots when the last journal delta was taken, used to compute the next
+/// delta.
 #[derive(Debug, Default)]
 pub struct DeltaJournal {
     digest: Option<Digest>,
@@ -25,7 +26,7 @@ pub struct DeltaJournal {
     writers: BTreeMap<WriterId, Reported>,
 }
 
-/// The dots of one writer that earlier deltas have reported.
+/// The dots of one writer that earlier journal deltas have included.
 #[derive(Debug, Default)]
 struct Reported {
     seen: Intervals,

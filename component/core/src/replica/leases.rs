@@ -1,9 +1,10 @@
-//! Acquires counter leases for decrements of bounded counters. `docs/guides/bounded-counters.md`
-//! describes the protocol and its assumptions.
+//! Acquires leases: exclusive reservations of the amounts by which bounded counters are
+//! decremented. `docs/guides/bounded-counters.md` describes the protocol and its assumptions.
 //!
-//! This is mutual exclusion of the form "write your flag, then read the others". A confirmed lease
-//! is in every inbox, and a subsequent probe drains the local inbox. Conflicts are resolved as in
-//! Lamport's one-bit algorithm: later leases back off, and earlier ones wait for them.
+//! This is mutual exclusion of the form "write your flag, then read the others". A replica
+//! broadcasts its lease, which is in every inbox once the broker confirms it. The replica then
+//! reads its own inbox to the end to find competing leases. Conflicts are resolved as in Lamport's
+//! one-bit algorithm: later leases back off, and earlier ones wait for them to be released.
 
 use std::collections::BTreeMap;
 
@@ -28,8 +29,9 @@ use crate::wire::frame::FrameBody;
 /// How long a bounded-counter decrement waits for its lease, the exclusive reservation of the
 /// amount.
 const TIMEOUT_MS: u64 = 5_000;
-/// A host retries a pending request immediately. If it has not done so within this time, a new
-/// client request for the same amounts may take over the pending reservation.
+/// How long a request that waits for a bounded-counter reservation may go without a retry before it
+/// counts as abandoned. Hosts normally retry at once. A new request for the same amounts may take
+/// over an abandoned reservation.
 const ABANDONED_MS: u64 = 900;
 const CLAIMS_MAX: usize = 1_000;
 
@@ -75,9 +77,9 @@ impl LeaseClaims {
         self.open.is_empty()
     }
 
-    /// Drops all pending lease requests after a freeze longer than the retention. Their dots and
-    /// those of the unconfirmed writes in `unsettled` are kept in `orphans`, so that the leases can
-    /// be released later.
+    /// Drops all requests for bounded-counter reservations when the replica resets itself after a
+    /// long freeze. The dots of their reservations and of the unconfirmed writes in `unsettled` are
+    /// kept in `orphans`, so that the reservations can be released later.
     pub fn reset(&mut self, unsettled: &[PendingWrite]) {
         let leases = std::mem::take(&mut self.open).into_values().flat_map(|claim| claim.leases);
         self.orphans.extend(&leases.collect());
@@ -93,7 +95,7 @@ impl LeaseClaims {
     /// in `operations`, and attaches it to the operation.
     ///
     /// Returns [`RequestError::LeasePending`] while the leases are pending. After any other result,
-    /// the caller must end the claim whose number is in `number`.
+    /// the caller must end the pending request that `number` identifies, which releases its leases.
     pub fn acquire(
         &mut self,
         node: &mut Node,
@@ -166,8 +168,9 @@ impl LeaseClaims {
         Ok(number)
     }
 
-    /// Writes the lease entries and broadcasts them directly, bypassing any combiner or overlay.
-    /// Only then does the broker's confirm prove that they are in every inbox.
+    /// Writes the bounded-counter reservations and broadcasts them directly, without relaying by
+    /// other replicas. Only for a direct broadcast does the broker's confirmation prove that they
+    /// are in every inbox.
     fn take_leases(
         &mut self,
         node: &mut Node,
@@ -193,7 +196,8 @@ impl LeaseClaims {
         Ok(())
     }
 
-    /// Handles the publish outcome of a lease frame. Outcomes of other frames are ignored.
+    /// Handles the publish outcome of a frame with bounded-counter reservations. Outcomes of other
+    /// frames are ignored.
     pub fn settle(&mut self, node: &mut Node, Receipt { id, verdict: outcome }: Receipt, turn: &mut Turn<'_>) {
         let Some((number, claim)) =
             self.open.iter_mut().find(|(_, claim)| claim.stage == LeaseClaimStage::Publishing(id))

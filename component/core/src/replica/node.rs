@@ -55,7 +55,8 @@ pub struct Node {
     pub writer: LocalWriter,
     pub outbox: Outbox,
     pub broadcast: Broadcast,
-    /// `None` unless the host has set neighbours.
+    /// The state for relaying writes along a spanning tree instead of broadcasting them. `None`
+    /// unless the host has set this replica's neighbours.
     pub overlay: Option<OverlayState>,
     pub log: BrokerLog,
     pub outage: BrokerOutage,
@@ -67,10 +68,11 @@ pub struct Node {
 /// Tracks saved state that still has to be joined into the store.
 #[derive(Default)]
 pub struct Loading {
-    /// The store from before a freeze that outlasted the retention period and forced a new
-    /// bootstrap. Kept until that bootstrap completes.
+    /// The store from before a freeze that was long enough to force a new bootstrap. Kept until
+    /// that bootstrap completes.
     pub pre_freeze_store: Option<Store>,
-    /// When to announce again that a checkpoint is loading. `None` if none is.
+    /// When to next remind peers that this replica is loading a checkpoint. `None` if it is not
+    /// loading one.
     pub announce_at: Option<Timestamp>,
 }
 
@@ -135,8 +137,8 @@ impl Node {
         if config.bootstrap_ms == 0 { Repair::founder(bounds) } else { Repair::joiner(bounds) }
     }
 
-    /// Begins a new incarnation with an empty store, after a freeze longer than the retention
-    /// period. Returns the writes that the broker had not confirmed.
+    /// Begins a new incarnation with an empty store, after a freeze so long that the cluster
+    /// dropped this member. Returns the writes that the broker had not confirmed.
     pub fn reincarnate(&mut self, turn: &mut Turn<'_>) -> Vec<PendingWrite> {
         self.incarnation = turn.now.0.max(self.incarnation + 1);
         // Use `Store::new()`: the first changes to a `Store::default()` would be missing from
@@ -166,13 +168,13 @@ impl Node {
         self.outbox.reset()
     }
 
-    /// Returns whether bootstrap has completed and no repair is half applied.
+    /// Returns whether bootstrap has completed and no repair response is only partly applied.
     pub fn is_consistent(&self) -> bool {
         self.repair.is_complete() && !self.repair.is_partial()
     }
 
-    /// Returns whether decisions may be based on the local state: the replica is awake, and no
-    /// repair or checkpoint is half applied.
+    /// Returns whether the local state is reliable enough to act on: the replica is running and
+    /// bootstrapped, and no repair response or checkpoint is only partly applied.
     pub fn can_decide(&self) -> bool {
         self.is_awake && self.is_consistent() && !self.is_loading()
     }
@@ -186,9 +188,9 @@ impl Node {
         FoldTiming::of(&self.config)
     }
 
-    /// Applies new records of garbage-collected writers to the store. Does nothing while a repair
-    /// is half applied, since the repair may still bring replacements for the entries that would be
-    /// removed.
+    /// Removes from the store the writers that the cluster has newly garbage-collected. Does
+    /// nothing while a repair response is only partly applied, since the rest may hold the
+    /// replacements for those writers' entries.
     pub fn apply_folds(&mut self) {
         if !self.repair.is_partial() && self.store.apply_fold_state() {
             self.recent_roots.note(self.store.root());
@@ -196,7 +198,8 @@ impl Node {
         }
     }
 
-    /// Returns the time until which corrections must wait after a long outage.
+    /// Returns when this replica is assumed to have caught up after a long broker outage. Writes
+    /// that correct the state must wait for that time.
     pub fn caught_up_at(&self) -> Option<Timestamp> {
         self.outage.caught_up_at(self.fold_timing())
     }

@@ -1,9 +1,10 @@
-//! Rewrites local writes that peers folded away while this replica could not reach the broker.
+//! Rewrites local writes that were lost because peers garbage-collected their writer id while this
+//! replica could not reach the broker.
 //!
-//! Writes accepted during an outage use an *offline* writer id, which is folded a week later than
-//! others. Writes that were in flight when the outage began have an ordinary id. If folding removes
-//! them, the recorded last dots of the folded writers show which had arrived, and the rest are
-//! written again.
+//! Writes accepted during an outage use an *offline* writer id, which is collected a week later
+//! than others. Writes that were in flight when the outage began have an ordinary id. When that id
+//! is collected, its last dot known to the peers is recorded, and the writes after that dot are
+//! made again.
 
 use std::collections::BTreeMap;
 
@@ -20,10 +21,12 @@ use crate::values::payload::{request, total};
 /// The writes that were unconfirmed when an outage began.
 #[derive(Debug, Default)]
 pub struct Rescue {
-    /// The unconfirmed increments, by counter and by the first dot of their write. Each maps to the
-    /// writer's total before the increment, or `None` if it had none.
+    /// The increments that the broker has not confirmed, by counter and by the first dot of the
+    /// write. Each maps to the writer's total before the increment, or `None` if there was no
+    /// total.
     increments: BTreeMap<Cell, BTreeMap<Dot, Option<i128>>>,
-    /// The idempotency key, if any, of each unconfirmed write, by first dot.
+    /// The idempotency key, if any, of each write that the broker has not confirmed, indexed by the
+    /// write's first dot.
     keys: BTreeMap<Dot, Option<IdempotencyKey>>,
 }
 
@@ -54,9 +57,9 @@ impl Rescue {
     /// Writes again the local entries that were dropped because peers garbage-collected their
     /// writer before the entries arrived.
     ///
-    /// It may be unknown whether a write reached the peers in time. A value is then rewritten
-    /// anyway: the delayed original still removes the entries that it replaced, so both old and new
-    /// would be lost. An increment is not rewritten, because it could count twice.
+    /// If it is unknown whether a write arrived in time, a value is rewritten anyway. A late write
+    /// still removes the value that it overwrote, so the old and the new value would both be lost.
+    /// An increment is not rewritten in that case, because it could count twice.
     pub fn rewrite(&self, node: &mut Node, turn: &mut Turn<'_>) {
         let is_ready = !node.store.late_writes.dropped.is_empty() && node.can_decide() && node.repair.is_idle();
         if !is_ready || node.caught_up_at().is_none_or(|at| turn.now < at) {

@@ -1,10 +1,11 @@
-//! Computes the next folding step from the store and the time. `docs/internals/folding.md` explains
-//! the protocol.
+//! Computes the next step in garbage-collecting dead writers (folding) from the store and the time.
+//! `docs/internals/folding.md` explains the protocol.
 //!
-//! A replica *proposes* to fold the writers above some age, with a digest of their causal context.
-//! Any replica that has seen different dots from those writers withdraws the proposal. A proposal
-//! that stands for one retention, in which every member has been awake, is executed: counter totals
-//! are replaced by sums, and writers without live entries are retired.
+//! A replica *proposes* to collect all writers above some age, with a digest of their causal
+//! context. Any replica that has seen different dots from those writers withdraws the proposal. A
+//! proposal is executed once it has stood for `retention_ms`, within which every member must have
+//! run. Per-writer counter totals are then replaced by sums, and writers without live entries are
+//! forgotten.
 
 use crate::config::FoldTiming;
 use crate::ids::digest::Digest;
@@ -14,15 +15,17 @@ use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::payload::fold::{CutoffProposal, Fold, GcProgress, Tails};
 
-/// The number of retention periods that garbage collection of dead writers waits after a possible
-/// cluster downtime, in case a newer checkpoint is loaded.
+/// How long garbage collection of dead writers waits after the whole cluster may have been down, in
+/// multiples of `FoldTiming::wait_ms`. A replica with a newer checkpoint may still start in that
+/// time.
 const RETURN_RETENTIONS: u64 = 12;
 
-/// The maximum number of intervals in one garbage collection record, so that it fits in the
-/// smallest frame.
+/// The maximum number of intervals of writers in one garbage collection record, so that the record
+/// fits in the smallest frame.
 const INTERVALS_MAX: usize = 200;
 
-/// The number of garbage-collected writers whose last dot is kept, at about 7 bytes each.
+/// The number of garbage-collected writers whose last dot is remembered, at about 7 bytes each.
+/// That dot shows a returning replica which of its writes had arrived.
 const TAILS_MAX: usize = 256;
 
 /// The inputs for deciding on the next step in garbage-collecting dead writers.
@@ -30,7 +33,7 @@ const TAILS_MAX: usize = 256;
 pub struct FoldRound<'s> {
     pub store: &'s Store,
     pub pace: FoldTiming,
-    /// The start of this replica's incarnation.
+    /// When this replica last started or reset itself.
     pub since: Timestamp,
     pub now: Timestamp,
 }
@@ -46,8 +49,8 @@ impl FoldRound<'_> {
     /// comes from a clock that is far ahead.
     pub fn disagrees(self) -> bool {
         let fold_state = self.store.fold_state();
-        // Skip proposals whose cutoff garbage collection has already passed. This happens when a
-        // replica that had not received them executes a later proposal.
+        // Ignore proposals for writers that have already been garbage-collected. Such proposals
+        // remain when a replica that had not received them executes a later one.
         let mut open = fold_state.proposals.iter().filter(|(_, it)| it.until >= fold_state.progress.until);
         open.any(|(_, it)| it.seen != self.seen_below(it.until))
             || fold_state.proposals.iter().any(|(_, it)| {
@@ -68,7 +71,7 @@ impl FoldRound<'_> {
         self.store.live(writer).next().is_none()
     }
 
-    /// Returns the proposals that are at least `ms` old.
+    /// Returns the proposals to garbage-collect dead writers that are at least `ms` old.
     pub fn proposed_for(self, ms: u64) -> impl Iterator<Item = (Dot, CutoffProposal)> {
         self.store.fold_state().proposals.iter().filter(move |(_, it)| self.now.since_ms(it.at) >= ms).cloned()
     }
@@ -79,8 +82,8 @@ impl FoldRound<'_> {
         self.proposed_for(ms).map(|(_, it)| it.until).fold(self.store.fold_state().progress.until, Rank::max)
     }
 
-    /// Returns whether to propose a garbage collection: writers of client data remain to be
-    /// collected, and the last proposal is at least `round_ms` old.
+    /// Returns whether to propose garbage-collecting dead writers: some writers that made client
+    /// writes are not collected yet, and the last proposal is at least `round_ms` old.
     pub fn is_proposal_due(self) -> bool {
         let (fold_state, FoldTiming { round_ms, age_ms, .. }) = (self.store.fold_state(), self.pace);
         let mut writers =
@@ -90,16 +93,16 @@ impl FoldRound<'_> {
             return is_time
                 && writers.any(|writer| writer.rank() >= fold_state.progress.until || self.is_empty(writer));
         }
-        // Older versions cannot decode fold entries, so delay the first proposal until this version
-        // has run for a while.
+        // Older versions cannot decode garbage collection records, so delay the first proposal
+        // until this version has run for at least `age_ms`.
         let is_old = |at| self.now.since_ms(at) >= age_ms;
         let has_run = is_old(self.since) || self.store.writer_ids().any(|it| it.is_dated() && is_old(it.created_at()));
         has_run && writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
     }
 
-    /// Returns the start of a recent period in which no writer was created, if there is one. The
-    /// cluster was idle or down, or this state comes from an old checkpoint and a newer one may
-    /// still be loaded.
+    /// Returns the start of a recent period in which no writer id was created, if there is one.
+    /// Either the cluster was idle or down, or the local state comes from an old checkpoint and
+    /// lacks the writers of that period.
     pub fn recent_idle_period(self) -> Option<Timestamp> {
         let until = self.store.fold_state().progress.until;
         let open = self.store.writer_ids().map(WriterId::rank).filter(|rank| *rank >= until).map(time_of_rank);
@@ -117,7 +120,7 @@ impl FoldRound<'_> {
         first_rank(Timestamp(known_until.0.saturating_sub(self.pace.age_ms))).max(self.store.fold_state().closed)
     }
 
-    /// Builds the entries of a new proposal.
+    /// Builds the records of a new proposal to garbage-collect dead writers.
     pub fn proposal(self) -> Vec<Fold> {
         let fold_state = self.store.fold_state();
         let summed = || self.store.writer_ids().filter(|writer| writer.rank() < fold_state.progress.until);
@@ -134,8 +137,8 @@ impl FoldRound<'_> {
         split(&empty).map(|empty| Fold::CutoffProposal(CutoffProposal { at, until, seen, empty })).collect()
     }
 
-    /// Builds the fold entries that record the result of executing all proposals that are old
-    /// enough.
+    /// Builds the records that execute all garbage collection proposals that have gone unopposed
+    /// for long enough.
     pub fn results(self) -> Vec<Fold> {
         let fold_state = self.store.fold_state();
         let mut ranks = fold_state.retired.clone();
@@ -164,7 +167,8 @@ impl FoldRound<'_> {
     }
 }
 
-/// Splits `ranks` into pieces that each fit in one entry. Always yields at least one piece.
+/// Splits a set of writer ranks into subsets that each fit in one store entry. Always yields at
+/// least one subset.
 fn split(ranks: &Intervals) -> impl Iterator<Item = Intervals> {
     let pieces = ranks.spans().chunks(INTERVALS_MAX).map(|piece| piece.iter().copied().collect());
     pieces.chain(ranks.is_empty().then(Intervals::default))

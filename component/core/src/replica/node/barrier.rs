@@ -7,8 +7,8 @@ use crate::time::Timestamp;
 /// does not prove that this replica is up to date.
 pub const PROBE_MS: u32 = 2_000;
 
-/// A point in time up to which the inbox must be drained. It is passed when a probe message sent
-/// after that point comes back.
+/// A point in time up to which the inbox must be read. The inbox has been read that far once a
+/// message that this replica later sent to itself comes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BarrierMark(u64);
 
@@ -19,7 +19,7 @@ pub struct Barrier {
     wanted: BarrierMark,
     sent: BarrierMark,
     passed: BarrierMark,
-    /// The number and send time of the probe in flight.
+    /// The number and send time of the probe (a message to this replica's own inbox) in flight.
     probe: Option<(u64, Timestamp)>,
 }
 
@@ -49,7 +49,8 @@ impl Barrier {
         self.probe = Some((number, now));
     }
 
-    /// Handles a probe that has come back. Returns whether it was the awaited one.
+    /// Handles the arrival of a probe, a message that this replica sent to its own inbox. Returns
+    /// whether it is the latest probe and arrived in time.
     pub fn receive(&mut self, number: u64, now: Timestamp) -> bool {
         let is_awaited = take_if_awaited(&mut self.probe, number, now);
         if is_awaited {
@@ -59,7 +60,7 @@ impl Barrier {
     }
 }
 
-/// Clears `probe` if it has this number and has come back in time.
+/// Clears `probe` and returns `true` if it has this number and was sent less than `PROBE_MS` ago.
 pub fn take_if_awaited(probe: &mut Option<(u64, Timestamp)>, number: u64, now: Timestamp) -> bool {
     probe.take_if(|(awaited, at)| *awaited == number && now.since_ms(*at) < PROBE_MS.into()).is_some()
 }

@@ -12,8 +12,8 @@ use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::{Frame, FrameBody};
 
-/// The delay after the last frame with writes before a replica sends its digest again, so that a
-/// peer that missed the frame notices.
+/// How long after its last frame with writes a replica broadcasts its digest again. A peer that
+/// missed that frame detects the loss from the digest.
 pub const CLOSING_HEARTBEAT_MS: u64 = 500;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,8 @@ pub struct Broadcast {
     /// When to send the next heartbeat.
     pub heartbeat_at: Option<Timestamp>,
     pub share_watch: ShareWatch,
-    /// The highest frame number used in an earlier overlay, from which a new overlay continues.
+    /// The highest sequence number used for frames to earlier neighbours. Numbering continues from
+    /// here if neighbours are set again.
     pub link_numbers: u64,
 }
 
@@ -150,7 +151,7 @@ impl Node {
         id
     }
 
-    /// Resends the failed frames if they are due at `by`.
+    /// Resends the frames whose publish failed and whose retry is due at or before `by`.
     pub fn resend_failed(&mut self, by: Timestamp, turn: &Turn<'_>) {
         let again = self.outbox.resend(by);
         if !again.is_empty() && self.overlay.is_none() {
@@ -162,7 +163,8 @@ impl Node {
         }
     }
 
-    /// Sends a probe with a random number, and returns that number.
+    /// Sends a probe, a message that carries only a random number by which its echo is recognized.
+    /// Returns that number.
     pub fn send_probe(&mut self, route: Route, turn: &mut Turn<'_>) -> u64 {
         let number = (turn.chance)();
         self.send(route, FrameBody::Probe(number), Some(PROBE_MS), turn);

@@ -13,31 +13,35 @@ use crate::structures::recent::Recent;
 use crate::values::cell::Cell;
 use crate::wire::chunk::Chunk;
 
-/// One counter is tracked per `BYTES_PER_COUNTER` of the store limit, and one former total per
-/// `BYTES_PER_TOTAL`. The default limit allows 4,096 counters and 65,536 totals.
+/// A counter increment replaces the writer's total, and the replaced totals are remembered. The
+/// store's size limit allows one counter per `BYTES_PER_COUNTER` and one replaced total per
+/// `BYTES_PER_TOTAL`: by default 4,096 counters and 65,536 totals.
 const BYTES_PER_COUNTER: u64 = 16_384;
 const BYTES_PER_TOTAL: u64 = 1_024;
 
-/// The replaced counter totals of the current writer that peers may have seen.
+/// Earlier values of this replica's per-writer counter totals. Later increments have replaced them,
+/// but a peer may have seen one and may still delete it.
 #[derive(Debug)]
 pub struct FormerTotals {
     writer: Option<WriterId>,
     /// The writer's first sequence number that has not been sent to any peer.
     unsent: u64,
-    /// The sequence number and amount of each counter's former totals, in ascending order. The key
-    /// starts with the cell's hash, which is quick to compare.
+    /// For each counter, the sequence numbers and amounts of this writer's earlier totals, oldest
+    /// first. The map key starts with a hash of the counter's location, which is quick to compare.
     totals: Recent<(u32, Cell), Vec<(u64, i128)>>,
     /// The sequence numbers in `totals`, and possibly some that have been evicted from it.
     seqs: BTreeSet<u64>,
-    /// An upper bound on the number of stored totals. Above `count_max`, the older half is dropped.
+    /// An upper bound on the number of remembered counter totals. Above `count_max`, the older half
+    /// is dropped.
     count: u64,
     count_max: u64,
-    /// The sequence number and amount of each deleted total that still has to be subtracted.
+    /// For each counter, the sequence number and amount of an earlier total that a peer has
+    /// deleted. The amount still has to be subtracted from the current total.
     deleted: BTreeMap<Cell, (u64, i128)>,
 }
 
 impl FormerTotals {
-    /// Creates a tracker whose capacity is proportional to the store limit.
+    /// Creates a tracker whose capacity is proportional to the store's size limit, `store_bytes`.
     pub fn new(store_bytes: u64) -> Self {
         let (totals, count_max) = (Recent::with_weight(store_bytes / BYTES_PER_COUNTER), store_bytes / BYTES_PER_TOTAL);
         Self { writer: None, unsent: 0, totals, seqs: BTreeSet::new(), count: 0, count_max, deleted: BTreeMap::new() }
@@ -47,7 +51,8 @@ impl FormerTotals {
         self.writer
     }
 
-    /// Returns the sequence number and amount of each total that a peer has deleted.
+    /// Removes and returns, for each counter, the sequence number and amount of the earlier local
+    /// total that a peer has deleted.
     pub fn take_deleted(&mut self) -> BTreeMap<Cell, (u64, i128)> {
         std::mem::take(&mut self.deleted)
     }
@@ -66,8 +71,8 @@ impl FormerTotals {
         for CounterChange { cell, former } in counts {
             let key = (cell.hash(), cell.clone());
             match *former {
-                // The writer had no total in this counter and counts from 0 again, so its
-                // remembered totals no longer apply.
+                // The writer had no entry in this counter, so its total starts from 0 again. Forget
+                // its earlier totals.
                 None => drop(self.totals.remove(&key)),
                 Some((seq, _)) if seq >= self.unsent => {}
                 Some(former) => {
@@ -102,7 +107,8 @@ impl FormerTotals {
         self.seqs = self.totals.iter_mut().flat_map(|(_, totals)| totals).map(|(seq, _)| *seq).collect();
     }
 
-    /// Records the former totals that a peer's chunk deletes. The chunk must already be joined.
+    /// Records which of this writer's earlier counter totals a peer's delta deletes. The delta must
+    /// already be joined into `store`.
     pub fn note_remote_chunk(&mut self, chunk: &Chunk, store: &Store) {
         let Some(writer) = self.writer else { return };
         if let Ok(found) = chunk.parts.binary_search_by_key(&writer, |part| part.writer) {
@@ -112,8 +118,8 @@ impl FormerTotals {
         }
     }
 
-    /// Records the former totals that a delta removes: those whose dots are in `context` but not in
-    /// `live`.
+    /// Records which of this writer's earlier counter totals a delta deletes: those whose dots are
+    /// in `context` but not in `live`.
     fn note_deleted(&mut self, writer: WriterId, context: &Intervals, live: &Intervals, store: &Store) {
         // Fast path: skip the scan if the delta covers none of the tracked totals. Most remote
         // writes replace other entries, such as idempotency records.
@@ -128,8 +134,9 @@ impl FormerTotals {
                 continue;
             };
             let (seq, total) = totals[last];
-            // If the delta also covers the current total, the former one was replaced rather than
-            // deleted.
+            // The earlier total counts as deleted only if the delta removes it without knowing the
+            // current total. A delta that knows the current total merely reflects the increment
+            // that replaced it.
             if !live.contains(seq) && !context.contains(own) {
                 totals.drain(..=last);
                 self.deleted.insert(cell.clone(), (seq, total));

@@ -1,12 +1,13 @@
-//! Checks that this replica has not missed any confirmed frame.
+//! Checks that this replica has not missed any frame that the broker has confirmed.
 //!
-//! Repair recovers missed frames eventually, but a counter lease cannot rely on that. When frames
-//! may have been lost, the replica requests its peers' digests and proceeds once it includes their
-//! states.
+//! Repair recovers missed frames eventually, but decrementing a bounded counter needs certainty
+//! now. When frames may have been lost, the replica requests its peers' digests and proceeds once
+//! its state includes theirs.
 //!
 //! A request goes through the peer's inbox, so the digest in the response covers all frames
-//! confirmed before. One peer that has missed nothing is enough. Peers that are unsure themselves
-//! may lack the same frames, so in that case the replica compares with all that respond.
+//! confirmed before the request. One peer that knows that it has missed nothing is enough. Peers
+//! that are unsure may lack the same frames, so the replica then compares its state with every peer
+//! that responds.
 
 use std::collections::BTreeMap;
 
@@ -18,14 +19,15 @@ use crate::time::{Timestamp, Turn};
 /// An inbox drops frames only when it is full, and holds at least 1 MiB. If less than half of that
 /// has arrived, none were dropped.
 const SAFE_BYTES: usize = 512 << 10;
-/// A request is repeated after `RESPONSE_MS`. A peer counts as stalled or dead after `SILENT_MS`.
+/// A digest request in the check for missed frames is repeated after `RESPONSE_MS`. A peer that has
+/// not responded after `SILENT_MS` counts as stalled or dead.
 const RESPONSE_MS: u64 = 250;
 const SILENT_MS: u64 = 1_000;
 /// The maximum number of peers queried in one check.
 const PEERS_MAX: usize = 8;
 
-/// Flag bits in a probe number. A response echoes the request's number with `IS_RESPONSE` set, plus
-/// `IS_VERIFIED` if its sender has missed nothing.
+/// Flag bits in the number that identifies a digest request. A response echoes that number with
+/// `IS_RESPONSE` set, plus `IS_VERIFIED` if the responder knows that it has missed no frames.
 const IS_RESPONSE: u64 = 1;
 const IS_VERIFIED: u64 = 2;
 
@@ -49,8 +51,8 @@ enum InboxCheckState {
     Unverified,
     /// Waiting until the inbox backlog has been read, after which the set of awake peers is known.
     Draining(BarrierMark),
-    /// No peer is known to be awake, so a request was broadcast at this time. Peers may have joined
-    /// while this replica was disconnected.
+    /// No peer is known to be running, so a digest request was broadcast at the given time. It
+    /// finds any peers that joined while this replica was disconnected.
     Searching(Timestamp),
     Querying {
         number: u64,
@@ -59,7 +61,7 @@ enum InboxCheckState {
     },
 }
 
-/// A queried peer whose state the local state does not include yet.
+/// A peer whose digest was requested, and whose state this replica has not caught up with yet.
 #[derive(Debug)]
 struct ProbedPeer {
     heard_at: Timestamp,
@@ -68,18 +70,18 @@ struct ProbedPeer {
     is_verified: Option<bool>,
 }
 
-/// The action that the inbox check needs from the replica.
+/// The action that the replica must take next in its check for missed frames.
 pub enum CheckStep {
     Wait,
     ExpediteRepair,
-    /// Send a probe with this number on each route.
+    /// Send a digest request with this number to each destination.
     Probe(u64, Vec<Route>),
 }
 
 impl InboxCheck {
-    /// Creates the check. Only the first replica of a new cluster starts out known to have missed
-    /// nothing. Any other replica can miss frames that were published before it had an inbox, if
-    /// the peer that it bootstraps from has not read them yet.
+    /// Creates the check for missed frames. Only the first replica of a new cluster (`is_founder`)
+    /// starts out verified. Any other replica can miss a frame that was published before its inbox
+    /// existed, if the peer that it bootstraps from has not read that frame yet.
     pub fn new(is_founder: bool) -> Self {
         let state = if is_founder { InboxCheckState::Verified } else { InboxCheckState::Unverified };
         Self { state, received: 0, has_compared: true, is_required: false }
@@ -108,8 +110,9 @@ impl InboxCheck {
 
     pub fn count(&mut self, bytes: usize) {
         self.received = self.received.saturating_add(bytes);
-        // After this many bytes the inbox may have overflowed, so a new check is needed. A running
-        // check need not restart, since its responses are queued behind these frames.
+        // After this many bytes the inbox may have overflowed and dropped frames, so check for
+        // missed frames again. A check in progress need not restart, since the responses that it
+        // awaits are queued behind the frames counted here.
         if self.received >= SAFE_BYTES && matches!(self.state, InboxCheckState::Verified | InboxCheckState::Unverified)
         {
             self.invalidate();
@@ -126,7 +129,7 @@ impl InboxCheck {
         matches!(self.state, InboxCheckState::Verified)
     }
 
-    /// Returns when to repeat the current request.
+    /// Returns when to repeat the pending request for the peers' digests.
     pub fn due(&self) -> Option<Timestamp> {
         match self.state {
             InboxCheckState::Searching(at) | InboxCheckState::Querying { at, .. } => Some(at.plus_ms(RESPONSE_MS)),
@@ -163,7 +166,8 @@ impl InboxCheck {
             InboxCheckState::Verified => {}
             InboxCheckState::Unverified => *state = InboxCheckState::Draining(barrier.mark()),
             InboxCheckState::Draining(mark) if !barrier.has_passed(*mark) => {}
-            // A response may have shown a different digest, so start any pending repair now.
+            // It is too early to repeat the digest request. A peer may already have responded with
+            // a different digest, so start any scheduled repair now.
             InboxCheckState::Searching(at) | InboxCheckState::Querying { at, .. } if waited_ms(*at) < RESPONSE_MS => {
                 return CheckStep::ExpediteRepair;
             }
@@ -223,8 +227,8 @@ impl InboxCheck {
         true
     }
 
-    /// Returns the number with which to respond to a peer's probe, or `None` if that probe is
-    /// itself a response.
+    /// Returns the number to echo in response to a peer's digest request, or `None` if `number`
+    /// marks the message as a response itself.
     pub fn response_to(&self, number: u64) -> Option<u64> {
         (number & IS_RESPONSE == 0)
             .then(|| number & !IS_VERIFIED | IS_RESPONSE | if self.is_verified() { IS_VERIFIED } else { 0 })

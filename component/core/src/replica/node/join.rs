@@ -24,11 +24,11 @@ impl Node {
         self.recent_roots.note(self.store.root());
     }
 
-    /// Joins a checkpoint part or the writes of a frame from the broker log.
+    /// Joins the writes from a checkpoint part, or from a frame replayed from the broker log.
     pub fn join_writes(&mut self, mut writes: EncodedWrites<'_>, turn: &Turn<'_>) {
         if self.overlay.is_some() {
-            // Decode the whole chunk, since the overlay needs all of it to decide which part to
-            // forward.
+            // This replica relays writes to its neighbours. Decode the whole delta at once, since
+            // all of it is needed to decide which part to relay.
             self.join(&writes.into_chunk(), None, turn);
             return;
         }

@@ -14,8 +14,8 @@ use crate::wire::frame::FrameBody;
 /// The target size of a member list frame. It is small because WebAssembly memory used for encoding
 /// or decoding is never returned.
 const MEMBERS_BYTES: usize = 16 * 1024;
-/// After this time a replica has received frames from all awake members, even if the member list
-/// was lost.
+/// How long a new replica takes to receive a frame from every running member. After that it knows
+/// them all, even if no peer's member list arrived.
 const MEMBERS_HEARD_MS: u64 = 60_000;
 
 /// The sender information from a frame's header, and the size of the frame.
@@ -38,8 +38,9 @@ impl<'a> FrameSender<'a> {
 pub enum DigestFreshness {
     /// The digest predates a freeze or is otherwise not comparable.
     Stale,
-    /// The digest was sent during a repair, so it is about to change. It is ignored when one
-    /// replica (the combiner) broadcasts for all, since the sender would not send a newer one soon.
+    /// The sender was repairing its state, so the digest is about to change. Such a digest is
+    /// ignored if deltas are relayed by a single replica, since the sender then rarely broadcasts a
+    /// newer one.
     Transient,
     Current,
 }
@@ -47,8 +48,9 @@ pub enum DigestFreshness {
 impl Node {
     pub fn note_clock(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
         let Self { clocks, members, .. } = self;
-        // Keep the offsets of unknown peers too: a peer whose clock is far behind looks expired, so
-        // it is not in the table.
+        // Drop only the clock offsets of peers that have left. A peer that is missing from the
+        // member table keeps its offset, since a clock far behind ours makes a live peer's record
+        // look expired.
         clocks.retain(now, |name| members.get(name).is_none_or(|member| !member.left));
         clocks.note(name, ahead_ms, now);
     }
@@ -66,8 +68,9 @@ impl Node {
         }
         off.sort_unstable_by_key(|(_, ahead_ms)| *ahead_ms);
         let is_off = |name: &str| off.iter().any(|(known, _)| *known == name);
-        // Count the clocks that agree with ours. A disconnected replica sees no running peers and
-        // would trust a single bad sample, so also count the peers measured earlier.
+        // Count the peers whose clocks agree with ours: the running ones, or those measured earlier
+        // if they are more. Otherwise a disconnected replica, which sees no running peers, would
+        // trust a single bad sample.
         let awake = self.members.awake_peers(&self.name, now).filter(|(name, _)| !is_off(name)).count();
         let agree = 1 + awake.max(self.clocks.len() - off.len());
         let behind = off.iter().take_while(|(_, ahead_ms)| *ahead_ms < 0).count();
@@ -153,9 +156,10 @@ impl Node {
         }
         self.members.forget(name);
         self.repair.lose_peer(name, turn.now);
-        // Redirect the member's frames to this replica's inbox, not to other overlay neighbours:
-        // those have received or will request the same writes, and frames are numbered per link. Do
-        // so even without an overlay, since frames may remain from an earlier one.
+        // Redirect the frames addressed to the lost member to this replica's own inbox. Other
+        // neighbours cannot take them, because frames are numbered per link, and they receive the
+        // same writes anyway. Do so even if this replica no longer has neighbours, since older
+        // frames may still be unconfirmed.
         self.outbox.redirect(name, &self.name, turn.now);
         if let Some(overlay) = &mut self.overlay {
             overlay.lose(name);
@@ -193,9 +197,9 @@ impl Node {
         }
         let is_loading = from.root == Digest::STILL_LOADING;
         if self.loading.pre_freeze_store.is_none() {
-            // Make bootstrap wait for a peer that is loading saved state, unless this replica is
-            // itself holding state from before a long freeze. Two such replicas would wait for each
-            // other.
+            // Record whether the peer is loading saved state, so that the local bootstrap waits for
+            // it. Skip this if the local replica also has saved state (from before a long freeze),
+            // or the two would wait for each other.
             self.repair.note_loading(name, is_loading, turn.now);
         }
         let is_comparable = match root {
@@ -203,7 +207,8 @@ impl Node {
             DigestFreshness::Transient => self.broadcast_mode(turn.now) != BroadcastMode::Combined,
             DigestFreshness::Current => true,
         };
-        // An overlay compares digests separately, once writes have stopped.
+        // If writes are relayed between neighbours, digests are compared elsewhere, once writes
+        // have stopped. A loading peer sends only a placeholder digest.
         let is_comparable = is_comparable && self.overlay.is_none() && !is_loading;
         self.members.record_frame(name, from.complete, is_comparable.then_some(from.root), turn.now);
         self.repair.note_peer_alive(name, turn.now);
@@ -237,7 +242,8 @@ impl Node {
         !self.holds_folding && self.members.member_blocking_folding(now).is_none()
     }
 
-    /// Remembers the result of [`Self::has_older_members`] in case an outage begins.
+    /// Caches the result of [`Self::has_older_members`] for use during a broker outage, when member
+    /// records may expire.
     pub fn note_versions(&mut self, now: Timestamp) {
         self.outage.had_older_members = self.has_older_members(now);
     }

@@ -7,13 +7,14 @@ use crate::time::Timestamp;
 /// silently.
 const SILENCE_MS: u64 = 3_000;
 
-/// How long corrective writes wait after a long outage, so that the peers' garbage collection and
-/// idempotency records arrive first.
+/// How long a replica waits after a long broker outage before it rewrites lost writes. The wait
+/// lets it learn which writers were garbage-collected and which requests were retried elsewhere.
 const CATCH_UP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
 pub struct BrokerOutage {
-    /// When the first frame was published since the broker last reported an outcome.
+    /// The send time of the first frame published after the broker's last confirmation or
+    /// rejection.
     published_at: Option<Timestamp>,
     /// When the current outage began, or `None` if the broker is reachable.
     began: Option<Timestamp>,
@@ -24,13 +25,13 @@ pub struct BrokerOutage {
     pub had_older_members: bool,
 }
 
-/// The state of recovery from past outages, as of a successful publish.
+/// How far the replica has recovered from broker outages, determined when a publish succeeds.
 pub enum Recovery {
     /// An outage has just ended that was long enough for peers to garbage-collect this replica's
     /// writer id.
     AfterLongOutage,
-    /// A long outage ended recently, so garbage collection may still drop writes that reached the
-    /// peers late.
+    /// A long outage ended recently. Peers may have garbage-collected this replica's writer id
+    /// meanwhile, so its delayed writes may still be dropped.
     CatchingUp,
     Complete,
 }

@@ -1,5 +1,5 @@
-//! Sends and forwards writes along an overlay, connecting `spread::overlay` to the store and the
-//! outbox.
+//! Sends and forwards writes along an overlay, a spanning tree of replicas that replaces
+//! broadcasting. Connects the algorithm in `spread::overlay` to the store and the outbox.
 
 use super::Node;
 use crate::effect::Route;
@@ -12,7 +12,8 @@ use crate::wire::chunk::Chunk;
 use crate::wire::compact::{CompactDelta, WriterPrefix};
 use crate::wire::frame::{FrameBody, OverlayDelta};
 
-/// The broker TTL of a tree position announcement. Announcements are repeated, so they may expire.
+/// The broker TTL of a message with this replica's position in the spanning tree. Such messages are
+/// repeated, so losing one is harmless.
 const ANNOUNCEMENT_TTL_MS: u32 = 60_000;
 
 impl Node {
@@ -57,9 +58,9 @@ impl Node {
         }
     }
 
-    /// Sends writes to a neighbour. If `carries` is set, the pending local writes are acknowledged
-    /// to their clients once the broker confirms the last frame. Returns whether a frame with that
-    /// role was sent.
+    /// Sends writes to a neighbour. If `carries` is set, the broker's confirmation of the last
+    /// frame acknowledges the pending local writes to their clients. Returns whether such a frame
+    /// was sent.
     fn send_writes(&mut self, to: &str, writes: &Store, carries: bool, turn: &Turn<'_>) -> bool {
         // There are several pieces only if individual entries are large enough to fill a frame.
         let pieces = writes.walk_down(DotRange::ALL, None, self.frame_max_bytes()).map(|piece| piece.chunk);
@@ -89,7 +90,7 @@ impl Node {
         self.encode(FrameBody::Link(OverlayDelta { number, position, chunk }), turn)
     }
 
-    /// Sends the tree position announcements that are due.
+    /// Sends this replica's position in the spanning tree to each neighbour that is due an update.
     fn send_announcements(&mut self, turn: &Turn<'_>) {
         let due = self.overlay.as_ref().map(|overlay| overlay.announcements_due(turn.now)).unwrap_or_default();
         for to in due {
@@ -120,8 +121,9 @@ impl Node {
         }
     }
 
-    /// Sends the queued writes first if `chunk` would not fit in the same frame. Otherwise a
-    /// removal could be split from its replacement.
+    /// Sends the writes queued for neighbours if `chunk` would not fit in the same frame. Otherwise
+    /// `chunk` could be split across frames, separating the removal of an entry from the entry that
+    /// replaces it.
     pub fn make_room(&mut self, chunk: &Chunk, turn: &Turn<'_>) {
         let Some(overlay) = &self.overlay else { return };
         let bytes = overlay::weight(chunk) + self.outbox.batch_bytes();
@@ -130,7 +132,8 @@ impl Node {
         }
     }
 
-    /// Queues the new part of a chunk for all neighbours except its sender.
+    /// Queues the part of a delta that is new to this replica, to be forwarded to all neighbours
+    /// except `from`.
     pub fn queue_for_neighbours(&mut self, chunk: &Chunk, from: Option<&str>, turn: &Turn<'_>) {
         if let Some(overlay) = &mut self.overlay {
             overlay.queue_writes(&overlay::part_to_forward(&self.store, chunk), from, turn.now);
@@ -149,10 +152,11 @@ impl Node {
         }
     }
 
-    /// Sets the overlay neighbours. An empty list leaves the overlay.
+    /// Sets the neighbours through which writes are relayed. With an empty list, the replica
+    /// returns to broadcasting.
     pub fn link_to(&mut self, neighbours: &[String], interval_ms: u32, turn: &mut Turn<'_>) {
         if self.overlay.is_some() && neighbours.is_empty() {
-            // Flush the queued writes before the links are dropped.
+            // Send the writes queued for the current neighbours before removing those neighbours.
             self.flush_overlay(turn);
         }
         match &mut self.overlay {
