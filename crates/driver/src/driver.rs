@@ -426,8 +426,8 @@ impl<H: Host> Driver<H> {
     }
 
     /// Sets aside a bounded counter decrement that [must wait](crate::awaits_lease) until this
-    /// replica has reserved the amount. The request is retried whenever the component's state may
-    /// have changed.
+    /// replica has exclusive access to the counter. The request is retried whenever the component's
+    /// state may have changed.
     ///
     /// It is dropped when the replica begins to freeze, or after 10 s. The host then reports to the
     /// client that nothing was applied.
@@ -514,8 +514,8 @@ impl<H: Host> Driver<H> {
         let was_complete = self.awake_until.is_some() && self.serves_anyone;
         let drain = DrainProgress::new(leaves, timeout, self.policy.settle, self.is_linked(), was_complete);
         self.phase = DriverPhase::Draining(drain);
-        // Drop the bounded counter decrements that are waiting to reserve their amount, because the
-        // component abandons those reservations when it is suspended.
+        // Drop the bounded counter decrements that are waiting for exclusive access, because the
+        // component abandons its claims on those counters when it is suspended.
         self.parked = ParkedRequests::default();
         if !self.is_linked() {
             // Reconnect immediately, because the current backoff delay may be long.

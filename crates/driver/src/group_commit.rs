@@ -19,9 +19,9 @@ const FULL_BATCH_WRITES: usize = 60;
 /// join it. The delay is the broker's confirm latency times the number of clients, divided by this
 /// value.
 const CLIENTS_PER_CONFIRM: u32 = 16;
-/// If more clients than this were just acknowledged, the next batch does not wait for them to write
-/// again. It is faster to split them into groups, so that the broker processes one group's writes
-/// while the replica responds to another group.
+/// If more clients than this were just acknowledged or still have a write pending, the next batch
+/// does not wait for more writes. It is faster to split the clients into groups, so that the broker
+/// processes one group's writes while the replica responds to another group.
 const CLIENTS_MAX: usize = 64;
 /// Shorter waits are skipped, because a host's timer would round them up to a millisecond.
 const WAIT_MIN: Duration = Duration::from_micros(200);

@@ -48,7 +48,8 @@ pub struct SpinSettings {
     pub zone: String,
     pub component_hash: String,
     pub confirm: SpinConfirm,
-    /// How long a new Spin instance waits to load the database before it serves its first request.
+    /// How long a new Spin instance waits to bootstrap from its peers before it serves requests
+    /// from partial state.
     pub bootstrap_wait_ms: u64,
     /// Time without a request after which an instance disconnects from the broker, because Spin is
     /// about to drop the idle instance.
