@@ -120,7 +120,7 @@ impl VirtualTimeBroker {
         self.inboxes.remove(&(cluster.to_owned(), name.to_owned()));
     }
 
-    /// Deletes each inbox that has been without a consumer for longer than its configured expiry.
+    /// Deletes each inbox that has been without a consumer for at least its configured expiry time.
     pub fn expire(&mut self, now: Timestamp) {
         self.inboxes.retain(|_, inbox| inbox.unused_since.is_none_or(|since| now.since_ms(since) < inbox.expiry_ms));
     }

@@ -32,7 +32,7 @@ pub struct StatusResponse {
 /// Statistics on folding, the garbage collection of dead writers.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct FoldingStatusFields {
-    /// The number of internal store entries that hold metadata instead of user data.
+    /// The number of internal store entries that hold metadata for garbage collection and tokens.
     pub entries: u64,
 }
 

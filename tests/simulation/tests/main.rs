@@ -51,7 +51,7 @@ fn config(plan: &SimPlan, name: &str, is_founder: bool) -> Config {
     config
 }
 
-/// Starts a replica and lets it run for `AWAKE_MS`.
+/// Starts a replica and calls `wake` on it, so that it announces it will run for `AWAKE_MS`.
 fn join(cluster: &mut SimCluster<'_>, name: &str, is_founder: bool) -> SimNodeId {
     let config = config(&cluster.plan, name, is_founder);
     let id = cluster.start(config, 0).expect("a start");
@@ -59,8 +59,7 @@ fn join(cluster: &mut SimCluster<'_>, name: &str, is_founder: bool) -> SimNodeId
     id
 }
 
-/// Starts the first replica of a cluster with `set` already loaded. The replica stays idle until
-/// the caller calls `wake` on it.
+/// Starts the first replica of a cluster with `set` already loaded. Does not call `wake` on it.
 fn start_preloaded(
     cluster: &mut SimCluster<'_>,
     name: &str,

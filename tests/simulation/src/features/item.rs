@@ -265,8 +265,8 @@ impl<'i> ItemChecker<'i> {
     }
 
     /// Returns whether `event` may have removed or overwritten `write`. Most types keep one entry
-    /// per write, and there an event also replaces expired entries. In the types that merge
-    /// entries, it replaces only unexpired ones.
+    /// per write, and there a write also replaces expired entries. In the types that merge
+    /// entries, a write replaces only unexpired ones.
     pub fn may_erase(&self, event: usize, write: usize) -> bool {
         let (event, leaf) = (self.event(event), self.item.address.leaf);
         match event.value {

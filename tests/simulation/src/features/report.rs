@@ -64,8 +64,8 @@ pub enum Situation {
     Read,
     /// An item was read, and the model knew for each of its writes whether it must be visible.
     ExactRead,
-    /// A read had to include a write whose TTL was extended, after the original deadline had
-    /// passed.
+    /// A read had to include a write whose original deadline had passed, for example because its
+    /// TTL was extended or removed.
     ReadOfExtendedWrite,
     /// A read had to omit an expired write.
     ReadOfExpiredWrite,
