@@ -171,7 +171,7 @@ pub(crate) struct FoldTiming {
 impl FoldTiming {
     pub fn of(config: &Config) -> Self {
         // A writer id records its creation time only to the second. Wait at least 4 s, so that the
-        // intervals derived below are not much shorter than that.
+        // intervals derived below are at least a second long.
         let wait_ms = config.retention_ms.max(4_000) + config.skew_ms;
         let writer_ms = WRITER_MAX_MS.min(wait_ms / 4);
         Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms: writer_ms + wait_ms / 8 + config.skew_ms }

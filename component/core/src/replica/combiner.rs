@@ -15,7 +15,7 @@ pub struct Combiner {
 }
 
 impl Combiner {
-    /// Returns when to broadcast the join of the deltas collected from other replicas.
+    /// Returns when to broadcast the join of the deltas collected so far.
     pub fn due(&self) -> Option<Timestamp> {
         self.batch.due()
     }

@@ -132,9 +132,9 @@ impl Store {
         counters.into_iter().map(|(index, all)| (cell(index), all.into_iter().map(|(_, it)| it).collect())).collect()
     }
 
-    /// Returns the dots of counter metadata whose writer no longer has a total in that counter and
-    /// is older than rank `until`. The metadata are sums of dead writers' totals, partial deletions
-    /// and cancelled duplicate increments.
+    /// Returns the dots of counter metadata that refers to a removed total of a writer older than
+    /// rank `until`. The metadata are sums of dead writers' totals, partial deletions and cancelled
+    /// duplicate increments.
     pub fn orphaned_metadata(&self, until: Rank) -> impl Iterator<Item = Dot> + '_ {
         let cells = self.cells_from(&Cell::of_key("", DataType::ALL[0]));
         let metadata_cells =

@@ -473,9 +473,9 @@ fn type_of(number: u8) -> Result<DataType, CodecError> {
 pub const CHUNK_BYTES: usize = 32;
 /// An upper bound on the overhead of each writer's part in an encoded chunk, in bytes.
 pub const PART_BYTES: usize = 24;
-/// The bytes budgeted for each interval in an encoded chunk. Nearly all bounds are below 2^16 and
-/// take at most 3 bytes each. Larger bounds are safe too, because a frame may exceed its target
-/// size by a margin.
+/// The bytes budgeted for each interval in an encoded chunk. An interval is encoded as a gap and a
+/// length, which are nearly always below 2^16 and take at most 3 bytes each. Larger numbers are
+/// safe too, because a frame may exceed its target size by a margin.
 pub const INTERVAL_BYTES: usize = 6;
 
 /// Returns an upper bound on the encoded size of an entry. If the entry is the first in its cell,

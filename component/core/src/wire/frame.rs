@@ -92,7 +92,7 @@ pub enum FrameBody {
     /// the marker arrives, the replica has received every frame that the broker confirmed earlier.
     /// A probe can also be sent to a peer, which replies with another probe.
     Probe(u64),
-    /// Transfers a departing replica's writer id to the recipient.
+    /// Transfers a writer id that the sender no longer needs to the recipient.
     Handover(Handover),
     /// A broadcast of leases, which reserve part of a bounded counter's value for a decrement.
     /// Receivers ignore the state digest in this frame's header.

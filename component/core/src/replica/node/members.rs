@@ -48,9 +48,9 @@ pub enum DigestFreshness {
 impl Node {
     pub fn note_clock(&mut self, name: &str, ahead_ms: i64, now: Timestamp) {
         let Self { clocks, members, .. } = self;
-        // Drop only the clock offsets of peers that have left. A peer that is missing from the
-        // member table keeps its offset, since a clock far behind ours makes a live peer's record
-        // look expired.
+        // Drop outdated clock offsets and those of peers that have left. A peer that is missing
+        // from the member table keeps its offset, since a clock far behind ours makes a live peer's
+        // record look expired.
         clocks.retain(now, |name| members.get(name).is_none_or(|member| !member.left));
         clocks.note(name, ahead_ms, now);
     }

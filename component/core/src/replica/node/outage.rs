@@ -7,8 +7,9 @@ use crate::time::Timestamp;
 /// silently.
 const SILENCE_MS: u64 = 3_000;
 
-/// How long a replica waits after a long broker outage before it rewrites lost writes. The wait
-/// lets it learn which writers were garbage-collected and which requests were retried elsewhere.
+/// How long a replica waits after a long broker outage before it rewrites lost writes or makes
+/// other corrective writes. The wait lets it learn which writers were garbage-collected and which
+/// requests were retried elsewhere.
 const CATCH_UP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
