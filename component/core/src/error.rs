@@ -208,7 +208,7 @@ impl RequestError {
             }
             Self::Overflow => "the operation would overflow the counter, so it was not applied".into(),
             Self::AlreadySet(value) => {
-                format!("the ivar cannot be set again until it is deleted: it has the value {} already", excerpt(value))
+                format!("it has the value {} already; an ivar cannot be set again until it is deleted", excerpt(value))
             }
             Self::NeedsUpgrade(members) => format!(
                 "this request needs a feature that every member must support, but {members} runs an \

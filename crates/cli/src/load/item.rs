@@ -124,9 +124,9 @@ mod tests {
             ("{\"type\":\"gset\",\"key\":\"k\"}", "operation is missing"),
             ("{\"type\":\"gset\",\"key\":\"k\",\"add\":[1],\"remove\":[1]}", "not \"add\" and \"remove\""),
             ("{\"type\":\"gset\",\"type\":\"gset\",\"key\":\"k\",\"add\":[1]}", "\"type\" appears twice"),
-            ("{\"type\":\"gset\",\"key\":\"\",\"add\":[1]}", "this has 0"),
+            ("{\"type\":\"gset\",\"key\":\"\",\"add\":[1]}", "this key has 0"),
             ("{\"type\":\"gset\",\"key\":7,\"add\":[1]}", "expected a string"),
-            (&long_key, "this has 1025"),
+            (&long_key, "this key has 1025"),
         ];
         for (line, part) in cases {
             let error = parsed(line).expect_err("refused");

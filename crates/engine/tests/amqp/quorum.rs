@@ -55,9 +55,10 @@ async fn the_previous_release_can_redeclare_new_queues() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn old_queues_attach_and_doctor_flags_finite_limit() {
-    let connection = connect().await;
     for limit in [DeliveryLimit::MinusOne, DeliveryLimit::Unset] {
         let cluster = quorum_cluster().await;
+        // Connect only while `cluster` holds the broker lock: another test restarts the broker.
+        let connection = connect().await;
         let queues = released_queues(&cluster);
         for queue in &queues {
             assert!(declare(&connection, queue, limit).await, "{queue:?}");

@@ -160,6 +160,6 @@ mod tests {
         assert!(error("").contains("expected the marker lines"));
         assert!(error(&document(&document(""))).contains("expected the marker lines"));
         let stray = document("") + "<!-- Table u: written by a program, not by hand. -->\n";
-        assert!(error(&stray).contains("no table for the marker"), "{}", error(&stray));
+        assert!(error(&stray).contains("defines no such table"), "{}", error(&stray));
     }
 }

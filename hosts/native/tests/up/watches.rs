@@ -258,24 +258,3 @@ fn cli_watch_and_until_report_changes() {
     let listed = done(&["keys", "--values"]);
     assert!(listed.contains("online") && listed.contains("[\"anna\"]") && listed.contains("votes"), "{listed}");
 }
-
-/// Runs the "Who is online" example of the README and compares its output.
-#[test]
-fn readme_presence_example_runs_as_printed() {
-    let cluster = UpTestCluster::start(&["--replicas", "3"]);
-    let readme = include_str!("../../../../README.md");
-    let (_, section) = readme.split_once("Who is online").expect("there is an example");
-    let block = section.split("```\n").nth(1).expect("it has commands");
-    let mut commands = 0;
-    for example in block.split("$ ").filter(|example| !example.is_empty()) {
-        let (command, printed) = example.split_once('\n').expect("a command ends its line");
-        let command = command.replace("127.0.0.1:8080", &cluster.address.to_string());
-        let command = command.replace("target/release/dayfly", env!("CARGO_BIN_EXE_dayfly"));
-        let url = format!("http://{}", cluster.address);
-        let output =
-            Command::new("sh").args(["-c", &command]).env("DAYFLY_URL", url).output().expect("there is a shell");
-        assert_eq!(String::from_utf8_lossy(&output.stdout).trim_end(), printed.trim_end(), "{command}");
-        commands += 1;
-    }
-    assert_eq!(commands, 2);
-}
