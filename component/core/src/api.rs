@@ -38,6 +38,8 @@ use crate::types::operation::Operation;
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 
+#[allow(deprecated, reason = "these are the deprecated aliases")]
+pub use crate::compat::{Gate, Pass};
 pub use gate::{AuthGate, Authorized};
 pub(crate) use header::if_none_match;
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};

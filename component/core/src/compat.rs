@@ -20,6 +20,14 @@ pub type Call = crate::triggers::call::TriggerCall;
 #[deprecated(note = "renamed to `TriggerHosts`")]
 pub type Hosts = crate::triggers::url::TriggerHosts;
 
+/// The former name of [`AuthGate`](crate::api::AuthGate).
+#[deprecated(note = "renamed to `AuthGate`")]
+pub type Gate = crate::api::AuthGate;
+
+/// The former name of [`Authorized`](crate::api::Authorized).
+#[deprecated(note = "renamed to `Authorized`")]
+pub type Pass = crate::api::Authorized;
+
 impl Config {
     /// The former name of [`Self::with_defaults`].
     #[deprecated(note = "renamed to `with_defaults`")]

@@ -6,10 +6,13 @@
 //! token.
 
 mod claims;
+mod compat;
 mod seal;
 mod token;
 
 pub use claims::{AccessClaims, AccessGrant, Right};
+#[allow(deprecated, reason = "these are the deprecated aliases")]
+pub use compat::{Claims, Grant};
 pub use seal::{ClusterKeys, NONCE_BYTES, OVERHEAD_BYTES, Opened, SealDestination, UnsealError};
 pub use token::{TokenKeys, fingerprint, new_ed25519_keys, new_secret, read_unverified};
 
