@@ -288,27 +288,6 @@ mod tests {
     use crate::values::cell::DataType;
     use crate::wire::chunk::Chunk;
 
-    fn config() -> Config {
-        Config {
-            cluster: "test".into(),
-            name: Some("reader".into()),
-            host: "native".into(),
-            region: String::new(),
-            zone: String::new(),
-            component_hash: String::new(),
-            frame_bytes: 65_536,
-            retention_ms: 7_200_000,
-            skew_ms: 60_000,
-            burst_ms: 0,
-            repair_bytes: 1 << 20,
-            bootstrap_ms: 1_000,
-            store_bytes: 1 << 20,
-            combine_above: 0,
-            combine_ms: 50,
-            log_bytes: 0,
-        }
-    }
-
     /// Increments a counter once for each of many writers, and returns the delta. There are enough
     /// writers for the delta to use abbreviated writer ids.
     fn increment(store: &mut Store) -> Chunk {
@@ -329,7 +308,7 @@ mod tests {
         let mut second = increment(&mut sender);
         let packed = PackedCounters::take(&mut second, |writer| Some(sender.head_bits(writer)));
         let mut turn = Turn { now: Timestamp(1_000), chance: &mut || 1 };
-        let mut node = Node::new(config(), &mut turn);
+        let mut node = Node::new(Config::with_defaults("test"), &mut turn);
         let mut anti_entropy = AntiEntropy::new(true);
 
         anti_entropy.join_packed(&mut node, packed);
