@@ -72,6 +72,14 @@ pub fn is_of_node_down(code: u16, reply_text: &str) -> bool {
 }
 
 impl Hints {
+    /// Advice that does not depend on how the host is configured.
+    pub const GENERAL: Self = Self {
+        other_settings: "use the settings that the cluster was created with",
+        credentials: "check the user and password in the URL, where / @ : # ? and % must be percent-encoded",
+        vhost: "check the URL's path",
+        perhaps_tls: "use `amqps://`",
+    };
+
     /// Builds the error for a request that the broker rejected with this reply code and text.
     /// `doing` describes the request, such as "declaring the queue x".
     pub fn of_request(&self, doing: &str, code: u16, reply_text: &str) -> Refusal {

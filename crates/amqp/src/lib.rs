@@ -30,6 +30,8 @@ mod federation;
 mod log_mark;
 mod names;
 mod prefetch;
+#[cfg(test)]
+mod protocol_page;
 mod publication;
 mod queue;
 mod secret;

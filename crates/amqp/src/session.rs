@@ -19,11 +19,15 @@
 //! bytes and drops the socket. The broker redelivers unacknowledged messages. Unconfirmed frames
 //! ([`AmqpSession::take_unsettled`]) may or may not have arrived.
 //!
-//! Unlike long-lived hosts, this client publishes and consumes on one connection. During a memory
+//! [`SessionLink`] runs one session after another, over a socket or an AMQP library, and can keep a
+//! connection open while the process is frozen.
+//!
+//! Unlike the native hosts, this client publishes and consumes on one connection. During a memory
 //! alarm the broker stops reading from a connection that has published, so acknowledgements are not
 //! processed and the messages are redelivered to the next session.
 
 mod address;
+mod command;
 mod consuming;
 mod content;
 mod dispatch;
@@ -32,10 +36,13 @@ mod handshake;
 mod header;
 mod heartbeat;
 mod hints;
+mod library;
+mod link;
 mod log_read;
 mod outbox;
 mod reader;
 mod request;
+mod suspension;
 mod writer;
 
 #[cfg(test)]
@@ -43,10 +50,14 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::{AckTracker, DeliveryLimit, Refusal};
+use crate::{AckTracker, DeliveryLimit, Hints, Refusal};
 use amq_protocol::protocol::{AMQPClass, connection};
 
 pub use address::BrokerAddress;
+pub use command::{
+    ChannelCall, ChannelReport, LibraryDelivery, LibraryPublish, LinkTransport, TableValue, TransportCommand,
+    TransportEvent, TransportFailure,
+};
 use consuming::AnyoneConsumer;
 use content::MessageAssembly;
 pub use event::{
@@ -56,6 +67,7 @@ pub use event::{
 use handshake::SessionPhase;
 use heartbeat::HeartbeatTimers;
 pub use hints::{HINTS, outbound_denied};
+pub use link::{LinkSettings, SessionLink};
 use log_read::LogReadState;
 use outbox::SessionOutbox;
 use reader::{AmqpFrameReader, AmqpProtocolError};
@@ -91,6 +103,12 @@ const SUCCESS: u16 = 200;
 #[derive(Debug)]
 pub struct AmqpSession {
     options: SessionOptions,
+    hints: Hints,
+    /// Whether an earlier session declared the inbox. If it is gone, the log may have lost data too.
+    expects_inbox: bool,
+    /// Whether the consuming channel was reopened on suspending, with its prefetch count set, and
+    /// has had no consumers since.
+    has_spare_channel: bool,
     /// The name of this replica's inbox queue.
     inbox: String,
     now_ms: u64,
@@ -142,6 +160,9 @@ impl AmqpSession {
         writer.protocol_header();
         let deadline_ms = now_ms.saturating_add(options.connect_ms);
         Self {
+            hints: HINTS,
+            expects_inbox: false,
+            has_spare_channel: false,
             inbox: options.names.inbox(&options.name),
             now_ms,
             phase: SessionPhase::AwaitingStart { deadline_ms },
@@ -215,14 +236,16 @@ impl AmqpSession {
             SessionPhase::Over => {}
             // The broker may close the socket without sending `close-ok`.
             SessionPhase::Closing => self.end(SessionEvent::Closed),
-            SessionPhase::AwaitingStart { .. } => self.fail(HINTS.closed_in_handshake(&address, reason)),
+            SessionPhase::AwaitingStart { .. } => self.fail(self.hints.closed_in_handshake(&address, reason)),
             SessionPhase::Authenticating { .. } => {
                 self.fail(Refusal::broke(&format!("connecting to {address}"), reason))
             }
             SessionPhase::Declaring { .. }
             | SessionPhase::TakingOver { .. }
             | SessionPhase::Consuming { .. }
-            | SessionPhase::Ready => {
+            | SessionPhase::Ready
+            | SessionPhase::Suspending
+            | SessionPhase::Suspended => {
                 let doing = self.activity(CONSUME);
                 self.fail(Refusal::broke(&doing, reason));
             }
@@ -299,7 +322,9 @@ impl AmqpSession {
     /// Deletes the inbox when the replica leaves permanently. Call this on a ready session, before
     /// [`AmqpSession::close`].
     pub fn delete_inbox(&mut self) {
-        if matches!(self.phase, SessionPhase::Ready) && !self.deleting_inbox {
+        if matches!(self.phase, SessionPhase::Ready | SessionPhase::Suspending | SessionPhase::Suspended)
+            && !self.deleting_inbox
+        {
             self.deleting_inbox = true;
             self.send_delete_inbox();
         }
@@ -316,7 +341,9 @@ impl AmqpSession {
             | SessionPhase::Declaring { .. }
             | SessionPhase::TakingOver { .. }
             | SessionPhase::Consuming { .. }
-            | SessionPhase::Ready => {
+            | SessionPhase::Ready
+            | SessionPhase::Suspending
+            | SessionPhase::Suspended => {
                 self.phase = SessionPhase::Closing;
                 self.drop_deliveries();
                 self.send_close();
@@ -402,7 +429,7 @@ impl AmqpSession {
     fn on_fault(&mut self, reason: &str) {
         let address = self.options.address.to_string();
         match self.phase {
-            SessionPhase::AwaitingStart { .. } => self.fail(HINTS.no_amqp(&address)),
+            SessionPhase::AwaitingStart { .. } => self.fail(self.hints.no_amqp(&address)),
             _ => self.fail(Refusal::Unreachable(format!("{address} violated the AMQP 0-9-1 protocol: {reason}"))),
         }
     }

@@ -37,11 +37,23 @@ impl BrokerAddress {
     /// Fails if the URL is malformed or uses unsupported options. The message explains the fix and
     /// does not contain the password.
     pub fn read(url: &str) -> Result<Self, String> {
+        Self::parse(url, "variable")
+    }
+
+    /// Parses a broker URL for a host that has settings instead of Spin variables.
+    ///
+    /// # Errors
+    /// Fails in the same cases as [`Self::read`].
+    pub fn read_setting(url: &str) -> Result<Self, String> {
+        Self::parse(url, "setting")
+    }
+
+    fn parse(url: &str, origin: &str) -> Result<Self, String> {
         let url = url.trim();
         let invalid = |reason: &str| {
             let shown = masked(url);
             format!(
-                "the variable `broker` ({shown}) is not a valid broker URL such as \
+                "the {origin} `broker` ({shown}) is not a valid broker URL such as \
                  amqp://user:password@host:5672/vhost: {reason}"
             )
         };

@@ -103,7 +103,7 @@ impl AmqpSession {
             ANYONE_TAG => matches!(self.anyone, AnyoneConsumer::Cancelling { .. }),
             _ => false,
         };
-        if !expected && !matches!(self.phase, SessionPhase::Closing) {
+        if !expected && !matches!(self.phase, SessionPhase::Closing | SessionPhase::Suspending) {
             let queue = queue_of(tag, &self.options.names, &self.inbox);
             self.fail(Refusal::deleted(queue));
         }
@@ -121,7 +121,7 @@ impl AmqpSession {
         }
         self.last_tag = tag;
         self.is_federated |= header.is_forwarded;
-        if matches!(self.phase, SessionPhase::Closing) {
+        if matches!(self.phase, SessionPhase::Closing | SessionPhase::Suspending) {
             return Ok(());
         }
         let source = match deliver.consumer_tag.as_str() {

@@ -1,13 +1,11 @@
 //! Routes each incoming AMQP frame to its handler in the session.
 
-use amq_protocol::protocol::{AMQPClass, basic, channel, connection};
+use amq_protocol::protocol::{AMQPClass, basic, channel, connection, queue};
 
 use super::content::{AmqpMessage, MessageCause};
 use super::handshake::SessionPhase;
 use super::reader::{AmqpProtocolError, Incoming};
-use super::{
-    AmqpSession, BrokerOutcome, CONNECTION, CONSUME, HINTS, LOG, PUBLISH, SessionEvent, UNEXPECTED_METHOD, index,
-};
+use super::{AmqpSession, BrokerOutcome, CONNECTION, CONSUME, LOG, PUBLISH, SessionEvent, UNEXPECTED_METHOD, index};
 
 impl AmqpSession {
     pub(super) fn on_frame(&mut self, incoming: Incoming) -> Result<(), AmqpProtocolError> {
@@ -57,18 +55,18 @@ impl AmqpSession {
     }
 
     /// Handles a `connection.close` from the broker.
-    fn on_close(&mut self, code: u16, reply_text: &str) {
+    pub(super) fn on_close(&mut self, code: u16, reply_text: &str) {
         match self.phase {
             SessionPhase::Closing => self.end(SessionEvent::Closed),
             SessionPhase::AwaitingStart { .. } | SessionPhase::Authenticating { .. } => {
                 let address = &self.options.address;
                 let (host_port, user, vhost) = (address.to_string(), &address.user, &address.vhost);
-                let error = HINTS.of_connecting(&host_port, user, vhost, code, reply_text);
+                let error = self.hints.of_connecting(&host_port, user, vhost, code, reply_text);
                 self.fail(error);
             }
             _ => {
                 let busy = (PUBLISH..=LOG).find(|number| !self.pending_requests[index(*number)].is_empty());
-                let error = HINTS.of_request(&self.activity(busy.unwrap_or(CONSUME)), code, reply_text);
+                let error = self.hints.of_request(&self.activity(busy.unwrap_or(CONSUME)), code, reply_text);
                 self.fail(error);
             }
         }
@@ -80,20 +78,7 @@ impl AmqpSession {
         }
         match class {
             AMQPClass::Channel(channel::AMQPMethod::Close(close)) => {
-                let (code, reply_text) = (close.reply_code, close.reply_text.as_str());
-                if self.retry_declarations(number, code, reply_text) {
-                    return Ok(());
-                }
-                let error = HINTS.of_request(&self.activity(number), code, reply_text);
-                if matches!(self.phase, SessionPhase::Closing) {
-                    // We are already closing the connection, so the channel error can be ignored.
-                    // Still send the channel's `close-ok`, because the broker waits for it before
-                    // confirming that the connection is closed.
-                    let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
-                    self.writer.method(number, AMQPClass::Channel(ok));
-                } else {
-                    self.fail(error);
-                }
+                self.on_channel_close(number, close.reply_code, close.reply_text.as_str());
                 Ok(())
             }
             AMQPClass::Channel(channel::AMQPMethod::Flow(flow)) => {
@@ -123,13 +108,35 @@ impl AmqpSession {
                 let pending = &mut self.pending_requests[index(number)];
                 let position = pending.iter().position(|request| request.matches_reply(&reply));
                 let request = position.and_then(|at| pending.remove(at)).ok_or(UNEXPECTED_METHOD)?;
-                self.on_reply(&request, &reply);
+                match reply {
+                    AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok)) => {
+                        self.on_reply(&request, ok.message_count, ok.consumer_count)
+                    }
+                    _ => self.on_reply(&request, 0, 0),
+                }
                 Ok(())
             }
         }
     }
 
-    fn on_confirm(
+    /// Handles a `channel.close` from the broker.
+    pub(super) fn on_channel_close(&mut self, number: u16, code: u16, reply_text: &str) {
+        if self.retry_declarations(number, code, reply_text) {
+            return;
+        }
+        let error = self.hints.of_request(&self.activity(number), code, reply_text);
+        if matches!(self.phase, SessionPhase::Closing) {
+            // We are already closing the connection, so the channel error can be ignored.
+            // Still send the channel's `close-ok`, because the broker waits for it before
+            // confirming that the connection is closed.
+            let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
+            self.writer.method(number, AMQPClass::Channel(ok));
+        } else {
+            self.fail(error);
+        }
+    }
+
+    pub(super) fn on_confirm(
         &mut self,
         number: u16,
         tag: u64,
@@ -144,7 +151,7 @@ impl AmqpSession {
         Ok(())
     }
 
-    fn on_message(&mut self, number: u16, message: AmqpMessage) -> Result<(), AmqpProtocolError> {
+    pub(super) fn on_message(&mut self, number: u16, message: AmqpMessage) -> Result<(), AmqpProtocolError> {
         match (number, message.cause) {
             (PUBLISH, MessageCause::Returned) => self.outbox.note_returned(message.header.id.as_deref()),
             (LOG, MessageCause::Returned) => self.on_mark_returned(),

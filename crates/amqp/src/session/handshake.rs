@@ -43,6 +43,10 @@ pub(super) enum SessionPhase {
         deadline_ms: u64,
     },
     Ready,
+    /// We are closing the consuming channel before a freeze.
+    Suspending,
+    /// The connection is open, but has no consumers.
+    Suspended,
     /// We have sent `connection.close` and await the reply.
     Closing,
     /// The final event has been queued.
@@ -63,7 +67,7 @@ impl SessionPhase {
             | Self::Declaring { deadline_ms }
             | Self::TakingOver { deadline_ms, .. }
             | Self::Consuming { deadline_ms } => Some(deadline_ms),
-            Self::Ready | Self::Closing | Self::Over => None,
+            Self::Ready | Self::Suspending | Self::Suspended | Self::Closing | Self::Over => None,
         }
     }
 
@@ -73,6 +77,11 @@ impl SessionPhase {
             Self::TakingOver { deadline_ms, poll_ms, .. } => Some(deadline_ms.min(poll_ms)),
             _ => self.deadline_ms(),
         }
+    }
+
+    /// Returns whether the broker may have consumers registered for this session.
+    pub(super) fn may_consume(&self) -> bool {
+        matches!(self, Self::Consuming { .. } | Self::Ready | Self::Suspending | Self::Closing)
     }
 
     /// Returns whether channels are open or being opened.
@@ -150,7 +159,10 @@ impl AmqpSession {
         }
         self.enable_confirms(PUBLISH);
         if self.options.bounds.log_bytes > 0 {
-            self.declare_passive(AmqpRequest::FindLog, &self.options.names.log.clone());
+            self.declare_passive(CONSUME, AmqpRequest::FindLog, &self.options.names.log.clone());
+            if self.expects_inbox {
+                self.declare_passive(CONSUME, AmqpRequest::FindInbox, &self.inbox.clone());
+            }
         }
         self.declare();
         Ok(())
@@ -179,13 +191,13 @@ impl AmqpSession {
     /// Retries declaring the queues if the broker closed a channel with a recoverable error.
     /// Returns whether it retried.
     ///
-    /// Two errors are recoverable: the broker log does not exist yet, or a queue exists with
+    /// Two errors are recoverable: the log or the inbox does not exist, or a queue exists with
     /// another type. In the second case, that queue is declared with the next argument list from
     /// `Queue::ways`.
     pub(super) fn retry_declarations(&mut self, number: u16, code: u16, reply_text: &str) -> bool {
         let is_declaring = number == CONSUME && matches!(self.phase, SessionPhase::Declaring { .. });
         match self.pending_requests[index(number)].front() {
-            Some(AmqpRequest::FindLog) if is_declaring && is_of_no_queue(code, reply_text) => {
+            Some(AmqpRequest::FindLog | AmqpRequest::FindInbox) if is_declaring && is_of_no_queue(code, reply_text) => {
                 self.log_was_absent = true
             }
             Some(AmqpRequest::Declare(rejected)) if is_declaring && is_of_other_type(code, reply_text) => {
@@ -219,6 +231,10 @@ impl AmqpSession {
     }
 
     pub(super) fn enable_confirms(&mut self, number: u16) {
+        // A library enables confirms as part of opening the channel.
+        if self.writer.is_library() {
+            return;
+        }
         let select = confirm::AMQPMethod::Select(confirm::Select { nowait: false });
         self.send_request(number, AmqpRequest::Confirms, AMQPClass::Confirm(select));
     }
@@ -249,9 +265,9 @@ impl AmqpSession {
         self.send_request(PUBLISH, AmqpRequest::DeleteInbox, AMQPClass::Queue(queue::AMQPMethod::Delete(delete)));
     }
 
-    fn declare_passive(&mut self, request: AmqpRequest, queue: &str) {
+    pub(super) fn declare_passive(&mut self, number: u16, request: AmqpRequest, queue: &str) {
         let declare = queue::Declare { queue: queue.into(), passive: true, ..queue::Declare::default() };
-        self.send_request(CONSUME, request, AMQPClass::Queue(queue::AMQPMethod::Declare(declare)));
+        self.send_request(number, request, AMQPClass::Queue(queue::AMQPMethod::Declare(declare)));
     }
 
     pub(super) fn start_consumer(
@@ -262,29 +278,31 @@ impl AmqpSession {
         prefetch: u16,
         arguments: FieldTable,
     ) {
-        // With `global: false`, the limit applies separately to each consumer created afterwards.
-        let qos = basic::Qos { prefetch_count: prefetch, global: false };
-        self.send_request(number, AmqpRequest::Prefetch, AMQPClass::Basic(basic::AMQPMethod::Qos(qos)));
+        if !self.has_spare_channel {
+            self.set_prefetch(number, AmqpRequest::Prefetch, prefetch);
+        }
         let consume =
             basic::Consume { queue: queue.into(), consumer_tag: tag.into(), arguments, ..basic::Consume::default() };
         self.send_request(number, AmqpRequest::Consume(tag), AMQPClass::Basic(basic::AMQPMethod::Consume(consume)));
     }
 
-    /// Handles the broker's reply to a pending request.
-    pub(super) fn on_reply(&mut self, request: &AmqpRequest, reply: &AMQPClass) {
-        match (request, reply) {
-            (AmqpRequest::Consume(tag), _) => self.on_consuming(tag),
-            (AmqpRequest::Cancel(tag), _) => self.on_cancel_ok(tag),
-            (AmqpRequest::CloseChannel, _) => self.on_log_closed(),
-            (AmqpRequest::Declare(queue), AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok))) => {
-                if *queue == self.inbox {
-                    (self.backlog, self.inbox_consumers) = (ok.message_count, ok.consumer_count);
-                } else if *queue == self.options.names.anyone {
-                    self.servers = ok.consumer_count;
-                }
-            }
-            (AmqpRequest::PollInbox, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok))) => {
-                (self.backlog, self.inbox_consumers) = (ok.message_count, ok.consumer_count);
+    pub(super) fn set_prefetch(&mut self, number: u16, request: AmqpRequest, prefetch: u16) {
+        // With `global: false`, the limit applies separately to each consumer created afterwards.
+        let qos = basic::Qos { prefetch_count: prefetch, global: false };
+        self.send_request(number, request, AMQPClass::Basic(basic::AMQPMethod::Qos(qos)));
+    }
+
+    /// Handles the broker's reply to a pending request. The counts are those of a declared queue.
+    pub(super) fn on_reply(&mut self, request: &AmqpRequest, messages: u32, consumers: u32) {
+        match request {
+            AmqpRequest::Consume(tag) => self.on_consuming(tag),
+            AmqpRequest::Cancel(tag) => self.on_cancel_ok(tag),
+            AmqpRequest::CloseChannel => self.on_log_closed(),
+            AmqpRequest::Suspend => self.on_suspended(),
+            AmqpRequest::Declare(queue) if *queue == self.options.names.anyone => self.servers = consumers,
+            AmqpRequest::Declare(queue) if *queue != self.inbox => {}
+            AmqpRequest::Declare(_) | AmqpRequest::PollInbox => {
+                (self.backlog, self.inbox_consumers) = (messages, consumers)
             }
             _ => {}
         }
@@ -310,7 +328,7 @@ impl AmqpSession {
                 self.start_consumers(deadline_ms);
             }
             SessionPhase::TakingOver { deadline_ms, until_ms, poll_ms } if self.now_ms >= poll_ms => {
-                self.declare_passive(AmqpRequest::PollInbox, &self.inbox.clone());
+                self.declare_passive(CONSUME, AmqpRequest::PollInbox, &self.inbox.clone());
                 self.phase =
                     SessionPhase::TakingOver { deadline_ms, until_ms, poll_ms: self.now_ms + TAKEOVER_POLL_MS };
             }
@@ -326,6 +344,8 @@ impl AmqpSession {
             | SessionPhase::Authenticating { .. }
             | SessionPhase::TakingOver { .. }
             | SessionPhase::Ready
+            | SessionPhase::Suspending
+            | SessionPhase::Suspended
             | SessionPhase::Closing
             | SessionPhase::Over => {}
         }
@@ -337,6 +357,7 @@ impl AmqpSession {
         let (inbox, combiner) = (self.inbox.clone(), self.options.names.combiner.clone());
         self.start_consumer(CONSUME, INBOX_TAG, &inbox, PREFETCH, priority);
         self.start_consumer(CONSUME, COMBINER_TAG, &combiner, PREFETCH, FieldTable::default());
+        self.has_spare_channel = false;
     }
 }
 

@@ -26,6 +26,12 @@ pub(super) enum AmqpRequest {
     Prefetch,
     /// Checks whether the broker log exists.
     FindLog,
+    /// Checks whether the inbox of an earlier session still exists.
+    FindInbox,
+    /// Checks that the broker still responds.
+    Probe,
+    /// Closes the consuming channel before a freeze.
+    Suspend,
     /// Polls the inbox's consumer count, to detect when an older session has stopped consuming it.
     PollInbox,
     /// Starts the consumer with this tag.
@@ -46,10 +52,12 @@ impl AmqpRequest {
             Self::Confirms => "enabling publisher confirms".to_owned(),
             Self::Prefetch => "setting the prefetch count".to_owned(),
             Self::FindLog => format!("looking up the queue {}", names.log),
+            Self::FindInbox => format!("looking up the queue {inbox}"),
+            Self::Probe => "checking the connection".to_owned(),
             Self::PollInbox => format!("taking over {inbox}"),
             Self::Consume(tag) | Self::Cancel(tag) => format!("consuming {}", queue_of(tag, names, inbox)),
             Self::DeleteInbox => format!("deleting {inbox}"),
-            Self::CloseChannel => "closing a channel".to_owned(),
+            Self::CloseChannel | Self::Suspend => "closing a channel".to_owned(),
         }
     }
 
@@ -60,10 +68,10 @@ impl AmqpRequest {
             | (Self::DeclareExchange, AMQPClass::Exchange(exchange::AMQPMethod::DeclareOk(_)))
             | (Self::Bind(_), AMQPClass::Queue(queue::AMQPMethod::BindOk(_)))
             | (Self::Confirms, AMQPClass::Confirm(confirm::AMQPMethod::SelectOk(_)))
-            | (Self::Prefetch, AMQPClass::Basic(basic::AMQPMethod::QosOk(_)))
-            | (Self::PollInbox | Self::FindLog, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)))
+            | (Self::Prefetch | Self::Probe, AMQPClass::Basic(basic::AMQPMethod::QosOk(_)))
+            | (Self::PollInbox | Self::FindLog | Self::FindInbox, AMQPClass::Queue(queue::AMQPMethod::DeclareOk(_)))
             | (Self::DeleteInbox, AMQPClass::Queue(queue::AMQPMethod::DeleteOk(_)))
-            | (Self::CloseChannel, AMQPClass::Channel(channel::AMQPMethod::CloseOk(_))) => true,
+            | (Self::CloseChannel | Self::Suspend, AMQPClass::Channel(channel::AMQPMethod::CloseOk(_))) => true,
             (Self::Declare(queue), AMQPClass::Queue(queue::AMQPMethod::DeclareOk(ok))) => ok.queue.as_str() == queue,
             (Self::Consume(tag), AMQPClass::Basic(basic::AMQPMethod::ConsumeOk(ok))) => {
                 ok.consumer_tag.as_str() == *tag

@@ -1,6 +1,7 @@
 //! Tests that feed a session with scripted broker output, split at arbitrary points or corrupted.
 
 mod frames;
+mod link;
 
 use crate::{Birth, Bounds, Names, Route, Source};
 use amq_protocol::frame::{AMQPFrame, parse_frame};

@@ -1,4 +1,4 @@
-//! Encodes outgoing AMQP frames into a buffer for the socket.
+//! Encodes outgoing AMQP frames into a buffer for the socket, or collects commands for a library.
 
 use crate::Argument;
 use amq_protocol::frame::{AMQPContentHeader, AMQPFrame, ProtocolVersion, WriteContext, gen_frame};
@@ -7,6 +7,7 @@ use amq_protocol::protocol::basic::{self, AMQPProperties};
 use amq_protocol::types::{AMQPValue, FieldTable};
 
 use super::reader::{FRAME_END, FRAME_OVERHEAD};
+use super::{FRAME_BYTES_MAX, TransportCommand, library};
 
 /// The AMQP class id of `basic`.
 const BASIC: u16 = 60;
@@ -21,11 +22,25 @@ pub(super) struct AmqpFrameWriter {
     deferred: Vec<u8>,
     /// The maximum frame size in bytes, including framing.
     frame_max: usize,
+    /// The output for an AMQP library. If this is `Some`, nothing is encoded.
+    commands: Option<Vec<TransportCommand>>,
 }
 
 impl AmqpFrameWriter {
     pub(super) fn new(frame_max: usize) -> Self {
-        Self { bytes: Vec::new(), deferred: Vec::new(), frame_max }
+        Self { bytes: Vec::new(), deferred: Vec::new(), frame_max, commands: None }
+    }
+
+    pub(super) fn for_library() -> Self {
+        Self { commands: Some(Vec::new()), ..Self::new(FRAME_BYTES_MAX) }
+    }
+
+    pub(super) fn is_library(&self) -> bool {
+        self.commands.is_some()
+    }
+
+    pub(super) fn take_commands(&mut self) -> Vec<TransportCommand> {
+        self.commands.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     pub(super) fn set_frame_max(&mut self, frame_max: usize) {
@@ -45,7 +60,7 @@ impl AmqpFrameWriter {
     /// Encodes a method. If no other output is pending, holds it back so that it is sent together
     /// with the next frame. Returns whether it was held back.
     pub(super) fn deferred_method(&mut self, channel: u16, class: AMQPClass) -> bool {
-        let is_alone = self.bytes.is_empty();
+        let is_alone = self.bytes.is_empty() && !self.is_library();
         self.method(channel, class);
         if is_alone {
             self.deferred = std::mem::take(&mut self.bytes);
@@ -66,7 +81,10 @@ impl AmqpFrameWriter {
     }
 
     pub(super) fn method(&mut self, channel: u16, class: AMQPClass) {
-        self.frame(&AMQPFrame::Method(channel, class));
+        match &mut self.commands {
+            Some(commands) => commands.extend(library::method_command(channel, class)),
+            None => self.frame(&AMQPFrame::Method(channel, class)),
+        }
     }
 
     pub(super) fn heartbeat(&mut self) {
@@ -75,6 +93,9 @@ impl AmqpFrameWriter {
 
     /// Encodes a `basic.publish` with its header, splitting the body into as many frames as needed.
     pub(super) fn message(&mut self, channel: u16, publish: basic::Publish, properties: AMQPProperties, body: &[u8]) {
+        if let Some(commands) = &mut self.commands {
+            return commands.push(TransportCommand::Call(channel, library::publish_call(&publish, &properties, body)));
+        }
         self.method(channel, AMQPClass::Basic(basic::AMQPMethod::Publish(publish)));
         let header = AMQPContentHeader { class_id: BASIC, body_size: body.len() as u64, properties };
         self.frame(&AMQPFrame::Header(channel, BASIC, Box::new(header)));

@@ -9,12 +9,7 @@ use lapin::{Error, ErrorKind};
 use crate::broker::BrokerError;
 
 /// Advice that native hosts append to broker errors.
-const HINTS: Hints = Hints {
-    other_settings: "use the settings that the cluster was created with",
-    credentials: "check the user and password in the URL, where / @ : # ? and % must be percent-encoded",
-    vhost: "check the URL's path",
-    perhaps_tls: "use `amqps://`",
-};
+const HINTS: Hints = Hints::GENERAL;
 
 impl From<Refusal> for BrokerError {
     fn from(refusal: Refusal) -> Self {
