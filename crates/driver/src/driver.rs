@@ -2,6 +2,7 @@
 //! derives the host's tasks from this state.
 
 mod due;
+mod short;
 mod turn;
 
 use std::collections::VecDeque;
@@ -9,6 +10,8 @@ use std::time::Duration;
 
 use dayfly_amqp::Source;
 
+pub use self::short::ShortPolicy;
+use self::short::ShortState;
 use crate::backoff::Backoff;
 use crate::drain::DrainProgress;
 use crate::frames::Frames;
@@ -173,6 +176,8 @@ pub struct Driver<H: Host> {
     unsent: usize,
     /// Whether a trigger's webhook call is in progress.
     is_calling: bool,
+    /// The state of short invocations, if they are enabled.
+    short: Option<Box<ShortState>>,
 
     frames: Frames,
     responses: PendingResponses<H::Answer>,
@@ -219,6 +224,7 @@ impl<H: Host> Driver<H> {
             wakes: 0,
             unsent: 0,
             is_calling: false,
+            short: None,
             frames: Frames::default(),
             responses: PendingResponses::default(),
             group_commit: GroupCommit::default(),
@@ -260,6 +266,9 @@ impl<H: Host> Driver<H> {
         self.tick_after = if ticked { now.steady + TICK_MIN } else { Duration::ZERO };
         self.is_quiet = effects.quiet;
         self.wants_log = effects.replay;
+        if let Some(short) = &mut self.short {
+            short.note_effects(effects.started_anew, now);
+        }
         if effects.started_anew {
             self.has_restarted = true;
             // The component restarted with empty state before it forwarded the pending broker
@@ -313,6 +322,11 @@ impl<H: Host> Driver<H> {
             until,
             idle_deadline: now.steady + CATCH_UP_PAUSE_MAX,
         });
+        if let Some(short) = &mut self.short {
+            // A staleness bound needs stricter tracking of the backlog.
+            self.catch_up = None;
+            short.note_linked(backlog, now);
+        }
         if self.serves_anyone {
             self.actions.push_back(Action::ServeAnyone(true));
         }
@@ -331,6 +345,10 @@ impl<H: Host> Driver<H> {
         self.has_lost_link |= self.is_linked();
         let delay = self.backoff.pause(jitter);
         self.forget_link(now.steady + delay);
+        if let (DriverPhase::Waking { timeout, .. }, Some(_)) = (&mut self.phase, &self.short) {
+            // During an outage, waiting for further attempts would delay every invocation.
+            *timeout = now.steady;
+        }
         if self.policy.log_over_link {
             self.stop_reading();
         }
@@ -351,6 +369,9 @@ impl<H: Host> Driver<H> {
     /// if the state was loaded from a checkpoint directory.
     pub fn doubt_log(&mut self) {
         self.log_may_be_lost = true;
+        if let Some(short) = &mut self.short {
+            short.note_urgent_work();
+        }
     }
 
     /// Drops per-connection state. The broker redelivers unprocessed messages, and frames in flight
@@ -404,9 +425,17 @@ impl<H: Host> Driver<H> {
     /// Queues a client request, which is served once the replica is awake.
     ///
     /// The request normally wakes a frozen replica. However, if the platform decides when the
-    /// replica runs (`Lease::Granted`), a frozen replica drops the request.
+    /// replica runs (`Lease::Granted`), a frozen replica drops the request, except during a
+    /// [short invocation](Driver::shorten).
     pub fn ask(&mut self, request: H::Request) {
-        if !self.is_frozen() || self.policy.lease.span().is_some() {
+        if let Some(short) = &mut self.short {
+            short.note_write();
+        }
+        self.queue_request(request);
+    }
+
+    fn queue_request(&mut self, request: H::Request) {
+        if !self.is_frozen() || self.policy.lease.span().is_some() || self.is_invoked() {
             self.requests.push_back(request);
         }
     }
@@ -482,7 +511,12 @@ impl<H: Host> Driver<H> {
     /// to stay awake until the time that it last announced.
     pub fn grant(&mut self, grant: Grant, now: Now) {
         let until = Duration::from_millis(grant.until_ms);
+        if let Some(short) = &mut self.short {
+            short.open(until);
+        }
         match grant.quiet_ms {
+            Some(_) if self.is_frozen() && self.is_fresh(now) => return,
+            Some(_) if self.is_short() => {}
             None => self.held_until = self.held_until.max(until),
             Some(quiet_ms) => self.idle_timeout = Some(Duration::from_millis(quiet_ms)),
         }
@@ -497,6 +531,7 @@ impl<H: Host> Driver<H> {
     /// Begins to freeze the replica. The flush of its writes is abandoned if the broker makes no
     /// progress for `timeout`.
     pub fn suspend(&mut self, timeout: Duration, now: Now) {
+        self.finish_invocation(false, now);
         match &mut self.phase {
             DriverPhase::Draining(drain) => drain.timeout = drain.timeout.max(timeout),
             DriverPhase::Waking { .. } | DriverPhase::Awake => self.begin_drain(false, timeout, now),
@@ -543,6 +578,10 @@ impl<H: Host> Driver<H> {
     /// Reports that a checkpoint save has finished, and whether it succeeded.
     pub fn saved(&mut self, is_stored: bool, now: Now) {
         self.saves.end(is_stored, now.steady);
+        if let (DriverPhase::Draining(_), Some(short)) = (&self.phase, &mut self.short) {
+            // Queued requests run after this save, and may write.
+            short.note_final_save(is_stored && self.requests.is_empty());
+        }
     }
 
     // Status accessors.

@@ -36,7 +36,7 @@ mod tests;
 
 pub use backoff::Backoff;
 pub use compat::Verdict;
-pub use driver::Driver;
+pub use driver::{Driver, ShortPolicy};
 pub use durability::Disclosure;
 pub use host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
 pub use messages::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};

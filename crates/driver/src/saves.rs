@@ -28,6 +28,10 @@ impl Saves {
         (!self.interval.is_zero() && !self.in_progress).then_some(self.last + self.interval.max(self.retry_delay))
     }
 
+    pub(crate) fn is_running(&self) -> bool {
+        self.in_progress
+    }
+
     pub(crate) fn begin(&mut self, now: Duration) {
         (self.last, self.in_progress) = (now, true);
     }

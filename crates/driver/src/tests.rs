@@ -1,6 +1,7 @@
 //! Tests in virtual time that check which tasks and actions the driver produces for each event.
 
 mod leases;
+mod short;
 
 use std::time::Duration;
 
@@ -154,7 +155,10 @@ impl Rig {
             Task::ReadLog => return "read log".to_owned(),
             Task::Load => return "load".to_owned(),
             Task::Save => return "save".to_owned(),
-            Task::SaveAll => return "save all".to_owned(),
+            Task::SaveAll => {
+                self.driver.saved(true, self.now());
+                return "save all".to_owned();
+            }
         };
         self.take();
         call

@@ -33,6 +33,7 @@ impl<H: Host> Driver<H> {
                 self.group_commit.expects_until(now.steady).filter(|_| self.policy.prompt && self.responses.len() > 0),
                 self.saves.next(),
                 self.period_end(now),
+                self.short_due(now),
             ]),
         }
     }
@@ -43,7 +44,9 @@ impl<H: Host> Driver<H> {
             || !self.passive_requests.is_empty()
             || (self.is_linked() && self.frames.has_stale());
         match &self.phase {
-            DriverPhase::Frozen | DriverPhase::Gone => self.is_attached || !self.requests.is_empty(),
+            DriverPhase::Frozen | DriverPhase::Gone => {
+                self.is_attached || !self.requests.is_empty() || !self.passive_requests.is_empty()
+            }
             DriverPhase::Waking { .. } => self.is_linked(),
             DriverPhase::Draining(drain) => {
                 let is_over = drain.is_over(self.is_linked(), self.frames.are_settled(), now.steady);
@@ -68,6 +71,7 @@ impl<H: Host> Driver<H> {
     pub(super) fn has_caught_up(&self, now: Now) -> bool {
         let is_over = |catch_up| self.caught_up_at(catch_up) <= now.steady;
         self.catch_up.as_ref().is_none_or(|catch_up| catch_up.remaining == 0 || is_over(catch_up))
+            && !self.awaits_backlog(now)
     }
 
     /// Returns the time of the next tick, or `None` if the component has not requested one.

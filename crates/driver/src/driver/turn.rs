@@ -91,10 +91,15 @@ impl<H: Host> Driver<H> {
         Last(if matches!(self.phase, DriverPhase::Gone) { Task::Retire } else { Task::Disconnect })
     }
 
-    /// Wakes a frozen replica if a request is queued.
+    /// Wakes a frozen replica if a request is queued, except for reads that may be stale.
     fn thaw(&mut self, now: Now) -> StepOutcome<H> {
+        if self.is_frozen()
+            && let Some(read) = self.passive_requests.pop_front()
+        {
+            return More(Task::Invoke(read));
+        }
         if self.is_frozen() && !self.requests.is_empty() {
-            self.wake(None, now);
+            self.wake(self.invocation_deadline().map(millis), now);
         }
         if self.is_frozen() { EndTurn } else { Next }
     }
@@ -104,6 +109,9 @@ impl<H: Host> Driver<H> {
         match self.link {
             ConnectionPhase::Down(retry_at) if retry_at <= now.steady && wants_link => {
                 (self.link, self.is_attached) = (ConnectionPhase::Connecting, true);
+                if let Some(short) = &mut self.short {
+                    short.note_connecting(now);
+                }
                 Once(Task::Connect)
             }
             ConnectionPhase::Down(_) | ConnectionPhase::Connecting | ConnectionPhase::Up => Next,
@@ -129,7 +137,8 @@ impl<H: Host> Driver<H> {
         // The component never announces that it will be awake for more than `AWAKE_MAX`. Apply the
         // same cap here, so that the replica freezes by the time that its peers expect.
         self.awake_until = Some(until.min(now.wall + AWAKE_MAX));
-        Task::Wake(millis(until))
+        let announced = self.short.as_mut().map_or(until, |short| short.announce(until, self.held_until, now));
+        Task::Wake(millis(announced))
     }
 
     /// Reconnects and reloads the checkpoint after the component has restarted with empty state.
@@ -217,11 +226,14 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    fn receive(&mut self, _: Now) -> StepOutcome<H> {
+    fn receive(&mut self, now: Now) -> StepOutcome<H> {
         if !self.is_awake() || !self.messages.have_arrived() {
             return Next;
         }
         let (bodies, from_inbox) = self.messages.batch();
+        if let Some(short) = &mut self.short {
+            short.note_received(from_inbox, bodies.iter().map(H::body_bytes).sum(), now);
+        }
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.remaining = catch_up.remaining.saturating_sub(from_inbox);
         }
@@ -243,6 +255,7 @@ impl<H: Host> Driver<H> {
     }
 
     fn serve_requests(&mut self, now: Now) -> StepOutcome<H> {
+        self.track_short(now);
         if !self.is_awake() || !self.has_caught_up(now) {
             return Next;
         }
@@ -316,6 +329,10 @@ impl<H: Host> Driver<H> {
     /// Shortly before the replica is due to freeze, either extends its running time or starts to
     /// suspend it. Also advances a suspension in progress.
     fn renew_or_end(&mut self, now: Now) -> StepOutcome<H> {
+        if self.is_short() && self.advance_short(now) {
+            return Restart;
+        }
+        let may_skip_save = self.may_skip_save();
         match &mut self.phase {
             DriverPhase::Frozen | DriverPhase::Gone | DriverPhase::Waking { .. } => Next,
             DriverPhase::Awake => {
@@ -330,6 +347,7 @@ impl<H: Host> Driver<H> {
                 {
                     return Last(self.awake_until(now.wall + Duration::from_millis(awake_ms), now));
                 }
+                self.finish_invocation(false, now);
                 self.begin_drain(false, self.policy.lease.freeze_patience(), now);
                 if let DriverPhase::Draining(drain) = &mut self.phase {
                     drain.is_notified = true;
@@ -351,7 +369,7 @@ impl<H: Host> Driver<H> {
                     drain.is_counted = false;
                     return EndTurn;
                 }
-                if !std::mem::replace(&mut drain.has_final_checkpoint, true) {
+                if !std::mem::replace(&mut drain.has_final_checkpoint, true) && !may_skip_save {
                     return More(Task::SaveAll);
                 }
                 self.phase = if drain.leaves { DriverPhase::Gone } else { DriverPhase::Frozen };
@@ -376,7 +394,7 @@ impl<H: Host> Driver<H> {
         }
         self.messages.clear();
         self.passive_requests.clear();
-        if self.policy.lease.span().is_none() {
+        if self.policy.lease.span().is_none() && !self.is_invoked() {
             self.requests.clear();
         }
         self.serves_anyone = false;

@@ -1,0 +1,167 @@
+//! Tests of short invocations.
+
+use super::*;
+use crate::ShortPolicy;
+
+const SUSPENDS: [&str; 4] = ["suspend", "serve false", "count unsent", "disconnect"];
+
+impl Rig {
+    /// Returns a bootstrapped replica that is frozen after its first invocation.
+    fn short(bound_ms: Option<u64>) -> Self {
+        let first = Grant { until_ms: EPOCH_MS + 60_000, quiet_ms: Some(0) };
+        let mut rig = Self::new(Lease::Granted { first, margin_ms: 250 });
+        let max_staleness = bound_ms.map(Duration::from_millis);
+        let policy = ShortPolicy { max_staleness, inbox_bytes: 40, retention: Duration::from_secs(7_200) };
+        rig.driver.shorten(policy, rig.now());
+        rig.driver.linked(0, rig.now());
+        rig.driver.begin(rig.now());
+        assert_eq!(rig.turn(), ["wake 1005000"]);
+        assert!(rig.finish(false).is_empty(), "the bootstrap outlasts the invocation");
+        rig.effects.serve_anyone = true;
+        rig.take();
+        assert!(rig.finish(false).contains(&"save all".to_owned()) && rig.driver.is_frozen());
+        rig
+    }
+
+    /// Begins an invocation with one read.
+    fn invoke_read(&mut self) -> Vec<String> {
+        self.driver.grant(Grant { until_ms: EPOCH_MS + self.now_ms + 60_000, quiet_ms: Some(0) }, self.now());
+        self.driver.ask_read("read", true, self.now());
+        self.turn()
+    }
+
+    /// Completes the connection, and returns whether a request was served.
+    fn attach(&mut self, backlog: usize) -> bool {
+        self.effects.serve_anyone = true;
+        self.driver.linked(backlog, self.now());
+        self.turn().contains(&"invoke".to_owned())
+    }
+
+    fn finish(&mut self, has_due_triggers: bool) -> Vec<String> {
+        self.effects.serve_anyone = false;
+        self.driver.finish_invocation(has_due_triggers, self.now());
+        self.turn()
+    }
+
+    fn deliver_after(&mut self, ms: u64, body: &'static str) -> Vec<String> {
+        self.now_ms += ms;
+        self.driver.delivered(Source::Inbox, self.now_ms, body, self.now());
+        self.turn()
+    }
+}
+
+#[test]
+fn suspends_at_once_and_saves_only_after_a_write() {
+    let mut rig = Rig::short(None);
+    assert_eq!(rig.invoke_read(), ["connect"]);
+    assert!(rig.attach(0));
+    assert_eq!(rig.finish(false), SUSPENDS);
+
+    rig.invoke_read();
+    rig.attach(0);
+    rig.write("write", 1);
+    assert_eq!(rig.finish(false), SUSPENDS[..3]);
+    let done = rig.settle(1, BrokerOutcome::Confirmed);
+    assert_eq!(done, ["answer write", "settle 1", "count unsent", "save all", "disconnect"]);
+}
+
+#[test]
+fn reads_need_no_broker_within_the_bound() {
+    let mut rig = Rig::short(Some(1_000));
+    rig.advance(999);
+    assert_eq!(rig.invoke_read(), ["invoke"]);
+    // The bound applies to each read, not to the start of its invocation.
+    rig.advance(1);
+    rig.driver.ask_read("read", true, rig.now());
+    assert_eq!(rig.turn(), ["connect"]);
+}
+
+#[test]
+fn outage_rejects_reads_only_if_they_have_a_bound() {
+    for bound_ms in [None, Some(0)] {
+        let mut rig = Rig::short(bound_ms);
+        rig.invoke_read();
+        rig.driver.unlinked(0.0, rig.now());
+        assert_eq!(rig.turn(), ["wake 1005000", "invoke"]);
+        assert_eq!(rig.driver.is_too_stale(rig.now()), bound_ms.is_some());
+        rig.finish(false);
+        assert!(rig.driver.is_frozen());
+    }
+}
+
+#[test]
+fn read_waits_for_a_slow_backlog() {
+    let mut rig = Rig::short(Some(0));
+    rig.invoke_read();
+    assert!(!rig.attach(10));
+    for left in (0..10).rev() {
+        assert_eq!(rig.deliver_after(200, "m").contains(&"invoke".to_owned()), left == 0);
+        assert_eq!(rig.driver.is_too_stale(rig.now()), left > 0);
+    }
+}
+
+#[test]
+fn silence_ends_the_backlog_only_if_the_broker_confirms() {
+    let mut rig = Rig::short(None);
+    rig.invoke_read();
+    rig.effects.frames = vec![1];
+    assert!(!rig.attach(1));
+    assert!(rig.advance(1_000).is_empty());
+    rig.settle(1, BrokerOutcome::Confirmed);
+    assert_eq!(rig.advance(250), ["invoke"]);
+}
+
+#[test]
+fn read_waits_for_repair_after_a_possible_overflow() {
+    let mut rig = Rig::short(Some(0));
+    rig.invoke_read();
+    rig.attach(1);
+    assert!(!rig.deliver_after(1, "more than half of the inbox").contains(&"invoke".to_owned()));
+    assert!(rig.advance(1_000).is_empty());
+    rig.effects.quiet = true;
+    rig.take();
+    assert_eq!(rig.turn(), ["invoke"]);
+    assert!(!rig.driver.is_too_stale(rig.now()));
+}
+
+#[test]
+fn due_trigger_delays_the_suspend_until_the_replica_is_quiet() {
+    let mut rig = Rig::short(None);
+    rig.invoke_read();
+    rig.attach(0);
+    assert!(rig.finish(true).is_empty());
+    rig.effects.serve_anyone = true;
+    assert_eq!(rig.advance(2_500), ["wake 1007500"]);
+    rig.effects.quiet = true;
+    rig.take();
+    assert!(rig.turn().contains(&"save all".to_owned()) && rig.driver.is_frozen());
+}
+
+#[test]
+fn routine_maintenance_is_rare_and_bounded() {
+    let mut rig = Rig::short(None);
+    let mut maintained = 0;
+    for _ in 0..1_000 {
+        rig.advance(1_000);
+        rig.invoke_read();
+        rig.attach(0);
+        if rig.finish(false).is_empty() {
+            maintained += 1;
+            rig.advance(2_000);
+        }
+        assert!(rig.driver.is_frozen());
+    }
+    assert_eq!(maintained, 4);
+}
+
+#[test]
+fn invocation_that_begins_during_the_suspend_is_served() {
+    let mut rig = Rig::short(None);
+    rig.invoke_read();
+    rig.attach(0);
+    rig.effects.frames = vec![1];
+    rig.finish(false);
+    rig.invoke_read();
+    assert_eq!(rig.settle(1, BrokerOutcome::Confirmed).last().unwrap(), "connect");
+    assert!(rig.attach(0));
+}

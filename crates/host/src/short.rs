@@ -1,0 +1,129 @@
+//! The settings and HTTP rules of short invocations (`linger=confirmed`). `dayfly-driver` decides
+//! when such a replica wakes and suspends.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::http::wait::{WaitOptions, is_read};
+use crate::settings::{ReplicaSettings, SettingError, SettingValues, table};
+
+/// The value of the setting `linger` that selects short invocations.
+pub const LINGER_CONFIRMED: &str = "confirmed";
+
+/// The message of the 503 `no_replica` response to a read that would exceed the staleness bound.
+pub const TOO_STALE: &str = "the replica's data may be older than max-staleness-ms allows, because the broker is \
+                             unreachable or the replica is still catching up: retry the request";
+
+/// The validated settings of short invocations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShortSettings {
+    /// The staleness bound of reads, if there is one.
+    pub max_staleness: Option<Duration>,
+    /// The size of the inbox.
+    pub inbox_bytes: u64,
+    /// How long the broker keeps an unused inbox.
+    pub retention: Duration,
+    /// Whether a new replica can load the database from a bucket or the broker log.
+    has_shared_copy: bool,
+}
+
+impl ShortSettings {
+    /// Returns the settings, or `None` if `linger` selects another mode.
+    ///
+    /// # Errors
+    /// Fails if `max-staleness-ms` is set in another mode, or is too long for the retention.
+    pub fn new(values: &SettingValues) -> Result<Option<Self>, SettingError> {
+        let bound_ms = values.number_given(&table::MAX_STALENESS_MS);
+        let reject = |reason: String| Err(values.reject(&table::MAX_STALENESS_MS, &reason));
+        if values.text_given(&table::LINGER) != Some(LINGER_CONFIRMED) {
+            return match bound_ms {
+                Some(_) => reject(format!("needs {} to be `{LINGER_CONFIRMED}`", values.name(&table::LINGER))),
+                None => Ok(None),
+            };
+        }
+        let replica = ReplicaSettings::new(values)?;
+        // The inbox must not expire while the replica serves reads without the broker.
+        if bound_ms.is_some_and(|ms| ms > replica.retention_ms / 10) {
+            return reject(format!("must be at most a tenth of {}", values.name(&table::RETENTION)));
+        }
+        let has_bucket = values.text_given(&table::DATA).is_some_and(|data| data.contains("://"));
+        Ok(Some(Self {
+            max_staleness: bound_ms.map(Duration::from_millis),
+            inbox_bytes: replica.inbox_bytes,
+            retention: Duration::from_millis(replica.retention_ms),
+            has_shared_copy: has_bucket || replica.log_bytes > 0,
+        }))
+    }
+
+    /// Returns a warning if the replica's `/v1/status` shows that it had nothing to bootstrap from.
+    pub fn warning(&self, status: &Value) -> Option<&'static str> {
+        let is_alone = status["complete"] == true && status["repair"]["received_bytes"] == 0 && status["members"] == 1;
+        (is_alone && !self.has_shared_copy).then_some(
+            "this replica found no awake peer and has no bucket or broker log, so it started with an empty database, \
+             and its writes can be lost with this environment: set DAYFLY_BROKER_LOG=true, use a bucket, or keep a \
+             replica awake",
+        )
+    }
+}
+
+/// Returns whether a request reads the database, so that the staleness bound applies to it.
+pub fn reads_data(method: &str, path: &str) -> bool {
+    is_read(method, path) && !matches!(path, "/v1/status" | "/v1/members" | "/v1/openapi.json")
+}
+
+/// Returns whether a suspended replica can try to serve a request. If the response
+/// [is not final](crate::http::wait::is_not_yet), the host must wake the replica and repeat the
+/// request. Header names must be in lower case.
+pub fn may_be_stale(method: &str, path: &str, headers: &[(String, String)]) -> bool {
+    let waits = WaitOptions::of(method, headers.iter().map(|(name, value)| (&**name, &**value)));
+    reads_data(method, path) && path != "/v1/watch" && !waits.stream
+}
+
+/// Returns whether a `/v1/status` document shows a trigger that still has to run.
+pub fn has_due_triggers(status: &Value) -> bool {
+    status["triggers"]["due"].as_u64() > Some(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::settings::{LAMBDA, SettingOrigin, environment_variable};
+
+    fn read(given: &[(&str, &str)]) -> Result<Option<ShortSettings>, SettingError> {
+        ShortSettings::new(&SettingValues::read(LAMBDA, |name| {
+            let (_, value) = given.iter().find(|(key, _)| *key == name)?;
+            Some(((*value).to_owned(), SettingOrigin::Variable(environment_variable(name))))
+        })?)
+    }
+
+    #[test]
+    fn bound_needs_the_mode_and_a_longer_retention() {
+        let (mode, bound) = (("linger", "confirmed"), ("max-staleness-ms", "7000"));
+        assert_eq!(read(&[]).unwrap(), None);
+        assert_eq!(read(&[mode, bound]).unwrap().unwrap().max_staleness, Some(Duration::from_secs(7)));
+        assert!(read(&[bound]).unwrap_err().to_string().contains("DAYFLY_LINGER"));
+        assert!(read(&[mode, bound, ("retention", "60")]).unwrap_err().to_string().contains("DAYFLY_RETENTION"));
+    }
+
+    #[test]
+    fn warns_only_without_a_source_to_bootstrap_from() {
+        let warns = |setting, members: u64| {
+            let status = serde_json::json!({ "complete": true, "members": members, "repair": { "received_bytes": 0 } });
+            read(&[("linger", "confirmed"), setting]).unwrap().unwrap().warning(&status).is_some()
+        };
+        assert!(warns(("log", "false"), 1) && warns(("data", "/tmp/state"), 1));
+        assert!(!warns(("log", "false"), 2) && !warns(("log", "true"), 1) && !warns(("data", "s3://b/p"), 1));
+    }
+
+    #[test]
+    fn only_plain_reads_may_be_stale() {
+        let path = "/v1/data/gcounter/n";
+        assert!(may_be_stale("GET", path, &[]) && may_be_stale("POST", "/v1/read", &[]));
+        assert!(!may_be_stale("POST", path, &[]) && !may_be_stale("POST", "/v1/watch", &[]));
+        let with = |name: &str, value: &str| may_be_stale("GET", path, &[(name.to_owned(), value.to_owned())]);
+        assert!(!with("accept", "text/event-stream"));
+        // The client libraries send these with every read.
+        assert!(with("dayfly-after", "x") && with("prefer", "wait=1"));
+    }
+}
