@@ -13,6 +13,7 @@ mod experiments;
 mod faketime;
 mod garage;
 mod harness;
+mod host_component;
 mod install;
 mod lambda;
 mod lint;
@@ -123,6 +124,8 @@ enum XtaskCommand {
     /// The build is reproducible: the same sources and toolchain produce the same bytes on every
     /// machine. The file is rewritten only if it changes.
     Component,
+    /// Build target/component/dayfly-host.wasm, the host logic for hosts in any language.
+    HostComponent,
     /// Build a Debian package, wheels, npm tarballs and a container image in target/package, or the
     /// package that a subcommand selects.
     ///
@@ -210,6 +213,16 @@ enum PackageKind {
         #[arg(long)]
         arm64: bool,
     },
+    /// Build the AWS Lambda layer: target/lambda/dayfly-layer-x86_64.zip or -arm64.zip.
+    ///
+    /// It adds a replica to a function in any language, and serves the HTTP API on localhost. The
+    /// build is that of `package lambda`, whose zip it also creates.
+    #[command(verbatim_doc_comment)]
+    LambdaLayer {
+        /// Build for AWS Graviton (arm64). Adds the Rust target with rustup.
+        #[arg(long)]
+        arm64: bool,
+    },
     /// Build the Fermyon Spin applications in target/spin.
     ///
     /// dayfly-spin is for Spin 4.1 and later, and dayfly-spin-4.0 for Spin 4.0 and later. Each is a
@@ -243,6 +256,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
     let build_component = || BuiltComponent::build(&workspace, &find_toolchain()?);
     match task {
         XtaskCommand::Component => drop(build_component()?),
+        XtaskCommand::HostComponent => drop(host_component::build(&workspace, &find_toolchain()?)?),
         XtaskCommand::Build => drop(DayflyBinary::build(&workspace, &build_component()?)?),
         XtaskCommand::Up { arguments } => {
             let arguments: Vec<OsString> = std::iter::once("up".into()).chain(arguments).collect();
@@ -262,10 +276,16 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         XtaskCommand::Package { other: None, program } => {
             packages::make(&workspace, &program.find_or_build(&workspace, toolchain)?)?;
         }
-        XtaskCommand::Package { other: Some(PackageKind::Lambda { arm64 }), .. } => {
+        XtaskCommand::Package {
+            other: Some(ref kind @ (PackageKind::Lambda { arm64 } | PackageKind::LambdaLayer { arm64 })),
+            ..
+        } => {
             let packager = Packager::find_or_install(&workspace)?;
             let architecture = if arm64 { PackageArchitecture::Arm64 } else { PackageArchitecture::X86_64 };
             packager.build_all(&build_component()?, architecture)?;
+            if matches!(kind, PackageKind::LambdaLayer { .. }) {
+                packager.package_layer(architecture)?;
+            }
         }
         XtaskCommand::Package { other: Some(PackageKind::Spin), .. } => {
             let toolchain = find_toolchain()?;

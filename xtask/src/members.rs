@@ -113,7 +113,7 @@ mod tests {
         let cli = tree("dayfly-cli")?;
         assert!(!cli.contains("wasmtime") && !cli.contains("dayfly-experiments"), "{cli}");
         let tests = workspace.root.join("tests").display().to_string();
-        for host in ["dayfly", "dayfly-lambda", SPIN_GUEST] {
+        for host in ["dayfly", "dayfly-lambda", SPIN_GUEST, crate::host_component::PACKAGE] {
             let tree = tree(host)?;
             for unwanted in [&tests, "dayfly-test-support", "dayfly-core"] {
                 assert!(!tree.contains(unwanted), "{host} depends on {unwanted}");

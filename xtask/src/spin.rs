@@ -128,8 +128,8 @@ impl SpinPackage {
     }
 }
 
-/// Runs clippy on the guest's WebAssembly-only code. Skipped with Debian's toolchain, which lacks
-/// clippy.
+/// Runs clippy on the WebAssembly-only code of the guest and the host component. Skipped with
+/// Debian's toolchain, which lacks clippy.
 pub fn lint_guest(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     if !matches!(toolchain, Toolchain::Rustup { .. }) {
         eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.description());
@@ -137,6 +137,7 @@ pub fn lint_guest(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     }
     let mut clippy = workspace.cargo();
     clippy.args(["clippy", "--package", GUEST, "--lib", "--target", TARGET, "--profile", component::PROFILE]);
+    clippy.args(["--package", crate::host_component::PACKAGE]);
     command::run(&mut command::low_priority(clippy.args(["--", "-D", "warnings"])))
 }
 

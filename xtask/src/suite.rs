@@ -17,6 +17,7 @@ use crate::debian;
 use crate::faketime;
 use crate::garage;
 use crate::harness::{self, TestBinary};
+use crate::host_component;
 use crate::lambda::{PackageArchitecture, Packager};
 use crate::lint;
 use crate::local::LocalCluster;
@@ -286,6 +287,15 @@ impl<'a> Suite<'a> {
                 })?;
             }
             Ok(applications.swap_remove(0))
+        })?;
+        self.step("build and check the host component", |suite| {
+            suite.check(&Artifact {
+                name: "host_component",
+                bytes: &host_component::build(workspace, toolchain)?.bytes,
+                golden: host_component::GOLDEN,
+                imports: &host_component::IMPORTS,
+                machine_paths: &machine_paths(workspace, toolchain)?,
+            })
         })?;
         self.step("validate Lambda templates", |_| templates::check(workspace))?;
         Ok((application, earlier))

@@ -13,7 +13,6 @@ mod connection;
 mod counters;
 mod native;
 mod object_storage;
-mod polls;
 mod recycling;
 mod replay;
 mod reporter;
@@ -28,7 +27,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_driver::{Driver, Policy, Task, awaits_lease};
+use dayfly_driver::{Driver, Policy, ShortPolicy, Task, awaits_lease};
+use dayfly_host::http::wait::{is_not_yet, is_read};
+use dayfly_host::short::{self, ShortSettings};
+use dayfly_host::watches::{PollQueue, is_poll};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -37,11 +39,10 @@ use self::connection::{ConnectionEvent, ConnectionManager};
 pub(crate) use self::counters::Counters;
 pub use self::counters::{Latency, Received, Sent, Traffic, Volume};
 use self::native::{ConfirmWaiter, DriverClock, QueuedInvocation, ResponseChannel};
-use self::polls::{PollQueue, is_poll};
 use self::recycling::Recycler;
 use self::replay::{LogReadResult, LogReplayer};
 use self::reporter::StatusPublisher;
-use self::responses::no_effects;
+use self::responses::{no_effects, too_stale};
 use self::storage::{Checkpointer, SaveOutcome, StorageEvent};
 pub use self::subscription::Watched;
 use self::watches::WatchedReads;
@@ -84,6 +85,10 @@ pub(crate) enum LoopCommand {
         grant: Grant,
         done: oneshot::Sender<()>,
     },
+    /// Ends a short invocation, and signals `done` once the replica is frozen.
+    Finish {
+        done: oneshot::Sender<()>,
+    },
     /// Injects messages, and signals `done` once the component has processed them. `done` is
     /// dropped if the replica freezes first.
     Deliver {
@@ -106,7 +111,7 @@ pub(crate) enum LoopCommand {
 
 impl LoopCommand {
     fn is_poll(&self) -> bool {
-        matches!(self, Self::Invoke { request, .. } | Self::Watch { request, .. } if is_poll(request))
+        matches!(self, Self::Invoke { request, .. } | Self::Watch { request, .. } if is_poll(&request.path))
     }
 
     /// Returns whether this is a request whose client has disconnected.
@@ -159,9 +164,11 @@ pub(crate) struct EventLoop {
     /// awake. It is handled before any other command.
     next_command: Option<LoopCommand>,
     /// Polls of `/v1/watch` that have arrived. Other requests overtake them.
-    polls: PollQueue<LoopCommand>,
+    polls: PollQueue<LoopCommand, Instant>,
     /// Callers waiting for a wake, suspend or leave command to complete.
     waiting: Vec<oneshot::Sender<()>>,
+    /// Callers waiting for the replica to freeze after a short invocation.
+    finishing: Vec<oneshot::Sender<()>>,
     replay: LogReplayer,
     storage: Checkpointer,
     watches: WatchedReads,
@@ -191,6 +198,7 @@ impl EventLoop {
         attachment: Attachment,
         link: Box<dyn Link>,
         options: ReplicaOptions,
+        short: Option<ShortSettings>,
     ) -> Self {
         let counters = Counters::default();
         let clock = DriverClock::new();
@@ -204,6 +212,9 @@ impl EventLoop {
             is_model: false,
         };
         let mut driver = Driver::new(policy, clock.now());
+        if let Some(ShortSettings { max_staleness, inbox_bytes, retention, .. }) = short {
+            driver.shorten(ShortPolicy { max_staleness, inbox_bytes, retention }, clock.now());
+        }
         driver.linked(0, clock.now());
         if log_may_be_lost {
             driver.doubt_log();
@@ -215,8 +226,9 @@ impl EventLoop {
             component: DrivenInstance { instance, driver, connection, options, clock, epoch: 0 },
             commands,
             next_command: None,
-            polls: PollQueue::new(),
+            polls: PollQueue::new(Instant::now()),
             waiting: Vec::new(),
+            finishing: Vec::new(),
             replay: LogReplayer::new(broker, rng(), counters.clone()),
             storage: Checkpointer::default(),
             watches: WatchedReads::new(),
@@ -264,6 +276,9 @@ impl EventLoop {
                 self.notify_waiters();
             }
             let Some(due) = self.component.driver.due(self.component.clock.now()) else {
+                self.finishing.drain(..).for_each(|done| {
+                    let _ = done.send(());
+                });
                 let command = match self.next_command.take().or_else(|| self.polls.waiting.pop_front()) {
                     Some(command) => Some(command),
                     None => self.commands.recv().await,
@@ -350,7 +365,7 @@ impl EventLoop {
             self.polls.waiting.push_back(command);
             return Ok(());
         }
-        if matches!(command, LoopCommand::Suspend { .. } | LoopCommand::Leave { .. }) {
+        if matches!(command, LoopCommand::Suspend { .. } | LoopCommand::Finish { .. } | LoopCommand::Leave { .. }) {
             // Earlier polls must not be dropped, or wake the replica again.
             while !self.component.driver.is_draining()
                 && let Some(poll) = self.polls.waiting.pop_front()
@@ -395,23 +410,21 @@ impl EventLoop {
                 self.component.driver.suspend(timeout, clock.now());
                 self.waiting.push(done);
             }
+            LoopCommand::Finish { done } => {
+                let has_due_triggers =
+                    self.component.driver.is_awake() && short::has_due_triggers(&self.component.status()?);
+                self.component.driver.finish_invocation(has_due_triggers, clock.now());
+                self.finishing.push(done);
+            }
             command if self.component.driver.is_draining() => {
                 self.next_command = Some(command);
                 self.component.driver.hurry(clock.now());
             }
             LoopCommand::Invoke { request, responder, taken } => {
-                self.component.driver.ask(QueuedInvocation {
-                    request,
-                    reply: ResponseChannel::Once(responder),
-                    taken: Some(taken),
-                });
+                self.ask(QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken: Some(taken) });
             }
             LoopCommand::Watch { request, subscriber } => {
-                self.component.driver.ask(QueuedInvocation {
-                    request,
-                    reply: ResponseChannel::Changes(subscriber),
-                    taken: None,
-                });
+                self.ask(QueuedInvocation { request, reply: ResponseChannel::Changes(subscriber), taken: None });
             }
             LoopCommand::Save { outcome } => self.component.driver.ask(QueuedInvocation::save(outcome)),
             LoopCommand::Wake { until_ms, done } => {
@@ -419,7 +432,12 @@ impl EventLoop {
                 self.waiting.push(done);
             }
             LoopCommand::Grant { grant, done } => {
+                self.finishing.retain(|done| !done.is_closed());
                 self.component.driver.grant(grant, clock.now());
+                if !self.finishing.is_empty() {
+                    // A late request must not reopen the invocation, since no other finish would follow.
+                    self.component.driver.finish_invocation(false, clock.now());
+                }
                 self.waiting.push(done);
             }
             LoopCommand::Deliver { bodies, done } => {
@@ -432,6 +450,19 @@ impl EventLoop {
             }
         }
         Ok(())
+    }
+
+    /// Queues a client's request.
+    fn ask(&mut self, invocation: QueuedInvocation) {
+        let DrivenInstance { driver, options, clock, .. } = &mut self.component;
+        let Request { method, path, headers, .. } = &invocation.request;
+        // With `Confirm::Stored`, a read may wait for a save, which a frozen replica cannot run.
+        if !driver.is_short() || !is_read(method, path) || options.confirm == Confirm::Stored {
+            return driver.ask(invocation);
+        }
+        let may_be_stale =
+            matches!(invocation.reply, ResponseChannel::Once(_)) && short::may_be_stale(method, path, headers);
+        driver.ask_read(invocation, may_be_stale, clock.now());
     }
 
     /// Runs the driver's tasks until none are left.
@@ -572,12 +603,24 @@ impl EventLoop {
         if responder.is_closed() {
             return Ok(());
         }
+        let DrivenInstance { driver, clock, connection, .. } = &self.component;
+        if driver.is_short() && driver.is_too_stale(clock.now()) && short::reads_data(&request.method, &request.path) {
+            drop(responder.send(too_stale(connection.name())));
+            return Ok(());
+        }
         if let Some(taken) = &taken {
             taken.store(true, Ordering::SeqCst);
         }
         let mut response = self.component.instance.invoke(&request)?;
         self.storage.complete_status(&request, &mut response);
         let effects = std::mem::replace(&mut response.effects, no_effects());
+        if self.component.driver.is_frozen() && is_not_yet(response.status, &response.body) {
+            // The awaited write may be in the inbox.
+            self.component.take(effects);
+            let invocation = QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken };
+            self.component.driver.ask_read(invocation, false, self.component.clock.now());
+            return Ok(());
+        }
         if awaits_lease(&response.headers, &mut request.headers) {
             if let Some(taken) = &taken {
                 taken.store(false, Ordering::SeqCst);

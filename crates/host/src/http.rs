@@ -9,3 +9,17 @@ pub mod wake;
 pub fn error_body(code: &str, message: &str) -> serde_json::Value {
     serde_json::json!({ "error": { "code": code, "message": message } })
 }
+
+/// Returns whether the API reads this header (`docs/reference/http-api.md`). Others can be dropped,
+/// since browsers send many and each would be copied into the component. `name` is in lower case.
+#[inline]
+pub fn is_api_header(name: &str, value: &[u8]) -> bool {
+    match name {
+        // JSON is the default, so only other content types need to be passed on.
+        "content-type" => value != b"application/json",
+        "prefer" | "if-none-match" | "idempotency-key" => true,
+        // `Accept` matters only when it requests an event stream.
+        "accept" => value.windows(wait::TYPE.len()).any(|part| part == wait::TYPE.as_bytes()),
+        name => name.starts_with("dayfly-") && name != "dayfly-authorization",
+    }
+}

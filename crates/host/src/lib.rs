@@ -7,6 +7,8 @@ pub mod jwks;
 pub mod memory_broker;
 mod rng;
 pub mod settings;
+pub mod short;
 pub mod storage;
+pub mod watches;
 
 pub use rng::Rng;

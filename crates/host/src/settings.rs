@@ -25,5 +25,5 @@ pub use kind::{SettingKind, SettingValue, is_name};
 pub use names::{closest, environment_variable, spin_variable, unknown_variables};
 pub use provider::{JwksSource, ProviderSettings};
 pub use replica::{ReplicaSettings, log_mib};
-pub use setting::{LAMBDA, NATIVE, SPIN, Setting, SettingDefault};
+pub use setting::{EMBEDDED, LAMBDA, NATIVE, SPIN, Setting, SettingDefault};
 pub use values::{SettingError, SettingOrigin, SettingValues};

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use dayfly_host::settings::{
-    LAMBDA, NATIVE, ReplicaSettings, SPIN, SettingOrigin, SettingValues, render, table, unknown_variables,
+    EMBEDDED, LAMBDA, NATIVE, ReplicaSettings, SPIN, SettingOrigin, SettingValues, render, table, unknown_variables,
 };
 use proptest::prelude::*;
 
-const HOSTS: [&str; 3] = [NATIVE, LAMBDA, SPIN];
+const HOSTS: [&str; 4] = [NATIVE, LAMBDA, SPIN, EMBEDDED];
 
 fn read(host: &'static str, given: &[(&str, &str)]) -> Result<ReplicaSettings, String> {
     let values = SettingValues::read(host, |name| {

@@ -8,12 +8,13 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use dayfly_engine::{Gate, Replica, SystemWorld, Watched, World, contract};
+use dayfly_host::http::is_api_header;
 use dayfly_host::http::origin::OriginPolicy;
-use dayfly_host::http::wait::{TYPE, WaitOptions, is_read};
+use dayfly_host::http::wait::{WaitOptions, is_read};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::request::Parts;
-use hyper::http::{HeaderName, HeaderValue, Method, Request, Response, StatusCode, header};
+use hyper::http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use tracing::{debug, info};
 
 use super::body::{BODY_BYTES_MAX, response_of};
@@ -88,12 +89,20 @@ pub struct HttpServer<H> {
     backend: H,
     origin_policy: Arc<OriginPolicy>,
     gate: Option<Arc<Gate>>,
+    pub(super) has_idle_timeout: bool,
 }
 
 impl<H: ReplicaBackend> HttpServer<H> {
     /// Creates a server with an origin policy. If a `gate` is set, requests need an access token.
     pub fn new(backend: H, origin_policy: OriginPolicy, gate: Option<Gate>) -> Self {
-        Self { backend, origin_policy: Arc::new(origin_policy), gate: gate.map(Arc::new) }
+        Self { backend, origin_policy: Arc::new(origin_policy), gate: gate.map(Arc::new), has_idle_timeout: true }
+    }
+
+    /// Keeps idle connections open. If the server is frozen together with its client, the timeout
+    /// would expire on resuming, just as the client reuses the connection.
+    #[must_use]
+    pub fn without_idle_timeout(self) -> Self {
+        Self { has_idle_timeout: false, ..self }
     }
 
     /// Handles one request and returns its response.
@@ -247,7 +256,7 @@ async fn wake_one<H: ReplicaBackend>(
 fn log(parts: &Parts, id: &HeaderValue, response: &Response<ServerBody>, began: Instant) {
     let status = response.status().as_u16();
     let text = |value: &HeaderValue| value.to_str().unwrap_or_default().to_owned();
-    let path = || dayfly_cli::text::excerpt(parts.uri.path(), LOGGED_PATH_CHARS);
+    let path = || logged_path(parts.uri.path());
     let replica = || response.headers().get("dayfly-replica").map(text).unwrap_or_default();
     let ms = || began.elapsed().as_millis() as u64;
     // Health checks are frequent, so their failures stay at `debug` level.
@@ -257,6 +266,14 @@ fn log(parts: &Parts, id: &HeaderValue, response: &Response<ServerBody>, began: 
         info!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms = ms(), "request");
     } else {
         debug!(replica = replica(), request = text(id), method = %parts.method, path = path(), status, ms = ms(), "request");
+    }
+}
+
+/// Truncates a path and escapes its unprintable characters.
+fn logged_path(path: &str) -> String {
+    match path.char_indices().nth(LOGGED_PATH_CHARS) {
+        Some((cut, _)) => format!("{}…", path[..cut].escape_debug()),
+        None => path.escape_debug().to_string(),
     }
 }
 
@@ -305,25 +322,12 @@ async fn read(mut body: Incoming, charge: &mut Charge) -> Result<Vec<u8>, HttpSe
     }
 }
 
-/// Returns whether the API reads this header (`docs/reference/http-api.md`). Others are dropped,
-/// since browsers send many and each would be copied into the component.
-fn is_api_header(name: &HeaderName, value: &HeaderValue) -> bool {
-    match name.as_str() {
-        // JSON is the default, so only other content types need to be passed on.
-        "content-type" => value != "application/json",
-        "prefer" | "if-none-match" | "idempotency-key" => true,
-        // `Accept` matters only when it requests an event stream.
-        "accept" => value.as_bytes().windows(TYPE.len()).any(|part| part == TYPE.as_bytes()),
-        name => name.starts_with("dayfly-") && name != "dayfly-authorization",
-    }
-}
-
 fn request_of(parts: &Parts, path: String, body: Vec<u8>) -> contract::Request {
     // Convert non-UTF-8 values lossily instead of dropping them, so that the API can reject them.
     let headers = parts
         .headers
         .iter()
-        .filter(|(name, value)| is_api_header(name, value))
+        .filter(|(name, value)| is_api_header(name.as_str(), value.as_bytes()))
         .map(|(name, value)| (name.as_str().to_owned(), String::from_utf8_lossy(value.as_bytes()).into_owned()));
     contract::Request {
         method: parts.method.as_str().to_owned(),

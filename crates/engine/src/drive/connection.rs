@@ -181,8 +181,8 @@ impl ConnectionManager {
                 self.counters.attached(link.backlog(), std::mem::take(&mut self.broke));
                 // A replica waking from a freeze processes its inbox backlog before serving
                 // requests. One that merely reconnected has been serving all along, so report no
-                // backlog for it.
-                let backlog = if driver.is_waking() { link.backlog() } else { 0 };
+                // backlog for it, unless its reads must not be stale.
+                let backlog = if driver.is_waking() || driver.is_short() { link.backlog() } else { 0 };
                 self.link = Some(link);
                 self.last_error = None;
                 driver.linked(backlog, self.clock.now());

@@ -25,6 +25,13 @@ pub(super) fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) ->
     }
 }
 
+/// Builds the response to a read that would exceed the staleness bound.
+pub(super) fn too_stale(replica: &str) -> Response {
+    let mut response = unavailable(replica, "no_replica", dayfly_host::short::TOO_STALE);
+    response.headers.push(("retry-after".to_owned(), "1".to_owned()));
+    response
+}
+
 /// Builds a 503 response in the format of the HTTP API.
 fn unavailable(replica: &str, code: &str, message: &str) -> Response {
     let body = dayfly_host::http::error_body(code, message);

@@ -3,13 +3,10 @@
 use std::sync::Arc;
 
 use dayfly_host::http::wait::tag_of;
+use dayfly_host::watches::ReadId;
 use tokio::sync::{mpsc, watch};
 
 use crate::contract::Response;
-
-/// Identifies a watched read. Ids are never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ReadId(pub(super) u64);
 
 /// A subscription to a read, which yields a new response whenever the result changes.
 #[derive(Debug)]

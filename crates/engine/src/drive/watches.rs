@@ -4,24 +4,21 @@
 //! Each iteration of the event loop visits only the reads that have changed, so idle watches cost
 //! nothing.
 
-mod schedule;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dayfly_driver::Disclosure;
 use dayfly_host::http::wait::WaitOptions;
+use dayfly_host::watches::{CHECK_EVERY, PACE, PollQueue, ReadId, WatchSchedule, is_poll};
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
 
-use self::schedule::WatchSchedule;
 use super::LoopExit;
 use super::component::DrivenInstance;
-use super::polls::{PollQueue, is_poll};
 use super::responses::not_stored;
 use super::storage::{Checkpointer, SaveOutcome};
-use super::subscription::{ReadId, WatchPublisher, Watched};
+use super::subscription::{WatchPublisher, Watched};
 use crate::checkpoint::CheckpointError;
 use crate::contract::{Request, Response};
 use crate::instance::Instance;
@@ -29,12 +26,6 @@ use crate::lost::Lost;
 
 /// How often all reads are evaluated if the component does not report changes.
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// How often an idle component is checked for changes. The member list can change without any
-/// event, merely because time passes.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// Minimum time between two responses of a watched read, per subscriber: with `n` subscribers,
-/// responses are at least `n` times this far apart. This bounds the cost of sending.
-const PACE: Duration = Duration::from_micros(30);
 /// Delay before a watched read is run again after a failed attempt to save the data that its
 /// response shows.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -79,10 +70,10 @@ pub(super) struct WatchedReads {
     last_id: ReadId,
     by_key: BTreeMap<SharingKey, ReadId>,
     by_watch: BTreeMap<u64, ReadId>,
-    schedule: WatchSchedule,
+    schedule: WatchSchedule<Instant>,
     /// The stale polls of `/v1/watch`. `schedule` cannot predict their cost, since a poll is cheap
     /// until it has a change to report.
-    polls: PollQueue<ReadId>,
+    polls: PollQueue<ReadId, Instant>,
     /// Responses that are withheld until a checkpoint save finishes. Their reads are not run again
     /// meanwhile.
     held: BTreeMap<ReadId, HeldWatchResponse>,
@@ -105,7 +96,7 @@ impl WatchedReads {
             by_key: BTreeMap::new(),
             by_watch: BTreeMap::new(),
             schedule: WatchSchedule::default(),
-            polls: PollQueue::new(),
+            polls: PollQueue::new(Instant::now()),
             held: BTreeMap::new(),
             unused: BTreeSet::new(),
             unsubscribed: None,
@@ -241,7 +232,7 @@ impl WatchedReads {
         if self.held.contains_key(&id) {
             return;
         }
-        if !is_poll(&read.request) {
+        if !is_poll(&read.request.path) {
             self.schedule.insert(id, read.not_before, read.cost);
         } else if !std::mem::replace(&mut read.is_queued, true) {
             self.polls.waiting.push_back(id);

@@ -3,7 +3,7 @@
 
 use dayfly_amqp::QueueType;
 
-use super::{NATIVE, SettingError, SettingValues, table};
+use super::{EMBEDDED, NATIVE, SettingError, SettingValues, table};
 
 /// The minimum default size of the broker log.
 const LOG_MIB_MIN: u64 = 512;
@@ -67,8 +67,8 @@ pub fn log_mib(values: &SettingValues) -> u64 {
     let is_on = values.switch(&table::LOG);
     // The `dayfly` binary merges several sources of settings, so an explicit `--broker-log=false`
     // must disable the broker's message log even if the settings file enables it by setting a size.
-    // Lambda and Spin have only one source of settings.
-    let is_turned_off = values.host == NATIVE && !is_on && values.is_given(&table::LOG);
+    // So does the embedded host. Lambda and Spin have only one source of settings.
+    let is_turned_off = [NATIVE, EMBEDDED].contains(&values.host) && !is_on && values.is_given(&table::LOG);
     match values.number_given(&table::LOG_MIB) {
         Some(mib @ 1..) if !is_turned_off => mib,
         _ if is_on => (LOG_STORES * values.number(&table::STORE_MIB)).max(LOG_MIB_MIN),

@@ -6,6 +6,9 @@ use super::SettingKind;
 pub const LAMBDA: &str = "lambda";
 /// The name that identifies the Spin host in [`Setting::users`].
 pub const SPIN: &str = "spin";
+/// The name that identifies the host component, which `dayfly-embedded` runs, in
+/// [`Setting::users`].
+pub const EMBEDDED: &str = "embedded";
 /// The name that stands for all subcommands of the `dayfly` binary when settings are selected by
 /// host.
 pub const NATIVE: &str = "native";
@@ -57,7 +60,7 @@ impl SettingDefault {
 impl Setting {
     /// Returns the commands of the `dayfly` binary that read this setting.
     pub fn commands(&self) -> Vec<&'static str> {
-        self.users.iter().copied().filter(|user| ![LAMBDA, SPIN].contains(user)).collect()
+        self.users.iter().copied().filter(|user| ![LAMBDA, SPIN, EMBEDDED].contains(user)).collect()
     }
 
     /// Returns whether the given command or host reads this setting.

@@ -5,7 +5,7 @@ use dayfly_amqp::QueueType;
 
 use super::SettingDefault::{Described, Is};
 use super::SettingKind::*;
-use super::{LAMBDA, SPIN, Setting};
+use super::{EMBEDDED, LAMBDA, SPIN, Setting};
 
 /// The default of [`RETENTION`]: how long the cluster waits for a silent replica. `dayfly up
 /// --ephemeral` uses a shorter default.
@@ -50,34 +50,35 @@ macro_rules! settings {
 
 settings! {
     "Cluster and broker" {
-        BROKER: "broker", "URL" [up node doctor purge lambda spin]
+        BROKER: "broker", "URL" [up node doctor purge lambda spin embedded]
             BrokerUrl, Described("required; `up` can use an in-process broker");
             on LAMBDA: BrokerUrl, Described("required");
             on SPIN: BrokerUrl, Described("required");
+            on EMBEDDED: BrokerUrl, Described("none, for a database without peers");
             "The RabbitMQ URL: amqp://USER:PASSWORD@HOST:PORT/VHOST, or amqps:// for TLS. \
              Percent-encode special characters. Prefer the environment variable or the settings \
              file, since flags are visible in the process list";
-        CA_FILE: "ca-file", "FILE" [up node doctor purge lambda]
+        CA_FILE: "ca-file", "FILE" [up node doctor purge lambda embedded]
             Path, Described("the bundled certificate authorities");
             "A PEM file of additional certificate authorities for amqps://";
         BROKER_CA: "broker-ca", "PEM" [spin]
             Text(usize::MAX), Described("the bundled certificate authorities");
             "Additional certificate authorities for amqps://, as PEM text, because a Spin guest \
              cannot read files";
-        CLUSTER: "cluster", "NAME" [up node doctor purge lambda spin]
+        CLUSTER: "cluster", "NAME" [up node doctor purge lambda spin embedded]
             Name(64), Is("local");
             "The cluster's name. Clusters with different names share nothing, even on one broker. \
              Stored data belongs to one cluster";
-        NAME: "name", "NAME" [node]
+        NAME: "name", "NAME" [node embedded]
             Name(64), Described("a random name");
             "The name of the replica and of its inbox (its queue on the broker). If two replicas \
              have the same name, the one that starts later takes over the inbox and the other one \
              exits";
-        REGION: "region", "NAME" [node lambda spin]
+        REGION: "region", "NAME" [node lambda spin embedded]
             Text(32), Is("");
             on LAMBDA: Text(32), Described("AWS_REGION");
             "The replica's region, as `dayfly members` shows it";
-        ZONE: "zone", "NAME" [node lambda spin]
+        ZONE: "zone", "NAME" [node lambda spin embedded]
             Text(32), Is("");
             "The replica's zone within its region";
         REPLICAS_NUMBER: "replicas", "N" [up]
@@ -86,14 +87,14 @@ settings! {
         REGIONS: "regions", "NAME,…" [up]
             Names(32), Is("local");
             "The regions among which the replicas are divided";
-        CONFIRM: "confirm", "WHEN" [up node lambda spin]
+        CONFIRM: "confirm", "WHEN" [up node lambda spin embedded]
             Choice(&["broker", "local", "stored"]), Is("broker");
             on SPIN: Choice(&["broker", "local", "stored", "both", "store"]), Is("stored");
             "When a write is acknowledged to the client: `local` once the replica has applied it, \
              `broker` once the broker has confirmed it, `stored` once it is also saved in `data` \
              or Spin's key-value store. Spin also accepts `both`, an alias of `stored`, and \
              `store`, which waits for the save but not for the broker";
-        QUEUE_TYPE: "queue-type", "TYPE" [up node doctor lambda spin]
+        QUEUE_TYPE: "queue-type", "TYPE" [up node doctor lambda spin embedded]
             Choice(&QueueType::WORDS), Is("classic");
             "The type of new RabbitMQ queues: `classic`, or `quorum` to survive the loss of one of \
              three broker nodes. Existing queues keep their type. Use the same value in the whole \
@@ -101,11 +102,12 @@ settings! {
     }
 
     "HTTP server" {
-        LISTEN: "listen", "ADDRESS:PORT" [up node doctor]
+        LISTEN: "listen", "ADDRESS:PORT" [up node doctor lambda embedded]
             Address, Is("127.0.0.1:8080");
+            on LAMBDA: Address, Is("127.0.0.1:2780");
             "Where to serve HTTP. Port 0 picks a free port. Without `token-keys` or `token-jwks`, \
              anyone who can connect can read and write everything";
-        ALLOW_ORIGIN: "allow-origin", "ORIGIN,…" [up node spin]
+        ALLOW_ORIGIN: "allow-origin", "ORIGIN,…" [up node spin embedded]
             Origins, Described("origins on this machine");
             on SPIN: List, Described("origins on this machine for requests to localhost; otherwise any origin may \
                  send requests, but not read the responses");
@@ -113,7 +115,7 @@ settings! {
              `https://shop.example`, `https://*.shop.example`, `http://10.0.0.5:*` and `*`. \
              Requests from other origins get 403. Requests without an Origin header are not \
              affected";
-        ALLOW_HOST: "allow-host", "NAME,…" [up node spin]
+        ALLOW_HOST: "allow-host", "NAME,…" [up node spin embedded]
             Hosts, Described("localhost and IP addresses when listening on loopback, otherwise any");
             on SPIN: List, Described("any");
             "Additional Host header values to accept, for example behind a proxy. When running \
@@ -121,7 +123,7 @@ settings! {
         CONNECTIONS: "connections", "N" [up node]
             Number(1, 65_536), Is("1024");
             "The maximum number of open connections. Additional connections wait";
-        WATCHES: "watches", "N" [up node]
+        WATCHES: "watches", "N" [up node embedded]
             Number(0, 65_536), Is("10000");
             "The maximum number of open long polls and event streams, which do not count towards \
              `connections`. Requests over this limit get 503 too_many_waits";
@@ -140,18 +142,18 @@ settings! {
     }
 
     "Security" {
-        TOKEN_KEYS: "token-keys", "KEY,…" [up node doctor token lambda spin]
+        TOKEN_KEYS: "token-keys", "KEY,…" [up node doctor token lambda spin embedded]
             Secret, Described("none: no request needs a token, unless `token-jwks` is set");
             "The keys that sign access tokens; create one with `dayfly token key`. When keys are \
              set, every request except /healthz and /readyz needs a token. Prefer the environment \
              variable or the settings file, since flags are visible in the process list";
-        CLUSTER_KEYS: "cluster-keys", "KEY,…" [up node lambda spin]
+        CLUSTER_KEYS: "cluster-keys", "KEY,…" [up node lambda spin embedded]
             Secret, Described("none: nothing is encrypted");
             "The keys that encrypt and authenticate messages between replicas and stored data. \
              The first key encrypts, and every key can decrypt. The entry `none` stands for \
              unencrypted data. Prefer the environment variable or the settings file, since flags \
              are visible in the process list";
-        TRIGGER_HOSTS: "trigger-hosts", "HOST[:PORT],…" [up node lambda spin]
+        TRIGGER_HOSTS: "trigger-hosts", "HOST[:PORT],…" [up node lambda spin embedded]
             Authorities, Described("none: triggers make no calls");
             on LAMBDA: List, Described("none: triggers make no calls");
             on SPIN: List, Described("none: triggers make no calls");
@@ -162,29 +164,29 @@ settings! {
     }
 
     "Identity provider" {
-        TOKEN_JWKS: "token-jwks", "URL|FILE|JSON" [up node doctor token lambda spin]
+        TOKEN_JWKS: "token-jwks", "URL|FILE|JSON" [up node doctor token lambda spin embedded]
             Path, Described("none");
             "The identity provider's public keys, as a JSON Web Key Set. Give an https:// URL, a \
              file (not on Spin) or the JSON text. Requests then need a token. Requires \
              `token-issuer`, `token-audience`, and `token-rules` or `token-claim`";
-        TOKEN_ISSUER: "token-issuer", "ISSUER" [up node doctor token lambda spin]
+        TOKEN_ISSUER: "token-issuer", "ISSUER" [up node doctor token lambda spin embedded]
             Text(1_024), Described("none");
             "The exact `iss` claim of the provider's tokens, including any trailing slash";
-        TOKEN_AUDIENCE: "token-audience", "AUDIENCE,…" [up node doctor token lambda spin]
+        TOKEN_AUDIENCE: "token-audience", "AUDIENCE,…" [up node doctor token lambda spin embedded]
             List, Described("none");
             "The accepted values of the `aud` claim in the provider's tokens. If a token has no \
              `aud`, its `client_id` is checked instead";
-        TOKEN_RULES: "token-rules", "RULE,…" [up node doctor token lambda spin]
+        TOKEN_RULES: "token-rules", "RULE,…" [up node doctor token lambda spin embedded]
             List, Described("none");
             "The rights of every user of the provider. `users/{sub}/` lets users read, write, \
              delete and watch the keys under their own prefix. `read+watch=PREFIX` grants only \
              the listed rights";
-        TOKEN_CLAIM: "token-claim", "NAME" [up node doctor token lambda spin]
+        TOKEN_CLAIM: "token-claim", "NAME" [up node doctor token lambda spin embedded]
             Text(1_024), Described("none");
             "The claim in the provider's tokens that contains additional grants. For a nested \
              claim, use a JSON Pointer such as `/app_metadata/dayfly`. Users must not be able to \
              edit this claim";
-        JWKS_REFRESH_SECONDS: "jwks-refresh-seconds", "SECONDS" [up node doctor token lambda spin]
+        JWKS_REFRESH_SECONDS: "jwks-refresh-seconds", "SECONDS" [up node doctor token lambda spin embedded]
             Number(1, 86_400), Is("300");
             "How long the provider's keys are cached. A removed key keeps working for up to this \
              long. A token with an unknown key causes an earlier fetch, at most every 10 seconds";
@@ -194,53 +196,53 @@ settings! {
     }
 
     "Budgets" {
-        AWAKE_SECONDS: "awake-seconds" alias "awake", "SECONDS" [up node]
+        AWAKE_SECONDS: "awake-seconds" alias "awake", "SECONDS" [up node embedded]
             Seconds(0.1, 3_600.0), Described("60; longer above 100 replicas; 3 with --ephemeral");
             "The length of an awake period, the time for which a replica announces that it will \
              be running. With --ephemeral, a replica is frozen when the period ends, or earlier \
              when idle. Without it, the period must be at least 1 second and is renewed halfway \
              through. A longer period means fewer announcements, but a killed replica is detected \
              later";
-        FRAME_KIB: "frame-kib", "KIB" [up node lambda spin]
+        FRAME_KIB: "frame-kib", "KIB" [up node lambda spin embedded]
             Number(4, 1_024), Is("64");
             "The target size of a frame (one message between replicas). An interrupted repair \
              (anti-entropy transfer) loses at most one frame of progress";
-        REPAIR_KIB: "repair-kib", "KIB" [up node lambda spin]
+        REPAIR_KIB: "repair-kib", "KIB" [up node lambda spin embedded]
             Number(4, 16_384), Is("256");
             "How much data one repair (anti-entropy) request may transfer; must be at least \
              `frame-kib`. A larger value saves round trips, but more of the transfer is wasted if \
              a replica is frozen during the repair";
-        BURST_MS: "burst-ms", "MS" [up node lambda spin]
+        BURST_MS: "burst-ms", "MS" [up node lambda spin embedded]
             Number(0, 1_000), Is("5");
             "The write batching window: writes within this time are sent in one message. A longer \
              window saves messages but delays acknowledgements. If the window is not set, native \
              and Lambda replicas wait only while more writes are arriving, and native replicas \
              wait up to 20 ms when `confirm` is local";
-        COMBINE_ABOVE: "combine-above", "N" [up node lambda spin]
+        COMBINE_ABOVE: "combine-above", "N" [up node lambda spin embedded]
             Number(0, 1_000_000), Is("32");
             "When more than this many replicas are awake, one of them (the combiner) merges and \
              broadcasts the writes of all. For N replicas, this takes 2N messages per round \
              instead of N². 0 means always use a combiner";
-        COMBINE_MS: "combine-ms", "MS" [up node lambda spin]
+        COMBINE_MS: "combine-ms", "MS" [up node lambda spin embedded]
             Number(1, 60_000), Is("100");
             "How long the combiner (the replica that merges writes; see `combine-above`) collects \
              writes before it broadcasts them. A longer time saves messages. Other replicas then \
              see a write later, but its acknowledgement is not delayed";
-        STORE_MIB: "store-mib", "MIB" [up node doctor lambda spin]
+        STORE_MIB: "store-mib", "MIB" [up node doctor lambda spin embedded]
             Number(1, 1_024), Is("64");
             "The size of a replica's in-memory store at which writes are rejected with 507. Views \
              and idempotency keys may each use the same amount in addition, and requests for very \
              large keys briefly use more. Provision three times this much memory per replica, or \
              four times with views";
-        IDEMPOTENCY_SECONDS: "idempotency-seconds", "SECONDS" [up node lambda spin]
+        IDEMPOTENCY_SECONDS: "idempotency-seconds", "SECONDS" [up node lambda spin embedded]
             Number(60, 604_800), Is("86400");
             "How long caller-chosen idempotency keys are kept. Use the same value in the whole \
              cluster";
-        IDEMPOTENCY_MIB: "idempotency-mib", "MIB" [up node lambda spin]
+        IDEMPOTENCY_MIB: "idempotency-mib", "MIB" [up node lambda spin embedded]
             Number(1, 1_024), Described("the same as `store-mib`");
             "The memory for caller-chosen idempotency keys, in addition to the store. When it is \
              exhausted, writes with such a key get 507. Use the same value in the whole cluster";
-        INBOX_MIB: "inbox-mib", "MIB" [up node lambda spin]
+        INBOX_MIB: "inbox-mib", "MIB" [up node lambda spin embedded]
             Number(1, 1_024), Is("16");
             "The size of a replica's inbox (its queue on the broker). A full inbox drops its \
              oldest messages, and the replica later fetches the missing writes from its peers. \
@@ -248,38 +250,39 @@ settings! {
     }
 
     "Durability" {
-        RETENTION: "retention", "SECONDS" [up node lambda spin]
+        RETENTION: "retention", "SECONDS" [up node lambda spin embedded]
             Number(1, 604_800), Described("7200; 60 with --ephemeral");
             "How long a dormant (frozen or dead) replica keeps its cluster membership and its \
              queue on the broker. A replica that is frozen for longer must load the database \
              again. Use the same value in the whole cluster";
-        HOLD_FOLDING: "hold-folding", "true|false" [up node lambda spin]
+        HOLD_FOLDING: "hold-folding", "true|false" [up node lambda spin embedded]
             Switch, Is("false");
             "Suspend folding (garbage collection of dead writers) in the whole cluster while this \
              replica is a member. This allows a rollback to a version without folding, but the \
              state grows with each writer";
-        LOG: "log" renamed "broker-log", "true|false" [up node doctor lambda spin]
+        LOG: "log" renamed "broker-log", "true|false" [up node doctor lambda spin embedded]
             Switch, Is("false");
             "Keep a log of all writes on the broker, from which the database is restored if all \
              replicas stop. Use the same value in the whole cluster";
-        LOG_MIB: "log-mib" renamed "broker-log-mib", "MIB" [up node doctor lambda spin]
+        LOG_MIB: "log-mib" renamed "broker-log-mib", "MIB" [up node doctor lambda spin embedded]
             Number(16, 1_048_576), Described("eight times `store-mib`, at least 512");
             on SPIN: Number(0, 1_048_576), Described("eight times `store-mib`, at least 512");
             "The size of the broker log. Setting it also enables the log. Choose at least eight \
              times `store-mib`, since a full snapshot of the store is added to the log each time \
              new writes fill a quarter of it. On Spin, 0 counts as unset";
-        DATA: "data", "DIRECTORY|URL" [up node lambda]
+        DATA: "data", "DIRECTORY|URL" [up node lambda embedded]
             Path, Described("none: data is only in memory, and in the broker log if there is one");
             "The directory or bucket where state is saved, and loaded from at startup. A \
              directory belongs to one process. `dayfly up` uses a subdirectory per replica, and \
              new replicas adopt the subdirectories of stopped ones. Unreadable files are logged \
              and kept. A bucket is shared by all replicas: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX \
-             or az://CONTAINER/PREFIX. Lambda supports only S3, in the function's region";
-        SAVE_SECONDS: "save-seconds", "SECONDS" [up node lambda]
+             or az://CONTAINER/PREFIX. Lambda supports only S3, in the function's region. \
+             An embedded replica supports only a directory, in a format of its own";
+        SAVE_SECONDS: "save-seconds", "SECONDS" [up node lambda embedded]
             Seconds(0.0, 86_400.0), Is("10");
             "How often an awake replica saves to `data`. With 0 it saves only before a freeze or \
              shutdown";
-        KEEP: "keep" renamed "freeze-on-exit", "true|false" [node]
+        KEEP: "keep" renamed "freeze-on-exit", "true|false" [node embedded]
             Switch, Is("false");
             "Remain a cluster member after shutdown. Within the `retention` period, the replica \
              can restart under the same `name` and read the messages queued for it. If `data` is \
@@ -287,11 +290,11 @@ settings! {
     }
 
     "Logging" {
-        LOG_LEVEL: "log-level", "LEVEL" [up node lambda]
-            Choice(&["off", "error", "warn", "info", "debug", "trace"]), Described("info; warn for `up`");
+        LOG_LEVEL: "log-level", "LEVEL" [up node lambda embedded]
+            Choice(&["off", "error", "warn", "info", "debug", "trace"]), Described("info; warn for `up` and embedded");
             "How much is logged: off, error, warn, info (lifecycle and failed requests), debug \
              (every request) or trace";
-        LOG_FORMAT: "log-format", "FORMAT" [up node lambda]
+        LOG_FORMAT: "log-format", "FORMAT" [up node lambda embedded]
             Choice(&["text", "json"]), Is("text");
             on LAMBDA: Choice(&["text", "json"]), Described("as AWS_LAMBDA_LOG_FORMAT");
             "The logging format: text, or json for one object per line";
@@ -328,19 +331,29 @@ settings! {
     }
 
     "Lambda and Spin" {
-        FILL_MS: "fill-ms", "MS" [lambda spin]
+        FILL_MS: "fill-ms", "MS" [lambda spin embedded]
             Number(0, 60_000), Is("1000");
             on LAMBDA: Number(0, 60_000), Is("2000");
+            on EMBEDDED: Number(0, 60_000), Is("5000");
             "How long a request waits for a new replica to load the database. After this time, \
              the request is served from partial data, with the header `dayfly-complete: false`";
-        FILL_SECONDS: "fill-seconds", "SECONDS" [lambda spin]
+        FILL_SECONDS: "fill-seconds", "SECONDS" [lambda spin embedded]
             Number(0, 60), Described("none");
             "Overrides `fill-ms` with a value in seconds";
-        LINGER: "linger", "TIME" [lambda]
+        LINGER: "linger", "TIME" [lambda embedded]
             Text(64), Is("quiet");
+            on EMBEDDED: Choice(&["confirmed"]), Is("confirmed");
             "How long the replica stays awake after a response: 0 to 900 seconds, or \
              `quiet:SECONDS` to stay awake until it has been idle for SECONDS (0.05 to 60). \
-             `quiet` means `quiet:0.25`. The environment variable LINGER is also accepted";
+             `quiet` means `quiet:0.25`. With `confirmed`, it suspends as soon as the invocation's \
+             writes are confirmed, which needs a bucket, a broker log or an awake replica. That is \
+             the default for the layer and for the npm package on Lambda. The environment variable \
+             LINGER is also accepted";
+        MAX_STALENESS_MS: "max-staleness-ms", "MS" [lambda embedded]
+            Number(0, 600_000), Described("none: each invocation first drains the inbox, if the broker is reachable");
+            "When `linger` is `confirmed`, how long after draining its inbox the replica serves \
+             reads without contacting the broker. A read that cannot meet this bound gets 503 \
+             no_replica. At most a tenth of `retention`";
         COMPONENT_DIR: "component-dir", "DIRECTORY" [lambda]
             Path, Described("the directory of `bootstrap`");
             "The directory that contains replica.cwasm and replica.sha256";

@@ -5,11 +5,8 @@
 //! during a round, so its polls share the responses that the component has cached.
 
 use std::collections::VecDeque;
+use std::ops::{Add, Sub};
 use std::time::Duration;
-
-use tokio::time::Instant;
-
-use crate::contract::Request;
 
 /// How long a round continues after its first poll, which fills the cache.
 const ROUND: Duration = Duration::from_millis(10);
@@ -18,30 +15,33 @@ const PAUSE_FACTOR: u32 = 2;
 /// A round may appear long only because the process was stopped during it.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-pub(super) fn is_poll(request: &Request) -> bool {
-    request.path == "/v1/watch"
+/// Returns whether a request for this path must wait for a round.
+pub fn is_poll(path: &str) -> bool {
+    path == "/v1/watch"
 }
 
-/// Polls that wait for their round, oldest first.
-pub(super) struct PollQueue<T> {
-    pub(super) waiting: VecDeque<T>,
-    paused_until: Instant,
-    round_began: Option<Instant>,
-    round_ends: Option<Instant>,
+/// Polls that wait for their round, oldest first. `I` is a reading of a monotonic clock.
+pub struct PollQueue<T, I> {
+    /// The polls. Add new ones at the back.
+    pub waiting: VecDeque<T>,
+    paused_until: I,
+    round_began: Option<I>,
+    round_ends: Option<I>,
 }
 
-impl<T> PollQueue<T> {
-    pub(super) fn new() -> Self {
-        Self { waiting: VecDeque::new(), paused_until: Instant::now(), round_began: None, round_ends: None }
+impl<T, I: Copy + Ord + Add<Duration, Output = I> + Sub<Output = Duration>> PollQueue<T, I> {
+    /// Creates an empty queue.
+    pub fn new(now: I) -> Self {
+        Self { waiting: VecDeque::new(), paused_until: now, round_began: None, round_ends: None }
     }
 
     /// Returns the start of the next round, if any poll waits.
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub fn due(&self) -> Option<I> {
         (!self.waiting.is_empty()).then_some(self.paused_until)
     }
 
     /// Returns the next poll to run now. Call it until it returns `None`, which ends the round.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<T> {
+    pub fn pop(&mut self, now: I) -> Option<T> {
         if self.round_began.is_none() {
             self.due().filter(|due| *due <= now)?;
             self.round_began = Some(now);
@@ -54,7 +54,8 @@ impl<T> PollQueue<T> {
         None
     }
 
-    pub(super) fn end_round(&mut self, now: Instant) {
+    /// Ends the current round, and starts the pause after it.
+    pub fn end_round(&mut self, now: I) {
         let spent = now - self.round_began.take().unwrap_or(now);
         (self.paused_until, self.round_ends) = (now + (spent * PAUSE_FACTOR).min(PAUSE_MAX), None);
     }
@@ -62,11 +63,13 @@ impl<T> PollQueue<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
 
     #[test]
     fn clients_that_never_rest_share_a_third_of_the_time() {
-        let (mut queue, mut counts) = (PollQueue::new(), [0; 100]);
+        let (mut queue, mut counts) = (PollQueue::new(Instant::now()), [0; 100]);
         let end = queue.paused_until + Duration::from_secs(36);
         queue.waiting.extend(0..counts.len());
         while let Some(mut now) = queue.due().filter(|due| *due < end) {
@@ -82,7 +85,7 @@ mod tests {
 
     #[test]
     fn a_slow_first_poll_neither_ends_its_round_nor_causes_a_long_pause() {
-        let mut queue = PollQueue::new();
+        let mut queue = PollQueue::new(Instant::now());
         let (now, later) = (queue.paused_until, queue.paused_until + Duration::from_secs(60));
         queue.waiting.extend([1, 2]);
         assert_eq!([queue.pop(now), queue.pop(later), queue.pop(later)], [Some(1), Some(2), None]);

@@ -7,46 +7,45 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use crate::drive::subscription::ReadId;
+use super::{ClockReading, ReadId};
 
 /// Reads whose last evaluation took longer than this are queued separately, so that they do not
 /// delay cheap reads.
 const COSTLY: Duration = Duration::from_millis(2);
 
 /// The watched reads whose results may have changed, and that are waiting to be run again.
-pub(super) struct WatchSchedule {
-    cheap: BudgetedQueue,
-    costly: BudgetedQueue,
+pub struct WatchSchedule<I> {
+    cheap: BudgetedQueue<I>,
+    costly: BudgetedQueue<I>,
 }
 
 /// A queue of reads ordered by earliest evaluation time, rate-limited by a leaky bucket.
-struct BudgetedQueue {
-    by_time: BTreeSet<(Instant, ReadId)>,
-    by_read: BTreeMap<ReadId, Instant>,
+struct BudgetedQueue<I> {
+    by_time: BTreeSet<(I, ReadId)>,
+    by_read: BTreeMap<ReadId, I>,
     /// The queue may use `1 / parts` of the replica's time.
     parts: u32,
     /// How long evaluations may run back to back before the rate limit applies.
     allowance: Duration,
-    paused_until: Option<Instant>,
+    paused_until: Option<I>,
 }
 
-impl Default for WatchSchedule {
+impl<I: ClockReading> Default for WatchSchedule<I> {
     fn default() -> Self {
         Self { cheap: BudgetedQueue::new(3, COSTLY), costly: BudgetedQueue::new(5, Duration::ZERO) }
     }
 }
 
-impl WatchSchedule {
+impl<I: ClockReading> WatchSchedule<I> {
     /// Queues a read for `at` or later. `cost` is the duration of its last evaluation.
-    pub(super) fn insert(&mut self, read: ReadId, at: Instant, cost: Duration) {
+    pub fn insert(&mut self, read: ReadId, at: I, cost: Duration) {
         let queue = self.queue_for(cost);
         let at = *queue.by_read.entry(read).or_insert(at);
         queue.by_time.insert((at, read));
     }
 
-    pub(super) fn remove(&mut self, read: ReadId) {
+    /// Removes a read, if it is queued.
+    pub fn remove(&mut self, read: ReadId) {
         for queue in [&mut self.cheap, &mut self.costly] {
             if let Some(at) = queue.by_read.remove(&read) {
                 queue.by_time.remove(&(at, read));
@@ -55,12 +54,12 @@ impl WatchSchedule {
     }
 
     /// Returns the time at which the next read may be evaluated.
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub fn due(&self) -> Option<I> {
         self.first().map(|(at, _)| at)
     }
 
     /// Removes and returns the next read that may be evaluated at `now`.
-    pub(super) fn pop(&mut self, now: Instant) -> Option<ReadId> {
+    pub fn pop(&mut self, now: I) -> Option<ReadId> {
         let (_, read) = self.first().filter(|(at, _)| *at <= now)?;
         self.remove(read);
         Some(read)
@@ -68,28 +67,28 @@ impl WatchSchedule {
 
     /// Deducts the duration of an evaluation from the time budget of the queue for reads of that
     /// cost.
-    pub(super) fn charge(&mut self, began: Instant, cost: Duration) {
+    pub fn charge(&mut self, began: I, cost: Duration) {
         let queue = self.queue_for(cost);
-        let with_full_budget = began.checked_sub(queue.allowance * queue.parts).unwrap_or(began);
+        let with_full_budget = began - queue.allowance * queue.parts;
         let start = queue.paused_until.map_or(with_full_budget, |at| at.max(with_full_budget));
         queue.paused_until = Some(start + cost * queue.parts);
     }
 
-    fn first(&self) -> Option<(Instant, ReadId)> {
+    fn first(&self) -> Option<(I, ReadId)> {
         [&self.cheap, &self.costly].into_iter().filter_map(BudgetedQueue::first).min()
     }
 
-    fn queue_for(&mut self, cost: Duration) -> &mut BudgetedQueue {
+    fn queue_for(&mut self, cost: Duration) -> &mut BudgetedQueue<I> {
         if cost > COSTLY { &mut self.costly } else { &mut self.cheap }
     }
 }
 
-impl BudgetedQueue {
+impl<I: ClockReading> BudgetedQueue<I> {
     fn new(parts: u32, allowance: Duration) -> Self {
         Self { by_time: BTreeSet::new(), by_read: BTreeMap::new(), parts, allowance, paused_until: None }
     }
 
-    fn first(&self) -> Option<(Instant, ReadId)> {
+    fn first(&self) -> Option<(I, ReadId)> {
         let (at, read) = *self.by_time.first()?;
         Some((self.paused_until.map_or(at, |paused_until| paused_until.max(at)), read))
     }
@@ -97,6 +96,8 @@ impl BudgetedQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Instant;
+
     use super::*;
 
     const SMALL: Duration = Duration::from_micros(100);

@@ -1,0 +1,108 @@
+//! The host component (`wit/host`). It imports the replica, and runs `dayfly-driver`,
+//! `dayfly-amqp` and `dayfly-host` around it. Events go in and commands come out.
+
+// Native linkers reject the WIT export names. Native builds serve only lints and unit tests.
+#![cfg_attr(not(target_family = "wasm"), allow(dead_code))]
+
+mod access;
+mod bindings {
+    wit_bindgen::generate!({ path: ["../../wit", "../../wit/host"], world: "dayfly:host/host", generate_all });
+}
+mod broker;
+mod clock;
+mod lifecycle;
+mod link;
+mod message;
+mod requests;
+mod routes;
+mod runtime;
+mod settings;
+mod storage;
+mod store_client;
+mod watches;
+mod webhooks;
+
+use std::cell::RefCell;
+use std::time::Duration;
+
+use bindings::dayfly::replica;
+use bindings::exports::dayfly::host::runtime as wit;
+use runtime::HostRuntime;
+
+thread_local! {
+    /// `None` until `start` succeeds. Calls never overlap, so borrows cannot conflict.
+    static RUNTIME: RefCell<Option<HostRuntime>> = const { RefCell::new(None) };
+}
+
+fn with_started_runtime<T>(call: impl FnOnce(&mut HostRuntime) -> T) -> T {
+    RUNTIME.with_borrow_mut(|runtime| call(runtime.as_mut().expect("the host must call `start` first")))
+}
+
+struct HostComponent;
+
+#[cfg(target_family = "wasm")]
+bindings::export!(HostComponent with_types_in bindings);
+
+impl wit::Guest for HostComponent {
+    fn start(options: wit::Options) -> Result<String, String> {
+        RUNTIME.with_borrow_mut(|runtime| match runtime {
+            Some(_) => Err("this instance has already been started".to_owned()),
+            None => Ok(runtime.insert(HostRuntime::new(options)?).name.clone()),
+        })
+    }
+
+    fn setting(name: String) -> Option<String> {
+        with_started_runtime(|runtime| runtime.settings.shown(&name))
+    }
+
+    fn request(
+        id: u32,
+        caller: wit::Caller,
+        method: String,
+        target: String,
+        headers: String,
+        body: Vec<u8>,
+    ) -> Option<wit::Response> {
+        with_started_runtime(|runtime| runtime.request(id, caller, message::request(method, target, body), &headers))
+    }
+
+    fn cancel(id: u32) {
+        with_started_runtime(|runtime| runtime.cancel(id));
+    }
+
+    fn pause_stream(id: u32, paused: bool) {
+        with_started_runtime(|runtime| runtime.pause_stream(id, paused));
+    }
+
+    fn complete(id: u32, outcome: wit::Outcome) {
+        with_started_runtime(|runtime| runtime.complete(id, outcome));
+    }
+
+    fn report(events: Vec<wit::BrokerEvent>) {
+        with_started_runtime(|runtime| {
+            if let Some(link) = runtime.link.remote() {
+                link.handle(events, clock::steady_ms());
+            }
+        });
+    }
+
+    fn poll() -> wit::Turn {
+        with_started_runtime(HostRuntime::poll)
+    }
+
+    fn begin_invocation(remaining_ms: u32) {
+        with_started_runtime(|runtime| runtime.begin_invocation(remaining_ms.into()));
+    }
+
+    fn end_invocation() {
+        with_started_runtime(HostRuntime::end_invocation);
+    }
+
+    fn suspend(timeout_ms: u32) {
+        with_started_runtime(|runtime| runtime.suspend(Duration::from_millis(timeout_ms.into())));
+    }
+
+    fn leave(timeout_ms: u32) {
+        with_started_runtime(|runtime| runtime.leave(Duration::from_millis(timeout_ms.into())));
+    }
+}

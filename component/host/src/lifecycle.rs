@@ -1,0 +1,240 @@
+//! Starts, suspends and stops the replica.
+
+use std::time::Duration;
+
+use dayfly_driver::{Driver, Grant, Lease, Policy, ShortPolicy};
+use dayfly_host::settings::table;
+use dayfly_host::short::{ShortSettings, has_due_triggers};
+
+use crate::clock::{millis, now, steady_ms, wall_ms};
+use crate::link::ClusterLink;
+use crate::replica::lifecycle;
+use crate::runtime::{ComponentDriverTypes, HostRuntime};
+use crate::settings::ComponentSettings;
+use crate::wit::Command;
+
+/// How long a new replica waits for a peer to serve its bootstrap.
+const BOOTSTRAP_MS: u32 = 1_000;
+/// How long the replica may run for its start, or for a request outside an invocation.
+const IMPLICIT_GRANT_MS: u64 = 10_000;
+/// How long before the end of an invocation the replica starts to suspend.
+const FREEZE_MARGIN_MS: u64 = 250;
+const CONFIRM_MAX: Duration = Duration::from_secs(10);
+const SETTLE_MAX: Duration = Duration::from_secs(2);
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum RuntimePhase {
+    /// The first connection to the broker is being opened. The replica has not started yet.
+    #[default]
+    Connecting,
+    /// The replica has started, and loads its checkpoint.
+    Loading,
+    /// The driver is in control.
+    Running,
+    /// The replica has stopped, and the connection is being closed.
+    Closing,
+    Stopped,
+}
+
+#[derive(Default)]
+pub struct LifecycleProgress {
+    pub phase: RuntimePhase,
+    /// Whether the host has called `leave`.
+    pub is_leaving: bool,
+    /// The reason why the replica has stopped, unless it left gracefully.
+    pub error: Option<String>,
+    /// The deadline of the current invocation, in Unix milliseconds.
+    invocation_until_ms: Option<u64>,
+    /// Whether the driver has yet to learn that the invocation has ended.
+    is_finishing: bool,
+    /// The timeout of a `leave` that waits for earlier requests.
+    leave_timeout: Option<Duration>,
+    /// The timeout of an unfinished `suspend`, which is repeated if a request interrupts it.
+    suspend_timeout: Option<Duration>,
+    /// Whether the host waits for `suspended`.
+    awaits_suspension: bool,
+    has_reported_ready: bool,
+    has_warned: bool,
+}
+
+pub fn new_driver(settings: &ComponentSettings) -> Driver<ComponentDriverTypes> {
+    let values = &settings.values;
+    let save_seconds = if values.is_given(&table::DATA) { values.seconds(&table::SAVE_SECONDS) } else { 0.0 };
+    let policy = Policy {
+        lease: match settings.short {
+            Some(_) => Lease::Granted { first: grant(None), margin_ms: FREEZE_MARGIN_MS },
+            None => Lease::Standing { lease_ms: millis(settings.awake_period) },
+        },
+        confirm: CONFIRM_MAX,
+        settle: SETTLE_MAX,
+        prompt: !values.is_given(&table::BURST_MS),
+        save_every: Duration::from_secs_f64(save_seconds),
+        log_over_link: true,
+        is_model: false,
+    };
+    let mut driver = Driver::new(policy, now());
+    if let Some(ShortSettings { max_staleness, inbox_bytes, retention, .. }) = settings.short {
+        driver.shorten(ShortPolicy { max_staleness, inbox_bytes, retention }, now());
+    }
+    driver
+}
+
+fn grant(until_ms: Option<u64>) -> Grant {
+    Grant { until_ms: until_ms.unwrap_or_else(|| wall_ms() + IMPLICIT_GRANT_MS), quiet_ms: Some(0) }
+}
+
+impl HostRuntime {
+    /// Starts the replica, given the number of peers that can serve its bootstrap.
+    pub fn start_replica(&mut self, servers: u32) {
+        let bootstrap_ms = match self.link {
+            ClusterLink::Solo(_) => 0,
+            // Go straight to the broker log. With 0, the replica would skip the log too.
+            ClusterLink::Remote(_) if servers == 0 && self.settings.shared.log_bytes > 0 => 1,
+            ClusterLink::Remote(_) => BOOTSTRAP_MS,
+        };
+        match lifecycle::start(&self.settings.config(&self.name, bootstrap_ms)) {
+            Ok(started) => {
+                self.lifecycle.phase = RuntimePhase::Loading;
+                self.take(started.effects);
+                self.storage.request_load();
+            }
+            Err(reason) => self.stop(Some(reason)),
+        }
+    }
+
+    pub fn begin_invocation(&mut self, remaining_ms: u64) {
+        self.lifecycle.invocation_until_ms = Some(wall_ms() + remaining_ms);
+        (self.lifecycle.is_finishing, self.lifecycle.suspend_timeout) = (false, None);
+        if self.driver.is_short() && self.lifecycle.phase == RuntimePhase::Running && !self.lifecycle.is_leaving {
+            self.driver.grant(grant(self.lifecycle.invocation_until_ms), now());
+        }
+    }
+
+    pub fn end_invocation(&mut self) {
+        self.lifecycle.invocation_until_ms = None;
+        if self.driver.is_short() {
+            (self.lifecycle.is_finishing, self.lifecycle.awaits_suspension) = (true, true);
+        } else {
+            self.commands.push(Command::Suspended(0));
+        }
+    }
+
+    /// Returns whether the platform may freeze the process at any moment.
+    pub fn is_between_invocations(&self) -> bool {
+        self.driver.is_short() && self.lifecycle.invocation_until_ms.is_none() && !self.driver.is_awake()
+    }
+
+    /// Lets the replica run for a request that arrives outside an invocation.
+    pub fn grant_implicitly(&mut self) {
+        self.driver.grant(grant(None), now());
+        self.lifecycle.is_finishing = true;
+    }
+
+    pub fn suspend(&mut self, timeout: Duration) {
+        self.lifecycle.awaits_suspension = true;
+        self.lifecycle.suspend_timeout = Some(timeout);
+    }
+
+    pub fn leave(&mut self, timeout: Duration) {
+        if self.lifecycle.phase == RuntimePhase::Connecting && self.requests.open.is_empty() {
+            self.stop(None);
+        }
+        if !std::mem::replace(&mut self.lifecycle.is_leaving, true) {
+            self.lifecycle.leave_timeout = Some(timeout);
+        }
+    }
+
+    /// Takes the next step of a start, suspension or shutdown. Returns whether there was one.
+    pub fn advance_lifecycle(&mut self) -> bool {
+        match self.lifecycle.phase {
+            RuntimePhase::Loading if !self.storage.blocks_driver() => {
+                self.lifecycle.phase = RuntimePhase::Running;
+                if self.driver.is_short() {
+                    self.driver.grant(grant(self.lifecycle.invocation_until_ms), now());
+                } else {
+                    self.driver.begin(now());
+                }
+                self.await_bootstrap();
+                self.commands.push(Command::Started);
+                true
+            }
+            RuntimePhase::Running => self.can_run_tasks() && self.advance_running(),
+            RuntimePhase::Closing if !self.link.is_closing() => {
+                self.lifecycle.phase = RuntimePhase::Stopped;
+                self.commands.push(Command::Stopped(self.lifecycle.error.clone()));
+                true
+            }
+            RuntimePhase::Connecting | RuntimePhase::Loading | RuntimePhase::Closing | RuntimePhase::Stopped => false,
+        }
+    }
+
+    fn advance_running(&mut self) -> bool {
+        if self.driver.is_complete() && !std::mem::replace(&mut self.lifecycle.has_reported_ready, true) {
+            self.commands.push(Command::Ready);
+        }
+        if self.requests.has_unserved() {
+            return false;
+        }
+        let is_active = !self.driver.is_frozen() && !self.driver.is_draining();
+        if let Some(timeout) = self.lifecycle.leave_timeout.take() {
+            if self.settings.values.switch(&table::KEEP) {
+                self.driver.suspend(timeout, now());
+            } else {
+                self.driver.leave(timeout, now());
+            }
+        } else if let Some(timeout) = self.lifecycle.suspend_timeout.filter(|_| is_active) {
+            self.driver.suspend(timeout, now());
+        } else if std::mem::take(&mut self.lifecycle.is_finishing) {
+            self.finish_invocation();
+        } else if !self.driver.is_frozen() || self.driver.due(now()).is_some() || self.link.is_closing() {
+            return false;
+        } else if std::mem::take(&mut self.lifecycle.awaits_suspension) {
+            self.lifecycle.suspend_timeout = None;
+            self.commands.push(Command::Suspended(u32::try_from(self.driver.unsent_writes()).unwrap_or(u32::MAX)));
+        } else if self.lifecycle.is_leaving {
+            self.stop(self.shutdown_error());
+        } else {
+            return false;
+        }
+        true
+    }
+
+    fn finish_invocation(&mut self) {
+        let status = self.driver.is_awake().then(|| self.status());
+        let warning = self.settings.short.as_ref().zip(status.as_ref()).and_then(|(short, it)| short.warning(it));
+        if let Some(warning) = warning.map(str::to_owned)
+            && !std::mem::replace(&mut self.lifecycle.has_warned, true)
+        {
+            self.log("warn", warning);
+        }
+        self.driver.finish_invocation(status.as_ref().is_some_and(has_due_triggers), now());
+    }
+
+    fn shutdown_error(&self) -> Option<String> {
+        let unsent = self.driver.unsent_writes();
+        let writes = format!("the broker did not confirm {unsent} of this replica's writes");
+        match &self.storage.error {
+            Some(reason) if unsent == 0 => Some(format!("the final save failed: {reason}")),
+            Some(reason) => Some(format!("{writes}, and saving them failed: {reason}")),
+            None if unsent == 0 => None,
+            None if self.storage.is_enabled() => Some(format!("{writes}; restart with the same data to send them")),
+            None => Some(format!("{writes}, so they may be lost")),
+        }
+    }
+
+    /// Stops the replica without calling it again, and finishes all requests.
+    pub fn stop(&mut self, error: Option<String>) {
+        if let Some(link) = self.link.remote() {
+            if link.is_ready() || self.lifecycle.phase != RuntimePhase::Connecting {
+                link.close(steady_ms());
+            } else {
+                link.abort();
+            }
+        }
+        (self.lifecycle.phase, self.lifecycle.error) = (RuntimePhase::Closing, error);
+        self.operations.clear();
+        self.storage = Default::default();
+        self.end_subscriptions();
+        self.fail_open_requests();
+    }
+}

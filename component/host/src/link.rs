@@ -1,0 +1,141 @@
+//! The replica's link to its cluster: RabbitMQ, or an in-memory broker if it runs alone.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use dayfly_amqp::session::{BrokerAddress, LinkSettings, SessionDelivery, SessionEvent, SessionFrame};
+use dayfly_amqp::{Birth, Bounds, Names, Route, Source};
+use dayfly_host::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
+use dayfly_host::settings::table;
+
+use crate::broker::BrokerLink;
+use crate::clock::{random, steady, steady_ms, wall_ms};
+use crate::replica::types::{self, Frame};
+use crate::settings::ComponentSettings;
+use crate::wit::Transport;
+
+pub enum ClusterLink {
+    Remote(Box<BrokerLink>),
+    Solo(Box<SoloLink>),
+}
+
+/// A broker for a single replica, which needs its own messages back to lease bounded counters.
+pub struct SoloLink {
+    broker: MemoryBroker<String, Vec<u8>>,
+    name: String,
+    events: VecDeque<SessionEvent>,
+}
+
+impl ClusterLink {
+    pub fn new(settings: &ComponentSettings, name: String, transport: Transport) -> Result<Self, String> {
+        let ComponentSettings { values, shared, .. } = settings;
+        let Some(url) = values.text_given(&table::BROKER) else {
+            let broker = MemoryBroker::new(MemoryBrokerLimits::default());
+            return Ok(Self::Solo(Box::new(SoloLink { broker, name, events: VecDeque::new() })));
+        };
+        let settings = LinkSettings {
+            address: BrokerAddress::read_setting(url)?,
+            ca: values.text_given(&table::CA_FILE).map(str::to_owned),
+            names: Names::new(&shared.cluster)?,
+            bounds: Bounds {
+                inbox_bytes: shared.inbox_bytes,
+                log_bytes: shared.log_bytes,
+                queue_type: shared.queue_type,
+                ..Bounds::default()
+            },
+            name,
+            inbox_expires_ms: shared.retention_ms,
+        };
+        Ok(Self::Remote(Box::new(BrokerLink::new(settings, transport))))
+    }
+
+    pub fn remote(&mut self) -> Option<&mut BrokerLink> {
+        match self {
+            Self::Remote(link) => Some(link),
+            Self::Solo(_) => None,
+        }
+    }
+
+    pub fn connect(&mut self) {
+        match self {
+            Self::Remote(link) => link.connect(Birth { ms: wall_ms(), random: random() }, steady_ms()),
+            Self::Solo(solo) => {
+                solo.broker.attach(&solo.name, Duration::MAX, steady());
+                solo.broker.serve(&solo.name, Source::Combiner, true, steady());
+                solo.events.push_back(SessionEvent::Ready { backlog: 0, servers: 0 });
+            }
+        }
+    }
+
+    /// Stops consuming, but keeps the inbox.
+    pub fn disconnect(&mut self) {
+        match self {
+            Self::Remote(link) => link.suspend(steady_ms()),
+            Self::Solo(solo) => {
+                solo.events.clear();
+                solo.broker.detach(&solo.name, steady());
+            }
+        }
+    }
+
+    pub fn next_event(&mut self, now: Duration) -> Option<SessionEvent> {
+        match self {
+            Self::Remote(link) => link.next_event(),
+            Self::Solo(solo) => solo.events.pop_front().or_else(|| {
+                // The list of replicas with new messages grows until it is taken.
+                solo.broker.ready();
+                let MemoryDelivery { tag, source, message } = solo.broker.take(&solo.name, usize::MAX, now)?;
+                let QueuedMessage { body, redelivered, .. } = message;
+                Some(SessionEvent::Delivered(SessionDelivery { tag, source, body, redelivered }))
+            }),
+        }
+    }
+
+    pub fn publish(&mut self, Frame { id, route, body, ttl_ms }: Frame) {
+        match self {
+            Self::Remote(link) => link.publish(SessionFrame { id, route: broker_route(&route), body, ttl_ms }),
+            Self::Solo(solo) => {
+                let now = steady();
+                let message = QueuedMessage::new(body, ttl_ms.map(|ms| now + Duration::from_millis(ms.into())));
+                let outcome = solo.broker.publish(&broker_route(&route), &message, now, |_| 1);
+                solo.events.push_back(SessionEvent::Settled(vec![(id, outcome)]));
+            }
+        }
+    }
+
+    pub fn acknowledge(&mut self, tags: &[u64]) {
+        match self {
+            Self::Remote(link) => link.acknowledge(tags),
+            Self::Solo(solo) => solo.broker.acknowledge(&solo.name, tags, steady()),
+        }
+    }
+
+    pub fn serve_anyone(&mut self, serves: bool) {
+        match self {
+            Self::Remote(link) => link.serve_anyone(serves),
+            Self::Solo(solo) => solo.broker.serve(&solo.name, Source::Anyone, serves, steady()),
+        }
+    }
+
+    /// Returns the broker's reason for not accepting messages.
+    pub fn blocked(&self) -> Option<&str> {
+        match self {
+            Self::Remote(link) => link.blocked(),
+            Self::Solo(_) => None,
+        }
+    }
+
+    pub fn is_closing(&self) -> bool {
+        matches!(self, Self::Remote(link) if link.is_closing())
+    }
+}
+
+fn broker_route<'a, N: From<&'a str>>(route: &'a types::Route) -> Route<N> {
+    match route {
+        types::Route::Everyone => Route::Everyone,
+        types::Route::One(name) => Route::One(name.as_str().into()),
+        types::Route::Anyone => Route::Anyone,
+        types::Route::Combiner => Route::Combiner,
+        types::Route::Log => Route::Log,
+    }
+}

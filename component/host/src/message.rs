@@ -1,0 +1,101 @@
+//! Converts HTTP messages between the types of `wit/host` and those of the replica.
+
+use dayfly_host::http::error_body;
+use serde_json::Value;
+
+use crate::replica::api::Request;
+use crate::wit;
+
+/// A response of the replica or the host, without effects.
+#[derive(Clone)]
+pub struct PlainResponse {
+    pub status: u16,
+    pub headers: Vec<(String, String)>,
+    pub body: Vec<u8>,
+}
+
+impl PlainResponse {
+    pub fn new(status: u16, body: impl Into<Vec<u8>>) -> Self {
+        Self { status, headers: Vec::new(), body: body.into() }
+    }
+
+    pub fn json(status: u16, body: &Value) -> Self {
+        Self::new(status, body.to_string()).with([("content-type", "application/json")])
+    }
+
+    pub fn error(status: u16, code: &str, message: &str) -> Self {
+        Self::json(status, &error_body(code, message))
+    }
+
+    /// Returns a 503 error after which the client can safely retry.
+    pub fn retryable(code: &str, message: &str) -> Self {
+        Self::error(503, code, message).with([("retry-after", "1")])
+    }
+
+    pub fn no_replica(reason: &str) -> Self {
+        Self::retryable("no_replica", &format!("{reason}; nothing was applied: retry the request"))
+    }
+
+    pub fn with(mut self, headers: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
+        self.headers.extend(headers.into_iter().map(|(name, value)| (name.into(), value.into())));
+        self
+    }
+
+    pub fn into_wit(self, id: u32) -> wit::Response {
+        let mut headers = String::with_capacity(self.headers.iter().map(|it| it.0.len() + it.1.len() + 3).sum());
+        for (name, value) in &self.headers {
+            headers.extend([name, ": ", value, "\n"]);
+        }
+        wit::Response { id, status: self.status, headers, body: text(self.body) }
+    }
+}
+
+/// Converts a body of the API, which is always UTF-8, to a string.
+pub fn text(bytes: Vec<u8>) -> String {
+    String::from_utf8(bytes).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned())
+}
+
+/// Builds a request without headers.
+pub fn request(method: String, mut target: String, body: Vec<u8>) -> Request {
+    let (path, query) = target.split_once('?').unwrap_or((&target, ""));
+    let (length, query) = (path.len(), query.to_owned());
+    target.truncate(length);
+    Request { method, path: target, query, headers: Vec::new(), body }
+}
+
+/// Parses `name: value` lines, and converts the names to lower case. Returns `None` if a line has
+/// no colon.
+pub fn parse_headers(block: &str) -> Option<Vec<(String, String)>> {
+    let lines = block.lines().filter(|line| !line.is_empty()).map(|line| line.split_once(':'));
+    lines.map(|line| line.map(|(name, value)| (name.to_ascii_lowercase(), value.trim_ascii().to_owned()))).collect()
+}
+
+pub fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
+    pairs(headers).find(|(other, _)| *other == name).map(|(_, value)| value)
+}
+
+pub fn pairs(headers: &[(String, String)]) -> impl Iterator<Item = (&str, &str)> {
+    headers.iter().map(|(name, value)| (&**name, &**value))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn headers_round_trip(headers in prop::collection::vec(("[a-z-]{1,9}", "([!-~é]\\PC{0,9}[!-~])?"), 0..5)) {
+            let block = PlainResponse::new(200, "").with(headers.clone()).into_wit(0).headers;
+            prop_assert_eq!(parse_headers(&block), Some(headers));
+            prop_assert_eq!(parse_headers(&(block + "no colon\n")), None);
+        }
+
+        #[test]
+        fn a_target_is_split_at_its_first_question_mark(path in "[^?]{0,9}", query in "[?é=a]{0,9}") {
+            let request = request(String::new(), format!("{path}?{query}"), Vec::new());
+            prop_assert_eq!((request.path, request.query), (path, query));
+        }
+    }
+}

@@ -1,0 +1,268 @@
+//! Loads and saves checkpoints, and holds output until the state that it shows is stored.
+//! `dayfly_host::storage` defines the layout and its compaction.
+
+use std::mem::take;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use dayfly_driver::Disclosure;
+use dayfly_host::http::durability;
+use dayfly_host::settings::table;
+use dayfly_host::storage::{BundlePart, KeyValueCheckpoints, LoadedValues, SavedParts};
+use serde_json::json;
+
+use crate::clock::{now, random, steady};
+use crate::message::PlainResponse;
+use crate::replica::calls::Call;
+use crate::replica::{access, checkpoint, folding, journal};
+use crate::runtime::{HostRuntime, PendingOperation};
+use crate::settings::ComponentSettings;
+use crate::store_client::StoreClient;
+use crate::wit::{Command, Outcome};
+
+/// How often the replica may announce that it is still loading.
+const ANNOUNCE_EVERY: Duration = Duration::from_millis(200);
+const STATE_DROPPED: &str = "the replica dropped its state after a long freeze";
+
+type SharedCheckpoints = Rc<KeyValueCheckpoints<StoreClient>>;
+type StorageJob = Pin<Box<dyn Future<Output = StorageJobResult>>>;
+
+/// Output that waits for a save. The numbers are request ids.
+pub enum HeldOutput {
+    Response(u32, Disclosure, PlainResponse),
+    Event(u32, String),
+    Call(Call),
+    /// The response to `/v1/save`.
+    Saved(u32),
+}
+
+enum StorageJobResult {
+    Loaded(Result<LoadedValues, String>),
+    Saved { result: Result<(), String>, is_checkpoint: bool, held: Vec<HeldOutput> },
+}
+
+/// Runs one load or save at a time, so that deltas are stored in order.
+#[derive(Default)]
+pub struct CheckpointJobs {
+    pub client: StoreClient,
+    /// The reason why the latest save failed.
+    pub error: Option<String>,
+    /// The time of the next announcement, while a load is pending.
+    pub announce_at: Option<Duration>,
+    /// `None` without the setting `data`.
+    checkpoints: Option<SharedCheckpoints>,
+    job: Option<StorageJob>,
+    /// Output that waits for the next save to begin.
+    held: Vec<HeldOutput>,
+    wants_checkpoint: bool,
+    /// Whether the driver waits for a checkpoint.
+    is_final: bool,
+    /// Whether the replica's state includes the stored state. A save before that could delete data.
+    is_loaded: bool,
+}
+
+impl CheckpointJobs {
+    pub fn new(ComponentSettings { values, shared, .. }: &ComponentSettings) -> Self {
+        let client = StoreClient::new(&shared.cluster);
+        // Keys must never repeat, even if the replica restarts under the same name.
+        let open = || Rc::new(KeyValueCheckpoints::new(client.clone(), &shared.cluster, &format!("{:016x}", random())));
+        Self { checkpoints: values.is_given(&table::DATA).then(open), client, ..Self::default() }
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.checkpoints.is_some()
+    }
+
+    pub fn blocks_driver(&self) -> bool {
+        self.announce_at.is_some() || self.is_final
+    }
+
+    pub fn request_load(&mut self) {
+        self.announce_at = self.is_enabled().then(|| steady() + ANNOUNCE_EVERY);
+    }
+
+    pub fn request_checkpoint(&mut self) {
+        self.wants_checkpoint = true;
+    }
+
+    pub fn request_final_checkpoint(&mut self) {
+        (self.wants_checkpoint, self.is_final) = (true, self.is_loaded);
+    }
+
+    pub fn force_save(&mut self, id: u32) {
+        self.wants_checkpoint = true;
+        self.held.push(HeldOutput::Saved(id));
+    }
+
+    /// Returns the next job. It must be polled before the replica is called again.
+    fn next_job(&mut self, checkpoints: SharedCheckpoints, uses_journal: bool) -> Option<StorageJob> {
+        if self.announce_at.is_some() {
+            return Some(Box::pin(async move { StorageJobResult::Loaded(checkpoints.load().await) }));
+        }
+        if !self.is_loaded || !self.wants_checkpoint && self.held.is_empty() {
+            return None;
+        }
+        // After a failure, a delta would lack the changes of the failed save.
+        let allows_delta = !take(&mut self.wants_checkpoint) && self.error.is_none() && !checkpoints.has_many_writes();
+        let delta = uses_journal.then(journal::take).flatten().filter(|_| allows_delta);
+        let (is_checkpoint, held) = (delta.is_none(), take(&mut self.held));
+        Some(Box::pin(async move {
+            let result = match delta {
+                Some(parts) if parts.is_empty() => Ok(()),
+                Some(parts) => checkpoints.store_delta(bundle_parts(parts)).await,
+                None => checkpoints.bundle(changed_parts, folding::retired).await.map(drop),
+            };
+            StorageJobResult::Saved { result, is_checkpoint, held }
+        }))
+    }
+}
+
+impl HostRuntime {
+    /// Starts or continues a load or save. Returns whether one has finished.
+    pub fn advance_storage(&mut self) -> bool {
+        let Some(checkpoints) = self.storage.checkpoints.clone() else { return false };
+        if self.storage.announce_at.is_some_and(|at| at <= steady()) {
+            self.storage.request_load();
+            self.take(checkpoint::replay(&[], false));
+        }
+        if self.storage.job.is_none() {
+            self.storage.job = self.storage.next_job(Rc::clone(&checkpoints), self.settings.confirms_stored);
+        }
+        let Some(job) = &mut self.storage.job else { return false };
+        let Poll::Ready(result) = job.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
+            if let Some(command) = self.storage.client.take_command() {
+                self.begin_operation(PendingOperation::Store, command);
+            }
+            return false;
+        };
+        self.storage.job = None;
+        match result {
+            StorageJobResult::Loaded(loaded) => {
+                if let Err(reason) = loaded.and_then(|loaded| self.merge(&checkpoints, loaded)) {
+                    self.stop(Some(format!("cannot load the state from data: {reason}")));
+                }
+            }
+            StorageJobResult::Saved { result, is_checkpoint, held } => {
+                if is_checkpoint {
+                    self.driver.saved(result.is_ok(), now());
+                    self.storage.is_final &= self.storage.wants_checkpoint;
+                }
+                let error = result.err();
+                if let Some(reason) = error.as_ref().filter(|_| self.storage.error.is_none()) {
+                    self.log("error", format!("cannot save the state to data: {reason}"));
+                }
+                held.into_iter().for_each(|output| self.emit(output, error.as_deref()));
+                self.storage.error = error;
+            }
+        }
+        true
+    }
+
+    fn merge(&mut self, checkpoints: &SharedCheckpoints, loaded: LoadedValues) -> Result<(), String> {
+        let LoadedValues { parts, deltas, broken, .. } = loaded;
+        for key in broken {
+            self.log("warn", format!("skipped the stored value {key}, which is corrupt"));
+        }
+        if self.settings.shared.log_bytes > 0 && !(parts.is_empty() && deltas.is_empty()) {
+            self.driver.doubt_log();
+        }
+        self.load_chunks(checkpoints, parts)?;
+        // A replica that is already running may have unsaved changes, so it saves everything.
+        let is_new = self.driver.wakes() == 0;
+        checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
+        self.load_chunks(checkpoints, deltas)?;
+        if is_new && self.settings.confirms_stored {
+            journal::reset();
+        }
+        if access::needs_resealing()? {
+            checkpoints.replace_all();
+            self.storage.request_checkpoint();
+        }
+        (self.storage.announce_at, self.storage.is_loaded) = (None, true);
+        Ok(())
+    }
+
+    fn load_chunks(&mut self, checkpoints: &SharedCheckpoints, chunks: Vec<(String, Vec<u8>)>) -> Result<(), String> {
+        for (key, chunk) in chunks {
+            match checkpoint::load(&chunk) {
+                Ok(effects) => self.take(effects),
+                Err(reason) => {
+                    // A missing cluster key is fatal, unlike corruption.
+                    access::needs_resealing()?;
+                    checkpoints.preserve(&key);
+                    self.log("warn", format!("skipped part of the stored value {key}: {reason}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends output now or, with `confirm=stored`, after the next save.
+    pub fn emit_once_stored(&mut self, output: HeldOutput) {
+        match (self.settings.confirms_stored, self.storage.is_loaded) {
+            (false, _) => self.emit(output, None),
+            (true, true) => self.storage.held.push(output),
+            (true, false) => self.emit(output, Some("the replica has stopped or dropped its state")),
+        }
+    }
+
+    /// Fails the output that can no longer be saved, because the replica has discarded its state.
+    pub fn fail_unstored_outputs(&mut self) {
+        (self.storage.is_loaded, self.storage.is_final) = (false, false);
+        take(&mut self.storage.held).into_iter().for_each(|output| self.emit(output, Some(STATE_DROPPED)));
+        let mut unsaved = Vec::new();
+        if self.settings.confirms_stored {
+            self.driver.retain_responses(|(id, _)| {
+                unsaved.push(*id);
+                false
+            });
+        }
+        for id in unsaved {
+            self.respond(id, self.unconfirmed(&durability::store_cause(STATE_DROPPED)));
+        }
+    }
+
+    /// Sends output, or reports the `error` that kept its state from being saved.
+    fn emit(&mut self, output: HeldOutput, error: Option<&str>) {
+        match (output, error) {
+            (HeldOutput::Response(id, _, response), None) => self.respond(id, response),
+            (HeldOutput::Response(id, Disclosure::Acknowledgement, _), Some(reason)) => {
+                self.respond(id, self.unconfirmed(&durability::store_cause(reason)));
+            }
+            (HeldOutput::Response(id, Disclosure::Observation, _), Some(reason)) => {
+                self.respond(id, PlainResponse::retryable("no_replica", &durability::unstored_read(reason)));
+            }
+            (HeldOutput::Event(id, event), None) => {
+                if self.requests.open.contains_key(&id) {
+                    self.commands.push(Command::WriteStream((id, event)));
+                }
+            }
+            (HeldOutput::Event(id, _), Some(_)) => self.close_stream(id),
+            (HeldOutput::Call(call), None) if self.storage.is_loaded || !self.settings.confirms_stored => {
+                self.begin_call(call);
+            }
+            // The replica dropped its state during the save, and may reuse the call's id.
+            (HeldOutput::Call(_), None) => {}
+            (HeldOutput::Call(call), Some(reason)) => {
+                self.finish_call(call.id, Outcome::Failed(durability::store_cause(reason)));
+            }
+            (HeldOutput::Saved(id), None) => {
+                self.respond(id, PlainResponse::json(200, &json!({ "saved": [self.name] })))
+            }
+            (HeldOutput::Saved(id), Some(reason)) => {
+                self.respond(id, PlainResponse::retryable("not_stored", &format!("the save failed: {reason}")));
+            }
+        }
+    }
+}
+
+fn changed_parts(since: u64) -> SavedParts {
+    let checkpoint::Saved { version, parts } = checkpoint::save(since);
+    SavedParts { version, parts: bundle_parts(parts) }
+}
+
+fn bundle_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {
+    parts.into_iter().map(|checkpoint::Part { key, chunk }| BundlePart { key, chunk }).collect()
+}

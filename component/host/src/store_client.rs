@@ -1,0 +1,85 @@
+//! A key-value backend whose operations are `store-*` commands, one at a time.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+
+use dayfly_host::storage::KeyValueBackend;
+
+use crate::wit::{Command, Outcome};
+
+/// Builds a command from its operation id.
+type StoreCommand = Box<dyn FnOnce(u32) -> Command>;
+
+/// Its futures use no waker: poll them again after [`Self::complete`].
+#[derive(Clone, Default)]
+pub struct StoreClient {
+    /// The prefix of the cluster's stored keys.
+    prefix: String,
+    command: Rc<Cell<Option<StoreCommand>>>,
+    outcome: Rc<Cell<Option<Outcome>>>,
+}
+
+impl StoreClient {
+    pub fn new(cluster: &str) -> Self {
+        Self { prefix: file_name(&format!("dayfly:{cluster}:")), ..Self::default() }
+    }
+
+    pub fn take_command(&self) -> Option<StoreCommand> {
+        self.command.take()
+    }
+
+    pub fn complete(&self, outcome: Outcome) {
+        self.outcome.set(Some(outcome));
+    }
+
+    async fn perform(&self, command: impl FnOnce(u32) -> Command + 'static) -> Outcome {
+        self.command.set(Some(Box::new(command)));
+        poll_fn(|_| self.outcome.take().map_or(Poll::Pending, Poll::Ready)).await
+    }
+}
+
+impl KeyValueBackend for StoreClient {
+    async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, String> {
+        let key = file_name(key);
+        match self.perform(|id| Command::StoreGet((id, key))).await {
+            Outcome::Value(value) => Ok(Some(value)),
+            other => expect_done(other).map(|()| None),
+        }
+    }
+
+    async fn set(&self, key: &str, value: Vec<u8>) -> Result<(), String> {
+        let key = file_name(key);
+        expect_done(self.perform(|id| Command::StorePut((id, key, value))).await)
+    }
+
+    async fn delete(&self, key: &str) -> Result<(), String> {
+        let key = file_name(key);
+        expect_done(self.perform(|id| Command::StoreDelete((id, key))).await)
+    }
+
+    async fn keys(&self) -> Result<Vec<String>, String> {
+        let keys = match self.perform(Command::StoreList).await {
+            Outcome::Keys(keys) => keys,
+            other => return Err(other.into_error()),
+        };
+        // The data of `dayfly node` or of another cluster must not pass for an empty database.
+        let foreign = keys.iter().find(|key| !key.starts_with('.') && *key != "lost+found");
+        match foreign.filter(|_| !keys.iter().any(|key| key.starts_with(&self.prefix))) {
+            Some(key) => Err(format!(
+                "it contains {key:?}, but no checkpoint of an embedded replica of this cluster: use an empty directory"
+            )),
+            None => Ok(keys.iter().map(|key| key.replace('+', ":")).collect()),
+        }
+    }
+}
+
+/// Replaces the separator of a key, because Windows does not allow colons in file names.
+fn file_name(key: &str) -> String {
+    key.replace(':', "+")
+}
+
+fn expect_done(outcome: Outcome) -> Result<(), String> {
+    if matches!(outcome, Outcome::Done) { Ok(()) } else { Err(outcome.into_error()) }
+}

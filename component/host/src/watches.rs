@@ -1,0 +1,251 @@
+//! Long polls and event streams. Clients with the same request share one read, which is repeated
+//! only when the replica reports that its result may have changed.
+//!
+//! Each client gets its first response on its own and subscribes in the same step, so it cannot
+//! miss a change.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use dayfly_host::http::wait::{
+    COMMENT, COMMENT_EVERY, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
+};
+use dayfly_host::settings::table;
+use dayfly_host::watches::{CHECK_EVERY, PACE, PollQueue, ReadId, WatchSchedule, is_poll};
+
+use crate::clock::steady;
+use crate::message::{PlainResponse, pairs, text};
+use crate::replica::api::Request;
+use crate::replica::changes;
+use crate::requests::RequestProgress;
+use crate::runtime::HostRuntime;
+use crate::storage::HeldOutput;
+use crate::wit::Command;
+
+struct SubscribedRead {
+    request: Rc<Request>,
+    subscribers: BTreeSet<u32>,
+    is_scheduled: bool,
+    not_before: Duration,
+    /// The duration of the last evaluation.
+    cost: Duration,
+}
+
+/// The watched reads, by the replica's subscription ids.
+pub struct SharedReads {
+    reads: BTreeMap<ReadId, SubscribedRead>,
+    by_request: BTreeMap<(String, Vec<u8>), ReadId>,
+    subscribers: usize,
+    schedule: WatchSchedule<Duration>,
+    polls: PollQueue<ReadId, Duration>,
+    checked_at: Duration,
+}
+
+impl SharedReads {
+    pub fn new() -> Self {
+        Self {
+            reads: BTreeMap::new(),
+            by_request: BTreeMap::new(),
+            subscribers: 0,
+            schedule: WatchSchedule::default(),
+            polls: PollQueue::new(steady()),
+            checked_at: steady(),
+        }
+    }
+
+    pub fn due(&self) -> Option<Duration> {
+        let due = [self.schedule.due(), self.polls.due(), Some(self.checked_at + CHECK_EVERY)];
+        due.into_iter().flatten().min().filter(|_| !self.reads.is_empty())
+    }
+
+    fn subscribe(&mut self, id: u32, request: &Rc<Request>) -> ReadId {
+        let read = *self.by_request.entry(sharing_key(request)).or_insert_with(|| ReadId(changes::watch(request)));
+        let new = || SubscribedRead {
+            request: Rc::clone(request),
+            subscribers: BTreeSet::new(),
+            is_scheduled: false,
+            not_before: steady(),
+            cost: Duration::ZERO,
+        };
+        self.reads.entry(read).or_insert_with(new).subscribers.insert(id);
+        self.subscribers += 1;
+        read
+    }
+
+    fn unsubscribe(&mut self, id: u32, read: ReadId) {
+        let Some(shared) = self.reads.get_mut(&read) else { return };
+        shared.subscribers.remove(&id);
+        self.subscribers -= 1;
+        if shared.subscribers.is_empty() {
+            self.by_request.remove(&sharing_key(&shared.request));
+            self.reads.remove(&read);
+            self.schedule.remove(read);
+            changes::unwatch(read.0);
+        }
+    }
+
+    fn invalidate(&mut self, read: ReadId) {
+        let Some(shared) = self.reads.get_mut(&read).filter(|shared| !shared.is_scheduled) else { return };
+        shared.is_scheduled = true;
+        if is_poll(&shared.request.path) {
+            self.polls.waiting.push_back(read);
+        } else {
+            self.schedule.insert(read, shared.not_before, shared.cost);
+        }
+    }
+}
+
+fn sharing_key(Request { method, path, query, headers, body }: &Request) -> (String, Vec<u8>) {
+    (format!("{method} {path}?{query} {headers:?}"), body.clone())
+}
+
+impl HostRuntime {
+    /// Makes a request wait for a better result than `response`.
+    pub fn hold_long_poll(&mut self, id: u32, response: PlainResponse, until: Duration) {
+        if until <= steady() {
+            return self.respond_once_stored(id, response);
+        }
+        self.reject_excess_watch(id);
+        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        open.progress = RequestProgress::Polling(response);
+        if is_read(&open.request.method, &open.request.path) {
+            open.read = Some(self.watches.subscribe(id, &open.request));
+        } else {
+            self.requests.blocked_writes.insert(id);
+        }
+        self.requests.set_timer(id, Some(until));
+    }
+
+    pub fn open_stream(&mut self, id: u32, first: PlainResponse) {
+        if ends_stream(first.status, &first.headers) {
+            return self.respond_once_stored(id, first);
+        }
+        self.reject_excess_watch(id);
+        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        if first.status == 200 {
+            // The replica has the session's writes, so the token would only prevent sharing.
+            Rc::make_mut(&mut open.request).headers.retain(|(name, _)| name != "dayfly-after");
+        }
+        open.progress = RequestProgress::Streaming { is_paused: false };
+        open.read = Some(self.watches.subscribe(id, &open.request));
+        let copied = pairs(&first.headers).filter(|(name, _)| matches!(*name, "dayfly-replica" | "dayfly-complete"));
+        let head = PlainResponse::new(200, RETRY).with(STREAM_HEADERS).with(copied);
+        self.commands.push(Command::OpenStream(open.with_cors(head).into_wit(id)));
+        self.renew_stream_timer(id);
+        self.update_subscriber(id, &first);
+    }
+
+    fn reject_excess_watch(&mut self, id: u32) {
+        let waiting = self.watches.subscribers + self.requests.blocked_writes.len();
+        if waiting as u64 >= self.settings.values.number(&table::WATCHES) {
+            let text = "too many clients are waiting for changes: read without waiting, or raise the setting watches";
+            self.respond(id, PlainResponse::retryable("too_many_waits", text));
+        }
+    }
+
+    /// Repeats the reads that may have changed, until their time budget is used up.
+    pub fn notify_watchers(&mut self) {
+        if self.watches.reads.is_empty() {
+            return self.watches.polls.waiting.clear();
+        }
+        // After a pause of the process, a client whose token has expired must not get an update.
+        self.expire_requests();
+        changes::changed().into_iter().for_each(|read| self.watches.invalidate(ReadId(read)));
+        while let Some(read) = self.watches.polls.pop(steady()) {
+            self.evaluate(read);
+        }
+        self.watches.checked_at = steady();
+        while let Some(read) = self.watches.schedule.pop(self.watches.checked_at) {
+            let began = steady();
+            let cost = self.evaluate(read);
+            self.watches.schedule.charge(began, cost);
+        }
+    }
+
+    /// Repeats a read for its subscribers, and returns how long the replica took.
+    fn evaluate(&mut self, read: ReadId) -> Duration {
+        let Some(request) = self.watches.reads.get(&read).map(|it| Rc::clone(&it.request)) else {
+            return Duration::ZERO;
+        };
+        let began = steady();
+        let (response, _) = self.invoke(&request);
+        let cost = steady() - began;
+        let Some(shared) = self.watches.reads.get_mut(&read) else { return cost };
+        (shared.is_scheduled, shared.cost) = (false, cost);
+        shared.not_before = began + PACE * shared.subscribers.len() as u32;
+        shared.subscribers.clone().into_iter().for_each(|id| self.update_subscriber(id, &response));
+        cost
+    }
+
+    fn update_subscriber(&mut self, id: u32, response: &PlainResponse) {
+        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        let PlainResponse { status, headers, body } = response;
+        match &mut open.progress {
+            RequestProgress::Polling(latest) if is_not_yet(*status, body) => *latest = response.clone(),
+            RequestProgress::Polling(_) => self.respond_once_stored(id, response.clone()),
+            RequestProgress::Streaming { .. } if ends_stream(*status, headers) => self.close_stream(id),
+            RequestProgress::Streaming { is_paused: false } => {
+                if let Some(event) = event_if_changed(*status, headers, body, &mut open.waits.last_event) {
+                    self.emit_once_stored(HeldOutput::Event(id, text(event)));
+                }
+            }
+            RequestProgress::Streaming { is_paused: true } | RequestProgress::Queued | RequestProgress::Applied => {}
+        }
+    }
+
+    pub fn pause_stream(&mut self, id: u32, paused: bool) {
+        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        if let (RequestProgress::Streaming { is_paused }, Some(read)) = (&mut open.progress, open.read)
+            && std::mem::replace(is_paused, paused)
+        {
+            self.watches.invalidate(read);
+        }
+    }
+
+    /// Sends a stream's keep-alive comment, or ends a watch whose time is up.
+    pub fn handle_watch_timer(&mut self, id: u32) {
+        let Some(open) = self.requests.open.get(&id) else { return };
+        let is_valid = open.waits.valid_for.is_none_or(|time| steady() < open.arrived + time);
+        let (RequestProgress::Streaming { is_paused }, true) = (&open.progress, is_valid) else {
+            return self.end_watch(id);
+        };
+        if !is_paused {
+            self.commands.push(Command::WriteStream((id, text(COMMENT.to_vec()))));
+        }
+        self.renew_stream_timer(id);
+    }
+
+    fn renew_stream_timer(&mut self, id: u32) {
+        let expiry = self.requests.open.get(&id).and_then(|open| Some(open.arrived + open.waits.valid_for?));
+        self.requests.set_timer(id, Some(expiry.unwrap_or(Duration::MAX).min(steady() + COMMENT_EVERY)));
+    }
+
+    /// Ends all long polls and streams. Their clients reconnect.
+    pub fn end_subscriptions(&mut self) {
+        Vec::from_iter(self.requests.open.keys().copied()).into_iter().for_each(|id| self.end_watch(id));
+    }
+
+    fn end_watch(&mut self, id: u32) {
+        match self.requests.open.get(&id).map(|open| &open.progress) {
+            Some(RequestProgress::Polling(latest)) => self.respond_once_stored(id, latest.clone()),
+            Some(RequestProgress::Streaming { .. }) => self.close_stream(id),
+            Some(RequestProgress::Queued | RequestProgress::Applied) | None => {}
+        }
+    }
+
+    pub fn close_stream(&mut self, id: u32) {
+        if self.remove_request(id).is_some() {
+            self.commands.push(Command::CloseStream(id));
+        }
+    }
+
+    /// Releases a request's timer and subscription.
+    pub fn stop_waiting(&mut self, id: u32) {
+        self.requests.set_timer(id, None);
+        self.requests.blocked_writes.remove(&id);
+        if let Some(read) = self.requests.open.get_mut(&id).and_then(|open| open.read.take()) {
+            self.watches.unsubscribe(id, read);
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! Builds the host component (`wit/host`), which imports the replica and exports the host logic.
+
+use anyhow::Result;
+
+use crate::component::{self, BuiltComponent};
+use crate::toolchain::Toolchain;
+use crate::workspace::Workspace;
+
+pub const PACKAGE: &str = "dayfly-host-component";
+
+/// Path of the golden file with the component's WIT, relative to the workspace root.
+pub const GOLDEN: &str = "tests/fixtures/golden/host.wit";
+
+/// The only imports that the component may have. None of them does I/O.
+pub const IMPORTS: [&str; 4] =
+    ["dayfly:replica", "wasi:clocks/monotonic-clock", "wasi:clocks/wall-clock", "wasi:random/random"];
+
+pub fn build(workspace: &Workspace, toolchain: &Toolchain) -> Result<BuiltComponent> {
+    let bytes = component::build(workspace, toolchain, PACKAGE, &[])?;
+    let path = workspace.target.join("component").join("dayfly-host.wasm");
+    component::write_if_changed(&path, &bytes)?;
+    eprintln!("xtask: {}, {} kB", workspace.display_path(&path), bytes.len().div_ceil(1000));
+    Ok(BuiltComponent { path, bytes })
+}
