@@ -74,6 +74,8 @@ pub struct HostRuntime {
     /// `next-tick`, `serve-anyone`, `quiet`, `replay` and `done-with` of the latest effects.
     last_effects: (Option<u64>, bool, bool, bool, u64),
     last_operation: u32,
+    /// Whether the broker was blocking publishers at the last check.
+    is_blocked: bool,
     stall_detector: Watch,
 }
 
@@ -105,6 +107,7 @@ impl HostRuntime {
             has_new_effects: false,
             last_effects: Default::default(),
             last_operation: 0,
+            is_blocked: false,
             stall_detector: Watch::new(now()),
             name,
             settings,
@@ -118,13 +121,20 @@ impl HostRuntime {
 
     pub fn poll(&mut self) -> Turn {
         let began = now();
+        let was_paused = self.stall_detector.gap(began).is_some();
+        self.stall_detector.expect(Duration::ZERO, began);
         if let Some(link) = self.link.remote() {
-            if self.driver.is_linked() && self.stall_detector.gap(began).is_some() {
+            if self.driver.is_linked() && was_paused {
                 link.probe(millis(began.steady));
             }
             link.tick(millis(began.steady));
         }
         self.handle_link_events();
+        if was_paused && self.is_serving() {
+            // The first call after a long pause resets the replica. If that call were a client's
+            // request, it would run on the empty state instead of waiting for the bootstrap.
+            self.status();
+        }
         let is_finished = (0..PASSES_MAX).any(|_| !self.run_pass());
         if let Some(link) = self.link.remote() {
             // These come first, because the host releases its sockets on `stopped`.
@@ -283,15 +293,23 @@ impl HostRuntime {
                 SessionEvent::Closed => {}
             }
         }
+        self.log_link_warnings();
         has_events
+    }
+
+    fn log_link_warnings(&mut self) {
+        if let Some(warning) = self.link.remote().and_then(|link| link.take_federation_warning()) {
+            self.log("warn", warning);
+        }
+        let was_blocked = std::mem::replace(&mut self.is_blocked, self.link.blocked().is_some());
+        if let Some(reason) = self.link.blocked().filter(|_| !was_blocked) {
+            self.log("warn", format!("the broker is not accepting messages, so writes cannot be confirmed: {reason}"));
+        }
     }
 
     fn note_linked(&mut self, backlog: u32, servers: u32) {
         if self.link.remote().is_some_and(|link| link.take_log_doubt()) {
             self.driver.doubt_log();
-        }
-        if let Some(warning) = self.link.remote().and_then(|link| link.take_federation_warning()) {
-            self.log("warn", warning);
         }
         if self.link_error.take().is_some() {
             self.log("info", "reconnected to the broker");

@@ -1,0 +1,145 @@
+// A host for wit/host/runtime.wit in virtual time, with a Map as storage and without a broker.
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { instantiate as instantiateHost } from "../generated/host.js";
+import { instantiate as instantiateReplica } from "../generated/replica.js";
+
+/**
+ * @typedef {object} Exchange What a client has received so far.
+ * @property {number} id
+ * @property {number} [status]
+ * @property {string} [headers]
+ * @property {any} [json]
+ * @property {any[]} values The values in a stream's events.
+ * @property {boolean} isFinished
+ */
+
+/** @type {Record<string, WebAssembly.Module>} */
+const modules = {};
+const compile = (/** @type {string} */ file) =>
+  (modules[file] ??= new WebAssembly.Module(readFileSync(new URL(`../generated/${file}`, import.meta.url))));
+
+export class VirtualHost {
+  nowMs = 1_800_000_000_000;
+  /** The names of the imports that the host component has called. @type {string[]} */
+  calls = [];
+  /** The commands that this host leaves to the test. @type {{tag: string, val: any}[]} */
+  commands = [];
+  /** Makes writes to the store fail. */
+  isStoreFull = false;
+  /** @type {Exchange[]} */
+  exchanges = [];
+  #dueMs = Infinity;
+
+  /**
+   * @param {Record<string, string>} settings
+   * @param {Map<string, Uint8Array>} store
+   */
+  constructor(settings = {}, store = new Map(), environment = {}) {
+    this.store = store;
+    const wall = () => ({ seconds: BigInt(Math.floor(this.nowMs / 1000)), nanoseconds: (this.nowMs % 1000) * 1e6 });
+    const wasi = {
+      "wasi:clocks/wall-clock": { now: wall },
+      "wasi:clocks/monotonic-clock": { now: () => BigInt(this.nowMs) * 1_000_000n },
+      "wasi:random/random": { getRandomU64: () => randomBytes(8).readBigUInt64LE() },
+    };
+    const imports = Object.entries({ ...instantiateReplica(compile, wasi), ...wasi });
+    const recorded = imports.map(([name, functions]) => [name.split("@")[0], this.#recorded(functions)]);
+    this.runtime = instantiateHost(compile, Object.fromEntries(recorded)).runtime;
+    this.runtime.start({
+      host: "test",
+      componentHash: "",
+      settings: Object.entries(settings),
+      environment: Object.entries(environment),
+      scheduling: "continuous",
+      transport: "socket",
+    });
+    this.run();
+  }
+
+  /** Starts a request, which is a POST if it has a body. */
+  begin(/** @type {string} */ target, { body, method = body ? "POST" : "GET", headers = "", caller = "trusted" } = {}) {
+    /** @type {Exchange} */
+    const exchange = { id: this.exchanges.length, values: [], isFinished: false };
+    this.exchanges.push(exchange);
+    const bytes = new TextEncoder().encode(body ? JSON.stringify(body) : "");
+    const response = this.runtime.request(exchange.id, caller, method, target, headers, bytes);
+    if (response) this.#perform({ tag: "respond", val: response });
+    return exchange;
+  }
+
+  /** Starts a request, and lets some time pass. */
+  send(/** @type {string} */ target, options = {}) {
+    const exchange = this.begin(target, options);
+    this.run();
+    return exchange;
+  }
+
+  /** Polls now and whenever the timer expires, until `ms` have passed. */
+  run(ms = 50) {
+    const endMs = this.nowMs + ms;
+    let polls = 0;
+    for (this.#dueMs = this.nowMs; this.#dueMs <= endMs;) {
+      assert.ok(polls++ < 500 + ms / 100, "the component polls busily");
+      this.nowMs = this.#dueMs;
+      const { commands, timeoutMs = Infinity } = this.runtime.poll();
+      this.#dueMs = this.nowMs + timeoutMs;
+      for (const command of commands) this.#perform(command);
+    }
+    this.nowMs = endMs;
+  }
+
+  /** Removes the commands of one kind, and returns their values. */
+  take(/** @type {string} */ tag) {
+    const taken = this.commands.filter((command) => command.tag === tag);
+    this.commands = this.commands.filter((command) => command.tag !== tag);
+    return taken.map(({ val }) => val);
+  }
+
+  complete(/** @type {number} */ id, /** @type {string} */ tag, /** @type {unknown} */ val) {
+    this.runtime.complete(id, { tag, val });
+    this.#dueMs = this.nowMs;
+  }
+
+  #perform(/** @type {{tag: string, val: any}} */ { tag, val }) {
+    switch (tag) {
+      case "respond":
+      case "open-stream": {
+        assert.equal(this.#open(val.id).status, undefined);
+        const json = val.body.startsWith("{") ? JSON.parse(val.body) : undefined;
+        return Object.assign(this.#open(val.id), val, { json, isFinished: tag === "respond" });
+      }
+      case "write-stream": {
+        const values = [...val[1].matchAll(/^data: (.*)$/gm)].map(([, data]) => JSON.parse(data).value);
+        return this.#open(val[0]).values.push(...values);
+      }
+      case "close-stream":
+        return (this.#open(val).isFinished = true);
+      case "store-list":
+        return this.complete(val, "keys", [...this.store.keys()]);
+      case "store-get":
+        return this.complete(val[0], "value", this.store.get(val[1]));
+      case "store-put":
+        if (this.isStoreFull) return this.complete(val[0], "failed", "the disk is full");
+        this.store.set(val[1], val[2]);
+        return this.complete(val[0], "done");
+      case "store-delete":
+        this.store.delete(val[1]);
+        return this.complete(val[0], "done");
+      default:
+        return this.commands.push({ tag, val });
+    }
+  }
+
+  #open(/** @type {number} */ id) {
+    assert.ok(!this.exchanges[id].isFinished, "a command refers to a finished request");
+    return this.exchanges[id];
+  }
+
+  #recorded(/** @type {Record<string, Function>} */ functions) {
+    const wrap = ([name, call]) => [name, (...all) => this.calls.push(name) && call(...all)];
+    return Object.fromEntries(Object.entries(functions).map(wrap));
+  }
+}
