@@ -12,11 +12,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use dayfly_conformance::http::{TestRequest, TestResponse};
-use dayfly_test_support::poll::TIMEOUT;
+use dayfly_test_support::poll::{TIMEOUT, await_that};
 use serde_json::{Value, json};
 
 use crate::client::RawHttpClient;
-use crate::function::{read_response, url_event};
+use crate::function::{FunctionCode, read_response, url_event};
 use crate::host_settings::HostSettingPair;
 use crate::lambda::{variables, wake_event};
 use crate::node::broker_url;
@@ -99,7 +99,28 @@ impl CargoLambdaEmulator {
     /// environment variables plus `variables`.
     pub fn environment(&self, function: &str, variables: &[(&str, &str)]) -> Result<KillOnDrop> {
         let bootstrap = path_from_env(DIRECTORY_VARIABLE)?.join("bootstrap");
-        let mut command = Command::new(&bootstrap);
+        self.spawn(function, Command::new(bootstrap), variables)
+    }
+
+    /// Starts the extensions and the runtime of `code` as an environment of `function`. The code
+    /// must include Dayfly's layer.
+    pub fn layer_environment(&self, function: &str, code: &FunctionCode) -> Result<Vec<KillOnDrop>> {
+        let (api, listen) = (format!("127.0.0.1:{}/.rt/{function}", self.port), format!("127.0.0.1:{}", free_port()?));
+        let mut variables = vec![("DAYFLY_LISTEN", &*listen)];
+        let extensions =
+            code.extensions()?.into_iter().map(|file| self.spawn(function, Command::new(file), &variables));
+        let mut processes = extensions.collect::<Result<Vec<_>>>()?;
+        await_that("the layer listens", || Ok(TcpStream::connect(&listen).is_ok()))?;
+        // AWS's runtime clients add the scheme themselves.
+        variables.push(("AWS_LAMBDA_RUNTIME_API", &api));
+        variables.extend(code.variables.iter().map(|(name, value)| (&**name, &**value)));
+        let mut runtime = Command::new(code.program()?);
+        runtime.args(code.runtime.iter().skip(1));
+        processes.push(self.spawn(function, runtime, &variables)?);
+        Ok(processes)
+    }
+
+    fn spawn(&self, function: &str, mut command: Command, variables: &[(&str, &str)]) -> Result<KillOnDrop> {
         command
             .env_clear()
             .env("AWS_LAMBDA_RUNTIME_API", format!("http://127.0.0.1:{}/.rt/{function}", self.port))
@@ -115,7 +136,7 @@ impl CargoLambdaEmulator {
             .env("DAYFLY_LOG_LEVEL", "error")
             .envs(variables.iter().copied());
         let process = command.stdin(Stdio::null()).spawn();
-        Ok(KillOnDrop(process.with_context(|| format!("cannot run {}", bootstrap.display()))?))
+        Ok(KillOnDrop(process.with_context(|| format!("cannot run {}", command.get_program().display()))?))
     }
 
     /// Sends an HTTP request to a function's URL.

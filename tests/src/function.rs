@@ -1,7 +1,11 @@
-//! Runs Dayfly's Lambda binary, `bootstrap`, in one simulated execution environment. The simulator
-//! freezes the process with SIGSTOP whenever both it and its extension wait for the next event.
+//! Runs a Lambda function, by default Dayfly's `bootstrap`, in one simulated execution environment.
+//! The simulator freezes all its processes with SIGSTOP once the runtime has responded and the
+//! extensions wait for the next event.
+
+mod code;
 
 use std::env;
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
@@ -14,13 +18,15 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_engine::{Limits, Runtime, Target};
-use dayfly_test_support::poll::TIMEOUT;
+use dayfly_test_support::poll::{TIMEOUT, await_that};
 use lambda_simulator::process::{ManagedProcess, ProcessConfig, ProcessRole};
-use lambda_simulator::{FreezeMode, InvocationStatus, Simulator};
+use lambda_simulator::{DeliveryPolicy, FreezeMode, InvocationStatus, ShutdownReason, Simulator};
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime as Tokio;
 
+pub use self::code::{FunctionCode, PYTHON_VARIABLE, layer_directory};
 use crate::node::broker_url;
+use crate::platform::Pid;
 use crate::status::StatusResponse;
 
 /// The time limit of an invocation, including the time that the function keeps running after its
@@ -102,10 +108,12 @@ impl InvocationResult {
     }
 }
 
-/// A Lambda function running under the simulator. Dropping it kills the process.
+/// A Lambda function running under the simulator. Dropping it kills its processes.
 pub struct SimulatedFunction {
     simulator: Simulator,
     process: ManagedProcess,
+    extensions: Vec<ManagedProcess>,
+    layer_url: Option<String>,
     /// Whether the function has been invoked. From then on, it is frozen between events.
     was_invoked: AtomicBool,
 }
@@ -114,9 +122,14 @@ impl SimulatedFunction {
     /// Starts a function that joins `cluster` on the test broker, and waits until it has
     /// initialized. `variables` sets additional environment variables.
     pub fn start(cluster: &str, variables: &[(&str, &str)]) -> Result<Self> {
+        Self::start_code(&FunctionCode::default(), cluster, variables)
+    }
+
+    /// Like [`Self::start`], but runs `code`.
+    pub fn start_code(code: &FunctionCode, cluster: &str, variables: &[(&str, &str)]) -> Result<Self> {
         let broker = broker_url()?;
         let defaults = [("DAYFLY_BROKER", broker.as_str()), ("DAYFLY_CLUSTER", cluster), ("DAYFLY_LOG_LEVEL", "error")];
-        let mut function = Self::spawn(&[&defaults[..], variables].concat(), INVOCATION_TIMEOUT)?;
+        let mut function = Self::spawn_code(code, &[&defaults[..], variables].concat(), INVOCATION_TIMEOUT)?;
         function.await_initialised()?;
         Ok(function)
     }
@@ -138,8 +151,13 @@ impl SimulatedFunction {
     /// Starts a function with only the given environment variables and invocation time limit. Does
     /// not wait for it to initialize.
     pub fn spawn(variables: &[(&str, &str)], invocation: Duration) -> Result<Self> {
-        let bootstrap = bootstrap_file()?;
-        let directory = component_directory(&bootstrap)?;
+        Self::spawn_code(&FunctionCode::default(), variables, invocation)
+    }
+
+    /// Like [`Self::spawn`], but runs `code`. As on Lambda, the runtime starts once all extensions
+    /// have registered.
+    pub fn spawn_code(code: &FunctionCode, variables: &[(&str, &str)], invocation: Duration) -> Result<Self> {
+        let runtime = code.runtime_process()?;
         let simulator = tokio().block_on(
             Simulator::builder()
                 .function_name("dayfly")
@@ -152,13 +170,51 @@ impl SimulatedFunction {
                 .extension_ready_timeout(invocation)
                 .build(),
         )?;
-        let mut config = ProcessConfig::new(bootstrap, ProcessRole::Runtime);
-        config = config.env("DAYFLY_COMPONENT_DIR", directory.to_string_lossy());
-        for (name, value) in variables {
-            config = config.env(*name, *value);
+        let mut defaults = code.variables.clone();
+        let mut layer_url = None;
+        if code.layer.is_some() {
+            // Environments share this machine's network, so each layer needs its own port. Other
+            // sockets use 127.0.0.1, and so cannot take the port before the layer binds it.
+            let address = TcpListener::bind("127.0.0.2:0")?.local_addr()?;
+            let url = layer_url.insert(format!("http://{address}")).clone();
+            defaults.extend([("DAYFLY_LISTEN".to_owned(), address.to_string()), ("DAYFLY_URL".to_owned(), url)]);
         }
-        let process = simulator.spawn_process_with_config(config)?;
-        Ok(Self { simulator, process, was_invoked: AtomicBool::new(false) })
+        let spawn = |config: ProcessConfig| {
+            let all = defaults.iter().map(|(name, value)| (&**name, &**value)).chain(variables.iter().copied());
+            simulator.spawn_process_with_config(all.fold(config, |config, (name, value)| config.env(name, value)))
+        };
+        let mut extensions = Vec::new();
+        for file in code.extensions()? {
+            let mut extension = spawn(ProcessConfig::new(&file, ProcessRole::Extension))?;
+            let until = Instant::now() + TIMEOUT;
+            loop {
+                // Check this first, because an extension may exit right after it has registered.
+                let is_starting = extension.try_wait()?.is_none() && Instant::now() < until;
+                if tokio().block_on(simulator.extension_count()) > extensions.len() {
+                    break;
+                }
+                ensure!(is_starting, "the extension {} did not register", file.display());
+                thread::sleep(POLL);
+            }
+            extensions.push(extension);
+        }
+        let process = spawn(runtime)?;
+        Ok(Self { simulator, process, extensions, layer_url, was_invoked: AtomicBool::new(false) })
+    }
+
+    /// Returns the ids of the external extensions' processes, followed by that of the runtime.
+    pub fn pids(&self) -> Vec<Pid> {
+        self.extensions.iter().chain([&self.process]).map(|process| Pid::new(process.pid())).collect()
+    }
+
+    /// Returns the URL at which the handler reaches Dayfly's layer.
+    pub fn layer_url(&self) -> Result<&str> {
+        self.layer_url.as_deref().context("the function has no layer")
+    }
+
+    /// Stops delivering telemetry events of this type, such as `platform.runtimeDone`.
+    pub fn drop_telemetry(&self, kind: &str) {
+        tokio().block_on(self.simulator.set_telemetry_delivery_policy(kind, DeliveryPolicy::Suppress));
     }
 
     /// Invokes the function and waits for its response. The function may keep running afterwards.
@@ -239,29 +295,22 @@ impl SimulatedFunction {
         // state too. Wait longer than the invocation timeout: if the simulator misses the Lambda
         // extension's poll for the next event, it freezes the process only at that timeout.
         let until = Instant::now() + INVOCATION_TIMEOUT + TIMEOUT;
-        while !(self.is_frozen() && self.is_stopped()?) {
-            ensure!(!self.has_exited()?, "the function exited");
+        while !(self.is_frozen() && self.is_stopped()) {
+            ensure!(!self.has_exited(), "the function exited");
             ensure!(Instant::now() < until, "the function was not frozen in time");
             thread::sleep(POLL);
         }
         Ok(())
     }
 
-    /// Returns whether the process is stopped by a signal.
-    fn is_stopped(&self) -> Result<bool> {
-        Ok(self.state()? == 'T')
+    /// Returns whether all processes are stopped by a signal.
+    pub fn is_stopped(&self) -> bool {
+        self.pids().iter().all(|pid| pid.state() == Some('T'))
     }
 
-    /// Returns whether the process has exited and is a zombie.
-    fn has_exited(&self) -> Result<bool> {
-        Ok(matches!(self.state()?, 'Z' | 'X'))
-    }
-
-    fn state(&self) -> Result<char> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.process.pid()))?;
-        // The state field follows the command name, which is in parentheses and may contain spaces.
-        let (_, rest) = stat.rsplit_once(')').context("no name")?;
-        rest.trim_start().chars().next().context("no state")
+    /// Returns whether any process has exited.
+    pub fn has_exited(&self) -> bool {
+        self.pids().iter().any(|pid| matches!(pid.state(), None | Some('Z' | 'X')))
     }
 
     /// Waits until the function reports an initialization error, and returns that error.
@@ -295,8 +344,20 @@ impl SimulatedFunction {
         Ok(ended.and_then(|ended| ended.code()))
     }
 
+    /// Thaws the function, sends `SHUTDOWN` to its external extensions, and waits for them to exit.
+    /// Returns their exit codes.
+    pub fn shut_down_extensions(mut self) -> Result<Vec<Option<i32>>> {
+        tokio().block_on(self.simulator.graceful_shutdown(ShutdownReason::Spindown));
+        let exit_code = |extension: &mut ManagedProcess| {
+            await_that("the extension exits", || Ok(extension.try_wait()?.is_some()))?;
+            Ok(extension.wait()?.code())
+        };
+        self.extensions.iter_mut().map(exit_code).collect()
+    }
+
     /// Kills the function without warning, as Lambda does when it reclaims an environment.
     pub fn kill(mut self) -> Result<()> {
+        self.extensions.clear();
         self.process.kill()?;
         self.process.wait()?;
         tokio().block_on(self.simulator.shutdown());

@@ -1,4 +1,4 @@
-//! Runs conformance scenarios on the AWS Lambda host.
+//! Runs conformance scenarios on the AWS Lambda host, as a function or as a layer.
 //!
 //! The simulator may freeze an idle environment between any two steps. A kill is a SIGKILL, as when
 //! Lambda reclaims an environment. Scenarios without freezes and kills also run under `cargo lambda
@@ -13,7 +13,7 @@ use dayfly_conformance::step::ScenarioStep;
 use serde_json::{Value, json};
 
 use crate::cargo_lambda::CargoLambdaLauncher;
-use crate::function::SimulatedFunction;
+use crate::function::{FunctionCode, SimulatedFunction};
 use crate::host_settings::HostSettingPair;
 use crate::node::fresh_cluster;
 use crate::serverless::{self, EnvironmentLauncher, FunctionStage, ServerlessEnvironment};
@@ -39,13 +39,16 @@ pub fn variables(settings: &[HostSettingPair]) -> Vec<(String, String)> {
 /// Starts each Lambda environment under a separate simulator.
 struct SimulatorLauncher {
     cluster: String,
+    code: FunctionCode,
 }
 
 impl EnvironmentLauncher for SimulatorLauncher {
     fn start(&mut self, settings: &[HostSettingPair]) -> Result<Box<dyn ServerlessEnvironment>> {
-        let variables = variables(settings);
+        let mut variables = variables(settings);
+        // The layer's default is already short.
+        variables.retain(|(name, _)| self.code.layer.is_none() || name != "DAYFLY_LINGER");
         let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (&**name, &**value)).collect();
-        Ok(Box::new(SimulatedFunction::start(&self.cluster, &variables)?))
+        Ok(Box::new(SimulatedFunction::start_code(&self.code, &self.cluster, &variables)?))
     }
 }
 
@@ -94,6 +97,8 @@ pub enum LambdaRunner {
     Simulator,
     /// Uses `cargo lambda watch`.
     Watch,
+    /// Uses the simulator, with a Python handler that passes each request on to the layer.
+    Layer,
 }
 
 impl Runner for LambdaRunner {
@@ -101,6 +106,7 @@ impl Runner for LambdaRunner {
         match self {
             Self::Simulator => "lambda",
             Self::Watch => "lambda-watch",
+            Self::Layer => "layer",
         }
     }
 
@@ -126,7 +132,8 @@ impl Runner for LambdaRunner {
     fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
         let cluster = fresh_cluster(&scenario.name);
         let environments: Box<dyn EnvironmentLauncher> = match self {
-            Self::Simulator => Box::new(SimulatorLauncher { cluster }),
+            Self::Simulator => Box::new(SimulatorLauncher { cluster, code: FunctionCode::default() }),
+            Self::Layer => Box::new(SimulatorLauncher { cluster, code: FunctionCode::layer_test_handler()? }),
             Self::Watch => Box::new(CargoLambdaLauncher::start(&cluster)?),
         };
         Ok(Box::new(FunctionStage::new(scenario, environments)))

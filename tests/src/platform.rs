@@ -1,5 +1,5 @@
 //! A local emulation of AWS Lambda with many execution environments for one function. Each
-//! environment is a real `bootstrap` process, which is frozen between invocations and killed at a
+//! environment consists of real processes, which are frozen between invocations and killed at a
 //! configurable age.
 //!
 //! An invocation reuses a frozen environment, or else cold-starts a new one. An environment handles
@@ -27,7 +27,7 @@ pub use self::bill::LambdaUsage;
 use self::environment::ExecutionEnvironment;
 pub use self::pid::{Pid, ProcessMemory};
 pub use self::server::LambdaPlatformServer;
-use crate::function::{InvocationResult, read_response, url_event};
+use crate::function::{FunctionCode, InvocationResult, read_response, url_event};
 
 /// The interval at which frozen environments are checked for their maximum age.
 const REAP_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,6 +43,8 @@ const ASYNC_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub struct LambdaPlatformSettings {
     /// The function's name.
     pub function: String,
+    /// The function's runtime and layer.
+    pub code: FunctionCode,
     /// The cluster that the function's replicas join.
     pub cluster: String,
     /// Additional environment variables for the function, which override the defaults.
@@ -61,6 +63,7 @@ impl LambdaPlatformSettings {
     pub fn for_cluster(cluster: &str) -> Self {
         Self {
             function: "dayfly".to_owned(),
+            code: FunctionCode::default(),
             cluster: cluster.to_owned(),
             variables: Vec::new(),
             memory_mib: 256,
@@ -92,7 +95,7 @@ pub enum LambdaInvokeError {
 pub struct EnvironmentSnapshot {
     /// The environment's log stream name, which is unique.
     pub name: String,
-    /// The environment's process.
+    /// The process of the first external extension, or else that of the runtime.
     pub pid: Pid,
     /// The time since the environment started, in milliseconds.
     pub age_ms: u64,

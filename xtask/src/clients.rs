@@ -17,7 +17,7 @@ use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
 use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
-use crate::{command, debian, program};
+use crate::{command, debian, embedded, program};
 
 /// Hypothesis is pinned because its version determines which test cases a seed generates.
 const HYPOTHESIS: &str = "hypothesis==6.177.3";
@@ -43,6 +43,8 @@ const COMMAND_MAX: Duration = Duration::from_secs(900);
 pub enum ClientSuite {
     /// clients/js
     Js,
+    /// hosts/node: the npm package with an embedded replica
+    Embedded,
     /// clients/python, the client commands behind a gateway (tests/api), and the lints of
     /// packaging/tests
     Python,
@@ -78,6 +80,7 @@ pub fn test(
         println!("\n== {name}");
         let outcome = match suite {
             ClientSuite::Js => npm(workspace, "clients/js", &common),
+            ClientSuite::Embedded => test_embedded(workspace, toolchain, &common),
             ClientSuite::Python => python(workspace, &common),
             ClientSuite::Web => require_nginx().and_then(|()| npm(workspace, "tests/web", &common)),
             ClientSuite::Schemathesis => schemathesis(workspace, &program),
@@ -101,8 +104,8 @@ pub fn python_tools(workspace: &Workspace) -> Result<Virtualenv> {
 }
 
 /// Builds the Lambda and Spin packages and their emulators, and exports the package paths to
-/// `command`. One of the examples runs on these platforms.
-fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
+/// `command`. Some of the examples run on these platforms.
+pub fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
     let component = BuiltComponent::build(workspace, toolchain)?;
     let packager = Packager::find_or_install(workspace)?;
     packager.export_to(&packager.build_all(&component, PackageArchitecture::X86_64)?, command)?;
@@ -130,12 +133,26 @@ fn npm(workspace: &Workspace, directory: &str, common: &Command) -> Result<()> {
     Ok(())
 }
 
+fn test_embedded(workspace: &Workspace, toolchain: Option<ToolchainKind>, common: &Command) -> Result<()> {
+    debian::require(&[("openssl", "openssl")])?;
+    let directory = embedded::build(workspace, &Toolchain::find(workspace, toolchain)?)?;
+    let mut npm = Command::new("npm");
+    command::copy_environment(&mut npm, common);
+    command::run_within(npm.current_dir(directory).arg("test"), COMMAND_MAX)
+}
+
 fn python(workspace: &Workspace, common: &Command) -> Result<()> {
     let tools = python_tools(workspace)?;
     for (tool, line) in [
-        ("ruff", "format --check --config pyproject.toml . ../../packaging ../../tests/api"),
-        ("ruff", "check --config pyproject.toml . ../../packaging ../../tests/api"),
+        (
+            "ruff",
+            "format --check --config pyproject.toml . ../../packaging ../../tests/api ../../examples/feature-flags",
+        ),
+        ("ruff", "check --config pyproject.toml . ../../packaging ../../tests/api ../../examples/feature-flags"),
+        ("ruff", "format --check --config pyproject.toml ../../tests/lambda ../../hosts/lambda/templates/layer"),
+        ("ruff", "check --config pyproject.toml ../../tests/lambda ../../hosts/lambda/templates/layer"),
         ("mypy", "--strict"),
+        ("mypy", "--strict ../../tests/lambda ../../hosts/lambda/templates/layer"),
         ("pytest", "--quiet"),
         ("pytest", "--quiet -p no:cacheprovider ../../tests/api"),
     ] {

@@ -1,4 +1,5 @@
-//! Builds the AWS Lambda zip, which contains the `bootstrap` binary and the precompiled component.
+//! Builds the AWS Lambda zips of the function and the layer. Both contain the `bootstrap` binary and
+//! the precompiled component.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,13 @@ const BOOTSTRAP_VARIABLE: &str = "DAYFLY_BOOTSTRAP";
 /// Environment variable that passes the path of cargo-lambda to tests. Its `lambda watch` command
 /// emulates Lambda.
 const EMULATOR_VARIABLE: &str = "DAYFLY_TEST_CARGO_LAMBDA";
+/// Environment variable that passes the directory of the unpacked layer to tests.
+const LAYER_VARIABLE: &str = "DAYFLY_TEST_LAYER";
+/// Environment variable that passes the interpreter of [`python`] to tests.
+const PYTHON_VARIABLE: &str = "DAYFLY_TEST_LAMBDA_PYTHON";
+
+/// PyPI packages for Python handlers: AWS's runtime client, and the dependency of Dayfly's client.
+const HANDLER_PACKAGES: [&str; 2] = ["awslambdaric==4.2.2", "httpx==0.29.0"];
 
 /// PyPI packages for the build. cargo-lambda uses zig to link against an older glibc than the local
 /// one.
@@ -35,6 +43,9 @@ const ZIP_BYTES_MAX: usize = 15_000_000;
 
 /// The files in the zip: `bootstrap`, and the output of `dayfly precompile` that it loads.
 const FILES: [&str; 3] = ["bootstrap", "replica.cwasm", "replica.sha256"];
+/// The paths of [`FILES`] in the layer. Lambda unpacks it in `/opt`, and runs each file in
+/// `extensions`.
+const LAYER_FILES: [&str; 3] = ["extensions/dayfly", "dayfly/replica.cwasm", "dayfly/replica.sha256"];
 
 /// Python script that unpacks a zip archive and preserves file permissions.
 const UNPACK: &str = "
@@ -100,19 +111,29 @@ impl<'a> Packager<'a> {
         precompile.args(["precompile", "--target", architecture.name()]).arg(&directory);
         // Redirect to stderr, because xtask's stdout may be parsed by another program.
         command::run(precompile.stdout(std::io::stderr()))?;
+        self.write_zip(architecture, "lambda", FILES)
+    }
 
+    /// Creates the layer's zip from the files that [`Self::package`] has built.
+    pub fn package_layer(&self, architecture: PackageArchitecture) -> Result<PathBuf> {
+        self.write_zip(architecture, "layer", LAYER_FILES)
+    }
+
+    /// Writes `dayfly-KIND-ARCHITECTURE.zip`, which contains the staged [`FILES`] under `names`.
+    fn write_zip(&self, architecture: PackageArchitecture, kind: &str, names: [&str; 3]) -> Result<PathBuf> {
+        let directory = self.directory(architecture);
         let mut parts = Vec::new();
-        for name in FILES {
-            let path = directory.join(name);
+        for (file, name) in FILES.into_iter().zip(names) {
+            let path = directory.join(file);
             parts.push((name, fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?));
         }
         let (_, bootstrap) = &parts[0];
         check_glibc(bootstrap)?;
         let entries: Vec<ZipEntry<'_>> =
-            parts.iter().map(|(name, bytes)| ZipEntry { name, bytes, is_executable: *name == FILES[0] }).collect();
+            parts.iter().map(|(name, bytes)| ZipEntry { name, bytes, is_executable: *name == names[0] }).collect();
         let archive = zip::archive(&entries)?;
 
-        let zip = directory.with_file_name(format!("dayfly-lambda-{}.zip", architecture.name()));
+        let zip = directory.with_file_name(format!("dayfly-{kind}-{}.zip", architecture.name()));
         fs::write(&zip, &archive).with_context(|| format!("cannot write {}", zip.display()))?;
         for (name, bytes) in &parts {
             eprintln!("xtask: {:>8} kB  {name}", bytes.len().div_ceil(1000));
@@ -122,12 +143,21 @@ impl<'a> Packager<'a> {
         Ok(zip)
     }
 
-    /// Unpacks the zip and exports its location and that of cargo-lambda to a test command.
-    /// Unpacking with Python also checks that an independent implementation can read the archive.
-    pub fn export_to(&self, zip: &Path, command: &mut Command) -> Result<()> {
+    /// Unpacks a zip into a directory beside it, and returns that directory. Unpacking with Python
+    /// also checks that an independent implementation can read the archive.
+    pub fn unpack(&self, zip: &Path) -> Result<PathBuf> {
         let directory = self.workspace.cleared(zip.with_extension("unpacked"))?;
         command::run(self.tools.command("python")?.args(["-c", UNPACK]).arg(zip).arg(&directory))?;
+        Ok(directory)
+    }
+
+    /// Unpacks the function's x86-64 zip and the matching layer, and exports their locations and
+    /// those of cargo-lambda and the Python runtime to a test command.
+    pub fn export_to(&self, zip: &Path, command: &mut Command) -> Result<()> {
+        let directory = self.unpack(zip)?;
         command
+            .env(LAYER_VARIABLE, self.unpack(&self.package_layer(PackageArchitecture::X86_64)?)?)
+            .env(PYTHON_VARIABLE, python(self.workspace)?.path("python"))
             .env(BOOTSTRAP_VARIABLE, directory.join(FILES[0]))
             .env(EMULATOR_VARIABLE, self.tools.path("cargo-lambda"))
             .env(DIRECTORY_VARIABLE, directory);
@@ -168,6 +198,11 @@ impl<'a> Packager<'a> {
             .env("ZIG_LOCAL_CACHE_DIR", target.join("zig"));
         Ok(build)
     }
+}
+
+/// Returns a virtualenv that can run Python handlers as Lambda does.
+pub fn python(workspace: &Workspace) -> Result<Virtualenv> {
+    Virtualenv::find_or_install(workspace, "lambda-python", &HANDLER_PACKAGES)
 }
 
 /// Rejects a binary that needs a newer glibc than [`GLIBC`], since it would start locally but not

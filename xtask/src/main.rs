@@ -9,6 +9,7 @@ mod command;
 mod component;
 mod conda;
 mod debian;
+mod embedded;
 mod experiments;
 mod faketime;
 mod garage;
@@ -176,8 +177,7 @@ enum XtaskCommand {
         #[arg(long)]
         nodes: bool,
     },
-    /// Run a soak test: one cluster of native, Lambda and Spin replicas under load and injected
-    /// faults.
+    /// Run a soak test: one cluster with replicas of every host, under load and injected faults.
     ///
     /// Reports lost writes and any growth of memory or queues. Ctrl-C stops the test early and
     /// prints the report. Builds the packages that it needs and starts a private RabbitMQ. Exits
@@ -223,6 +223,8 @@ enum PackageKind {
         #[arg(long)]
         arm64: bool,
     },
+    /// Build only the npm package with an embedded replica: target/package/dayfly-embedded-VERSION.tgz.
+    Embedded,
     /// Build the Fermyon Spin applications in target/spin.
     ///
     /// dayfly-spin is for Spin 4.1 and later, and dayfly-spin-4.0 for Spin 4.0 and later. Each is a
@@ -271,10 +273,18 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         XtaskCommand::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
         XtaskCommand::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
         XtaskCommand::TestPackages(program) => {
-            packages::test(&workspace, &program.find_or_build(&workspace, toolchain)?)?
+            embedded::package(&workspace, &find_toolchain()?)?;
+            packages::test(&workspace, &find_toolchain()?, &program.find_or_build(&workspace, toolchain)?)?
         }
         XtaskCommand::Package { other: None, program } => {
             packages::make(&workspace, &program.find_or_build(&workspace, toolchain)?)?;
+            // With `--program`, nothing is compiled.
+            if program.program.is_none() {
+                embedded::package(&workspace, &find_toolchain()?)?;
+            }
+        }
+        XtaskCommand::Package { other: Some(PackageKind::Embedded), .. } => {
+            drop(embedded::package(&workspace, &find_toolchain()?)?)
         }
         XtaskCommand::Package {
             other: Some(ref kind @ (PackageKind::Lambda { arm64 } | PackageKind::LambdaLayer { arm64 })),

@@ -8,7 +8,7 @@ use zip::{DateTime, ZipWriter};
 
 /// A file to add to a zip archive.
 pub struct ZipEntry<'a> {
-    /// The file name, without any directory.
+    /// The file's path in the archive.
     pub name: &'a str,
     pub bytes: &'a [u8],
     pub is_executable: bool,

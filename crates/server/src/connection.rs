@@ -175,7 +175,7 @@ async fn serve_one<H: ReplicaBackend>(socket: Socket, server: &HttpServer<H>, sl
     };
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEAD_MAX)
+        .header_read_timeout(server.has_idle_timeout.then_some(HEAD_MAX))
         .max_header_size(HEAD_BYTES_MAX)
         .max_headers(HEADERS_MAX)
         .max_buf_size(BUFFER_BYTES_MAX)

@@ -1,4 +1,4 @@
-//! The HTTP server of `dayfly node` and `dayfly up`.
+//! The HTTP server of `dayfly node`, `dayfly up` and the Lambda layer.
 //!
 //! [`HttpServer`] routes requests to a [`ReplicaBackend`], which owns the replicas. [`connection`]
 //! accepts connections and enforces their limits. [`metrics`], [`lifecycle`] and [`clocks`] monitor

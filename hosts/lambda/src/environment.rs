@@ -10,6 +10,7 @@ use dayfly_engine::{AmqpConfig, Confirm, KeyLimits, Keys};
 use dayfly_host::settings::{
     LAMBDA, ProviderSettings, ReplicaSettings, SettingError, SettingOrigin, SettingValues, environment_variable, table,
 };
+use dayfly_host::short::{LINGER_CONFIRMED, ShortSettings};
 
 /// Allowed range, in seconds, of how long the replica stays awake after a response. A Lambda
 /// invocation lasts 900 s at most.
@@ -43,6 +44,8 @@ pub struct LambdaSettings {
     /// How long a request waits for the bootstrap to finish before it is served from partial state.
     pub bootstrap_wait: Duration,
     pub linger: Linger,
+    /// Set if `linger` is [`Linger::Confirmed`].
+    pub short: Option<ShortSettings>,
     /// Directory of the precompiled component. `None` means the directory of the executable.
     pub component_dir: Option<PathBuf>,
 }
@@ -54,6 +57,8 @@ pub enum Linger {
     /// Stay awake until the replica has been idle for this long, but not past the invocation's
     /// deadline.
     Quiet(Duration),
+    /// Suspend as soon as the invocation's writes are confirmed.
+    Confirmed,
 }
 
 impl LambdaSettings {
@@ -97,6 +102,7 @@ impl LambdaSettings {
             adaptive_batching: !values.is_given(&table::BURST_MS),
             bootstrap_wait: Duration::from_millis(values.bootstrap_wait_ms()),
             linger: linger(&values)?,
+            short: ShortSettings::new(&values)?,
             component_dir: values.text_given(&table::COMPONENT_DIR).map(PathBuf::from),
         })
     }
@@ -126,7 +132,7 @@ impl Logging {
 
 /// Parses all settings. An empty variable counts as unset, since the deployment templates leave
 /// optional variables empty.
-fn values(get: impl Fn(&str) -> Option<String>) -> Result<SettingValues, SettingError> {
+pub fn values(get: impl Fn(&str) -> Option<String>) -> Result<SettingValues, SettingError> {
     let lookup =
         |name: &str| Some((get(name).filter(|value| !value.is_empty())?, SettingOrigin::Variable(name.to_owned())));
     SettingValues::read(LAMBDA, |name| {
@@ -142,11 +148,12 @@ fn linger(values: &SettingValues) -> Result<Linger, SettingError> {
     let text = values.text(&table::LINGER);
     let parsed = match text.strip_prefix("quiet:") {
         Some(rest) => seconds(rest, QUIET_SECONDS).map(Linger::Quiet),
+        None if text == LINGER_CONFIRMED => Some(Linger::Confirmed),
         None if text == "quiet" => Some(Linger::Quiet(QUIET_DEFAULT)),
         None => seconds(text, LINGER_SECONDS).map(Linger::For),
     };
     let bound = format!(
-        "must be a number of seconds from {} to {}, or quiet, or quiet:SECONDS with SECONDS from {} to {}",
+        "must be a number of seconds from {} to {}, confirmed, quiet, or quiet:SECONDS with SECONDS from {} to {}",
         LINGER_SECONDS.0, LINGER_SECONDS.1, QUIET_SECONDS.0, QUIET_SECONDS.1
     );
     parsed.ok_or_else(|| values.reject(&table::LINGER, &bound))

@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 
 use crate::environment::Linger;
 use crate::event::{self, InvocationEvent, MessageBatch};
-use crate::lifecycle::{DEADLINE_MARGIN_MS, ReplicaManager, ReplicaUnavailable, instant, now_ms};
+use crate::lifecycle::{DEADLINE_MARGIN_MS, ReplicaManager, ReplicaUnavailable, RunningReplica, instant, now_ms};
 use crate::platform::{Extension, InvokeEvent};
 use crate::response;
 
@@ -66,6 +66,10 @@ impl LambdaHost {
     pub fn new(manager: ReplicaManager, gate: Option<Gate>, linger: Linger) -> Self {
         let (lingers, lingers_until_ms) = (AtomicBool::new(false), AtomicU64::new(0));
         Self { manager, gate, linger, lingers, lingers_until_ms, completed_ids: watch::Sender::new(VecDeque::new()) }
+    }
+
+    pub fn manager(&self) -> &ReplicaManager {
+        &self.manager
     }
 
     /// Handles one event. If the extension is not running, freezes the replica before returning.
@@ -223,8 +227,7 @@ impl LambdaHost {
         let began_ms = now_ms();
         let wanted = Duration::from_secs_f64(seconds);
         let until_ms = (began_ms + u64::try_from(wanted.as_millis()).unwrap_or(u64::MAX)).min(deadline_ms);
-        self.lingers_until_ms.fetch_max(until_ms, Ordering::SeqCst);
-        let running = self.manager.ensure_awake(Grant { until_ms, quiet_ms: None }, instant(deadline_ms)).await?;
+        let running = self.keep_awake(until_ms, deadline_ms).await?;
         let half = Duration::from_millis(until_ms.saturating_sub(began_ms) / 2);
         let rest = half.saturating_sub(Duration::from_millis(now_ms().saturating_sub(began_ms)));
         let complete = running.wait_complete(rest).await;
@@ -239,6 +242,12 @@ impl LambdaHost {
         .to_json())
     }
 
+    /// Wakes the replica, and keeps it awake until `until_ms` even if the handler is done earlier.
+    pub async fn keep_awake(&self, until_ms: u64, deadline_ms: u64) -> Result<RunningReplica, ReplicaUnavailable> {
+        self.lingers_until_ms.fetch_max(until_ms, Ordering::SeqCst);
+        self.manager.ensure_awake(Grant { until_ms, quiet_ms: None }, instant(deadline_ms)).await
+    }
+
     /// Delivers messages from Lambda's RabbitMQ event source to the replica. On success, the event
     /// source removes the messages from their queue, so this first waits until the broker has
     /// confirmed everything that the replica published in response.
@@ -250,6 +259,10 @@ impl LambdaHost {
         let deadline = instant(deadline_ms);
         let no_replica = |error: ReplicaUnavailable| failure("Dayfly.NoReplica", &error);
         let running = self.manager.ensure_awake(self.grant(deadline_ms), deadline).await.map_err(no_replica)?;
+        if running.is_frozen() {
+            // A replica within its staleness bound stays frozen, and would drop the messages.
+            let _ = timeout_at(deadline, running.replica.wake(deadline_ms)).await;
+        }
         let bodies: Vec<Bytes> = messages.bodies.into_iter().map(Bytes::from).collect();
         match timeout_at(deadline, running.replica.deliver(bodies)).await {
             Ok(true) => Ok(json!({ "received": received, "broken": broken })),
@@ -262,9 +275,10 @@ impl LambdaHost {
     }
 
     /// Returns how long the replica may stay awake for an invocation that ends at `deadline_ms`.
-    fn grant(&self, deadline_ms: u64) -> Grant {
+    pub fn grant(&self, deadline_ms: u64) -> Grant {
         let now_ms = now_ms();
         match self.linger {
+            Linger::Confirmed => Grant { until_ms: deadline_ms, quiet_ms: Some(0) },
             Linger::Quiet(quiet) => {
                 let quiet_ms = u64::try_from(quiet.as_millis()).unwrap_or(u64::MAX);
                 Grant { until_ms: deadline_ms, quiet_ms: Some(quiet_ms) }
@@ -304,15 +318,23 @@ impl LambdaHost {
     }
 
     async fn linger_after(&self, invoked: &InvokeEvent) {
-        let deadline_ms = absolute_deadline_ms(invoked.deadline_ms, now_ms());
-        let deadline = instant(deadline_ms.saturating_sub(EXTENSION_MARGIN_MS));
+        let deadline = extension_deadline(invoked);
         let mut completed_ids = self.completed_ids.subscribe();
         let is_completed = completed_ids.wait_for(|completed_ids| completed_ids.contains(&invoked.request_id));
         if timeout_at(deadline, is_completed).await.is_err() {
             warn!(request_id = invoked.request_id, "the invocation reached its deadline without a response");
             return;
         }
+        self.finish_invocation(invoked).await;
+    }
+
+    /// Waits until the replica has suspended, after the invocation's response was sent.
+    pub async fn finish_invocation(&self, invoked: &InvokeEvent) {
+        let deadline = extension_deadline(invoked);
         let Ok(Some(running)) = timeout_at(deadline, self.manager.running()).await else { return };
+        if self.linger == Linger::Confirmed {
+            self.manager.finish_invocation(&running, deadline).await;
+        }
         if let Linger::For(_) = self.linger {
             let until = instant(self.lingers_until_ms.load(Ordering::SeqCst)).min(deadline);
             // The replica freezes by itself at `until`. Check for pending triggers shortly before
@@ -332,10 +354,14 @@ impl LambdaHost {
     }
 }
 
+fn extension_deadline(invoked: &InvokeEvent) -> Instant {
+    instant(absolute_deadline_ms(invoked.deadline_ms, now_ms()).saturating_sub(EXTENSION_MARGIN_MS))
+}
+
 /// Converts a deadline to Unix time in milliseconds. Lambda sends an absolute time, but `cargo
 /// lambda watch` sends the remaining time (ten minutes). Values before the year 2001 are therefore
 /// treated as relative.
-fn absolute_deadline_ms(deadline_ms: u64, now_ms: u64) -> u64 {
+pub fn absolute_deadline_ms(deadline_ms: u64, now_ms: u64) -> u64 {
     const YEAR_2001_MS: u64 = 978_307_200_000;
     if deadline_ms < YEAR_2001_MS { now_ms + deadline_ms } else { deadline_ms }
 }

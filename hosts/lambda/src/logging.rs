@@ -27,6 +27,7 @@ pub fn start(logging: &Logging) {
         // At `trace`, ureq would log the paths and headers of webhook calls, which may be secret.
         .with_target("ureq", LevelFilter::OFF)
         .with_target("bootstrap", level)
+        .with_target("dayfly_server", level)
         .with_target("dayfly_engine", level);
     let registry = tracing_subscriber::registry().with(targets);
     if logging.json {

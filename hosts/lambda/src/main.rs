@@ -5,11 +5,14 @@
 //! Before the first event, it only reads the settings and maps the precompiled component. Lambda
 //! may snapshot and clone the process at that point, so it must not have an identity, random state
 //! or connections yet.
+//!
+//! When it is started from a directory named `extensions`, the same binary is the [`layer`].
 
 mod delivered;
 mod environment;
 mod event;
 mod host;
+mod layer;
 mod lifecycle;
 mod logging;
 mod platform;
@@ -27,8 +30,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{debug, error, warn};
 
 use crate::delivered::DeliveryLayer;
-use crate::environment::{LambdaSettings, Logging};
+use crate::environment::{LambdaSettings, Linger, Logging};
 use crate::host::LambdaHost;
+use crate::layer::LayerFiles;
 use crate::lifecycle::ReplicaManager;
 use crate::platform::RuntimeApi;
 
@@ -63,7 +67,12 @@ fn main() -> ExitCode {
     };
     let tokio = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build();
     let outcome = match tokio {
-        Ok(tokio) => tokio.block_on(run(&address, began)),
+        Ok(tokio) => {
+            let outcome = tokio.block_on(run(&address, began));
+            // A blocked webhook call or upload must not delay the exit past Lambda's deadline.
+            tokio.shutdown_background();
+            outcome
+        }
         Err(error) => Err(format!("cannot start the async runtime: {error}")),
     };
     match outcome {
@@ -77,8 +86,11 @@ fn main() -> ExitCode {
 
 async fn run(address: &str, began: Instant) -> Result<(), String> {
     let platform = RuntimeApi::new(address).map_err(|error| format!("{API_VARIABLE}: {error}"))?;
-    let host = match prepare() {
-        Ok(host) => Arc::new(host),
+    if let Some(files) = LayerFiles::detect() {
+        return layer::run(platform, &files).await;
+    }
+    let host = match prepare(None) {
+        Ok((manager, gate, linger)) => Arc::new(LambdaHost::new(manager, gate, linger)),
         Err(InitError { kind, reason }) => {
             if let Err(error) = platform.report_init_error(kind, &reason).await {
                 error!("{error}");
@@ -122,7 +134,8 @@ async fn shut_down_on_sigterm(host: Arc<LambdaHost>) {
     std::process::exit(0);
 }
 
-fn prepare() -> Result<LambdaHost, InitError> {
+/// Reads the settings of the function or the layer, and maps the component.
+fn prepare(layer: Option<&LayerFiles>) -> Result<(ReplicaManager, Option<Gate>, Linger), InitError> {
     let bad = |reason: String| InitError { kind: "Dayfly.Environment", reason };
     let logging = Logging::read(variable);
     logging::start(logging.as_ref().unwrap_or(&Logging::default()));
@@ -132,7 +145,7 @@ fn prepare() -> Result<LambdaHost, InitError> {
     if let Some(name) = LAMBDA_VARIABLES.iter().find(|name| variable(name).is_none()) {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));
     }
-    let environment = LambdaSettings::read(variable).map_err(bad)?;
+    let environment = layer.map_or_else(|| LambdaSettings::read(variable), LayerFiles::settings).map_err(bad)?;
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
     // A full database with its materialized views needs up to four times `store_bytes`, so warn if
     // the Lambda function has less memory. Comparing with the memory limit in `limits` would warn
@@ -158,12 +171,12 @@ fn prepare() -> Result<LambdaHost, InitError> {
         instance.allow_calls(hosts).map_err(|error| bad(format!("DAYFLY_TRIGGER_HOSTS: {error}")))?;
     }
     let gate = Gate::with_provider(&runtime, environment.provider.clone(), jwks::LOADER).map_err(bad)?;
-    if gate.is_none() {
+    if gate.is_none() && layer.is_none() {
         warn!("without DAYFLY_TOKEN_KEYS, anyone who can invoke this function can read, change and delete everything");
     }
     let linger = environment.linger;
     let manager = ReplicaManager::new(runtime, environment).map_err(|error| bad(format!("DAYFLY_BROKER: {error}")))?;
-    Ok(LambdaHost::new(manager, gate, linger))
+    Ok((manager, gate, linger))
 }
 
 fn component_directory(environment: &LambdaSettings) -> Result<PathBuf, String> {

@@ -1,14 +1,15 @@
 //! Client for the Lambda APIs that `lambda_runtime` does not cover: reporting initialisation
-//! errors, and running an internal extension that delays the freeze after a response.
+//! errors, and running an extension that delays the freeze after a response.
 
 use std::fmt;
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::{Method, Request, Uri};
+use hyper::{Method, Request, Response, StatusCode, Uri};
 use lambda_runtime_api_client::body::Body;
 use lambda_runtime_api_client::{PooledClient, build_request};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 /// The name under which the extension registers. Internal extensions may choose any name.
@@ -40,9 +41,19 @@ impl RuntimeApi {
     pub async fn register(self) -> Result<Extension, String> {
         // Subscribe only to `INVOKE`, because Lambda does not let internal extensions subscribe to
         // `SHUTDOWN`.
-        let body = json!({ "events": ["INVOKE"] });
-        let headers = [("lambda-extension-name", NAME)];
-        let (identifier, _) = self.call(Method::POST, "/2020-01-01/extension/register", &headers, Some(&body)).await?;
+        self.register_as(NAME, &["INVOKE"]).await
+    }
+
+    /// Registers this process as an external extension. `name` must be its file name.
+    pub async fn register_external(self, name: &str) -> Result<Extension, String> {
+        self.register_as(name, &["INVOKE", "SHUTDOWN"]).await
+    }
+
+    async fn register_as(self, name: &str, events: &[&str]) -> Result<Extension, String> {
+        let body = json!({ "events": events });
+        let headers = [("lambda-extension-name", name)];
+        let response = self.call(Method::POST, "/2020-01-01/extension/register", &headers, Some(&body)).await?;
+        let identifier = response.headers().get(IDENTIFIER).and_then(|value| value.to_str().ok()).map(str::to_owned);
         let identifier = identifier.ok_or_else(|| "Lambda returned no identifier for the extension".to_owned())?;
         Ok(Extension { platform: self, identifier })
     }
@@ -53,7 +64,7 @@ impl RuntimeApi {
         path: &str,
         headers: &[(&str, &str)],
         body: Option<&Value>,
-    ) -> Result<(Option<String>, Bytes), String> {
+    ) -> Result<Response<Bytes>, String> {
         let failed = |what: &dyn fmt::Display| format!("{method} {path}: {what}");
         let mut request = build_request().method(&method).uri(path);
         for (name, value) in headers {
@@ -63,17 +74,17 @@ impl RuntimeApi {
         let request: Request<Body> =
             request.header("content-type", "application/json").body(body).map_err(|error| failed(&error))?;
         let response = self.client.call(request).await.map_err(|error| failed(&error))?;
-        let status = response.status();
-        let identifier = response.headers().get(IDENTIFIER).and_then(|value| value.to_str().ok()).map(str::to_owned);
-        let body = response.into_body().collect().await.map_err(|error| failed(&error))?.to_bytes();
+        let (head, body) = response.into_parts();
+        let status = head.status;
+        let body = body.collect().await.map_err(|error| failed(&error))?.to_bytes();
         if !status.is_success() {
             return Err(failed(&format!("{status} {}", String::from_utf8_lossy(&body))));
         }
-        Ok((identifier, body))
+        Ok(Response::from_parts(head, body))
     }
 }
 
-/// The registered internal Lambda extension. Lambda freezes the function only while the extension
+/// A registered Lambda extension. Lambda freezes the function only while the extension
 /// waits in [`Extension::next`].
 #[derive(Debug)]
 pub struct Extension {
@@ -89,13 +100,45 @@ pub struct InvokeEvent {
     pub deadline_ms: u64,
 }
 
+/// An event for an external extension.
+#[derive(Debug, Deserialize)]
+#[serde(tag = "eventType", rename_all = "UPPERCASE", rename_all_fields = "camelCase")]
+pub enum ExtensionEvent {
+    Invoke(InvokeEvent),
+    Shutdown { deadline_ms: u64 },
+}
+
 impl Extension {
+    /// Fails the function's initialization. The extension must exit afterwards.
+    pub async fn report_init_error(&self, kind: &str, message: &str) -> Result<(), String> {
+        let body = json!({ "errorType": kind, "errorMessage": message, "stackTrace": [] });
+        let headers =
+            [(IDENTIFIER, &*self.identifier), ("lambda-extension-function-error-type", "Extension.ConfigInvalid")];
+        self.platform.call(Method::POST, "/2020-01-01/extension/init/error", &headers, Some(&body)).await.map(|_| ())
+    }
+
+    /// Subscribes to the Telemetry API. Must be called before waiting for the first event.
+    pub async fn subscribe(&self, subscription: &Value) -> Result<(), String> {
+        let headers = [(IDENTIFIER, self.identifier.as_str())];
+        let response = self.platform.call(Method::PUT, "/2022-07-01/telemetry", &headers, Some(subscription)).await?;
+        match response.status() {
+            StatusCode::OK => Ok(()),
+            // AWS's own emulator responds with 202, and then sends no events.
+            status => Err(format!("{status} {}", String::from_utf8_lossy(response.body()))),
+        }
+    }
+
     /// Signals that the extension is done and waits for the next invocation. Lambda may freeze the
     /// function in the meantime.
     pub async fn next(&self) -> Result<InvokeEvent, String> {
+        self.next_event().await
+    }
+
+    /// Like [`Self::next`], for any type of event.
+    pub async fn next_event<E: DeserializeOwned>(&self) -> Result<E, String> {
         const PATH: &str = "/2020-01-01/extension/event/next";
         let headers = [(IDENTIFIER, self.identifier.as_str())];
-        let (_, body) = self.platform.call(Method::GET, PATH, &headers, None).await?;
+        let body = self.platform.call(Method::GET, PATH, &headers, None).await?.into_body();
         serde_json::from_slice(&body).map_err(|error| format!("GET {PATH}: malformed event: {error}"))
     }
 }

@@ -21,20 +21,19 @@ def compared(where, declared, used, unused_may_be=()):
     return len(wrong)
 
 
-def check_sam():
-    text = (DIRECTORY / "sam/template.yaml").read_text()
+def check_sam(place, generated=()):
+    text = (DIRECTORY / place).read_text()
     code = "\n".join(line for line in text.splitlines() if not line.lstrip().startswith("#"))
     sections = dict(re.findall(r"^(\w+):\n((?:(?: .*)?\n)+)", code + "\n", re.M))
     names = {section: set(re.findall(r"^  (\w+):$", sections[section], re.M)) for section in ("Parameters", "Resources")}
     used = set(re.findall(r"!Ref (\w+)(?![\w:])|\$\{(\w+)\}|!GetAtt (\w+)|!If(?: \[|\s+- )(\w+)", code))
     used = {name for found in used for name in found if name} - {"AWS"}
     conditions = set(re.findall(r"^  (\w+):", sections["Conditions"], re.M))
-    # SAM generates ReplicaUrl from the function's URL config, and Fn::ForEach declares Slot.
-    declared = names["Parameters"] | names["Resources"] | conditions | {"ReplicaUrl", "Slot"}
-    return compared("sam/template.yaml", declared, used) + check_secret(code)
+    declared = names["Parameters"] | names["Resources"] | conditions | set(generated)
+    return compared(place, declared, used) + check_secret(place, code)
 
 
-def check_secret(code):
+def check_secret(place, code):
     """Checks that the broker secret can be pinned to a version.
 
     CloudFormation re-reads a secret only when a property of the function changes. Changing the
@@ -44,13 +43,13 @@ def check_secret(code):
     references = [found.split(":") for found in re.findall(r"{{resolve:secretsmanager:(.*)}}", code)]
     if any(reference[4:] == ["${BrokerSecretVersion}"] for reference in references):
         return 0
-    print("sam/template.yaml: no reference to the broker secret includes BrokerSecretVersion")
+    print(f"{place}: no reference to the broker secret includes BrokerSecretVersion")
     return 1
 
 
-def check_terraform():
+def check_terraform(place):
     text = ""
-    for file in sorted((DIRECTORY / "terraform").glob("*.tf")):
+    for file in sorted((DIRECTORY / place).glob("*.tf")):
         source = file.read_text()
         # Raises on a syntax error.
         hcl2.loads(source)
@@ -59,10 +58,10 @@ def check_terraform():
     declared = {f"var.{name}" for name in re.findall(r'^variable "(\w+)"', code, re.M)}
     declared |= {f"{kind}.{name}" for kind, name in re.findall(r'^resource "(\w+)" "(\w+)"', code, re.M)}
     declared |= {f"data.{kind}.{name}" for kind, name in re.findall(r'^data "(\w+)" "(\w+)"', code, re.M)}
-    used = set(re.findall(r"\b(data\.aws_\w+\.\w+|var\.\w+|aws_\w+\.\w+)", code))
+    used = set(re.findall(r"\b(data\.(?:aws|archive)_\w+\.\w+|var\.\w+|aws_\w+\.\w+)", code))
     # Resources such as schedules and policies take effect without being referenced.
     leaves = {name for name in declared if name.startswith("aws_")}
-    return compared("terraform", declared, used, leaves)
+    return compared(place, declared, used, leaves)
 
 
 def check_memory():
@@ -97,4 +96,7 @@ def check_cors():
     return errors
 
 
-sys.exit(1 if check_sam() + check_terraform() + check_memory() + check_cors() else 0)
+# SAM generates ReplicaUrl from the function's URL config, and Fn::ForEach declares Slot.
+function_errors = check_sam("sam/template.yaml", ["ReplicaUrl", "Slot"]) + check_terraform("terraform")
+layer_errors = check_sam("layer/template.yaml") + check_terraform("layer")
+sys.exit(1 if function_errors + layer_errors + check_memory() + check_cors() else 0)

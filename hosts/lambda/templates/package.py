@@ -1,6 +1,6 @@
 """Runs `sam package`, the first step of `sam deploy`, against an in-process S3 stub.
 
-Uses the options that the guide documents. Run by `cargo xtask test --all`. Requires the SAM CLI.
+Uses the options that the guides document. Run by `cargo xtask test --all`. Requires the SAM CLI.
 """
 
 import http.server
@@ -15,8 +15,7 @@ import tempfile
 import threading
 import time
 
-TEMPLATE = pathlib.Path(__file__).parent / "sam/template.yaml"
-GUIDE = pathlib.Path(__file__).resolve().parents[3] / "docs/guides/lambda.md"
+ROOT = pathlib.Path(__file__).resolve().parents[3]
 ZIP = b"stands for the zip"
 # Suppresses the SAM CLI's weekly update check.
 RECENT_VERSION_CHECK = json.dumps({"lastVersionCheck": time.time()})
@@ -46,19 +45,18 @@ class Storage(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def deploy_options(file):
+def deploy_options(file, template):
     """Returns the options of the file's `sam deploy` command that affect template parsing."""
-    command = re.search(r"sam deploy --guided (.*)--template-file hosts/lambda/templates/sam/template.yaml", file.read_text())
+    command = re.search(rf"sam deploy --guided (.*)--template-file {template}", (ROOT / file).read_text())
     return command[1].split()
 
 
-def package(directory, url, *flags):
+def package(directory, url, template, zip_name, flags):
     """Packages a copy of the template. Returns the process result and the packaged template."""
     # The template refers to the zip by a relative path, so recreate the repository layout.
-    copy = directory / "hosts/lambda/templates/sam/template.yaml"
-    copy.parent.mkdir(parents=True, exist_ok=True)
-    shutil.copy(TEMPLATE, copy)
-    archive = directory / "target/lambda/dayfly-lambda-x86_64.zip"
+    copy = directory / template
+    shutil.copytree((ROOT / template).parent, copy.parent, ignore=shutil.ignore_patterns(".*"))
+    archive = directory / "target/lambda" / zip_name
     archive.parent.mkdir(parents=True, exist_ok=True)
     archive.write_bytes(ZIP)
     (directory / "metadata.json").write_text(RECENT_VERSION_CHECK)
@@ -81,23 +79,31 @@ def package(directory, url, *flags):
     return outcome, packaged.read_text() if packaged.exists() else ""
 
 
+def check(url, name, guide, zip_name, zip_property, upload_count):
+    """Packages the template in the directory `name`. Returns an error message, or None."""
+    template = f"hosts/lambda/templates/{name}/template.yaml"
+    flags = deploy_options(guide, template)
+    if flags != deploy_options(template, template):
+        return f"{guide} and {template} document different `sam deploy` options"
+    uploads.clear()
+    with tempfile.TemporaryDirectory() as directory:
+        outcome, packaged = package(pathlib.Path(directory), url, template, zip_name, flags)
+    if outcome.returncode != 0:
+        return f"sam package: {outcome.stdout}{outcome.stderr}"
+    zips = [path for path, content in uploads.items() if content == ZIP]
+    if len(zips) != 1 or len(uploads) != upload_count:
+        return f"sam package did not upload {upload_count} files including the zip: {uploads}"
+    if f"{zip_property}: s3:/{zips[0]}" not in packaged:
+        return f"{zip_property} does not refer to the uploaded object {zips[0]}:\n{packaged}"
+    return None
+
+
 def main():
-    flags = deploy_options(GUIDE)
-    if flags != deploy_options(TEMPLATE):
-        return f"{GUIDE} and {TEMPLATE} document different `sam deploy` options"
     server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Storage)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     url = f"http://127.0.0.1:{server.server_port}"
-    with tempfile.TemporaryDirectory() as directory:
-        outcome, packaged = package(pathlib.Path(directory), url, *flags)
-    if outcome.returncode != 0:
-        return f"sam package: {outcome.stdout}{outcome.stderr}"
-    if list(uploads.values()) != [ZIP]:
-        return f"sam package did not upload exactly the zip: {uploads}"
-    (name,) = uploads
-    if f"CodeUri: s3:/{name}" not in packaged:
-        return f"CodeUri does not refer to the uploaded object {name}:\n{packaged}"
-    return 0
+    error = check(url, "sam", "docs/guides/lambda.md", "dayfly-lambda-x86_64.zip", "CodeUri", 1)
+    return error or check(url, "layer", "docs/guides/lambda-layer.md", "dayfly-layer-x86_64.zip", "ContentUri", 2)
 
 
 sys.exit(main())

@@ -13,6 +13,7 @@ use dayfly_conformance::executor::run_scenario;
 use dayfly_conformance::scenario::{ConformanceScenario, read_directory};
 use dayfly_tests::application::SpinRuntime;
 use dayfly_tests::difference::{KnownDifference, read_differences};
+use dayfly_tests::embedded::EmbeddedRunner;
 use dayfly_tests::lambda::LambdaRunner;
 use dayfly_tests::matrix::{self, MatrixCell, ResultMatrix};
 use dayfly_tests::native::NativeRunner;
@@ -42,8 +43,10 @@ fn main() -> Result<()> {
         Arc::new(NativeRunner),
         program.clone(),
         Arc::new(NodeRunner),
+        Arc::new(EmbeddedRunner),
         Arc::new(LambdaRunner::Simulator),
         Arc::new(LambdaRunner::Watch),
+        Arc::new(LambdaRunner::Layer),
         Arc::new(SpinRunner(SpinRuntime::Emulator)),
         Arc::new(SpinRunner(SpinRuntime::Real)),
     ];

@@ -1,6 +1,10 @@
 //! Tests the Lambda host against a real RabbitMQ, on a simulated platform that freezes its
 //! processes.
 
+mod layer;
+
+mod short;
+
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs};
 use std::thread;
 use std::time::{Duration, Instant};

@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use dayfly_conformance::http::TestRequest;
-use dayfly_test_support::poll::TIMEOUT;
+use dayfly_test_support::poll::{TIMEOUT, await_that};
 use dayfly_tests::cargo_lambda::{CargoLambdaEmulator, function, json_of};
-use dayfly_tests::function::{read_response, url_event};
+use dayfly_tests::function::{FunctionCode, read_response, url_event};
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::json;
 
@@ -87,4 +87,20 @@ fn unknown_event_error_lists_accepted_events() {
         ensure!(error.contains(r#"{\"wake\":{\"seconds\":30}}"#), "{response:?}");
         Ok(())
     });
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+fn python_handler_writes_through_the_layer() -> Result<()> {
+    const PATH: &str = "/v1/data/gcounter/visits";
+    let emulator = CargoLambdaEmulator::start(&fresh_cluster("watch"))?;
+    let node = NodeProcess::start(&emulator.cluster, "node", &[])?;
+    node.await_ready()?;
+    let _processes = emulator.layer_environment(&function(1), &FunctionCode::layer_test_handler()?)?;
+    let body = br#"{"increment":1}"#.to_vec();
+    let event = url_event(&TestRequest { method: "POST".into(), path: PATH.into(), body, ..TestRequest::default() });
+    for count in 1..=3 {
+        ensure!(read_response(&json_of(&emulator.invoke(&function(1), &event)?)?)?.value()? == count);
+    }
+    await_that("the node has the writes", || Ok(node.client()?.get(PATH)?.value().is_ok_and(|value| value == 3)))
 }

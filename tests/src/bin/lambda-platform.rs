@@ -1,20 +1,22 @@
 //! Runs a local emulation of AWS Lambda, for trying out Dayfly's Lambda function and the scheduler
 //! that keeps some of its replicas awake (`dayfly keep`).
 
+use std::ffi::OsString;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Parser;
-use dayfly_tests::function::{bootstrap_file, tokio};
+use dayfly_tests::function::{FunctionCode, PYTHON_VARIABLE, tokio};
 use dayfly_tests::node::BROKER_VARIABLE;
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};
 
 /// Emulate AWS Lambda locally, with the Invoke API, a function URL and frozen environments
 ///
-/// Each execution environment is a `bootstrap` process, suspended with SIGSTOP between invocations.
-/// The `bootstrap` binary must be next to this one, or its path must be in DAYFLY_BOOTSTRAP. Ctrl-C
-/// stops the emulator.
+/// The processes of an execution environment are suspended with SIGSTOP between invocations. By
+/// default the function is Dayfly's `bootstrap` binary, which must be next to this one or named in
+/// DAYFLY_BOOTSTRAP. Ctrl-C stops the emulator.
 #[derive(Debug, Parser)]
 #[command(name = "lambda-platform", max_term_width = 100)]
 struct LambdaPlatformArguments {
@@ -43,6 +45,19 @@ struct LambdaPlatformArguments {
     /// An environment variable for the function, such as DAYFLY_LINGER=10
     #[arg(long = "env", value_name = "NAME=VALUE", value_parser = variable)]
     variables: Vec<(String, String)>,
+    /// An unpacked layer, whose extensions run in each environment. DAYFLY_LISTEN and DAYFLY_URL
+    /// are set to a free port
+    #[arg(long, value_name = "DIRECTORY")]
+    layer: Option<PathBuf>,
+    /// Run this Python handler instead of `bootstrap`
+    #[arg(long, value_name = "DIRECTORY/MODULE.FUNCTION", conflicts_with = "runtime")]
+    handler: Option<PathBuf>,
+    /// The interpreter for --handler, which needs the package awslambdaric
+    #[arg(long, value_name = "PROGRAM", env = PYTHON_VARIABLE, default_value = "python3")]
+    python: OsString,
+    /// Run this client of Lambda's Runtime API instead of `bootstrap`
+    #[arg(last = true, value_name = "COMMAND")]
+    runtime: Vec<OsString>,
 }
 
 fn variable(text: &str) -> Result<(String, String), String> {
@@ -53,11 +68,22 @@ fn variable(text: &str) -> Result<(String, String), String> {
 fn main() -> Result<()> {
     let arguments = LambdaPlatformArguments::parse();
     // SAFETY: there are no other threads yet.
-    unsafe { std::env::set_var(BROKER_VARIABLE, &arguments.broker) };
-    let bootstrap = bootstrap_file()?;
+    unsafe {
+        std::env::set_var(BROKER_VARIABLE, &arguments.broker);
+        std::env::set_var(PYTHON_VARIABLE, &arguments.python);
+    }
+    let mut code = match &arguments.handler {
+        Some(handler) => FunctionCode::python(handler)?,
+        None => FunctionCode::command(arguments.runtime),
+    };
+    code.layer = arguments.layer;
+    // Report a wrong path now instead of at the first invocation.
+    code.extensions()?;
+    let (program, is_bootstrap) = (code.program()?, code.runtime.is_empty());
     let reclaim_after = arguments.reclaim_after.map(Duration::from_secs);
     let platform = LambdaPlatform::start(LambdaPlatformSettings {
         function: arguments.function.clone(),
+        code,
         cluster: arguments.cluster.clone(),
         variables: arguments.variables,
         memory_mib: arguments.memory_mb,
@@ -70,10 +96,12 @@ fn main() -> Result<()> {
         "The function {} of cluster {} is at {url}; its program: {}",
         arguments.function,
         arguments.cluster,
-        bootstrap.display()
+        program.display()
     );
-    println!("  keep it:   dayfly keep lambda:{}@local=4 --endpoint-url {url}", arguments.function);
-    println!("  use it:    dayfly update gcounter visits increment 1 --url {url}");
+    if is_bootstrap {
+        println!("  keep it:   dayfly keep lambda:{}@local=4 --endpoint-url {url}", arguments.function);
+        println!("  use it:    dayfly update gcounter visits increment 1 --url {url}");
+    }
     println!("  counted:   curl {url}/platform");
     tokio().block_on(tokio::signal::ctrl_c()).context("cannot wait for Ctrl-C")?;
     drop(front);

@@ -1,19 +1,18 @@
-//! One execution environment of the emulated Lambda platform, backed by a `bootstrap` process.
+//! One execution environment of the emulated Lambda platform, backed by real processes.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use serde_json::Value;
 
 use super::pid::Pid;
 use super::{LambdaInvokeError, LambdaPlatformSettings};
 use crate::function::{InvocationResult, SimulatedFunction};
 
-/// The variable in which AWS passes an environment's unique log stream name. The emulator uses it
-/// to find the process.
+/// The variable in which AWS passes an environment's unique log stream name.
 const STREAM_VARIABLE: &str = "AWS_LAMBDA_LOG_STREAM_NAME";
 /// The polling interval while waiting for a freeze. On average, polling adds half this interval to
 /// the billed time.
@@ -49,9 +48,9 @@ impl ExecutionEnvironment {
         ];
         variables.extend(settings.variables.iter().map(|(name, value)| (name.as_str(), value.as_str())));
         let started_at = Instant::now();
-        let function = Arc::new(SimulatedFunction::start(&settings.cluster, &variables)?);
+        let function = Arc::new(SimulatedFunction::start_code(&settings.code, &settings.cluster, &variables)?);
         let init = started_at.elapsed();
-        let pid = Pid::find_by_variable(STREAM_VARIABLE, &name)?.context("its process is not found")?;
+        let pid = function.pids()[0];
         Ok((Self { number, name, function, pid, started_at }, init))
     }
 
@@ -65,7 +64,7 @@ impl ExecutionEnvironment {
         &self.name
     }
 
-    /// Returns the environment's process id.
+    /// Returns the id of the first external extension's process, or else that of the runtime.
     pub fn pid(&self) -> Pid {
         self.pid
     }
@@ -75,9 +74,9 @@ impl ExecutionEnvironment {
         self.started_at
     }
 
-    /// Returns whether the environment's process has not exited.
+    /// Returns whether none of the environment's processes has exited.
     pub fn is_alive(&self) -> bool {
-        self.pid.state().is_some_and(|state| state != 'Z' && state != 'X')
+        !self.function.has_exited()
     }
 
     /// Delivers an event and waits for the result, unless `is_cancelled` returns true first.
@@ -114,7 +113,7 @@ impl ExecutionEnvironment {
         loop {
             // The simulator reports a freeze just before it stops the process, so check the process
             // too.
-            if self.function.is_frozen() && self.pid.state() == Some('T') {
+            if self.function.is_frozen() && self.function.is_stopped() {
                 return true;
             }
             if last_check.elapsed() > LIVENESS_POLL {
@@ -129,13 +128,14 @@ impl ExecutionEnvironment {
 
     /// Kills the environment without warning, whether or not it is frozen.
     pub fn kill(self) {
+        let pids = self.function.pids();
         match Arc::into_inner(self.function) {
             // Ignore errors, since the process may have exited already. `kill` also reaps it, so
             // that no zombie remains.
             Some(function) => drop(function.kill()),
             // Another thread still holds the function while waiting for a response. It would kill
             // the process only on drop, so send the signal now.
-            None => self.pid.kill(),
+            None => pids.into_iter().for_each(Pid::kill),
         }
     }
 }

@@ -26,24 +26,9 @@ impl Pid {
         Self(number)
     }
 
-    /// Finds the process that was started with the environment variable `name` set to `value`.
-    pub(super) fn find_by_variable(name: &str, value: &str) -> Result<Option<Self>> {
-        let wanted = format!("{name}={value}").into_bytes();
-        let holds = |environ: &[u8]| environ.split(|byte| *byte == 0).any(|variable| variable == wanted);
-        for entry in fs::read_dir("/proc")? {
-            let Some(number) = entry?.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-            // Ignore read errors: other users' processes are not readable, and some exit during the
-            // scan.
-            if fs::read(format!("/proc/{number}/environ")).is_ok_and(|environ| holds(&environ)) {
-                return Ok(Some(Self(number)));
-            }
-        }
-        Ok(None)
-    }
-
     /// Returns the process state, such as `R` (running), `S` (sleeping), `T` (stopped) or `Z`
     /// (zombie). Returns `None` if the process does not exist.
-    pub(super) fn state(self) -> Option<char> {
+    pub(crate) fn state(self) -> Option<char> {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.0)).ok()?;
         // The state field follows the command name, which is in parentheses and may contain spaces.
         stat.rsplit_once(')')?.1.trim_start().chars().next()

@@ -1,0 +1,135 @@
+//! Receives events from Lambda's Telemetry API. The Extensions API announces only the start of an
+//! invocation, so these events are how an external extension learns that the handler is done.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::warn;
+
+use crate::platform::Extension;
+
+/// The timeout for subscribing. `cargo lambda watch` never responds to the request.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The largest accepted batch. Lambda may send twice the subscription's `maxBytes`, plus metadata.
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// How many events are remembered. An event may arrive before the `INVOKE` event of its invocation,
+/// or be delivered late, during a later invocation.
+const EVENTS_MAX: usize = 64;
+/// The delay before retrying after `accept` fails, for example with too many open files.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+#[derive(Debug, PartialEq, Eq)]
+struct HandlerProgress {
+    request_id: String,
+    is_done: bool,
+}
+
+/// The most recent starts and ends of the function's handler.
+#[derive(Clone, Default)]
+pub struct InvocationTelemetry(watch::Sender<VecDeque<HandlerProgress>>);
+
+impl InvocationTelemetry {
+    /// Starts a listener and subscribes it to the platform's events.
+    pub async fn subscribe(extension: &Extension) -> Result<Self, String> {
+        // Lambda connects to `sandbox.localdomain`, which need not be a loopback address.
+        let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).await.map_err(|error| error.to_string())?;
+        let port = listener.local_addr().map_err(|error| error.to_string())?.port();
+        let telemetry = Self::default();
+        let accepting = tokio::spawn(telemetry.clone().accept(listener));
+        let subscription = json!({
+            "schemaVersion": "2022-12-13",
+            "types": ["platform"],
+            // These are the smallest values that Lambda allows. Time in the buffer is billed.
+            "buffering": { "timeoutMs": 25, "maxItems": 1_000, "maxBytes": 262_144 },
+            "destination": { "protocol": "HTTP", "URI": format!("http://sandbox.localdomain:{port}") },
+        });
+        let subscribed = timeout(SUBSCRIBE_TIMEOUT, extension.subscribe(&subscription)).await;
+        subscribed.unwrap_or_else(|_| Err("the request timed out".to_owned())).inspect_err(|_| accepting.abort())?;
+        Ok(telemetry)
+    }
+
+    /// Waits for any event of the invocation `id`.
+    pub async fn started(&self, id: &str) {
+        self.wait_for(|event| event.request_id == id).await;
+    }
+
+    /// Waits until the handler of the invocation `id` has returned or failed.
+    pub async fn done(&self, id: &str) {
+        self.wait_for(|event| event.request_id == id && event.is_done).await;
+    }
+
+    async fn wait_for(&self, matches: impl Fn(&HandlerProgress) -> bool) {
+        // Waiting cannot fail, because `self` keeps the channel open.
+        let _ = self.0.subscribe().wait_for(|events| events.iter().any(&matches)).await;
+    }
+
+    async fn accept(self, listener: TcpListener) {
+        loop {
+            match listener.accept().await {
+                Ok((stream, _)) => drop(tokio::spawn(self.clone().serve(stream))),
+                Err(_) => sleep(ACCEPT_PAUSE).await,
+            }
+        }
+    }
+
+    async fn serve(self, stream: TcpStream) {
+        let service = service_fn(|request| self.receive(request));
+        // After a connection error, Lambda reconnects and sends the batch again.
+        let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), service).await;
+    }
+
+    async fn receive(&self, request: Request<Incoming>) -> Result<Response<String>, Infallible> {
+        let body = Limited::new(request.into_body(), BATCH_BYTES_MAX).collect().await;
+        if let Err(error) = body.and_then(|body| Ok(self.record(&body.to_bytes())?)) {
+            // Report success anyway, since retries of this batch would delay later ones.
+            warn!("ignoring a malformed telemetry batch: {error}");
+        }
+        Ok(Response::default())
+    }
+
+    fn record(&self, batch: &[u8]) -> serde_json::Result<()> {
+        for event in serde_json::from_slice::<Vec<Value>>(batch)? {
+            let is_done = event["type"] == "platform.runtimeDone";
+            if let Some(id) = event["record"]["requestId"].as_str() {
+                self.0.send_modify(|events| {
+                    events.truncate(EVENTS_MAX - 1);
+                    events.push_front(HandlerProgress { request_id: id.to_owned(), is_done });
+                });
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_runtime_done_ends_an_invocation() {
+        let telemetry = InvocationTelemetry::default();
+        let batch = json!([
+            {"type": "platform.runtimeDone", "record": {"requestId": "a", "status": "error"}},
+            {"type": "platform.initRuntimeDone", "record": {}},
+            {"type": "function", "record": "a log line"},
+            7,
+            {"type": "platform.start", "record": {"requestId": "b"}},
+        ]);
+        telemetry.record(batch.to_string().as_bytes()).expect("an array");
+        assert!(telemetry.record(b"{}").is_err());
+        let event = |id: &str, is_done| HandlerProgress { request_id: id.to_owned(), is_done };
+        assert_eq!(*telemetry.0.borrow(), [event("b", false), event("a", true)]);
+    }
+}

@@ -1,0 +1,129 @@
+# A Python function with Dayfly's layer. See docs/guides/lambda-layer.md.
+#
+#   cargo xtask package lambda-layer
+#   cd hosts/lambda/templates/layer && terraform init && terraform apply
+
+terraform {
+  required_version = ">= 1.5"
+
+  required_providers {
+    archive = {
+      source  = "hashicorp/archive"
+      version = ">= 2.4"
+    }
+    aws = {
+      source  = "hashicorp/aws"
+      version = ">= 6.28"
+    }
+  }
+}
+
+variable "name" {
+  description = "The name of the function, its role and the layer."
+  type        = string
+  default     = "dayfly-visits"
+}
+
+variable "broker_secret" {
+  description = "The name or ARN of the Secrets Manager secret that contains the broker URL."
+  type        = string
+  default     = "dayfly-broker"
+}
+
+variable "cluster" {
+  description = "The name of the cluster that the replicas join."
+  type        = string
+  default     = "main"
+}
+
+variable "broker_log" {
+  description = "Whether the broker keeps a log from which new replicas load the database. Use the same value in the whole cluster. Without the log, another replica must always be awake."
+  type        = bool
+  default     = true
+}
+
+variable "architecture" {
+  description = "x86_64, or arm64 for a layer that was built with --arm64."
+  type        = string
+  default     = "x86_64"
+}
+
+locals {
+  zip = "${path.module}/../../../../target/lambda/dayfly-layer-${var.architecture}.zip"
+}
+
+# Terraform copies this secret into its state. Restrict access to the state as you do for the secret.
+data "aws_secretsmanager_secret_version" "broker" {
+  secret_id = var.broker_secret
+}
+
+data "aws_partition" "current" {}
+
+data "archive_file" "function" {
+  type        = "zip"
+  source_dir  = "${path.module}/function"
+  output_path = "${path.root}/.terraform/function.zip"
+}
+
+resource "aws_lambda_layer_version" "dayfly" {
+  layer_name               = var.name
+  filename                 = local.zip
+  source_code_hash         = filebase64sha256(local.zip)
+  compatible_architectures = [var.architecture]
+}
+
+resource "aws_lambda_function" "visits" {
+  function_name    = var.name
+  filename         = data.archive_file.function.output_path
+  source_code_hash = data.archive_file.function.output_base64sha256
+  runtime          = "python3.13"
+  handler          = "app.handler"
+  architectures    = [var.architecture]
+  layers           = [aws_lambda_layer_version.dayfly.arn]
+  role             = aws_iam_role.visits.arn
+
+  # The handler and the replica share this memory.
+  memory_size = 512
+
+  # The first invocation of an environment also loads the database.
+  timeout = 30
+
+  # Each environment is a replica with its own broker connection and queue.
+  reserved_concurrent_executions = 20
+
+  environment {
+    variables = {
+      DAYFLY_BROKER     = data.aws_secretsmanager_secret_version.broker.secret_string
+      DAYFLY_BROKER_LOG = tostring(var.broker_log)
+      DAYFLY_CLUSTER    = var.cluster
+    }
+  }
+}
+
+resource "aws_iam_role" "visits" {
+  name = var.name
+
+  assume_role_policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [{
+      Effect    = "Allow"
+      Action    = "sts:AssumeRole"
+      Principal = { Service = "lambda.amazonaws.com" }
+    }]
+  })
+}
+
+resource "aws_iam_role_policy_attachment" "logs" {
+  role       = aws_iam_role.visits.name
+  policy_arn = "arn:${data.aws_partition.current.partition}:iam::aws:policy/service-role/AWSLambdaBasicExecutionRole"
+}
+
+output "function_name" {
+  description = "The function to invoke."
+  value       = aws_lambda_function.visits.function_name
+}
+
+output "layer_arn" {
+  description = "The layer version, which other functions can use too."
+  value       = aws_lambda_layer_version.dayfly.arn
+}
