@@ -1,8 +1,7 @@
 //! Rust bindings for the interfaces in `wit/`, generated from the same files that the component is
 //! built against.
 //!
-//! The imports (`wasi:clocks`, `wasi:random`) are not in `wit/`, since the component gets them from
-//! the `wasi` crate. [`crate::world`] provides them.
+//! [`crate::world`] provides the imports, `wasi:clocks` and `wasi:random`.
 
 // The macro copies doc comments from `wit/`, but also generates undocumented items.
 #![allow(missing_docs)]

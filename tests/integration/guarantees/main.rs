@@ -5,6 +5,7 @@
 //!
 //! Each run writes all guarantees with their proofs to `target/tmp/guarantees.md`.
 
+mod contract;
 mod documents;
 mod listing;
 mod markdown;
@@ -37,7 +38,8 @@ fn chapters() -> Result<Vec<Chapter>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(root().join("wit"))? {
         let path = entry?.path();
-        if path.extension().is_some_and(|extension| extension == "wit") {
+        // The worlds define no functions or types, and cannot be parsed without WASI.
+        if path.extension().is_some_and(|extension| extension == "wit") && !path.ends_with("world.wit") {
             files.push((path.display().to_string(), fs::read_to_string(&path)?));
         }
     }
