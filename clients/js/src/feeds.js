@@ -14,13 +14,27 @@ export class Feeds {
   /** @type {SharedFeed[]} */
   #shared = [];
   #canShare = true;
+  /** The streams of a local replica need no connection, so sharing would only delay changes. */
+  #isLocal;
 
-  constructor(/** @type {import("./transport.js").Transport} */ transport) {
+  /**
+   * @param {import("./transport.js").Transport} transport
+   * @param {import("./local.js").Local} [local]
+   */
+  constructor(transport, local) {
     this.#transport = transport;
+    this.#isLocal = local !== undefined;
+    if (!local) return;
+    local.onClose = (isFailure) => {
+      for (const subscription of this.#feeds.keys()) {
+        if (isFailure || subscription.isUntil) subscription.fail(local.closedError());
+        else subscription.close();
+      }
+    };
   }
 
   add(/** @type {Subscription} */ subscription) {
-    if (this.#feeds.size === 0 || !this.#canShare) return this.#separate(subscription);
+    if (this.#feeds.size === 0 || !this.#canShare || this.#isLocal) return this.#separate(subscription);
     if (this.#shared.length === 0) for (const first of this.#feeds.keys()) this.#share(first);
     this.#share(subscription);
   }

@@ -33,8 +33,8 @@ class Handle {
   async read(options = {}) {
     const { json, headers } = await this._ask({}, options);
     const observed = headers.get("dayfly-context") ?? (json ? undefined : NOTHING_OBSERVED);
-    const locked = json?.locked && { locked: json.locked };
-    return { value: this.#value(json), exists: json !== undefined, expiresAt: json?.expires_at, observed, ...locked };
+    const reading = { value: this.#value(json), exists: json !== undefined, expiresAt: json?.expires_at, observed };
+    return json?.locked ? { ...reading, locked: json.locked } : reading;
   }
 
   async until(value, options) {

@@ -5,14 +5,13 @@ import { sendRead } from "./watch.js";
 
 /** Reads a key. The response has the whole value, and the headers of the first page. */
 export async function readWhole(transport, path, parameters, options) {
-  const send = (more) =>
-    sendRead(transport, { path: path + query({ ...parameters, ...more }), until: "until" in parameters }, options);
+  const send = (all) => sendRead(transport, { path: path + query(all), until: "until" in parameters }, options);
   try {
-    return await send({});
+    return await send(parameters);
   } catch (error) {
     if (/** @type {any} */ (error)?.code !== "answer_too_large") throw error;
   }
-  const first = await send({ after: "" });
+  const first = await send({ ...parameters, after: "" });
   await readRest(transport, path, first.json, { fields: parameters.fields }, options);
   return first;
 }

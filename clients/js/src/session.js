@@ -15,6 +15,8 @@ export class Session {
   #writers = new Map();
   /** The replica that acknowledged a writer's last write; absent for imported tokens. */
   #replicas = new Map();
+  /** The cached encoding of `#writers`, which every request needs; empty after a change. */
+  #encoded = "";
   /** A session token in an unknown (newer) format, which only the server can merge. */
   opaque = "";
 
@@ -23,7 +25,7 @@ export class Session {
   }
 
   export() {
-    return this.opaque || (this.#writers.size > 0 ? encode(this.#writers) : "");
+    return this.opaque || (this.#writers.size > 0 ? (this.#encoded ||= encode(this.#writers)) : "");
   }
 
   import(token) {
@@ -43,6 +45,7 @@ export class Session {
     }
     if (token === "") return;
     const writers = decode(token);
+    this.#encoded = "";
     this.opaque = writers ? "" : token;
     for (const [id, number] of writers ?? []) {
       const before = this.#writers.get(id) ?? 0n;
@@ -74,6 +77,7 @@ export class Session {
   }
 
   #forget(/** @type {string} */ id) {
+    this.#encoded = "";
     this.#writers.delete(id);
     this.#replicas.delete(id);
   }

@@ -2,6 +2,7 @@ import { DayflyError, errorOf } from "./error.js";
 import { Feeds } from "./feeds.js";
 import { parse, stringify } from "./json.js";
 import { KeySource, SEQUENCED } from "./keys.js";
+import { LOCAL } from "./local.js";
 import { LossDetector, probe } from "./loss.js";
 import { sendNamed } from "./names.js";
 import { Session } from "./session.js";
@@ -27,7 +28,8 @@ const NOT_APPLIED = ["not_yet", "busy", "wrong_key", "too_many_waits", "no_right
 /** Sends requests: failover, retries, idempotency keys and the session. */
 export class Transport {
   session = new Session();
-  feeds = new Feeds(this);
+  /** @type {import("./local.js").Local | undefined} */
+  #local;
   #urls;
   #options;
   #losses;
@@ -42,6 +44,8 @@ export class Transport {
     this.#urls = [urls].flat().map(baseUrl);
     if (this.#urls.length === 0) throw new TypeError("at least one URL is required");
     this.#options = options;
+    this.#local = options[LOCAL];
+    this.feeds = new Feeds(this, this.#local);
     this.session.import(options.session || "");
     this.#losses = new LossDetector(this.#urls, this.session, options.lossTimeoutMs);
   }
@@ -67,6 +71,15 @@ export class Transport {
    */
   async send(request, options) {
     const body = request.body === undefined ? undefined : stringify(request.body);
+    if (this.#local && isPlainRead(request) && !options.signal?.aborted) {
+      // A read that succeeds at once needs no timeout, abort controller or retry state.
+      const response = await this.#local.read(request.method ?? "GET", request.path, body, this.#sessionToken(request));
+      if (response && response.headers.get("dayfly-complete") !== "false") {
+        const { status, headers, body: text } = response;
+        if (status === 200) return { headers, json: this.parse(text) };
+        if (status === 404 && JSON.parse(text).error.code === "no_such_key") return { headers, json: undefined };
+      }
+    }
     const wantsKey = request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
     const own = wantsKey ? this.#keys.take() : undefined;
     const call = { ...request, body, headers: this.#headers(request, options, own?.key), inDoubt: false };
@@ -159,9 +172,13 @@ export class Transport {
     return this.#attempt(url, request, limitMs, 0, signal);
   }
 
+  #sessionToken(/** @type {{admin?: boolean}} */ request) {
+    return request.admin || this.#options.session === false ? "" : this.session.export();
+  }
+
   /** Puts the session's current token into the headers, and returns it; "" if there is none. */
   #attachSession(request) {
-    const token = request.admin || this.#options.session === false ? "" : this.session.export();
+    const token = this.#sessionToken(request);
     const opaque = request.write ? this.session.opaque : "";
     const next = { "dayfly-after": token, "dayfly-context": opaque };
     for (const [name, value] of Object.entries(next)) {
@@ -173,7 +190,8 @@ export class Transport {
   }
 
   #headers(request, options, /** @type {string | false} */ ownKey = false) {
-    const headers = new Headers(this.#options.headers ?? {});
+    // The first use of `Headers` makes Node load its HTTP client, which slows down a cold start.
+    const headers = this.#local ? new Map() : new Headers(this.#options.headers ?? {});
     const set = (name, value) => value && headers.set(name, value);
     for (const [name, value] of Object.entries(request.headers ?? {})) set(name, value);
     if (request.body !== undefined) set("content-type", "application/json");
@@ -228,6 +246,8 @@ export class Transport {
 
   /** Returns a response, or `{error, retry, inDoubt}`. The replica may delay it for `seconds`. */
   async #attempt(url, request, limitMs, seconds, signal) {
+    const closed = this.#local?.closedError();
+    if (closed) return { error: closed, retry: false, inDoubt: false };
     // An embedded engine may lack AbortController.
     const controller = globalThis.AbortController ? new AbortController() : undefined;
     const wait = `wait=${seconds}`;
@@ -281,8 +301,11 @@ export class Transport {
 
 /** Builds a query string, omitting undefined parameters. */
 export function query(parameters) {
-  const given = Object.entries(parameters).filter(([, value]) => value !== undefined);
-  return given.map(([name, value], at) => `${at ? "&" : "?"}${name}=${encodeURIComponent(value)}`).join("");
+  let text = "";
+  for (const name of Object.keys(parameters)) {
+    if (parameters[name] !== undefined) text += `${text ? "&" : "?"}${name}=${encodeURIComponent(parameters[name])}`;
+  }
+  return text;
 }
 
 /** Encodes the name of a key, view or trigger as a URL path segment. */
@@ -291,6 +314,11 @@ export function segment(name) {
     throw new TypeError("a name must be a non-empty string of well-formed Unicode");
   }
   return encodeURIComponent(name);
+}
+
+/** @param {{method?: string, path: string, stream?: boolean, until?: boolean}} request */
+function isPlainRead({ method = "GET", path, stream, until }) {
+  return (method === "GET" || path === "/v1/read") && !stream && !until;
 }
 
 /** Returns how many seconds a replica may delay its response. */
@@ -331,6 +359,6 @@ function backoffMs(rounds) {
  * Marks a retry, so that replicas keep its sequenced key for the full idempotency window instead of
  * a few minutes.
  */
-function markRetry(/** @type {Headers} */ headers) {
+function markRetry(/** @type {Headers | Map<string, string>} */ headers) {
   if (headers.get("idempotency-key")?.startsWith(SEQUENCED)) headers.set("dayfly-retry", "true");
 }

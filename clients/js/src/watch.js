@@ -41,11 +41,11 @@ export function watch(transport, path, options, pick) {
  * @param {{path: string, until?: unknown}} request
  * @param {{signal?: AbortSignal}} options
  */
-export async function sendRead(transport, request, options) {
+export function sendRead(transport, request, options) {
   if (!request.until) return transport.send(request, options);
   const subscription = new Subscription(request.path, transport.withDefaults(options), true);
   connect(transport, subscription, options.signal, () => subscription.fail(aborted(options.signal)));
-  return { json: await subscription.take() };
+  return subscription.take().then((json) => ({ json }));
 }
 
 /**

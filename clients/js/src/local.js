@@ -1,0 +1,15 @@
+// The internal interface through which the package dayfly-embedded plugs in its replica.
+
+/** The key of the client option that holds a `Local`. */
+export const LOCAL = Symbol("local");
+
+/**
+ * @typedef {{status: number, headers: {get(name: string): string | null}, body: string}} LocalResponse
+ *
+ * @typedef {object} Local A replica in the client's process. The option `fetch` must also reach it.
+ * @property {(method: string, path: string, body: string | undefined, sessionToken: string) =>
+ *   LocalResponse | undefined | Promise<LocalResponse | undefined>} read
+ *   Serves a read, or returns undefined if the read would have to wait.
+ * @property {() => Error | undefined} closedError Returns a new error once the replica is closed.
+ * @property {(isFailure: boolean) => void} onClose Set by the client.
+ */
