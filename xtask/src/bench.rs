@@ -1,12 +1,15 @@
 //! `cargo xtask bench`: selects benchmarks, sets up the broker, packages and servers that they
 //! need, and runs them.
 
+use std::process::Command;
+
 use anyhow::Result;
 use clap::Args;
 
 use crate::command;
 use crate::component::BuiltComponent;
 use crate::debian;
+use crate::embedded;
 use crate::lambda::{PackageArchitecture, Packager};
 use crate::program::{cargo_build, cargo_on_hosts};
 use crate::rabbitmq::RabbitMq;
@@ -14,8 +17,7 @@ use crate::spin::SpinPackage;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
-/// Benchmarks operations, natively and through the component. It is the only one without JSON
-/// output.
+/// Benchmarks operations, natively and through the component.
 const OPERATIONS: &str = "operations";
 const DISSEMINATION: &str = "dissemination";
 // The remaining benchmarks are slow, so they run only if the filter selects them.
@@ -31,7 +33,9 @@ const WATCHES: &str = "watches";
 const VIEWS: &str = "views";
 /// Benchmarks small changes to large values.
 const COSTS: &str = "costs";
-const BENCHES: [&str; 8] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS, COSTS];
+/// Benchmarks reads from the npm package's embedded replica and compares them with Redis.
+const EMBEDDED: &str = "embedded";
+const BENCHES: [&str; 9] = [OPERATIONS, DISSEMINATION, HTTP, LAMBDA, SPIN, WATCHES, VIEWS, COSTS, EMBEDDED];
 
 /// The load generator and comparison servers for the HTTP benchmark. Each is also the name of its
 /// Debian package.
@@ -46,7 +50,8 @@ pub struct BenchArgs {
     /// "http" selects benchmarks that need RabbitMQ, which is started for them. Any other filter
     /// selects among the rest: "watches" for clients that watch a value, "views" for views, and
     /// "costs" for small changes to large data. By default, only the operation and dissemination
-    /// benchmarks run, because the others are slow.
+    /// benchmarks run, because the others are slow. "embedded" compares reads from the npm
+    /// package with Redis.
     #[arg(verbatim_doc_comment)]
     filter: Option<String>,
     /// Take fewer measurements, to finish sooner.
@@ -61,7 +66,7 @@ impl BenchArgs {
     /// Returns whether the filter selects `bench`. A filter that starts with a benchmark's name
     /// selects that benchmark. Any other filter selects `operations`.
     fn selects(&self, bench: &str) -> bool {
-        if self.json && bench == OPERATIONS {
+        if self.json && [OPERATIONS, EMBEDDED].contains(&bench) {
             return false;
         }
         let Some(filter) = &self.filter else { return [OPERATIONS, DISSEMINATION].contains(&bench) };
@@ -78,6 +83,10 @@ impl BenchArgs {
 
 pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent, args: &BenchArgs) -> Result<()> {
     for bench in BENCHES.into_iter().filter(|bench| args.selects(bench)) {
+        if bench == EMBEDDED {
+            run_embedded(workspace, toolchain, args)?;
+            continue;
+        }
         let mut cargo = cargo_on_hosts(workspace, component, "bench");
         cargo.args(["--bench", bench, "--"]).args(args.arguments());
         if bench == LAMBDA {
@@ -85,6 +94,7 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltCompon
             let zip = packager.build_all(component, PackageArchitecture::X86_64)?;
             packager.export_to(&zip, &mut cargo)?;
             cargo.env(ZIP_VARIABLE, &zip);
+            embedded::build(workspace, toolchain)?;
         }
         if bench == HTTP && HTTP_TOOLS.iter().any(|program| !command::is_installed(program)) {
             debian::install_servers("the tools for the HTTP benchmark", &HTTP_TOOLS.join(" "))?;
@@ -106,6 +116,17 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltCompon
         command::run(&mut cargo)?;
     }
     Ok(())
+}
+
+fn run_embedded(workspace: &Workspace, toolchain: &Toolchain, args: &BenchArgs) -> Result<()> {
+    if !command::is_installed("redis-server") {
+        debian::install_servers("Redis", "redis-server")?;
+    }
+    let mut node = Command::new("node");
+    node.current_dir(embedded::build(workspace, toolchain)?).arg("bench/reads.js").args(args.arguments());
+    let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-benches")?;
+    rabbitmq.export_to(&mut node);
+    command::run(&mut node)
 }
 
 #[cfg(test)]

@@ -1,0 +1,19 @@
+#!/usr/bin/env node
+// Runs an embedded replica as an HTTP server, configured by DAYFLY_* variables.
+
+import { connect } from "../src/index.js";
+
+try {
+  if (process.argv.length > 2) throw new Error("no arguments are accepted; set DAYFLY_BROKER, DAYFLY_LISTEN and so on");
+  const db = await connect();
+  // `db.closed` reports the error.
+  const close = () => db.close().catch(() => {});
+  process.once("SIGINT", close).once("SIGTERM", close);
+  const listening = await db.listen().catch((error) => close().then(() => Promise.reject(error)));
+  console.log(JSON.stringify({ listening }));
+  const error = await db.closed;
+  if (error) throw error;
+} catch (/** @type {any} */ error) {
+  console.error(`dayfly-embedded: ${error.message}`);
+  process.exitCode = 1;
+}

@@ -1,0 +1,58 @@
+// Writes generated/ (the transpiled components and a copy of the client) and dist/ (the CommonJS
+// copy, for Jest and Node before 20.19). `cargo xtask package embedded` runs this script.
+
+import { createHash } from "node:crypto";
+import { mkdirSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { dirname, resolve } from "node:path";
+import { fileURLToPath } from "node:url";
+import ts from "typescript";
+import { transpileComponent } from "./bindings.js";
+
+const CLIENT = "../../clients/js";
+const compilerOptions = { module: ts.ModuleKind.CommonJS, target: ts.ScriptTarget.ES2022, esModuleInterop: true };
+
+if (process.argv.length !== 4) throw new Error("usage: node build/index.js REPLICA.wasm HOST.wasm");
+const [replica, host] = process.argv.slice(2).map((path) => readFileSync(path));
+process.chdir(fileURLToPath(new URL("..", import.meta.url)));
+
+/** @type {Set<string>} */
+const written = new Set();
+write("LICENSE", readFileSync("../../LICENSE"));
+write("dist/package.json", '{ "type": "commonjs" }\n');
+for (const path of ["index.d.ts", ...filesIn("src")]) writeCommonJs(path, readFileSync(path, "utf8"));
+for (const path of [`${CLIENT}/index.d.ts`, `${CLIENT}/express.d.ts`, ...filesIn(`${CLIENT}/src`)]) {
+  writeModule(path.replace(CLIENT, "generated/client"), readFileSync(path, "utf8"));
+}
+for (const [name, component] of Object.entries({ replica, host })) {
+  const { bindings, modules } = await transpileComponent(name, component);
+  writeModule(`generated/${name}.js`, bindings);
+  for (const [file, bytes] of modules) write(`generated/${file}`, bytes);
+}
+// Both module formats can load CommonJS, whereas `import.meta` exists in only one.
+const hash = createHash("sha256").update(replica).digest("hex");
+write("generated/assets.cjs", `exports.directory = __dirname;\nexports.replicaHash = "${hash}";\n`);
+write("dist/generated/assets.cjs", 'module.exports = require("../../generated/assets.cjs");\n');
+for (const path of [...filesIn("generated"), ...filesIn("dist")]) if (!written.has(resolve(path))) rmSync(path);
+
+function filesIn(/** @type {string} */ directory) {
+  const paths = readdirSync(directory, { recursive: true }).map((name) => `${directory}/${name}`);
+  return paths.filter((path) => statSync(path).isFile());
+}
+
+function writeModule(/** @type {string} */ path, /** @type {string} */ source) {
+  write(path, path.endsWith(".js") ? `// @ts-nocheck\n${source}` : source);
+  writeCommonJs(path, source);
+}
+
+function writeCommonJs(/** @type {string} */ path, /** @type {string} */ source) {
+  const options = { compilerOptions, fileName: path };
+  write(`dist/${path}`, path.endsWith(".js") ? ts.transpileModule(source, options).outputText : source);
+}
+
+/** Replaces a file atomically, since a running test may be loading the package. */
+function write(/** @type {string} */ path, /** @type {string | Uint8Array} */ content) {
+  mkdirSync(dirname(path), { recursive: true });
+  writeFileSync(`${path}.new`, content);
+  renameSync(`${path}.new`, path);
+  written.add(resolve(path));
+}

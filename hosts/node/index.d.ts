@@ -1,0 +1,97 @@
+import { Dayfly as Client, DayflyError, Options } from "./generated/client/index.js";
+
+export * from "./generated/client/index.js";
+
+/**
+ * Starts a replica in this process. Resolves once it has connected to the broker and loaded its
+ * stored data. Rejects with a `TypeError` if a setting is invalid.
+ */
+export function connect(options?: EmbeddedOptions): Promise<Dayfly>;
+
+/** A client whose calls go to a replica in this process. */
+export class Dayfly extends Client {
+  /** Like `connect`, but returns at once. Calls wait for the start, and reject if it fails. */
+  constructor(options?: EmbeddedOptions);
+  /** Resolves once the replica has copied the database from its peers. */
+  ready(): Promise<void>;
+  /**
+   * Wraps an AWS Lambda handler, so that the replica suspends once per invocation instead of after
+   * each call. Outside Lambda, the result only calls the handler.
+   */
+  lambda<A extends unknown[], R>(handler: (...parameters: A) => R): (...parameters: A) => Promise<Awaited<R>>;
+  /**
+   * Serves the HTTP API until `close`, and returns its URL. `address` is `ADDRESS:PORT`, or a port
+   * on 127.0.0.1. Port 0 picks a free one. Default: the setting `listen`.
+   */
+  listen(address?: string | number): Promise<string>;
+  /** The HTTP API as a request listener for node:http or Express. Mount it before body parsers. */
+  readonly handler: (request: object, response: object) => void;
+  /**
+   * Ends the watches, flushes the writes, leaves the cluster and releases all resources. Rejects
+   * with `unconfirmed` if writes remain and the broker makes no progress for `timeoutMs` (10,000).
+   */
+  close(options?: { timeoutMs?: number }): Promise<void>;
+  /** Resolves once the replica has stopped, with the reason if it failed. Never rejects. */
+  readonly closed: Promise<DayflyError | undefined>;
+}
+
+/** The client's options `token`, `tokenHeader`, `headers` and `fetch` have no effect. */
+export interface EmbeddedOptions extends Options, Optional<Settings> {
+  /** The variables that supply the missing settings. Default: `process.env`. */
+  env?: Record<string, string | undefined>;
+  /** Receives the log messages, which otherwise go to standard error. */
+  log?: (level: "error" | "warn" | "info", message: string) => void;
+}
+type Optional<T> = { [Name in keyof T]?: T[Name] | undefined };
+type List = string | readonly string[];
+
+/** The settings of docs/reference/settings.md. Each defaults to its `DAYFLY_*` variable. */
+export interface Settings {
+  /** The RabbitMQ URL. Without one, the replica has no peers. */
+  broker: string | URL;
+  caFile: string;
+  cluster: string;
+  name: string;
+  region: string;
+  zone: string;
+  confirm: "local" | "broker" | "stored";
+  queueType: "classic" | "quorum";
+  /** The default address of `listen()`. Nothing is served without that call. */
+  listen: string;
+  allowOrigin: List;
+  allowHost: List;
+  watches: number;
+  tokenKeys: List;
+  clusterKeys: List;
+  triggerHosts: List;
+  tokenJwks: string;
+  tokenIssuer: string;
+  tokenAudience: List;
+  tokenRules: List;
+  tokenClaim: string;
+  jwksRefreshSeconds: number;
+  awakeSeconds: number;
+  frameKib: number;
+  repairKib: number;
+  burstMs: number;
+  combineAbove: number;
+  combineMs: number;
+  storeMib: number;
+  idempotencySeconds: number;
+  idempotencyMib: number;
+  inboxMib: number;
+  retention: number;
+  holdFolding: boolean;
+  brokerLog: boolean;
+  brokerLogMib: number;
+  /** The directory in which the state is saved. */
+  data: string;
+  saveSeconds: number;
+  freezeOnExit: boolean;
+  logLevel: "off" | "error" | "warn" | "info" | "debug" | "trace";
+  logFormat: "text" | "json";
+  fillMs: number;
+  fillSeconds: number;
+  linger: string | number;
+  maxStalenessMs: number;
+}

@@ -1,0 +1,102 @@
+import { setImmediate } from "node:timers/promises";
+import { Dayfly as Client } from "../generated/client/src/database.js";
+import { checkOptions, DayflyError } from "../generated/client/src/error.js";
+import { LOCAL } from "../generated/client/src/local.js";
+import { within } from "../generated/client/src/time.js";
+import { cacheHandles } from "./handle-cache.js";
+import { createHandler, listen } from "./http.js";
+import { awaitStart, createHost, wrapHandler } from "./lambda.js";
+import { LOCAL_URL, LocalReplica } from "./local.js";
+import { splitOptions } from "./settings.js";
+
+/** @typedef {import("../index.js").EmbeddedOptions & {[INTERNALS]?: import("./host.js").HostOptions}} Options */
+
+/** The key of an option with which tests replace the broker adapter. */
+export const INTERNALS = Symbol("internals");
+const START_TIMEOUT_MS = 30_000;
+const CLOSE_TIMEOUT_MS = 10_000;
+
+/** A client with its own replica. Its methods are documented in index.d.ts. */
+export class Dayfly extends Client {
+  #host;
+  #local;
+  #started;
+  #ready;
+  /** @type {Promise<void> | undefined} */
+  #closing;
+
+  constructor(/** @type {Options} */ options = {}) {
+    const { client, settings, environment, log } = splitOptions(options);
+    const host = createHost(settings, { environment, log, ...options[INTERNALS] });
+    const local = new LocalReplica(host);
+    try {
+      super(LOCAL_URL, { ...client, [LOCAL]: local, fetch: local.fetch.bind(local) });
+    } catch (error) {
+      host.leave(0);
+      throw error;
+    }
+    cacheHandles(this);
+    this.#host = host;
+    this.#local = local;
+    this.handler = createHandler(host);
+    /** @type {Promise<DayflyError | undefined>} */
+    this.closed = nextEvent(host, "stopped").then(() => (host.failure ? local.closedError() : undefined));
+    this.#started = Promise.race([nextEvent(host, "started"), this.closed]);
+    this.#ready = Promise.race([nextEvent(host, "ready"), this.closed]);
+  }
+
+  static async connect(/** @type {Options} */ options = {}) {
+    const db = new Dayfly(options);
+    const { deadlineMs = START_TIMEOUT_MS } = options;
+    await within(deadlineMs, undefined, awaitStart(db.#host, db.#started)).catch(() => {
+      db.#host.leave(0);
+      throw new DayflyError("timeout", `the replica did not connect and load its data within ${deadlineMs} ms`);
+    });
+    db.#checkOpen();
+    return db;
+  }
+
+  async ready() {
+    await awaitStart(this.#host, this.#ready, Infinity);
+    this.#checkOpen();
+  }
+
+  lambda(/** @type {(...parameters: any[]) => unknown} */ handler) {
+    return wrapHandler(this.#host, handler);
+  }
+
+  async listen(/** @type {string | number | undefined} */ address = undefined) {
+    this.#checkOpen();
+    return listen(this.#host, this.handler, address ?? this.#host.setting("listen") ?? 8080);
+  }
+
+  async close(/** @type {{timeoutMs?: number}} */ options = {}) {
+    checkOptions(options, ["timeoutMs"]);
+    await (this.#closing ??= this.#close(options.timeoutMs ?? CLOSE_TIMEOUT_MS));
+  }
+
+  [Symbol.asyncDispose]() {
+    return this.close();
+  }
+
+  async #close(/** @type {number} */ timeoutMs) {
+    // Let the writes that were called just before reach the replica.
+    await setImmediate();
+    if (this.#host.isStopped) return;
+    this.#local.close();
+    this.#host.leave(timeoutMs);
+    const error = await this.closed;
+    if (error) throw Object.assign(new DayflyError("unconfirmed", error.message), { outcome: "unknown" });
+  }
+
+  #checkOpen() {
+    const error = this.#local.closedError();
+    if (error) throw error;
+  }
+}
+
+export const { connect } = Dayfly;
+
+function nextEvent(/** @type {import("./host.js").Host} */ host, /** @type {string} */ name) {
+  return new Promise((resolve) => host.once(name, resolve));
+}

@@ -1,0 +1,286 @@
+// The event loop around the host component, which makes all decisions (wit/host/runtime.wit).
+
+import { EventEmitter } from "node:events";
+import { resolve } from "node:path";
+import { clearTimeout, setImmediate, setTimeout } from "node:timers";
+import { replicaHash } from "../generated/assets.cjs";
+import { BrokerAdapter } from "./broker.js";
+import { instantiate } from "./component.js";
+import { DirectoryStore, fetchValue, readValue } from "./operations.js";
+
+/**
+ * @typedef {import("./component.js").Runtime} Runtime
+ * @typedef {{status: number, headers: string, body: string}} Response
+ * @typedef {{caller: string, method: string, target: string, headers: string, body: Uint8Array}} Request
+ *
+ * @typedef {object} Responder Receives the response to one request.
+ * @property {(response: Response, isStream: boolean) => void} respond
+ * @property {(text: string) => void} write Appends to the stream.
+ * @property {() => void} end Ends the stream, or reports that no response will come.
+ *
+ * @typedef {object} HostOptions
+ * @property {[string, string][]} [environment]
+ * @property {(level: any, message: string) => void} [log]
+ * @property {string} [scheduling]
+ * @property {string} [transport]
+ * @property {typeof BrokerAdapter} [Adapter]
+ */
+
+/** A replica that traps again within this time is not restarted. */
+const RESTART_INTERVAL_MS = 10_000;
+const TIMER_MAX_MS = 2 ** 31 - 1;
+
+/** Runs one replica. Emits `started`, `ready`, `suspended`, `restarted` and `stopped`. */
+export class Host extends EventEmitter {
+  /**
+   * Why the replica stopped, unless it left cleanly.
+   * @type {string | undefined}
+   */
+  failure;
+  #settings;
+  #options;
+  /**
+   * Undefined once the replica has stopped.
+   * @type {Runtime | undefined}
+   */
+  #runtime;
+  /** @type {BrokerAdapter | undefined} */
+  #broker;
+  #store;
+  /** @type {Map<number, Responder>} */
+  #responders = new Map();
+  /** @type {Set<AbortController>} */
+  #fetches = new Set();
+  /** @type {NodeJS.Timeout | undefined} */
+  #timer;
+  #lastId = 0;
+  #restartedAt = -Infinity;
+  #isPollScheduled = false;
+  #isReady = false;
+  #isLeaving = false;
+  #isMemoryOnly;
+  #logsJson;
+
+  /**
+   * Throws a `TypeError` if a setting is invalid.
+   * @param {[string, string][]} settings
+   * @param {HostOptions} options
+   */
+  constructor(settings, options = {}) {
+    super();
+    this.#settings = settings;
+    this.#options = options;
+    this.#start();
+    this.#store = new DirectoryStore(resolve(this.setting("data") ?? ""));
+    this.#isMemoryOnly = !this.setting("broker") && !this.setting("data");
+    this.#logsJson = this.setting("log-format") === "json";
+  }
+
+  get isStopped() {
+    return this.#runtime === undefined;
+  }
+
+  /** @returns {string | undefined} */
+  setting(/** @type {string} */ name) {
+    return this.#guard((runtime) => runtime.setting(name));
+  }
+
+  /** Calls the component, unless it has stopped, and schedules the commands that result. */
+  call(/** @type {(runtime: Runtime) => unknown} */ action) {
+    this.#guard(action);
+    this.#schedulePoll();
+  }
+
+  /** Starts a request and returns its id. The responder may be called before this returns. */
+  request(/** @type {Request} */ request, /** @type {Responder} */ responder) {
+    const [id, runtime] = [this.#nextId(), this.#runtime];
+    const response = this.#request(id, request);
+    if (response) responder.respond(response, false);
+    else if (!runtime || runtime !== this.#runtime) responder.end();
+    else {
+      this.#responders.set(id, responder);
+      this.#schedulePoll();
+    }
+    return id;
+  }
+
+  /** Returns the response to a read, or undefined if the read would have to wait. */
+  readNow(/** @type {Request} */ request) {
+    const id = this.#nextId();
+    const response = this.#request(id, request);
+    if (!response) this.call((runtime) => runtime.cancel(id));
+    return response;
+  }
+
+  cancel(/** @type {number} */ id) {
+    if (this.#responders.delete(id)) this.call((runtime) => runtime.cancel(id));
+  }
+
+  pauseStream(/** @type {number} */ id, /** @type {boolean} */ isPaused) {
+    if (this.#responders.has(id)) this.call((runtime) => runtime.pauseStream(id, isPaused));
+  }
+
+  leave(/** @type {number} */ timeoutMs) {
+    this.#isLeaving = true;
+    this.call((runtime) => runtime.leave(Math.min(Math.ceil(timeoutMs), TIMER_MAX_MS)));
+  }
+
+  log(/** @type {string} */ level, /** @type {string} */ message) {
+    const { log } = this.#options;
+    // An exception of the callback must not interrupt a list of commands.
+    if (log) return queueMicrotask(() => log(level, message));
+    const record = { timestamp: new Date(), level: level.toUpperCase(), message };
+    process.stderr.write(`${this.#logsJson ? JSON.stringify(record) : `dayfly: ${level}: ${message}`}\n`);
+  }
+
+  #start() {
+    const {
+      environment = [],
+      scheduling = "continuous",
+      transport = "library",
+      Adapter = BrokerAdapter,
+    } = this.#options;
+    const runtime = instantiate();
+    const identity = { host: "embedded", componentHash: replicaHash };
+    try {
+      runtime.start({ ...identity, settings: this.#settings, environment, scheduling, transport });
+    } catch (/** @type {any} */ error) {
+      throw typeof error.payload === "string" ? new TypeError(error.payload) : error;
+    }
+    this.#runtime = runtime;
+    this.#broker = new Adapter((events) => this.#report(runtime, () => runtime.report(events)));
+    this.#schedulePoll();
+  }
+
+  /** Reports the result of I/O, unless the instance that requested it is gone. */
+  #report(/** @type {Runtime | undefined} */ runtime, /** @type {(runtime: Runtime) => unknown} */ action) {
+    if (runtime === this.#runtime) this.call(action);
+  }
+
+  #nextId() {
+    do this.#lastId = (this.#lastId + 1) % 2 ** 30;
+    while (this.#responders.has(this.#lastId));
+    return this.#lastId;
+  }
+
+  /** @returns {Response | undefined} */
+  #request(/** @type {number} */ id, /** @type {Request} */ { caller, method, target, headers, body }) {
+    return this.#guard((runtime) => runtime.request(id, caller, method, target, headers, body));
+  }
+
+  /** Polls after the I/O that is ready, so that concurrent writes share a frame. */
+  #schedulePoll() {
+    if (this.#isPollScheduled || this.isStopped) return;
+    this.#isPollScheduled = true;
+    setImmediate(() => this.#poll());
+  }
+
+  #poll() {
+    this.#isPollScheduled = false;
+    clearTimeout(this.#timer);
+    const runtime = this.#runtime;
+    const { commands = [], timeoutMs } = this.#guard(({ poll }) => poll()) ?? {};
+    for (const command of commands) if (runtime === this.#runtime) this.#perform(command);
+    if (timeoutMs === undefined || this.isStopped) return;
+    if (timeoutMs === 0) return this.#schedulePoll();
+    this.#timer = setTimeout(() => this.#schedulePoll(), Math.min(timeoutMs, TIMER_MAX_MS));
+    // An in-memory database has nothing to flush, so it need not be closed.
+    if (this.#isMemoryOnly && this.#isReady && !this.#isLeaving) this.#timer.unref();
+  }
+
+  #perform(/** @type {{tag: string, val: any}} */ { tag, val }) {
+    switch (tag) {
+      case "broker":
+        return this.#broker?.perform(val);
+      case "respond":
+        return this.#finish(val.id)?.respond(val, false);
+      case "open-stream":
+        return this.#responders.get(val.id)?.respond(val, true);
+      case "write-stream":
+        return this.#responders.get(val[0])?.write(val[1]);
+      case "close-stream":
+        return this.#finish(val)?.end();
+      case "fetch":
+        return this.#complete(val.id, this.#fetch(val));
+      case "read-file":
+        return this.#complete(val[0], readValue(val[1]));
+      case "store-list":
+        return this.#complete(val, this.#store.list());
+      case "store-get":
+        return this.#complete(val[0], this.#store.get(val[1]));
+      case "store-put":
+        return this.#complete(val[0], this.#store.put(val[1], val[2]));
+      case "store-delete":
+        return this.#complete(val[0], this.#store.delete(val[1]));
+      case "log":
+        return this.log(val[0], val[1]);
+      case "ready":
+        this.#isReady = true;
+        return this.emit(tag);
+      case "started":
+      case "suspended":
+        return this.emit(tag, val);
+      case "stopped":
+        return this.#stop(val);
+      default:
+        return this.#stop(`the host component sent the unknown command ${tag}`);
+    }
+  }
+
+  #finish(/** @type {number} */ id) {
+    const responder = this.#responders.get(id);
+    this.#responders.delete(id);
+    return responder;
+  }
+
+  #fetch(/** @type {Parameters<typeof fetchValue>[0]} */ request) {
+    const stop = new AbortController();
+    this.#fetches.add(stop);
+    return fetchValue(request, stop).finally(() => this.#fetches.delete(stop));
+  }
+
+  async #complete(/** @type {number} */ id, /** @type {Promise<import("./operations.js").Outcome>} */ operation) {
+    const runtime = this.#runtime;
+    const outcome = await operation.catch((error) => ({ tag: "failed", val: String(error.message) }));
+    this.#report(runtime, ({ complete }) => complete(id, outcome));
+  }
+
+  /** Calls the component. After a trap its state is undefined, so it is never called again. */
+  #guard(/** @type {(runtime: Runtime) => any} */ action) {
+    try {
+      return this.#runtime && action(this.#runtime);
+    } catch (error) {
+      this.#recover(`the replica crashed: ${error}`);
+    }
+  }
+
+  #recover(/** @type {string} */ failure) {
+    const isRepeated = performance.now() - this.#restartedAt < RESTART_INTERVAL_MS;
+    // A restarted in-memory database would silently be empty.
+    if (this.#isMemoryOnly || this.#isLeaving || isRepeated) return this.#stop(failure);
+    this.#restartedAt = performance.now();
+    this.log("error", `${failure}; restarting it`);
+    this.#release();
+    try {
+      this.#start();
+    } catch (error) {
+      return this.#stop(`${failure}, and could not be restarted: ${error}`);
+    }
+    this.emit("restarted");
+  }
+
+  #stop(/** @type {string | undefined} */ failure) {
+    this.failure = failure;
+    this.#release();
+    this.emit("stopped", failure);
+  }
+
+  #release() {
+    this.#runtime = undefined;
+    clearTimeout(this.#timer);
+    this.#broker?.destroy();
+    this.#broker = undefined;
+    for (const stop of this.#fetches) stop.abort();
+    for (const id of this.#responders.keys()) this.#finish(id)?.end();
+  }
+}

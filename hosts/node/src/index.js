@@ -1,0 +1,2 @@
+export { DayflyError, JsonNumber, parse, stringify } from "../generated/client/src/index.js";
+export { connect, Dayfly } from "./database.js";

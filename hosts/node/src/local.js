@@ -1,0 +1,167 @@
+// Connects the client to the replica in its process (clients/js/src/local.js).
+
+import { setImmediate } from "node:timers/promises";
+import { DayflyError } from "../generated/client/src/error.js";
+
+/** @typedef {import("./host.js").Host} Host */
+
+/** The client's base URL. It appears only in error messages. */
+export const LOCAL_URL = "http://embedded.invalid";
+/** How long consecutive reads may keep the event loop from running. */
+const TURN_MAX_MS = 5;
+/** A stream is paused once this many of its chunks are unread. */
+const UNREAD_MAX = 16;
+const NO_BODY = Buffer.alloc(0);
+
+export class LocalReplica {
+  /** @type {(isFailure: boolean) => void} */
+  onClose = () => {};
+  #host;
+  #isClosed = false;
+  /**
+   * When the first read of this turn of the event loop began, and a promise of the next turn.
+   * @type {{began: number, next: Promise<void>} | undefined}
+   */
+  #turn;
+
+  constructor(/** @type {Host} */ host) {
+    this.#host = host;
+    host.once("stopped", () => this.close());
+  }
+
+  /** Ends the watches and rejects further calls. */
+  close() {
+    this.#isClosed = true;
+    this.onClose(this.#host.failure !== undefined);
+  }
+
+  closedError() {
+    return this.#isClosed ? new DayflyError("closed", this.#host.failure ?? "the database is closed") : undefined;
+  }
+
+  /**
+   * @param {string} method
+   * @param {string} target
+   * @param {string | undefined} body
+   * @param {string} sessionToken
+   */
+  read(method, target, body, sessionToken) {
+    const read = () => {
+      if (this.#isClosed) return undefined;
+      const headers =
+        (sessionToken && `dayfly-after: ${sessionToken}\n`) + (body ? "content-type: application/json\n" : "");
+      const response = this.#host.readNow(toRequest(method, target, headers, body));
+      return response && { status: response.status, headers: new HeaderBlock(response.headers), body: response.body };
+    };
+    return this.#overdueTurn()?.then(read) ?? read();
+  }
+
+  /**
+   * The subset of `fetch` that the client uses.
+   * @param {string} url
+   * @param {{method: string, headers: Record<string, string>, body?: string, signal: AbortSignal}} init
+   */
+  async fetch(url, { method, headers, body, signal }) {
+    const host = this.#host;
+    // A line break would start another header. With a space, the replica rejects the value.
+    const lines = Object.entries(headers).map(([name, value]) => `${name}: ${value.replace(/[\r\n]/g, " ")}\n`);
+    const response = await new Promise((resolve, reject) => {
+      /** @type {EventStream | undefined} */
+      let stream;
+      const id = host.request(toRequest(method, url.slice(LOCAL_URL.length), lines.join(""), body), {
+        respond({ status, headers, body }, isStream) {
+          if (isStream) stream = new EventStream(host, id, body);
+          resolve({ ok: status < 300, status, headers: new HeaderBlock(headers), body: stream, text: () => body });
+        },
+        write: (text) => stream?.push(text),
+        end: () => (stream ? stream.end() : reject(new Error("the replica stopped before it responded"))),
+      });
+      signal.addEventListener("abort", () => {
+        host.cancel(id);
+        reject(signal.reason);
+      });
+    });
+    await this.#overdueTurn();
+    return response;
+  }
+
+  /**
+   * Returns a promise if the caller must let the event loop run. A loop that awaits only local
+   * reads would otherwise block all timers and sockets, and never see another replica's write.
+   */
+  #overdueTurn() {
+    const now = performance.now();
+    this.#turn ??= { began: now, next: setImmediate().then(() => (this.#turn = undefined)) };
+    return now - this.#turn.began > TURN_MAX_MS ? this.#turn.next : undefined;
+  }
+}
+
+/** @type {(method: string, target: string, headers: string, body?: string) => import("./host.js").Request} */
+const toRequest = (method, target, headers, body) => {
+  return { caller: "trusted", method, target, headers, body: body ? Buffer.from(body) : NO_BODY };
+};
+
+/** Looks up headers in lines of the form `name: value`. */
+class HeaderBlock {
+  #text;
+
+  constructor(/** @type {string} */ text) {
+    this.#text = text;
+  }
+
+  get(/** @type {string} */ name) {
+    const text = this.#text;
+    for (let at = text.indexOf(name); at >= 0; at = text.indexOf(name, at + 1)) {
+      const end = at + name.length;
+      if ((at === 0 || text[at - 1] === "\n") && text[end] === ":") return text.slice(end + 2, text.indexOf("\n", end));
+    }
+    return null;
+  }
+
+  has(/** @type {string} */ name) {
+    return this.get(name) !== null;
+  }
+}
+
+/** The subset of `ReadableStream` and its reader that the client uses. */
+class EventStream {
+  #host;
+  #id;
+  #unread;
+  #hasEnded = false;
+  #wake = () => {};
+
+  constructor(/** @type {Host} */ host, /** @type {number} */ id, /** @type {string} */ first) {
+    this.#host = host;
+    this.#id = id;
+    this.#unread = [first];
+  }
+
+  push(/** @type {string} */ text) {
+    if (this.#unread.push(text) === UNREAD_MAX) this.#host.pauseStream(this.#id, true);
+    this.#wake();
+  }
+
+  end() {
+    this.#hasEnded = true;
+    this.#wake();
+  }
+
+  getReader() {
+    return this;
+  }
+
+  async read() {
+    if (this.#unread.length === 0 && !this.#hasEnded) {
+      await new Promise((resolve) => (this.#wake = () => resolve(undefined)));
+    }
+    const chunks = this.#unread.splice(0);
+    if (chunks.length >= UNREAD_MAX) this.#host.pauseStream(this.#id, false);
+    return { done: chunks.length === 0, value: Buffer.from(chunks.join("")) };
+  }
+
+  async cancel() {
+    this.#host.cancel(this.#id);
+    this.end();
+  }
+}

@@ -1,0 +1,93 @@
+// The file and HTTP operations that the host component requests.
+
+import { mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
+import { join } from "node:path";
+
+/** @typedef {{tag: string, val?: unknown}} Outcome `outcome` in wit/host/runtime.wit. */
+
+const DONE = { tag: "done" };
+const PARTIAL = ".partial";
+
+/** Stores each value in a file. */
+export class DirectoryStore {
+  #directory;
+
+  constructor(/** @type {string} */ directory) {
+    this.#directory = directory;
+  }
+
+  async list() {
+    await mkdir(this.#directory, { recursive: true, mode: 0o700 });
+    return { tag: "keys", val: (await readdir(this.#directory)).filter((name) => !name.endsWith(PARTIAL)) };
+  }
+
+  get(/** @type {string} */ key) {
+    return readValue(join(this.#directory, key)).catch((error) =>
+      error.code === "ENOENT" ? DONE : Promise.reject(error),
+    );
+  }
+
+  async put(/** @type {string} */ key, /** @type {Uint8Array} */ value) {
+    const path = join(this.#directory, key);
+    try {
+      await writeFile(path + PARTIAL, value, { mode: 0o600 });
+      await flush(path + PARTIAL, "r+");
+      await rename(path + PARTIAL, path);
+    } catch (error) {
+      await rm(path + PARTIAL, { force: true });
+      throw error;
+    }
+    // Windows cannot flush a directory.
+    if (process.platform !== "win32") await flush(this.#directory, "r");
+    return DONE;
+  }
+
+  async delete(/** @type {string} */ key) {
+    await rm(join(this.#directory, key), { force: true });
+    return DONE;
+  }
+}
+
+export async function readValue(/** @type {string} */ path) {
+  return { tag: "value", val: await readFile(path) };
+}
+
+/**
+ * Makes an HTTP request, for a webhook or an identity provider's keys.
+ * @param {{method: string, url: string, headers: [string, string][], body: Uint8Array<ArrayBuffer>,
+ *   timeoutMs: number, readBytes: number}} request
+ * @param {AbortController} stop
+ * @returns {Promise<Outcome>}
+ */
+export async function fetchValue({ method, url, headers, body, timeoutMs, readBytes }, stop) {
+  const timer = setTimeout(() => stop.abort(), timeoutMs);
+  try {
+    const init = { method, headers, body: body.length > 0 ? body : undefined, signal: stop.signal };
+    const response = await fetch(url, { ...init, redirect: "manual" });
+    const reader = response.body?.getReader();
+    const chunks = [];
+    for (let length = 0; length < readBytes;) {
+      const chunk = (await reader?.read())?.value;
+      if (!chunk) break;
+      chunks.push(chunk);
+      length += chunk.length;
+    }
+    await reader?.cancel();
+    return { tag: "fetched", val: [response.status, response.headers.get("location"), Buffer.concat(chunks)] };
+  } catch (/** @type {any} */ error) {
+    if (stop.signal.aborted) return { tag: "failed", val: `no response within ${timeoutMs / 1000} s` };
+    // The error's message may quote a URL or header that contains a secret.
+    return {
+      tag: "failed",
+      val: `no response: ${error.cause?.code ?? "the URL, its port or a header is not allowed"}`,
+    };
+  } finally {
+    clearTimeout(timer);
+    stop.abort();
+  }
+}
+
+async function flush(/** @type {string} */ path, /** @type {string} */ flags) {
+  const file = await open(path, flags);
+  await file.sync().finally(() => file.close());
+}

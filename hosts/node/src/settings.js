@@ -1,0 +1,48 @@
+// Splits the options of `connect` between the client and the host component, which validate them.
+
+import { checkOptions } from "../generated/client/src/error.js";
+
+const CLIENT_OPTIONS = [
+  "timeoutMs",
+  "deadlineMs",
+  "onRetry",
+  "idempotency",
+  "session",
+  "lossTimeoutMs",
+  "acceptIncomplete",
+  "exactNumbers",
+];
+/** Accepted so that the options of a remote client can be reused. They have no effect. */
+const NETWORK_OPTIONS = ["token", "tokenHeader", "headers", "fetch"];
+
+/** @param {import("../index.js").EmbeddedOptions} options */
+export function splitOptions(options) {
+  if (Object.prototype.toString.call(options) !== "[object Object]") {
+    throw new TypeError('an embedded replica takes options instead of a URL, as in {broker: "amqp://..."}');
+  }
+  const { env = process.env, log, ...rest } = options;
+  if (typeof env !== "object" || env === null) throw new TypeError("env must be an object, such as process.env or {}");
+  if (log !== undefined && typeof log !== "function") {
+    throw new TypeError("log must be a function; the option for the broker log is brokerLog");
+  }
+  /** @type {Record<string, unknown>} */
+  const client = {};
+  /** @type {[string, string][]} */
+  const settings = [];
+  for (const [name, value] of Object.entries(rest)) {
+    if (value === undefined || NETWORK_OPTIONS.includes(name)) continue;
+    if (CLIENT_OPTIONS.includes(name)) client[name] = value;
+    else settings.push([name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`), toText(name, value)]);
+  }
+  checkOptions(client, CLIENT_OPTIONS);
+  /** @type {[string, string][]} */
+  const environment = Object.entries(env).map(([name, value]) => [name, String(value ?? "")]);
+  return { client, settings, environment, log };
+}
+
+function toText(/** @type {string} */ name, /** @type {unknown} */ value) {
+  const items = [value].flat();
+  if (items.every((item) => ["string", "number", "boolean"].includes(typeof item) || item instanceof URL))
+    return items.join();
+  throw new TypeError(`${name} must be a string, a number, a boolean or an array of strings`);
+}

@@ -1,0 +1,79 @@
+import assert from "node:assert/strict";
+import { generateKeyPairSync, sign } from "node:crypto";
+import { once } from "node:events";
+import { writeFileSync } from "node:fs";
+import { get } from "node:http";
+import { test } from "node:test";
+import express from "express";
+import { Dayfly as Client } from "../../../clients/js/src/index.js";
+import { eventually, makeToken, serve, TOKEN_KEYS } from "../../../clients/js/test/servers.js";
+import { open, scratchDirectory } from "./databases.js";
+
+async function statusOf(/** @type {string} */ url, headers = {}) {
+  const [response] = await once(get(url, { headers }), "response");
+  return response.destroy().statusCode;
+}
+
+test("by default, only local programs and pages are served", async (t) => {
+  const db = await open(t);
+  const url = await db.listen(0);
+  assert.match(url, /^http:\/\/127\.0\.0\.1:/);
+  assert.equal(await statusOf(`${url}/v1/status`), 200);
+  assert.equal(await statusOf(`${url}/v1/status`, { origin: "https://other.example" }), 403);
+  assert.equal(await statusOf(`${url}/v1/status`, { host: "other.example" }), 403);
+  await assert.rejects(new Client(url).lwwregister("a").set("x".repeat(5 << 20)), { code: "body_too_large" });
+  await assert.rejects(db.listen(new URL(url).host), { code: "EADDRINUSE" });
+  await assert.rejects(db.listen("nonsense"), /expected PORT or ADDRESS:PORT/);
+});
+
+test("with token keys, HTTP requests need a token and local calls do not", async (t) => {
+  const db = await open(t, { tokenKeys: TOKEN_KEYS });
+  const url = await db.listen(0);
+  await db.gcounter("a/n").increment();
+  await assert.rejects(new Client(url).gcounter("a/n").get(), { code: "no_token" });
+  const client = new Client(url, { token: makeToken("--may", "read", "--prefix", "a/") });
+  assert.equal(await client.gcounter("a/n").get(), 1);
+  await assert.rejects(client.gcounter("b/n").get(), { code: "forbidden" });
+});
+
+test("the handler serves remote watches from an Express application", async (t) => {
+  const db = await open(t);
+  const url = await serve(t, express().use("/db", db.handler).use("/late", express.json(), db.handler));
+  const client = new Client(`${url}/db`);
+  const watches = [client.gcounter("n").watch(), client.gcounter("n").watch()];
+  for (const watch of watches) assert.equal((await watch.next()).value, 0);
+  await db.gcounter("n").increment();
+  for (const watch of watches) assert.equal((await watch.next()).value, 1);
+  for (const watch of watches) await watch.return();
+  await assert.rejects(new Client(`${url}/late`).gcounter("n").increment(), /before body parsers/);
+  await db.close();
+  assert.equal(await statusOf(`${url}/db/v1/status`), 503);
+});
+
+test("a closed stream frees its slot", async (t) => {
+  const db = await open(t, { watches: 1 });
+  const url = `${await db.listen(0)}/v1/data/gcounter/n`;
+  const headers = { accept: "text/event-stream" };
+  const watch = db.gcounter("n").watch();
+  await watch.next();
+  assert.equal(await statusOf(url, headers), 503);
+  await watch.return();
+  for (const _ of [1, 2]) await eventually(async () => assert.equal(await statusOf(url, headers), 200));
+});
+
+test("an identity provider's keys are read from a URL or a file", async (t) => {
+  const { publicKey, privateKey } = generateKeyPairSync("rsa", { modulusLength: 2048 });
+  const jwks = JSON.stringify({ keys: [{ ...publicKey.export({ format: "jwk" }), kid: "k" }] });
+  const claims = { iss: "issuer", aud: "app", sub: "ada", exp: Math.floor(Date.now() / 1000) + 3600 };
+  const encode = (/** @type {object} */ part) => Buffer.from(JSON.stringify(part)).toString("base64url");
+  const signed = `${encode({ alg: "RS256", kid: "k" })}.${encode(claims)}`;
+  const token = `${signed}.${sign("sha256", signed, privateKey).toString("base64url")}`;
+  const file = `${scratchDirectory()}/jwks.json`;
+  writeFileSync(file, jwks);
+  for (const tokenJwks of [file, await serve(t, (_, response) => response.end(jwks))]) {
+    const db = await open(t, { tokenJwks, tokenIssuer: "issuer", tokenAudience: "app", tokenRules: "users/{sub}/" });
+    const client = new Client(await db.listen(0), { token });
+    assert.equal(await client.gcounter("users/ada/n").increment(), 1);
+    await assert.rejects(client.gcounter("users/bob/n").get(), { code: "forbidden" });
+  }
+});

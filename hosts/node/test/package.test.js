@@ -1,0 +1,52 @@
+// Tests the tarball that users install.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { copyFileSync, writeFileSync } from "node:fs";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+import { start, TEST_TIMEOUT_MS } from "../../../clients/js/test/servers.js";
+import { newCluster, scratchDirectory } from "./databases.js";
+
+const ROOT = fileURLToPath(new URL("..", import.meta.url));
+
+test("the packed package", async (t) => {
+  const cwd = scratchDirectory();
+  const run = (/** @type {string} */ program, /** @type {string[]} */ ...args) => {
+    const { status, stdout, stderr } = spawnSync(program, args, { cwd, encoding: "utf8", timeout: TEST_TIMEOUT_MS });
+    assert.equal(status, 0, stdout + stderr);
+    return stdout.trim();
+  };
+  const npm = (...args) => run("npm", ...args, "--offline", "--no-audit", "--cache", `${cwd}/cache`);
+  writeFileSync(`${cwd}/package.json`, "{}");
+  run("tar", "-czf", "amqplib.tgz", "-C", `${ROOT}/node_modules`, "amqplib");
+  npm("install", "./amqplib.tgz", `./${npm("pack", ROOT).split("\n").at(-1)}`);
+
+  await t.test("works from CommonJS, whether or not Node can require an ES module", () => {
+    const older = process.features.require_module ? ["--no-experimental-require-module"] : [];
+    for (const flags of [[], older]) {
+      const script = `require("dayfly-embedded").connect(${JSON.stringify(newCluster())}).then(async (db) => {
+        console.log(await db.gcounter("n").increment(), typeof require("dayfly-embedded/express").sessionStore);
+        await db.close();
+      })`;
+      assert.equal(run(process.execPath, ...flags, "-e", script), "1 function");
+    }
+  });
+
+  await t.test("runs as a server until SIGTERM", async (t) => {
+    const env = { PATH: process.env.PATH, DAYFLY_LISTEN: "127.0.0.1:0" };
+    const server = await start(t, `${cwd}/node_modules/.bin/dayfly-embedded`, [], { env });
+    assert.equal((await (await fetch(`${server.url}/v1/members`)).json()).members[0].host, "embedded");
+    assert.deepEqual(await server.end("SIGTERM"), [0, null]);
+  });
+
+  await t.test("compiles in strict TypeScript, as an ES module and as CommonJS", () => {
+    for (const name of ["a.mts", "b.cts", "c.ts"]) copyFileSync(`${ROOT}/test/types.ts`, `${cwd}/${name}`);
+    const tsc = [
+      `${ROOT}/node_modules/.bin/tsc`,
+      ..."--strict --noEmit --skipDefaultLibCheck --target es2022".split(" "),
+    ];
+    run(...tsc, "--module", "node16", "a.mts", "b.cts");
+    run(...tsc, "--module", "commonjs", "c.ts");
+  });
+});
