@@ -254,7 +254,7 @@ impl HostRuntime {
             self.requests.arrived.extend(self.requests.bootstrapping.drain(..));
         }
         if self.requests.retry_at.take_if(|at| *at <= steady()).is_some() {
-            self.requests.arrived.extend(&self.requests.blocked_writes);
+            self.requests.arrived.extend(std::mem::take(&mut self.requests.blocked_writes));
         }
         if self.requests.polls.due().is_some() {
             while let Some(id) = self.requests.polls.pop(steady()) {
@@ -280,7 +280,6 @@ impl HostRuntime {
         if is_host_route(&request.path) {
             return self.serve_host_route(id, &request);
         }
-        self.requests.blocked_writes.remove(&id);
         let (response, after) = self.invoke(&request);
         drop(request);
         let Some(open) = self.requests.open.get_mut(&id) else { return };

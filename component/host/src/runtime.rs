@@ -189,7 +189,7 @@ impl HostRuntime {
             let task = self.driver.next(now());
             self.perform_actions();
             let Some(task) = task else { return };
-            if matches!(task, Task::Receive(_) | Task::Replay(..) | Task::Tick) {
+            if matches!(task, Task::Receive(_) | Task::Replay(..) | Task::Settle(_) | Task::Tick) {
                 self.requests.retry_blocked_writes();
             }
             self.run_task(task);

@@ -38,6 +38,13 @@ impl ComponentSettings {
     pub fn read(options: &Options) -> Result<Self, String> {
         options.settings.iter().try_for_each(|(name, _)| check_name(name))?;
         let variable = |name: &str| header(&options.environment, name).filter(|it| !it.is_empty()).map(str::to_owned);
+        // A variable that limits `dayfly node` must not silently lose its effect here.
+        for name in table::used_by("node").flat_map(|setting| setting.names) {
+            let set = environment_variable(name);
+            if variable(&set).is_some() {
+                check_name(name).map_err(|reason| format!("{reason} (from environment {set})"))?;
+            }
+        }
         let has_invocations = options.scheduling == Scheduling::Invocations;
         let values = SettingValues::read(EMBEDDED, |name| {
             let setting = find(name)?;
@@ -190,5 +197,6 @@ mod tests {
             let error = read(&[(name, value)], &[]).err().expect(name);
             assert!(error.contains(name) && error.contains(expected), "{error}");
         }
+        assert!(read(&[], &[("DAYFLY_CONNECTIONS", "9")]).is_err_and(|error| error.contains("DAYFLY_CONNECTIONS")));
     }
 }

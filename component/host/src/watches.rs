@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
+use dayfly_driver::forget_lease;
 use dayfly_host::http::wait::{
     COMMENT, COMMENT_EVERY, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
 };
@@ -112,6 +113,8 @@ impl HostRuntime {
         if is_read(&open.request.method, &open.request.path) {
             open.read = Some(self.watches.subscribe(id, &open.request));
         } else {
+            // The next attempt must ask for a new counter lease.
+            forget_lease(&mut Rc::make_mut(&mut open.request).headers);
             self.requests.blocked_writes.insert(id);
         }
         self.requests.set_timer(id, Some(until));
