@@ -290,7 +290,7 @@ impl<H: Host> Driver<H> {
         if !is_linked {
             return;
         }
-        if effects.serve_anyone != served {
+        if effects.serve_anyone != served && !self.is_short() {
             self.actions.push_back(Action::ServeAnyone(effects.serve_anyone));
         }
         if !effects.frames.is_empty() {
@@ -326,8 +326,7 @@ impl<H: Host> Driver<H> {
             // A staleness bound needs stricter tracking of the backlog.
             self.catch_up = None;
             short.note_linked(backlog, now);
-        }
-        if self.serves_anyone {
+        } else if self.serves_anyone {
             self.actions.push_back(Action::ServeAnyone(true));
         }
         if let DriverPhase::Draining(drain) = &mut self.phase {

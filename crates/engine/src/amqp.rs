@@ -92,8 +92,9 @@ impl Broker for AmqpBroker {
     fn attach(&self, attachment: Attachment) -> BoxFuture<'_, Result<Box<dyn Link>, BrokerError>> {
         Box::pin(async move {
             let shared = &self.shared;
-            let (connection, publisher) = tokio::try_join!(shared.consuming.take(), shared.publisher())?;
-            let link = link::open(shared, connection.clone(), publisher, &attachment);
+            let ((connection, probed), publisher) =
+                tokio::try_join!(shared.consuming.take_probed(), shared.publisher())?;
+            let link = link::open(shared, connection.clone(), probed, publisher, &attachment);
             Ok(Box::new(shared.with_timeout(&connection, link).await?) as Box<dyn Link>)
         })
     }
@@ -119,9 +120,9 @@ impl Broker for AmqpBroker {
             if config.log_bytes == 0 {
                 return Ok(false);
             }
-            let connection = consuming.take().await?;
+            let (connection, probed) = consuming.take_probed().await?;
             let check = async {
-                let channel = connection.channel().await?;
+                let channel = connection.channel_or(probed).await?;
                 for queue in inbox.map(|name| names.inbox(name)).iter().chain([&names.log]) {
                     if topology::is_absent(&channel, queue).await? {
                         connection.note_declared(false);
@@ -161,9 +162,9 @@ struct PublishChannel {
 impl AmqpContext {
     async fn publisher(&self) -> Result<PublishChannel, BrokerError> {
         loop {
-            let connection = self.publishing.take().await?;
+            let (connection, probed) = self.publishing.take_probed().await?;
             let open = self.with_timeout(&connection, async {
-                let channel = connection.channel().await?;
+                let channel = connection.channel_or(probed).await?;
                 let confirms = ConfirmSelectOptions { nowait: false };
                 channel.confirm_select(confirms).await.broker_context(|| "enabling publisher confirms".to_owned())?;
                 Ok(channel)

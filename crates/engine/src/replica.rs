@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_driver::forget_lease;
+use dayfly_host::short::ShortSettings;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
@@ -110,8 +111,24 @@ impl Replica {
         runtime: &Runtime,
         broker: Arc<dyn Broker>,
         world: impl World + 'static,
-        mut options: ReplicaOptions,
+        options: ReplicaOptions,
     ) -> Result<Self, StartError> {
+        Self::start_with(runtime, broker, world, options, None).await
+    }
+
+    /// Like [`Replica::start`], but enables short invocations if `short` is given. Each invocation
+    /// begins with [`Replica::grant`], which leaves the replica frozen if it is within its staleness
+    /// bound, and ends with [`Replica::finish_invocation`].
+    pub async fn start_with(
+        runtime: &Runtime,
+        broker: Arc<dyn Broker>,
+        world: impl World + 'static,
+        mut options: ReplicaOptions,
+        short: Option<ShortSettings>,
+    ) -> Result<Self, StartError> {
+        if short.is_some() && !matches!(options.lease, Lease::Granted { .. }) {
+            return Err(StartError::Config("short invocations need `Lease::Granted`".to_owned()));
+        }
         if options.confirm == Confirm::Stored && !options.stores() {
             return Err(StartError::Config("`confirm` is `stored`, but no checkpoint store is configured".to_owned()));
         }
@@ -120,6 +137,10 @@ impl Replica {
         let has_short_bootstrap = is_long_running && (1..SERVED_MS).contains(&options.config.bootstrap_ms);
         if has_short_bootstrap && broker.servers().await.is_some_and(|servers| servers > 0) {
             options.config.bootstrap_ms = SERVED_MS;
+        }
+        if short.is_some() && options.config.log_bytes > 0 && broker.servers().await == Some(0) {
+            // No peer can respond, so go straight to the broker log. 0 would skip the log too.
+            options.config.bootstrap_ms = options.config.bootstrap_ms.min(1);
         }
         let mut instance = runtime.instantiate(world).map_err(StartError::Instance)?;
         if options.hold_folding {
@@ -143,7 +164,7 @@ impl Replica {
         let started_instance =
             drive::StartedInstance { runtime: runtime.clone(), instance, effects: started.effects, log_may_be_lost };
         let has_store = options.stores();
-        let drive = drive::EventLoop::new(receiver, started_instance, broker, attachment, link, options);
+        let drive = drive::EventLoop::new(receiver, started_instance, broker, attachment, link, options, short);
         let (report, news, counters) = (drive.report(), drive.major_changes(), drive.counters());
         let task = tokio::spawn(drive.run()).abort_handle();
         Ok(Self {
@@ -260,6 +281,12 @@ impl Replica {
     /// timeout, the replica stays awake until that grant ends, even when idle.
     pub async fn grant(&self, grant: Grant) -> bool {
         self.command(|done| LoopCommand::Grant { grant, done }).await
+    }
+
+    /// Ends a short invocation. Completes once the replica is frozen, or returns `false` if it has
+    /// stopped.
+    pub async fn finish_invocation(&self) -> bool {
+        self.command(|done| LoopCommand::Finish { done }).await
     }
 
     /// Injects frames that the host received from the broker outside the replica's own connection.

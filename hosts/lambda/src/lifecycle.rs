@@ -4,6 +4,7 @@
 //! earlier. It stays awake for as long as invocations allow, and is replaced if it stops.
 
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,6 +13,7 @@ use dayfly_engine::{
     AmqpBroker, Broker, BrokerError, Ended, Grant, InvokeError, Lease, Objects, Phase, Replica, ReplicaOptions, Report,
     Runtime, SystemWorld,
 };
+use dayfly_host::short::has_due_triggers;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -44,6 +46,8 @@ pub struct ReplicaManager {
     /// The running replica, if any. The lock is held during a start, so that only one replica
     /// starts.
     running: Mutex<Option<RunningReplica>>,
+    /// Whether the deployment has been checked for a source to bootstrap from.
+    is_checked: AtomicBool,
 }
 
 #[derive(Clone)]
@@ -56,6 +60,10 @@ pub struct RunningReplica {
 impl RunningReplica {
     pub fn bootstrap_ms(&self) -> Option<u64> {
         self.bootstrap_ms.get().copied()
+    }
+
+    pub fn is_frozen(&self) -> bool {
+        self.replica.report().phase == Phase::Frozen
     }
 
     fn record_bootstrap_time(&self) {
@@ -89,7 +97,7 @@ impl RunningReplica {
         let left = TRIGGERS_MAX.min(last.saturating_duration_since(Instant::now()));
         let mut is_prolonged = false;
         let finished = async {
-            while self.status().await["triggers"]["due"].as_u64() > Some(0) && !self.replica.report().quiet {
+            while has_due_triggers(&self.status().await) && !self.replica.report().quiet {
                 if !std::mem::replace(&mut is_prolonged, true) {
                     self.replica.grant(Grant { until_ms: now_ms() + left.as_millis() as u64, quiet_ms: None }).await;
                 }
@@ -146,7 +154,7 @@ pub enum ReplicaUnavailable {
 impl ReplicaManager {
     pub fn new(runtime: Runtime, environment: LambdaSettings) -> Result<Self, BrokerError> {
         let broker = Arc::new(AmqpBroker::new(environment.broker.clone())?);
-        Ok(Self { runtime, broker, environment, running: Mutex::new(None) })
+        Ok(Self { runtime, broker, environment, running: Mutex::new(None), is_checked: AtomicBool::new(false) })
     }
 
     pub async fn running(&self) -> Option<RunningReplica> {
@@ -194,7 +202,7 @@ impl ReplicaManager {
         };
         let started = Instant::now();
         let broker = Arc::clone(&self.broker);
-        let replica = Replica::start(&self.runtime, broker, SystemWorld, options)
+        let replica = Replica::start_with(&self.runtime, broker, SystemWorld, options, self.environment.short)
             .await
             .map_err(|error| ReplicaUnavailable::NoReplica(format!("no replica could be started: {error}")))?;
         info!(replica = replica.name(), "started");
@@ -233,7 +241,9 @@ impl ReplicaManager {
             // timeout, the replica responds from partial state and marks the response as
             // incomplete.
             let rest = deadline.saturating_duration_since(Instant::now());
-            running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
+            if !running.is_frozen() {
+                running.wait_complete(self.environment.bootstrap_wait.min(rest / 2)).await;
+            }
             match timeout_at(deadline, running.replica.invoke(request.clone())).await {
                 Ok(Ok(response)) => return Ok(response),
                 // The request was not applied: the replica had to freeze while the request waited
@@ -247,6 +257,22 @@ impl ReplicaManager {
         Err(ReplicaUnavailable::NoReplica("the replica did not accept the request".to_owned()))
     }
 
+    /// Ends a short invocation, and waits until the replica is frozen or `deadline` passes.
+    pub async fn finish_invocation(&self, running: &RunningReplica, deadline: Instant) {
+        let finished = async {
+            if let Some(short) = &self.environment.short
+                && running.replica.report().complete
+                && !self.is_checked.swap(true, Ordering::Relaxed)
+                && let Some(warning) = short.warning(&running.status().await)
+            {
+                warn!(replica = running.replica.name(), "{warning}");
+            }
+            running.replica.finish_invocation().await
+        };
+        // After a timeout, the replica finishes suspending when the process resumes.
+        let _ = timeout_at(deadline, finished).await;
+    }
+
     pub async fn leave(&self, deadline: Instant) {
         if let Ok(Some(running)) = timeout_at(deadline, self.running()).await {
             // If the graceful shutdown times out, peers treat the replica as if it had been killed.
@@ -258,8 +284,12 @@ impl ReplicaManager {
     /// a client is waiting for its response.
     pub async fn freeze(&self, deadline: Instant) {
         if let Ok(Some(running)) = timeout_at(deadline, self.running()).await {
-            running.finish_triggers(deadline).await;
-            running.freeze(FREEZE_TIMEOUT, deadline).await;
+            if self.environment.short.is_some() {
+                self.finish_invocation(&running, deadline).await;
+            } else {
+                running.finish_triggers(deadline).await;
+                running.freeze(FREEZE_TIMEOUT, deadline).await;
+            }
             running.warn_about_unsent_writes();
         }
     }

@@ -22,8 +22,8 @@ const MAX_WAKES: usize = 10;
 
 /// Price in USD per GB-second on x86-64. This and the request price below are from AWS's price list
 /// for us-east-1, as in `crates/cli/src/pricing/price.rs`.
-const GB_S_USD: f64 = 0.000_016_666_7;
-const MILLION_REQUESTS_USD: f64 = 0.20;
+pub const GB_S_USD: f64 = 0.000_016_666_7;
+pub const MILLION_REQUESTS_USD: f64 = 0.20;
 
 /// A linger setting, which decides how long a function keeps running after it responds.
 pub struct LingerCase {

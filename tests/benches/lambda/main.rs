@@ -1,5 +1,5 @@
 //! Measures the packaged Lambda function: startup time, memory use, and the hourly cost of a
-//! database with sixteen replicas.
+//! database with sixteen replicas. `lambda/short` measures the layer and the npm package.
 //!
 //! `cargo xtask bench lambda [--quick] [--json]` starts a RabbitMQ and runs the files from the zip
 //! under `dayfly_tests::platform`, which freezes processes with SIGSTOP and bills as AWS does. The
@@ -9,6 +9,7 @@
 
 mod hour;
 mod memory;
+mod short;
 mod start;
 mod table;
 
@@ -36,6 +37,8 @@ struct LambdaBenchReport {
     start: Option<StartupTimes>,
     memory: Option<FunctionMemory>,
     hours: Vec<HourlyCost>,
+    warm: Vec<short::WarmInvocations>,
+    cold: Vec<short::ColdInvocation>,
 }
 
 fn main() -> Result<()> {
@@ -57,6 +60,8 @@ fn main() -> Result<()> {
         eprintln!("{}", case.name);
         hours.push(hour::measure(case, window)?);
     }
+    let warm = short::warm(&arguments)?;
+    let cold = if arguments.is_selected("lambda/short/cold") { short::cold()? } else { Vec::new() };
     let report = LambdaBenchReport {
         cores: std::thread::available_parallelism()?.get(),
         load_average: [before, load_average()],
@@ -64,15 +69,21 @@ fn main() -> Result<()> {
         start,
         memory,
         hours,
+        warm,
+        cold,
     };
     ensure!(
-        report.start.is_some() || report.memory.is_some() || !report.hours.is_empty(),
+        report.start.is_some()
+            || report.memory.is_some()
+            || report.hours.len() + report.warm.len() + report.cold.len() > 0,
         "no benchmark matches the filter"
     );
     if arguments.json {
         println!("{}", serde_json::to_string_pretty(&report)?);
     } else {
         print!("{}", table::table(&report));
+        report.warm.iter().for_each(|row| println!("{row}"));
+        report.cold.iter().for_each(|row| println!("{row}"));
     }
     Ok(())
 }

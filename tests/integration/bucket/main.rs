@@ -219,6 +219,21 @@ fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
     expect_startup_failure(&mut program(garage)?, 1, "127.0.0.1 cannot be reached")
 }
 
+#[test]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+fn short_invocation_saves_its_write_before_the_freeze() -> Result<()> {
+    let (garage, cluster, path) = (&Garage::start()?, fresh_cluster("short"), "/v1/data/gcounter/n");
+    for counts in [1..4, 4..5] {
+        let function = function(garage, &cluster, &[("DAYFLY_LINGER", "confirmed"), ("DAYFLY_SAVE_SECONDS", "0")])?;
+        for count in counts {
+            assert_eq!(function.post(path, &json!({"increment": 1}))?.value()?, count);
+            assert_eq!(function.get(path)?.value()?, count);
+        }
+        function.kill()?;
+    }
+    Ok(())
+}
+
 fn program(garage: &Garage) -> Result<Command> {
     let mut command = Command::new(program_file()?);
     command.envs(garage.variables()).env("DAYFLY_DATA", DATA);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{Driver, DriverPhase};
 use crate::host::{Host, Now};
+use crate::task::Action;
 
 /// How far ahead the replica announces that it is awake. Peers send it requests until then, so the
 /// invocation's deadline would be too late.
@@ -68,6 +69,8 @@ pub(super) struct ShortState {
     has_urgent_work: bool,
     /// Whether the replica may have made writes that are not in a checkpoint.
     needs_save: bool,
+    /// Whether the current connection consumes the shared `anyone` queue.
+    consumes_anyone: bool,
 }
 
 #[derive(Debug)]
@@ -84,7 +87,7 @@ impl ShortState {
 
     pub(super) fn note_linked(&mut self, remaining: usize, now: Now) {
         self.may_have_gap |= now.wall.saturating_sub(self.linked_at) >= self.policy.retention;
-        self.linked_at = now.wall;
+        (self.linked_at, self.consumes_anyone) = (now.wall, false);
         self.maintained.0 = self.maintained.0.saturating_add(1);
         self.backlog = Some(InboxBacklog { remaining, received_bytes: 0, progress_at: now.wall });
     }
@@ -168,6 +171,7 @@ impl<H: Host> Driver<H> {
             maintained: (0, now.wall),
             has_urgent_work: false,
             needs_save: true,
+            consumes_anyone: false,
         }));
     }
 
@@ -243,10 +247,20 @@ impl<H: Host> Driver<H> {
         self.short.as_ref().is_some_and(|short| !short.needs_save) && !self.is_leaving() && !self.saves.is_running()
     }
 
-    /// Records the progress of the backlog and of maintenance.
+    /// Records the progress of the backlog and of maintenance, and decides whether to serve peers.
     pub(super) fn track_short(&mut self, now: Now) {
-        let is_live = self.is_awake() && self.is_linked();
-        let Some(short) = self.short.as_mut().filter(|_| is_live) else { return };
+        let (is_awake, is_linked) = (self.is_awake(), self.is_linked());
+        let Some(short) = self.short.as_mut().filter(|_| is_linked) else { return };
+        // Accepting a bootstrap request just before a freeze would stall the new replica.
+        let stays =
+            short.consumes_anyone || self.held_until > now.wall || now.wall >= short.linked_at + MAINTENANCE_MIN;
+        let consumes = is_awake && self.serves_anyone && stays;
+        if std::mem::replace(&mut short.consumes_anyone, consumes) != consumes {
+            self.actions.push_back(Action::ServeAnyone(consumes));
+        }
+        if !is_awake {
+            return;
+        }
         let is_confirmed = self.frames.are_settled();
         short.backlog.take_if(|it| it.remaining == 0 || (is_confirmed && now.wall >= it.progress_at + BACKLOG_PAUSE));
         short.has_urgent_work |= self.is_calling || (self.wants_log && self.serves_anyone);
@@ -272,7 +286,7 @@ impl<H: Host> Driver<H> {
         let is_linked = self.is_linked();
         let Some(short) = self.short.as_mut().filter(|_| is_awake) else { return false };
         if is_over {
-            if is_linked && short.finished_at.is_some_and(|at| now.wall >= at + ROUTINE_MAX) {
+            if is_linked && short.finished_at.is_some_and(|at| now.wall >= at + MAINTENANCE_MIN) {
                 // Maintenance ran out of time. Do not repeat it after every invocation.
                 (short.maintained, short.has_urgent_work, short.may_have_gap) = ((0, now.wall), false, false);
             }
@@ -300,7 +314,7 @@ impl<H: Host> Driver<H> {
         } else {
             Duration::ZERO
         };
-        Some(at.max(self.held_until))
+        Some(at.min(short.deadline.saturating_sub(self.policy.lease.freeze_margin())).max(self.held_until))
     }
 
     /// Returns the next timer of an awake replica, on the monotonic clock.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::ShortPolicy;
 
-const SUSPENDS: [&str; 4] = ["suspend", "serve false", "count unsent", "disconnect"];
+const SUSPENDS: [&str; 3] = ["suspend", "count unsent", "disconnect"];
 
 impl Rig {
     /// Returns a bootstrapped replica that is frozen after its first invocation.
@@ -60,7 +60,7 @@ fn suspends_at_once_and_saves_only_after_a_write() {
     rig.invoke_read();
     rig.attach(0);
     rig.write("write", 1);
-    assert_eq!(rig.finish(false), SUSPENDS[..3]);
+    assert_eq!(rig.finish(false), SUSPENDS[..2]);
     let done = rig.settle(1, BrokerOutcome::Confirmed);
     assert_eq!(done, ["answer write", "settle 1", "count unsent", "save all", "disconnect"]);
 }
@@ -106,7 +106,7 @@ fn silence_ends_the_backlog_only_if_the_broker_confirms() {
     rig.invoke_read();
     rig.effects.frames = vec![1];
     assert!(!rig.attach(1));
-    assert!(rig.advance(1_000).is_empty());
+    assert_eq!(rig.advance(1_000), ["serve true"]);
     rig.settle(1, BrokerOutcome::Confirmed);
     assert_eq!(rig.advance(250), ["invoke"]);
 }
@@ -117,7 +117,7 @@ fn read_waits_for_repair_after_a_possible_overflow() {
     rig.invoke_read();
     rig.attach(1);
     assert!(!rig.deliver_after(1, "more than half of the inbox").contains(&"invoke".to_owned()));
-    assert!(rig.advance(1_000).is_empty());
+    assert_eq!(rig.advance(1_000), ["serve true"]);
     rig.effects.quiet = true;
     rig.take();
     assert_eq!(rig.turn(), ["invoke"]);
@@ -131,7 +131,7 @@ fn due_trigger_delays_the_suspend_until_the_replica_is_quiet() {
     rig.attach(0);
     assert!(rig.finish(true).is_empty());
     rig.effects.serve_anyone = true;
-    assert_eq!(rig.advance(2_500), ["wake 1007500"]);
+    assert_eq!(rig.advance(2_500), ["serve true", "wake 1007500"]);
     rig.effects.quiet = true;
     rig.take();
     assert!(rig.turn().contains(&"save all".to_owned()) && rig.driver.is_frozen());

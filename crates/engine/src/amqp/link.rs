@@ -104,11 +104,12 @@ enum AnyoneConsumerState {
 pub(super) async fn open(
     shared: &Arc<AmqpContext>,
     connection: ConnectionHandle,
+    probed: Option<Channel>,
     publisher: PublishChannel,
     attachment: &Attachment,
 ) -> Result<AmqpLink, BrokerError> {
     let (names, config) = (&shared.names, &shared.config);
-    let mut consume = connection.channel().await?;
+    let mut consume = connection.channel_or(probed).await?;
     if connection.needs_declaring() {
         declare_shared(&connection, &mut consume, shared).await?;
         connection.note_declared(true);
@@ -354,11 +355,13 @@ impl AmqpLink {
             let _ = channels.consume.queue_delete(self.queue.as_str().into(), QueueDeleteOptions::default()).await;
         }
         // Ignore errors, since either channel may already be closed.
-        let _ = channels.consume.close(REPLY_SUCCESS, reason.into()).await;
-        tokio::select! {
-            _ = channels.publisher.channel.close(REPLY_SUCCESS, reason.into()) => {}
-            _ = publishing.until_blocked() => {}
-        }
+        let close_publisher = async {
+            tokio::select! {
+                _ = channels.publisher.channel.close(REPLY_SUCCESS, reason.into()) => {}
+                _ = publishing.until_blocked() => {}
+            }
+        };
+        let _ = tokio::join!(channels.consume.close(REPLY_SUCCESS, reason.into()), close_publisher);
     }
 }
 

@@ -118,6 +118,23 @@ impl Pool {
         }
     }
 
+    /// Like [`Pool::take`], but also returns the channel that proved an existing connection to be
+    /// alive. Using it saves two round trips each time a replica wakes.
+    pub(super) async fn take_probed(&self) -> Result<(ConnectionHandle, Option<Channel>), BrokerError> {
+        loop {
+            let (handle, fresh) = self.take_any().await?;
+            if fresh {
+                return Ok((handle, None));
+            }
+            if let Ok(Ok(channel)) = timeout(PROBE_MAX, handle.unless_closed(handle.channel())).await {
+                return Ok((handle, Some(channel)));
+            }
+            if handle.blocked().is_none() {
+                handle.mark_dead();
+            }
+        }
+    }
+
     /// Returns a handle to a connection, and whether the connection is new. Blocked connections are
     /// skipped, because the broker reads no requests from them.
     async fn take_any(&self) -> Result<(ConnectionHandle, bool), BrokerError> {
@@ -179,6 +196,14 @@ impl ConnectionHandle {
         self.shared.connection.create_channel().await.broker_context(|| "opening a channel".to_owned())
     }
 
+    /// Returns the channel from [`Pool::take_probed`], or else a new one.
+    pub(super) async fn channel_or(&self, probed: Option<Channel>) -> Result<Channel, BrokerError> {
+        match probed {
+            Some(channel) => Ok(channel),
+            None => self.channel().await,
+        }
+    }
+
     /// Returns the delivery limit that means "unlimited" on this broker. The first call opens a
     /// second socket to read the broker's version, which lapin does not expose.
     pub(super) async fn unlimited(&self, endpoint: &Endpoint) -> Result<DeliveryLimit, BrokerError> {
@@ -193,8 +218,15 @@ impl ConnectionHandle {
             let _ = channel.close(lapin::protocol::constants::REPLY_SUCCESS, "done".into()).await;
             Ok(())
         };
-        // Also watch the connection's status, because a request made while lapin closes a broken
-        // connection may never complete.
+        self.unless_closed(round_trip).await
+    }
+
+    /// Runs a request while watching the connection's status, because a request made while lapin
+    /// closes a broken connection may never complete.
+    async fn unless_closed<T>(
+        &self,
+        round_trip: impl Future<Output = Result<T, BrokerError>>,
+    ) -> Result<T, BrokerError> {
         let closed = async {
             while self.shared.connection.status().connected() {
                 sleep(POLL_INTERVAL).await;

@@ -1,0 +1,187 @@
+// Reports invocations to the host component on AWS Lambda, which freezes the process as soon as the
+// handler's promise resolves. The component decides when the replica wakes and suspends.
+
+import { setImmediate } from "node:timers/promises";
+import { Host } from "./host.js";
+
+/** The time granted to a call when Lambda's deadline is unknown. It exceeds any long poll. */
+const CALL_MS = 120_000;
+/** The time granted for starting. Lambda allows 10 s for a function's initialization. */
+const START_MS = 8_000;
+const INVOCATION_MAX_MS = 900_000;
+
+/**
+ * Returns a host that suits the platform.
+ * @param {[string, string][]} settings
+ * @param {import("./host.js").HostOptions} options
+ */
+export function createHost(settings, options) {
+  const variables = new Map(options.environment);
+  const broker = new Map(settings).get("broker") ?? variables.get("DAYFLY_BROKER");
+  // The option `env` selects settings, and cannot stop Lambda from freezing the process.
+  const isLambda = process.env.AWS_LAMBDA_RUNTIME_API || variables.get("AWS_LAMBDA_RUNTIME_API");
+  return isLambda && broker ? new InvokedHost(settings, options) : new Host(settings, options);
+}
+
+/**
+ * Wraps a handler so that the replica suspends once, after it. Does nothing outside Lambda.
+ * @param {Host} host
+ * @param {(...parameters: any[]) => unknown} handler
+ */
+export function wrapHandler(host, handler) {
+  if (typeof handler !== "function") throw new TypeError("lambda takes the function's handler");
+  return async (/** @type {any[]} */ ...parameters) => {
+    if (handler.length > 2 && typeof parameters[2] === "function") {
+      throw new TypeError("the handler must return a promise instead of taking a callback");
+    }
+    if (!(host instanceof InvokedHost)) return handler(...parameters);
+    // A streaming handler gets the context as its third argument.
+    const context = parameters.find((it) => typeof it?.getRemainingTimeInMillis === "function");
+    return host.runHandler(() => handler(...parameters), context?.getRemainingTimeInMillis() ?? INVOCATION_MAX_MS);
+  };
+}
+
+/**
+ * Waits for a step of the replica's start. On Lambda, the replica is suspended afterwards.
+ * @param {Host} host
+ * @param {Promise<unknown>} step
+ * @param {number} [limitMs]
+ */
+export function awaitStart(host, step, limitMs = START_MS) {
+  return host instanceof InvokedHost ? host.runCall(step, limitMs) : step;
+}
+
+/**
+ * A host whose process may be frozen. A wrapped handler is one invocation. Outside a wrapped
+ * handler, so is each group of overlapping calls, since any call may be the handler's last.
+ */
+class InvokedHost extends Host {
+  /** The numbers of wrapped handlers that are running, and that wait for the suspend. */
+  #running = 0;
+  #finishing = 0;
+  #hasRunHandler = false;
+  #hasWarned = false;
+  /** The latest invocation's deadline in Unix milliseconds. */
+  #deadline = 0;
+  /**
+   * The unfinished calls outside wrapped handlers, with their request ids.
+   * @type {Set<{id?: number}>}
+   */
+  #calls = new Set();
+  /**
+   * Callbacks that wait until the replica is suspended.
+   * @type {((value?: unknown) => void)[]}
+   */
+  #waiting = [];
+
+  /**
+   * @param {[string, string][]} settings
+   * @param {import("./host.js").HostOptions} options
+   */
+  constructor(settings, options) {
+    super(settings, { ...options, scheduling: "invocations" });
+    this.on("suspended", () => this.#release());
+    this.on("stopped", () => this.#release());
+    this.on("restarted", () => {
+      this.#grant(this.#deadline - Date.now());
+      if (this.#isIdle()) this.#end();
+    });
+    this.runCall(new Promise((resolve) => this.once("started", resolve)), START_MS);
+  }
+
+  async runHandler(/** @type {() => unknown} */ handler, /** @type {number} */ remainingMs) {
+    this.#hasRunHandler = true;
+    this.#begin(remainingMs);
+    this.#running++;
+    try {
+      return await handler();
+    } finally {
+      // Let writes that the handler did not await reach the replica.
+      await setImmediate();
+      if (--this.#running === 0) {
+        this.#calls.clear();
+        this.#finishing++;
+        await this.#end();
+        this.#finishing--;
+      }
+    }
+  }
+
+  async runCall(/** @type {Promise<unknown>} */ work, /** @type {number} */ remainingMs) {
+    if (this.#running > 0) return work;
+    const call = this.#beginCall(remainingMs);
+    return work.finally(() => this.#endCall(call));
+  }
+
+  /** @type {Host["readNow"]} */
+  readNow(request) {
+    return this.#running > 0 ? super.readNow(request) : undefined;
+  }
+
+  /** @type {Host["request"]} */
+  request(request, responder) {
+    const isWatch = request.target.startsWith("/v1/watch") || request.headers.includes("text/event-stream");
+    // Background work must not wake a replica that is about to be frozen.
+    if (this.#running + this.#finishing > 0 || (isWatch && this.#hasRunHandler)) {
+      return super.request(request, responder);
+    }
+    if (isWatch && !this.#hasWarned) {
+      this.#hasWarned = true;
+      this.log("warn", "an open watch keeps the replica from suspending, unless the handler is wrapped in db.lambda()");
+    }
+    const call = this.#beginCall(CALL_MS);
+    call.id = super.request(request, {
+      respond: (response, isStream) => {
+        if (isStream) responder.respond(response, true);
+        else this.#endCall(call).then(() => responder.respond(response, false));
+      },
+      write: (text) => responder.write(text),
+      end: () => this.#endCall(call).then(() => responder.end()),
+    });
+    return call.id;
+  }
+
+  cancel(/** @type {number} */ id) {
+    super.cancel(id);
+    for (const call of this.#calls) if (call.id === id) this.#endCall(call);
+  }
+
+  #isIdle() {
+    return this.#running === 0 && this.#calls.size === 0;
+  }
+
+  #beginCall(/** @type {number} */ remainingMs) {
+    /** @type {{id?: number}} */
+    const call = {};
+    this.#begin(remainingMs);
+    this.#calls.add(call);
+    return call;
+  }
+
+  async #endCall(/** @type {{id?: number}} */ call) {
+    if (this.#calls.delete(call) && this.#isIdle()) await this.#end();
+  }
+
+  #begin(/** @type {number} */ remainingMs) {
+    // The new invocation postpones the suspend, and waits for it instead.
+    this.#release();
+    this.#grant(this.#running > 0 ? Math.max(remainingMs, this.#deadline - Date.now()) : remainingMs);
+  }
+
+  #grant(/** @type {number} */ remainingMs) {
+    const ms = Math.floor(Math.min(Math.max(remainingMs, 0), INVOCATION_MAX_MS));
+    this.#deadline = Date.now() + ms;
+    this.call((runtime) => runtime.beginInvocation(ms));
+  }
+
+  async #end() {
+    if (this.isStopped) return;
+    const suspended = new Promise((resolve) => this.#waiting.push(resolve));
+    this.call((runtime) => runtime.endInvocation());
+    await suspended;
+  }
+
+  #release() {
+    for (const resolve of this.#waiting.splice(0)) resolve();
+  }
+}

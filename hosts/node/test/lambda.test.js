@@ -1,0 +1,72 @@
+// Tests the handler wrapper in one process. tests/integration/lambda/short.rs adds real freezes.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect as connectBroker } from "amqplib";
+import { newCluster, open } from "./databases.js";
+
+// The package only checks that this variable is set.
+const env = { AWS_LAMBDA_RUNTIME_API: "unused" };
+
+/** Starts an awake peer and a function's replica, with a check that the latter is suspended. */
+async function openFunction(/** @type {import("node:test").TestContext} */ t) {
+  const cluster = newCluster();
+  const peer = await open(t, cluster);
+  await peer.ready();
+  const db = await open(t, { ...cluster, env });
+  await db.ready();
+  const inbox = `dayfly.${cluster.cluster}.node.${(await db.status()).name}`;
+  const connection = await connectBroker(cluster.broker);
+  t.after(() => connection.close());
+  const channel = await connection.createChannel();
+  const assertSuspended = async () => assert.equal((await channel.checkQueue(inbox)).consumerCount, 0);
+  return { db, peer, assertSuspended };
+}
+
+test("a handler that throws still flushes its writes and suspends", async (t) => {
+  const { db, peer, assertSuspended } = await openFunction(t);
+  let written;
+  const handler = db.lambda(() => {
+    written = db.gcounter("n").increment(1);
+    throw new Error("failed");
+  });
+  await assert.rejects(handler(), /failed/);
+  await assertSuspended();
+  assert.deepEqual([await written, await peer.gcounter("n").until(1)], [1, 1]);
+});
+
+test("overlapping calls without the wrapper end with a suspend", async (t) => {
+  const { db, assertSuspended } = await openFunction(t);
+  const counter = db.gcounter("n");
+  const [reached] = await Promise.all([counter.until(3), counter.increment(1).then(() => counter.increment(2))]);
+  assert.equal(reached, 3);
+  await assertSuspended();
+});
+
+test("a watch pauses between invocations", async (t) => {
+  const { db, peer, assertSuspended } = await openFunction(t);
+  /** @type {AsyncIterator<unknown> | undefined} */
+  let values;
+  const handler = db.lambda(() => (values ??= db.gcounter("n").watch()[Symbol.asyncIterator]()).next());
+  for (const count of [1, 2, 3]) {
+    await peer.gcounter("n").increment(1);
+    assert.equal((await handler()).value, count);
+    await assertSuspended();
+  }
+});
+
+test("a function with nothing to bootstrap from warns once", async (t) => {
+  /** @type {string[]} */
+  const messages = [];
+  const db = await open(t, { ...newCluster(), env, logLevel: "warn", log: (_, message) => messages.push(message) });
+  await db.ready();
+  await db.gcounter("n").increment(1);
+  await db.gcounter("n").increment(1);
+  assert.equal(messages.filter((message) => message.includes("no awake peer")).length, 1);
+});
+
+test("outside Lambda, the wrapper only calls the handler", async (t) => {
+  const db = await open(t);
+  assert.equal(await db.lambda((/** @type {number} */ n) => db.gcounter("n").increment(n))(2), 2);
+  await assert.rejects(db.lambda((_event, _context, _callback) => {})({}, {}, assert.fail), /must return a promise/);
+});
