@@ -14,6 +14,7 @@ use dayfly_conformance::control::{ControlStep, ScenarioSettings, StartReplica};
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_conformance::step::ScenarioStep;
+use dayfly_conformance::stream::StreamingClient;
 use dayfly_conformance::text::Variables;
 
 use crate::client::RawHttpClient;
@@ -48,7 +49,7 @@ pub fn fresh_cluster(what: &str) -> String {
     format!("{what}-{:x}-{:x}-{number}", std::process::id(), since.as_millis())
 }
 
-/// A `dayfly node` child process. Dropping it kills the process.
+/// A child process with one replica, such as `dayfly node`. Dropping it kills the process.
 #[derive(Debug)]
 pub struct NodeProcess {
     process: DayflyProcess,
@@ -56,6 +57,11 @@ pub struct NodeProcess {
 }
 
 impl NodeProcess {
+    /// Wraps a process that runs the replica `name`.
+    pub(crate) fn new(process: DayflyProcess, name: &str) -> Self {
+        Self { process, name: name.to_owned() }
+    }
+
     /// Starts a node in `cluster` with additional arguments, and waits until it serves HTTP. The
     /// node may still be bootstrapping.
     pub fn start(cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
@@ -66,7 +72,7 @@ impl NodeProcess {
     /// HTTP.
     pub fn start_at(broker: &str, cluster: &str, name: &str, arguments: &[&str]) -> Result<Self> {
         let process = DayflyProcess::listening(&command_line(broker, cluster, name, arguments))?;
-        Ok(Self { process, name: name.to_owned() })
+        Ok(Self::new(process, name))
     }
 
     /// Like [`Self::start`], but launches the node with `command`, as
@@ -76,7 +82,7 @@ impl NodeProcess {
             command,
             &command_line(&broker_url()?, cluster, name, arguments),
         )?;
-        Ok(Self { process, name: name.to_owned() })
+        Ok(Self::new(process, name))
     }
 
     /// Returns the node's process id.
@@ -199,9 +205,17 @@ impl Runner for NodeRunner {
     }
 
     fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
-        let cluster = fresh_cluster(&scenario.name);
-        Ok(Box::new(NodeStage { defaults: scenario.config.clone(), cluster, replicas: Vec::new() }))
+        Ok(backend(scenario, NodeProcess::start))
     }
+}
+
+/// Starts a process, given its cluster, its name and additional flags.
+type NodeLauncher = fn(&str, &str, &[&str]) -> Result<NodeProcess>;
+
+/// Creates a backend that starts each replica with `launch`.
+pub(crate) fn backend(scenario: &ConformanceScenario, launch: NodeLauncher) -> Box<dyn TestBackend> {
+    let cluster = fresh_cluster(&scenario.name);
+    Box::new(NodeStage { launch, defaults: scenario.config.clone(), cluster, replicas: Vec::new() })
 }
 
 /// Returns the reason why this runner cannot execute `step`, or `None` if it can.
@@ -271,6 +285,7 @@ struct NodeReplica {
 }
 
 struct NodeStage {
+    launch: NodeLauncher,
     defaults: ScenarioSettings,
     /// The unique name of this run's default cluster, and the prefix of its other cluster names.
     cluster: String,
@@ -293,7 +308,7 @@ impl NodeStage {
             None => self.cluster.clone(),
         };
         let is_first = !self.replicas.iter().any(|replica| replica.cluster == cluster);
-        let node = NodeProcess::start(&cluster, &name, &flags)?;
+        let node = (self.launch)(&cluster, &name, &flags)?;
         if is_first {
             // The first node founds the cluster after finding no peers. Wait for that before
             // starting others.
@@ -361,6 +376,10 @@ impl TestBackend for NodeStage {
 
     fn request(&mut self, label: &str, request: &TestRequest, _confirmed: bool) -> Result<TestResponse> {
         self.node(label)?.client()?.request(request)
+    }
+
+    fn client(&mut self, label: &str) -> Result<Box<dyn StreamingClient>> {
+        Ok(Box::new(self.node(label)?.client()?))
     }
 
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {

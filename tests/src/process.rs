@@ -53,7 +53,8 @@ impl DayflyProcess {
         Self::run(command, arguments)
     }
 
-    fn run(mut command: Command, arguments: &[&str]) -> Result<Self> {
+    /// Runs `command` and waits until it prints its listen address.
+    pub(crate) fn run(mut command: Command, arguments: &[&str]) -> Result<Self> {
         let mut child = command
             .args(arguments)
             // Log only errors, so that routine messages do not bury them.

@@ -1,7 +1,8 @@
-//! The soak test: one cluster of native, Lambda and Spin replicas on a real RabbitMQ, run under
-//! load and faults, with an oracle that tracks the outcome of every write.
+//! The soak test: one cluster with replicas of every host on a real RabbitMQ, run under load and
+//! faults, with an oracle that tracks the outcome of every write.
 //!
-//! - `run.rs` drives a run, which `settings.rs` configures. `fleet.rs` manages the replicas.
+//! - `run.rs` drives a run, which `settings.rs` configures. `fleet.rs` and `functions.rs` manage
+//!   the replicas.
 //! - `client.rs` generates the load, and `write.rs` classifies the outcome of each write.
 //! - `faults.rs` schedules the faults in `faults/`. `recovery.rs` is a second cluster that can
 //!   recover only from its data directories.
@@ -47,6 +48,7 @@ pub mod event_log;
 pub mod faults;
 pub mod finding;
 pub mod fleet;
+pub mod functions;
 pub mod lane;
 pub mod outages;
 pub mod recovery;

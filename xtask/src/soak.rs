@@ -1,5 +1,5 @@
 //! `cargo xtask soak`: builds and starts the soak test (tests/src/bin/soak.rs), which runs a
-//! cluster of all three hosts under load and faults.
+//! cluster of all hosts under load and faults.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -8,6 +8,7 @@ use anyhow::{Context, Error, Result};
 use clap::Args;
 
 use crate::component::BuiltComponent;
+use crate::embedded;
 use crate::faketime;
 use crate::lambda::{PackageArchitecture, Packager};
 use crate::rabbitmq::RabbitMq;
@@ -60,6 +61,7 @@ fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltCompon
     // This builds all binaries, including the soak test and the Spin emulator.
     let zip = packager.build_all(component, PackageArchitecture::X86_64)?;
     let applications = SpinPackage::package_all(workspace, toolchain, component)?;
+    embedded::build(workspace, toolchain)?;
     let mut soak = Command::new(workspace.target.join("release").join("soak"));
     packager.export_to(&zip, &mut soak)?;
     applications[0].export_to(&mut soak);

@@ -14,6 +14,7 @@ use crate::broker_tests::{self, VERSION_DEPENDENT};
 use crate::command;
 use crate::component::{BuiltComponent, machine_paths};
 use crate::debian;
+use crate::embedded;
 use crate::faketime;
 use crate::garage;
 use crate::harness::{self, TestBinary};
@@ -46,7 +47,7 @@ const LANES: usize = 2;
 
 /// Environment variable that restricts the conformance suite to the listed runners.
 const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
-/// The conformance runners that need no Lambda or Spin package.
+/// The conformance runners that need no Lambda, Spin or npm package.
 const NATIVE_RUNNERS: &str = "core,component,native,program,node";
 
 /// Test binaries that run only with `--all`. Most need the Lambda package, the Spin package or a
@@ -127,7 +128,9 @@ impl<'a> Suite<'a> {
         }
         if !self.all {
             let programs = SLOW_BINARIES.join(", ");
-            println!("\n== not run without --all\nlints, Lambda and Spin scenarios, and the test binaries {programs}");
+            println!(
+                "\n== not run without --all\nlints, Lambda, Spin and Node.js scenarios, and the test binaries {programs}"
+            );
         }
         let mut code = ExitCode::SUCCESS;
         if let Err(error) = outcome {
@@ -265,9 +268,9 @@ impl<'a> Suite<'a> {
         })
     }
 
-    /// Builds the components of earlier commits for the upgrade tests, and checks the Spin
+    /// Builds the Node.js host and the components of earlier commits, and checks the Spin
     /// applications and Lambda templates. Returns the application for the newest Spin release, and
-    /// those components.
+    /// the earlier components.
     fn build_guests(
         &mut self,
         toolchain: &Toolchain,
@@ -297,6 +300,7 @@ impl<'a> Suite<'a> {
                 machine_paths: &machine_paths(workspace, toolchain)?,
             })
         })?;
+        self.step("build the Node.js host", |_| embedded::build(workspace, toolchain))?;
         self.step("validate Lambda templates", |_| templates::check(workspace))?;
         Ok((application, earlier))
     }

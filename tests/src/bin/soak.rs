@@ -1,4 +1,4 @@
-//! The soak test binary. It runs a cluster on all three hosts under load and faults, and prints a
+//! The soak test binary. It runs a cluster on all hosts under load and faults, and prints a
 //! report. Start it with `cargo xtask soak`, which provides the broker and the binaries.
 
 use std::io::{IsTerminal, Write};
@@ -15,7 +15,7 @@ use dayfly_tests::soak::faults::SoakFaultKind;
 use dayfly_tests::soak::run::{SoakProgress, run};
 use dayfly_tests::soak::settings::SoakSettings;
 
-/// Run a cluster of native, Lambda and Spin replicas under load and injected faults
+/// Run a cluster with replicas of every host under load and injected faults
 ///
 /// Requires RabbitMQ, the binaries and the packages, which `cargo xtask soak` provides. Ctrl-C
 /// stops the test and prints the report. Exits with 1 if it finds lost data, wrong values or

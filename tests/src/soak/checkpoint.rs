@@ -79,20 +79,18 @@ pub fn settle(fleet: &Fleet) -> Result<ConvergedState> {
 /// Returns each replica's state digest and whether it has no pending work, by replica name.
 fn roots(fleet: &Fleet) -> Result<BTreeMap<String, (String, bool)>> {
     let mut roots = BTreeMap::new();
-    let (natives, spins) = fleet.sizes();
-    let lines: Vec<Value> = thread::scope(|scope| {
-        let lingering: Vec<_> = (0..spins).map(|slot| scope.spawn(move || last_line(fleet, slot))).collect();
-        lingering.into_iter().map(|one| one.join().expect("lingering does not panic")).collect::<Result<_>>()
+    let lines: Vec<Vec<Value>> = thread::scope(|scope| {
+        let linger = |slot| scope.spawn(move || last_line(fleet, slot).map(|line| vec![line]));
+        let woken = fleet.functions.iter().map(|function| scope.spawn(|| function.wake_all(WAKE_SECONDS)));
+        let threads: Vec<_> = fleet.slots(SoakHost::Spin).map(linger).chain(woken).collect();
+        threads.into_iter().map(|one| one.join().expect("waking does not panic")).collect::<Result<_>>()
     })?;
-    fleet.functions.await_idle()?;
-    let woken = fleet.functions.wake_at_once(fleet.wanted_functions(), WAKE_SECONDS)?;
-    fleet.functions.await_idle()?;
-    for line in lines.iter().chain(&woken) {
+    for line in lines.iter().flatten() {
         let text = |name: &str| line[name].as_str().map(str::to_owned).with_context(|| format!("no {name}: {line}"));
         roots.insert(text("replica")?, (text("root")?, line["complete"] == true));
     }
-    for slot in 0..natives {
-        let status: StatusResponse = fleet.native(slot).node.as_ref().context("a node is not running")?.status()?;
+    for slot in fleet.node_slots() {
+        let status: StatusResponse = fleet.slot(slot).node.as_ref().context("a node is not running")?.status()?;
         roots.insert(status.name.clone(), (status.root.clone(), status.is_done()));
     }
     Ok(roots)
@@ -196,7 +194,7 @@ pub fn compare(
     for host in SoakHost::ALL {
         let target = fleet.pick(host, rng).with_context(|| format!("no {} replica is available", host.name()))?;
         let mut lanes: Vec<&Lane> = sessions.iter().flat_map(|session| &session.lanes).collect();
-        if host == SoakHost::Lambda {
+        if matches!(host, SoakHost::Lambda | SoakHost::Layer) {
             rng.shuffle(&mut lanes);
             lanes.truncate(LANES_CHECKED_ON_LAMBDA);
         }
@@ -331,9 +329,8 @@ pub fn clear(fleet: &Fleet, rng: &mut SimRng, counts: &NamedCounts, second: u64)
     // and one that cancels the duplicate if a second replica also fired the trigger.
     let kept = 2 * counts.of(triggers::WRITTEN) + fleet.cases.idempotency_entries();
     let until = Instant::now() + FREE_TIMEOUT;
-    let (natives, _) = fleet.sizes();
-    for slot in 0..natives {
-        let read_status = || fleet.native(slot).node.as_ref().context("a node is not running")?.status();
+    for slot in fleet.node_slots() {
+        let read_status = || fleet.slot(slot).node.as_ref().context("a node is not running")?.status();
         let has_leftovers = |status: &StatusResponse| status.entries > status.folding.entries + kept;
         let mut status = read_status()?;
         while has_leftovers(&status) && Instant::now() < until {

@@ -130,8 +130,10 @@ impl SoakClient {
 
     fn target(&mut self, fleet: &Fleet) -> Option<RequestTarget> {
         let host = match self.rng.below(100) {
-            0..45 => SoakHost::Native,
-            45..60 => SoakHost::Lambda,
+            0..28 => SoakHost::Native,
+            28..46 => SoakHost::Embedded,
+            46..61 => SoakHost::Lambda,
+            61..76 => SoakHost::Layer,
             _ => SoakHost::Spin,
         };
         fleet.pick(host, &mut self.rng)

@@ -18,6 +18,7 @@ mod spin;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -26,21 +27,27 @@ use anyhow::{Result, bail};
 use super::finding::FindingKind as Found;
 use super::fleet::Fleet;
 use super::settings::SoakSettings;
+use super::write::SoakHost;
 use crate::node::NodeProcess;
 use crate::rng::SimRng;
 
 /// Every kind of fault that the soak test can inject.
-static KINDS: [&SoakFaultKind; 20] = [
+static KINDS: [&SoakFaultKind; 25] = [
     &freeze::SHORT,
     &freeze::LONG,
+    &freeze::EMBEDDED,
+    &freeze::EMBEDDED_LONG,
     &combiner::KIND,
     &kill::KIND,
+    &kill::EMBEDDED,
     &leave::KIND,
+    &leave::EMBEDDED,
     &old_state::KIND,
     &clock::KIND,
     &disk::KIND,
     &disconnect::KIND,
     &function::KIND,
+    &function::LAYER,
     &spin::EVICTION,
     &spin::FREEZE,
     &spin::KILL,
@@ -145,23 +152,27 @@ impl FaultContext<'_> {
         self.heal_actions.push((Instant::now() + after, Box::new(heal)));
     }
 
-    /// Picks the index of a random native replica, other than the first, which is never killed.
-    fn killable_slot(&mut self) -> usize {
-        let (natives, _) = self.fleet.sizes();
-        1 + self.rng.below(natives as u64 - 1) as usize
+    /// Picks one of `slots` at random.
+    fn any_of(&mut self, slots: Range<usize>) -> usize {
+        slots.start + self.rng.below(slots.len() as u64) as usize
     }
 
-    /// Removes and returns the native replica at index `slot`. Returns `None` if there is none or
-    /// it is frozen.
+    /// Picks the slot of a random node of `host`. The node in slot 0 is never killed.
+    fn killable_slot(&mut self, host: SoakHost) -> usize {
+        let slots = self.fleet.slots(host);
+        self.any_of(slots.start.max(1)..slots.end)
+    }
+
+    /// Removes and returns the node in `slot`. Returns `None` if there is none or it is frozen.
     fn take_awake(&self, slot: usize) -> Option<NodeProcess> {
-        let mut guard = self.fleet.native(slot);
+        let mut guard = self.fleet.slot(slot);
         if guard.frozen.is_some() { None } else { guard.node.take() }
     }
 
-    /// Schedules the start of a new native replica in the empty `slot`.
+    /// Schedules the start of a new node in the empty `slot`.
     fn start_later(&mut self, after: Duration, slot: usize) {
         self.later(after, move |fleet| {
-            start(|| fleet.start_native(slot))?;
+            start(|| fleet.start_node(slot))?;
             Ok(format!("slot {slot} has a new node"))
         });
     }
@@ -263,21 +274,20 @@ impl FaultScheduler {
 
 /// Reports processes that exited unexpectedly, and starts a replacement for every missing replica.
 fn replace_exited(fleet: &Fleet) {
-    let (natives, spins) = fleet.sizes();
-    for slot in 0..natives {
-        let mut guard = fleet.native(slot);
+    for slot in fleet.node_slots() {
+        let mut guard = fleet.slot(slot);
         let ended = guard.node.as_mut().and_then(|node| node.exit_status().ok().flatten());
-        let name = guard.node.as_ref().map_or("a native replica", |node| node.name()).to_owned();
+        let name = guard.node.as_ref().map_or("a node", |node| node.name()).to_owned();
         let is_empty = guard.node.is_none() || ended.is_some();
         drop(guard);
         if let Some(status) = ended {
             fleet.log.record_finding(Found::Process, &name, format!("exited unexpectedly: {status}"));
         }
-        if is_empty && let Err(error) = start(|| fleet.start_native(slot)) {
-            fleet.log.record_finding(Found::Process, &format!("native replica {slot}"), format!("{error:#}"));
+        if is_empty && let Err(error) = start(|| fleet.start_node(slot)) {
+            fleet.log.record_finding(Found::Process, &format!("node {slot}"), format!("{error:#}"));
         }
     }
-    for slot in 0..spins {
+    for slot in fleet.slots(SoakHost::Spin) {
         let mut guard = fleet.spin(slot);
         let ended = guard.application.as_mut().and_then(|application| application.exit_status().ok().flatten());
         let is_empty = guard.application.is_none() || ended.is_some();

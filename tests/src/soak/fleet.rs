@@ -1,10 +1,12 @@
-//! Starts and tracks the soak test's native, Lambda and Spin replicas, and sends requests to them.
+//! Starts and tracks the soak test's replicas, and sends requests to them. A *node* is a process
+//! with one replica: `dayfly node`, or Node.js with an embedded replica.
 //!
 //! Three things make the data durable: the broker keeps a log of all broadcasts, each Spin
 //! application's key-value store survives restarts, and the first native replica is never killed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpStream;
+use std::ops::Range;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,6 +23,7 @@ use super::cases::{self, Cases};
 use super::client::FIRST_GENERATION;
 use super::event_log::SoakEventLog;
 use super::finding::FindingKind;
+use super::functions::SoakFunction;
 use super::outages::Outages;
 use super::recovery::RecoveryCluster;
 use super::settings::SoakSettings;
@@ -31,8 +34,8 @@ use super::write::SoakHost;
 use super::{triggers, views};
 use crate::application::{self, SpinApplication, SpinStateDirectory, broker_address};
 use crate::client::RawHttpClient;
+use crate::embedded;
 use crate::node::{NodeProcess, broker_url, fresh_cluster};
-use crate::platform::{self, LambdaPlatform};
 use crate::process::program_file;
 use crate::rng::SimRng;
 use crate::stepped::from_core;
@@ -42,14 +45,6 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 /// A replica's storage limit in MiB. The broker log's limit is eight times as large.
 const STORE_MIB: &str = "16";
 const LOG_MIB: &str = "128";
-/// The seconds for which a Lambda function keeps running after a response. It is a fixed time
-/// rather than an idle timeout, because under load the function never becomes idle.
-const LINGER: &str = "0.2";
-/// The age at which the emulated platform kills a Lambda execution environment.
-const RECLAIM_AFTER: Duration = Duration::from_secs(45);
-/// The maximum number of attempts to collect the status of every Lambda environment. Retries are
-/// needed because the platform may kill an environment after it is woken but before it is queried.
-const STATUS_ROUNDS: usize = 4;
 /// How long to wait for the broker to accept connections.
 const BROKER_TIMEOUT: Duration = Duration::from_secs(60);
 const BROKER_POLL: Duration = Duration::from_millis(200);
@@ -58,9 +53,11 @@ const BROKER_POLL: Duration = Duration::from_millis(200);
 /// not confirm may have been lost when that replica died.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaIdentity {
-    /// One `dayfly node` process. A replacement process has a different identity.
-    Native {
-        /// The replica's index in the list of native replicas. A replacement reuses the index.
+    /// One node. A replacement process has a different identity.
+    Node {
+        /// The kind of host that runs the replica.
+        host: SoakHost,
+        /// The replica's index in the list of nodes. A replacement reuses the index.
         slot: usize,
         /// The replica's name, which is unique to this incarnation.
         name: String,
@@ -70,8 +67,8 @@ pub enum ReplicaIdentity {
         /// The application's index in the list of Spin applications.
         slot: usize,
     },
-    /// Any environment of the Lambda function.
-    Lambda,
+    /// Any environment of this host's Lambda function.
+    Function(SoakHost),
 }
 
 /// The destination of a request.
@@ -84,25 +81,24 @@ pub enum RequestTarget {
         /// The identity of the node or application.
         identity: ReplicaIdentity,
     },
-    /// The Lambda function. The platform picks the environment.
-    Function,
+    /// This host's Lambda function. The platform picks the environment.
+    Function(SoakHost),
 }
 
 impl RequestTarget {
     /// Returns the kind of host that runs the target.
     pub fn host(&self) -> SoakHost {
         match self.identity() {
-            ReplicaIdentity::Native { .. } => SoakHost::Native,
+            ReplicaIdentity::Node { host, .. } | ReplicaIdentity::Function(host) => host,
             ReplicaIdentity::Spin { .. } => SoakHost::Spin,
-            ReplicaIdentity::Lambda => SoakHost::Lambda,
         }
     }
 
-    /// Returns the target's base URL, or `None` for the Lambda function.
+    /// Returns the target's base URL, or `None` for a Lambda function.
     pub fn url(&self) -> Option<&str> {
         match self {
             Self::Http { url, .. } => Some(url),
-            Self::Function => None,
+            Self::Function(_) => None,
         }
     }
 
@@ -110,14 +106,14 @@ impl RequestTarget {
     pub fn identity(&self) -> ReplicaIdentity {
         match self {
             Self::Http { identity, .. } => identity.clone(),
-            Self::Function => ReplicaIdentity::Lambda,
+            Self::Function(host) => ReplicaIdentity::Function(*host),
         }
     }
 }
 
-/// A slot for one native replica. When its node is killed, a new node takes the slot.
+/// A slot for one node. When the node is killed, a new node takes the slot.
 #[derive(Debug, Default)]
-pub struct NativeSlot {
+pub struct NodeSlot {
     /// The current node, or `None` while it is being replaced.
     pub node: Option<NodeProcess>,
     /// The time at which the node was frozen, or `None` if it is running.
@@ -150,12 +146,15 @@ pub struct SpinSlot {
 pub struct Fleet {
     /// The cluster's name.
     pub cluster: String,
-    natives: Vec<Mutex<NativeSlot>>,
+    /// The native nodes, followed by the embedded ones.
+    nodes: Vec<Mutex<NodeSlot>>,
+    /// The number of native nodes.
+    natives: usize,
     spins: Vec<Mutex<SpinSlot>>,
-    /// The emulated Lambda platform that runs the functions.
-    pub functions: LambdaPlatform,
-    wanted_functions: usize,
+    /// Dayfly's own Lambda function, and the function that uses the layer.
+    pub functions: [SoakFunction; 2],
     natives_started: AtomicU64,
+    embedded_started: AtomicU64,
     /// The value of `--combine-above`: with more awake replicas than this, one of them merges all
     /// deltas into one broadcast.
     combine_above: String,
@@ -164,7 +163,7 @@ pub struct Fleet {
     generation: AtomicU64,
     /// Whether clients currently disconnect before they receive a response.
     pub clients_disconnect_early: AtomicBool,
-    /// The names of the native replicas that exited with code 0, and so published all their writes.
+    /// The names of the nodes that exited with code 0, and so published all their writes.
     clean_exits: Mutex<BTreeSet<String>>,
     /// Tracks broker outages.
     pub outages: Outages,
@@ -201,22 +200,20 @@ impl Fleet {
             ("DAYFLY_RETENTION", &retention),
             ("DAYFLY_STORE_MIB", STORE_MIB),
             ("DAYFLY_LOG_MIB", LOG_MIB),
-            ("DAYFLY_LINGER", LINGER),
             ("DAYFLY_TRIGGER_HOSTS", &trigger_hosts),
         ];
-        let functions = LambdaPlatform::start(platform::LambdaPlatformSettings {
-            variables: variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec(),
-            concurrency: settings.functions,
-            reclaim_after: Some(RECLAIM_AFTER),
-            ..platform::LambdaPlatformSettings::for_cluster(&cluster)
-        });
+        let functions = [
+            SoakFunction::dedicated(&cluster, &variables, settings.functions),
+            SoakFunction::with_layer(&cluster, &variables, settings.layers)?,
+        ];
         let mut fleet = Self {
             cluster,
-            natives: (0..settings.natives).map(|_| Mutex::default()).collect(),
+            nodes: (0..settings.natives + settings.embedded).map(|_| Mutex::default()).collect(),
+            natives: settings.natives,
             spins: Vec::new(),
             functions,
-            wanted_functions: settings.functions,
             natives_started: AtomicU64::new(0),
+            embedded_started: AtomicU64::new(0),
             combine_above,
             generation: AtomicU64::new(FIRST_GENERATION),
             clients_disconnect_early: AtomicBool::new(false),
@@ -229,8 +226,8 @@ impl Fleet {
             webhook,
             log,
         };
-        for slot in 0..settings.natives {
-            fleet.start_native(slot)?;
+        for slot in fleet.node_slots() {
+            fleet.start_node(slot)?;
         }
         for slot in 0..settings.applications {
             let state = SpinStateDirectory::new()?;
@@ -238,30 +235,49 @@ impl Fleet {
             fleet.spins.push(Mutex::new(slot_of));
             fleet.start_application(slot)?;
         }
-        fleet.functions.wake_at_once(settings.functions, 2)?;
-        fleet.functions.await_idle()?;
+        for function in &fleet.functions {
+            function.wake_all(2)?;
+        }
         Ok(fleet)
     }
 
-    /// Returns the configured numbers of native replicas and of Spin applications.
-    pub fn sizes(&self) -> (usize, usize) {
-        (self.natives.len(), self.spins.len())
+    /// Returns the slots of a host's nodes or Spin applications. Functions have none.
+    pub fn slots(&self, host: SoakHost) -> Range<usize> {
+        match host {
+            SoakHost::Native => 0..self.natives,
+            SoakHost::Embedded => self.natives..self.nodes.len(),
+            SoakHost::Spin => 0..self.spins.len(),
+            SoakHost::Lambda | SoakHost::Layer => 0..0,
+        }
     }
 
-    /// Returns the target number of concurrent Lambda environments.
-    pub fn wanted_functions(&self) -> usize {
-        self.wanted_functions
+    /// Returns the slots of all nodes, native and embedded.
+    pub fn node_slots(&self) -> Range<usize> {
+        0..self.nodes.len()
+    }
+
+    /// Returns the host of the node in `slot`.
+    pub fn host_of(&self, slot: usize) -> SoakHost {
+        if slot < self.natives { SoakHost::Native } else { SoakHost::Embedded }
+    }
+
+    /// Returns the Lambda function of `host`.
+    ///
+    /// # Panics
+    /// Panics if `host` does not run on Lambda.
+    pub fn function(&self, host: SoakHost) -> &SoakFunction {
+        self.functions.iter().find(|function| function.host == host).expect("the host runs on Lambda")
     }
 
     /// Returns the minimum number of replicas that must report the same state before the data is
     /// verified.
     pub fn wanted(&self) -> usize {
-        self.natives.len() + self.spins.len() + self.wanted_functions
+        self.nodes.len() + self.spins.len() + self.functions.iter().map(|function| function.environments).sum::<usize>()
     }
 
-    /// Locks and returns the state of the native replica at index `slot`.
-    pub fn native(&self, slot: usize) -> MutexGuard<'_, NativeSlot> {
-        self.natives[slot].lock().unwrap_or_else(PoisonError::into_inner)
+    /// Locks and returns the state of the node at index `slot`.
+    pub fn slot(&self, slot: usize) -> MutexGuard<'_, NodeSlot> {
+        self.nodes[slot].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Locks and returns the state of the Spin application at index `slot`.
@@ -269,11 +285,14 @@ impl Fleet {
         self.spins[slot].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a native replica with a new name in the empty `slot`.
+    /// Starts a node with a new name in the empty `slot`.
     ///
     /// # Errors
     /// Fails if the node does not start serving.
-    pub fn start_native(&self, slot: usize) -> Result<()> {
+    pub fn start_node(&self, slot: usize) -> Result<()> {
+        if self.host_of(slot) == SoakHost::Embedded {
+            return self.launch(slot, |name, flags| embedded::start_in_process_group(&self.cluster, name, flags));
+        }
         self.start_native_by(slot, Command::new(program_file()?), &[])
     }
 
@@ -283,23 +302,31 @@ impl Fleet {
     /// # Errors
     /// Fails if the node does not start serving.
     pub fn start_native_by(&self, slot: usize, command: Command, arguments: &[&str]) -> Result<()> {
+        self.launch(slot, |name, flags| {
+            NodeProcess::start_in_process_group(command, &self.cluster, name, &[flags, arguments].concat())
+        })
+    }
+
+    /// Fills `slot` with the node that `start` returns, given a new name and the run's settings.
+    fn launch(&self, slot: usize, start: impl FnOnce(&str, &[&str]) -> Result<NodeProcess>) -> Result<()> {
         await_broker()?;
-        let number = self.natives_started.fetch_add(1, Ordering::Relaxed);
-        let name = format!("n{slot}-{number}");
+        let is_native = self.host_of(slot) == SoakHost::Native;
+        let (prefix, started) = if is_native { ('n', &self.natives_started) } else { ('e', &self.embedded_started) };
+        let number = started.fetch_add(1, Ordering::Relaxed);
+        let name = format!("{prefix}{slot}-{number}");
         let retention = SoakSettings::RETENTION_S.to_string();
         let limits = ["--retention", &retention, "--store-mib", STORE_MIB, "--log-mib", LOG_MIB];
         let of_run = ["--combine-above", &self.combine_above, "--trigger-hosts", &self.webhook.address()];
-        let arguments = [&limits[..], &of_run, arguments].concat();
-        let node = NodeProcess::start_in_process_group(command, &self.cluster, &name, &arguments)?;
+        let node = start(&name, &[&limits[..], &of_run].concat())?;
         let generation = self.generation();
-        if number == 0 {
+        if is_native && number == 0 {
             // The first node founds the cluster after finding no peers. Wait for that before
             // writing.
             node.await_ready()?;
             self.populate(node.url(), generation)?;
         }
         let denied = canary::probe_new_replica(node.url(), canary::keys(generation));
-        *self.native(slot) = NativeSlot { node: Some(node), ..NativeSlot::default() };
+        *self.slot(slot) = NodeSlot { node: Some(node), ..NodeSlot::default() };
         self.log.record(format!("{name} has started"));
         if let Some(Denial { names, status }) = denied? {
             let message = format!(
@@ -324,7 +351,7 @@ impl Fleet {
     /// Fails if the first native replica rejects the writes.
     pub fn begin(&self, generation: u64) -> Result<()> {
         self.generation.store(generation, Ordering::Relaxed);
-        let first = self.native(0);
+        let first = self.slot(0);
         self.populate(first.node.as_ref().context("the first native replica is never stopped")?.url(), generation)
     }
 
@@ -336,7 +363,7 @@ impl Fleet {
         triggers::define(url, generation, &self.webhook)
     }
 
-    /// Records that a native replica exited with code 0, meaning that it published all its writes.
+    /// Records that a node exited with code 0, meaning that it published all its writes.
     pub fn record_clean_exit(&self, name: &str) {
         self.clean_exits.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned());
     }
@@ -372,11 +399,13 @@ impl Fleet {
 
     /// Returns the number of replicas started so far, by host.
     pub fn replicas_started(&self) -> BTreeMap<String, u64> {
-        BTreeMap::from([
-            ("native".to_owned(), self.natives_started.load(Ordering::Relaxed)),
-            ("lambda".to_owned(), self.functions.stats().bill.cold_starts),
-            ("spin".to_owned(), self.instances_started()),
-        ])
+        let started = |host| match host {
+            SoakHost::Native => self.natives_started.load(Ordering::Relaxed),
+            SoakHost::Embedded => self.embedded_started.load(Ordering::Relaxed),
+            SoakHost::Lambda | SoakHost::Layer => self.function(host).platform.stats().bill.cold_starts,
+            SoakHost::Spin => self.instances_started(),
+        };
+        SoakHost::ALL.map(|host| (host.name().to_owned(), started(host))).into()
     }
 
     /// Picks a random available replica of `host`, or `None` if there is none.
@@ -388,20 +417,22 @@ impl Fleet {
     /// Returns all replicas of `host` that are running and not frozen.
     pub fn targets(&self, host: SoakHost) -> Vec<RequestTarget> {
         match host {
-            SoakHost::Native => (0..self.natives.len()).filter_map(|slot| self.native_target(slot)).collect(),
+            SoakHost::Native | SoakHost::Embedded => {
+                self.slots(host).filter_map(|slot| self.node_target(slot)).collect()
+            }
             SoakHost::Spin => (0..self.spins.len()).filter_map(|slot| self.spin_target(slot)).collect(),
-            SoakHost::Lambda => vec![RequestTarget::Function],
+            SoakHost::Lambda | SoakHost::Layer => vec![RequestTarget::Function(host)],
         }
     }
 
     /// Returns the frozen nodes and Spin applications. They accept connections, and handle the
     /// requests when they thaw.
     pub fn frozen_targets(&self) -> Vec<RequestTarget> {
-        let nodes = self.natives.iter().enumerate().filter_map(|(slot, guard)| {
+        let nodes = self.nodes.iter().enumerate().filter_map(|(slot, guard)| {
             let guard = guard.try_lock().ok()?;
             let node = guard.node.as_ref().filter(|_| guard.frozen.is_some())?;
-            let name = node.name().to_owned();
-            Some(RequestTarget::Http { url: node.url().to_owned(), identity: ReplicaIdentity::Native { slot, name } })
+            let identity = ReplicaIdentity::Node { host: self.host_of(slot), slot, name: node.name().to_owned() };
+            Some(RequestTarget::Http { url: node.url().to_owned(), identity })
         });
         let applications = self.spins.iter().enumerate().filter_map(|(slot, guard)| {
             let guard = guard.try_lock().ok()?;
@@ -411,13 +442,13 @@ impl Fleet {
         nodes.chain(applications).collect()
     }
 
-    fn native_target(&self, slot: usize) -> Option<RequestTarget> {
+    fn node_target(&self, slot: usize) -> Option<RequestTarget> {
         // Skip this replica if its lock is held, since a fault may be in the middle of acting on
         // it.
-        let guard = self.natives[slot].try_lock().ok()?;
+        let guard = self.nodes[slot].try_lock().ok()?;
         let node = guard.node.as_ref().filter(|_| guard.frozen.is_none())?;
-        let name = node.name().to_owned();
-        Some(RequestTarget::Http { url: node.url().to_owned(), identity: ReplicaIdentity::Native { slot, name } })
+        let identity = ReplicaIdentity::Node { host: self.host_of(slot), slot, name: node.name().to_owned() };
+        Some(RequestTarget::Http { url: node.url().to_owned(), identity })
     }
 
     fn spin_target(&self, slot: usize) -> Option<RequestTarget> {
@@ -448,7 +479,7 @@ impl Fleet {
         let request = from_core(request);
         match target {
             RequestTarget::Http { url, .. } => RawHttpClient::new(url)?.with_timeout(timeout).request(&request),
-            RequestTarget::Function => self.functions.request(&request),
+            RequestTarget::Function(host) => self.function(*host).platform.request(&request),
         }
     }
 
@@ -456,14 +487,14 @@ impl Fleet {
     /// that the broker did not confirm.
     pub fn is_alive(&self, identity: &ReplicaIdentity) -> bool {
         match identity {
-            ReplicaIdentity::Native { slot, name } => {
-                let identity = self.native(*slot);
+            ReplicaIdentity::Node { slot, name, .. } => {
+                let identity = self.slot(*slot);
                 let is_alive =
                     !identity.exceeded_retention && identity.node.as_ref().is_some_and(|node| node.name() == name);
                 is_alive || self.clean_exits.lock().unwrap_or_else(PoisonError::into_inner).contains(name)
             }
             ReplicaIdentity::Spin { .. } => true,
-            ReplicaIdentity::Lambda => false,
+            ReplicaIdentity::Function(_) => false,
         }
     }
 
@@ -484,28 +515,10 @@ impl Fleet {
             );
             response.json()
         };
-        let of_http = [SoakHost::Native, SoakHost::Spin].map(|host| self.targets(host)).concat();
-        let mut statuses = of_http.iter().map(status).collect::<Result<Vec<_>>>()?;
-        let mut seen = BTreeSet::new();
-        for _ in 0..STATUS_ROUNDS {
-            // Invoke the function concurrently, so that the platform starts new environments in
-            // place of those it has killed. Sequential requests would only reuse the existing ones.
-            self.functions.await_idle()?;
-            self.functions.wake_at_once(self.wanted_functions, 1)?;
-            // Each request goes to the least recently used environment, so this loop visits them
-            // all.
-            for _ in 0..self.wanted_functions {
-                self.functions.await_idle()?;
-                let reported = status(&RequestTarget::Function)?;
-                if seen.len() < self.wanted_functions
-                    && seen.insert(reported["name"].as_str().context("no name")?.to_owned())
-                {
-                    statuses.push(reported);
-                }
-            }
-            if seen.len() == self.wanted_functions {
-                break;
-            }
+        let servers = SoakHost::SERVERS.map(|host| self.targets(host)).concat();
+        let mut statuses = servers.iter().map(status).collect::<Result<Vec<_>>>()?;
+        for function in &self.functions {
+            statuses.extend(function.statuses(|| status(&RequestTarget::Function(function.host)))?);
         }
         Ok(statuses)
     }

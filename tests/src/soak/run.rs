@@ -164,7 +164,8 @@ impl SoakRun<'_> {
                 on_progress(&self.progress(&report));
                 progress = now + PROGRESS_EVERY;
             }
-            let is_last = now >= until || report.was_ended_early;
+            let is_over = now >= until && (now >= until + 2 * settings.duration || self.has_injected_awaited_faults());
+            let is_last = is_over || report.was_ended_early;
             if is_last || now >= checkpoint {
                 self.checkpoint(&mut report, &mut rng, &mut generation, is_last);
                 checkpoint = Instant::now() + settings.checkpoint_every;
@@ -176,6 +177,11 @@ impl SoakRun<'_> {
         }
         self.finish(&mut report);
         Ok(report)
+    }
+
+    fn has_injected_awaited_faults(&self) -> bool {
+        let has_injected = |name| self.faults.iter().any(|faults| lock(faults).counts.contains_key(name));
+        self.settings.awaited_faults.iter().all(has_injected)
     }
 
     /// Pauses load and faults, verifies all data, and starts the next test round with new key
@@ -275,13 +281,15 @@ impl SoakRun<'_> {
         add(&mut report.cases, &cases);
         report.findings.extend(self.fleet.log.findings());
         report.events = self.fleet.log.events();
-        let bill = self.fleet.functions.stats().bill;
-        // Derive the number of Lambda freezes: every invocation ends with one, unless its
-        // environment died.
-        let freezes = bill.requests.saturating_sub(bill.died);
-        let of_functions = report.faults.entry("lambda".to_owned()).or_default();
-        of_functions.insert("freeze by the platform".to_owned(), freezes);
-        of_functions.insert("reclaim by the platform".to_owned(), bill.reclaimed);
+        for function in &self.fleet.functions {
+            let bill = function.platform.stats().bill;
+            // Derive the number of Lambda freezes: every invocation ends with one, unless its
+            // environment died.
+            let freezes = bill.requests.saturating_sub(bill.died);
+            let counts = report.faults.entry(function.host.name().to_owned()).or_default();
+            counts.insert("freeze by the platform".to_owned(), freezes);
+            counts.insert("reclaim by the platform".to_owned(), bill.reclaimed);
+        }
         report.lives = self.fleet.replicas_started();
         report.growth = check_growth(&report.samples);
         report.seconds = self.begun.elapsed().as_secs();

@@ -25,6 +25,10 @@ pub struct ResourceSample {
     pub native_kib: u64,
     /// Resident memory of the largest Lambda environment, in KiB.
     pub lambda_kib: u64,
+    /// Resident memory of the largest Node.js process, in KiB.
+    pub embedded_kib: u64,
+    /// Resident memory of the largest extension process of the Lambda layer, in KiB.
+    pub layer_kib: u64,
     /// Resident memory of the largest Spin runtime process, including all its instances, in KiB.
     pub spin_kib: u64,
     /// Memory allocated by the broker's Erlang VM, in KiB.
@@ -52,19 +56,18 @@ impl ResourceSample {
     /// # Errors
     /// Fails if the broker or a replica cannot be queried.
     pub fn take(fleet: &Fleet, begun: Instant) -> Result<Self> {
-        let (natives, spins) = fleet.sizes();
         let resident =
             |id: Option<u32>| id.and_then(|id| Pid::new(id).memory().ok()).map_or(0, |memory| memory.resident_kib);
-        let native = |slot| resident(fleet.native(slot).node.as_ref().map(|node| node.id()));
+        let node = |slot| resident(fleet.slot(slot).node.as_ref().map(|node| node.id()));
         let spin = |slot| resident(fleet.spin(slot).application.as_ref().map(|application| application.id()));
-        let environments = fleet.functions.stats().environments;
-        let lambda = environments.iter().filter_map(|environment| environment.pid.memory().ok());
         let mut sample = Self {
             second: begun.elapsed().as_secs(),
-            first_native_kib: native(0),
-            native_kib: (0..natives).map(native).max().unwrap_or(0),
-            lambda_kib: lambda.map(|memory| memory.resident_kib).max().unwrap_or(0),
-            spin_kib: (0..spins).map(spin).max().unwrap_or(0),
+            first_native_kib: node(0),
+            native_kib: fleet.slots(SoakHost::Native).map(node).max().unwrap_or(0),
+            lambda_kib: fleet.function(SoakHost::Lambda).largest_kib(),
+            embedded_kib: fleet.slots(SoakHost::Embedded).map(node).max().unwrap_or(0),
+            layer_kib: fleet.function(SoakHost::Layer).largest_kib(),
+            spin_kib: fleet.slots(SoakHost::Spin).map(spin).max().unwrap_or(0),
             lives: fleet.replicas_started().into_values().sum(),
             ..Self::default()
         };
@@ -158,7 +161,7 @@ fn replica_memory_limit(early_kib: u64) -> u64 {
 
 const REPLICA_MEMORY_REASON: &str = "an eighth and 6 MiB above the first third: the state size is constant, but pages are touched gradually and each writer id takes about 100 bytes";
 
-const METRICS: [SampledMetric; 11] = [
+const METRICS: [SampledMetric; 13] = [
     SampledMetric {
         what: "memory of the native replica that is never killed, KiB",
         of: |sample| sample.first_native_kib,
@@ -176,6 +179,18 @@ const METRICS: [SampledMetric; 11] = [
         of: |sample| sample.lambda_kib,
         bound: GrowthLimit::ByMedian(replica_memory_limit),
         reason: REPLICA_MEMORY_REASON,
+    },
+    SampledMetric {
+        what: "memory of the largest layer extension, KiB",
+        of: |sample| sample.layer_kib,
+        bound: GrowthLimit::ByMedian(replica_memory_limit),
+        reason: REPLICA_MEMORY_REASON,
+    },
+    SampledMetric {
+        what: "memory of the largest Node.js process, KiB",
+        of: |sample| sample.embedded_kib,
+        bound: GrowthLimit::ByPeak(|early| early + early / 4 + (16 << 10)),
+        reason: "a quarter and 16 MiB above the peak of the first third: it varies with garbage collection",
     },
     SampledMetric {
         what: "memory of the largest Spin runtime, KiB",

@@ -20,6 +20,10 @@ pub struct SoakSettings {
     pub natives: usize,
     /// The number of concurrent Lambda environments.
     pub functions: usize,
+    /// The number of Node.js processes with an embedded replica.
+    pub embedded: usize,
+    /// The number of concurrent environments of the function that uses the Lambda layer.
+    pub layers: usize,
     /// The number of Spin applications, each of which runs several instances.
     pub applications: usize,
     /// The number of clients that generate the main load.
@@ -34,6 +38,9 @@ pub struct SoakSettings {
     pub pause: Duration,
     /// The kinds of faults to inject.
     pub kinds: Vec<&'static SoakFaultKind>,
+    /// The names of faults that must occur. A busy machine injects faults more slowly, so the load
+    /// continues until they have occurred, for up to three times `duration`.
+    pub awaited_faults: &'static [&'static str],
     /// The mean interval between replica faults.
     pub fault_every: Duration,
     /// The mean interval from the end of one broker fault to the next.
@@ -60,6 +67,8 @@ impl SoakSettings {
             sample_every: Duration::from_secs(60),
             natives: 4,
             functions: 4,
+            embedded: 2,
+            layers: 2,
             applications: 4,
             clients: 8,
             ttl_clients: 10,
@@ -67,6 +76,7 @@ impl SoakSettings {
             watchers: 6,
             pause: Duration::from_millis(60),
             kinds: SoakFaultKind::all(),
+            awaited_faults: &[],
             fault_every: Duration::from_secs(4),
             broker_every: Duration::from_secs(45),
             recovery_every: Duration::from_secs(60),

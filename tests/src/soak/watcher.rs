@@ -46,7 +46,7 @@ impl Watcher {
     /// Follows the counter, reconnecting to random replicas, until the run ends.
     pub fn follow(&self, fleet: &Fleet, mut rng: SimRng, is_stopping: &AtomicBool) {
         while !is_stopping.load(Ordering::Relaxed) {
-            let host = [SoakHost::Native, SoakHost::Spin][rng.below(2) as usize];
+            let host = SoakHost::SERVERS[rng.below(SoakHost::SERVERS.len() as u64) as usize];
             if let Some(RequestTarget::Http { url, .. }) = fleet.pick(host, &mut rng) {
                 let ended = self.read(fleet, &url).map_or("interrupted", |()| "ended");
                 count(&mut self.state().counts, "event streams", ended);
@@ -69,7 +69,7 @@ impl Watcher {
     /// # Errors
     /// Fails if the watcher still has a different value after the timeout.
     pub fn await_last(&self, fleet: &Fleet) -> Result<()> {
-        let url = fleet.native(0).node.as_ref().context("the first native replica is never stopped")?.url().to_owned();
+        let url = fleet.slot(0).node.as_ref().context("the first native replica is never stopped")?.url().to_owned();
         let response = RawHttpClient::new(&url)?.get(&path(fleet.generation()))?;
         let expected = if response.status == 404 { Value::Null } else { response.value()? };
         let until = Instant::now() + TIMEOUT;

@@ -19,11 +19,17 @@ pub enum SoakHost {
     Lambda,
     /// A Spin application under `spin-emulator`.
     Spin,
+    /// A Node.js process with an embedded replica.
+    Embedded,
+    /// A Python function with the Lambda layer, on the emulated platform.
+    Layer,
 }
 
 impl SoakHost {
     /// All kinds of hosts.
-    pub const ALL: [Self; 3] = [Self::Native, Self::Lambda, Self::Spin];
+    pub const ALL: [Self; 5] = [Self::Native, Self::Lambda, Self::Spin, Self::Embedded, Self::Layer];
+    /// The hosts that listen on a port themselves, and can serve event streams to a client.
+    pub const SERVERS: [Self; 3] = [Self::Native, Self::Spin, Self::Embedded];
 
     /// Returns the host's name as it appears in `/v1/status`.
     pub fn name(self) -> &'static str {
@@ -31,6 +37,8 @@ impl SoakHost {
             Self::Native => "native",
             Self::Lambda => "lambda",
             Self::Spin => "spin",
+            Self::Embedded => "embedded",
+            Self::Layer => "layer",
         }
     }
 }

@@ -131,9 +131,10 @@ impl<'a> SoakCase<'a> {
 
     /// Picks a random replica that is not frozen.
     pub fn target(&mut self) -> RequestTarget {
-        let host =
-            pick(self.rng, &[[SoakHost::Native; 5].as_slice(), &[SoakHost::Spin; 4], &[SoakHost::Lambda]].concat());
-        self.fleet.pick(host, self.rng).unwrap_or(RequestTarget::Function)
+        let functions = [SoakHost::Lambda, SoakHost::Layer];
+        let hosts = [[SoakHost::Native; 5].as_slice(), &[SoakHost::Spin; 4], &[SoakHost::Embedded; 2], &functions];
+        let host = pick(self.rng, &hosts.concat());
+        self.fleet.pick(host, self.rng).unwrap_or(RequestTarget::Function(SoakHost::Lambda))
     }
 
     pub fn frozen_target(&mut self) -> Option<RequestTarget> {

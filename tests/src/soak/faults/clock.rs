@@ -8,6 +8,7 @@ use anyhow::{Context, Result};
 
 use super::{FaultContext, FaultGroup, SoakFaultKind, leave, start};
 use crate::process::program_file;
+use crate::soak::write::SoakHost;
 
 pub(super) const KIND: SoakFaultKind =
     SoakFaultKind { name: "clock", group: FaultGroup::Replicas, weight: 2, is_long: false, inject };
@@ -23,7 +24,7 @@ const LIFE_MS: (u64, u64) = (3_000, 12_000);
 fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     let library = env::var_os(LIBRARY_VARIABLE)
         .with_context(|| format!("{LIBRARY_VARIABLE} names no file: run the tests by `cargo xtask test`"))?;
-    let (slot, duration) = (context.killable_slot(), context.between(LIFE_MS));
+    let (slot, duration) = (context.killable_slot(SoakHost::Native), context.between(LIFE_MS));
     let sign = if context.rng.below(2) == 0 { '-' } else { '+' };
     let seconds = 1 + context.rng.below(OFFSET_MAX_S);
     let (offset, ahead) = (format!("{sign}{seconds}"), Duration::from_secs(if sign == '+' { seconds } else { 0 }));
@@ -36,10 +37,10 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
         command.env("LD_PRELOAD", &library).env("FAKETIME", &offset).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
         fleet.start_native_by(slot, command, &[])
     })?;
-    let name = fleet.native(slot).node.as_ref().context("the node was just started")?.name().to_owned();
+    let name = fleet.slot(slot).node.as_ref().context("the node was just started")?.name().to_owned();
     let description = format!("the clock of {name} is off by {offset} s, for {:.1} s", duration.as_secs_f64());
     context.later(duration, move |fleet| {
-        let mut guard = fleet.native(slot);
+        let mut guard = fleet.slot(slot);
         let (is_frozen, overslept) = (guard.frozen.is_some(), guard.exceeded_retention);
         let Some(node) = guard.node.take_if(|node| node.name() == name) else {
             fleet.timeline.end_wrong_clock(wrong_clock, ahead);
@@ -53,7 +54,7 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
             leave::shut_down(fleet, node, overslept, false)?
         };
         fleet.timeline.end_wrong_clock(wrong_clock, ahead);
-        start(|| fleet.start_native(slot))?;
+        start(|| fleet.start_node(slot))?;
         Ok(ended)
     });
     Ok(Some(description))

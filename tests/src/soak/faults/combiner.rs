@@ -40,23 +40,22 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     seen.map(|took| Some(format!("{description}; a write was seen elsewhere after {:.1} s", took.as_secs_f64())))
 }
 
-/// Returns the slot of the native replica that currently merges and broadcasts all deltas (the
-/// combiner), or `None` if no native replica does.
+/// Returns the slot of the node that currently merges and broadcasts all deltas (the
+/// combiner), or `None` if no node does.
 fn combiner(fleet: &Fleet) -> Result<Option<usize>> {
-    let (natives, _) = fleet.sizes();
     let sent = || -> Result<Vec<Option<u64>>> {
         let sent = |slot| {
-            let guard = fleet.native(slot);
+            let guard = fleet.slot(slot);
             let Some(node) = guard.node.as_ref().filter(|_| guard.frozen.is_none()) else { return Ok(None) };
             let status: Value = node.client()?.get("/v1/status")?.json()?;
             Ok(status["combining"]["sent"].as_u64())
         };
-        (0..natives).map(sent).collect()
+        fleet.node_slots().map(sent).collect()
     };
     let before = sent()?;
     thread::sleep(DETECTION_WINDOW);
     let now = sent()?;
-    Ok((0..natives).find(|slot| before[*slot].is_some() && now[*slot] > before[*slot]))
+    Ok(fleet.node_slots().find(|slot| before[*slot].is_some() && now[*slot] > before[*slot]))
 }
 
 /// Writes at one awake node, and returns how long it takes until another node has the write.

@@ -15,6 +15,7 @@ use super::{FaultContext, FaultGroup, SoakFaultKind, start};
 use crate::client::RawHttpClient;
 use crate::process::program_file;
 use crate::soak::canary;
+use crate::soak::write::SoakHost;
 
 pub(super) const KIND: SoakFaultKind =
     SoakFaultKind { name: "full-disk", group: FaultGroup::Replicas, weight: 1, is_long: false, inject };
@@ -33,7 +34,7 @@ const POLL: Duration = Duration::from_millis(100);
 /// Replaces a node with one that saves to a small disk, and fills that disk. Schedules a later
 /// check that the node reports the failure, and the cleanup.
 fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
-    let (slot, duration) = (context.killable_slot(), context.between(DURATION_MS));
+    let (slot, duration) = (context.killable_slot(SoakHost::Native), context.between(DURATION_MS));
     let Some(previous) = context.take_awake(slot) else { return Ok(None) };
     previous.kill()?;
     let fleet = context.fleet;
@@ -42,7 +43,7 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
         command.args(["--map-root-user", "--mount", "sh", "-c", ON_A_SMALL_DISK, "sh"]).arg(program_file()?);
         fleet.start_native_by(slot, command, &["--data", "/mnt/data", "--save-seconds", "1"])
     })?;
-    let mut guard = fleet.native(slot);
+    let mut guard = fleet.slot(slot);
     let node = guard.node.as_ref().context("the node was just started")?;
     let (name, url) = (node.name().to_owned(), node.url().to_owned());
     let filler = PathBuf::from(format!("/proc/{}/root/mnt/filler", node.id()));
@@ -53,7 +54,7 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     let generation = fleet.generation();
     context.later(duration, move |fleet| {
         let is_there = || {
-            let guard = fleet.native(slot);
+            let guard = fleet.slot(slot);
             guard.frozen.is_none() && guard.node.as_ref().is_some_and(|node| node.name() == name)
         };
         if !is_there() {
@@ -61,7 +62,7 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
         }
         let reported = await_not_ready(&url, generation, &filler);
         fs::remove_file(&filler).with_context(|| filler.display().to_string())?;
-        fleet.native(slot).is_disk_full = false;
+        fleet.slot(slot).is_disk_full = false;
         reported.map(|()| format!("the disk of {name} has room again"))
     });
     Ok(Some(description))

@@ -1,6 +1,5 @@
-//! A fault that shuts a native replica down gracefully at an arbitrary moment, even during a broker
-//! outage. Exit code 0 means that it published every write it had accepted, including unconfirmed
-//! ones.
+//! Faults that shut a node down gracefully at an arbitrary moment, even during a broker outage.
+//! Exit code 0 means that it published every write it had accepted, including unconfirmed ones.
 
 use anyhow::{Result, ensure};
 
@@ -8,14 +7,27 @@ use super::kill::ABSENCE_MS;
 use super::{FaultContext, FaultGroup, SoakFaultKind};
 use crate::node::NodeProcess;
 use crate::soak::fleet::Fleet;
+use crate::soak::write::SoakHost;
 
-pub(super) const KIND: SoakFaultKind =
-    SoakFaultKind { name: "leave", group: FaultGroup::Replicas, weight: 3, is_long: false, inject };
+pub(super) const KIND: SoakFaultKind = SoakFaultKind {
+    name: "leave",
+    group: FaultGroup::Replicas,
+    weight: 3,
+    is_long: false,
+    inject: |context| inject(context, SoakHost::Native),
+};
+pub(super) const EMBEDDED: SoakFaultKind = SoakFaultKind {
+    name: "embedded-leave",
+    group: FaultGroup::Replicas,
+    weight: 1,
+    is_long: false,
+    inject: |context| inject(context, SoakHost::Embedded),
+};
 
-fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
-    let (slot, absence) = (context.killable_slot(), context.between(ABSENCE_MS));
+fn inject(context: &mut FaultContext<'_>, host: SoakHost) -> Result<Option<String>> {
+    let (slot, absence) = (context.killable_slot(host), context.between(ABSENCE_MS));
     let (overslept, is_disk_full) = {
-        let guard = context.fleet.native(slot);
+        let guard = context.fleet.slot(slot);
         (guard.exceeded_retention, guard.is_disk_full)
     };
     let Some(node) = context.take_awake(slot) else { return Ok(None) };

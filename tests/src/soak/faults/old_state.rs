@@ -12,6 +12,7 @@ use super::{FaultContext, FaultGroup, SoakFaultKind, start};
 use crate::application::SpinStateDirectory;
 use crate::process::program_file;
 use crate::soak::fleet::Fleet;
+use crate::soak::write::SoakHost;
 
 pub(super) const KIND: SoakFaultKind =
     SoakFaultKind { name: "old-state", group: FaultGroup::Replicas, weight: 1, is_long: false, inject };
@@ -24,7 +25,8 @@ const DOWN_MS: (u64, u64) = (5_000, 30_000);
 
 /// Replaces a node with one that saves its state, and schedules that node's kill and restart.
 fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
-    let (slot, runs, down) = (context.killable_slot(), context.between(RUNS_MS), context.between(DOWN_MS));
+    let (slot, runs, down) =
+        (context.killable_slot(SoakHost::Native), context.between(RUNS_MS), context.between(DOWN_MS));
     let directory = SpinStateDirectory::new()?;
     let Some(previous) = context.take_awake(slot) else { return Ok(None) };
     previous.kill()?;
@@ -33,7 +35,7 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
     let killed_at: Arc<OnceLock<Instant>> = Arc::default();
     let on_kill = Arc::clone(&killed_at);
     context.later(runs, move |fleet| {
-        let Some(node) = fleet.native(slot).node.take_if(|node| node.name() == name) else {
+        let Some(node) = fleet.slot(slot).node.take_if(|node| node.name() == name) else {
             return Ok(format!("{name} has already stopped"));
         };
         on_kill.get_or_init(Instant::now);
@@ -45,7 +47,7 @@ fn inject(context: &mut FaultContext<'_>) -> Result<Option<String>> {
         let name = start_in(fleet, slot, &directory.state())?;
         fleet.timeline.returned_after(killed_at.elapsed());
         fleet.cases.count("nodes restarted from old state");
-        fleet.native(slot).directory = Some(directory);
+        fleet.slot(slot).directory = Some(directory);
         Ok(format!("{name} has restarted from state that is {:.1} s old", killed_at.elapsed().as_secs_f64()))
     });
     Ok(Some(description))
@@ -56,5 +58,5 @@ fn start_in(fleet: &Fleet, slot: usize, directory: &Path) -> Result<String> {
     let directory = directory.to_str().context("the temporary directory's path is not UTF-8")?;
     let arguments = ["--data", directory, "--save-seconds", "1"];
     start(|| fleet.start_native_by(slot, Command::new(program_file()?), &arguments))?;
-    Ok(fleet.native(slot).node.as_ref().context("the node was just started")?.name().to_owned())
+    Ok(fleet.slot(slot).node.as_ref().context("the node was just started")?.name().to_owned())
 }

@@ -7,6 +7,7 @@ use anyhow::Result;
 
 use super::kill::ABSENCE_MS;
 use super::{FaultContext, FaultGroup, SoakFaultKind, start};
+use crate::soak::write::SoakHost;
 
 pub(super) const EVICTION: SoakFaultKind =
     SoakFaultKind { name: "spin-eviction", group: FaultGroup::Replicas, weight: 3, is_long: false, inject: evict };
@@ -19,8 +20,7 @@ pub(super) const KILL: SoakFaultKind =
 const FREEZE_MS: (u64, u64) = (500, 9_000);
 
 fn random_slot(context: &mut FaultContext<'_>) -> usize {
-    let (_, spins) = context.fleet.sizes();
-    context.rng.below(spins as u64) as usize
+    context.any_of(context.fleet.slots(SoakHost::Spin))
 }
 
 fn evict(context: &mut FaultContext<'_>) -> Result<Option<String>> {

@@ -1,0 +1,56 @@
+//! Runs replicas as Node.js processes that use the package `dayfly-embedded`. They serve HTTP and
+//! handle signals like `dayfly node`, so [`crate::node`] freezes and kills these processes too.
+
+use std::process::Command;
+
+use anyhow::{Result, bail};
+use dayfly_conformance::backend::{Runner, TestBackend};
+use dayfly_conformance::scenario::ConformanceScenario;
+
+use crate::node::{self, NodeProcess, NodeRunner, broker_url};
+use crate::process::DayflyProcess;
+
+/// The package's HTTP server, which reads its settings from the environment.
+const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../hosts/node/bin/serve.js");
+
+/// Starts a replica in `cluster`, and waits until it serves HTTP. `flags` are settings in the form
+/// that `dayfly node` takes, each followed by its value.
+pub fn start(cluster: &str, name: &str, flags: &[&str]) -> Result<NodeProcess> {
+    Ok(NodeProcess::new(DayflyProcess::run(command(cluster, name, flags)?, &[SERVER])?, name))
+}
+
+/// Like [`start`], but Ctrl-C does not reach the process.
+pub fn start_in_process_group(cluster: &str, name: &str, flags: &[&str]) -> Result<NodeProcess> {
+    Ok(NodeProcess::new(DayflyProcess::listening_in_process_group(command(cluster, name, flags)?, &[SERVER])?, name))
+}
+
+fn command(cluster: &str, name: &str, flags: &[&str]) -> Result<Command> {
+    let defaults = ["--listen", "127.0.0.1:0", "--broker", &broker_url()?, "--cluster", cluster, "--name", name];
+    let mut node = Command::new("node");
+    for setting in [&defaults, flags].concat().chunks(2) {
+        let [flag, value] = setting else { bail!("{setting:?} has no value") };
+        node.env(format!("DAYFLY_{}", flag.trim_start_matches('-').replace('-', "_").to_uppercase()), value);
+    }
+    Ok(node)
+}
+
+/// Runs on embedded replicas every scenario that runs on `dayfly node`.
+pub struct EmbeddedRunner;
+
+impl Runner for EmbeddedRunner {
+    fn name(&self) -> &'static str {
+        "embedded"
+    }
+
+    fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
+        NodeRunner.skip_reason(scenario)
+    }
+
+    fn seeds(&self, _scenario: &ConformanceScenario) -> u64 {
+        1
+    }
+
+    fn open(&self, scenario: &ConformanceScenario, _seed: u64) -> Result<Box<dyn TestBackend>> {
+        Ok(node::backend(scenario, start))
+    }
+}
