@@ -111,7 +111,7 @@ impl CargoLambdaEmulator {
             code.extensions()?.into_iter().map(|file| self.spawn(function, Command::new(file), &variables));
         let mut processes = extensions.collect::<Result<Vec<_>>>()?;
         await_that("the layer listens", || Ok(TcpStream::connect(&listen).is_ok()))?;
-        // AWS's runtime clients add the scheme themselves.
+        // On Lambda, this address has no scheme.
         variables.push(("AWS_LAMBDA_RUNTIME_API", &api));
         variables.extend(code.variables.iter().map(|(name, value)| (&**name, &**value)));
         let mut runtime = Command::new(code.program()?);

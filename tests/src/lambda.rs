@@ -45,8 +45,11 @@ struct SimulatorLauncher {
 impl EnvironmentLauncher for SimulatorLauncher {
     fn start(&mut self, settings: &[HostSettingPair]) -> Result<Box<dyn ServerlessEnvironment>> {
         let mut variables = variables(settings);
-        // The layer's default is already short.
-        variables.retain(|(name, _)| self.code.layer.is_none() || name != "DAYFLY_LINGER");
+        // The layer keeps its default, except where a scenario relies on the combiner holding deltas
+        // back: a combiner that suspends right after the response also broadcasts them at once.
+        if self.code.layer.is_some() && settings.iter().all(|(name, _)| *name != "combine-ms") {
+            variables.retain(|(name, _)| name != "DAYFLY_LINGER");
+        }
         let variables: Vec<(&str, &str)> = variables.iter().map(|(name, value)| (&**name, &**value)).collect();
         Ok(Box::new(SimulatedFunction::start_code(&self.code, &self.cluster, &variables)?))
     }

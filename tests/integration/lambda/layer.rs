@@ -1,8 +1,10 @@
 //! Tests the layer with Python handlers in AWS's runtime client.
 
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
@@ -181,6 +183,27 @@ fn invalid_settings_stop_the_extension() -> Result<()> {
         let function = SimulatedFunction::spawn_code(&code, &[("DAYFLY_BROKER", &broker), wrong], TIMEOUT)?;
         await_that("the extension exits", || Ok(function.has_exited()))?;
         ensure!(function.shut_down_extensions()? == [Some(1)], "{wrong:?}");
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+fn open_stream_continues_in_later_invocations() -> Result<()> {
+    let (node, function) = start(&[])?;
+    let mut stream = TcpStream::connect(function.layer_url()?.trim_start_matches("http://"))?;
+    ensure!(function.request(&increment())?.value()? == 1);
+    write!(stream, "GET {COUNTER} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n")?;
+    let (sender, lines) = mpsc::channel();
+    thread::spawn(move || BufReader::new(stream).lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+    for count in 2..=4 {
+        function.await_frozen()?;
+        await_state(&node, "dormant")?;
+        ensure!(node.client()?.request(&increment())?.status == 200);
+        await_that("the stream reports the write", || {
+            function.invoke(json!({"sleep_ms": 200}))?.response()?;
+            Ok(lines.try_iter().any(|line| line.contains(&format!("\"value\":{count}"))))
+        })?;
     }
     Ok(())
 }

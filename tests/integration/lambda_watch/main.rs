@@ -96,7 +96,10 @@ fn python_handler_writes_through_the_layer() -> Result<()> {
     let emulator = CargoLambdaEmulator::start(&fresh_cluster("watch"))?;
     let node = NodeProcess::start(&emulator.cluster, "node", &[])?;
     node.await_ready()?;
-    let _processes = emulator.layer_environment(&function(1), &FunctionCode::layer_test_handler()?)?;
+    let mut code = FunctionCode::layer_test_handler()?;
+    // Use tests/lambda/runtime.py instead of AWS's runtime client.
+    code.runtime = vec![code.program()?.into(), "-Bm".into(), "runtime".into()];
+    let _processes = emulator.layer_environment(&function(1), &code)?;
     let body = br#"{"increment":1}"#.to_vec();
     let event = url_event(&TestRequest { method: "POST".into(), path: PATH.into(), body, ..TestRequest::default() });
     for count in 1..=3 {
