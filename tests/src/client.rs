@@ -1,12 +1,14 @@
 //! A minimal HTTP/1.1 client that sends requests verbatim, even malformed ones. It shares no code
 //! with the server under test.
 
-use std::io::{BufRead, BufReader, Read, Write};
+use std::collections::VecDeque;
+use std::io::{self, BufRead, BufReader, Cursor, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_conformance::http::{TestRequest, TestResponse};
+use dayfly_conformance::stream::{StreamedBody, StreamingClient};
 use dayfly_test_support::poll::TIMEOUT;
 
 /// The maximum length of a response's status line, header line or chunk header.
@@ -85,11 +87,24 @@ impl RawHttpClient {
             Some(connection) => connection,
             None => BufReader::new(self.connect()?),
         };
+        // A server may reject a large body without reading it, so read the response even if the
+        // write fails.
+        let sent = connection.get_mut().write_all(&self.encode(method, target, headers, body));
+        match read_head(&mut connection).and_then(|head| read_body(&mut connection, head, method == "HEAD")) {
+            Ok((response, keep_alive)) => {
+                self.connection = (keep_alive && sent.is_ok()).then_some(connection);
+                Ok(response)
+            }
+            Err(error) => sent.context("sending").and(Err(error)),
+        }
+    }
+
+    fn encode(&self, method: &str, target: &str, headers: &[(String, impl AsRef<[u8]>)], body: &[u8]) -> Vec<u8> {
         let mut head = format!("{method} {}{target} HTTP/1.1\r\nhost: {}\r\n", self.prefix, self.address).into_bytes();
         for (name, value) in headers {
             head.extend_from_slice(name.as_bytes());
             head.extend_from_slice(b": ");
-            head.extend_from_slice(value);
+            head.extend_from_slice(value.as_ref());
             head.extend_from_slice(b"\r\n");
         }
         if !body.is_empty() || matches!(method, "POST" | "PUT" | "PATCH") {
@@ -97,16 +112,7 @@ impl RawHttpClient {
         }
         head.extend_from_slice(b"\r\n");
         head.extend_from_slice(body);
-        // A server may reject a large body without reading it, so read the response even if the
-        // write fails.
-        let sent = connection.get_mut().write_all(&head);
-        match read_response(&mut connection, method == "HEAD") {
-            Ok((response, keep_alive)) => {
-                self.connection = (keep_alive && sent.is_ok()).then_some(connection);
-                Ok(response)
-            }
-            Err(error) => sent.context("sending").and(Err(error)),
-        }
+        head
     }
 
     fn connect(&self) -> Result<TcpStream> {
@@ -119,8 +125,46 @@ impl RawHttpClient {
     }
 }
 
-/// Reads a response. Also returns whether the connection can be reused.
-fn read_response(connection: &mut BufReader<TcpStream>, head_only: bool) -> Result<(TestResponse, bool)> {
+impl StreamingClient for RawHttpClient {
+    fn open(&mut self, request: &TestRequest) -> Result<(TestResponse, StreamedBody)> {
+        let mut connection = BufReader::new(self.connect()?);
+        let bytes = self.encode(&request.method, &request.target(), &request.headers, &request.body);
+        connection.get_mut().write_all(&bytes)?;
+        let head = read_head(&mut connection)?;
+        if head.status == 200 && head.header("transfer-encoding") == Some("chunked") {
+            let body = ChunkedBody { connection, chunk: VecDeque::new(), has_ended: false };
+            return Ok((head, Box::new(BufReader::new(body))));
+        }
+        Ok(split_body(read_body(&mut connection, head, request.method == "HEAD")?.0))
+    }
+}
+
+/// Converts a complete response to the result of [`StreamingClient::open`].
+pub fn split_body(mut response: TestResponse) -> (TestResponse, StreamedBody) {
+    let body = std::mem::take(&mut response.body);
+    (response, Box::new(Cursor::new(body)))
+}
+
+/// Decodes a chunked body as it arrives.
+struct ChunkedBody {
+    connection: BufReader<TcpStream>,
+    chunk: VecDeque<u8>,
+    has_ended: bool,
+}
+
+impl Read for ChunkedBody {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.chunk.is_empty() && !self.has_ended {
+            let mut chunk = Vec::new();
+            self.has_ended = read_chunk(&mut self.connection, &mut chunk).map_err(io::Error::other)? == 0;
+            self.chunk = chunk.into();
+        }
+        self.chunk.read(buffer)
+    }
+}
+
+/// Reads the status line and headers of a response.
+fn read_head(connection: &mut BufReader<TcpStream>) -> Result<TestResponse> {
     let status_line = read_line(connection)?;
     let mut parts = status_line.splitn(3, ' ');
     ensure!(parts.next() == Some("HTTP/1.1"), "no HTTP/1.1: {status_line:?}");
@@ -134,24 +178,21 @@ fn read_response(connection: &mut BufReader<TcpStream>, head_only: bool) -> Resu
         let (name, value) = line.split_once(':').with_context(|| format!("no header: {line:?}"))?;
         headers.push((name.to_owned(), value.trim().to_owned()));
     }
-    let mut response = TestResponse { status, headers, body: Vec::new() };
-    if head_only || status == 204 || status == 304 {
+    Ok(TestResponse { status, headers, body: Vec::new() })
+}
+
+/// Adds the body to `response`. Also returns whether the connection can be reused.
+fn read_body(
+    connection: &mut BufReader<TcpStream>,
+    mut response: TestResponse,
+    head_only: bool,
+) -> Result<(TestResponse, bool)> {
+    if head_only || matches!(response.status, 204 | 304) {
         let keep_alive = response.header("connection") != Some("close");
         return Ok((response, keep_alive));
     }
     if response.header("transfer-encoding") == Some("chunked") {
-        loop {
-            let size = read_line(connection)?;
-            let size = usize::from_str_radix(size.trim(), 16).with_context(|| format!("no chunk: {size:?}"))?;
-            ensure!(response.body.len() + size <= BODY_BYTES_MAX, "a body of more than {BODY_BYTES_MAX} bytes");
-            let begin = response.body.len();
-            response.body.resize(begin + size, 0);
-            connection.read_exact(&mut response.body[begin..])?;
-            ensure!(read_line(connection)?.is_empty(), "a chunk is not terminated");
-            if size == 0 {
-                break;
-            }
-        }
+        while read_chunk(connection, &mut response.body)? > 0 {}
     } else if let Some(length) = response.header("content-length") {
         let length: usize = length.parse().context("no length")?;
         ensure!(length <= BODY_BYTES_MAX, "a body of more than {BODY_BYTES_MAX} bytes");
@@ -163,6 +204,18 @@ fn read_response(connection: &mut BufReader<TcpStream>, head_only: bool) -> Resu
     }
     let keep_alive = response.header("connection") != Some("close");
     Ok((response, keep_alive))
+}
+
+/// Appends the next chunk to `body`. Returns its size, which is 0 for the last chunk.
+fn read_chunk(connection: &mut BufReader<TcpStream>, body: &mut Vec<u8>) -> Result<usize> {
+    let size = read_line(connection)?;
+    let size = usize::from_str_radix(size.trim(), 16).with_context(|| format!("no chunk: {size:?}"))?;
+    ensure!(body.len() + size <= BODY_BYTES_MAX, "a body of more than {BODY_BYTES_MAX} bytes");
+    let begin = body.len();
+    body.resize(begin + size, 0);
+    connection.read_exact(&mut body[begin..])?;
+    ensure!(read_line(connection)?.is_empty(), "a chunk is not terminated");
+    Ok(size)
 }
 
 fn read_line(connection: &mut BufReader<TcpStream>) -> Result<String> {

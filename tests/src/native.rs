@@ -18,7 +18,7 @@ use crate::broker::VirtualTimeBroker as Rules;
 use crate::component::{from_config, from_request, runtime};
 use crate::gate::FaultInjectingBus;
 use crate::status::StatusResponse;
-use crate::stepped::{CLUSTER, bodies, configure, mangled, to_core};
+use crate::stepped::{CLUSTER, NO_HTTP_SERVER, bodies, configure, mangled, to_core};
 
 /// Scenarios that advance the clock by more than this many milliseconds are not run in real time.
 const REAL_MS_MAX: u64 = 6_000;
@@ -39,6 +39,7 @@ impl Runner for NativeRunner {
 
     fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
         let reason = scenario.steps.iter().find_map(|line| refuses(&line.step));
+        let reason = reason.or_else(|| scenario.waits().then_some(NO_HTTP_SERVER));
         let reason = reason.or_else(|| {
             writes_unconfirmed(scenario).then_some("this host acknowledges a write only after the broker confirms it")
         });

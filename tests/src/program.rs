@@ -12,6 +12,7 @@ use dayfly_conformance::expectation::percent_encode;
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_conformance::step::ScenarioStep;
+use dayfly_conformance::stream::StreamingClient;
 use serde_json::Value;
 
 use crate::client::RawHttpClient;
@@ -241,6 +242,10 @@ impl TestBackend for ProgramStage {
 
     fn request(&mut self, label: &str, request: &TestRequest, _confirmed: bool) -> Result<TestResponse> {
         RawHttpClient::new(&format!("{}/replicas/{}", self.program.url(), self.name(label)?))?.request(request)
+    }
+
+    fn client(&mut self, label: &str) -> Result<Box<dyn StreamingClient>> {
+        Ok(Box::new(RawHttpClient::new(&format!("{}/replicas/{}", self.program.url(), self.name(label)?))?))
     }
 
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {

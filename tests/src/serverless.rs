@@ -4,6 +4,7 @@
 //! freeze an environment or drop its instance between any two steps. An explicit freeze step also
 //! prevents the environment from being woken.
 
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,10 @@ use dayfly_conformance::control::{ControlStep, ScenarioSettings, StartReplica};
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_conformance::step::ScenarioStep;
+use dayfly_conformance::stream::{StreamedBody, StreamingClient};
 use serde_json::Value;
 
+use crate::client::split_body;
 use crate::host_settings::{HostSettingPair, host_settings};
 use crate::native::too_slow;
 
@@ -30,6 +33,12 @@ const OVERLAP_SECONDS: f64 = 2.0;
 pub trait ServerlessEnvironment: Send + Sync {
     /// Sends an HTTP request to the environment and waits for the response.
     fn request(&self, request: &TestRequest) -> Result<TestResponse>;
+
+    /// Starts a long poll or an event stream. By default the whole response is buffered, as on
+    /// Lambda.
+    fn open(&self, request: &TestRequest) -> Result<(TestResponse, StreamedBody)> {
+        self.request(request).map(split_body)
+    }
 
     /// Keeps the replica running for `seconds`, then returns its status as JSON. The status
     /// includes `complete` (whether it has bootstrapped) and `root` (its state digest).
@@ -123,13 +132,28 @@ fn refuses_step(step: &ScenarioStep, defaults: &ScenarioSettings) -> Option<&'st
     }
 }
 
+/// An environment that a waiting client can share. It stays boxed because `kill` consumes the box.
+type SharedEnvironment = Arc<Box<dyn ServerlessEnvironment>>;
+
+fn kill_environment(environment: SharedEnvironment) -> Result<()> {
+    Arc::into_inner(environment).context("a client still uses the environment")?.kill()
+}
+
+struct EnvironmentClient(SharedEnvironment);
+
+impl StreamingClient for EnvironmentClient {
+    fn open(&mut self, request: &TestRequest) -> Result<(TestResponse, StreamedBody)> {
+        self.0.open(request)
+    }
+}
+
 /// A Lambda or Spin replica that the scenario has started, and its current state.
 struct ServerlessReplica {
     label: String,
     /// The name of the replica that handled the latest request.
     name: String,
     /// The function's environment, or `None` once it was killed.
-    function: Option<Box<dyn ServerlessEnvironment>>,
+    function: Option<SharedEnvironment>,
     /// Whether the scenario has frozen this replica, in which case it must not be invoked.
     is_frozen: bool,
 }
@@ -165,7 +189,7 @@ impl FunctionStage {
         self.replicas.push(ServerlessReplica {
             label: start.label.clone(),
             name,
-            function: Some(function),
+            function: Some(Arc::new(function)),
             is_frozen: false,
         });
         Ok(())
@@ -205,7 +229,7 @@ impl TestBackend for FunctionStage {
             }
             ControlStep::Kill(kill) => {
                 let function = self.replica(&kill.label)?.function.take();
-                function.with_context(|| format!("{} is not running", kill.label))?.kill()?;
+                kill_environment(function.with_context(|| format!("{} is not running", kill.label))?)?;
             }
             _ => bail!("this runner does not support the action: {act:?}"),
         }
@@ -220,6 +244,11 @@ impl TestBackend for FunctionStage {
             replica.name = name.to_owned();
         }
         Ok(response)
+    }
+
+    fn client(&mut self, label: &str) -> Result<Box<dyn StreamingClient>> {
+        let function = self.replica(label)?.function.as_ref().with_context(|| format!("{label} is not running"))?;
+        Ok(Box::new(EnvironmentClient(Arc::clone(function))))
     }
 
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
@@ -252,6 +281,6 @@ impl TestBackend for FunctionStage {
     }
 
     fn close(self: Box<Self>) -> Result<()> {
-        self.replicas.into_iter().filter_map(|replica| replica.function).try_for_each(ServerlessEnvironment::kill)
+        self.replicas.into_iter().filter_map(|replica| replica.function).try_for_each(kill_environment)
     }
 }

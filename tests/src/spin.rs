@@ -11,6 +11,7 @@ use dayfly_conformance::control::ControlStep;
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_conformance::step::ScenarioStep;
+use dayfly_conformance::stream::{StreamedBody, StreamingClient};
 use serde_json::Value;
 
 use crate::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
@@ -92,6 +93,10 @@ struct SpinEnvironment {
 impl ServerlessEnvironment for SpinEnvironment {
     fn request(&self, request: &TestRequest) -> Result<TestResponse> {
         self.application.request(request)
+    }
+
+    fn open(&self, request: &TestRequest) -> Result<(TestResponse, StreamedBody)> {
+        self.application.client()?.open(request)
     }
 
     fn wake(&self, seconds: f64) -> Result<Value> {

@@ -33,6 +33,9 @@ const CONFIRM_MS: u64 = 10_000;
 /// The default cluster name.
 pub const CLUSTER: &str = "conformance";
 
+/// The reason why runners that call a replica directly skip the scenarios that wait.
+pub const NO_HTTP_SERVER: &str = "long polls and event streams need an HTTP server";
+
 /// Runs scenarios in virtual time, on replica instances created by the factory `M`.
 pub struct SteppedRunner<M> {
     name: &'static str,
@@ -62,8 +65,8 @@ impl<M: InstanceFactory + 'static> Runner for SteppedRunner<M> {
         self.name
     }
 
-    fn skip_reason(&self, _scenario: &ConformanceScenario) -> Option<String> {
-        None
+    fn skip_reason(&self, scenario: &ConformanceScenario) -> Option<String> {
+        scenario.waits().then(|| NO_HTTP_SERVER.to_owned())
     }
 
     fn seeds(&self, scenario: &ConformanceScenario) -> u64 {
@@ -247,10 +250,12 @@ impl SteppedStage {
     /// exclusive claim on part of the counter), as hosts do (`wit/leases.wit`).
     fn invoke_awaiting_lease(&mut self, id: ActorId, request: &TestRequest) -> Result<Response> {
         let until = self.world.now.plus_ms(CONFIRM_MS);
-        let mut response = self.world.invoke(id, &to_core(request))?;
+        let mut request = to_core(request);
+        request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("dayfly-lease"));
+        let mut response = self.world.invoke(id, &request)?;
         while let Some(lease) = response.headers.iter().find(|(name, _)| name == "dayfly-lease") {
             ensure!(self.world.step(until, false)?, "a decrement still waits for its lease after {CONFIRM_MS} ms");
-            let mut again = to_core(request);
+            let mut again = request.clone();
             again.headers.push(lease.clone());
             response = self.world.invoke(id, &again)?;
         }

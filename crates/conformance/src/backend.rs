@@ -1,10 +1,11 @@
 //! The traits that a host or simulator implements so that scenarios can run against it.
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 
 use crate::control::ControlStep;
 use crate::http::{TestRequest, TestResponse};
 use crate::scenario::ConformanceScenario;
+use crate::stream::StreamingClient;
 
 /// A cluster that a scenario controls. Each run of a scenario gets a new backend.
 pub trait TestBackend {
@@ -15,6 +16,12 @@ pub trait TestBackend {
     /// Sends a request to the replica `label`. If `confirmed` is set, the response must wait for
     /// the broker's confirm, even on a host that could respond earlier.
     fn request(&mut self, label: &str, request: &TestRequest, confirmed: bool) -> Result<TestResponse>;
+
+    /// Returns a client for long polls and event streams at the replica `label`. A runner without
+    /// one must skip the scenarios that [wait](ConformanceScenario::waits).
+    fn client(&mut self, _label: &str) -> Result<Box<dyn StreamingClient>> {
+        bail!("this test backend serves no long polls or event streams")
+    }
 
     /// Runs the cluster until it converges, for at most `within_ms`. Returns the groups of labels
     /// that have equal state digests.

@@ -1,6 +1,8 @@
 //! Executes a scenario on a test backend. Each response is checked against the general API rules
 //! and the step's expectations.
 
+mod waiting;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
@@ -13,6 +15,7 @@ use crate::expectation::{check, check_form, json_body, percent_encode};
 use crate::http::{TestRequest, TestResponse};
 use crate::scenario::ConformanceScenario;
 use crate::step::{CheckDigests, CheckMembers, CheckResponse, CheckTraffic, ScenarioStep, Settle};
+use crate::stream::ScenarioStream;
 use crate::text::Variables;
 
 /// After a `settle` step, replicas are compared key by key only if they have at most this many
@@ -37,11 +40,12 @@ pub fn run_scenario(runner: &dyn Runner, scenario: &ConformanceScenario) -> Resu
     let seeds = only.map_or(0..runner.seeds(scenario), |seed| seed..seed + 1);
     for seed in seeds {
         let backend = runner.open(scenario, seed)?;
-        let mut executor = ScenarioExecutor { backend, variables: Variables::new() };
+        let mut executor = ScenarioExecutor { backend, variables: Variables::new(), streams: BTreeMap::new() };
         let result = scenario.steps.iter().enumerate().try_for_each(|(number, line)| {
             let place = || format!("seed {seed}, step {}: {{ {} }}\n", number + 1, line.text);
             executor.step(&line.step).with_context(place)
         });
+        executor.streams.clear();
         // After a failure, drop the backend instead of closing it, so that it is not reused.
         let closed = if result.is_ok() { executor.backend.close() } else { Ok(()) };
         result.with_context(|| format!("{}: {}\n", scenario.file, scenario.checks))?;
@@ -53,13 +57,14 @@ pub fn run_scenario(runner: &dyn Runner, scenario: &ConformanceScenario) -> Resu
 struct ScenarioExecutor {
     backend: Box<dyn TestBackend>,
     variables: Variables,
+    /// The open event streams, by name.
+    streams: BTreeMap<String, ScenarioStream>,
 }
 
 impl ScenarioExecutor {
     fn step(&mut self, step: &ScenarioStep) -> Result<()> {
         match step {
-            ScenarioStep::CheckResponse(check) if check.eventually => self.check_eventually(check),
-            ScenarioStep::CheckResponse(check) => self.check_request(check),
+            ScenarioStep::CheckResponse(check) => self.request_step(check),
             ScenarioStep::Control(act) => self.act(act),
             ScenarioStep::Settle(settle) => self.settle(settle),
             ScenarioStep::CheckMembers(members) => self.members(members),
@@ -83,6 +88,10 @@ impl ScenarioExecutor {
         let labels = if to == "*" { self.backend.awake() } else { vec![to.to_owned()] };
         ensure!(!labels.is_empty(), "no replica is awake");
         Ok(labels)
+    }
+
+    fn request_step(&mut self, step: &CheckResponse) -> Result<()> {
+        if step.eventually { self.check_eventually(step) } else { self.check_request(step) }
     }
 
     fn check_eventually(&mut self, step: &CheckResponse) -> Result<()> {
@@ -113,7 +122,11 @@ impl ScenarioExecutor {
         }
         let mut earlier: Option<(String, Vec<u8>)> = None;
         for label in self.target_labels(&step.to)? {
-            let response = self.exchange(&label, &request, step.confirmed)?;
+            let response = if step.waits() {
+                self.await_response(step, &request)?
+            } else {
+                self.exchange(&label, &request, step.confirmed)?
+            };
             check(step, &path, &response, &self.variables).with_context(|| describe_response(&label, &response))?;
             if step.to == "*" && step.status == 200 && step.has.is_none() {
                 let (first, body) = earlier.get_or_insert_with(|| (label.clone(), response.body.clone()));

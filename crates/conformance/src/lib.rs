@@ -11,4 +11,5 @@ pub mod expectation;
 pub mod http;
 pub mod scenario;
 pub mod step;
+pub mod stream;
 pub mod text;

@@ -38,6 +38,13 @@ pub struct ConformanceScenario {
     pub steps: Vec<SourceStep>,
 }
 
+impl ConformanceScenario {
+    /// Returns whether the scenario uses long polls or event streams, which need an HTTP server.
+    pub fn waits(&self) -> bool {
+        self.steps.iter().any(|line| matches!(&line.step, ScenarioStep::CheckResponse(check) if check.waits()))
+    }
+}
+
 /// A parsed step, together with its source text for error messages.
 #[derive(Clone, Debug)]
 pub struct SourceStep {
@@ -207,6 +214,9 @@ mod tests {
         assert!(with_steps(check).is_ok());
         for step in [
             "{ start = 'a', colour = 'red' }",
+            "{ get = '/', to = '*', status = 304, held_ms = 1 }",
+            "{ get = '/', to = 'a', status = 304, held_ms = 1, eventually = true }",
+            "{ get = '/', to = 'a', status = 304, meanwhile = [{ kill = 'a' }] }",
             "{ dance = 'a' }",
             "{ start = 'a', kill = 'a' }",
             "{ get = '/', to = 'a' }",

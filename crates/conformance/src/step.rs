@@ -82,6 +82,21 @@ pub struct CheckResponse {
     /// pointer such as `/next`.
     #[serde(default)]
     pub keep: BTreeMap<String, String>,
+    /// Name of an event stream, which is opened on first use. The expectations then apply to its
+    /// next event.
+    pub stream: Option<String>,
+    /// The minimum time for which the host must hold the request, in milliseconds.
+    pub held_ms: Option<u64>,
+    /// Requests to send while this one is held. Only the last of them may cause its response.
+    #[serde(skip)]
+    pub meanwhile: Vec<CheckResponse>,
+}
+
+impl CheckResponse {
+    /// Returns whether the step checks a long poll or an event stream.
+    pub fn waits(&self) -> bool {
+        self.stream.is_some() || self.held_ms.is_some() || !self.meanwhile.is_empty()
+    }
 }
 
 /// Parameters of a `settle` step, which waits for the replicas to converge.
@@ -193,7 +208,18 @@ fn parse_request(mut table: toml::Table, verb: &str) -> Result<ScenarioStep> {
         table.insert("method".to_owned(), verb.to_uppercase().into());
         table.insert("path".to_owned(), target);
     }
-    let step: CheckResponse = table.try_into()?;
+    let meanwhile: Option<Vec<toml::Table>> = table.remove("meanwhile").map(toml::Value::try_into).transpose()?;
+    let mut step: CheckResponse = table.try_into()?;
+    for table in meanwhile.unwrap_or_default() {
+        let ScenarioStep::CheckResponse(request) = ScenarioStep::parse(table)? else {
+            bail!("`meanwhile` may contain only requests")
+        };
+        step.meanwhile.push(*request);
+    }
+    ensure!(
+        !step.waits() || step.to != "*" && !step.eventually,
+        "`stream`, `held_ms` and `meanwhile` need a single replica in `to`, and exclude `eventually`"
+    );
     let checks_body = step.value.is_some()
         || !step.one_of.is_empty()
         || step.json.is_some()

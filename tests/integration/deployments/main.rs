@@ -2,6 +2,7 @@
 //! deployments pass and faulty ones fail.
 
 mod backup;
+mod deficient;
 
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,7 +28,9 @@ use serde_json::{Value, json};
 const LOOPBACK_ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// Lower bound on the number of scenarios that can run through the HTTP API alone.
-const MIN_SCENARIOS: u64 = 45;
+const MIN_SCENARIOS: u64 = 88;
+/// The number of scenarios that test the host instead of the replica.
+const HOST_SCENARIOS: u64 = 9;
 
 fn conformance(url: &str, arguments: &[&str]) -> Result<Output> {
     Ok(Command::new(program_file()?).args(["conformance", "--url", url]).args(arguments).output()?)
@@ -123,7 +126,10 @@ fn functions_pass() -> Result<()> {
     let front = LambdaPlatformServer::listen(&platform, LOOPBACK_ANY_PORT)?;
     // Run only some scenarios, because each write keeps a Lambda environment busy for a while after
     // the response.
-    expect_min_passed(5, &front.url(), &["--wake", &front.url(), "--filter", "set"])
+    expect_min_passed(5, &front.url(), &["--wake", &front.url(), "--filter", "set"])?;
+    let report = report(&front.url(), &["--filter", "host_"], 0)?;
+    ensure!(report["passed"] == HOST_SCENARIOS, "{report}");
+    Ok(())
 }
 
 #[test]
@@ -171,14 +177,18 @@ fn strip_replica_header(client: &mut RawHttpClient, request: TestRequest) -> Res
 }
 
 fn faulty_proxy(url: &str, handler: FaultyHandler) -> Result<Gateway> {
-    let url = Arc::new(url.to_owned());
+    let url = url.to_owned();
+    serve(move |request| handler(&mut RawHttpClient::new(&url)?, request))
+}
+
+/// Serves HTTP on loopback with a blocking handler.
+fn serve(handler: impl Fn(TestRequest) -> Result<TestResponse> + Send + Sync + 'static) -> Result<Gateway> {
+    let handler = Arc::new(handler);
     let handle = move |request: axum::extract::Request| {
-        let url = Arc::clone(&url);
+        let handler = Arc::clone(&handler);
         async move {
             let request = gateway::read(request).await;
-            let result = tokio::task::spawn_blocking(move || {
-                handler(&mut RawHttpClient::new(&url)?, request.context("a request that is too large")?)
-            });
+            let result = tokio::task::spawn_blocking(move || handler(request.context("a request that is too large")?));
             match result.await {
                 Ok(Ok(response)) => gateway::write(response),
                 other => gateway::respond(502, &[], format!("{other:?}")),

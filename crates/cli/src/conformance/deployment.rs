@@ -2,6 +2,7 @@
 //! of replicas.
 
 use std::collections::BTreeSet;
+use std::io::{BufReader, Cursor};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -14,6 +15,7 @@ use dayfly_conformance::expectation::percent_encode;
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_conformance::scenario::ConformanceScenario;
 use dayfly_conformance::step::{CheckResponse, ScenarioStep};
+use dayfly_conformance::stream::{StreamedBody, StreamingClient};
 use dayfly_conformance::text::{Text, Variables};
 use serde_json::{Value, json};
 
@@ -43,6 +45,8 @@ const LISTINGS_MAX: usize = 100;
 const DELETE_BATCH_KEYS: usize = 100;
 /// Codes of 503 errors that are temporary and are retried.
 const TRANSIENT_CODES: [&str; 3] = ["not_yet", "busy", "no_replica"];
+/// Part of the message of the `not_yet` error for a pending counter lease.
+const LEASE_PENDING: &str = "counter lease";
 
 pub struct TestedDeployment {
     agents: Agents,
@@ -75,18 +79,27 @@ impl TestedDeployment {
     }
 
     pub fn execute(&self, request: &TestRequest) -> Result<TestResponse, TransportError> {
+        let (head, body) = self.open(request)?;
+        self.read_body(head, body)
+    }
+
+    /// Sends a request, and returns as soon as the response headers have arrived.
+    fn open(&self, request: &TestRequest) -> Result<(TestResponse, ureq::Body), TransportError> {
         let builder = ureq::http::Request::builder().method(&*request.method);
         let builder = builder.uri(format!("{}{}", self.base, request.target()));
         let headers = request.headers.iter();
         let builder = headers.fold(builder, |builder, (name, value)| builder.header(name, value));
         let has_body = !request.body.is_empty() || !matches!(&*request.method, "GET" | "DELETE");
         let body = has_body.then_some(&*request.body);
-        let mut response = send(self.agents.of(&self.base), &self.access, builder, body, self.timeout)?;
-        let body = response.body_mut().with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
+        let response = send(self.agents.of(&self.base), &self.access, builder, body, self.timeout)?;
         let text = |value: &ureq::http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
         let headers = response.headers().iter().map(|(name, value)| (name.as_str().to_owned(), text(value))).collect();
-        let body = body.map_err(|error| TransportError::of(&error, self.timeout))?;
-        Ok(TestResponse { status: response.status().as_u16(), headers, body })
+        Ok((TestResponse { status: response.status().as_u16(), headers, body: Vec::new() }, response.into_body()))
+    }
+
+    fn read_body(&self, head: TestResponse, mut body: ureq::Body) -> Result<TestResponse, TransportError> {
+        let body = body.with_config().limit(RESPONSE_BYTES_MAX).read_to_vec();
+        Ok(TestResponse { body: body.map_err(|error| TransportError::of(&error, self.timeout))?, ..head })
     }
 
     fn token(&self) -> MutexGuard<'_, Option<String>> {
@@ -115,13 +128,7 @@ impl TestedDeployment {
         let until = Instant::now() + self.timeout;
         loop {
             let response = self.execute(request)?;
-            let is_transient = match response.status {
-                // Too Many Requests: the hosting platform is throttling.
-                429 => true,
-                503 => response.code().is_ok_and(|code| TRANSIENT_CODES.contains(&&*code)),
-                _ => false,
-            };
-            if !is_transient || Instant::now() >= until {
+            if !is_transient(&response) || Instant::now() >= until {
                 return Ok(response);
             }
             thread::sleep(PAUSE);
@@ -173,6 +180,21 @@ impl TestedDeployment {
             }
         }
         bail!("cleanup is incomplete: test keys remain after {LISTINGS_MAX} listings and {deleted} deletions")
+    }
+}
+
+/// Returns whether a response is a temporary error that a correct host may send. A pending counter
+/// lease is not: retrying it here would do the host's work, and hide that the host does not.
+fn is_transient(response: &TestResponse) -> bool {
+    match response.status {
+        // Too Many Requests: the hosting platform is throttling.
+        429 => true,
+        503 => response.code().is_ok_and(|code| {
+            let awaits_lease = response.header("dayfly-lease").is_some()
+                || code == "not_yet" && String::from_utf8_lossy(&response.body).contains(LEASE_PENDING);
+            TRANSIENT_CODES.contains(&&*code) && !awaits_lease
+        }),
+        _ => false,
     }
 }
 
@@ -261,7 +283,7 @@ fn skip_reason(step: &ScenarioStep) -> Option<&'static str> {
                 "the scenario sends a large body, and the response can be lost if the server rejects the body unread",
             );
         }
-        ScenarioStep::CheckResponse(check) if check.status == 503 => {
+        ScenarioStep::CheckResponse(check) if check.status == 503 && !check.waits() => {
             return Some("the scenario expects a 503 response, which a client cannot trigger");
         }
         ScenarioStep::CheckResponse(check) if expects_exact_session_token(check) => {
@@ -384,6 +406,10 @@ impl TestBackend for DeploymentBackend {
         Ok(self.keys.strip_response(response))
     }
 
+    fn client(&mut self, _label: &str) -> Result<Box<dyn StreamingClient>> {
+        Ok(Box::new(DeploymentClient { deployment: Arc::clone(&self.deployment), keys: self.keys.clone() }))
+    }
+
     fn settle(&mut self, _within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
         Ok(vec![self.labels.clone()])
     }
@@ -398,5 +424,35 @@ impl TestBackend for DeploymentBackend {
 
     fn labels(&self) -> Vec<String> {
         self.labels.clone()
+    }
+}
+
+/// Opens long polls and event streams, with the scenario's key prefix and session token.
+struct DeploymentClient {
+    deployment: Arc<TestedDeployment>,
+    keys: KeyNamespace,
+}
+
+impl StreamingClient for DeploymentClient {
+    fn open(&mut self, request: &TestRequest) -> Result<(TestResponse, StreamedBody)> {
+        let request = with_token(&self.keys.prefix_request(request), self.deployment.token().as_deref());
+        let until = Instant::now() + self.deployment.timeout;
+        loop {
+            let (head, body) = self.deployment.open(&request)?;
+            if head.status == 200 {
+                return Ok((head, Box::new(BufReader::new(body.into_reader()))));
+            }
+            let response = self.deployment.read_body(head.clone(), body)?;
+            // Waiting while the response is `not_yet` is the host's job.
+            let is_not_yet = response.code().is_ok_and(|code| code == "not_yet");
+            if is_not_yet || !is_transient(&response) || Instant::now() >= until {
+                return Ok((head, Box::new(Cursor::new(response.body))));
+            }
+            thread::sleep(PAUSE);
+        }
+    }
+
+    fn restore_names(&self, response: TestResponse) -> TestResponse {
+        self.keys.strip_everywhere(response)
     }
 }

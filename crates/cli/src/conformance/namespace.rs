@@ -24,6 +24,7 @@ const DATA: &str = "/v1/data/";
 pub const CATALOGS: [&str; 2] = ["/v1/views", "/v1/triggers"];
 
 /// Translates between a scenario's key names and the prefixed names used on the deployment.
+#[derive(Clone)]
 pub struct KeyNamespace {
     prefix: String,
     /// Maps each prefixed key that was sent to its original name in the scenario.
@@ -90,7 +91,7 @@ impl KeyNamespace {
         if body.get("view").or(body.get("trigger")).or(body.get("lines")).or(body.get("changes")).is_some() {
             // Prefixed key names can appear anywhere in a response about a view, a trigger or
             // watches, so remove the prefix from the whole JSON text.
-            return TestResponse { body: body.to_string().replace(&self.prefix, "").into_bytes(), ..response };
+            return self.strip_everywhere(response);
         }
         let restore_key = |key: &mut Value| {
             if let Some(known) = key.as_str().and_then(|name| self.known.get(name)) {
@@ -106,6 +107,12 @@ impl KeyNamespace {
             return response;
         }
         TestResponse { body: body.to_string().into_bytes(), ..response }
+    }
+
+    /// Removes every occurrence of the prefix from the response body.
+    pub fn strip_everywhere(&self, response: TestResponse) -> TestResponse {
+        let body = String::from_utf8_lossy(&response.body).replace(&self.prefix, "").into_bytes();
+        TestResponse { body, ..response }
     }
 
     fn prefix_segment(&mut self, segment: &str) -> String {
