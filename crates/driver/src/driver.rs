@@ -577,7 +577,10 @@ impl<H: Host> Driver<H> {
     /// Reports that a checkpoint save has finished, and whether it succeeded.
     pub fn saved(&mut self, is_stored: bool, now: Now) {
         self.saves.end(is_stored, now.steady);
-        if let (DriverPhase::Draining(_), Some(short)) = (&self.phase, &mut self.short) {
+        // A periodic save can also end during the drain, but may lack the latest writes.
+        if let (DriverPhase::Draining(drain), Some(short)) = (&self.phase, &mut self.short)
+            && drain.has_final_checkpoint
+        {
             // Queued requests run after this save, and may write.
             short.note_final_save(is_stored && self.requests.is_empty());
         }

@@ -66,6 +66,17 @@ fn suspends_at_once_and_saves_only_after_a_write() {
 }
 
 #[test]
+fn earlier_save_that_ends_during_the_suspend_does_not_replace_the_final_one() {
+    let mut rig = Rig::short(None);
+    rig.invoke_read();
+    rig.attach(0);
+    rig.write("write", 1);
+    assert_eq!(rig.finish(false), SUSPENDS[..2]);
+    rig.driver.saved(true, rig.now());
+    assert!(rig.settle(1, BrokerOutcome::Confirmed).contains(&"save all".to_owned()));
+}
+
+#[test]
 fn reads_need_no_broker_within_the_bound() {
     let mut rig = Rig::short(Some(1_000));
     rig.advance(999);
