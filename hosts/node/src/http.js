@@ -1,7 +1,7 @@
 // Serves the HTTP API with node:http. The host component checks tokens, origins and host names.
 
 import { once } from "node:events";
-import { createServer } from "node:http";
+import { createServer, STATUS_CODES } from "node:http";
 
 /**
  * @typedef {import("./host.js").Host} Host
@@ -21,11 +21,17 @@ const SERVER_OPTIONS = {
 };
 /** How long clients may take to read their last responses after the replica has stopped. */
 const CLOSE_GRACE_MS = 1000;
+/** How long a client may keep sending a request that was rejected as unreadable. */
+const DISCARD_MS = 10_000;
 
 /** @returns {(request: IncomingMessage, response: ServerResponse) => void} */
 export function createHandler(/** @type {Host} */ host) {
   let bufferedBytes = 0;
-  return (request, response) => {
+  return function handle(request, response) {
+    // A pipelined request waits for its turn. Until then, Node would not report a disconnect.
+    if (response.socket === null) {
+      return void response.once("socket", () => process.nextTick(handle, request, response));
+    }
     if (request.readableEnded) {
       return sendError(response, 400, "broken_body", "the body was already read; mount db.handler before body parsers");
     }
@@ -62,7 +68,7 @@ export async function listen(host, handler, address) {
   const [, ipv6, name, port] = /^(?:\[(.+)\]:|([^:]+):)?(\d+)$/.exec(String(address)) ?? [];
   if (!(Number(port) < 2 ** 16)) throw new TypeError(`cannot listen on ${address}: expected PORT or ADDRESS:PORT`);
   const server = createServer(SERVER_OPTIONS, handler).listen(Number(port), ipv6 ?? name ?? "127.0.0.1");
-  await once(server, "listening");
+  await once(server.on("clientError", rejectUnreadable), "listening");
   server.on("error", (error) => host.log("error", `cannot accept a connection: ${error.message}`));
   const bound = /** @type {import("node:net").AddressInfo} */ (server.address());
   const url = `http://${bound.family === "IPv6" ? `[${bound.address}]` : bound.address}:${bound.port}`;
@@ -128,6 +134,21 @@ function setTransportHeaders(response, length) {
   if (response.req.method === "HEAD" || [204, 304].includes(response.statusCode)) return;
   if (length !== undefined) response.setHeader("content-length", length);
   else if (isHttp11) response.setHeader("transfer-encoding", "chunked");
+}
+
+/**
+ * Rejects a request that node:http cannot read. Node's default closes the socket at once, so a
+ * client that is still sending gets a connection reset instead of the status.
+ * @param {Error & {code?: string}} error
+ * @param {import("node:stream").Duplex} socket
+ */
+function rejectUnreadable({ code }, socket) {
+  if (!socket.writable) return;
+  const status = code === "HPE_HEADER_OVERFLOW" ? 431 : code === "ERR_HTTP_REQUEST_TIMEOUT" ? 408 : 400;
+  socket.end(`HTTP/1.1 ${status} ${STATUS_CODES[status]}\r\nconnection: close\r\ncontent-length: 0\r\n\r\n`);
+  // After a timeout the parser still works, and must not accept the rest of the request.
+  if (status === 408) socket.destroy();
+  else setTimeout(() => socket.destroy(), DISCARD_MS).unref();
 }
 
 function isLoopback(/** @type {string} */ address) {

@@ -1,16 +1,23 @@
 // The file and HTTP operations that the host component requests.
 
-import { mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
+import { randomUUID } from "node:crypto";
+import { lstat, mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 
 /** @typedef {{tag: string, val?: unknown}} Outcome `outcome` in wit/host/runtime.wit. */
 
 const DONE = { tag: "done" };
 const PARTIAL = ".partial";
+/** The start of every key. Other files in the directory are never deleted. */
+const KEY_PREFIX = "dayfly+";
+/** A partial file of this age was left by a crash. A newer one may belong to a running process. */
+const ABANDONED_MS = 600_000;
 
 /** Stores each value in a file. */
 export class DirectoryStore {
   #directory;
+  /** @type {Promise<void> | undefined} */
+  #prepared;
 
   constructor(/** @type {string} */ directory) {
     this.#directory = directory;
@@ -18,13 +25,17 @@ export class DirectoryStore {
 
   async list() {
     await mkdir(this.#directory, { recursive: true, mode: 0o700 });
+    await (this.#prepared ??= this.#prepare());
     return { tag: "keys", val: (await readdir(this.#directory)).filter((name) => !name.endsWith(PARTIAL)) };
   }
 
   get(/** @type {string} */ key) {
-    return readValue(join(this.#directory, key)).catch((error) =>
-      error.code === "ENOENT" ? DONE : Promise.reject(error),
-    );
+    const path = join(this.#directory, key);
+    return readValue(path).catch(async (error) => {
+      // A broken link stays listed, so reporting it as deleted would repeat the load forever.
+      if (error.code !== "ENOENT" || (await lstat(path).catch(() => undefined))) throw error;
+      return DONE;
+    });
   }
 
   async put(/** @type {string} */ key, /** @type {Uint8Array} */ value) {
@@ -45,6 +56,17 @@ export class DirectoryStore {
   async delete(/** @type {string} */ key) {
     await rm(join(this.#directory, key), { force: true });
     return DONE;
+  }
+
+  /** Deletes abandoned files, and fails if the directory is not writable. */
+  async #prepare() {
+    for (const name of await readdir(this.#directory)) {
+      if (!name.startsWith(KEY_PREFIX) || !name.endsWith(PARTIAL)) continue;
+      const file = await lstat(join(this.#directory, name)).catch(() => undefined);
+      if (file && Date.now() - file.mtimeMs > ABANDONED_MS) await this.delete(name);
+    }
+    const probe = KEY_PREFIX + randomUUID() + PARTIAL;
+    await writeFile(join(this.#directory, probe), "probe").finally(() => this.delete(probe));
   }
 }
 

@@ -3,6 +3,7 @@ import { generateKeyPairSync, sign } from "node:crypto";
 import { once } from "node:events";
 import { writeFileSync } from "node:fs";
 import { get } from "node:http";
+import { createConnection } from "node:net";
 import { test } from "node:test";
 import express from "express";
 import { Dayfly as Client } from "../../../clients/js/src/index.js";
@@ -59,6 +60,19 @@ test("a closed stream frees its slot", async (t) => {
   assert.equal(await statusOf(url, headers), 503);
   await watch.return();
   for (const _ of [1, 2]) await eventually(async () => assert.equal(await statusOf(url, headers), 200));
+});
+
+test("a closed connection frees the slots of its pipelined streams", async (t) => {
+  const db = await open(t, { watches: 2 });
+  const url = new URL(`${await db.listen(0)}/v1/data/gcounter/n`);
+  const socket = createConnection(Number(url.port), url.hostname);
+  socket.write(`GET ${url.pathname} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n`.repeat(2));
+  await once(socket, "data");
+  socket.destroy();
+  const watch = db.gcounter("n").watch();
+  await watch.next();
+  await eventually(async () => assert.equal(await statusOf(url.href, { accept: "text/event-stream" }), 200));
+  await watch.return();
 });
 
 test("an identity provider's keys are read from a URL or a file", async (t) => {
