@@ -25,9 +25,10 @@ export function probe(
   /** @type {string} */ url,
   /** @type {string} */ token,
   limitMs = Infinity,
+  path = "/v1/openapi.json",
 ) {
-  // Any access token may read this path, and `if-none-match` avoids transferring the document.
-  return get(url, "/v1/openapi.json", { "dayfly-after": token, "if-none-match": "*" }, limitMs);
+  // Any access token may read the default path, and `if-none-match` avoids transferring the body.
+  return get(url, path, { "dayfly-after": token, "if-none-match": "*" }, limitMs);
 }
 
 export class LossDetector {

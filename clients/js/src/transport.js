@@ -112,9 +112,11 @@ export class Transport {
       const url = this.#urls[index];
       // Another call may have removed lost writes from the session meanwhile.
       const after = this.#attachSession(request);
-      // A replica that lacks the session's writes would open the stream and stay silent.
+      // A replica that lacks the session's writes would open the stream and stay silent. A local
+      // client may read everything, so it probes the watched path, which is cheaper.
+      const probed = this.#local && request.path;
       /** @type {any} */
-      let result = request.stream && after ? await probe(get, url, after) : undefined;
+      let result = request.stream && after ? await probe(get, url, after, Infinity, probed) : undefined;
       const limitMs = Math.max(1, Math.min(timeoutMs, left()));
       if (poll) {
         const seconds = Math.min(POLL_SECONDS_MAX, poll.holdSeconds);

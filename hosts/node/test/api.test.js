@@ -122,6 +122,16 @@ test("a session token carries writes to another replica", async (t) => {
   }
 });
 
+test("a thousand watches start, and end with close", async (t) => {
+  const db = await open(t);
+  await db.gcounter("0").increment();
+  const watches = Array.from({ length: 1000 }, (_, at) => db.gcounter(String(at)).watch());
+  const next = () => Promise.all(watches.map((watch) => watch.next()));
+  for (const [at, { value }] of (await next()).entries()) assert.equal(value, at === 0 ? 1 : 0);
+  const [results] = await Promise.all([next(), db.close()]);
+  assert(results.every(({ done }) => done));
+});
+
 test("a read uses no timer, abort controller or Headers", async (t) => {
   const db = await open(t, { exactNumbers: true });
   await db.ready();

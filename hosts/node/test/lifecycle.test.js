@@ -42,8 +42,11 @@ test("close flushes writes, ends watches and servers, and lets the process exit"
   assert.equal(await peer.gcounter("n").until(1), 1);
 });
 
-test("an in-memory database does not keep the process alive", async () => {
-  assert.equal(await run(`console.log(await (await connect()).gcounter("n").increment())`), "1");
+test("an in-memory database keeps the process alive only while a call waits", async () => {
+  const output = await run(`const db = await connect();
+    setTimeout(() => db.gcounter("n").increment(), 200).unref();
+    console.log(await db.gcounter("n").until(1));`);
+  assert.equal(output, "1");
 });
 
 test("a database can be used or closed before it has started", async () => {
