@@ -14,6 +14,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
+use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 use crate::{clients, command, debian};
 
@@ -68,15 +69,17 @@ pub fn make(workspace: &Workspace, program: &DayflyBinary) -> Result<PathBuf> {
 }
 
 /// Builds the packages, installs each in a clean environment, and runs a cluster there.
-pub fn test(workspace: &Workspace, program: &DayflyBinary) -> Result<()> {
+pub fn test(workspace: &Workspace, toolchain: &Toolchain, program: &DayflyBinary) -> Result<()> {
     ensure!(debian::is_root()?, "the package tests must run as root, because they use dpkg, chroot and runc");
-    let mut tools = ["buildah", "docker-compose", "fish", "runc", "umoci", "zsh"].map(|name| (name, name)).to_vec();
+    let mut tools =
+        ["buildah", "docker-compose", "fish", "runc", "umoci", "unzip", "zsh"].map(|name| (name, name)).to_vec();
     tools.push(("man", "man-db"));
     debian::require(&tools)?;
     let directory = make(workspace, program)?;
     let mut pytest = clients::python_tools(workspace)?.command("pytest")?;
     pytest.current_dir(workspace.root.join("packaging")).args(["--verbose", "--timeout", "600", "--basetemp"]);
     pytest.arg(workspace.cleared("test-packages")?);
+    clients::export_platforms(workspace, toolchain, &mut pytest)?;
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-packages")?;
     rabbitmq.export_to(&mut pytest);
     command::run(pytest.env("DAYFLY_TEST_PACKAGES", directory).env("DAYFLY_TEST_VERSION", VERSION))?;
