@@ -83,6 +83,9 @@ pub struct ModelNode {
     /// Writes whose propagation time is being measured and that this replica has not seen yet, as
     /// pairs of write id and session token.
     watches: Vec<(u64, Arc<str>)>,
+    /// How many of `watches`, from the front, were checked since messages last arrived. Checking
+    /// them again for each new write would dominate the CPU time of a large run.
+    checked_watches: usize,
     /// Whether a check of `watches` is already queued in the driver.
     is_check_queued: bool,
     serves_anyone: bool,
@@ -111,6 +114,7 @@ impl ModelNode {
             inputs: TimedQueue::default(),
             busy_until: VirtualMicros::ZERO,
             watches: Vec::new(),
+            checked_watches: 0,
             is_check_queued: false,
             serves_anyone: false,
             has_been_complete: false,

@@ -177,6 +177,7 @@ impl ModelNode {
     fn account_received<'a>(&mut self, bodies: &'a [Arc<ModelFrameBody>]) -> Vec<&'a [u8]> {
         bodies.iter().for_each(|body| self.trace.add(body.digest));
         self.spend_on(bodies.iter().map(|body| body.bytes.len()).sum());
+        self.checked_watches = 0;
         self.queue_watch_check();
         bodies.iter().map(|body| body.bytes.as_slice()).collect()
     }
@@ -227,7 +228,7 @@ impl ModelNode {
     /// with its session token in `dayfly-after` no longer returns 503.
     fn check_watches(&mut self, counter: &FrameElementCounter) -> Result<(), Lost> {
         self.is_check_queued = false;
-        for (write, token) in std::mem::take(&mut self.watches) {
+        for (write, token) in self.watches.split_off(self.checked_watches) {
             let mut request = get("/v1/data/gset/-");
             request.headers.push(("dayfly-after".to_owned(), token.to_string()));
             // This read is only a measurement, so it must not consume virtual time.
@@ -241,6 +242,7 @@ impl ModelNode {
             }
             self.apply_effects(response.effects, counter)?;
         }
+        self.checked_watches = self.watches.len();
         Ok(())
     }
 
@@ -261,6 +263,6 @@ impl ModelNode {
         for (write, _) in std::mem::take(&mut self.watches) {
             self.emit(now, ModelHostAction::Gone { write });
         }
-        self.is_check_queued = false;
+        (self.checked_watches, self.is_check_queued) = (0, false);
     }
 }
