@@ -250,7 +250,7 @@ pub fn report(run: &mut CompletedRun, note: Option<&str>) -> anyhow::Result<Expe
             "windows": run.windows.0,
             "turns": run.windows.1,
             "note": note,
-            "memory_peak_bytes": memory_peak_bytes(),
+            "memory_peak_bytes": fs::read_to_string("/proc/self/status").ok().as_deref().and_then(memory_peak_bytes),
         },
     });
     Ok(ExperimentReport {
@@ -285,13 +285,26 @@ fn cpu_seconds() -> Option<f64> {
     Some(times.map(|ticks| ticks.parse::<f64>().ok()).sum::<Option<f64>>()? / TICKS_PER_SECOND)
 }
 
-/// Returns the peak resident memory of this process, from Linux's `/proc`. Shared memory is
-/// subtracted, because Linux counts the component's shared data pages once per replica.
-fn memory_peak_bytes() -> Option<u64> {
-    let status = fs::read_to_string("/proc/self/status").ok()?;
+/// Returns the peak private memory of a process, given its `/proc/PID/status`. Mapped files and
+/// shared memory are subtracted, because Linux counts the component's read-only data once per
+/// replica. That data is a file mapping if the compiled code is cached, and shared memory if not.
+fn memory_peak_bytes(status: &str) -> Option<u64> {
     let bytes = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok().map(|kib| kib * 1_024)
     };
-    Some(bytes("VmHWM:")?.saturating_sub(bytes("RssShmem:")?))
+    Some(bytes("VmHWM:")?.saturating_sub(bytes("RssShmem:")? + bytes("RssFile:")?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::memory_peak_bytes;
+
+    #[test]
+    fn peak_memory_does_not_depend_on_how_the_component_is_mapped() {
+        for (file, shared) in [(300, 0), (20, 280)] {
+            let status = format!("VmHWM:\t 1000 kB\nRssFile:\t {file} kB\nRssShmem:\t {shared} kB\n");
+            assert_eq!(memory_peak_bytes(&status), Some(700 * 1_024));
+        }
+    }
 }
