@@ -4,7 +4,7 @@
 //! Each client gets its first response on its own and subscribes in the same step, so it cannot
 //! miss a change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use dayfly_host::http::wait::{
     COMMENT, COMMENT_EVERY, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
 };
 use dayfly_host::settings::table;
-use dayfly_host::watches::{CHECK_EVERY, PACE, PollQueue, ReadId, WatchSchedule, is_poll};
+use dayfly_host::watches::{ReadId, WatchRegistry};
 
 use crate::clock::steady;
 use crate::message::{PlainResponse, pairs, text};
@@ -27,72 +27,43 @@ use crate::wit::Command;
 struct SubscribedRead {
     request: Rc<Request>,
     subscribers: BTreeSet<u32>,
-    is_scheduled: bool,
-    not_before: Duration,
-    /// The duration of the last evaluation.
-    cost: Duration,
 }
 
-/// The watched reads, by the replica's subscription ids.
+/// The watched reads, with the ids of the requests that are subscribed to them.
 pub struct SharedReads {
-    reads: BTreeMap<ReadId, SubscribedRead>,
-    by_request: BTreeMap<(String, Vec<u8>), ReadId>,
+    reads: WatchRegistry<(String, Vec<u8>), SubscribedRead, Duration>,
     subscribers: usize,
-    schedule: WatchSchedule<Duration>,
-    polls: PollQueue<ReadId, Duration>,
-    checked_at: Duration,
 }
 
 impl SharedReads {
     pub fn new() -> Self {
-        Self {
-            reads: BTreeMap::new(),
-            by_request: BTreeMap::new(),
-            subscribers: 0,
-            schedule: WatchSchedule::default(),
-            polls: PollQueue::new(steady()),
-            checked_at: steady(),
-        }
+        Self { reads: WatchRegistry::new(steady()), subscribers: 0 }
     }
 
     pub fn due(&self) -> Option<Duration> {
-        let due = [self.schedule.due(), self.polls.due(), Some(self.checked_at + CHECK_EVERY)];
-        due.into_iter().flatten().min().filter(|_| !self.reads.is_empty())
+        self.reads.due()
     }
 
     fn subscribe(&mut self, id: u32, request: &Rc<Request>) -> ReadId {
-        let read = *self.by_request.entry(sharing_key(request)).or_insert_with(|| ReadId(changes::watch(request)));
-        let new = || SubscribedRead {
-            request: Rc::clone(request),
-            subscribers: BTreeSet::new(),
-            is_scheduled: false,
-            not_before: steady(),
-            cost: Duration::ZERO,
-        };
-        self.reads.entry(read).or_insert_with(new).subscribers.insert(id);
-        self.subscribers += 1;
+        let key = sharing_key(request);
+        let read = self.reads.find(&key).unwrap_or_else(|| {
+            let shared = SubscribedRead { request: Rc::clone(request), subscribers: BTreeSet::new() };
+            self.reads.insert(key, &request.path, Some(changes::watch(request)), shared, steady())
+        });
+        if self.reads.data(read).is_some_and(|shared| shared.subscribers.insert(id)) {
+            self.reads.subscribe(read);
+            self.subscribers += 1;
+        }
         read
     }
 
     fn unsubscribe(&mut self, id: u32, read: ReadId) {
-        let Some(shared) = self.reads.get_mut(&read) else { return };
-        shared.subscribers.remove(&id);
-        self.subscribers -= 1;
-        if shared.subscribers.is_empty() {
-            self.by_request.remove(&sharing_key(&shared.request));
-            self.reads.remove(&read);
-            self.schedule.remove(read);
-            changes::unwatch(read.0);
+        if self.reads.data(read).is_some_and(|shared| shared.subscribers.remove(&id)) {
+            self.reads.unsubscribe(read);
+            self.subscribers -= 1;
         }
-    }
-
-    fn invalidate(&mut self, read: ReadId) {
-        let Some(shared) = self.reads.get_mut(&read).filter(|shared| !shared.is_scheduled) else { return };
-        shared.is_scheduled = true;
-        if is_poll(&shared.request.path) {
-            self.polls.waiting.push_back(read);
-        } else {
-            self.schedule.insert(read, shared.not_before, shared.cost);
+        while let Some(watch) = self.reads.pop_unused() {
+            changes::unwatch(watch);
         }
     }
 }
@@ -150,35 +121,24 @@ impl HostRuntime {
     /// Repeats the reads that may have changed, until their time budget is used up.
     pub fn notify_watchers(&mut self) {
         if self.watches.reads.is_empty() {
-            return self.watches.polls.waiting.clear();
+            return;
         }
         // After a pause of the process, a client whose token has expired must not get an update.
         self.expire_requests();
-        changes::changed().into_iter().for_each(|read| self.watches.invalidate(ReadId(read)));
-        while let Some(read) = self.watches.polls.pop(steady()) {
+        self.watches.reads.note_changes(&changes::changed(), steady());
+        while let Some(read) = self.watches.reads.pop_due(steady()) {
             self.evaluate(read);
-        }
-        self.watches.checked_at = steady();
-        while let Some(read) = self.watches.schedule.pop(self.watches.checked_at) {
-            let began = steady();
-            let cost = self.evaluate(read);
-            self.watches.schedule.charge(began, cost);
         }
     }
 
-    /// Repeats a read for its subscribers, and returns how long the replica took.
-    fn evaluate(&mut self, read: ReadId) -> Duration {
-        let Some(request) = self.watches.reads.get(&read).map(|it| Rc::clone(&it.request)) else {
-            return Duration::ZERO;
-        };
+    /// Repeats a read for its subscribers.
+    fn evaluate(&mut self, read: ReadId) {
+        let Some(request) = self.watches.reads.data(read).map(|it| Rc::clone(&it.request)) else { return };
         let began = steady();
         let (response, _) = self.invoke(&request);
-        let cost = steady() - began;
-        let Some(shared) = self.watches.reads.get_mut(&read) else { return cost };
-        (shared.is_scheduled, shared.cost) = (false, cost);
-        shared.not_before = began + PACE * shared.subscribers.len() as u32;
+        self.watches.reads.note_evaluated(read, began, steady() - began, true);
+        let Some(shared) = self.watches.reads.data(read) else { return };
         shared.subscribers.clone().into_iter().for_each(|id| self.update_subscriber(id, &response));
-        cost
     }
 
     fn update_subscriber(&mut self, id: u32, response: &PlainResponse) {
@@ -202,7 +162,7 @@ impl HostRuntime {
         if let (RequestProgress::Streaming { is_paused }, Some(read)) = (&mut open.progress, open.read)
             && std::mem::replace(is_paused, paused)
         {
-            self.watches.invalidate(read);
+            self.watches.reads.invalidate(read);
         }
     }
 

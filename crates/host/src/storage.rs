@@ -1,4 +1,4 @@
-//! Checkpoint storage in Spin's key-value store.
+//! Checkpoint storage in a key-value store, for Spin and the host component.
 //!
 //! Several instances share the store, and it has no compare-and-set. Values are therefore never
 //! overwritten. Each holds CRDT state, so values can be loaded and joined in any order.

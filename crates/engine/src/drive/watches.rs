@@ -4,12 +4,12 @@
 //! Each iteration of the event loop visits only the reads that have changed, so idle watches cost
 //! nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dayfly_driver::Disclosure;
 use dayfly_host::http::wait::WaitOptions;
-use dayfly_host::watches::{CHECK_EVERY, PACE, PollQueue, ReadId, WatchSchedule, is_poll};
+use dayfly_host::watches::{ReadId, WatchRegistry};
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
@@ -33,20 +33,8 @@ const SESSION_HEADER: &str = "dayfly-after";
 
 struct WatchedRead {
     request: Request,
-    key: SharingKey,
-    /// The component's watch id for this read, or `None` if the component does not report changes.
-    watch: Option<u64>,
     publisher: WatchPublisher,
-    subscribers: u32,
     evaluations: u64,
-    /// Whether the result may have changed since the last evaluation. A stale read is either
-    /// scheduled for evaluation or waiting for its previous response to be saved.
-    is_stale: bool,
-    /// Whether the read waits in `WatchedReads::polls`.
-    is_queued: bool,
-    not_before: Instant,
-    /// The duration of the last evaluation.
-    cost: Duration,
 }
 
 /// The key under which watch requests are deduplicated: requests with equal keys share one read.
@@ -66,23 +54,13 @@ struct HeldWatchResponse {
 }
 
 pub(super) struct WatchedReads {
-    reads: BTreeMap<ReadId, WatchedRead>,
-    last_id: ReadId,
-    by_key: BTreeMap<SharingKey, ReadId>,
-    by_watch: BTreeMap<u64, ReadId>,
-    schedule: WatchSchedule<Instant>,
-    /// The stale polls of `/v1/watch`. `schedule` cannot predict their cost, since a poll is cheap
-    /// until it has a change to report.
-    polls: PollQueue<ReadId, Instant>,
+    reads: WatchRegistry<SharingKey, WatchedRead, Instant>,
     /// Responses that are withheld until a checkpoint save finishes. Their reads are not run again
     /// meanwhile.
     held: BTreeMap<ReadId, HeldWatchResponse>,
-    /// Watch ids of removed reads, still to be unregistered from the component.
-    unused: BTreeSet<u64>,
     /// Channel that receives a message whenever a [`Watched`] is dropped. It is created on first
     /// use.
     unsubscribed: Option<(mpsc::UnboundedSender<ReadId>, mpsc::UnboundedReceiver<ReadId>)>,
-    checked_at: Instant,
     /// The number of state resets (`DrivenInstance::epoch`) at the time when the subscribers'
     /// read-your-writes tokens were checked. Another reset invalidates those checks.
     epoch: u64,
@@ -90,31 +68,19 @@ pub(super) struct WatchedReads {
 
 impl WatchedReads {
     pub(super) fn new() -> Self {
-        Self {
-            reads: BTreeMap::new(),
-            last_id: ReadId(0),
-            by_key: BTreeMap::new(),
-            by_watch: BTreeMap::new(),
-            schedule: WatchSchedule::default(),
-            polls: PollQueue::new(Instant::now()),
-            held: BTreeMap::new(),
-            unused: BTreeSet::new(),
-            unsubscribed: None,
-            checked_at: Instant::now(),
-            epoch: 0,
-        }
+        Self { reads: WatchRegistry::new(Instant::now()), held: BTreeMap::new(), unsubscribed: None, epoch: 0 }
     }
 
     /// Closes all subscriptions.
     pub(super) fn clear(&mut self) {
-        self.select(|_| true).into_iter().for_each(|id| self.remove(id));
+        self.reads.select(|_| true).into_iter().for_each(|id| self.reads.remove(id));
     }
 
     /// Closes the subscriptions whose read-your-writes tokens were checked before the replica last
     /// discarded its state, since the replica may no longer have those writes.
     fn reset_sessions(&mut self, epoch: u64) {
         if std::mem::replace(&mut self.epoch, epoch) != epoch {
-            self.select(|read| read.key.omits_token).into_iter().for_each(|id| self.remove(id));
+            self.reads.select(|key| key.omits_token).into_iter().for_each(|id| self.reads.remove(id));
         }
     }
 
@@ -127,124 +93,51 @@ impl WatchedReads {
             Ok(outcome) => Some((*id, outcome)),
         });
         for (id, outcome) in finished.collect::<Vec<_>>() {
-            let Some((mut held, read)) = self.held.remove(&id).zip(self.reads.get_mut(&id)) else { continue };
+            let Some((mut held, read)) = self.held.remove(&id).zip(self.reads.data(id)) else { continue };
+            let retry_at = outcome.is_err().then(|| Instant::now() + RETRY_AFTER);
             if let Err(CheckpointError(reason)) = outcome {
                 held.response = not_stored(replica, Disclosure::Observation, &reason);
-                (read.is_stale, read.not_before) = (true, Instant::now() + RETRY_AFTER);
             }
             read.publisher.publish(read.evaluations, held.response);
-            if read.is_stale {
-                self.invalidate(id);
-            }
+            self.reads.release(id, retry_at);
         }
     }
 
     /// Returns the time at which the event loop must next call [`Self::notify`].
     pub(super) fn due(&self) -> Option<Instant> {
-        let check = (!self.reads.is_empty()).then_some(self.checked_at + CHECK_EVERY);
-        self.schedule.due().into_iter().chain(self.polls.due()).chain(check).min()
+        self.reads.due()
     }
 
     /// Registers all watched reads with a new component instance that has replaced the old one.
     pub(super) fn renew(&mut self, instance: &mut Instance) -> Result<(), Lost> {
-        self.unused.clear();
-        self.by_watch.clear();
-        for (id, read) in &mut self.reads {
-            read.watch = instance.watch(&read.request)?;
-            self.by_watch.extend(read.watch.zip(Some(*id)));
-        }
-        self.invalidate_all();
-        Ok(())
-    }
-
-    fn insert(&mut self, key: SharingKey, request: Request, watch: Option<u64>) -> ReadId {
-        self.last_id.0 += 1;
-        self.by_key.insert(key.clone(), self.last_id);
-        self.by_watch.extend(watch.zip(Some(self.last_id)));
-        let read = WatchedRead {
-            request,
-            key,
-            watch,
-            publisher: WatchPublisher::default(),
-            subscribers: 0,
-            evaluations: 0,
-            is_stale: true,
-            is_queued: false,
-            not_before: Instant::now(),
-            cost: Duration::ZERO,
-        };
-        self.reads.insert(self.last_id, read);
-        self.last_id
+        self.reads.renew(|read| instance.watch(&read.request), Instant::now())
     }
 
     fn subscribe(&mut self, id: ReadId) -> Watched {
-        let read = self.reads.get_mut(&id).expect("the caller has just found or inserted it");
+        let may_have_changed = self.reads.subscribe(id);
+        let read = self.reads.data(id).expect("the caller has just found or inserted it");
         let (unsubscribe, _) = self.unsubscribed.get_or_insert_with(mpsc::unbounded_channel);
-        read.subscribers += 1;
-        let may_have_changed = read.is_stale || read.watch.is_none();
         read.publisher.subscribe(id, read.evaluations + u64::from(may_have_changed), unsubscribe.clone())
-    }
-
-    fn remove(&mut self, id: ReadId) {
-        let Some(read) = self.reads.remove(&id) else { return };
-        self.by_key.remove(&read.key);
-        self.schedule.remove(id);
-        self.held.remove(&id);
-        if let Some(watch) = read.watch {
-            self.by_watch.remove(&watch);
-            self.unused.insert(watch);
-        }
     }
 
     /// Frees the reads without subscribers, and schedules those that have changed.
     fn update(&mut self, DrivenInstance { instance, epoch, .. }: &mut DrivenInstance) -> Result<(), Lost> {
         self.reset_sessions(*epoch);
         while let Some(id) = self.unsubscribed.as_mut().and_then(|(_, receiver)| receiver.try_recv().ok()) {
-            match self.reads.get_mut(&id) {
-                Some(read) if read.subscribers > 1 => read.subscribers -= 1,
-                _ => self.remove(id),
-            }
+            self.reads.unsubscribe(id);
         }
-        while let Some(watch) = self.unused.pop_first() {
+        while let Some(watch) = self.reads.pop_unused() {
             instance.unwatch(watch)?;
         }
         if self.reads.is_empty() {
             return Ok(());
         }
         match instance.changed()? {
-            Some(changed) => {
-                for watch in changed {
-                    if let Some(id) = self.by_watch.get(&watch) {
-                        self.invalidate(*id);
-                    }
-                }
-            }
-            None if self.checked_at.elapsed() >= POLL_EVERY => self.invalidate_all(),
-            None => return Ok(()),
+            Some(changed) => self.reads.note_changes(&changed, Instant::now()),
+            None if self.reads.checked_at().elapsed() >= POLL_EVERY => self.reads.invalidate_all(Instant::now()),
+            None => {}
         }
-        self.checked_at = Instant::now();
         Ok(())
-    }
-
-    fn invalidate(&mut self, id: ReadId) {
-        let Some(read) = self.reads.get_mut(&id) else { return };
-        read.is_stale = true;
-        if self.held.contains_key(&id) {
-            return;
-        }
-        if !is_poll(&read.request.path) {
-            self.schedule.insert(id, read.not_before, read.cost);
-        } else if !std::mem::replace(&mut read.is_queued, true) {
-            self.polls.waiting.push_back(id);
-        }
-    }
-
-    fn invalidate_all(&mut self) {
-        self.select(|_| true).into_iter().for_each(|id| self.invalidate(id));
-    }
-
-    fn select(&self, is_wanted: impl Fn(&WatchedRead) -> bool) -> Vec<ReadId> {
-        self.reads.iter().filter(|(_, read)| is_wanted(read)).map(|(id, _)| *id).collect()
     }
 
     /// Subscribes one more client to a read.
@@ -256,12 +149,14 @@ impl WatchedReads {
     ) -> Result<Watched, LoopExit> {
         let key = sharing_key(component, &request)?;
         self.update(component)?;
-        if let Some(id) = self.by_key.get(&key) {
-            return Ok(self.subscribe(*id));
+        if let Some(id) = self.reads.find(&key) {
+            return Ok(self.subscribe(id));
         }
         // Register the watch before the first evaluation, so that no change is missed in between.
         let watch = component.instance.watch(&request)?;
-        let id = self.insert(key, request, watch);
+        let path = request.path.clone();
+        let read = WatchedRead { request, publisher: WatchPublisher::default(), evaluations: 0 };
+        let id = self.reads.insert(key, &path, watch, read, Instant::now());
         let watched = self.subscribe(id);
         self.evaluate(component, storage, id)?;
         Ok(watched)
@@ -275,53 +170,42 @@ impl WatchedReads {
     ) -> Result<(), LoopExit> {
         self.update(component)?;
         if self.reads.is_empty() {
-            self.polls.waiting.clear();
             return Ok(());
         }
-        while let Some(id) = self.polls.pop(Instant::now()) {
-            let Some(read) = self.reads.get_mut(&id) else { continue };
-            read.is_queued = false;
+        while let Some(id) = self.reads.pop_due(Instant::now()) {
             self.evaluate(component, storage, id)?;
-        }
-        let now = Instant::now();
-        while let Some(id) = self.schedule.pop(now) {
-            let began = Instant::now();
-            let cost = self.evaluate(component, storage, id)?;
-            self.schedule.charge(began, cost);
         }
         Ok(())
     }
 
-    /// Runs a watched read and returns how long that took. If the response has changed, it is
-    /// published, either at once or after the data that it shows has been saved.
+    /// Runs a watched read. If the response has changed, it is published, either at once or after
+    /// the data that it shows has been saved.
     fn evaluate(
         &mut self,
         component: &mut DrivenInstance,
         storage: &mut Checkpointer,
         id: ReadId,
-    ) -> Result<Duration, LoopExit> {
-        let request = self.reads[&id].request.clone();
+    ) -> Result<(), LoopExit> {
+        let Some(request) = self.reads.data(id).map(|read| read.request.clone()) else { return Ok(()) };
         let began = Instant::now();
         let response = component.query(&request)?;
         let (cost, must_store) = (began.elapsed(), component.disclosure(&request, &response).is_some());
         // Running the read may have made the replica discard its state. If so, close the
         // subscriptions whose read-your-writes tokens were checked against the old state.
         self.reset_sessions(component.epoch);
-        let Some(read) = self.reads.get_mut(&id) else { return Ok(cost) };
+        let Some(read) = self.reads.data(id) else { return Ok(()) };
         read.evaluations += 1;
-        (read.is_stale, read.cost, read.not_before) = (false, cost, began);
-        if read.publisher.has_published(&response) {
+        let has_changed = !read.publisher.has_published(&response);
+        if !has_changed {
             read.publisher.confirm(read.evaluations);
-            return Ok(cost);
-        }
-        read.not_before += PACE * read.subscribers;
-        if must_store {
-            let stored = storage.request_save(component);
-            self.held.insert(id, HeldWatchResponse { response, stored });
+        } else if must_store {
+            self.held.insert(id, HeldWatchResponse { response, stored: storage.request_save(component) });
+            self.reads.hold(id);
         } else {
             read.publisher.publish(read.evaluations, response);
         }
-        Ok(cost)
+        self.reads.note_evaluated(id, began, cost, has_changed);
+        Ok(())
     }
 }
 
