@@ -37,6 +37,7 @@ pub struct ComponentSettings {
 impl ComponentSettings {
     pub fn read(options: &Options) -> Result<Self, String> {
         options.settings.iter().try_for_each(|(name, _)| check_name(name))?;
+        options.settings.iter().filter(|(_, value)| value.is_empty()).try_for_each(|(name, _)| check_empty(name))?;
         let variable = |name: &str| header(&options.environment, name).filter(|it| !it.is_empty()).map(str::to_owned);
         // A variable that limits `dayfly node` must not silently lose its effect here.
         for name in table::used_by("node").flat_map(|setting| setting.names) {
@@ -128,6 +129,15 @@ fn check_name(name: &str) -> Result<(), String> {
     }
 }
 
+/// An empty option unsets its setting. For a security setting that is an error, because a secret
+/// that failed to load would otherwise turn off authentication or encryption.
+fn check_empty(name: &str) -> Result<(), String> {
+    if name.starts_with("token-") || table::CLUSTER_KEYS.names.contains(&name) {
+        return Err(format!("{name} is empty: give it a value, or omit the option"));
+    }
+    Ok(())
+}
+
 /// Rejects the settings that could not take effect.
 fn check_combinations(values: &SettingValues, shared: &ReplicaSettings, has_invocations: bool) -> Result<(), String> {
     let data = values.text_given(&table::DATA);
@@ -193,6 +203,9 @@ mod tests {
             ("linger", "quiet", "confirmed"),
             ("max-staleness-ms", "500", "only to a function"),
             ("token-issuer", "me", "requires token-jwks"),
+            ("token-keys", "", "is empty"),
+            ("token-jwks", "", "is empty"),
+            ("cluster-keys", "", "is empty"),
         ] {
             let error = read(&[(name, value)], &[]).err().expect(name);
             assert!(error.contains(name) && error.contains(expected), "{error}");
