@@ -56,10 +56,12 @@ export class Host extends EventEmitter {
   #lastId = 0;
   #restartedAt = -Infinity;
   #isPollScheduled = false;
+  #hasStarted = false;
   #isReady = false;
   #isLeaving = false;
   #isMemoryOnly;
   #logsJson;
+  #isSilent;
 
   /**
    * Throws a `TypeError` if a setting is invalid.
@@ -74,6 +76,7 @@ export class Host extends EventEmitter {
     this.#store = new DirectoryStore(resolve(this.setting("data") ?? ""));
     this.#isMemoryOnly = !this.setting("broker") && !this.setting("data");
     this.#logsJson = this.setting("log-format") === "json";
+    this.#isSilent = this.setting("log-level") === "off";
   }
 
   get isStopped() {
@@ -126,6 +129,7 @@ export class Host extends EventEmitter {
   }
 
   log(/** @type {string} */ level, /** @type {string} */ message) {
+    if (this.#isSilent) return;
     const { log } = this.#options;
     // An exception of the callback must not interrupt a list of commands.
     if (log) return queueMicrotask(() => log(level, message));
@@ -218,6 +222,8 @@ export class Host extends EventEmitter {
         this.#isReady = true;
         return this.emit(tag);
       case "started":
+        this.#hasStarted = true;
+        return this.emit(tag, val);
       case "suspended":
         return this.emit(tag, val);
       case "stopped":
@@ -271,6 +277,8 @@ export class Host extends EventEmitter {
 
   #stop(/** @type {string | undefined} */ failure) {
     this.failure = failure;
+    // `connect` and `close` report their own failures, but nothing may be waiting for this one.
+    if (failure && this.#hasStarted && !this.#isLeaving) this.log("error", `stopped permanently: ${failure}`);
     this.#release();
     this.emit("stopped", failure);
   }

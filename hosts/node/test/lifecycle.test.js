@@ -83,7 +83,8 @@ test("a data directory keeps the state", async (t) => {
 
 test("a trap stops an in-memory database, and no other instance", async (t) => {
   const other = await open(t);
-  const db = await open(t);
+  const messages = [];
+  const db = await open(t, { log: (_, message) => messages.push(message) });
   const watch = db.gcounter("n").watch();
   await watch.next();
   await Promise.all([other.gcounter("n").increment(), db.ready()]);
@@ -91,6 +92,7 @@ test("a trap stops an in-memory database, and no other instance", async (t) => {
   await assert.rejects(readWithTrap(t, db), { code: "closed", message: /crashed.*unreachable/ });
   await assert.rejects(watch.next(), { code: "closed" });
   assert.match((await db.closed).message, /crashed/);
+  assert.match(messages.join(), /stopped permanently.*crashed/);
   assert.equal(await other.gcounter("n").increment(), 2);
 });
 
