@@ -207,3 +207,24 @@ fn open_stream_continues_in_later_invocations() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+fn read_drains_the_inbox_although_a_stream_kept_the_replica_awake_in_a_freeze() -> Result<()> {
+    let (node, function) = start(&[("DAYFLY_MAX_STALENESS_MS", "0")])?;
+    function.drop_telemetry("platform.start");
+    function.drop_telemetry("platform.runtimeDone");
+    let mut stream = TcpStream::connect(function.layer_url()?.trim_start_matches("http://"))?;
+    write!(stream, "GET {COUNTER} HTTP/1.1\r\nhost: localhost\r\naccept: text/event-stream\r\n\r\n")?;
+    ensure!(function.request(&increment())?.value()? == 1);
+    await_count(&node, 1)?;
+    let mut client = node.client()?;
+    for round in 1..=4 {
+        function.await_frozen()?;
+        for _ in 0..100 {
+            ensure!(client.request(&increment())?.status == 200);
+        }
+        ensure!(function.get(COUNTER)?.value()? == 1 + round * 100);
+    }
+    Ok(())
+}

@@ -1,6 +1,7 @@
 //! Connects the HTTP server to the replica, and ensures that the replica is suspended whenever
 //! Lambda may freeze the process.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -62,12 +63,15 @@ struct LayerBackendState {
     /// The replica that served the latest request.
     replica: Mutex<Option<Replica>>,
     responses: ResponseCounts,
+    /// Whether a watch has kept the replica awake at a time when Lambda could freeze the process.
+    was_left_awake: AtomicBool,
 }
 
 impl LayerBackend {
     pub fn new(host: LambdaHost, phase: EnvironmentPhase) -> Self {
-        let (requests, replica, responses) = Default::default();
-        Self(Arc::new(LayerBackendState { host, phase: watch::Sender::new(phase), requests, replica, responses }))
+        let (requests, replica, responses, was_left_awake) = Default::default();
+        let phase = watch::Sender::new(phase);
+        Self(Arc::new(LayerBackendState { host, phase, requests, replica, responses, was_left_awake }))
     }
 
     pub fn enter(&self, phase: EnvironmentPhase) {
@@ -86,6 +90,18 @@ impl LayerBackend {
         let _exclusive = timeout_at(deadline, self.0.requests.write()).await;
         if self.phase().deadline_ms().is_none() {
             self.0.host.manager().freeze(deadline).await;
+        }
+    }
+
+    /// Suspends a replica that may have been frozen while awake. It would otherwise serve reads
+    /// before the writes that arrived during the freeze, since it drains its inbox only on waking.
+    async fn suspend_if_left_awake(&self) {
+        if !self.0.was_left_awake.load(Ordering::SeqCst) {
+            return;
+        }
+        let _exclusive = self.0.requests.write().await;
+        if self.0.was_left_awake.swap(false, Ordering::SeqCst) {
+            self.0.host.manager().freeze(instant(now_ms() + UNTRACKED_WATCH_MS)).await;
         }
     }
 
@@ -134,6 +150,7 @@ impl LayerBackend {
 
 impl ReplicaBackend for LayerBackend {
     async fn invoke(&self, name: Option<&str>, request: Request) -> Result<Response, HttpServerError> {
+        self.suspend_if_left_awake().await;
         let (guard, tracked) = self.admit(name).await?;
         let (host, deadline_ms) = (&self.0.host, tracked.unwrap_or_else(|| now_ms() + UNTRACKED_REQUEST_MS));
         let response = host.manager().invoke(&request, host.grant(deadline_ms), instant(deadline_ms)).await;
@@ -151,7 +168,12 @@ impl ReplicaBackend for LayerBackend {
     async fn watch(&self, name: Option<&str>, request: Request) -> Result<Watched, HttpServerError> {
         // A stream that outlives its invocation continues in the next one.
         self.await_phase(|phase| *phase != EnvironmentPhase::Idle).await;
+        // Outside an invocation, two streams would suspend the replica for each other forever.
+        if self.phase().deadline_ms().is_some() {
+            self.suspend_if_left_awake().await;
+        }
         let (_guard, tracked) = self.admit(name).await?;
+        self.0.was_left_awake.fetch_or(tracked.is_none(), Ordering::SeqCst);
         let (host, deadline_ms) = (&self.0.host, tracked.unwrap_or_else(|| now_ms() + UNTRACKED_WATCH_MS));
         let running = host.manager().ensure_awake(host.grant(deadline_ms), instant(deadline_ms)).await?;
         self.remember(&running.replica);
@@ -160,6 +182,7 @@ impl ReplicaBackend for LayerBackend {
 
     async fn wake(&self, name: Option<&str>, period: Duration) -> Result<Woken, HttpServerError> {
         let _ = timeout(INVOKE_WAIT, self.await_phase(|phase| phase.deadline_ms().is_some())).await;
+        self.suspend_if_left_awake().await;
         let (_guard, tracked) = self.admit(name).await?;
         let deadline_ms =
             tracked.ok_or_else(|| no_replica("the replica can only be kept awake during an invocation"))?;
