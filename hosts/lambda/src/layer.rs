@@ -9,14 +9,13 @@ mod telemetry;
 
 use std::env;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use dayfly_host::http::origin::OriginPolicy;
 use dayfly_host::settings::table;
 use dayfly_server::{ConnectionLimits, HttpServer, connection};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::time::{timeout, timeout_at};
+use tokio::time::timeout_at;
 use tracing::{debug, error, warn};
 
 use self::backend::{EnvironmentPhase, LayerBackend};
@@ -31,8 +30,6 @@ use crate::{InitError, environment, prepare, variable};
 const HOST: &str = "layer";
 /// The limits of the HTTP server, whose only client is one function.
 const LIMITS: ConnectionLimits = ConnectionLimits { served: 256, waiting: 256, buffer_bytes: 64 << 20 };
-/// How long to wait for an invocation's first telemetry event before assuming that none will come.
-const TELEMETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long before the invocation's deadline the extension stops waiting for the handler. The
 /// replica starts to suspend soon after, and would reject the handler's last requests.
 const HANDLER_MARGIN_MS: u64 = 2 * DEADLINE_MARGIN_MS;
@@ -130,15 +127,11 @@ async fn follow_invocation(backend: &LayerBackend, telemetry: &InvocationTelemet
         return backend.enter(EnvironmentPhase::Untracked);
     }
     backend.enter(EnvironmentPhase::Invocation { deadline_ms: deadline_ms - DEADLINE_MARGIN_MS });
-    let done = async {
-        if timeout(TELEMETRY_TIMEOUT, telemetry.started(request_id)).await.is_err() {
-            warn!(request_id, "Lambda sent no telemetry, so each response waits until the replica is suspended");
-            return false;
-        }
-        telemetry.done(request_id).await;
-        true
-    };
-    let is_done = timeout_at(instant(wait_until_ms), done).await.unwrap_or(false);
+    let done = timeout_at(instant(wait_until_ms), telemetry.done(request_id)).await;
+    if let Ok(Err(reason)) = done {
+        warn!(request_id, "{reason}, so each response waits until the replica is suspended");
+    }
+    let is_done = done == Ok(Ok(()));
     debug!(request_id, is_done, "stopped waiting for the handler");
     let deadline = instant(deadline_ms - DEADLINE_MARGIN_MS);
     if is_done {

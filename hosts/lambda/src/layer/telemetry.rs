@@ -22,6 +22,8 @@ use crate::platform::Extension;
 
 /// The timeout for subscribing. `cargo lambda watch` never responds to the request.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for an invocation's first event before assuming that none will come.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest accepted batch. Lambda may send twice the subscription's `maxBytes`, plus metadata.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How many events are remembered. An event may arrive before the `INVOKE` event of its invocation,
@@ -38,7 +40,11 @@ struct HandlerProgress {
 
 /// The most recent starts and ends of the function's handler.
 #[derive(Clone, Default)]
-pub struct InvocationTelemetry(watch::Sender<VecDeque<HandlerProgress>>);
+pub struct InvocationTelemetry {
+    events: watch::Sender<VecDeque<HandlerProgress>>,
+    /// Notified when Lambda reports that it has dropped events.
+    losses: watch::Sender<()>,
+}
 
 impl InvocationTelemetry {
     /// Starts a listener and subscribes it to the platform's events.
@@ -60,19 +66,22 @@ impl InvocationTelemetry {
         Ok(telemetry)
     }
 
-    /// Waits for any event of the invocation `id`.
-    pub async fn started(&self, id: &str) {
-        self.wait_for(|event| event.request_id == id).await;
-    }
-
-    /// Waits until the handler of the invocation `id` has returned or failed.
-    pub async fn done(&self, id: &str) {
-        self.wait_for(|event| event.request_id == id && event.is_done).await;
+    /// Waits until the handler of the invocation `id` has returned or failed. Returns an error as
+    /// soon as the event for that may never arrive, because waiting is billed.
+    pub async fn done(&self, id: &str) -> Result<(), &'static str> {
+        let mut losses = self.losses.subscribe();
+        let started = timeout(START_TIMEOUT, self.wait_for(|event| event.request_id == id));
+        started.await.map_err(|_| "Lambda sent no telemetry")?;
+        tokio::select! {
+            biased;
+            () = self.wait_for(|event| event.request_id == id && event.is_done) => Ok(()),
+            _ = losses.changed() => Err("Lambda dropped telemetry events"),
+        }
     }
 
     async fn wait_for(&self, matches: impl Fn(&HandlerProgress) -> bool) {
         // Waiting cannot fail, because `self` keeps the channel open.
-        let _ = self.0.subscribe().wait_for(|events| events.iter().any(&matches)).await;
+        let _ = self.events.subscribe().wait_for(|events| events.iter().any(&matches)).await;
     }
 
     async fn accept(self, listener: TcpListener) {
@@ -101,9 +110,12 @@ impl InvocationTelemetry {
 
     fn record(&self, batch: &[u8]) -> serde_json::Result<()> {
         for event in serde_json::from_slice::<Vec<Value>>(batch)? {
+            if event["type"] == "platform.logsDropped" {
+                self.losses.send_replace(());
+            }
             let is_done = event["type"] == "platform.runtimeDone";
             if let Some(id) = event["record"]["requestId"].as_str() {
-                self.0.send_modify(|events| {
+                self.events.send_modify(|events| {
                     events.truncate(EVENTS_MAX - 1);
                     events.push_front(HandlerProgress { request_id: id.to_owned(), is_done });
                 });
@@ -116,6 +128,17 @@ impl InvocationTelemetry {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn dropped_events_end_the_wait_for_the_handler() {
+        let telemetry = InvocationTelemetry::default();
+        let batch = json!([
+            {"type": "platform.start", "record": {"requestId": "a"}},
+            {"type": "platform.logsDropped", "record": {"droppedRecords": 1}},
+        ]);
+        let deliver = async { telemetry.record(batch.to_string().as_bytes()).expect("an array") };
+        assert_eq!(tokio::join!(biased; telemetry.done("a"), deliver).0, Err("Lambda dropped telemetry events"));
+    }
 
     #[test]
     fn only_runtime_done_ends_an_invocation() {
@@ -130,6 +153,6 @@ mod tests {
         telemetry.record(batch.to_string().as_bytes()).expect("an array");
         assert!(telemetry.record(b"{}").is_err());
         let event = |id: &str, is_done| HandlerProgress { request_id: id.to_owned(), is_done };
-        assert_eq!(*telemetry.0.borrow(), [event("b", false), event("a", true)]);
+        assert_eq!(*telemetry.events.borrow(), [event("b", false), event("a", true)]);
     }
 }
