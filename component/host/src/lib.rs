@@ -10,6 +10,7 @@ mod bindings {
 }
 mod broker;
 mod clock;
+mod header_block;
 mod lifecycle;
 mod link;
 mod message;

@@ -3,6 +3,7 @@
 use dayfly_host::http::error_body;
 use serde_json::Value;
 
+use crate::header_block::format_headers;
 use crate::replica::api::Request;
 use crate::wit;
 
@@ -42,10 +43,7 @@ impl PlainResponse {
     }
 
     pub fn into_wit(self, id: u32) -> wit::Response {
-        let mut headers = String::with_capacity(self.headers.iter().map(|it| it.0.len() + it.1.len() + 3).sum());
-        for (name, value) in &self.headers {
-            headers.extend([name, ": ", value, "\n"]);
-        }
+        let headers = format_headers(&self.headers);
         wit::Response { id, status: self.status, headers, body: text(self.body) }
     }
 }
@@ -63,13 +61,6 @@ pub fn request(method: String, mut target: String, body: Vec<u8>) -> Request {
     Request { method, path: target, query, headers: Vec::new(), body }
 }
 
-/// Parses `name: value` lines, and converts the names to lower case. Returns `None` if a line has
-/// no colon.
-pub fn parse_headers(block: &str) -> Option<Vec<(String, String)>> {
-    let lines = block.lines().filter(|line| !line.is_empty()).map(|line| line.split_once(':'));
-    lines.map(|line| line.map(|(name, value)| (name.to_ascii_lowercase(), value.trim_ascii().to_owned()))).collect()
-}
-
 pub fn header<'a>(headers: &'a [(String, String)], name: &str) -> Option<&'a str> {
     pairs(headers).find(|(other, _)| *other == name).map(|(_, value)| value)
 }
@@ -83,6 +74,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::header_block::parse_headers;
 
     proptest! {
         #[test]

@@ -13,8 +13,9 @@ use dayfly_host::short::{TOO_STALE, may_be_stale, reads_data};
 use dayfly_host::watches::{PollQueue, ReadId, is_poll};
 
 use crate::clock::{now, steady};
+use crate::header_block::parse_headers;
 use crate::lifecycle::RuntimePhase;
-use crate::message::{PlainResponse, header, pairs, parse_headers};
+use crate::message::{PlainResponse, header, pairs};
 use crate::replica::api::Request;
 use crate::routes::{is_host_route, is_monitoring};
 use crate::runtime::HostRuntime;
