@@ -124,6 +124,8 @@ pub struct Replica {
 #[derive(Default)]
 struct CallHistory {
     last_at: Timestamp,
+    /// When the replica was suspended, unless it has woken or reset itself since.
+    suspended_at: Option<Timestamp>,
     /// The time by which the replica asked the host to call it again. `None` while it is suspended.
     wanted_at: Option<Timestamp>,
     /// Whether the replica reset itself during the current call, after a long freeze.
@@ -176,6 +178,9 @@ impl Replica {
 
     /// Marks the replica as running until `awake_until`, and announces that to the cluster.
     pub fn wake(&mut self, awake_until: Timestamp, turn: &mut Turn<'_>) -> Effects {
+        // A suspended replica may serve reads, but they must not hide how long it has received
+        // nothing: folding relies on the reset after a pause that exceeds the retention.
+        self.calls.last_at = self.calls.suspended_at.take().unwrap_or(self.calls.last_at);
         self.begin(turn);
         let was_awake = self.node.is_awake;
         self.node.is_awake = true;
@@ -227,6 +232,7 @@ impl Replica {
     /// Prepares for a freeze: marks the replica as no longer running and sends all pending frames.
     pub fn suspend(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
+        self.calls.suspended_at.get_or_insert(turn.now);
         self.send_pending(turn);
         if self.node.broadcast.heartbeat_at.take().is_some() {
             self.node.announce(FrameBody::Heartbeat, turn);
@@ -337,6 +343,7 @@ impl Replica {
         self.calls.last_at = turn.now;
         self.calls.has_restarted = pause_ms > self.node.config.retention_ms;
         if self.calls.has_restarted {
+            self.calls.suspended_at = None;
             return self.restart(turn);
         }
         if let Some(since) = self.node.outage.silent_since(turn.now) {

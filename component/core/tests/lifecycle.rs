@@ -111,6 +111,19 @@ fn new_features_are_rejected_while_old_member_exists() {
 }
 
 #[test]
+fn reads_while_suspended_do_not_postpone_the_reset_after_the_retention() {
+    let retention_ms = Config::with_defaults(CLUSTER).retention_ms;
+    for (pause_ms, must_reset) in [(retention_ms, false), (retention_ms + 1, true)] {
+        let mut subject = SteppedReplica::start("it", 32, 2);
+        subject.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 10_000), turn));
+        subject.call(0, Replica::suspend);
+        subject.request(retention_ms / 10, "GET", "/v1/data/gcounter/k", "");
+        let woken = subject.call(pause_ms, |replica, turn| replica.wake(turn.now.plus_ms(10_000), turn));
+        assert_eq!(woken.started_anew, must_reset);
+    }
+}
+
+#[test]
 fn waking_after_leave_keeps_state_in_new_incarnation() {
     let mut peer = SteppedReplica::start("peer", 32, 1);
     peer.call(0, |replica, turn| replica.wake(Timestamp(BEGIN + 60_000), turn));
