@@ -13,7 +13,7 @@ use dayfly_host::http::wait::{
     COMMENT, COMMENT_EVERY, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
 };
 use dayfly_host::settings::table;
-use dayfly_host::watches::{ReadId, WatchRegistry};
+use dayfly_host::watches::{ReadId, SharedReadRegistry};
 
 use crate::clock::steady;
 use crate::message::{PlainResponse, pairs, text};
@@ -31,13 +31,13 @@ struct SubscribedRead {
 
 /// The watched reads, with the ids of the requests that are subscribed to them.
 pub struct SharedReads {
-    reads: WatchRegistry<(String, Vec<u8>), SubscribedRead, Duration>,
+    reads: SharedReadRegistry<(String, Vec<u8>), SubscribedRead, Duration>,
     subscribers: usize,
 }
 
 impl SharedReads {
     pub fn new() -> Self {
-        Self { reads: WatchRegistry::new(steady()), subscribers: 0 }
+        Self { reads: SharedReadRegistry::new(steady()), subscribers: 0 }
     }
 
     pub fn due(&self) -> Option<Duration> {

@@ -8,7 +8,7 @@ use std::ops::{Add, Sub};
 use std::time::Duration;
 
 pub use polls::{PollQueue, is_poll};
-pub use registry::WatchRegistry;
+pub use registry::SharedReadRegistry;
 
 /// Identifies a watched read. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dayfly_driver::Disclosure;
 use dayfly_host::http::wait::WaitOptions;
-use dayfly_host::watches::{ReadId, WatchRegistry};
+use dayfly_host::watches::{ReadId, SharedReadRegistry};
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;
@@ -54,7 +54,7 @@ struct HeldWatchResponse {
 }
 
 pub(super) struct WatchedReads {
-    reads: WatchRegistry<SharingKey, WatchedRead, Instant>,
+    reads: SharedReadRegistry<SharingKey, WatchedRead, Instant>,
     /// Responses that are withheld until a checkpoint save finishes. Their reads are not run again
     /// meanwhile.
     held: BTreeMap<ReadId, HeldWatchResponse>,
@@ -68,7 +68,7 @@ pub(super) struct WatchedReads {
 
 impl WatchedReads {
     pub(super) fn new() -> Self {
-        Self { reads: WatchRegistry::new(Instant::now()), held: BTreeMap::new(), unsubscribed: None, epoch: 0 }
+        Self { reads: SharedReadRegistry::new(Instant::now()), held: BTreeMap::new(), unsubscribed: None, epoch: 0 }
     }
 
     /// Closes all subscriptions.

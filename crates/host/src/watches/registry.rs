@@ -16,7 +16,7 @@ const PACE: Duration = Duration::from_micros(30);
 
 /// The watched reads of one replica. Clients whose requests have the same key `K` share a read.
 /// `T` is the host's own data for a read, such as the request and its recipients.
-pub struct WatchRegistry<K, T, I> {
+pub struct SharedReadRegistry<K, T, I> {
     reads: BTreeMap<ReadId, RegisteredRead<K, T, I>>,
     last_id: ReadId,
     by_key: BTreeMap<K, ReadId>,
@@ -48,7 +48,7 @@ struct RegisteredRead<K, T, I> {
     cost: Duration,
 }
 
-impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> WatchRegistry<K, T, I> {
+impl<K: Clone + Ord, T, I: ClockReading + Sub<Output = Duration>> SharedReadRegistry<K, T, I> {
     /// Creates an empty registry.
     pub fn new(now: I) -> Self {
         Self {
@@ -244,8 +244,8 @@ mod tests {
     const WATCH: u64 = 7;
 
     /// Returns a registry with one evaluated read that has two subscribers.
-    fn watched(path: &'static str) -> (WatchRegistry<&'static str, (), Duration>, ReadId) {
-        let mut registry = WatchRegistry::new(NOW);
+    fn watched(path: &'static str) -> (SharedReadRegistry<&'static str, (), Duration>, ReadId) {
+        let mut registry = SharedReadRegistry::new(NOW);
         let id = registry.insert(path, path, Some(WATCH), (), NOW);
         assert!(registry.subscribe(id));
         registry.note_evaluated(id, NOW, Duration::ZERO, false);
