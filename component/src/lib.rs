@@ -58,7 +58,7 @@ bindings::export!(ReplicaComponent with_types_in bindings);
 
 impl lifecycle::Guest for ReplicaComponent {
     fn start(config: lifecycle::Config) -> Result<lifecycle::Started, String> {
-        install_replica(|turn| Replica::start(config.into(), turn).map_err(|error| error.to_string()))
+        install_replica(|turn| Replica::start(config.into(), turn))
     }
 
     fn wake(awake_until: u64) -> Effects {
@@ -293,8 +293,8 @@ impl overlay::Guest for ReplicaComponent {
 
 /// Creates this instance's replica with `make`, and applies the settings that the host supplied
 /// earlier.
-fn install_replica(
-    make: impl FnOnce(&mut Turn<'_>) -> Result<(Replica, dayfly_core::effect::Effects), String>,
+fn install_replica<E: ToString>(
+    make: impl FnOnce(&mut Turn<'_>) -> Result<(Replica, dayfly_core::effect::Effects), E>,
 ) -> Result<lifecycle::Started, String> {
     REPLICA.with_borrow_mut(|cell| {
         if cell.is_some() {
@@ -302,7 +302,10 @@ fn install_replica(
         }
         // Box the replica immediately: every move of the large struct touches stack pages, which
         // then stay resident.
-        let (mut replica, effects) = with_turn(|turn| make(turn).map(|(made, effects)| (Box::new(made), effects)))?;
+        let (mut replica, effects) = with_turn(|turn| match make(turn) {
+            Ok((made, effects)) => Ok((Box::new(made), effects)),
+            Err(error) => Err(error.to_string()),
+        })?;
         replica.set_cluster_keys(CLUSTER_KEYS.take().unwrap_or_default());
         replica.allow_calls(TRIGGER_HOSTS.take().unwrap_or_default());
         replica.limit_keys(KEY_LIMITS.take().unwrap_or_default());
