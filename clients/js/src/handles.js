@@ -27,7 +27,7 @@ class Handle {
   }
 
   async get(options) {
-    return (await this.read(options)).value;
+    return this.#value((await this._ask({}, options)).json);
   }
 
   async read(options = {}) {
