@@ -62,7 +62,9 @@ fn unprivileged_command(directory: &SharedTempDirectory) -> Command {
     // Copy the binary, since the unprivileged user may not have access to the build directory.
     let copy = directory.0.path().join("dayfly");
     if !copy.exists() {
-        fs::copy(built, &copy).expect("it can be copied");
+        // Copy in another process. A child that another test forks could inherit the open file, and
+        // executing the copy would then fail with "Text file busy".
+        assert!(Command::new("cp").arg(built).arg(&copy).status().expect("cp runs").success());
         set_mode(&copy, 0o755);
     }
     let mut program = Command::new(copy);
