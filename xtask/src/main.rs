@@ -161,7 +161,7 @@ enum XtaskCommand {
         /// The name of the fixture: the version, or its commit.
         name: String,
         /// The fixture whose requests and expected contents are copied.
-        #[arg(long, value_name = "NAME", default_value = "1660ea6")]
+        #[arg(long, value_name = "NAME", default_value = "e00bde29")]
         like: String,
     },
     /// Run a local RabbitMQ for trying Dayfly. Ctrl-C stops it; its data stays in the `target`

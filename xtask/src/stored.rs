@@ -5,6 +5,7 @@ use anyhow::{Result, ensure};
 
 use crate::command;
 use crate::component::BuiltComponent;
+use crate::embedded;
 use crate::faketime;
 use crate::program;
 use crate::rabbitmq::RabbitMq;
@@ -26,7 +27,8 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     }
     let component = BuiltComponent::build(workspace, toolchain)?;
     let applications = SpinPackage::package_all(workspace, toolchain, &component)?;
-    command::run(program::cargo_on_hosts(workspace, &component, "build").args(["--release", "--bins"]))?;
+    embedded::build(workspace, toolchain)?;
+    command::run(program::cargo_build(workspace, &component, "release").arg("--bins"))?;
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
     let mut test = program::cargo_on_hosts(workspace, &component, "test");
     rabbitmq.export_to(&mut test);

@@ -20,6 +20,10 @@ use crate::script::{FixtureCall, FixtureSession, FixtureStep};
 
 /// The file that holds a fixture's [`FixtureManifest`].
 pub const MANIFEST: &str = "manifest.json";
+/// The export file of a fixture.
+pub const EXPORT: &str = "export.jsonl";
+/// The data directory of the npm package in a fixture.
+pub const EMBEDDED: &str = "embedded";
 /// Maximum number of differences listed in an error message.
 const MAX_DIFFERENCES: usize = 5;
 
@@ -45,6 +49,9 @@ pub struct FixtureManifest {
     pub deadline: u64,
     /// The dummy key with which the fixture's encrypted variant is encrypted.
     pub cluster_key: String,
+    /// Whether the release had exports and the npm package.
+    #[serde(default)]
+    pub has_export_and_embedded: bool,
 }
 
 /// The expected state of one key, from `expected.json`.
@@ -147,6 +154,18 @@ impl Fixture {
         std::iter::once(self).chain(sealed).collect()
     }
 
+    /// Returns whether this variant of the fixture must contain `store`, a file or directory name.
+    pub fn has(&self, store: &str) -> bool {
+        let is_recent = self.manifest.as_ref().is_some_and(|manifest| manifest.has_export_and_embedded);
+        match store {
+            // Exports are never encrypted.
+            EXPORT => is_recent && !self.is_sealed,
+            EMBEDDED => is_recent,
+            "bucket.jsonl" => self.manifest.is_some(),
+            _ => true,
+        }
+    }
+
     /// Returns the prefix of the names of the tests that open this fixture.
     pub fn label(&self) -> String {
         format!("{}{}", self.name, if self.is_sealed { "-sealed" } else { "" })
@@ -205,13 +224,14 @@ impl Fixture {
             return Ok(());
         }
         let mut session = FixtureSession::new(url);
-        if moment == OpenTime::SameDay {
+        // An export holds no idempotency keys.
+        if moment == OpenTime::SameDay && store != "export" {
             self.retry_writes(&mut session)?;
             self.compare(url, moment).context("after retrying the writes that have an idempotency key")?;
         }
         let mut checks: Vec<FixtureCall> = read_lines(&self.path("checks.jsonl"))?;
         checks.retain(|check| check.after_deadline.is_none_or(|after| after == (moment == OpenTime::AfterDeadline)));
-        checks.retain(|check| check.except.as_deref() != Some(store));
+        checks.retain(|check| check.except.iter().all(|name| name != store));
         checks.iter().try_for_each(|check| session.check(check))
     }
 
@@ -297,4 +317,9 @@ pub fn copy(from: &Path, to: &Path) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns a path as a command-line argument.
+pub fn text(path: &Path) -> Result<&str> {
+    path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))
 }

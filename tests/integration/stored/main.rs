@@ -1,6 +1,7 @@
 //! Checks that the current binaries open data stored by earlier releases. Each directory in
 //! `tests/fixtures/stored` holds what one release wrote to a data directory, the broker log, Spin's
-//! key-value store and a bucket. There is one test per release and store.
+//! key-value store, a bucket, the npm package's directory and an export file. There is one test per
+//! release and store.
 //!
 //! With `DAYFLY_STORE`, which `cargo xtask store` sets, this program writes a fixture instead.
 
@@ -21,7 +22,7 @@ use dayfly_tests::services;
 use libtest_mimic::{Arguments, Failed, Trial};
 
 use crate::clock::OpenTime;
-use crate::fixture::Fixture;
+use crate::fixture::{EMBEDDED, EXPORT, Fixture};
 
 /// Environment variable of the form `NAME:LIKE`: the fixture to write, and the one whose script to
 /// copy.
@@ -32,7 +33,7 @@ fn main() -> ExitCode {
     if !services::are_requested(&arguments) {
         return libtest_mimic::run(
             &arguments,
-            vec![services::skipped("stored", "RabbitMQ, libfaketime and the Spin package")],
+            vec![services::skipped("stored", "RabbitMQ, libfaketime, and the Spin and npm packages")],
         )
         .exit_code();
     }
@@ -51,7 +52,11 @@ fn write_trials(fixture: &Fixture) -> Vec<Trial> {
         let fixture = fixture.clone();
         Trial::test(format!("{}::{file}", fixture.label()), move || make(&fixture).map_err(to_failure))
     };
-    make::STORES.into_iter().filter(|(file, _)| !fixture.stored(file).exists()).map(trial).collect()
+    make::STORES
+        .into_iter()
+        .filter(|(file, _)| fixture.has(file) && !fixture.stored(file).exists())
+        .map(trial)
+        .collect()
 }
 
 fn open_trials(fixture: &Fixture) -> Vec<Trial> {
@@ -71,8 +76,14 @@ fn open_trials(fixture: &Fixture) -> Vec<Trial> {
         trial("node_recovers_from_the_log", &OpenTime::ALL, open::log),
         trial("spin_starts_from_its_store", &OpenTime::ALL, open::spin),
     ];
-    if fixture.manifest.is_some() {
+    if fixture.has("bucket.jsonl") {
         trials.push(trial("up_opens_the_bucket", &OpenTime::ALL, open::bucket));
+    }
+    if fixture.has(EMBEDDED) {
+        trials.push(trial("npm_package_opens_its_directory", &OpenTime::ALL, open::embedded));
+    }
+    if fixture.has(EXPORT) {
+        trials.push(trial("export_is_imported", &OpenTime::ALL, open::export));
     }
     if !fixture.is_sealed {
         // The test of folding (garbage collection of dead writers) waits for about a minute, so

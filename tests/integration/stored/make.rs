@@ -8,16 +8,22 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use dayfly_engine::world::system_now_ms;
 use dayfly_spin_emulator::KeyValueStore;
+use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::client::RawHttpClient;
 use dayfly_tests::control::control;
+use dayfly_tests::embedded;
 use dayfly_tests::node::NodeProcess;
 use dayfly_tests::process::DayflyProcess;
 use dayfly_tests::program::UpProcess;
 use serde_json::Value;
 
-use crate::fixture::{Fixture, FixtureManifest, LogHeader, MANIFEST, StoredLogMessage, StoredPair, copy, write_lines};
+use crate::fixture::{
+    EMBEDDED, EXPORT, Fixture, FixtureManifest, LogHeader, MANIFEST, StoredLogMessage, StoredPair, copy, text,
+    write_lines,
+};
+use crate::open::{await_replicas, run_client};
 use crate::proxy::BrokerProxy;
 use crate::s3::{self, S3};
 use crate::script::{FixtureCall, FixtureEvent, FixtureSession, FixtureStep};
@@ -27,8 +33,14 @@ use crate::stream;
 pub type Make = fn(&Fixture) -> Result<()>;
 
 /// For each kind of storage, its file name in the fixture and the function that writes the file.
-pub const STORES: [(&str, Make); 4] =
-    [("data", directory), ("log.jsonl", log), ("spin.jsonl", spin), ("bucket.jsonl", bucket)];
+pub const STORES: [(&str, Make); 6] = [
+    ("data", directory),
+    ("log.jsonl", log),
+    ("spin.jsonl", spin),
+    ("bucket.jsonl", bucket),
+    (EMBEDDED, npm_directory),
+    (EXPORT, export),
+];
 
 /// The smallest allowed size of the broker log.
 const LOG_MIB: u32 = 16;
@@ -61,21 +73,46 @@ pub fn fixtures(names: &str) -> Result<Vec<Fixture>> {
     }
     if fixture.manifest.is_none() {
         let like = like.manifest.with_context(|| format!("{} has no {MANIFEST}", like.name))?;
-        write_lines(
-            &fixture.path(MANIFEST),
-            [serde_json::to_value(FixtureManifest { written_at: system_now_ms(), ..like })],
-        )?;
+        let manifest = FixtureManifest { written_at: system_now_ms(), has_export_and_embedded: true, ..like };
+        write_lines(&fixture.path(MANIFEST), [serde_json::to_value(manifest)])?;
     }
     Ok(Fixture::named(name)?.variants())
 }
 
 fn directory(fixture: &Fixture) -> Result<()> {
-    // Write to a temporary directory, and copy it into the checkout only when it is complete.
-    let state = SpinStateDirectory::new()?;
-    let (directory, cluster) = (state.state(), fixture.cluster("data"));
-    let data = directory.to_str().context("the temporary directory is not UTF-8")?;
-    let proxy = BrokerProxy::start()?;
-    let arguments = up_arguments(fixture, &proxy, &cluster, data);
+    copy(&write_directory(fixture, "data")?, &fixture.stored("data"))
+}
+
+/// Exports the contents of a data directory like that of the fixture.
+fn export(fixture: &Fixture) -> Result<()> {
+    let directory = write_directory(fixture, "export")?;
+    let program = UpProcess::up(&["--data", text(&directory)?])?;
+    await_replicas(program.url())?;
+    run_client(program.url(), &["export", "--output", text(&fixture.stored(EXPORT))?])
+}
+
+fn npm_directory(fixture: &Fixture) -> Result<()> {
+    let (directory, proxy, cluster) = (ScratchPath::new("stored"), BrokerProxy::start()?, fixture.cluster(EMBEDDED));
+    let arguments = up_arguments(fixture, &proxy, &cluster, text(&directory)?);
+    let start = |name: &str| -> Result<NodeProcess> {
+        let replica = embedded::start(&cluster, name, &arguments)?;
+        replica.await_ready().map(|()| replica)
+    };
+    let (early, late) = phases(fixture)?;
+    let replica = start("first")?;
+    run(&early, replica.url(), &proxy)?;
+    replica.leave()?;
+    let replica = start("second")?;
+    run(&late, replica.url(), &proxy)?;
+    replica.kill()?;
+    copy(&directory, &fixture.stored(EMBEDDED))
+}
+
+/// Runs the script on `dayfly up --data`. The directory is temporary, so that a failed run leaves
+/// nothing in the checkout.
+fn write_directory(fixture: &Fixture, store: &str) -> Result<ScratchPath> {
+    let (directory, proxy, cluster) = (ScratchPath::new("stored"), BrokerProxy::start()?, fixture.cluster(store));
+    let arguments = up_arguments(fixture, &proxy, &cluster, text(&directory)?);
     let (early, late) = phases(fixture)?;
     let program = UpProcess::up(&arguments)?;
     run(&early, program.url(), &proxy)?;
@@ -83,7 +120,7 @@ fn directory(fixture: &Fixture) -> Result<()> {
     let program = UpProcess::up(&arguments)?;
     run(&late, program.url(), &proxy)?;
     drop(program);
-    copy(&directory, &fixture.stored("data"))
+    Ok(directory)
 }
 
 fn bucket(fixture: &Fixture) -> Result<()> {
@@ -97,7 +134,10 @@ fn bucket(fixture: &Fixture) -> Result<()> {
     let process = DayflyProcess::listening_in_process_group(s3.program()?, &arguments)?;
     run(&late, process.url(), &proxy)?;
     drop(process);
-    write_lines(&fixture.stored("bucket.jsonl"), s3.objects().iter().map(serde_json::to_value))
+    let objects = s3.objects();
+    let has_delta = |object: &StoredPair| String::from_utf8_lossy(&object.value).contains("-delta");
+    ensure!(objects.iter().any(has_delta), "no object in the bucket holds a delta");
+    write_lines(&fixture.stored("bucket.jsonl"), objects.iter().map(serde_json::to_value))
 }
 
 fn up_arguments<'a>(fixture: &'a Fixture, proxy: &'a BrokerProxy, cluster: &'a str, data: &'a str) -> Vec<&'a str> {
@@ -150,8 +190,8 @@ fn queue_arguments(queue: &str) -> Result<BTreeMap<String, Value>> {
     Ok(arguments.into_iter().map(|(name, _, value)| (name, value)).collect())
 }
 
-/// Writes the Spin fixture. The writes before the script's restart are stored as compacted state,
-/// and the later ones as individual frames.
+/// Writes the Spin fixture. The writes before the script's restart are stored as a checkpoint,
+/// and the later ones as deltas.
 fn spin(fixture: &Fixture) -> Result<()> {
     let (state, proxy, cluster) = (SpinStateDirectory::new()?, BrokerProxy::start()?, fixture.cluster("spin"));
     let address = proxy.address.to_string();
@@ -172,9 +212,8 @@ fn spin(fixture: &Fixture) -> Result<()> {
         Ok(StoredPair { key, value })
     };
     let pairs: Vec<StoredPair> = store.keys()?.into_iter().map(pair).collect::<Result<_>>()?;
-    for kind in ["state", "write"] {
-        ensure!(pairs.iter().any(|pair| pair.key.contains(kind)), "the store has no {kind} value");
-    }
+    let deltas = pairs.iter().filter(|pair| pair.key.ends_with("-delta")).count();
+    ensure!((1..pairs.len()).contains(&deltas), "the store must hold both a checkpoint and a delta");
     write_lines(&fixture.stored("spin.jsonl"), pairs.iter().map(serde_json::to_value))
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -11,13 +12,14 @@ use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::client::RawHttpClient;
+use dayfly_tests::embedded;
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
-use dayfly_tests::process::DayflyProcess;
+use dayfly_tests::process::{DayflyProcess, program_file};
 use dayfly_tests::program::UpProcess;
 use dayfly_tests::status::StatusResponse;
 
 use crate::clock::OpenTime;
-use crate::fixture::{Fixture, copy};
+use crate::fixture::{EMBEDDED, EXPORT, Fixture, copy, text};
 use crate::s3::{self, S3};
 use crate::stream;
 
@@ -34,7 +36,7 @@ impl TemporaryCopy {
     }
 
     fn path(&self) -> Result<&str> {
-        self.0.to_str().context("the temporary directory is not UTF-8")
+        text(&self.0)
     }
 }
 
@@ -56,15 +58,44 @@ pub fn bucket(fixture: &Fixture, moment: OpenTime) -> Result<()> {
     process.shut_down().map(|_| ())
 }
 
+/// Opens the npm package's data directory with an embedded replica that has no peers.
+pub fn embedded(fixture: &Fixture, moment: OpenTime) -> Result<()> {
+    let data = TemporaryCopy::of(&fixture.stored(EMBEDDED))?;
+    let replica = embedded::start(&fixture.cluster(EMBEDDED), "alone", &fixture.with_key(&["--data", data.path()?]))?;
+    replica.await_ready()?;
+    fixture.verify(EMBEDDED, replica.url(), moment)?;
+    replica.leave()
+}
+
+/// Imports the export file into an empty cluster with `dayfly import`.
+pub fn export(fixture: &Fixture, moment: OpenTime) -> Result<()> {
+    let program = UpProcess::up(&[])?;
+    run_client(program.url(), &["import", text(&fixture.stored(EXPORT))?])?;
+    verify_cluster(fixture, "export", program.url(), moment)?;
+    program.shut_down().map(|_| ())
+}
+
+/// Runs a client command of the `dayfly` binary against `url`.
+pub fn run_client(url: &str, arguments: &[&str]) -> Result<()> {
+    let output = Command::new(program_file()?).args(arguments).args(["--url", url]).output()?;
+    ensure!(output.status.success(), "dayfly {arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
 /// Verifies a `dayfly up` cluster of three replicas, each of which must hold all the data.
 fn verify_cluster(fixture: &Fixture, store: &str, url: &str, moment: OpenTime) -> Result<()> {
+    await_replicas(url)?.iter().try_for_each(|url| fixture.compare(url, moment))?;
+    fixture.verify(store, url, moment)
+}
+
+/// Waits until the three replicas of a `dayfly up` have converged, and returns their URLs.
+pub fn await_replicas(url: &str) -> Result<Vec<String>> {
     let urls: Vec<String> = (1..=3).map(|number| format!("{url}/replicas/local-{number}")).collect();
     for url in &urls {
         await_that("the replica has started", || Ok(RawHttpClient::new(url)?.get("/v1/status")?.status == 200))?;
     }
     await_convergence(&urls)?;
-    urls.iter().try_for_each(|url| fixture.compare(url, moment))?;
-    fixture.verify(store, url, moment)
+    Ok(urls)
 }
 
 /// Checks that folding, which replaces dead writers' counter totals with one sum, changes no value

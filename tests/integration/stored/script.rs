@@ -51,14 +51,18 @@ pub struct FixtureCall {
     pub body: Option<Value>,
     /// The `idempotency-key` header, if any.
     pub idempotency_key: Option<String>,
+    /// Whether to send `dayfly-retry`, which keeps a sequenced key for the whole window.
+    #[serde(default)]
+    pub is_retry: bool,
     /// JSON fields that the response must have, where `null` means absent. Unless `error` is
     /// listed, the status must be 2xx.
     #[serde(default)]
     pub expect: serde_json::Map<String, Value>,
     /// If set, the check runs only after (`true`) or only before (`false`) the fixture's deadline.
     pub after_deadline: Option<bool>,
-    /// The name of a store, such as `spin`, for which this check is skipped.
-    pub except: Option<String>,
+    /// The names of the stores, such as `spin`, to which this check does not apply.
+    #[serde(default)]
+    pub except: Vec<String>,
 }
 
 impl FixtureCall {
@@ -103,8 +107,13 @@ impl FixtureSession {
     /// Sends a request once, and keeps the session token of the response.
     pub fn send(&mut self, call: &FixtureCall) -> Result<TestResponse> {
         let (method, target) = call.request.split_once(' ').context("a request is a method and a target")?;
-        let token = &self.token;
-        let headers = [("dayfly-context", token), ("dayfly-after", token), ("idempotency-key", &call.idempotency_key)];
+        let (token, retry) = (&self.token, call.is_retry.then(|| "true".to_owned()));
+        let headers = [
+            ("dayfly-context", token),
+            ("dayfly-after", token),
+            ("idempotency-key", &call.idempotency_key),
+            ("dayfly-retry", &retry),
+        ];
         let headers: Vec<(String, Vec<u8>)> =
             headers.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value.clone()?.into()))).collect();
         let body = call.body.as_ref().map(Value::to_string).unwrap_or_default();
