@@ -19,10 +19,10 @@ use wasmtime_wasi_http::{WasiHttpCtx, WasiHttpCtxView, WasiHttpView};
 use super::client::OutboundClient;
 use super::composition::compose;
 use super::interfaces::{self, SpinState};
-use super::kv_store::KeyValueStore;
 use super::manifest::SpinManifest;
 use super::metrics::{EmulatorMetrics, count};
 use super::outbound::AllowedHosts;
+use super::store_access::StoreAccess;
 
 /// The host state of one guest instance.
 pub struct GuestState {
@@ -50,7 +50,7 @@ impl WasiHttpView for GuestState {
 /// A compiled and linked application, from which instances are created.
 pub struct Template {
     pre: InstancePre<GuestState>,
-    kv_store: KeyValueStore,
+    kv_store: StoreAccess,
     labels: Arc<[String]>,
     variables: Arc<BTreeMap<String, String>>,
     environment: BTreeMap<String, String>,
@@ -103,9 +103,9 @@ impl Template {
         directory: &Path,
         application: &SpinManifest,
         compiled: Option<&Path>,
-        kv_store: KeyValueStore,
+        kv_store: StoreAccess,
         metrics: Arc<EmulatorMetrics>,
-    ) -> Result<(Engine, Self)> {
+    ) -> Result<Self> {
         let read = |file: &String| {
             let path = directory.join(file);
             std::fs::read(&path).map_err(|error| anyhow!("{}: {error}", path.display()))
@@ -119,7 +119,7 @@ impl Template {
         };
         let mut linker = Linker::new(&engine);
         link(&mut linker).map_err(to_anyhow)?;
-        let template = Self {
+        Ok(Self {
             pre: linker.instantiate_pre(&component).map_err(to_anyhow)?,
             kv_store,
             labels: application.key_value_stores.clone().into(),
@@ -127,8 +127,7 @@ impl Template {
             environment: application.environment.clone(),
             allowed_hosts: Arc::new(application.allowed_hosts.clone()),
             metrics,
-        };
-        Ok((engine, template))
+        })
     }
 
     /// Returns the linked component, ready to be instantiated.
@@ -145,7 +144,8 @@ impl Template {
             .stderr(wasmtime_wasi::cli::stderr())
             .envs(&environment)
             .allow_tcp(true)
-            .allow_ip_name_lookup(true)
+            // Spin keeps this default of Wasmtime, whatever the manifest allows.
+            .allow_ip_name_lookup(false)
             .socket_addr_check(move |address, purpose| {
                 let is_allowed = is_socket_use_allowed(&allowed, address, purpose, &metrics);
                 Box::pin(std::future::ready(is_allowed))
@@ -163,11 +163,8 @@ impl Template {
             http: WasiHttpCtx::new(),
             client: OutboundClient(Arc::clone(&self.allowed_hosts)),
         };
-        let mut store = Store::new(self.pre.engine(), guest);
-        // As in Spin, a CPU-bound guest yields to other tasks at every epoch tick.
-        store.set_epoch_deadline(1);
-        store.epoch_deadline_async_yield_and_update(1);
-        store
+        // As in Spin, a guest that computes keeps its thread and never yields.
+        Store::new(self.pre.engine(), guest)
     }
 }
 
@@ -200,7 +197,7 @@ fn is_socket_use_allowed(
 
 fn engine() -> wasmtime::Result<Engine> {
     let mut config = Config::new();
-    config.wasm_component_model_async(true).epoch_interruption(true);
+    config.wasm_component_model_async(true);
     Engine::new(&config)
 }
 

@@ -1,18 +1,19 @@
-//! Implements Spin's key-value and variables interfaces, in the versions that `spin-sdk` 7 imports.
+//! Implements Spin's key-value and variables interfaces, in the versions that `spin-sdk` 7 imports,
+//! and the listing of the older, synchronous key-value interface.
 
 use std::collections::BTreeMap;
-use std::future::ready;
 use std::io;
 use std::sync::Arc;
 
 use wasmtime::component::{Accessor, FutureReader, HasData, Linker, Resource, ResourceTable, StreamReader};
 use wasmtime::{AsContextMut, Result};
 
+use self::fermyon::spin::key_value as synchronous;
 use self::spin::key_value::key_value;
 use self::spin::variables::variables;
 use super::guest::GuestState;
-use super::kv_store::KeyValueStore;
 use super::metrics::EmulatorMetrics;
+use super::store_access::StoreAccess;
 use super::variables::check_name;
 
 wasmtime::component::bindgen!({
@@ -22,6 +23,17 @@ wasmtime::component::bindgen!({
         world imports {
             import spin:key-value/key-value@3.0.0;
             import spin:variables/variables@3.0.0;
+            import fermyon:spin/key-value@2.0.0;
+        }
+
+        package fermyon:spin@2.0.0 {
+            interface key-value {
+                resource store {
+                    open: static func(label: string) -> result<store, error>;
+                    get-keys: func() -> result<list<string>, error>;
+                }
+                variant error { store-table-full, no-such-store, access-denied, other(string) }
+            }
         }
 
         package spin:key-value@3.0.0 {
@@ -56,8 +68,8 @@ wasmtime::component::bindgen!({
         }
     ",
     world: "dayfly:spin-emulator/imports",
-    imports: { default: trappable },
-    with: { "spin:key-value/key-value.store": OpenStore },
+    imports: { "fermyon:spin/key-value": async | trappable, default: trappable },
+    with: { "spin:key-value/key-value.store": OpenStore, "fermyon:spin/key-value.store": OpenStore },
     require_store_data_send: true,
 });
 
@@ -70,7 +82,7 @@ pub struct OpenStore;
 /// Per-instance state for Spin's key-value and variables interfaces.
 pub struct SpinState {
     /// The application's key-value store.
-    pub kv_store: KeyValueStore,
+    pub kv_store: StoreAccess,
     /// The labels of the key-value stores that the component may open.
     pub labels: Arc<[String]>,
     /// The component's variables, by name.
@@ -103,23 +115,58 @@ pub fn add_to_linker(linker: &mut Linker<GuestState>) -> Result<()> {
         SpinStateView { state: &mut guest.spin, table: &mut guest.table }
     }
     key_value::add_to_linker::<_, HasSpinState>(linker, view)?;
+    synchronous::add_to_linker::<_, HasSpinState>(linker, view)?;
     variables::add_to_linker::<_, HasSpinState>(linker, view)
 }
 
 /// Clones the handles to the key-value store and the metrics, for use in an asynchronous call.
-fn kv_store<T>(accessor: &Accessor<T, HasSpinState>) -> (KeyValueStore, Arc<EmulatorMetrics>) {
+fn kv_store<T>(accessor: &Accessor<T, HasSpinState>) -> (StoreAccess, Arc<EmulatorMetrics>) {
     accessor.with(|mut access| {
         let view = access.get();
         (view.state.kv_store.clone(), Arc::clone(&view.state.metrics))
     })
 }
 
-/// Runs file I/O on the blocking thread pool, so that it does not stall other instances.
-async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> Result<Result<T, key_value::Error>> {
-    let done = tokio::task::spawn_blocking(work).await?;
-    Ok(done.map_err(|error| key_value::Error::Other(error.to_string())))
+fn other(error: io::Error) -> key_value::Error {
+    key_value::Error::Other(error.to_string())
+}
+
+impl SpinStateView<'_> {
+    fn open_store(&mut self, label: &String) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
+        // Unknown labels in the manifest are rejected at startup, so `no-such-store` cannot occur.
+        if !self.state.labels.contains(label) {
+            return Ok(Err(key_value::Error::AccessDenied));
+        }
+        if self.state.open == OPEN_STORES_MAX {
+            return Ok(Err(key_value::Error::StoreTableFull));
+        }
+        let store = self.table.push(OpenStore)?;
+        self.state.open += 1;
+        Ok(Ok(store))
+    }
+}
+
+impl synchronous::Host for SpinStateView<'_> {}
+
+/// These calls block the whole instance until they return.
+impl synchronous::HostStore for SpinStateView<'_> {
+    async fn open(&mut self, label: String) -> Result<Result<Resource<OpenStore>, synchronous::Error>> {
+        Ok(self.open_store(&label)?.map_err(|error| match error {
+            key_value::Error::StoreTableFull => synchronous::Error::StoreTableFull,
+            key_value::Error::NoSuchStore => synchronous::Error::NoSuchStore,
+            key_value::Error::AccessDenied => synchronous::Error::AccessDenied,
+            key_value::Error::Other(text) => synchronous::Error::Other(text),
+        }))
+    }
+
+    async fn get_keys(&mut self, _store: Resource<OpenStore>) -> Result<Result<Vec<String>, synchronous::Error>> {
+        let keys = self.state.kv_store.call(|store| store.keys()).await;
+        Ok(keys.map_err(|error| synchronous::Error::Other(error.to_string())))
+    }
+
+    async fn drop(&mut self, store: Resource<OpenStore>) -> Result<()> {
+        key_value::HostStore::drop(self, store)
+    }
 }
 
 impl key_value::Host for SpinStateView<'_> {}
@@ -137,20 +184,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         accessor: &Accessor<T, Self>,
         label: String,
     ) -> Result<Result<Resource<OpenStore>, key_value::Error>> {
-        accessor.with(|mut access| {
-            let view = access.get();
-            // Unknown labels in the manifest are rejected at startup, so `no-such-store` cannot
-            // occur here.
-            if !view.state.labels.contains(&label) {
-                return Ok(Err(key_value::Error::AccessDenied));
-            }
-            if view.state.open == OPEN_STORES_MAX {
-                return Ok(Err(key_value::Error::StoreTableFull));
-            }
-            let store = view.table.push(OpenStore)?;
-            view.state.open += 1;
-            Ok(Ok(store))
-        })
+        accessor.with(|mut access| access.get().open_store(&label))
     }
 
     async fn get(
@@ -159,7 +193,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         key: String,
     ) -> Result<Result<Option<Vec<u8>>, key_value::Error>> {
         let (kv_store, metrics) = kv_store(accessor);
-        let value = run_blocking(move || kv_store.get(&key)).await?;
+        let value = kv_store.call(|store| store.get(&key)).await.map_err(other);
         if let Ok(value) = &value {
             let mut kv = metrics.kv.lock().unwrap();
             kv.gets += 1;
@@ -176,7 +210,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
     ) -> Result<Result<(), key_value::Error>> {
         let (kv_store, metrics) = kv_store(accessor);
         let bytes = value.len() as u64;
-        let done = run_blocking(move || kv_store.set(&key, value)).await?;
+        let done = kv_store.call(|store| store.set(&key, value)).await.map_err(other);
         if done.is_ok() {
             let mut kv = metrics.kv.lock().unwrap();
             kv.sets += 1;
@@ -191,7 +225,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         key: String,
     ) -> Result<Result<(), key_value::Error>> {
         let (kv_store, metrics) = kv_store(accessor);
-        let done = run_blocking(move || kv_store.delete(&key)).await?;
+        let done = kv_store.call(|store| store.delete(&key)).await.map_err(other);
         if done.is_ok() {
             metrics.kv.lock().unwrap().deletes += 1;
         }
@@ -204,7 +238,7 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         key: String,
     ) -> Result<Result<bool, key_value::Error>> {
         let (kv_store, _) = kv_store(accessor);
-        run_blocking(move || Ok(kv_store.get(&key)?.is_some())).await
+        Ok(kv_store.call(|store| store.get(&key)).await.map(|value| value.is_some()).map_err(other))
     }
 
     async fn get_keys(
@@ -212,13 +246,11 @@ impl<T: Send> key_value::HostStoreWithStore<T> for HasSpinState {
         _store: Resource<OpenStore>,
     ) -> Result<(StreamReader<String>, FutureReader<Result<(), key_value::Error>>)> {
         let (kv_store, _) = kv_store(accessor);
-        let (keys, end) = match run_blocking(move || kv_store.keys()).await? {
-            Ok(keys) => (keys, Ok(())),
-            Err(error) => (Vec::new(), Err(error)),
-        };
+        let (keys, listing) = kv_store.list();
+        let end = async { Ok::<_, wasmtime::Error>(listing.await?.map_err(other)) };
         accessor.with(|mut access| {
             let keys = StreamReader::new(access.as_context_mut(), keys)?;
-            let end = FutureReader::new(access.as_context_mut(), ready(Ok::<_, wasmtime::Error>(end)))?;
+            let end = FutureReader::new(access.as_context_mut(), end)?;
             Ok((keys, end))
         })
     }

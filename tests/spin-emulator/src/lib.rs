@@ -17,14 +17,13 @@ mod manifest;
 mod metrics;
 mod outbound;
 mod server;
+mod store_access;
 mod variables;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
 
 use anyhow::{Result, anyhow};
 use wasmtime_wasi_http::handler::ProxyHandler;
@@ -36,9 +35,7 @@ pub use self::lifecycle::ReusePolicy;
 use self::manifest::SpinManifest;
 use self::metrics::EmulatorMetrics;
 use self::server::{ServerState, serve_application, serve_control};
-
-/// The time for which a guest may compute before it must yield to other tasks.
-const TIME_SLICE: Duration = Duration::from_millis(10);
+use self::store_access::StoreAccess;
 
 /// The configuration of the emulator.
 #[derive(Clone, Debug)]
@@ -63,11 +60,13 @@ pub struct Addresses {
     /// The address of the application.
     pub listening: SocketAddr,
     /// The address of the control server. `GET /stats` returns the metrics, and `POST /evict` drops
-    /// all instances, as scaling to zero does.
+    /// all instances, as scaling to zero does. `POST /stall` makes the key-value store stop
+    /// responding until `POST /resume`.
     pub control: SocketAddr,
 }
 
-/// Starts the emulator on the current tokio runtime. It runs until the runtime shuts down.
+/// Starts the emulator on the current tokio runtime, which must be multi-threaded. It runs until
+/// the runtime shuts down.
 ///
 /// # Errors
 /// Fails if the application is invalid or needs an unsupported feature, or if the address cannot be
@@ -77,34 +76,16 @@ pub async fn start(settings: &EmulatorSettings) -> Result<Addresses> {
     let metrics = Arc::new(EmulatorMetrics::default());
     let kv_store =
         settings.state.as_deref().map_or_else(|| Ok(KeyValueStore::in_memory()), KeyValueStore::in_directory)?;
-    let (directory, route) = (settings.directory.clone(), application.route.clone());
-    let template = compiled(&directory, application, settings.compiled.clone(), &kv_store, &metrics).await?;
+    let (access, route) = (StoreAccess::new(kv_store.clone()), application.route.clone());
+    let template = tokio::task::block_in_place(|| {
+        let cache = settings.compiled.as_deref();
+        Template::compile(&settings.directory, &application, cache, access.clone(), Arc::clone(&metrics))
+    })?;
     let instances = Instances::new(template, settings.policy, Arc::clone(&metrics));
     let handler = ProxyHandler::new(instances.map_err(|error| anyhow!("{error:#}"))?);
-    let state = Arc::new(ServerState { handler, route, kv_store, metrics });
+    let state = Arc::new(ServerState { handler, route, kv_store, access, metrics });
     Ok(Addresses {
         listening: serve_application(&state, settings.listen).await?,
         control: serve_control(&state, SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await?,
     })
-}
-
-async fn compiled(
-    directory: &Path,
-    application: SpinManifest,
-    cache: Option<PathBuf>,
-    kv_store: &KeyValueStore,
-    metrics: &Arc<EmulatorMetrics>,
-) -> Result<Template> {
-    let (directory, kv_store, metrics) = (directory.to_owned(), kv_store.clone(), Arc::clone(metrics));
-    let compile = move || Template::compile(&directory, &application, cache.as_deref(), kv_store, metrics);
-    let (engine, template) = tokio::task::spawn_blocking(compile).await??;
-    let weak = engine.weak();
-    thread::Builder::new().name("turns".to_owned()).spawn(move || {
-        while let Some(engine) = weak.upgrade() {
-            engine.increment_epoch();
-            drop(engine);
-            thread::sleep(TIME_SLICE);
-        }
-    })?;
-    Ok(template)
 }

@@ -25,6 +25,7 @@ use super::kv_store::KeyValueStore;
 use super::lifecycle::{InFlightResponse, Instances, ResponseSlot};
 use super::manifest::HttpRoute;
 use super::metrics::EmulatorMetrics;
+use super::store_access::StoreAccess;
 
 /// State shared by the application server and the control server.
 pub struct ServerState {
@@ -34,6 +35,8 @@ pub struct ServerState {
     pub route: HttpRoute,
     /// The application's key-value store.
     pub kv_store: KeyValueStore,
+    /// The instances' access to that store.
+    pub access: StoreAccess,
     /// The counters that `GET /stats` reports.
     pub metrics: Arc<EmulatorMetrics>,
 }
@@ -47,12 +50,15 @@ pub async fn serve_application(state: &Arc<ServerState>, address: SocketAddr) ->
     serve(Router::new().fallback(handle_request).with_state(Arc::clone(state)), address).await
 }
 
-/// Serves `GET /stats` and `POST /evict` on `address`, and returns the bound address.
+/// Serves the control routes on `address`, and returns the bound address.
 ///
 /// # Errors
 /// Fails if the address cannot be bound.
 pub async fn serve_control(state: &Arc<ServerState>, address: SocketAddr) -> Result<SocketAddr> {
+    let stall =
+        |is_stalled| post(async move |State(state): State<Arc<ServerState>>| state.access.set_stalled(is_stalled));
     let router = Router::new().route("/stats", get(stats)).route("/evict", post(evict));
+    let router = router.route("/stall", stall(true)).route("/resume", stall(false));
     serve(router.with_state(Arc::clone(state)), address).await
 }
 
@@ -67,6 +73,12 @@ async fn serve(router: Router, address: SocketAddr) -> Result<SocketAddr> {
 }
 
 async fn handle_request(State(state): State<Arc<ServerState>>, request: Request) -> Response {
+    // Spin serves this prefix itself, so its health route succeeds whatever the application does.
+    match request.uri().path().strip_prefix("/.well-known/spin/") {
+        Some("health") => return "OK".into_response(),
+        Some(_) => return StatusCode::NOT_FOUND.into_response(),
+        None => {}
+    }
     if !state.route.matches(request.uri().path()) {
         return StatusCode::NOT_FOUND.into_response();
     }
