@@ -36,6 +36,12 @@ pub enum SpinRuntime {
 }
 
 impl SpinRuntime {
+    /// Runs a test on the emulator, and on the real Spin if `DAYFLY_SPIN` is set.
+    pub fn on_each(test: impl Fn(Self) -> Result<()>) -> Result<()> {
+        let mut runtimes = [Self::Emulator, Self::Real].into_iter().filter(|it| it.unavailable_reason().is_none());
+        runtimes.try_for_each(|runtime| test(runtime).with_context(|| format!("on {runtime:?}")))
+    }
+
     /// Returns the reason why this runtime is unavailable, or `None` if it can be used.
     pub fn unavailable_reason(self) -> Option<&'static str> {
         (self == Self::Real && env::var_os(SPIN_VARIABLE).is_none()).then_some("no spin: set DAYFLY_SPIN")
@@ -235,7 +241,16 @@ impl SpinApplication {
 
     /// Makes the runtime drop all instances. Only the emulator supports this.
     pub fn evict(&self) -> Result<()> {
-        let response = self.control()?.send("POST", "/evict", &[], b"")?;
+        self.command("/evict")
+    }
+
+    /// Makes the key-value store stop or resume responding. Only the emulator supports this.
+    pub fn stall_store(&self, is_stalled: bool) -> Result<()> {
+        self.command(if is_stalled { "/stall" } else { "/resume" })
+    }
+
+    fn command(&self, path: &str) -> Result<()> {
+        let response = self.control()?.send("POST", path, &[], b"")?;
         ensure!(response.status < 300, "{response:?}");
         Ok(())
     }

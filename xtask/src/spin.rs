@@ -27,8 +27,9 @@ const TEMPLATE_FILES: [&str; 2] = ["spin.toml", "spinapp.yaml"];
 
 /// The only imports that a guest may have: the replica, the interfaces that Spin provides, and the
 /// HTTP client for trigger webhooks.
-pub const GUEST_IMPORTS: [&str; 9] = [
+pub const GUEST_IMPORTS: [&str; 10] = [
     "dayfly:replica",
+    "fermyon:spin/key-value",
     "spin:key-value",
     "spin:variables",
     // Only stderr is used, for logging, but the bindings import other interfaces of this package

@@ -51,7 +51,12 @@ struct OutageProxyState {
 impl OutageProxy {
     /// Starts a proxy to `server` on a free loopback port. It runs until the process exits.
     pub fn to(server: SocketAddr) -> Result<Self> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        Self::at((Ipv4Addr::LOCALHOST, 0).into(), server)
+    }
+
+    /// Like [`Self::to`], but listens on `address`.
+    pub fn at(address: SocketAddr, server: SocketAddr) -> Result<Self> {
+        let listener = TcpListener::bind(address)?;
         let proxy = Self { address: listener.local_addr()?, state: Arc::default() };
         let state = Arc::clone(&proxy.state);
         thread::spawn(move || {

@@ -3,13 +3,15 @@
 //! Spin sends concurrent requests to an instance as separate tasks, and drops the instance after it
 //! has been idle for a while. Tasks interleave only at await points, so shared state must never be
 //! borrowed across an await. One task cannot wake another, so a task that waits for another polls
-//! every millisecond.
+//! (see [`clock::Poller`]).
 
 mod broker;
 mod clock;
 mod connection;
 mod cors;
+mod dial;
 mod drive;
+mod health;
 mod host;
 mod invoke;
 mod journal;
@@ -39,7 +41,8 @@ use self::host::{RequestGuard, SpinHost};
 use self::response::error_response;
 
 mod bindings {
-    //! Bindings for the interfaces of the replica component, which Spin composes with this one.
+    //! Bindings for the interfaces of the replica component, which Spin composes with this one,
+    //! and for the part of Spin's synchronous key-value interface that lists keys.
     #![allow(missing_docs, reason = "documented in wit/")]
     spin_sdk::wit_bindgen::generate!({
         path: "../../wit",
@@ -60,6 +63,16 @@ mod bindings {
                 import dayfly:replica/journal@0.1.0;
                 import dayfly:replica/idempotency@0.1.0;
                 import dayfly:replica/identity@0.1.0;
+                import fermyon:spin/key-value@2.0.0;
+            }
+            package fermyon:spin@2.0.0 {
+                interface key-value {
+                    resource store {
+                        open: static func(label: string) -> result<store, error>;
+                        get-keys: func() -> result<list<string>, error>;
+                    }
+                    variant error { store-table-full, no-such-store, access-denied, other(string) }
+                }
             }
         ",
         runtime_path: "spin_sdk::wit_bindgen::rt",
@@ -78,11 +91,15 @@ thread_local! {
 async fn handle(request: Request) -> Result<Response, Error> {
     let host = HOST.with(Rc::clone);
     let (head, body) = request.into_parts();
-    let _busy = RequestGuard::new(&host);
     let settings = match host.settings().await {
         Ok(settings) => settings,
         Err(rejection) => return rejection.into_response().map_err(Error::from),
     };
+    // A probe names the pod's address as its host, and must not keep an idle replica awake.
+    if head.uri.path() == health::PATH {
+        return health::handle(&host, &head.method).await.into_response().map_err(Error::from);
+    }
+    let _busy = RequestGuard::new(&host);
     let cors_origin = match cors::admit(settings, &head.method, &head.uri, &head.headers) {
         Ok(cors_origin) => cors_origin,
         Err(response) => return response.into_response().map_err(Error::from),
@@ -133,7 +150,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
         return stream.into_response().map_err(Error::from);
     }
     let response = match waits.timeout {
-        Some(max_wait) => long_poll::poll(&host, &request, max_wait).await,
+        Some(max_wait) => long_poll::poll(&host, &request, max_wait.min(settings.max_wait)).await,
         None => host.handle_request(&request).await,
     };
     cors::add_cors_headers(cors_origin, response).into_response().map_err(Error::from)

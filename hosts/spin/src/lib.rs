@@ -7,6 +7,8 @@ extern crate spin_sdk_6 as spin_sdk;
 #[cfg(all(target_arch = "wasm32", feature = "sdk-7"))]
 extern crate spin_sdk_7 as spin_sdk;
 
+pub mod dns;
 #[cfg(target_arch = "wasm32")]
 mod guest;
+pub mod location;
 pub mod settings;

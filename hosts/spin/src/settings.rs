@@ -1,5 +1,8 @@
 //! Reads the application's settings from Spin variables, which `spin.toml` declares.
 
+use std::net::SocketAddr;
+use std::time::Duration;
+
 use dayfly_amqp::Secret;
 use dayfly_host::http::origin::{OriginPolicy, host_of, is_loopback};
 use dayfly_host::settings::{
@@ -42,6 +45,11 @@ pub struct SpinSettings {
     pub shared: ReplicaSettings,
     /// The broker URL, `amqp://USER:PASSWORD@HOST:PORT/VHOST`.
     pub broker: String,
+    /// The addresses at which Spin allows connections to the broker, in the syntax of
+    /// `allowed_outbound_hosts`.
+    pub broker_address: String,
+    /// The DNS server that resolves the broker's host name.
+    pub dns_address: Option<SocketAddr>,
     /// PEM certificates of CAs to trust for `amqps://`, in addition to the public roots.
     pub broker_ca: Option<String>,
     pub token_keys: Option<Secret>,
@@ -57,6 +65,8 @@ pub struct SpinSettings {
     /// Time without a request after which an instance disconnects from the broker, because Spin is
     /// about to drop the idle instance.
     pub idle_ms: u64,
+    /// The longest time for which a long poll is held.
+    pub max_wait: Duration,
     /// Origins that may make cross-origin requests.
     pub allow_origin: Vec<String>,
     /// Accepted values of the `Host` header. An empty list accepts any value.
@@ -96,9 +106,16 @@ impl SpinSettings {
         let text = |setting| values.text_given(setting).map(str::to_owned);
         let secret = |setting| values.secret_given(setting).cloned();
         let list = |setting| values.list_given(setting).unwrap_or_default().to_vec();
+        // The default is a placeholder, because Spin rejects a rule without an address.
+        let dns_address = Some(values.text(&table::DNS_ADDRESS)).filter(|it| *it != table::DNS_ADDRESS.default.text());
+        let dns_address = dns_address.map(|address| {
+            address.parse().map_err(|_| values.reject(&table::DNS_ADDRESS, "must be IP:PORT, such as 10.96.0.10:53"))
+        });
         Ok(Self {
             shared: ReplicaSettings::new(&values)?,
             broker: values.required_text(&table::BROKER)?.to_owned(),
+            broker_address: values.text(&table::BROKER_ADDRESS).to_owned(),
+            dns_address: dns_address.transpose()?,
             broker_ca: text(&table::BROKER_CA),
             token_keys: secret(&table::TOKEN_KEYS),
             provider: ProviderSettings::new(&values)?,
@@ -115,6 +132,7 @@ impl SpinSettings {
             },
             bootstrap_wait_ms: values.bootstrap_wait_ms(),
             idle_ms: values.number(&table::IDLE_MS),
+            max_wait: Duration::from_secs(values.number(&table::MAX_WAIT_SECONDS)),
             allow_origin: list(&table::ALLOW_ORIGIN),
             allow_host: list(&table::ALLOW_HOST),
             trigger_hosts: values.list_given(&table::TRIGGER_HOSTS).map(|hosts| hosts.join(",")),
@@ -202,6 +220,7 @@ mod tests {
             (&[("broker", "amqp://h"), ("queue_type", "stream")], "queue_type must be one of"),
             (&[("broker", "amqp://h"), ("frame_kib", "3")], "frame_kib must be a number from 4 to 1024"),
             (&[("broker", "amqp://h"), ("retention", "-1")], "retention must be a number from 1"),
+            (&[("broker", "amqp://h"), ("dns_address", "dns.test:53")], "dns_address must be IP:PORT"),
             (&[("broker", "amqp://h"), ("log_mib", "many")], "log_mib must be a number"),
         ];
         for (given, part) in cases {

@@ -153,14 +153,14 @@ fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
 }
 
 /// The platform, cluster name and key-value store of one application.
-struct SpinDeployment {
+pub struct SpinDeployment {
     platform: SpinRuntime,
-    cluster: String,
-    state: SpinStateDirectory,
+    pub cluster: String,
+    pub state: SpinStateDirectory,
 }
 
 impl SpinDeployment {
-    fn new(platform: SpinRuntime) -> Result<Self> {
+    pub fn new(platform: SpinRuntime) -> Result<Self> {
         Ok(Self { platform, cluster: fresh_cluster("spin"), state: SpinStateDirectory::new()? })
     }
 
@@ -170,7 +170,7 @@ impl SpinDeployment {
         SpinApplication::start_in_cluster(self.platform, &self.cluster, &self.state, &[], &arguments)
     }
 
-    fn node(&self) -> Result<NodeProcess> {
+    pub fn node(&self) -> Result<NodeProcess> {
         let node = NodeProcess::start(&self.cluster, "node", &[])?;
         node.await_ready()?;
         Ok(node)
@@ -178,7 +178,7 @@ impl SpinDeployment {
 
     /// Kills the application and restarts it without a broker. It then depends on the key-value
     /// store alone, since no peer can repair it and no trigger fires again.
-    fn recover(&self, application: SpinApplication) -> Result<SpinApplication> {
+    pub fn recover(&self, application: SpinApplication) -> Result<SpinApplication> {
         application.kill()?;
         let proxy = broker_proxy()?;
         proxy.cut();
@@ -190,10 +190,7 @@ impl SpinDeployment {
 }
 
 fn on_each_platform(test: impl Fn(&SpinDeployment) -> Result<()>) -> Result<()> {
-    let mut platforms = [SpinRuntime::Emulator, SpinRuntime::Real]
-        .into_iter()
-        .filter(|platform| platform.unavailable_reason().is_none());
-    platforms.try_for_each(|platform| test(&SpinDeployment::new(platform)?).with_context(|| format!("on {platform:?}")))
+    SpinRuntime::on_each(|platform| test(&SpinDeployment::new(platform)?))
 }
 
 /// Makes a trigger remove `kiwi` from the set `ads`, in exactly four requests. Returns the response

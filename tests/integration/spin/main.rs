@@ -2,6 +2,9 @@
 //! start and stop, several at a time.
 
 mod durability;
+mod liveness;
+mod load;
+mod names;
 
 use std::collections::BTreeSet;
 use std::env;
@@ -322,6 +325,7 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
     let response = add(&by_both, "unconfirmed")?;
     ensure!(response.status == 503 && response.code()? == "unconfirmed", "{response:?}");
     replica(&response)?;
+    ensure!(by_both.get("/healthz")?.status == 200, "a broker outage must not restart the application");
     // A write that the broker did not confirm is still applied and saved to the key-value store, so
     // it survives the eviction of all instances.
     for application in [&by_both, &by_store] {
@@ -385,6 +389,7 @@ fn invalid_setting_error_names_the_variable() -> Result<()> {
         (vec![("broker", wrong_password.as_str())], vec!["broker", "password"]),
         (vec![("broker", wrong_vhost.as_str())], vec!["broker", "vhost"]),
         (vec![("broker_address", "127.0.0.1:1")], vec!["broker_address", "allowed_outbound_hosts"]),
+        (vec![("dns_address", "dns.test:53")], vec!["dns_address", "IP:PORT"]),
         (vec![("confirm", "never")], vec!["confirm", "broker, local, stored, both, store"]),
         (vec![("frame_kib", "3")], vec!["frame_kib", "from 4 to 1024"]),
         (vec![("log_mib", "many")], vec!["log_mib", "a number"]),
@@ -489,6 +494,7 @@ fn manifest_uses_its_variables_and_current_component() -> Result<()> {
             .filter_map(|line| line.split_once("- name: "));
         let names: Vec<&str> = names.map(|(_, name)| name).collect();
         ensure!(names.contains(&"broker") && names.iter().all(|name| declared.contains_key(*name)), "{names:?}");
+        ensure!(kubernetes.matches("path: /healthz").count() == 2, "both probes must run the application");
     }
     Ok(())
 }

@@ -85,13 +85,13 @@ impl FixtureSession {
         Self { url: url.to_owned(), token: None }
     }
 
-    /// Sends a request and checks the response. Retries while the replica returns the temporary
-    /// error `not_yet`.
+    /// Sends a request and checks the response. Like the clients, retries the temporary errors
+    /// `not_yet` and `no_rights`, after which nothing was applied.
     pub fn check(&mut self, call: &FixtureCall) -> Result<()> {
         let mut last: Option<TestResponse> = None;
         await_that(&call.request, || {
             let response = last.insert(self.send(call)?);
-            Ok(response.status != 503 || response.code()? != "not_yet")
+            Ok(response.status != 503 || !["not_yet", "no_rights"].contains(&&*response.code()?))
         })?;
         let response = last.context("no request was sent")?;
         let mut body = if response.body.is_empty() { Value::Null } else { response.json()? };

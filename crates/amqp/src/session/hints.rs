@@ -1,8 +1,8 @@
 //! Spin-specific advice for broker error messages.
 
-use crate::{Hints, Refusal};
+use std::net::SocketAddr;
 
-use super::BrokerAddress;
+use crate::{Hints, Refusal};
 
 /// Error advice that refers to the Spin application's variables.
 pub const HINTS: Hints = Hints {
@@ -10,11 +10,11 @@ pub const HINTS: Hints = Hints {
                      the cluster's other replicas use",
     credentials: "check the user and password in the variable `broker`",
     vhost: "check the path of the URL in the variable `broker`",
-    perhaps_tls: "connect through a proxy that handles TLS, such as stunnel: TLS is not available inside Spin",
+    perhaps_tls: "use amqps:// in the variable `broker`",
 };
 
 /// Builds the error for a connection that Spin's outbound host policy denied.
-pub fn outbound_denied(address: &BrokerAddress) -> Refusal {
+pub fn outbound_denied(address: SocketAddr) -> Refusal {
     Refusal::Refused(format!(
         "Spin does not allow this component to connect to {address}; set the variable `broker_address` to that \
          address (IP:PORT), which spin.toml uses in `allowed_outbound_hosts`"

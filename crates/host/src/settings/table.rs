@@ -361,11 +361,19 @@ settings! {
             Number(50, 3_600_000), Is("800");
             "How long the replica waits without a request before it shuts down. Keep it below \
              Spin's idle timeout, which is 1 s by default";
+        MAX_WAIT_SECONDS: "max-wait-seconds", "SECONDS" [spin]
+            Number(1, 600), Is("30");
+            "The longest wait of a long poll. Spin does not report that a client has disconnected, \
+             so an abandoned poll keeps its instance running for this long";
         BROKER_ADDRESS: "broker-address", "ADDRESS" [spin]
-            Text(usize::MAX), Is("127.0.0.1:5672");
+            Text(usize::MAX), Is("127.0.0.1/32:5672");
             "The broker address that Spin allows the component to connect to: IP:PORT, \
-             NETWORK:PORT (10.0.0.0/8:5672) or `*:PORT`. Spin compares IP addresses, not host \
-             names";
+             NETWORK:PORT (10.0.0.0/8:5672) or `*:PORT`. If `broker` has a host name, the replica \
+             connects to this IP:PORT, or else resolves the name through `dns-address`";
+        DNS_ADDRESS: "dns-address", "IP:PORT" [spin]
+            Text(usize::MAX), Is("nowhere.invalid:53");
+            "The DNS server that resolves the host name in `broker`, over TCP, for each new \
+             connection. The name must be fully qualified";
         TRIGGER_ADDRESS: "trigger-address", "ADDRESS" [spin]
             Text(usize::MAX), Is("nowhere.invalid");
             "The host to which Spin allows triggers to send HTTP requests: HOST, HOST:PORT, \

@@ -9,15 +9,14 @@ use dayfly_host::http::durability;
 use spin_sdk::wit_bindgen::{StreamResult, StreamWriter, spawn};
 
 use super::HOST;
-use super::clock::{now, now_ms, random, random_fraction, sleep_ms, timeout_ms};
+use super::clock::{Poller, now, now_ms, random, random_fraction};
 use super::connection::BrokerConnection;
+use super::dial::{self, CONNECT_MS};
 use super::host::{HostState, SpinHost};
 use super::log::log_line;
-use super::socket::{self, SocketReader};
+use super::socket::SocketReader;
 use super::tls::Tls;
 
-/// Timeout in milliseconds for the TCP connection, and again for the AMQP handshake.
-const CONNECT_MS: u64 = 2_000;
 /// Size of the socket read buffer.
 const READ_BYTES: usize = 64 << 10;
 /// How long the broker keeps a replica's unused inbox queue, in milliseconds. Spin drops instances
@@ -40,13 +39,13 @@ impl SpinHost {
         let connecting = ConnectGuard::new(self);
         let connected = self.connect().await;
         drop(connecting);
-        self.state.borrow_mut().last_connect_failed = connected.is_err();
+        self.state.borrow_mut().connect_failure = connected.as_ref().err().map(describe);
         if let Err(error) = &connected {
             let mut state = self.state.borrow_mut();
             state.connection = None;
             state.had_outage = true;
             state.driver.unlinked(random_fraction(), now());
-            log_line(&error.to_string());
+            log_line(&describe(error));
         }
         connected
     }
@@ -56,10 +55,7 @@ impl SpinHost {
         let (address, settings) = (&replica.address, &replica.settings);
         let tls = address.is_tls.then(|| Tls::new(&address.host, settings.broker_ca.as_deref()));
         let tls = tls.transpose().map_err(Refusal::Refused)?;
-        let Some(connected) = timeout_ms(CONNECT_MS, socket::connect(address)).await else {
-            return Err(Refusal::too_slow(&address.to_string(), CONNECT_MS.into()));
-        };
-        let (reader, writer) = connected?;
+        let (reader, writer) = dial::connect(address, settings).await?;
         let opening = SessionOptions {
             address: address.clone(),
             names: replica.names.clone(),
@@ -92,6 +88,7 @@ impl SpinHost {
         };
         spawn(read(ReaderGuard { host: Rc::clone(self), number }, reader));
         self.flush();
+        let poller = Poller::start();
         loop {
             {
                 let mut state = self.state.borrow_mut();
@@ -106,7 +103,7 @@ impl SpinHost {
             }
             self.process_events();
             self.flush();
-            sleep_ms(1).await;
+            poller.pause().await;
         }
         Ok(())
     }
@@ -148,9 +145,10 @@ impl SpinHost {
     /// Returns the reason to report to a client whose write the broker did not confirm.
     pub fn unconfirmed(&self) -> String {
         let state = self.state.borrow();
-        durability::broker_cause(
-            state.connection.as_ref().filter(|link| link.is_ready).map(|link| link.session.blocked()),
-        )
+        match (state.connection.as_ref().filter(|link| link.is_ready), &state.connect_failure) {
+            (None, Some(failure)) => format!("the broker did not confirm the write ({failure})"),
+            (link, _) => durability::broker_cause(link.map(|link| link.session.blocked())),
+        }
     }
 
     /// Passes all pending AMQP session events to `dayfly-driver`, and runs the tasks that it
@@ -216,6 +214,15 @@ impl HostState {
             self.had_outage = true;
             self.driver.unlinked(random_fraction(), now());
         }
+    }
+}
+
+/// Describes a failed connection attempt. A permanent failure may come from Spin or from a
+/// variable, so it is not attributed to the broker.
+pub fn describe(failure: &Refusal) -> String {
+    match failure {
+        Refusal::Refused(reason) => format!("cannot connect to the broker: {reason}"),
+        Refusal::Unreachable(_) => failure.to_string(),
     }
 }
 
@@ -311,8 +318,12 @@ impl Drop for ReaderGuard {
 
 async fn read(reading: ReaderGuard, mut reader: SocketReader) {
     // Stop once the connection is dropped or replaced, even if the broker keeps the socket open.
-    while reading.is_current_connection() {
+    // Also stop at the end of the stream, where another read would trap. A replica that is still
+    // starting does not process session events, so the connection may not be dropped by then.
+    let mut is_open = true;
+    while is_open && reading.is_current_connection() {
         let (read, bytes) = reader.bytes.read(Vec::with_capacity(READ_BYTES)).await;
+        is_open = matches!(read, StreamResult::Complete(_));
         {
             let mut state = reading.host.state.borrow_mut();
             let Some(link) = state.connection.as_mut().filter(|link| link.number == reading.number) else { return };

@@ -26,6 +26,29 @@ pub async fn sleep_ms(ms: u64) {
     monotonic_clock::wait_for(ms.saturating_mul(1_000_000)).await;
 }
 
+/// Paces a task that polls for the work of another, with pauses that grow as the wait does.
+///
+/// Wasmtime delivers a task's timer events before its socket events. On an overloaded machine, a
+/// timer of a millisecond has always expired, so it would starve the task's socket.
+pub struct Poller {
+    started_ms: u64,
+}
+
+impl Poller {
+    /// The longest pause, in milliseconds.
+    const PAUSE_MAX_MS: u64 = 50;
+
+    /// Starts a wait.
+    pub fn start() -> Self {
+        Self { started_ms: now_ms() }
+    }
+
+    /// Sleeps for a quarter of the time waited so far, and at least a millisecond.
+    pub async fn pause(&self) {
+        sleep_ms((now_ms().saturating_sub(self.started_ms) / 4).clamp(1, Self::PAUSE_MAX_MS)).await;
+    }
+}
+
 /// Awaits a future, or returns `None` if it takes longer than `ms` milliseconds.
 pub async fn timeout_ms<T>(ms: u64, future: impl Future<Output = T>) -> Option<T> {
     match select(pin!(future), pin!(sleep_ms(ms))).await {

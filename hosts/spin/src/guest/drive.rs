@@ -10,7 +10,7 @@ use spin_sdk::wit_bindgen::spawn;
 use super::bindings::dayfly::replica::outbox::{self, Receipt, Verdict};
 use super::bindings::dayfly::replica::types::{self, Effects};
 use super::bindings::dayfly::replica::{checkpoint, inbox, leases, lifecycle, log_check};
-use super::clock::{now, now_ms, random, sleep_ms};
+use super::clock::{Poller, now, now_ms, random};
 use super::host::{HostState, SpinHost};
 use super::log::log_line;
 use super::policy::{SHUTDOWN_TIMEOUT, SpinDriverTypes};
@@ -173,9 +173,9 @@ impl SpinHost {
             link.session.close();
         }
         self.flush();
-        let until = now().steady + SHUTDOWN_TIMEOUT;
+        let (until, poller) = (now().steady + SHUTDOWN_TIMEOUT, Poller::start());
         while self.state.borrow().connection.is_some() && now().steady < until {
-            sleep_ms(1).await;
+            poller.pause().await;
             self.flush();
         }
         self.state.borrow_mut().connection = None;

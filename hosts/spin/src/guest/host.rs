@@ -10,7 +10,7 @@ use dayfly_host::storage::{Backlog, KeyValueCheckpoints};
 
 use super::bindings::dayfly::replica::outbox::Verdict;
 use super::bindings::dayfly::replica::{api, bursts};
-use super::clock::{now_ms, sleep_ms};
+use super::clock::{Poller, now_ms};
 use super::connection::BrokerConnection;
 use super::log::log_line;
 use super::policy::{SpinDriverTypes, driver};
@@ -79,8 +79,8 @@ pub struct HostState {
     pub awaits_reload: bool,
     pub connection: Option<BrokerConnection>,
     pub is_connecting: bool,
-    /// Whether the last attempt to connect to the broker failed.
-    pub last_connect_failed: bool,
+    /// Why the last attempt to connect to the broker failed, or `None` if it succeeded.
+    pub connect_failure: Option<String>,
     /// Whether the broker is blocking publishes. Used to log each change only once.
     pub is_blocked: bool,
     /// Whether the broker was unreachable or blocked since the key-value store was last read.
@@ -114,7 +114,7 @@ impl Default for HostState {
             awaits_reload: false,
             connection: None,
             is_connecting: false,
-            last_connect_failed: false,
+            connect_failure: None,
             is_blocked: false,
             had_outage: false,
             connection_count: 0,
@@ -153,9 +153,9 @@ impl SpinHost {
 
     /// Polls until the condition holds or `ms` milliseconds have passed.
     pub async fn wait_until_timeout(self: &Rc<Self>, ms: u64, condition: impl Fn(&HostState) -> bool) {
-        let until_ms = now_ms().saturating_add(ms);
+        let (until_ms, poller) = (now_ms().saturating_add(ms), Poller::start());
         while !condition(&self.state.borrow()) && now_ms() < until_ms {
-            sleep_ms(1).await;
+            poller.pause().await;
             self.tick();
         }
     }
@@ -235,12 +235,13 @@ impl SpinHost {
         confirm: SpinConfirm,
         until_ms: u64,
     ) -> Result<(), SpinResponse> {
+        let poller = Poller::start();
         loop {
             self.tick();
             match write.outcome.get() {
                 _ if !confirm.requires_broker() && (write.is_sent.get() || now_ms() >= until_ms) => return Ok(()),
                 Some(Verdict::Confirmed) => return Ok(()),
-                None if now_ms() < until_ms => sleep_ms(1).await,
+                None if now_ms() < until_ms => poller.pause().await,
                 None | Some(Verdict::Failed | Verdict::Unroutable) => {
                     return Err(unconfirmed(&self.unconfirmed()));
                 }

@@ -4,7 +4,7 @@
 //! relied on. Each request task stores the changes that its response depends on before it returns.
 
 use super::bindings::dayfly::replica::journal;
-use super::clock::{now_ms, sleep_ms};
+use super::clock::{Poller, now_ms};
 use super::host::{CONFIRM_MS, SpinHost};
 use super::values::to_storage_parts;
 
@@ -31,7 +31,7 @@ impl SpinHost {
     /// # Errors
     /// As for [`Self::persist`].
     pub async fn store_backlog(&self) -> Result<(), String> {
-        let until_ms = now_ms() + CONFIRM_MS;
+        let (until_ms, poller) = (now_ms() + CONFIRM_MS, Poller::start());
         let (wanted, failures) = {
             let state = self.state.borrow();
             (state.backlog.recorded(), state.store_failures.0)
@@ -50,7 +50,7 @@ impl SpinHost {
                 }
                 !std::mem::replace(&mut state.is_storing, true)
             };
-            if is_turn { self.store_next(StoreGuard(self)).await } else { sleep_ms(1).await }
+            if is_turn { self.store_next(StoreGuard(self)).await } else { poller.pause().await }
         }
     }
 

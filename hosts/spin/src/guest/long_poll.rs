@@ -26,6 +26,9 @@ fn millis(time: Duration) -> u64 {
 
 /// Serves a long poll by repeating the request while its response is 304 or 503 `not_yet`, until
 /// `max_wait` has passed. Those responses mean that nothing was applied, so repeating is safe.
+///
+/// Spin does not report that a client has disconnected before the response begins, so only
+/// `max_wait` ends an abandoned poll.
 pub async fn poll(host: &Rc<SpinHost>, request: &api::Request, max_wait: Duration) -> SpinResponse {
     let until_ms = now_ms() + millis(max_wait);
     loop {

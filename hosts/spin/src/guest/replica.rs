@@ -14,7 +14,8 @@ use spin_sdk::wit_bindgen::spawn;
 
 use super::bindings::dayfly::replica::lifecycle::{self, Config};
 use super::bindings::dayfly::replica::{access, calls, checkpoint, folding, idempotency, journal};
-use super::clock::{now, now_ms, random, sleep_ms};
+use super::broker::describe;
+use super::clock::{Poller, now, now_ms, random, sleep_ms};
 use super::host::{HostState, ReplicaInfo, SpinHost};
 use super::log::log_line;
 use super::policy::driver;
@@ -80,13 +81,13 @@ impl SpinHost {
         // last connection attempt failed.
         let (is_connected, last_connect_failed) = {
             let state = self.state.borrow();
-            (state.driver.is_linked(), state.last_connect_failed)
+            (state.driver.is_linked(), state.connect_failure.is_some())
         };
         if !is_connected
             && !last_connect_failed
             && let Err(refused @ Refusal::Refused(_)) = self.connect_to_broker().await
         {
-            return Err(no_replica(&refused.to_string()));
+            return Err(no_replica(&describe(&refused)));
         }
         Ok(())
     }
@@ -111,7 +112,7 @@ impl SpinHost {
         let bootstrap_peers = match self.connect_to_broker().await {
             Ok(()) => self.state.borrow().connection.as_ref().map(|link| link.bootstrap_peers),
             Err(Refusal::Unreachable(_)) => None,
-            Err(refused @ Refusal::Refused(_)) => return Err(no_replica(&refused.to_string())),
+            Err(refused @ Refusal::Refused(_)) => return Err(no_replica(&describe(&refused))),
         };
         let replica = self.replica();
         // Load the stored state only after the replica's broker queue exists, so that no write is
@@ -257,8 +258,9 @@ impl SpinHost {
     /// Fails if the store returns an error, or if the component has dropped its state and not
     /// reloaded it yet.
     pub async fn checkpoint(&self) -> Result<(), String> {
+        let poller = Poller::start();
         while std::mem::replace(&mut self.state.borrow_mut().is_checkpointing, true) {
-            sleep_ms(1).await;
+            poller.pause().await;
         }
         let _guard = CheckpointGuard(self);
         if self.state.borrow().awaits_reload {

@@ -9,7 +9,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
 use rustls::unbuffered::{ConnectionState, UnbufferedStatus};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::{CertificateError, ClientConfig, RootCertStore};
 
 use super::clock::{now_ms, random};
 
@@ -72,7 +72,7 @@ impl Tls {
         let (mut plain, mut record, mut is_done) = (Vec::new(), [0; RECORD_BYTES], false);
         while !is_done {
             let UnbufferedStatus { mut discard, state } = self.connection.process_tls_records(&mut self.incoming);
-            match state.map_err(failed)? {
+            match state.map_err(rejected)? {
                 ConnectionState::ReadTraffic(mut traffic) => {
                     while let Some(record) = traffic.next_record().transpose().map_err(failed)? {
                         discard += record.discard;
@@ -98,6 +98,17 @@ impl Tls {
             self.incoming.drain(..discard);
         }
         Ok(plain)
+    }
+}
+
+/// Describes an error in the data that the broker sent.
+fn rejected(error: rustls::Error) -> String {
+    match error {
+        rustls::Error::InvalidCertificate(CertificateError::NotValidForNameContext { presented, .. }) => format!(
+            "the broker's certificate is not valid for the host in the variable broker; it is valid for {}",
+            presented.join(", ")
+        ),
+        other => failed(other),
     }
 }
 

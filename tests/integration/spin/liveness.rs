@@ -1,0 +1,111 @@
+//! Tests that nothing waits forever on Spin, and that `/healthz` reports what Spin's own health
+//! route cannot.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::thread;
+
+use anyhow::{Result, ensure};
+use dayfly_test_support::poll::await_that;
+use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
+use dayfly_tests::node::fresh_cluster;
+use serde_json::json;
+
+use super::{add, start};
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+fn health_needs_no_token_broker_or_allowed_origin() -> Result<()> {
+    SpinRuntime::on_each(|runtime| {
+        let state = SpinStateDirectory::new()?;
+        let (proxy, key) = (super::broker_proxy()?, format!("a:hs256:{}", "0123456789abcdef".repeat(4)));
+        proxy.cut();
+        let broker = super::proxy_variables(&proxy)?;
+        let mut variables = vec![("token_keys", &*key)];
+        variables.extend(broker.iter().map(|(name, value)| (*name, &**value)));
+        let application = SpinApplication::start_with(runtime, &state, &variables, &[])?;
+        let get = |path| application.client()?.send("GET", path, &[("origin".into(), "https://a.example".into())], b"");
+        let health = get("/healthz")?;
+        ensure!(health.status == 200 && health.body == b"ok\n", "{health:?}");
+        ensure!(application.post("/healthz", &json!({}))?.status == 405);
+        ensure!(get("/v1/status")?.status == 403);
+        if runtime == SpinRuntime::Emulator {
+            ensure!(application.stats()?["outbound"]["connections"] == 0, "a probe started a replica");
+        }
+        application.kill()
+    })
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+fn unresponsive_store_fails_requests_and_the_health_check() -> Result<()> {
+    let cluster = fresh_cluster("spin");
+    let states = [SpinStateDirectory::new()?, SpinStateDirectory::new()?];
+    let (running, starting) = (start(&cluster, &states[0], &[])?, start(&cluster, &states[1], &[])?);
+    running.begin_linger(120)?;
+    add(&running, "before")?.value()?;
+    ensure!(running.get("/healthz")?.status == 200);
+    let applications = [&running, &starting];
+    applications.iter().try_for_each(|application| application.stall_store(true))?;
+    thread::scope(|scope| {
+        // The first application is stuck in a write, and the second while it starts.
+        let writes = applications.map(|application| scope.spawn(move || add(application, "during")));
+        for application in applications {
+            ensure!(application.get("/healthz")?.status == 503);
+            ensure!(application.get("/.well-known/spin/health")?.status == 200);
+        }
+        for write in writes {
+            let response = write.join().expect("writing does not panic")?;
+            let text = String::from_utf8_lossy(&response.body);
+            ensure!(response.status == 503 && text.contains("did not respond"), "{} {text}", response.status);
+        }
+        Ok(())
+    })?;
+    for application in applications {
+        application.stall_store(false)?;
+        await_that("a write succeeds", || Ok(add(application, "after")?.status == 200))?;
+        await_that("the application is healthy", || Ok(application.get("/healthz")?.status == 200))?;
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+fn connection_that_drops_during_the_start_is_replaced() -> Result<()> {
+    let (cluster, state, proxy) = (fresh_cluster("spin"), SpinStateDirectory::new()?, super::broker_proxy()?);
+    let broker = super::proxy_variables(&proxy)?;
+    let mut variables = vec![("cluster", &*cluster)];
+    variables.extend(broker.iter().map(|(name, value)| (*name, &**value)));
+    let application = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
+    // The replica connects before it loads the store, so this holds it between the two steps.
+    application.stall_store(true)?;
+    thread::scope(|scope| {
+        let read = scope.spawn(|| application.get("/v1/status"));
+        await_that("the replica has its inbox", || Ok(!super::inboxes(&cluster)?.is_empty()))?;
+        proxy.cut();
+        proxy.restore();
+        application.stall_store(false)?;
+        // Spin responds with 500 if the instance traps. A 503 means that the stall lasted too long.
+        let response = read.join().expect("reading does not panic")?;
+        ensure!(matches!(response.status, 200 | 503), "{response:?}");
+        await_that("a write is confirmed", || Ok(add(&application, "x")?.status == 200))
+    })
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+fn abandoned_long_poll_releases_its_instance() -> Result<()> {
+    const POLL: &str = "/v1/data/gcounter/votes?until=100";
+    let state = SpinStateDirectory::new()?;
+    let application = start(&fresh_cluster("spin"), &state, &[("max_wait_seconds", "2")])?;
+    let address = application.url().trim_start_matches("http://");
+    let mut client = TcpStream::connect(address)?;
+    write!(client, "GET {POLL} HTTP/1.1\r\nhost: {address}\r\nprefer: wait=600\r\n\r\n")?;
+    await_that("the replica has connected", || Ok(application.stats()?["outbound"]["connections"] != 0))?;
+    drop(client);
+    await_that("the instance is dropped", || Ok(application.stats()?["instances"] == 0))?;
+    // A client that stays gets the response to a poll that timed out.
+    let response = application.client()?.send("GET", POLL, &[("prefer".into(), "wait=600".into())], b"")?;
+    ensure!(response.status == 503 && response.code()? == "not_yet", "{response:?}");
+    application.kill()
+}
