@@ -15,7 +15,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The upgrade tests build earlier commits.
+          # An upgrade test compares the sources with those of a release.
           fetch-depth: 0
       - uses: ./.github/actions/setup
       - run: .ci/run

@@ -6,6 +6,18 @@ on:
 permissions:
   contents: read
 jobs:
+  all:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    container:
+      image: rust:1.95-bookworm
+      options: --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+      - run: .ci/run --all
   seeds:
     runs-on: ubuntu-latest
     timeout-minutes: 120

@@ -25,6 +25,7 @@ pub mod package_index;
 pub mod platform;
 pub mod process;
 pub mod program;
+pub mod sample;
 pub mod sequential_model;
 pub mod serverless;
 pub mod services;

@@ -10,7 +10,7 @@ use crate::command;
 use crate::component::BuiltComponent;
 use crate::debian;
 use crate::embedded;
-use crate::lambda::{PackageArchitecture, Packager};
+use crate::lambda::Packager;
 use crate::program::{cargo_build, cargo_on_hosts};
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
@@ -91,7 +91,7 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltCompon
         cargo.args(["--bench", bench, "--"]).args(args.arguments());
         if bench == LAMBDA {
             let packager = Packager::find_or_install(workspace)?;
-            let zip = packager.build_all(component, PackageArchitecture::X86_64)?;
+            let zip = packager.build_for_tests(component)?;
             packager.export_to(&zip, &mut cargo)?;
             cargo.env(ZIP_VARIABLE, &zip);
             embedded::build(workspace, toolchain)?;

@@ -11,7 +11,7 @@ use crate::program;
 use crate::rabbitmq::{Installation, RabbitMq, RabbitMqNodes};
 use crate::workspace::Workspace;
 
-/// Name filters for the tests that `cargo xtask test --all` repeats on the current RabbitMQ
+/// Name filters for the tests that `cargo xtask test --ci` repeats on the current RabbitMQ
 /// release. They cover queue declarations and `dayfly doctor`, where RabbitMQ 3 and 4 differ.
 pub const VERSION_DEPENDENT: [&str; 3] = ["quorum", "doctor", "keep_their_type"];
 
@@ -32,7 +32,7 @@ impl BrokerTestArgs {
             true => Installation::current(workspace)?.context("--current needs micromamba on the PATH")?,
             false => Installation::system()?,
         };
-        program::DayflyBinary::build(workspace, component)?;
+        program::DayflyBinary::build_for_tests(workspace, component)?;
         let filters: Vec<&str> = self.filters.iter().map(String::as_str).collect();
         run_on(installation, workspace, component, &filters, command::run)
     }

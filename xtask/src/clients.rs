@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 
 use crate::component::BuiltComponent;
-use crate::lambda::{PackageArchitecture, Packager};
+use crate::lambda::Packager;
 use crate::local::LocalCluster;
 use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
@@ -63,7 +63,12 @@ pub fn test(
     suites: &[ClientSuite],
 ) -> Result<()> {
     let suites = if suites.is_empty() { ClientSuite::value_variants() } else { suites };
-    let program = choice.find_or_build(workspace, toolchain)?;
+    let program = choice.or_else(|| {
+        DayflyBinary::build_for_tests(
+            workspace,
+            &BuiltComponent::build(workspace, &Toolchain::find(workspace, toolchain)?)?,
+        )
+    })?;
     // This command is never run. It only collects environment variables for the suites.
     let mut common = Command::new("none");
     common.env("DAYFLY", program.path());
@@ -108,7 +113,7 @@ pub fn python_tools(workspace: &Workspace) -> Result<Virtualenv> {
 pub fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
     let component = BuiltComponent::build(workspace, toolchain)?;
     let packager = Packager::find_or_install(workspace)?;
-    packager.export_to(&packager.build_all(&component, PackageArchitecture::X86_64)?, command)?;
+    packager.export_to(&packager.build_for_tests(&component)?, command)?;
     SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
     Ok(())
 }

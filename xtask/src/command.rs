@@ -3,10 +3,10 @@
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 
 /// Returns whether `program` is on the `PATH`.
 pub fn is_installed(program: &str) -> bool {
@@ -96,6 +96,11 @@ pub fn run_watched(command: &mut Command, mut watch: impl FnMut(&[u8])) -> Resul
         watch(&buffer[..length]);
     }
     expect_success(command, child.wait()?)
+}
+
+/// Waits for a background step and returns its result.
+pub fn joined<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
+    thread.join().unwrap_or_else(|_| Err(anyhow!("a thread of xtask panicked")))
 }
 
 fn expect_success(command: &Command, status: ExitStatus) -> Result<()> {

@@ -59,8 +59,9 @@ pub fn write_if_changed(path: &Path, bytes: &[u8]) -> Result<bool> {
     if let Some(directory) = path.parent() {
         fs::create_dir_all(directory)?;
     }
-    // Write to a temporary file and rename it, so that readers never see a partial file.
-    let temporary = path.with_added_extension("new");
+    // Write to a temporary file and rename it, so that readers never see a partial file. Another
+    // process may be writing the same file.
+    let temporary = path.with_added_extension(std::process::id().to_string());
     let outcome = fs::write(&temporary, bytes).and_then(|()| fs::rename(&temporary, path));
     outcome.with_context(|| format!("cannot write {}", path.display()))?;
     Ok(true)

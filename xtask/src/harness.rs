@@ -149,11 +149,12 @@ pub fn run_all(
         }
     });
     let (counter, failed) = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let passed = counter.counts.passed;
     *counts += counter.counts;
     if !failed.is_empty() {
         bail!("{} of {total} test programs failed:\n  {}", failed.len(), failed.join("\n  "));
     }
-    ensure!(counter.counts.passed > 0, "no test ran");
+    ensure!(passed > 0, "no test ran");
     Ok(())
 }
 
@@ -217,6 +218,6 @@ mod tests {
         let mut counts = TestCounts::default();
         let error = run_all(&workspace, programs, &common, &lanes, &mut counts).expect_err("one fails");
         assert!(error.to_string().contains("1 of 2 test programs failed") && error.to_string().contains("-ill: "));
-        assert_eq!(counts, TestCounts { passed: 4, failed: 2, ignored: 0 });
+        assert_eq!(counts, TestCounts { passed: 4, failed: 2, skipped: Vec::new() });
     }
 }

@@ -48,32 +48,36 @@ const UNOPTIMISED: [&str; 18] = [
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Installs `dayfly` from a git URL and from the source package, smoke-tests each binary, and
-/// removes the installations.
-pub fn test(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
+/// removes the installations. With `reuses_component`, neither installation compiles the component.
+pub fn test(workspace: &Workspace, component: &BuiltComponent, reuses_component: bool) -> Result<()> {
     let directory = workspace.cleared("test-install")?;
     // Reuse the existing release build, so that most dependencies, especially wasmtime's compiler,
     // are not recompiled.
     for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
         link_dependencies(&workspace.target.join(&part), &directory.join("target").join(part))?;
     }
-    let outcome = from_git(workspace, &directory).context("from a git URL").and_then(|()| {
-        let package = source::package(workspace, component)?;
-        from_package(workspace, &directory, &package).context("from the source package")
-    });
+    let outcome = from_git(workspace, &directory, reuses_component.then_some(component))
+        .context("from a git URL")
+        .and_then(|()| {
+            let package = source::package(workspace, component)?;
+            from_package(workspace, &directory, &package).context("from the source package")
+        });
     fs::remove_dir_all(directory)?;
     outcome?;
     eprintln!("xtask: the installations from a git URL and from the source package both work");
     Ok(())
 }
 
-/// Tests `cargo install --git URL dayfly`, which also has to build the component.
-fn from_git(workspace: &Workspace, directory: &Path) -> Result<()> {
+/// Tests `cargo install --git URL dayfly`, which also builds the component unless it is given.
+fn from_git(workspace: &Workspace, directory: &Path, component: Option<&BuiltComponent>) -> Result<()> {
     let repository = directory.join(REPOSITORY);
     command::run(workspace.git().args(["init", "--quiet", "--bare", "--initial-branch", "main"]).arg(&repository))?;
     let branch = format!("{}:refs/heads/main", source::snapshot(workspace)?);
     command::run(workspace.git().args(["push", "--quiet", "--no-verify"]).arg(&repository).arg(branch))?;
     let url = format!("file://{}", repository.display());
-    let outcome = install_and_smoke_test(workspace, directory, |install| install.args(["--git", &url, "dayfly"]));
+    let outcome = install_and_smoke_test(workspace, directory, |install| {
+        install.args(["--git", &url, "dayfly"]).envs(component.map(|it| (component::VARIABLE, &it.path)))
+    });
     for clones in ["git/db", "git/checkouts"] {
         for clone in cargo_home()?.join(clones).read_dir().into_iter().flatten().flatten() {
             if clone.file_name().to_string_lossy().starts_with(REPOSITORY) {

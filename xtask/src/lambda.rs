@@ -11,7 +11,7 @@ use crate::command;
 use crate::component::BuiltComponent;
 use crate::program::{self, DayflyBinary};
 use crate::pypi::Virtualenv;
-use crate::toolchain::{TARGET_ADD_LIMIT, add_target, has_target, remap_paths};
+use crate::toolchain::{TARGET_ADD_LIMIT, ToolchainKind, add_target, has_target, remap_paths};
 use crate::workspace::Workspace;
 use crate::zip::{self, ZipEntry};
 
@@ -90,16 +90,20 @@ impl<'a> Packager<'a> {
         Ok(Self { workspace, tools: Virtualenv::find_or_install(workspace, "cargo-lambda", &TOOLS)? })
     }
 
-    /// Builds all binaries, including a `dayfly` that can precompile for `architecture`, and
-    /// creates the zip.
-    pub fn build_all(&self, component: &BuiltComponent, architecture: PackageArchitecture) -> Result<PathBuf> {
-        let mut build = program::cargo_build(self.workspace, component, "release");
-        build.arg("--bins");
-        if architecture == PackageArchitecture::Arm64 {
-            build.args(["--features", "dayfly/compiler-arm64"]);
-        }
-        command::run(&mut build)?;
+    /// Builds a `dayfly` that can precompile for `architecture`, and creates the zip.
+    pub fn build(&self, toolchain: Option<ToolchainKind>, architecture: PackageArchitecture) -> Result<PathBuf> {
+        let features: &[&str] = match architecture {
+            PackageArchitecture::X86_64 => &[],
+            PackageArchitecture::Arm64 => &["compiler-arm64"],
+        };
+        DayflyBinary::build(self.workspace, toolchain, features)?;
         self.package(architecture)
+    }
+
+    /// Builds all binaries of the test build, including the emulators, and creates the x86-64 zip.
+    pub fn build_for_tests(&self, component: &BuiltComponent) -> Result<PathBuf> {
+        command::run(program::cargo_build(self.workspace, component, "release").arg("--bins"))?;
+        self.package(PackageArchitecture::X86_64)
     }
 
     /// Creates the zip using the already built `dayfly` binary, and prints its size. Fails if it is

@@ -87,14 +87,18 @@ enum XtaskCommand {
     /// Starts a private RabbitMQ. The output ends with the result of each scenario on each host,
     /// and the totals: `N passed, N failed, N skipped`.
     Test(suite::TestArgs),
-    /// Run clippy on all code, as `test --all` does.
+    /// Run clippy and rustdoc on all code, and check each library alone, as `test --all` does.
     Lint,
     /// Test installation from a git URL and from the source package, with a write and a read on
     /// each.
     ///
     /// Installs the current contents of the files tracked by git into a temporary directory, and
     /// removes it afterwards. Takes a few minutes longer than a build.
-    TestInstall,
+    TestInstall {
+        /// Give the installation from git this checkout's component, instead of compiling another.
+        #[arg(long)]
+        reuse_component: bool,
+    },
     /// Test and lint the clients, the web console, the examples and the OpenAPI spec.
     ///
     /// Installs Chromium and the test tools from npm and PyPI, and starts a private RabbitMQ. Needs
@@ -118,7 +122,8 @@ enum XtaskCommand {
     },
     /// Run only the RabbitMQ tests, against the system's RabbitMQ or the current release.
     TestBroker(broker_tests::BrokerTestArgs),
-    /// Build target/release/dayfly, with the replica component embedded.
+    /// Build target/release/dayfly, with the replica component embedded, as `cargo build --release`
+    /// does.
     Build,
     /// Build target/component/dayfly-replica.wasm, the replica component that every host runs.
     ///
@@ -151,8 +156,8 @@ enum XtaskCommand {
     /// Test rolling upgrades, with replicas of an earlier version and the current one in one
     /// cluster.
     Upgrade {
-        /// Earlier commits to build and test against, such as HEAD^. Defaults to those in
-        /// tests/upgrade.toml.
+        /// Earlier commits to build and test against, such as HEAD^. Defaults to the stored
+        /// components of those in tests/upgrade.toml.
         commits: Vec<String>,
     },
     /// Write the fixture tests/fixtures/stored/NAME with this version, for testing later versions
@@ -256,28 +261,27 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
     let workspace = Workspace::find()?;
     let find_toolchain = || Toolchain::find(&workspace, toolchain);
     let build_component = || BuiltComponent::build(&workspace, &find_toolchain()?);
+    let build_program = || DayflyBinary::build(&workspace, toolchain, &[]);
     match task {
         XtaskCommand::Component => drop(build_component()?),
         XtaskCommand::HostComponent => drop(host_component::build(&workspace, &find_toolchain()?)?),
-        XtaskCommand::Build => drop(DayflyBinary::build(&workspace, &build_component()?)?),
+        XtaskCommand::Build => drop(build_program()?),
         XtaskCommand::Up { arguments } => {
             let arguments: Vec<OsString> = std::iter::once("up".into()).chain(arguments).collect();
-            return Err(DayflyBinary::build(&workspace, &build_component()?)?.exec(&arguments));
+            return Err(build_program()?.exec(&arguments));
         }
         XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, toolchain, args).run()),
-        XtaskCommand::Lint => {
-            let toolchain = find_toolchain()?;
-            lint::run(&workspace, &toolchain, &BuiltComponent::build(&workspace, &toolchain)?)?;
-        }
+        XtaskCommand::Lint => lint::run(&workspace, &find_toolchain()?, true)?,
         XtaskCommand::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
         XtaskCommand::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
         XtaskCommand::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
         XtaskCommand::TestPackages(program) => {
             embedded::package(&workspace, &find_toolchain()?)?;
-            packages::test(&workspace, &find_toolchain()?, &program.find_or_build(&workspace, toolchain)?)?
+            let program = program.or_else(|| DayflyBinary::build_for_tests(&workspace, &build_component()?))?;
+            packages::test(&workspace, &find_toolchain()?, &program)?
         }
         XtaskCommand::Package { other: None, program } => {
-            packages::make(&workspace, &program.find_or_build(&workspace, toolchain)?)?;
+            packages::make(&workspace, &program.or_else(build_program)?)?;
             // With `--program`, nothing is compiled.
             if program.program.is_none() {
                 embedded::package(&workspace, &find_toolchain()?)?;
@@ -292,7 +296,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         } => {
             let packager = Packager::find_or_install(&workspace)?;
             let architecture = if arm64 { PackageArchitecture::Arm64 } else { PackageArchitecture::X86_64 };
-            packager.build_all(&build_component()?, architecture)?;
+            packager.build(toolchain, architecture)?;
             if matches!(kind, PackageKind::LambdaLayer { .. }) {
                 packager.package_layer(architecture)?;
             }
@@ -304,10 +308,10 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         XtaskCommand::Package { other: Some(PackageKind::Source), .. } => {
             drop(source::package(&workspace, &build_component()?)?)
         }
-        XtaskCommand::TestInstall => {
+        XtaskCommand::TestInstall { reuse_component } => {
             let component = build_component()?;
-            DayflyBinary::build(&workspace, &component)?;
-            install::test(&workspace, &component)?;
+            DayflyBinary::build_for_tests(&workspace, &component)?;
+            install::test(&workspace, &component, reuse_component)?;
         }
         XtaskCommand::Mutations { filters, simulation } => {
             mutations::check(&workspace, &filters, simulation.as_deref())?
@@ -321,7 +325,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             return Err(soak::exec_soak(&workspace, &toolchain, &component, &args));
         }
         XtaskCommand::Experiments(args) => {
-            let program = DayflyBinary::build(&workspace, &build_component()?)?;
+            let program = build_program()?;
             return Err(program.exec(&experiments::arguments(&workspace, &args)?));
         }
         XtaskCommand::Bench(args) => {

@@ -19,7 +19,7 @@ const MARKS: [[&str; 3]; 5] = [
     ["failed", "FAILED", "failed"],
     ["known", "known", "listed in tests/known-differences.toml"],
     ["refused", "-", "not supported by the runner"],
-    ["not-run", ".", "not run"],
+    ["not-run", ".", "not run: filtered, or outside the runner's sample"],
 ];
 
 /// One scenario's results, with a mark per runner in column order.

@@ -23,8 +23,23 @@ pub const SPIN_GUEST: &str = "dayfly-spin";
 /// # Errors
 /// Fails if a manifest has a target whose tests `cargo test` would skip.
 pub fn tested_natively(workspace: &Workspace) -> Result<Vec<String>> {
-    let metadata = command::capture(workspace.cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
-    remaining(&serde_json::from_str(&metadata)?)
+    remaining(&metadata(workspace)?)
+}
+
+/// Returns the packages in `crates/`.
+pub fn libraries(workspace: &Workspace) -> Result<Vec<String>> {
+    let metadata = metadata(workspace)?;
+    let root = Path::new(metadata["workspace_root"].as_str().context("`cargo metadata` has no root")?);
+    let is_library = |package: &&Value| {
+        Path::new(package["manifest_path"].as_str().unwrap_or_default()).starts_with(root.join("crates"))
+    };
+    let packages = metadata["packages"].as_array().context("`cargo metadata` lists no packages")?;
+    Ok(packages.iter().filter(is_library).filter_map(|package| package["name"].as_str()).map(str::to_owned).collect())
+}
+
+fn metadata(workspace: &Workspace) -> Result<Value> {
+    let text = command::capture(workspace.cargo().args(["metadata", "--no-deps", "--format-version", "1"]))?;
+    Ok(serde_json::from_str(&text)?)
 }
 
 fn remaining(metadata: &Value) -> Result<Vec<String>> {
@@ -94,6 +109,15 @@ mod tests {
     }
 
     #[test]
+    fn libraries_include_the_promised_ones() -> Result<()> {
+        let libraries = libraries(&Workspace::find()?)?;
+        for name in ["dayfly-driver", "dayfly-engine"] {
+            assert!(libraries.iter().any(|library| library == name), "{libraries:?}");
+        }
+        Ok(())
+    }
+
+    #[test]
     fn every_integration_directory_is_a_test_target() -> Result<()> {
         let tests = Workspace::find()?.root.join("tests");
         let manifest = fs::read_to_string(tests.join("Cargo.toml"))?;
@@ -113,6 +137,8 @@ mod tests {
         let cli = tree("dayfly-cli")?;
         assert!(!cli.contains("wasmtime") && !cli.contains("dayfly-experiments"), "{cli}");
         let tests = workspace.root.join("tests").display().to_string();
+        let default_build = command::capture(workspace.cargo().args(["tree", "--edges", "normal,build"]))?;
+        assert_eq!(default_build, tree("dayfly")?, "`cargo build` must build only the binary");
         for host in ["dayfly", "dayfly-lambda", SPIN_GUEST, crate::host_component::PACKAGE] {
             let tree = tree(host)?;
             for unwanted in [&tests, "dayfly-test-support", "dayfly-core"] {

@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
 use anyhow::{Context, Error, Result};
 use clap::Args;
 
 use crate::command;
 use crate::component::{self, BuiltComponent};
-use crate::toolchain::{Toolchain, ToolchainKind};
+use crate::toolchain::{self, Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 
 #[derive(Args)]
@@ -22,27 +23,44 @@ pub struct BinaryArgs {
 }
 
 impl BinaryArgs {
-    pub fn find_or_build(&self, workspace: &Workspace, toolchain: Option<ToolchainKind>) -> Result<DayflyBinary> {
-        match &self.program {
-            Some(path) => {
-                path.canonicalize().map(DayflyBinary).with_context(|| format!("--program {}", path.display()))
-            }
-            None => DayflyBinary::build(
-                workspace,
-                &BuiltComponent::build(workspace, &Toolchain::find(workspace, toolchain)?)?,
-            ),
-        }
+    /// Returns the binary that `--program` names, or else the result of `build`.
+    pub fn or_else(&self, build: impl FnOnce() -> Result<DayflyBinary>) -> Result<DayflyBinary> {
+        let Some(path) = &self.program else { return build() };
+        path.canonicalize().map(DayflyBinary).with_context(|| format!("--program {}", path.display()))
     }
 }
 
 pub struct DayflyBinary(PathBuf);
 
 impl DayflyBinary {
-    pub fn build(workspace: &Workspace, component: &BuiltComponent) -> Result<Self> {
-        command::run(cargo_build(workspace, component, "release").args(["--bin", "dayfly"]))?;
+    /// Builds the binary that users run, with these additional cargo features. Without any, it is
+    /// the build of `cargo build --release`, so neither command repeats the work of the other.
+    pub fn build(workspace: &Workspace, forced: Option<ToolchainKind>, features: &[&str]) -> Result<Self> {
+        let toolchain = Toolchain::find(workspace, forced)?;
+        let mut cargo = workspace.cargo();
+        cargo.args(["build", "--release"]).args(features.iter().flat_map(|feature| ["--features", feature]));
+        if forced.is_some() {
+            // Cargo would keep a component that another toolchain has built.
+            command::run(cargo.env(component::VARIABLE, BuiltComponent::build(workspace, &toolchain)?.path))?;
+        } else {
+            // `dayfly-embed` builds the component too, but cargo would start it last. The component
+            // is optimized on one core, so start it first, beside the native crates.
+            cargo.env(toolchain::VARIABLE, toolchain.name());
+            thread::scope(|scope| {
+                let component = scope.spawn(|| BuiltComponent::build(workspace, &toolchain));
+                let native = command::run(&mut cargo);
+                command::joined(component).and(native)
+            })?;
+        }
         let program = Self::built(workspace);
         eprintln!("xtask: {} is ready", workspace.display_path(&program.0));
         Ok(program)
+    }
+
+    /// Builds the binary with the features of the test build, whose artifacts it shares.
+    pub fn build_for_tests(workspace: &Workspace, component: &BuiltComponent) -> Result<Self> {
+        command::run(cargo_build(workspace, component, "release").args(["--bin", "dayfly"]))?;
+        Ok(Self::built(workspace))
     }
 
     pub fn built(workspace: &Workspace) -> Self {
@@ -76,7 +94,7 @@ pub fn cargo_build(workspace: &Workspace, component: &BuiltComponent, profile: &
 
 /// Packages that are built together in the release profile: those that depend on wasmtime, the
 /// simulation (which is too slow unoptimised), and packages that share their dependencies.
-pub const PACKAGES: [&str; 12] = [
+pub const PACKAGES: [&str; 13] = [
     "dayfly-cli",
     "dayfly-conformance",
     "dayfly-embed",
@@ -85,6 +103,7 @@ pub const PACKAGES: [&str; 12] = [
     "dayfly",
     "dayfly-lambda",
     "dayfly-local-cluster",
+    "dayfly-outside-host",
     "dayfly-server",
     "dayfly-simulation",
     "dayfly-spin-emulator",

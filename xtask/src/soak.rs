@@ -10,7 +10,7 @@ use clap::Args;
 use crate::component::BuiltComponent;
 use crate::embedded;
 use crate::faketime;
-use crate::lambda::{PackageArchitecture, Packager};
+use crate::lambda::Packager;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
 use crate::toolchain::Toolchain;
@@ -59,7 +59,7 @@ pub fn exec_soak(
 fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<Command> {
     let packager = Packager::find_or_install(workspace)?;
     // This builds all binaries, including the soak test and the Spin emulator.
-    let zip = packager.build_all(component, PackageArchitecture::X86_64)?;
+    let zip = packager.build_for_tests(component)?;
     let applications = SpinPackage::package_all(workspace, toolchain, component)?;
     embedded::build(workspace, toolchain)?;
     let mut soak = Command::new(workspace.target.join("release").join("soak"));

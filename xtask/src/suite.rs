@@ -11,7 +11,7 @@ use clap::Args;
 
 use crate::artifact::{self, Artifact};
 use crate::broker_tests::{self, VERSION_DEPENDENT};
-use crate::command;
+use crate::command::{self, joined};
 use crate::component::{BuiltComponent, machine_paths};
 use crate::debian;
 use crate::embedded;
@@ -50,9 +50,11 @@ const RUNNERS_VARIABLE: &str = "DAYFLY_TEST_RUNNERS";
 /// The conformance runners that need no Lambda, Spin or npm package.
 const NATIVE_RUNNERS: &str = "core,component,native,program,node";
 
-/// Test binaries that run only with `--all`. Most need the Lambda package, the Spin package or a
-/// component from an earlier commit, and building those doubles the build time. `restart` spends
-/// minutes waiting for the broker.
+/// Environment variable that makes runners that differ only in their transport run a sample.
+const SAMPLE_VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
+
+/// Test binaries that run only with `--ci` or `--all`. Most need the Lambda or the Spin package,
+/// and building those doubles the build time. `restart` spends minutes waiting for the broker.
 const SLOW_BINARIES: [&str; 14] = [
     "bucket",
     "deployments",
@@ -72,8 +74,11 @@ const SLOW_BINARIES: [&str; 14] = [
 
 #[derive(Args, Clone, Copy)]
 pub struct TestArgs {
-    /// Also run the lints, and the tests that need the Lambda and Spin packages, an earlier
-    /// component or broker restarts.
+    /// Also run the lints, and the tests of Lambda, Spin, Node.js, upgrades and broker restarts.
+    #[arg(long)]
+    ci: bool,
+    /// Like --ci, but compile each library alone, and run every scenario on every runner.
+    /// Otherwise, runners that differ only in their transport run the host scenarios and a sample.
     #[arg(long)]
     all: bool,
     /// Run everything, and regenerate the golden files instead of comparing with them. Review the
@@ -82,18 +87,18 @@ pub struct TestArgs {
     bless: bool,
 }
 
-/// The artifacts that `--all` builds in addition to the `dayfly` binary.
+/// The artifacts that `--ci` builds in addition to the `dayfly` binary.
 struct PlatformArtifacts<'a> {
     packager: Packager<'a>,
     zip: PathBuf,
     application: SpinPackage,
-    earlier: Vec<EarlierBuild>,
 }
 
 pub struct Suite<'a> {
     workspace: &'a Workspace,
     toolchain: Option<ToolchainKind>,
-    all: bool,
+    has_all_hosts: bool,
+    is_exhaustive: bool,
     bless: bool,
     counts: TestCounts,
     /// The name and duration of each finished step.
@@ -103,11 +108,16 @@ pub struct Suite<'a> {
 }
 
 impl<'a> Suite<'a> {
-    pub fn new(workspace: &'a Workspace, toolchain: Option<ToolchainKind>, TestArgs { all, bless }: TestArgs) -> Self {
+    pub fn new(
+        workspace: &'a Workspace,
+        toolchain: Option<ToolchainKind>,
+        TestArgs { ci, all, bless }: TestArgs,
+    ) -> Self {
         Self {
             workspace,
             toolchain,
-            all: all || bless,
+            has_all_hosts: ci || all || bless,
+            is_exhaustive: all || bless,
             bless,
             counts: TestCounts::default(),
             finished_steps: Vec::new(),
@@ -126,11 +136,14 @@ impl<'a> Suite<'a> {
         for (name, time) in &self.finished_steps {
             println!("{:>8.1} s  {name}", time.as_secs_f64());
         }
-        if !self.all {
+        if !self.has_all_hosts {
             let programs = SLOW_BINARIES.join(", ");
             println!(
-                "\n== not run without --all\nlints, Lambda, Spin and Node.js scenarios, and the test binaries {programs}"
+                "\n== not run without --ci or --all\nlints, Lambda, Spin and Node.js scenarios, and the test binaries {programs}"
             );
+        }
+        if !self.counts.skipped.is_empty() {
+            println!("\n== skipped\n{}", self.counts.skipped.join("\n"));
         }
         let mut code = ExitCode::SUCCESS;
         if let Err(error) = outcome {
@@ -141,7 +154,12 @@ impl<'a> Suite<'a> {
             code = ExitCode::FAILURE;
         }
         // The summary line uses the conventional "skipped" for what libtest calls "ignored".
-        println!("\n{} passed, {} failed, {} skipped", self.counts.passed, self.counts.failed, self.counts.ignored);
+        println!(
+            "\n{} passed, {} failed, {} skipped",
+            self.counts.passed,
+            self.counts.failed,
+            self.counts.skipped.len()
+        );
         code
     }
 
@@ -155,7 +173,7 @@ impl<'a> Suite<'a> {
         let workspace = self.workspace;
         self.step("check formatting", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
         let mut lambda = None;
-        if self.all {
+        if self.has_all_hosts {
             let packager = self.step("install Lambda tools", |_| Packager::find_or_install(workspace))?;
             let mut bootstrap = command::low_priority(&packager.bootstrap_build(PackageArchitecture::X86_64)?);
             lambda = Some((packager, background.spawn(move || command::run(&mut bootstrap))));
@@ -172,7 +190,8 @@ impl<'a> Suite<'a> {
             })?;
             Ok((toolchain, component))
         })?;
-        let lint = self.all.then_some(|| lint::run(workspace, &toolchain, &component));
+        let is_exhaustive = self.is_exhaustive;
+        let lint = self.has_all_hosts.then_some(|| lint::run(workspace, &toolchain, is_exhaustive));
         let (tested, linted) =
             with_lints(lint, |start_lints| self.test_steps(background, lambda, &toolchain, &component, start_lints));
         let linted = linted.map_or(Ok(()), |linted| self.step("lints", |_| linted));
@@ -205,14 +224,14 @@ impl<'a> Suite<'a> {
             suite.set_bless_variable(&mut test);
             suite.tests(test.args(["test", "--no-fail-fast"]).args(packages))
         })?;
-        let guests = self.all.then(|| self.build_guests(toolchain, component)).transpose()?;
+        let guests = self.has_all_hosts.then(|| self.build_guests(toolchain, component)).transpose()?;
         let mut programs = self.step("build binaries and tests", |_| joined(built))?;
         // Doctests are run separately, since `cargo build --tests` omits them. It is fine if there
         // are none.
         self.step("doctests", |suite| {
             suite.count_tests(on_hosts("test").args(["--release", "--doc", "--no-fail-fast"])).map(drop)
         })?;
-        programs.retain(|program| self.all || !SLOW_BINARIES.contains(&program.name.as_str()));
+        programs.retain(|program| self.has_all_hosts || !SLOW_BINARIES.contains(&program.name.as_str()));
         // The brokers stop when they are dropped, even if the tests fail.
         let brokers = self.step("start test brokers", |_| {
             (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<Vec<_>>>()
@@ -232,7 +251,7 @@ impl<'a> Suite<'a> {
             harness::run_all(workspace, cpu_bound, &common, &[Command::new("cargo")], &mut suite.counts)
         })?;
         let mut platforms = None;
-        if let Some(((application, earlier), packaging)) = guests.zip(packaging) {
+        if let Some((application, packaging)) = guests.zip(packaging) {
             self.step("Spin guest tests", |suite| {
                 let mut test = workspace.cargo();
                 brokers[0].export_to(&mut test);
@@ -246,7 +265,7 @@ impl<'a> Suite<'a> {
                 ]))
             })?;
             let (zip, packager) = self.step("build Lambda package", |_| joined(packaging))?;
-            platforms = Some(PlatformArtifacts { packager, zip, application, earlier });
+            platforms = Some(PlatformArtifacts { packager, zip, application });
         }
         nodes.export_to(&mut common)?;
         // The remaining tests mostly wait for I/O, which leaves CPU time for the lints.
@@ -255,29 +274,22 @@ impl<'a> Suite<'a> {
             suite.run_broker_tests(programs, common, platforms.as_ref(), &brokers)
         })?;
         drop((brokers, nodes));
-        if !self.all {
+        if !self.has_all_hosts {
             return Ok(());
         }
         self.step("tests on the current RabbitMQ", |suite| {
             let Some(current) = Installation::current(workspace)? else {
-                println!("-- skipped: it needs micromamba on the PATH");
-                suite.counts.ignored += 1;
+                suite.counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
                 return Ok(());
             };
             broker_tests::run_on(current, workspace, component, &VERSION_DEPENDENT, |test| suite.tests(test))
         })
     }
 
-    /// Builds the Node.js host and the components of earlier commits, and checks the Spin
-    /// applications and Lambda templates. Returns the application for the newest Spin release, and
-    /// the earlier components.
-    fn build_guests(
-        &mut self,
-        toolchain: &Toolchain,
-        component: &BuiltComponent,
-    ) -> Result<(SpinPackage, Vec<EarlierBuild>)> {
+    /// Builds the Node.js host, and checks the Spin applications and Lambda templates. Returns the
+    /// application for the newest Spin release.
+    fn build_guests(&mut self, toolchain: &Toolchain, component: &BuiltComponent) -> Result<SpinPackage> {
         let workspace = self.workspace;
-        let earlier = self.step("build earlier components", |_| EarlierBuild::build_pinned(workspace, toolchain))?;
         let application = self.step("build and check Spin applications", |suite| {
             let mut applications = SpinPackage::package_all(workspace, toolchain, component)?;
             for application in &applications {
@@ -302,7 +314,7 @@ impl<'a> Suite<'a> {
         })?;
         self.step("build the Node.js host", |_| embedded::build(workspace, toolchain))?;
         self.step("validate Lambda templates", |_| templates::check(workspace))?;
-        Ok((application, earlier))
+        Ok(application)
     }
 
     /// Runs the test binaries that use a broker. `common` only supplies environment variables.
@@ -318,17 +330,20 @@ impl<'a> Suite<'a> {
         debian::require(&[("curl", "curl")])?;
         faketime::export_to(&mut common)?;
         common.env(RUNNERS_VARIABLE, NATIVE_RUNNERS);
-        if let Some(PlatformArtifacts { packager, zip, application, earlier }) = platforms {
+        match self.is_exhaustive {
+            true => common.env_remove(SAMPLE_VARIABLE),
+            false => common.env(SAMPLE_VARIABLE, "1"),
+        };
+        if let Some(PlatformArtifacts { packager, zip, application }) = platforms {
             common.env_remove(RUNNERS_VARIABLE);
             if !garage::export_to(workspace, &mut common)? {
-                println!("-- {} is skipped: it needs micromamba or garage on the PATH", garage::TESTS);
                 programs.retain(|program| program.name != garage::TESTS);
-                self.counts.ignored += 1;
+                self.counts.skip(garage::TESTS, "needs micromamba or garage on the PATH");
             }
             pyjwt::export_to(workspace, &mut common)?;
             packager.export_to(zip, &mut common)?;
             application.export_to(&mut common);
-            upgrade::export_to(earlier, &mut common)?;
+            upgrade::export_to(&EarlierBuild::pinned(workspace)?, &mut common)?;
         }
         let threads = thread::available_parallelism().map_or(1, usize::from).max(TEST_THREADS_MIN);
         common.env("RUST_TEST_THREADS", threads.to_string());
@@ -374,16 +389,17 @@ impl<'a> Suite<'a> {
     /// Runs `cargo test` and counts its tests. Fails if none ran, which indicates a
     /// misconfiguration.
     fn tests(&mut self, cargo_test: &mut Command) -> Result<()> {
-        ensure!(self.count_tests(cargo_test)?.passed > 0, "no test ran");
+        ensure!(self.count_tests(cargo_test)? > 0, "no test ran");
         Ok(())
     }
 
-    /// Runs `cargo test`, adds its tests to the total, and returns their count.
-    fn count_tests(&mut self, cargo_test: &mut Command) -> Result<TestCounts> {
+    /// Runs `cargo test`, adds its tests to the total, and returns how many passed.
+    fn count_tests(&mut self, cargo_test: &mut Command) -> Result<u64> {
         let mut counter = LineCounter::default();
         let outcome = command::run_watched(cargo_test, |chunk| counter.add(chunk));
+        let passed = counter.counts.passed;
         self.counts += counter.counts;
-        outcome.map(|()| counter.counts)
+        outcome.map(|()| passed)
     }
 }
 
@@ -408,10 +424,6 @@ fn both(first: Result<()>, second: Result<()>) -> Result<()> {
         (Err(first), Err(second)) => Err(anyhow!("{first:#}\nxtask: {second:#}")),
         (first, second) => first.and(second),
     }
-}
-
-fn joined<T>(thread: ScopedJoinHandle<'_, Result<T>>) -> Result<T> {
-    thread.join().unwrap_or_else(|_| Err(anyhow!("a thread of xtask panicked")))
 }
 
 #[cfg(test)]

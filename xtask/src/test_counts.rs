@@ -3,22 +3,32 @@
 use std::ops::AddAssign;
 
 /// Test counts, summed over the test binaries of a run.
-#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct TestCounts {
     pub passed: u64,
     pub failed: u64,
-    /// Number of tests that were skipped.
-    pub ignored: u64,
+    /// The skipped tests, each as `NAME: REASON`.
+    pub skipped: Vec<String>,
 }
 
 impl TestCounts {
-    /// Adds the counts from a summary line such as `test result: ok. 3 passed; 0 failed; 1 ignored;
-    /// …`, which each test binary prints once. Other lines are ignored.
+    /// Adds the counts from a summary line such as `test result: ok. 3 passed; 0 failed; …`, which
+    /// each test binary prints once, or the test that a line reports as ignored.
     pub fn add_line(&mut self, line: &str) {
-        let Some(counts) = line.strip_prefix("test result: ") else { return };
-        self.passed += number_before(counts, " passed");
-        self.failed += number_before(counts, " failed");
-        self.ignored += number_before(counts, " ignored");
+        if let Some(counts) = line.strip_prefix("test result: ") {
+            self.passed += number_before(counts, " passed");
+            self.failed += number_before(counts, " failed");
+        } else if let Some((name, reason)) = line.strip_prefix("test ").and_then(|it| it.split_once(" ... ignored")) {
+            // libtest puts a comma before the reason, and libtest-mimic puts it in parentheses.
+            let reason = reason.trim_start_matches(',').trim();
+            let reason = reason.strip_prefix('(').and_then(|it| it.strip_suffix(')')).unwrap_or(reason);
+            self.skip(name.trim(), if reason.is_empty() { "no reason given" } else { reason });
+        }
+    }
+
+    /// Records that the test or step `name` did not run.
+    pub fn skip(&mut self, name: &str, reason: &str) {
+        self.skipped.push(format!("{name}: {reason}"));
     }
 }
 
@@ -26,7 +36,7 @@ impl AddAssign for TestCounts {
     fn add_assign(&mut self, other: Self) {
         self.passed += other.passed;
         self.failed += other.failed;
-        self.ignored += other.ignored;
+        self.skipped.extend(other.skipped);
     }
 }
 
@@ -64,17 +74,25 @@ mod tests {
     const OUTPUT: &str = "\
 running 3 tests
 test a ... ok
+test b ... ignored, needs a broker
+test c    ... ignored (no spin: set DAYFLY_SPIN)
+test d ... ignored
 test result: ok. 12 passed; 0 failed; 3 ignored; 0 measured; 7 filtered out; finished in 0.10s
 
 test result: \u{1b}[31mFAILED\u{1b}[m. 1 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.00s
 a line of a test: test result: 9 passed
 ";
 
+    fn expected() -> TestCounts {
+        let skipped = ["b: needs a broker", "c: no spin: set DAYFLY_SPIN", "d: no reason given"];
+        TestCounts { passed: 13, failed: 2, skipped: skipped.map(str::to_owned).to_vec() }
+    }
+
     #[test]
     fn summaries_are_summed_and_other_lines_are_not() {
         let mut counter = LineCounter::default();
         counter.add(OUTPUT.as_bytes());
-        assert_eq!(counter.counts, TestCounts { passed: 13, failed: 2, ignored: 3 });
+        assert_eq!(counter.counts, expected());
     }
 
     #[test]
@@ -82,7 +100,7 @@ a line of a test: test result: 9 passed
         for length in 1..OUTPUT.len() {
             let mut counter = LineCounter::default();
             OUTPUT.as_bytes().chunks(length).for_each(|chunk| counter.add(chunk));
-            assert_eq!(counter.counts, TestCounts { passed: 13, failed: 2, ignored: 3 }, "pieces of {length}");
+            assert_eq!(counter.counts, expected(), "pieces of {length}");
         }
     }
 }

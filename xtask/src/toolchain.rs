@@ -96,6 +96,14 @@ impl Toolchain {
         target.join(TARGET).join(profile)
     }
 
+    /// Returns the value of [`VARIABLE`] that selects this toolchain.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Self::Rustup { .. } => "rustup",
+            Self::Debian(_) => "debian",
+        }
+    }
+
     pub fn description(&self) -> &'static str {
         match self {
             Self::Rustup { .. } => "the active toolchain",

@@ -1,5 +1,6 @@
-//! Builds and caches the replica components of earlier commits for the rolling upgrade tests.
-//! Sources come from git and are compiled with the current toolchain.
+//! Provides the replica components of earlier commits for the rolling upgrade tests. Those of the
+//! pinned commits are stored in the repository. Others are built from git with the current
+//! toolchain, and cached.
 
 use std::env;
 use std::fs;
@@ -20,17 +21,27 @@ const VARIABLE: &str = "DAYFLY_TEST_EARLIER";
 
 /// The file that lists the commits that are always tested.
 const PINS: &str = "tests/upgrade.toml";
+/// The directory that holds their components.
+const STORED: &str = "tests/fixtures/components";
 
 /// Path of the component built from an earlier commit.
 #[derive(Debug)]
 pub struct EarlierBuild(PathBuf);
 
 impl EarlierBuild {
-    /// Builds the components of the commits listed in [`PINS`].
-    pub fn build_pinned(workspace: &Workspace, toolchain: &Toolchain) -> Result<Vec<Self>> {
+    /// Returns the stored components of the commits listed in [`PINS`].
+    pub fn pinned(workspace: &Workspace) -> Result<Vec<Self>> {
         let text = fs::read_to_string(workspace.root.join(PINS)).with_context(|| format!("cannot read {PINS}"))?;
-        let commits = commits(&text).with_context(|| format!("in {PINS}"))?;
-        commits.iter().map(|commit| Self::build(workspace, toolchain, commit)).collect()
+        let stored = |commit: String| {
+            let path = workspace.root.join(STORED).join(&commit).join("dayfly-replica.wasm");
+            ensure!(
+                path.is_file(),
+                "{PINS} pins {commit}, but its component is not stored: run `cargo xtask upgrade {commit}`, and copy \
+                 target/earlier/{commit} into {STORED}"
+            );
+            Ok(Self(path))
+        };
+        commits(&text).with_context(|| format!("in {PINS}"))?.into_iter().map(stored).collect()
     }
 
     /// Builds the component of a commit, unless it is already cached.
@@ -62,7 +73,7 @@ pub fn export_to(earlier: &[EarlierBuild], command: &mut Command) -> Result<()> 
 /// are given.
 pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) -> Result<()> {
     let earlier = match revisions {
-        [] => EarlierBuild::build_pinned(workspace, toolchain)?,
+        [] => EarlierBuild::pinned(workspace)?,
         _ => revisions
             .iter()
             .map(|revision| EarlierBuild::build(workspace, toolchain, revision))

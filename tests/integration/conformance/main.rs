@@ -1,13 +1,14 @@
 //! Runs the conformance suite, with one test named `runner::scenario` for each runner and scenario.
 //!
-//! A scenario that a runner does not support is reported as ignored, with the reason. A scenario
-//! listed in `known-differences.toml` is run, and must fail in the documented way.
+//! A scenario that a runner does not support is not a test, and appears only in the result matrix.
+//! A runner that is not installed is one ignored test. A scenario listed in
+//! `known-differences.toml` is run, and must fail in the documented way.
 
 use std::env;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use dayfly_conformance::backend::Runner;
 use dayfly_conformance::executor::run_scenario;
 use dayfly_conformance::scenario::{ConformanceScenario, read_directory};
@@ -19,9 +20,9 @@ use dayfly_tests::matrix::{self, MatrixCell, ResultMatrix};
 use dayfly_tests::native::NativeRunner;
 use dayfly_tests::node::NodeRunner;
 use dayfly_tests::program::ProgramRunner;
-use dayfly_tests::services;
 use dayfly_tests::spin::SpinRunner;
 use dayfly_tests::stepped::SteppedRunner;
+use dayfly_tests::{sample, services};
 use libtest_mimic::{Arguments, Completion, Failed, Trial};
 
 /// Environment variable with a comma-separated list of runners to use. If unset, all runners are
@@ -53,6 +54,10 @@ fn main() -> Result<()> {
     let mut runner_names: Vec<&str> = runners.iter().map(|runner| runner.name()).collect();
     let scenario_names: Vec<&str> = scenarios.iter().map(|scenario| scenario.name.as_str()).collect();
     let differences = read_differences(&directory.join("known-differences.toml"), &runner_names, &scenario_names)?;
+    let all_runners = runners.clone();
+    for name in sample::SAMPLED.into_iter().flat_map(<[&str; 2]>::from) {
+        ensure!(runner_names.contains(&name), "{name} is sampled, but the runners are {runner_names:?}");
+    }
     if let Ok(chosen) = env::var(RUNNERS_VARIABLE) {
         let chosen: Vec<&str> = chosen.split(',').collect();
         let are_known = chosen.iter().all(|name| runner_names.contains(name));
@@ -67,23 +72,36 @@ fn main() -> Result<()> {
             trials.push(services::skipped(runner.name(), "RabbitMQ and the packaged hosts"));
             continue;
         }
+        if let Some(reason) = runner.unavailable_reason() {
+            trials.push(Trial::ignorable_test(runner.name(), move || Ok(Completion::ignored_with(reason))));
+            continue;
+        }
+        let full = sample::SAMPLED.iter().find(|(name, _)| *name == runner.name());
+        let full = full.filter(|_| env::var_os(sample::VARIABLE).is_some());
+        let full = full.and_then(|(_, name)| all_runners.iter().find(|other| other.name() == *name));
         for (scenario_at, scenario) in scenarios.iter().enumerate() {
+            let name = format!("{}::{}", runner.name(), scenario.name);
             let matches_trial =
                 |known: &&KnownDifference| known.runner == runner.name() && known.scenario == scenario.name;
             let known = differences.iter().find(matches_trial).cloned();
+            if let Some(reason) = runner.skip_reason(scenario) {
+                ensure!(known.is_none(), "{name} is in tests/known-differences.toml, but is not run: {reason}");
+                matrix.record(scenario_at, runner_at, MatrixCell::Unsupported(reason));
+                continue;
+            }
+            if known.is_none()
+                && full.is_some_and(|full| !sample::includes(runner.name(), &**full, scenario, scenario_at))
+            {
+                continue;
+            }
             let (runner, scenario, matrix) = (runner.clone(), scenario.clone(), matrix.clone());
-            let name = format!("{}::{}", runner.name(), scenario.name);
-            trials.push(Trial::ignorable_test(name, move || {
+            trials.push(Trial::test(name, move || {
                 // Record a failure first, in case the scenario panics.
                 matrix.record(scenario_at, runner_at, MatrixCell::Failed);
-                let outcome = run(&*runner, &scenario, known.as_ref())?;
-                matrix.record(scenario_at, runner_at, outcome.clone());
-                match outcome {
-                    MatrixCell::Unsupported(reason) => Ok(Completion::ignored_with(reason)),
-                    MatrixCell::Passed | MatrixCell::Known(_) | MatrixCell::Failed | MatrixCell::NotRun => {
-                        Ok(Completion::Completed)
-                    }
-                }
+                let outcome =
+                    run(&*runner, &scenario, known.as_ref()).map_err(|error| Failed::from(format!("{error:#}")))?;
+                matrix.record(scenario_at, runner_at, outcome);
+                Ok(())
             }));
         }
     }
@@ -96,26 +114,11 @@ fn main() -> Result<()> {
     conclusion.exit()
 }
 
-/// Runs a scenario if the runner supports it. Returns an error for any failure except a known
-/// difference.
-fn run(
-    runner: &dyn Runner,
-    scenario: &ConformanceScenario,
-    known: Option<&KnownDifference>,
-) -> Result<MatrixCell, Failed> {
-    let to_failure = |error: anyhow::Error| Failed::from(format!("{error:#}"));
-    match (runner.skip_reason(scenario), known) {
-        (Some(reason), Some(_)) if runner.unavailable_reason().is_none() => Err(to_failure(anyhow!(
-            "the scenario is in tests/known-differences.toml, but this runner skips it: {reason}"
-        ))),
-        (Some(reason), _) => Ok(MatrixCell::Unsupported(reason)),
-        (None, Some(known)) => {
-            known.check(run_scenario(runner, scenario)).map_err(to_failure)?;
-            Ok(MatrixCell::Known(known.reason.clone()))
-        }
-        (None, None) => {
-            run_scenario(runner, scenario).map_err(to_failure)?;
-            Ok(MatrixCell::Passed)
-        }
+/// Runs a scenario. Returns an error for any failure except a known difference.
+fn run(runner: &dyn Runner, scenario: &ConformanceScenario, known: Option<&KnownDifference>) -> Result<MatrixCell> {
+    let outcome = run_scenario(runner, scenario);
+    match known {
+        Some(known) => known.check(outcome).map(|()| MatrixCell::Known(known.reason.clone())),
+        None => outcome.map(|_| MatrixCell::Passed),
     }
 }
