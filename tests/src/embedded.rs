@@ -13,13 +13,18 @@ use crate::process::DayflyProcess;
 /// The package's HTTP server, which reads its settings from the environment.
 const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../hosts/node/bin/serve.js");
 
+/// V8 flags that save most of the time spent on WebAssembly code in a process that lives for seconds.
+const SHORT_RUN: [&str; 3] = ["--wasm-lazy-validation", "--no-wasm-tier-up", "--no-wasm-dynamic-tiering"];
+
 /// Starts a replica in `cluster`, and waits until it serves HTTP. `flags` are settings in the form
 /// that `dayfly node` takes, each followed by its value.
 pub fn start(cluster: &str, name: &str, flags: &[&str]) -> Result<NodeProcess> {
-    Ok(NodeProcess::new(DayflyProcess::run(command(cluster, name, flags)?, &[SERVER])?, name))
+    let mut node = command(cluster, name, flags)?;
+    node.args(SHORT_RUN);
+    Ok(NodeProcess::new(DayflyProcess::run(node, &[SERVER])?, name))
 }
 
-/// Like [`start`], but Ctrl-C does not reach the process.
+/// Like [`start`], but for a long run. Ctrl-C does not reach the process.
 pub fn start_in_process_group(cluster: &str, name: &str, flags: &[&str]) -> Result<NodeProcess> {
     Ok(NodeProcess::new(DayflyProcess::listening_in_process_group(command(cluster, name, flags)?, &[SERVER])?, name))
 }
@@ -27,6 +32,8 @@ pub fn start_in_process_group(cluster: &str, name: &str, flags: &[&str]) -> Resu
 fn command(cluster: &str, name: &str, flags: &[&str]) -> Result<Command> {
     let defaults = ["--listen", "127.0.0.1:0", "--broker", &broker_url()?, "--cluster", cluster, "--name", name];
     let mut node = Command::new("node");
+    // Node parses these certificates at startup, which can take longer than starting the replica.
+    node.env_remove("NODE_EXTRA_CA_CERTS");
     for setting in [&defaults, flags].concat().chunks(2) {
         let [flag, value] = setting else { bail!("{setting:?} has no value") };
         node.env(format!("DAYFLY_{}", flag.trim_start_matches('-').replace('-', "_").to_uppercase()), value);

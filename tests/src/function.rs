@@ -37,16 +37,23 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 /// The polling interval while waiting for the function to change state.
 const POLL: Duration = Duration::from_millis(2);
 
-/// Returns the shared tokio runtime on which the simulators run.
+/// Returns the tests' shared tokio runtime.
 pub fn tokio() -> &'static Tokio {
     static TOKIO: OnceLock<Tokio> = OnceLock::new();
-    TOKIO.get_or_init(|| {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .expect("the tokio runtime starts")
-    })
+    TOKIO.get_or_init(|| start_tokio(2))
+}
+
+/// Returns the runtime on which the simulators serve their functions. It has one thread, because a
+/// simulator can miss an extension's poll that another thread handles while the invocation ends.
+/// It then freezes the function only at its timeout.
+fn simulators() -> &'static Tokio {
+    static TOKIO: OnceLock<Tokio> = OnceLock::new();
+    TOKIO.get_or_init(|| start_tokio(1))
+}
+
+fn start_tokio(threads: usize) -> Tokio {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build();
+    runtime.expect("the tokio runtime starts")
 }
 
 /// Returns the path of the `bootstrap` binary: `DAYFLY_BOOTSTRAP` if set, otherwise the binary that
@@ -158,7 +165,7 @@ impl SimulatedFunction {
     /// have registered.
     pub fn spawn_code(code: &FunctionCode, variables: &[(&str, &str)], invocation: Duration) -> Result<Self> {
         let runtime = code.runtime_process()?;
-        let simulator = tokio().block_on(
+        let simulator = simulators().block_on(
             Simulator::builder()
                 .function_name("dayfly")
                 .region("eu-north-1")
@@ -292,8 +299,7 @@ impl SimulatedFunction {
     /// Waits until the simulator has frozen the function's process.
     pub fn await_frozen(&self) -> Result<()> {
         // The simulator reports a freeze just before it stops the process, so check the process
-        // state too. Wait longer than the invocation timeout: if the simulator misses the Lambda
-        // extension's poll for the next event, it freezes the process only at that timeout.
+        // state too. A function may keep running until the invocation times out.
         let until = Instant::now() + INVOCATION_TIMEOUT + TIMEOUT;
         while !(self.is_frozen() && self.is_stopped()) {
             ensure!(!self.has_exited(), "the function exited");

@@ -223,6 +223,8 @@ proptest! {
         let acknowledged = Rc::new(RefCell::new(Dots::new()));
         let mut tasks: Vec<Pin<Box<dyn Future<Output = ()>>>> = Vec::new();
         let mut started = 0;
+        // Values are never overwritten, so the stored state changes only with the keys.
+        let (mut keys, mut state) = (Vec::new(), Dots::new());
         while started < 20 || !tasks.is_empty() {
             let draw = |bound| rng.borrow_mut().below(bound);
             if started < 20 && (tasks.is_empty() || (tasks.len() < 4 && draw(20) == 0)) {
@@ -235,7 +237,10 @@ proptest! {
             if ended || draw(400) == 0 {
                 drop(tasks.swap_remove(index));
             }
-            prop_assert_eq!(missing_dots(&state_of(&store), &acknowledged.borrow()), vec![]);
+            if !store.values.borrow().keys().eq(&keys) {
+                (keys, state) = (store.values.borrow().keys().cloned().collect(), state_of(&store));
+            }
+            prop_assert_eq!(missing_dots(&state, &acknowledged.borrow()), vec![]);
         }
     }
 }

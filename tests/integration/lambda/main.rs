@@ -212,15 +212,16 @@ fn function_reconnects_after_a_long_freeze() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // With a shorter AMQP heartbeat, a busy machine would lose connections even without a freeze.
     let broker = format!("{}?heartbeat=4", broker_url()?);
-    // Keep the function running after its response while the test lists the broker connections,
-    // which takes seconds on a busy machine.
-    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_BROKER", &broker), ("DAYFLY_LINGER", "6")])?;
+    let function = SimulatedFunction::start(&cluster, &[("DAYFLY_BROKER", &broker), ("DAYFLY_LINGER", "1")])?;
     bootstrap(&function)?;
     function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()?;
     function.await_frozen()?;
     await_that("the broker closes the connections", || Ok(connections(&cluster)?.is_empty()))?;
     ensure!(function.is_frozen());
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["y"]}))?.value()? == json!(["x", "y"]));
+    // Keep the function running while the broker lists its connections, which is slow on a busy
+    // machine.
+    function.begin(json!({"wake": {"seconds": 60}}))?;
     ensure!(connections(&cluster)?.len() == 2);
     function.kill()
 }

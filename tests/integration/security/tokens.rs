@@ -231,7 +231,8 @@ fn node_requires_tokens() -> Result<()> {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
 fn function_requires_tokens() -> Result<()> {
     let keys = TestTokenKeys::new()?;
-    let variables = [("DAYFLY_TOKEN_KEYS", &*keys.setting), ("DAYFLY_LINGER", "0")];
+    // Without the log, an environment that starts while all others are frozen lacks earlier writes.
+    let variables = [("DAYFLY_TOKEN_KEYS", &*keys.setting), ("DAYFLY_LINGER", "0"), ("DAYFLY_BROKER_LOG", "true")];
     let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let platform = LambdaPlatform::start(LambdaPlatformSettings {
         concurrency: 16,
