@@ -28,7 +28,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: >
           DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=10000
-          cargo test --release -p dayfly-simulation features:: -- --nocapture
+          cargo test -p dayfly-simulation features:: -- --nocapture
       - run: PROPTEST_RNG_SEED="$GITHUB_RUN_ID" PROPTEST_CASES=5000 cargo test -p dayfly-core -p dayfly-host
       - if: failure()
         uses: actions/upload-artifact@v4

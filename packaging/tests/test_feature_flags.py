@@ -20,7 +20,8 @@ import pytest
 from installed import PACKAGES, Command, run
 
 EXAMPLE = Path(__file__).parents[2] / "examples/feature-flags"
-TARGET = PACKAGES.parent
+# The test build, which has the emulators.
+BUILD = PACKAGES.parent
 TIMEOUT = 120
 
 
@@ -66,7 +67,12 @@ def install(directory: Path) -> None:
     """Copies the example and runs the installation commands of its README."""
     shutil.copytree(EXAMPLE, directory, dirs_exist_ok=True)
     [commands] = re.findall(r"```sh\n(npm install .*?)```", (EXAMPLE / "README.md").read_text(), re.DOTALL)
-    environment = {**os.environ, "TARGET": str(TARGET), "PYTHONPATH": "", "npm_config_audit": "false"}
+    target = directory / "target"
+    target.mkdir()
+    (target / "package").symlink_to(PACKAGES)
+    for name, variable in {"lambda": "DAYFLY_TEST_LAYER", "spin": "DAYFLY_SPIN_PACKAGE"}.items():
+        (target / name).symlink_to(Path(os.environ[variable]).parent)
+    environment = {**os.environ, "TARGET": str(target), "PYTHONPATH": "", "npm_config_audit": "false"}
     # Without this, the user's npm cache would keep a copy of every build.
     environment["npm_config_cache"] = str(directory / "npm-cache")
     run("sh", "-ec", commands, cwd=directory, env=environment)
@@ -107,13 +113,13 @@ def programs() -> Iterator[Programs]:
         function = ["--layer=layer", "--handler=function/app.handler", "--python=venv/bin/python"]
         function += [f"--broker={broker}", f"--cluster={cluster}"]
         variables = {"cluster": cluster, "broker": broker, "broker_address": f"127.0.0.1:{urlsplit(broker).port}"}
-        spin = ["--from=spin", f"--compiled={TARGET}/spin/compiled"]
+        spin = ["--from=spin", f"--compiled={BUILD.parent}/spin/compiled"]
         spin += [f"--variable={name}={value}" for name, value in variables.items()]
         yield {
             "native": Database(start(dayfly, "node", "--data=state", "--json", listen), dayfly),
             "embedded": Application(start("node", "server.js")),
-            "layer": Application(start(TARGET / "release/lambda-platform", listen, *function)),
-            "spin": Database(start(TARGET / "release/spin-emulator", listen, *spin), dayfly),
+            "layer": Application(start(BUILD / "lambda-platform", listen, *function)),
+            "spin": Database(start(BUILD / "spin-emulator", listen, *spin), dayfly),
         }
 
 

@@ -29,7 +29,7 @@ pub struct Artifact<'a> {
     pub machine_paths: &'a [String],
 }
 
-pub fn check(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool, counts: &mut TestCounts) -> bool {
+pub fn check(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool, counts: &mut TestCounts) -> Result<()> {
     type Test<'a> = (&'a str, &'a dyn Fn() -> Result<()>);
     let tests: [Test<'_>; 3] = [
         ("has_the_golden_wit", &|| matches_golden(workspace, artifact, bless)),
@@ -49,7 +49,8 @@ pub fn check(workspace: &Workspace, artifact: &Artifact<'_>, bless: bool, counts
             }
         }
     }
-    counts.failed == failed_before
+    ensure!(counts.failed == failed_before, "checks of {} failed", artifact.name);
+    Ok(())
 }
 
 /// Compares the component's WIT with the golden file, or overwrites the file if `bless` is set.

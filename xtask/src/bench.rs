@@ -10,11 +10,11 @@ use crate::command;
 use crate::component::BuiltComponent;
 use crate::debian;
 use crate::embedded;
-use crate::lambda::Packager;
-use crate::program::{cargo_build, cargo_on_hosts};
+use crate::lambda::{Bootstrap, PackageArchitecture, Packager};
+use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
-use crate::toolchain::Toolchain;
+use crate::toolchain::{self, Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 
 /// Benchmarks operations, natively and through the component.
@@ -81,17 +81,25 @@ impl BenchArgs {
     }
 }
 
-pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent, args: &BenchArgs) -> Result<()> {
+pub fn run(workspace: &Workspace, forced: Option<ToolchainKind>, args: &BenchArgs) -> Result<()> {
+    let toolchain = &Toolchain::find(workspace, forced)?;
+    // Both commands select the same packages, so that they share their dependencies.
+    let cargo_on_tests = |subcommand| {
+        let mut cargo = workspace.cargo();
+        cargo.args([subcommand, "--package", "dayfly-tests", "--package", "dayfly-spin-emulator"]);
+        cargo.env(toolchain::VARIABLE, toolchain.name());
+        cargo
+    };
     for bench in BENCHES.into_iter().filter(|bench| args.selects(bench)) {
         if bench == EMBEDDED {
             run_embedded(workspace, toolchain, args)?;
             continue;
         }
-        let mut cargo = cargo_on_hosts(workspace, component, "bench");
+        let mut cargo = cargo_on_tests("bench");
         cargo.args(["--bench", bench, "--"]).args(args.arguments());
         if bench == LAMBDA {
-            let packager = Packager::find_or_install(workspace)?;
-            let zip = packager.build_for_tests(component)?;
+            let packager = Packager::find_or_install(workspace, Bootstrap::Deployed)?;
+            let zip = packager.build(forced, PackageArchitecture::X86_64)?;
             packager.export_to(&zip, &mut cargo)?;
             cargo.env(ZIP_VARIABLE, &zip);
             embedded::build(workspace, toolchain)?;
@@ -99,15 +107,14 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltCompon
         if bench == HTTP && HTTP_TOOLS.iter().any(|program| !command::is_installed(program)) {
             debian::install_servers("the tools for the HTTP benchmark", &HTTP_TOOLS.join(" "))?;
         }
-        // These benchmarks run a separate binary, which must be built with the same profile.
-        if let Some((_, program)) = [(HTTP, "dayfly"), (WATCHES, "dayfly"), (COSTS, "dayfly"), (SPIN, "spin-emulator")]
-            .iter()
-            .find(|(name, _)| *name == bench)
-        {
-            command::run(cargo_build(workspace, component, "bench").args(["--bin", program]))?;
+        if [HTTP, WATCHES, COSTS].contains(&bench) {
+            DayflyBinary::build(workspace, forced, &[])?;
         }
         if bench == SPIN {
-            SpinPackage::package_all(workspace, toolchain, component)?[0].export_to(&mut cargo);
+            // `--examples` enables the features of dev-dependencies, as `cargo bench` does.
+            command::run(cargo_on_tests("build").args(["--release", "--examples", "--bin", "spin-emulator"]))?;
+            let component = BuiltComponent::build(workspace, toolchain)?;
+            SpinPackage::package_all(workspace, toolchain, &component)?[0].export_to(&mut cargo);
         }
         // The broker stops when it is dropped, even if the benchmark fails.
         let needs_broker = ![OPERATIONS, WATCHES, VIEWS, COSTS].contains(&bench);

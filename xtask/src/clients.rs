@@ -1,20 +1,23 @@
-//! `cargo xtask test-clients`: runs the non-Rust test suites, which cover the client libraries, the
-//! web console, the examples and the OpenAPI spec.
+//! The test suites that are not written in Rust. They cover the client libraries, the web console,
+//! the examples and the OpenAPI spec.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 
 use crate::component::BuiltComponent;
-use crate::lambda::Packager;
+use crate::harness::{self, Job};
+use crate::lambda::{Bootstrap, Packager};
 use crate::local::LocalCluster;
 use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
+use crate::test_counts::TestCounts;
 use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 use crate::{command, debian, embedded, program};
@@ -36,8 +39,8 @@ const PYTHON_TOOLS: [&str; 11] = [
     "types-PyYAML==6.0.12.20261223",
 ];
 
-/// Time limit for each test command, after which it is assumed to hang.
-const COMMAND_MAX: Duration = Duration::from_secs(900);
+/// Time limit for installing one suite's npm dependencies.
+const INSTALL_LIMIT: Duration = Duration::from_secs(900);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ClientSuite {
@@ -54,48 +57,51 @@ pub enum ClientSuite {
     Schemathesis,
 }
 
-/// Runs the given suites, or all of them if none is given. A failing suite does not stop the
-/// others.
+impl ClientSuite {
+    /// Installs the suite's tools, and returns the job that runs it against `program`. The caller
+    /// builds the packages: the Node.js host for `Embedded`, and those of Lambda and Spin for `Web`.
+    pub fn job(self, workspace: &Workspace, program: &Path) -> Result<Job<'static>> {
+        let label = format!("clients-{self:?}").to_lowercase();
+        let mut commands = match self {
+            Self::Js => vec![npm_test(workspace, "clients/js")?],
+            Self::Embedded => vec![embedded_test(workspace)?],
+            Self::Python => python(workspace)?,
+            Self::Web => vec![require_nginx().and_then(|()| npm_test(workspace, "tests/web"))?],
+            Self::Schemathesis => return schemathesis(workspace, label, program.to_owned()),
+        };
+        for command in &mut commands {
+            command.env("DAYFLY", program);
+        }
+        Ok(Job::of_commands(label, commands))
+    }
+}
+
+/// `cargo xtask test-clients`: runs the given suites, or all of them if none is given. A failing
+/// suite does not stop the others.
 pub fn test(
     workspace: &Workspace,
-    toolchain: Option<ToolchainKind>,
+    forced: Option<ToolchainKind>,
     choice: &program::BinaryArgs,
     suites: &[ClientSuite],
 ) -> Result<()> {
     let suites = if suites.is_empty() { ClientSuite::value_variants() } else { suites };
-    let program = choice.or_else(|| {
-        DayflyBinary::build_for_tests(
-            workspace,
-            &BuiltComponent::build(workspace, &Toolchain::find(workspace, toolchain)?)?,
-        )
-    })?;
+    let toolchain = || Toolchain::find(workspace, forced);
+    let program = choice
+        .or_else(|| DayflyBinary::build_for_tests(workspace, &BuiltComponent::build(workspace, &toolchain()?)?))?;
     // This command is never run. It only collects environment variables for the suites.
     let mut common = Command::new("none");
-    common.env("DAYFLY", program.path());
-    if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
-        export_platforms(workspace, &Toolchain::find(workspace, toolchain)?, &mut common)?;
+    if suites.contains(&ClientSuite::Embedded) {
+        embedded::build(workspace, &toolchain()?)?;
     }
+    if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
+        export_platforms(workspace, &toolchain()?, &mut common)?;
+    }
+    let jobs = suites.iter().map(|suite| suite.job(workspace, program.path())).collect::<Result<_>>()?;
     let needs_broker = suites != [ClientSuite::Schemathesis];
     let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-clients")).transpose()?;
-    rabbitmq.iter().for_each(|rabbitmq| rabbitmq.export_to(&mut common));
-
-    let mut failed = Vec::new();
-    for suite in suites {
-        let (name, started) = (format!("{suite:?}").to_lowercase(), Instant::now());
-        println!("\n== {name}");
-        let outcome = match suite {
-            ClientSuite::Js => npm(workspace, "clients/js", &common),
-            ClientSuite::Embedded => test_embedded(workspace, toolchain, &common),
-            ClientSuite::Python => python(workspace, &common),
-            ClientSuite::Web => require_nginx().and_then(|()| npm(workspace, "tests/web", &common)),
-            ClientSuite::Schemathesis => schemathesis(workspace, &program),
-        };
-        let status = if outcome.is_ok() { "done" } else { "FAILED" };
-        println!("== {name}: {status} in {:.1} s", started.elapsed().as_secs_f64());
-        failed.extend(outcome.err().map(|error| format!("{name}: {error:#}")));
-    }
-    ensure!(failed.is_empty(), "{} of {} suites failed:\n  {}", failed.len(), suites.len(), failed.join("\n  "));
-    Ok(())
+    let mut lane = Command::new("none");
+    rabbitmq.iter().for_each(|rabbitmq| rabbitmq.export_to(&mut lane));
+    harness::run_all(workspace, jobs, &common, &[lane], &mut TestCounts::default())
 }
 
 /// Installs the virtualenv for all Python tests, in which the checkout's client is importable.
@@ -112,8 +118,9 @@ pub fn python_tools(workspace: &Workspace) -> Result<Virtualenv> {
 /// `command`. Some of the examples run on these platforms.
 pub fn export_platforms(workspace: &Workspace, toolchain: &Toolchain, command: &mut Command) -> Result<()> {
     let component = BuiltComponent::build(workspace, toolchain)?;
-    let packager = Packager::find_or_install(workspace)?;
-    packager.export_to(&packager.build_for_tests(&component)?, command)?;
+    let program = DayflyBinary::build_for_tests(workspace, &component)?;
+    let packager = Packager::find_or_install(workspace, Bootstrap::OfTestBuild)?;
+    packager.export_to(&packager.package_x86_64(&program)?, command)?;
     SpinPackage::package_newest(workspace, toolchain, &component)?.export_to(command);
     Ok(())
 }
@@ -125,30 +132,34 @@ fn require_nginx() -> Result<()> {
     debian::find_or_install("nginx", "nginx", debian::install_servers, find)
 }
 
-fn npm(workspace: &Workspace, directory: &str, common: &Command) -> Result<()> {
-    debian::require(&[("npm", "npm"), ("chromium", "chromium")])?;
-    let chromium = command::find("chromium").context("chromium is not on the PATH")?;
-    let python = python_tools(workspace)?.path("python");
-    for line in ["ci --no-audit --no-fund", "test"] {
-        let mut npm = Command::new("npm");
-        command::copy_environment(&mut npm, common);
-        npm.env("DAYFLY_TEST_CHROMIUM", &chromium).env("DAYFLY_TEST_PYTHON", &python);
-        command::run_within(npm.current_dir(workspace.root.join(directory)).args(line.split(' ')), COMMAND_MAX)?;
-    }
-    Ok(())
-}
-
-fn test_embedded(workspace: &Workspace, toolchain: Option<ToolchainKind>, common: &Command) -> Result<()> {
-    debian::require(&[("openssl", "openssl")])?;
-    let directory = embedded::build(workspace, &Toolchain::find(workspace, toolchain)?)?;
+fn npm(workspace: &Workspace, directory: &str, line: &str) -> Command {
     let mut npm = Command::new("npm");
-    command::copy_environment(&mut npm, common);
-    command::run_within(npm.current_dir(directory).arg("test"), COMMAND_MAX)
+    npm.current_dir(workspace.root.join(directory)).args(line.split(' '));
+    npm
 }
 
-fn python(workspace: &Workspace, common: &Command) -> Result<()> {
+fn npm_test(workspace: &Workspace, directory: &str) -> Result<Command> {
+    debian::require(&[("npm", "npm"), ("chromium", "chromium")])?;
+    command::run_within(&mut npm(workspace, directory, "ci --no-audit --no-fund"), INSTALL_LIMIT)?;
+    let mut test = npm(workspace, directory, "test");
+    test.env("DAYFLY_TEST_CHROMIUM", command::find("chromium").context("chromium is not on the PATH")?);
+    test.env("DAYFLY_TEST_PYTHON", python_tools(workspace)?.path("python"));
+    Ok(test)
+}
+
+fn embedded_test(workspace: &Workspace) -> Result<Command> {
+    debian::require(&[("openssl", "openssl")])?;
+    Ok(npm(workspace, embedded::DIRECTORY, "test"))
+}
+
+fn python(workspace: &Workspace) -> Result<Vec<Command>> {
     let tools = python_tools(workspace)?;
-    for (tool, line) in [
+    let command = |(tool, line): (&str, &str)| {
+        let mut tool = tools.command(tool)?;
+        tool.current_dir(workspace.root.join("clients/python")).args(line.split(' '));
+        Ok(tool)
+    };
+    let lines = [
         (
             "ruff",
             "format --check --config pyproject.toml . ../../packaging ../../tests/api ../../examples/feature-flags",
@@ -160,23 +171,20 @@ fn python(workspace: &Workspace, common: &Command) -> Result<()> {
         ("mypy", "--strict ../../tests/lambda ../../hosts/lambda/templates/layer"),
         ("pytest", "--quiet"),
         ("pytest", "--quiet -p no:cacheprovider ../../tests/api"),
-    ] {
-        let mut tool = tools.command(tool)?;
-        command::copy_environment(&mut tool, common);
-        tool.current_dir(workspace.root.join("clients/python")).args(line.split(' '));
-        command::run_within(&mut tool, COMMAND_MAX)?;
-    }
-    Ok(())
+    ];
+    lines.into_iter().map(command).collect()
 }
 
-fn schemathesis(workspace: &Workspace, program: &DayflyBinary) -> Result<()> {
+fn schemathesis(workspace: &Workspace, label: String, program: PathBuf) -> Result<Job<'static>> {
     let mut run = Virtualenv::find_or_install(workspace, "schemathesis", &SCHEMATHESIS)?.command("schemathesis")?;
     // Use an empty directory, or Schemathesis would replay the cases saved by an earlier run.
     let directory = workspace.cleared("schemathesis")?;
     fs::create_dir_all(&directory)?;
-    let cluster = LocalCluster::start(program.path(), &["--log-mib", "16"])?;
     run.current_dir(directory).arg("--config-file").arg(workspace.root.join("tests/api/schemathesis.toml"));
     run.env("SCHEMATHESIS_HOOKS", workspace.root.join("tests/api/hooks.py"));
-    run.args(["run", "--checks", "all", "--seed", "1"]).arg(format!("http://{}/v1/openapi.json", cluster.address));
-    command::run_within(&mut run, COMMAND_MAX)
+    run.args(["run", "--checks", "all", "--seed", "1"]);
+    Ok(Job::new(label, move |runner| {
+        let cluster = LocalCluster::start(&program, &["--log-mib", "16"])?;
+        runner.run(run.arg(format!("http://{}/v1/openapi.json", cluster.address)))
+    }))
 }

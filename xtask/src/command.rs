@@ -1,6 +1,5 @@
 //! Helpers for running subprocesses, with time limits and readable errors.
 
-use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread::{self, ScopedJoinHandle};
@@ -78,24 +77,6 @@ pub fn status_within(command: &mut Command, limit: Duration, stop: impl Fn() -> 
     child.kill()?;
     child.wait()?;
     Ok(None)
-}
-
-/// Runs a command, forwarding its stdout as it arrives and also passing each chunk to `watch`.
-pub fn run_watched(command: &mut Command, mut watch: impl FnMut(&[u8])) -> Result<()> {
-    let mut child = command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot run {}", name(command)))?;
-    let mut output = child.stdout.take().context("stdout is not piped")?;
-    let mut buffer = [0; 8192];
-    loop {
-        let length = output.read(&mut buffer)?;
-        if length == 0 {
-            break;
-        }
-        let mut stdout = io::stdout().lock();
-        stdout.write_all(&buffer[..length])?;
-        stdout.flush()?;
-        watch(&buffer[..length]);
-    }
-    expect_success(command, child.wait()?)
 }
 
 /// Waits for a background step and returns its result.

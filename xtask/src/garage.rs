@@ -8,8 +8,8 @@ use anyhow::{Context, Result};
 use crate::command;
 use crate::component::BuiltComponent;
 use crate::conda;
-use crate::program;
 use crate::rabbitmq::RabbitMq;
+use crate::test_build;
 use crate::workspace::Workspace;
 
 /// Environment variable that passes the Garage binary to tests. Each test starts its own server,
@@ -33,18 +33,11 @@ fn find_or_install(workspace: &Workspace) -> Result<Option<PathBuf>> {
 /// Runs only the object store tests.
 pub fn test(workspace: &Workspace, component: &BuiltComponent, filter: Option<&str>) -> Result<()> {
     let garage = find_or_install(workspace)?.context("these tests need micromamba or garage on the PATH")?;
-    command::run(program::cargo_build(workspace, component, "release").args([
-        "--bin",
-        "dayfly",
-        "--bin",
-        "bootstrap",
-    ]))?;
+    test_build::build_binaries(workspace, component)?;
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
-    let mut test = program::cargo_on_hosts(workspace, component, "test");
+    let mut test = test_build::cargo(workspace, component, "test");
     rabbitmq.export_to(&mut test);
     command::run(
-        test.args(["--release", "--test", TESTS, "--", crate::harness::WITH_SERVICES])
-            .args(filter)
-            .env(VARIABLE, garage),
+        test.args(["--test", TESTS, "--", crate::test_binary::WITH_SERVICES]).args(filter).env(VARIABLE, garage),
     )
 }

@@ -1,146 +1,110 @@
-//! Runs test binaries in parallel, since they spend most of their time waiting for a broker or a
-//! timeout. Each has a time limit, so a binary that hangs is reported and does not block the
+//! Runs test jobs in parallel, since they spend much of their time waiting for a broker or a
+//! timeout. Each command has a time limit, so one that hangs is reported and does not block the
 //! others.
 
 use std::collections::VecDeque;
+use std::ffi::OsString;
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use serde_json::Value;
+use anyhow::{Context, Result, ensure};
 
 use crate::command;
 use crate::test_counts::{LineCounter, TestCounts};
 use crate::workspace::Workspace;
 
-/// Time limit for one test binary, after which it is assumed to hang.
-const BINARY_TIMEOUT: Duration = Duration::from_secs(1_500);
-/// The slowest test binaries. They start first, so that none is left running alone at the end.
-const LONGEST: [&str; 4] = ["conformance", "restart", "keeper", "keep"];
-/// The test binary that runs last, when the machine is nearly idle. Its replicas give up on a
-/// silent peer after a short time, and under the load of the conformance suite a broker can take
-/// longer than that to start.
-const LAST: &str = "mixed";
-/// CPU-bound test binaries that need no broker. They run separately, because they would make broker
-/// tests miss their deadlines.
-const CPU_BOUND: [&str; 2] = ["experiment", "simulation"];
-/// libtest flag that also runs the tests that are ignored because they need an external service.
-pub const WITH_SERVICES: &str = "--include-ignored";
-/// libtest arguments that skip the ignored functions that are entry points rather than tests.
-const NOT_TESTS: [&str; 5] = ["--exact", "--skip", "saves_until_it_is_killed", "--skip", "random::one_seed"];
-/// The libraries that must be built with overflow checks and debug assertions (see `Cargo.toml`).
-const CHECKED: [&str; 2] = ["dayfly_core", "dayfly_simulation"];
+/// Time limit for one command, after which it is assumed to hang.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_500);
 
-/// A test binary that cargo has built.
-#[derive(Debug, PartialEq, Eq)]
-pub struct TestBinary {
-    /// The target's name, as in `cargo test --test NAME`.
-    pub name: String,
-    path: PathBuf,
-    /// The directory of the binary's package, which is the working directory for its tests.
-    directory: PathBuf,
+/// The slowest jobs, in the order in which they start. They come first, so that none is left
+/// running alone at the end.
+const LONGEST: [&str; 6] =
+    ["simulation-simulation", "tests-conformance", "tests-restart", "tests-keeper", "native-keep", "engine-amqp"];
+/// The job that runs last, when the machine is nearly idle. Its replicas give up on a silent peer
+/// after a short time, and under the load of the conformance suite a broker can take longer than
+/// that to start.
+const LAST: &str = "tests-mixed";
+
+type Work<'a> = Box<dyn FnOnce(&JobRunner<'_>) -> Result<()> + Send + 'a>;
+
+/// A test binary or another suite of tests.
+pub struct Job<'a> {
+    label: String,
+    work: Work<'a>,
 }
 
-impl TestBinary {
-    /// Builds all test binaries with `cargo build --tests` and returns them in the order in which
-    /// to run them.
-    pub fn build_all(cargo_build: &mut Command) -> Result<Vec<Self>> {
-        let messages = command::capture(cargo_build.args(["--tests", "--message-format", "json-render-diagnostics"]))?;
-        require_checks(&messages)?;
-        let mut programs: Vec<Self> = messages.lines().filter_map(Self::from_message).collect();
-        ensure!(!programs.is_empty(), "cargo built no test binaries");
-        let other = |program: &Self| LONGEST.len() + usize::from(program.name == LAST);
-        let rank = |program: &Self| LONGEST.iter().position(|name| *name == program.name).unwrap_or(other(program));
-        programs.sort_by(|one, other| (rank(one), &one.name).cmp(&(rank(other), &other.name)));
-        Ok(programs)
+impl<'a> Job<'a> {
+    pub fn new(label: impl Into<String>, work: impl FnOnce(&JobRunner<'_>) -> Result<()> + Send + 'a) -> Self {
+        Self { label: label.into(), work: Box::new(work) }
     }
 
-    pub fn is_cpu_bound(&self) -> bool {
-        CPU_BOUND.contains(&self.name.as_str())
+    /// Returns a job that runs the commands in order, until one fails.
+    pub fn of_commands(label: impl Into<String>, mut commands: Vec<Command>) -> Self {
+        Self::new(label, move |runner| commands.iter_mut().try_for_each(|command| runner.run(command)))
     }
 
-    /// Parses a line of cargo's JSON output, and returns the test binary that it describes, if any.
-    fn from_message(line: &str) -> Option<Self> {
-        let message: Value = serde_json::from_str(line).ok()?;
-        let text = |value: &Value| value.as_str().map(str::to_owned);
-        let is_test = message["reason"] == "compiler-artifact" && message["profile"]["test"] == true;
-        Some(Self {
-            name: text(&message["target"]["name"]).filter(|_| is_test)?,
-            path: text(&message["executable"])?.into(),
-            directory: Path::new(message["manifest_path"].as_str()?).parent()?.to_owned(),
-        })
-    }
-
-    /// Returns the name prefixed with the package directory, since two packages may have tests of
-    /// the same name.
-    fn label(&self) -> String {
-        format!("{}-{}", self.directory.file_name().unwrap_or_default().display(), self.name)
-    }
-
-    /// Runs the binary with the environment variables of the given commands, and writes its output
-    /// to a file.
-    fn run(&self, environment: [&Command; 2], output: &Path) -> Result<()> {
-        let file = File::create(output).with_context(|| format!("cannot write {}", output.display()))?;
-        let mut command = Command::new(&self.path);
-        command.arg(WITH_SERVICES).args(NOT_TESTS);
-        environment.into_iter().for_each(|source| command::copy_environment(&mut command, source));
-        // Use the same working directory and `CARGO_MANIFEST_DIR` as `cargo test`.
-        command.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
-        command.stdout(file.try_clone()?).stderr(file);
-        command::run_within(&mut command, BINARY_TIMEOUT)
+    fn rank(&self) -> usize {
+        let other = LONGEST.len() + usize::from(self.label == LAST);
+        LONGEST.iter().position(|label| *label == self.label).unwrap_or(other)
     }
 }
 
-/// Fails unless cargo's JSON messages show that the simulation was built with its runtime checks.
-fn require_checks(messages: &str) -> Result<()> {
-    let messages: Vec<Value> = messages.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-    for name in CHECKED {
-        let is_artifact =
-            |message: &&Value| message["reason"] == "compiler-artifact" && message["target"]["name"] == name;
-        let profiles: Vec<&Value> = messages.iter().filter(is_artifact).map(|message| &message["profile"]).collect();
-        let is_checked = |profile: &&Value| profile["overflow_checks"] == true && profile["debug_assertions"] == true;
-        ensure!(
-            !profiles.is_empty() && profiles.iter().all(is_checked),
-            "{name} was not built with overflow checks and debug assertions: enable them in Cargo.toml"
-        );
-    }
-    Ok(())
+/// Runs the commands of one job.
+pub struct JobRunner<'a> {
+    environment: [&'a Command; 2],
+    output: File,
 }
 
-/// Runs test binaries concurrently, and prints each binary's output when it exits. Each element of
-/// `lanes` is a worker that runs one binary at a time. The commands in `common` and `lanes` only
-/// supply environment variables. The error lists the binaries that failed.
+impl JobRunner<'_> {
+    /// Runs a command with the job's output file and environment variables. Variables that the
+    /// command sets itself take precedence.
+    pub fn run(&self, command: &mut Command) -> Result<()> {
+        let mut own = Command::new(OsString::new());
+        command::copy_environment(&mut own, command);
+        for source in self.environment.into_iter().chain([&own]) {
+            command::copy_environment(command, source);
+        }
+        command.stdout(self.output.try_clone()?).stderr(self.output.try_clone()?);
+        command::run_within(command, COMMAND_TIMEOUT)
+    }
+}
+
+/// Runs jobs concurrently, and prints each job's output when it ends. Each element of `lanes` is a
+/// worker that runs one job at a time. The commands in `common` and `lanes` only supply environment
+/// variables. The error lists the jobs that failed.
 pub fn run_all(
     workspace: &Workspace,
-    programs: Vec<TestBinary>,
+    mut jobs: Vec<Job<'_>>,
     common: &Command,
     lanes: &[Command],
     counts: &mut TestCounts,
 ) -> Result<()> {
     let directory = workspace.target.join("test-output");
     fs::create_dir_all(&directory)?;
-    let total = programs.len();
-    let waiting = Mutex::new(VecDeque::from(programs));
+    jobs.sort_by_cached_key(|job| (job.rank(), job.label.clone()));
+    let total = jobs.len();
+    let waiting = Mutex::new(VecDeque::from(jobs));
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
     let totals = Mutex::new((LineCounter::default(), Vec::new()));
     thread::scope(|scope| {
         for lane in lanes {
             scope.spawn(|| {
-                while let Some(program) = next() {
-                    let label = program.label();
-                    let output = directory.join(format!("{label}.txt"));
-                    println!("-- {label} started, writing its output to {}", workspace.display_path(&output));
+                while let Some(Job { label, work }) = next() {
+                    let path = directory.join(format!("{label}.txt"));
+                    println!("-- {label} started, writing its output to {}", workspace.display_path(&path));
                     let started = Instant::now();
-                    let outcome = program.run([common, lane], &output);
-                    let printed = fs::read(&output).unwrap_or_default();
+                    let outcome = File::create(&path)
+                        .with_context(|| format!("cannot write {}", path.display()))
+                        .and_then(|output| work(&JobRunner { environment: [common, lane], output }));
+                    let printed = fs::read(&path).unwrap_or_default();
                     let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
                     totals.0.add(&printed);
                     print!("{}", String::from_utf8_lossy(&printed));
-                    println!("-- {label} finished in {:.1} s", started.elapsed().as_secs_f64());
+                    let status = if outcome.is_ok() { "finished" } else { "FAILED" };
+                    println!("-- {label} {status} in {:.1} s", started.elapsed().as_secs_f64());
                     if let Err(error) = outcome {
                         totals.1.push(format!("{label}: {error:#}"));
                     }
@@ -149,12 +113,8 @@ pub fn run_all(
         }
     });
     let (counter, failed) = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let passed = counter.counts.passed;
     *counts += counter.counts;
-    if !failed.is_empty() {
-        bail!("{} of {total} test programs failed:\n  {}", failed.len(), failed.join("\n  "));
-    }
-    ensure!(passed > 0, "no test ran");
+    ensure!(failed.is_empty(), "{} of {total} jobs failed:\n  {}", failed.len(), failed.join("\n  "));
     Ok(())
 }
 
@@ -164,60 +124,41 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn test_binaries_are_parsed_from_cargo_messages() {
-        let message = |reason: &str, test: bool, executable: &str| {
-            format!(
-                r#"{{"reason":"{reason}","manifest_path":"/w/hosts/native/Cargo.toml","target":{{"kind":["test"],"name":"node"}},"profile":{{"test":{test}}},"executable":{executable}}}"#
-            )
-        };
-        let program = TestBinary { name: "node".into(), path: "/t/node-1".into(), directory: "/w/hosts/native".into() };
-        assert_eq!(TestBinary::from_message(&message("compiler-artifact", true, r#""/t/node-1""#)), Some(program));
-        for other in [
-            message("compiler-artifact", false, r#""/t/node-1""#),
-            message("compiler-artifact", true, "null"),
-            message("build-script-executed", true, r#""/t/node-1""#),
-            "no JSON".to_owned(),
-        ] {
-            assert_eq!(TestBinary::from_message(&other), None, "{other}");
-        }
+    fn shell(script: &str) -> Command {
+        let mut shell = Command::new("sh");
+        shell.args(["-c", script]);
+        shell
     }
 
-    #[test]
-    fn a_simulation_without_runtime_checks_is_rejected() {
-        let messages = |overflow_checks: bool| {
-            let profile = serde_json::json!({ "overflow_checks": overflow_checks, "debug_assertions": true });
-            let message =
-                |name| format!(r#"{{"reason":"compiler-artifact","target":{{"name":"{name}"}},"profile":{profile}}}"#);
-            CHECKED.map(message).join("\n")
-        };
-        assert!(require_checks(&messages(true)).is_ok());
-        assert!(require_checks(&messages(false)).is_err());
-        assert!(require_checks("").is_err());
-    }
-
-    #[test]
-    fn failed_binary_is_reported_and_all_tests_are_counted() {
+    fn run(jobs: Vec<Job<'_>>) -> (Result<()>, TestCounts) {
         let directory = ScratchPath::new("harness");
-        let program = |name: &str, script: &str| {
-            let path = directory.join(name);
-            fs::write(&path, format!("#!/bin/sh\n{script}\n")).expect("write the script");
-            let executable = std::os::unix::fs::PermissionsExt::from_mode(0o755);
-            fs::set_permissions(&path, executable).expect("make the script executable");
-            TestBinary { name: name.to_owned(), path, directory: directory.to_path_buf() }
-        };
-        fs::create_dir_all(&directory).expect("create the directory");
-        let programs = vec![
-            program("well", "echo \"test result: ok. $COUNT passed; 0 failed; 0 ignored\""),
-            program("ill", "echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101"),
-        ];
         let workspace = Workspace { root: directory.to_path_buf(), target: directory.to_path_buf() };
         let mut common = Command::new("none");
         common.env("COUNT", "3");
-        let lanes = [(); 2].map(|()| Command::new("none"));
         let mut counts = TestCounts::default();
-        let error = run_all(&workspace, programs, &common, &lanes, &mut counts).expect_err("one fails");
-        assert!(error.to_string().contains("1 of 2 test programs failed") && error.to_string().contains("-ill: "));
+        (run_all(&workspace, jobs, &common, &[(); 2].map(|()| Command::new("none")), &mut counts), counts)
+    }
+
+    const PASSES: &str = "echo \"test result: ok. $COUNT passed; 0 failed; 0 ignored\"";
+
+    #[test]
+    fn failed_job_is_reported_and_all_tests_are_counted() {
+        let fails = shell("echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101");
+        let (outcome, counts) = run(vec![
+            Job::of_commands("well", vec![shell(PASSES)]),
+            Job::of_commands("ill", vec![fails, shell(PASSES)]),
+        ]);
+        let error = outcome.expect_err("one fails").to_string();
+        assert!(error.contains("1 of 2 jobs failed") && error.contains("ill: "), "{error}");
         assert_eq!(counts, TestCounts { passed: 4, failed: 2, skipped: Vec::new() });
+    }
+
+    #[test]
+    fn variables_of_a_command_take_precedence() {
+        let mut own = shell(PASSES);
+        own.env("COUNT", "10");
+        let (outcome, counts) = run(vec![Job::of_commands("both", vec![own, shell(PASSES)])]);
+        outcome.expect("both commands pass");
+        assert_eq!(counts.passed, 13);
     }
 }

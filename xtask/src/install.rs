@@ -4,7 +4,7 @@
 use std::fs;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,103 +15,123 @@ use crate::command;
 use crate::component::{self, BuiltComponent};
 use crate::local::LocalCluster;
 use crate::source;
+use crate::test_build;
 use crate::toolchain;
 use crate::workspace::{Workspace, cargo_home};
 
 /// Name of the temporary git repository. Cargo's cached clones of it have this prefix.
 const REPOSITORY: &str = "dayfly-test-install";
 
-/// Large packages that are recompiled for the installation, because their source path or features
-/// differ from the cached build. They are built unoptimised to save time.
-const UNOPTIMISED: [&str; 18] = [
-    "chrono",
-    "dayfly",
-    "dayfly-cli",
-    "dayfly-conformance",
-    "dayfly-engine",
-    "dayfly-experiments",
-    "dayfly-host",
-    "dayfly-local-cluster",
-    "dayfly-server",
-    "hyper",
-    "lapin",
-    "object_store",
-    "p12-keystore",
-    "rustix",
-    "tokio",
-    "ureq",
-    "wasmtime",
-    "x509-parser",
-];
+/// The packages that are also built alone: a host that uses the promised Rust API with default
+/// features, and the host without a compiler. In the test build, other packages could enable a
+/// feature that they lack.
+const BUILT_ALONE: [&str; 2] = ["dayfly-outside-host", "dayfly-lambda"];
 
 /// Time limit for a write to reach the other replicas.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Installs `dayfly` from a git URL and from the source package, smoke-tests each binary, and
-/// removes the installations. With `reuses_component`, neither installation compiles the component.
-pub fn test(workspace: &Workspace, component: &BuiltComponent, reuses_component: bool) -> Result<()> {
-    let directory = workspace.cleared("test-install")?;
-    // Reuse the existing release build, so that most dependencies, especially wasmtime's compiler,
-    // are not recompiled.
-    for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
-        link_dependencies(&workspace.target.join(&part), &directory.join("target").join(part))?;
-    }
-    let outcome = from_git(workspace, &directory, reuses_component.then_some(component))
-        .context("from a git URL")
-        .and_then(|()| {
-            let package = source::package(workspace, component)?;
-            from_package(workspace, &directory, &package).context("from the source package")
-        });
-    fs::remove_dir_all(directory)?;
-    outcome?;
+/// removes the installations. Both reuse the dependencies of the release build.
+pub fn test_all(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
+    in_directory(workspace, Build::Release, |installer| {
+        installer.install_from_git().context("from a git URL")?;
+        installer.install_from_package(component).context("from the source package")
+    })?;
     eprintln!("xtask: the installations from a git URL and from the source package both work");
     Ok(())
 }
 
-/// Tests `cargo install --git URL dayfly`, which also builds the component unless it is given.
-fn from_git(workspace: &Workspace, directory: &Path, component: Option<&BuiltComponent>) -> Result<()> {
-    let repository = directory.join(REPOSITORY);
-    command::run(workspace.git().args(["init", "--quiet", "--bare", "--initial-branch", "main"]).arg(&repository))?;
-    let branch = format!("{}:refs/heads/main", source::snapshot(workspace)?);
-    command::run(workspace.git().args(["push", "--quiet", "--no-verify"]).arg(&repository).arg(branch))?;
-    let url = format!("file://{}", repository.display());
-    let outcome = install_and_smoke_test(workspace, directory, |install| {
-        install.args(["--git", &url, "dayfly"]).envs(component.map(|it| (component::VARIABLE, &it.path)))
-    });
-    for clones in ["git/db", "git/checkouts"] {
-        for clone in cargo_home()?.join(clones).read_dir().into_iter().flatten().flatten() {
-            if clone.file_name().to_string_lossy().starts_with(REPOSITORY) {
-                fs::remove_dir_all(clone.path())?;
-            }
-        }
+/// Like [`test_all`], but installs only the source package, which has the same tracked files. It
+/// reuses the dependencies of the test build, and does not optimise the rest.
+pub fn test_quickly(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
+    in_directory(workspace, Build::Test, |installer| installer.install_from_package(component))?;
+    eprintln!("xtask: the installation from the source package works");
+    Ok(())
+}
+
+/// The build whose dependencies an installation reuses.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Build {
+    Release,
+    Test,
+}
+
+/// Runs `install` in a temporary directory. Its `target` has the compiled dependencies of `build`,
+/// so that most of them, especially wasmtime's compiler, are not recompiled.
+fn in_directory(workspace: &Workspace, build: Build, install: impl FnOnce(&Installer<'_>) -> Result<()>) -> Result<()> {
+    let installer = Installer { workspace, build, directory: workspace.cleared("test-install")? };
+    let profile = if build == Build::Release { "release" } else { "debug" };
+    for part in [".fingerprint", "build", "deps"].map(|part| Path::new(profile).join(part)) {
+        link_dependencies(&workspace.target.join(&part), &installer.directory.join("target").join(part))?;
     }
+    let outcome = install(&installer);
+    fs::remove_dir_all(installer.directory)?;
     outcome
 }
 
-/// Tests `cargo install --path` on the unpacked source package.
-fn from_package(workspace: &Workspace, directory: &Path, package: &Path) -> Result<()> {
-    command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(directory))?;
-    let path = directory.join(source::NAME).join("hosts/native");
-    // The package includes the component. Set an invalid toolchain name, so that any attempt to
-    // rebuild it fails.
-    install_and_smoke_test(workspace, directory, |install| {
-        install.env(toolchain::VARIABLE, "none").arg("--path").arg(path)
-    })
+struct Installer<'a> {
+    workspace: &'a Workspace,
+    build: Build,
+    directory: PathBuf,
 }
 
-fn install_and_smoke_test(
-    workspace: &Workspace,
-    directory: &Path,
-    source: impl FnOnce(&mut Command) -> &mut Command,
-) -> Result<()> {
-    let root = workspace.cleared(directory.join("root"))?;
-    let mut install = workspace.cargo();
-    install.current_dir(directory).env("CARGO_TARGET_DIR", directory.join("target")).env_remove(component::VARIABLE);
-    for package in UNOPTIMISED {
-        install.arg("--config").arg(format!("profile.release.package.{package}.opt-level=0"));
+impl Installer<'_> {
+    /// Tests `cargo install --git URL dayfly`, which also builds the component.
+    fn install_from_git(&self) -> Result<()> {
+        let (workspace, repository) = (self.workspace, self.directory.join(REPOSITORY));
+        command::run(workspace.git().args(["init", "--quiet", "--bare", "--initial-branch", "main"]).arg(&repository))?;
+        let branch = format!("{}:refs/heads/main", source::snapshot(workspace)?);
+        command::run(workspace.git().args(["push", "--quiet", "--no-verify"]).arg(&repository).arg(branch))?;
+        let url = format!("file://{}", repository.display());
+        let outcome = self.install_and_smoke_test(self.cargo("install").args(["--git", &url, "dayfly"]));
+        for clones in ["git/db", "git/checkouts"] {
+            for clone in cargo_home()?.join(clones).read_dir().into_iter().flatten().flatten() {
+                if clone.file_name().to_string_lossy().starts_with(REPOSITORY) {
+                    fs::remove_dir_all(clone.path())?;
+                }
+            }
+        }
+        outcome
     }
-    command::run(source(install.args(["install", "--locked", "--root"]).arg(&root)))?;
-    smoke_test(&root.join("bin/dayfly"))
+
+    /// Tests `cargo install --path` on the unpacked source package, and builds [`BUILT_ALONE`] there.
+    fn install_from_package(&self, component: &BuiltComponent) -> Result<()> {
+        let package = source::package(self.workspace, component)?;
+        command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(&self.directory))?;
+        let cargo = |subcommand| {
+            let mut cargo = self.cargo(subcommand);
+            // The package includes the component. Set an invalid toolchain name, so that any
+            // attempt to rebuild it fails.
+            cargo.current_dir(self.directory.join(source::NAME)).env(toolchain::VARIABLE, "none");
+            cargo
+        };
+        self.install_and_smoke_test(cargo("install").args(["--path", "hosts/native"]))?;
+        for package in BUILT_ALONE {
+            command::run(&mut command::low_priority(cargo("build").args(["--package", package])))
+                .with_context(|| format!("{package} does not compile alone"))?;
+        }
+        Ok(())
+    }
+
+    fn install_and_smoke_test(&self, install: &mut Command) -> Result<()> {
+        let root = self.workspace.cleared(self.directory.join("root"))?;
+        command::run(&mut command::low_priority(install.arg("--root").arg(&root)))?;
+        smoke_test(&root.join("bin/dayfly"))
+    }
+
+    fn cargo(&self, subcommand: &str) -> Command {
+        let mut cargo = self.workspace.cargo();
+        cargo.current_dir(&self.directory).env("CARGO_TARGET_DIR", self.directory.join("target"));
+        cargo.args([subcommand, "--locked"]).env_remove(component::VARIABLE);
+        match self.build {
+            Build::Release => cargo.args(["--profile", "release"]),
+            Build::Test => cargo
+                .args(["--profile", "dev"])
+                .envs(test_build::ONE_OFF_SETTINGS)
+                .env("RUSTC_WRAPPER", test_build::wrapper(self.workspace, "unoptimised")),
+        };
+        cargo
+    }
 }
 
 /// Hard-links build artifacts into another target directory. Dayfly's own artifacts are skipped,

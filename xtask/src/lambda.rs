@@ -8,9 +8,9 @@ use std::process::Command;
 use anyhow::{Context, Result, bail, ensure};
 
 use crate::command;
-use crate::component::BuiltComponent;
-use crate::program::{self, DayflyBinary};
+use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
+use crate::test_build;
 use crate::toolchain::{TARGET_ADD_LIMIT, ToolchainKind, add_target, has_target, remap_paths};
 use crate::workspace::Workspace;
 use crate::zip::{self, ZipEntry};
@@ -80,14 +80,24 @@ impl PackageArchitecture {
     }
 }
 
+/// The build of `bootstrap` that a package contains.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Bootstrap {
+    /// Optimised for size, and linked for Lambda's glibc.
+    Deployed,
+    /// That of the test build, which only has to run on this machine.
+    OfTestBuild,
+}
+
 pub struct Packager<'a> {
     workspace: &'a Workspace,
     tools: Virtualenv,
+    bootstrap: Bootstrap,
 }
 
 impl<'a> Packager<'a> {
-    pub fn find_or_install(workspace: &'a Workspace) -> Result<Self> {
-        Ok(Self { workspace, tools: Virtualenv::find_or_install(workspace, "cargo-lambda", &TOOLS)? })
+    pub fn find_or_install(workspace: &'a Workspace, bootstrap: Bootstrap) -> Result<Self> {
+        Ok(Self { workspace, tools: Virtualenv::find_or_install(workspace, "cargo-lambda", &TOOLS)?, bootstrap })
     }
 
     /// Builds a `dayfly` that can precompile for `architecture`, and creates the zip.
@@ -96,22 +106,26 @@ impl<'a> Packager<'a> {
             PackageArchitecture::X86_64 => &[],
             PackageArchitecture::Arm64 => &["compiler-arm64"],
         };
-        DayflyBinary::build(self.workspace, toolchain, features)?;
-        self.package(architecture)
+        self.package(&DayflyBinary::build(self.workspace, toolchain, features)?, architecture)
     }
 
-    /// Builds all binaries of the test build, including the emulators, and creates the x86-64 zip.
-    pub fn build_for_tests(&self, component: &BuiltComponent) -> Result<PathBuf> {
-        command::run(program::cargo_build(self.workspace, component, "release").arg("--bins"))?;
-        self.package(PackageArchitecture::X86_64)
+    /// Creates the x86-64 zip, with the component that `program` contains.
+    pub fn package_x86_64(&self, program: &DayflyBinary) -> Result<PathBuf> {
+        self.package(program, PackageArchitecture::X86_64)
     }
 
-    /// Creates the zip using the already built `dayfly` binary, and prints its size. Fails if it is
-    /// too large or needs a newer glibc than Lambda has.
-    pub fn package(&self, architecture: PackageArchitecture) -> Result<PathBuf> {
+    /// Creates the zip and prints its size. Fails if one for deployment is too large or needs a
+    /// newer glibc than Lambda has.
+    fn package(&self, program: &DayflyBinary, architecture: PackageArchitecture) -> Result<PathBuf> {
         let directory = self.directory(architecture);
-        command::run(&mut self.bootstrap_build(architecture)?)?;
-        let mut precompile = DayflyBinary::built(self.workspace).command();
+        fs::create_dir_all(&directory)?;
+        match self.bootstrap {
+            Bootstrap::Deployed => command::run(&mut self.bootstrap_build(architecture)?)?,
+            Bootstrap::OfTestBuild => {
+                fs::copy(test_build::directory(self.workspace).join(FILES[0]), directory.join(FILES[0]))?;
+            }
+        }
+        let mut precompile = program.command();
         precompile.args(["precompile", "--target", architecture.name()]).arg(&directory);
         // Redirect to stderr, because xtask's stdout may be parsed by another program.
         command::run(precompile.stdout(std::io::stderr()))?;
@@ -131,8 +145,10 @@ impl<'a> Packager<'a> {
             let path = directory.join(file);
             parts.push((name, fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?));
         }
-        let (_, bootstrap) = &parts[0];
-        check_glibc(bootstrap)?;
+        let is_deployed = self.bootstrap == Bootstrap::Deployed;
+        if is_deployed {
+            check_glibc(&parts[0].1)?;
+        }
         let entries: Vec<ZipEntry<'_>> =
             parts.iter().map(|(name, bytes)| ZipEntry { name, bytes, is_executable: *name == names[0] }).collect();
         let archive = zip::archive(&entries)?;
@@ -143,7 +159,11 @@ impl<'a> Packager<'a> {
             eprintln!("xtask: {:>8} kB  {name}", bytes.len().div_ceil(1000));
         }
         eprintln!("xtask: {:>8} kB  {}", archive.len().div_ceil(1000), self.workspace.display_path(&zip));
-        ensure!(archive.len() <= ZIP_BYTES_MAX, "the zip is larger than {} MB", ZIP_BYTES_MAX / 1_000_000);
+        ensure!(
+            !is_deployed || archive.len() <= ZIP_BYTES_MAX,
+            "the zip is larger than {} MB",
+            ZIP_BYTES_MAX / 1_000_000
+        );
         Ok(zip)
     }
 
@@ -170,22 +190,29 @@ impl<'a> Packager<'a> {
 
     /// Returns the staging directory for the zip's files.
     fn directory(&self, architecture: PackageArchitecture) -> PathBuf {
-        self.workspace.target.join("lambda").join(architecture.name())
+        self.root().join(architecture.name())
+    }
+
+    /// Returns the directory of the zips. Those of the test build are kept apart from those to deploy.
+    fn root(&self) -> PathBuf {
+        match self.bootstrap {
+            Bootstrap::Deployed => self.workspace.target.join("lambda"),
+            Bootstrap::OfTestBuild => test_build::directory(self.workspace).join("lambda"),
+        }
     }
 
     /// Returns the command that builds `bootstrap`, which does not need the component. It uses a
     /// separate target directory, because its features and linker differ from those of the other
     /// hosts.
-    pub fn bootstrap_build(&self, architecture: PackageArchitecture) -> Result<Command> {
+    fn bootstrap_build(&self, architecture: PackageArchitecture) -> Result<Command> {
         let (workspace, target) = (self.workspace, architecture.target());
         let staging_directory = self.directory(architecture);
-        fs::create_dir_all(&staging_directory)?;
         if !has_target(workspace, target) {
             let missing = format!("the active toolchain cannot build for {target}: run `rustup target add {target}`");
             add_target(workspace, target, TARGET_ADD_LIMIT).with_context(|| missing.clone())?;
             ensure!(has_target(workspace, target), missing);
         }
-        let target = self.workspace.target.join("lambda").join("cargo");
+        let target = self.root().join("cargo");
         let mut build = self.tools.command("cargo-lambda")?;
         build.current_dir(&self.workspace.root).args(["lambda", "build", "--profile", "lambda"]);
         build

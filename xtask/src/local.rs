@@ -16,19 +16,17 @@ pub struct LocalCluster {
 }
 
 impl LocalCluster {
-    pub fn start(program: &Path, arguments: &[&str]) -> Result<Self> {
-        // Clear the environment, to check that the binary does not depend on it.
-        Self::run(Command::new(program).env_clear(), arguments)
-    }
-
     /// Runs the binary once so that it compiles the component into the user's cache. Otherwise the
     /// first tests would all compile it concurrently and time out.
     pub fn warm_cache(program: &Path) -> Result<()> {
-        let variables = ["HOME", "XDG_CACHE_HOME"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
-        Self::run(Command::new(program).env_clear().envs(variables), &[]).map(drop)
+        Self::start(program, &[]).map(drop)
     }
 
-    fn run(up: &mut Command, arguments: &[&str]) -> Result<Self> {
+    pub fn start(program: &Path, arguments: &[&str]) -> Result<Self> {
+        // Keep only the variables that locate the cache, to check that the binary needs no others.
+        let variables = ["HOME", "XDG_CACHE_HOME"].into_iter().filter_map(|name| Some((name, env::var_os(name)?)));
+        let mut up = Command::new(program);
+        up.env_clear().envs(variables);
         up.args(["up", "--json", "--listen", "127.0.0.1:0"]).args(arguments).stdout(Stdio::piped());
         let process = up.spawn().with_context(|| format!("cannot run {}", up.get_program().display()))?;
         let mut cluster = Self { process, address: String::new() };

@@ -33,6 +33,8 @@ mod spin;
 mod stored;
 mod suite;
 mod templates;
+mod test_binary;
+mod test_build;
 mod test_counts;
 mod toolchain;
 mod upgrade;
@@ -46,7 +48,7 @@ use anyhow::Result;
 use clap::{Parser, Subcommand};
 
 use crate::component::BuiltComponent;
-use crate::lambda::{PackageArchitecture, Packager};
+use crate::lambda::{Bootstrap, PackageArchitecture, Packager};
 use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMqNodes;
 use crate::spin::SpinPackage;
@@ -82,7 +84,7 @@ enum XtaskCommand {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "ARGS", verbatim_doc_comment)]
         arguments: Vec<OsString>,
     },
-    /// Test the core, the component and the `dayfly` binary, stopping at the first step that fails.
+    /// Test the core, the component and the `dayfly` binary.
     ///
     /// Starts a private RabbitMQ. The output ends with the result of each scenario on each host,
     /// and the totals: `N passed, N failed, N skipped`.
@@ -94,11 +96,7 @@ enum XtaskCommand {
     ///
     /// Installs the current contents of the files tracked by git into a temporary directory, and
     /// removes it afterwards. Takes a few minutes longer than a build.
-    TestInstall {
-        /// Give the installation from git this checkout's component, instead of compiling another.
-        #[arg(long)]
-        reuse_component: bool,
-    },
+    TestInstall,
     /// Test and lint the clients, the web console, the examples and the OpenAPI spec.
     ///
     /// Installs Chromium and the test tools from npm and PyPI, and starts a private RabbitMQ. Needs
@@ -125,6 +123,9 @@ enum XtaskCommand {
     /// Build target/release/dayfly, with the replica component embedded, as `cargo build --release`
     /// does.
     Build,
+    /// Build target/debug/lambda-platform and target/debug/spin-emulator, which run the packages
+    /// for Lambda and Spin on this machine.
+    Emulators,
     /// Build target/component/dayfly-replica.wasm, the replica component that every host runs.
     ///
     /// The build is reproducible: the same sources and toolchain produce the same bytes on every
@@ -262,39 +263,46 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
     let find_toolchain = || Toolchain::find(&workspace, toolchain);
     let build_component = || BuiltComponent::build(&workspace, &find_toolchain()?);
     let build_program = || DayflyBinary::build(&workspace, toolchain, &[]);
+    let package_directory = workspace.target.join("package");
+    let package_embedded = || {
+        embedded::build(&workspace, &find_toolchain()?)?;
+        embedded::pack(&workspace, &package_directory)
+    };
     match task {
         XtaskCommand::Component => drop(build_component()?),
         XtaskCommand::HostComponent => drop(host_component::build(&workspace, &find_toolchain()?)?),
         XtaskCommand::Build => drop(build_program()?),
+        XtaskCommand::Emulators => {
+            test_build::build_binaries(&workspace, &build_component()?)?;
+            let directory = test_build::directory(&workspace);
+            eprintln!("xtask: lambda-platform and spin-emulator are ready in {}", workspace.display_path(&directory));
+        }
         XtaskCommand::Up { arguments } => {
             let arguments: Vec<OsString> = std::iter::once("up".into()).chain(arguments).collect();
             return Err(build_program()?.exec(&arguments));
         }
         XtaskCommand::Test(args) => return Ok(Suite::new(&workspace, toolchain, args).run()),
-        XtaskCommand::Lint => lint::run(&workspace, &find_toolchain()?, true)?,
+        XtaskCommand::Lint => lint::run(&workspace, &find_toolchain()?)?,
         XtaskCommand::TestClients { suites, program } => clients::test(&workspace, toolchain, &program, &suites)?,
         XtaskCommand::TestBucket { filter } => garage::test(&workspace, &build_component()?, filter.as_deref())?,
         XtaskCommand::TestBroker(arguments) => arguments.run(&workspace, &build_component()?)?,
         XtaskCommand::TestPackages(program) => {
-            embedded::package(&workspace, &find_toolchain()?)?;
             let program = program.or_else(|| DayflyBinary::build_for_tests(&workspace, &build_component()?))?;
             packages::test(&workspace, &find_toolchain()?, &program)?
         }
         XtaskCommand::Package { other: None, program } => {
-            packages::make(&workspace, &program.or_else(build_program)?)?;
+            packages::make(&workspace, &program.or_else(build_program)?, &package_directory)?;
             // With `--program`, nothing is compiled.
             if program.program.is_none() {
-                embedded::package(&workspace, &find_toolchain()?)?;
+                package_embedded()?;
             }
         }
-        XtaskCommand::Package { other: Some(PackageKind::Embedded), .. } => {
-            drop(embedded::package(&workspace, &find_toolchain()?)?)
-        }
+        XtaskCommand::Package { other: Some(PackageKind::Embedded), .. } => drop(package_embedded()?),
         XtaskCommand::Package {
             other: Some(ref kind @ (PackageKind::Lambda { arm64 } | PackageKind::LambdaLayer { arm64 })),
             ..
         } => {
-            let packager = Packager::find_or_install(&workspace)?;
+            let packager = Packager::find_or_install(&workspace, Bootstrap::Deployed)?;
             let architecture = if arm64 { PackageArchitecture::Arm64 } else { PackageArchitecture::X86_64 };
             packager.build(toolchain, architecture)?;
             if matches!(kind, PackageKind::LambdaLayer { .. }) {
@@ -308,10 +316,9 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         XtaskCommand::Package { other: Some(PackageKind::Source), .. } => {
             drop(source::package(&workspace, &build_component()?)?)
         }
-        XtaskCommand::TestInstall { reuse_component } => {
-            let component = build_component()?;
-            DayflyBinary::build_for_tests(&workspace, &component)?;
-            install::test(&workspace, &component, reuse_component)?;
+        XtaskCommand::TestInstall => {
+            build_program()?;
+            install::test_all(&workspace, &build_component()?)?;
         }
         XtaskCommand::Mutations { filters, simulation } => {
             mutations::check(&workspace, &filters, simulation.as_deref())?
@@ -328,11 +335,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
             let program = build_program()?;
             return Err(program.exec(&experiments::arguments(&workspace, &args)?));
         }
-        XtaskCommand::Bench(args) => {
-            let toolchain = find_toolchain()?;
-            let component = BuiltComponent::build(&workspace, &toolchain)?;
-            bench::run(&workspace, &toolchain, &component, &args)?;
-        }
+        XtaskCommand::Bench(args) => bench::run(&workspace, toolchain, &args)?,
     }
     Ok(ExitCode::SUCCESS)
 }

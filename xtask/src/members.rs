@@ -1,7 +1,5 @@
-//! Decides which step of `cargo xtask test` runs the tests of each workspace member.
-//!
-//! Members that need special treatment are listed by name. All others come from `cargo metadata`,
-//! so a new crate is tested without being registered anywhere.
+//! Inspects the workspace members with `cargo metadata`, so that a new crate is tested without being
+//! registered anywhere.
 
 use std::fs;
 use std::path::Path;
@@ -10,20 +8,11 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::command;
-use crate::program;
 use crate::workspace::Workspace;
 
-/// The name of this package, which is tested with the `xtask` profile.
-pub const XTASK: &str = "xtask";
-/// The package of the Spin guest, whose tests need a broker.
-pub const SPIN_GUEST: &str = "dayfly-spin";
-
-/// Returns the workspace members that no other step tests. Their tests run in the dev profile.
-///
-/// # Errors
 /// Fails if a manifest has a target whose tests `cargo test` would skip.
-pub fn tested_natively(workspace: &Workspace) -> Result<Vec<String>> {
-    remaining(&metadata(workspace)?)
+pub fn check_targets(workspace: &Workspace) -> Result<()> {
+    check_packages(&metadata(workspace)?)
 }
 
 /// Returns the packages in `crates/`.
@@ -42,18 +31,14 @@ fn metadata(workspace: &Workspace) -> Result<Value> {
     Ok(serde_json::from_str(&text)?)
 }
 
-fn remaining(metadata: &Value) -> Result<Vec<String>> {
-    let mut names: Vec<String> = Vec::new();
+fn check_packages(metadata: &Value) -> Result<()> {
     for package in metadata["packages"].as_array().context("`cargo metadata` lists no packages")? {
         let name = package["name"].as_str().context("a package has no name")?;
         for target in package["targets"].as_array().context("a package has no targets")? {
             check_target(target).with_context(|| format!("some tests of the package {name} would never run"))?;
         }
-        if ![XTASK, SPIN_GUEST].contains(&name) && !program::PACKAGES.contains(&name) {
-            names.push(name.to_owned());
-        }
     }
-    Ok(names)
+    Ok(())
 }
 
 /// Rejects a target that `cargo test` skips although it may contain tests.
@@ -95,20 +80,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_workspace_member_is_tested_by_exactly_one_step() -> Result<()> {
-        let workspace = Workspace::find()?;
-        let native = tested_natively(&workspace)?;
-        let tested = [native.iter().map(String::as_str).collect(), program::PACKAGES.to_vec(), vec![XTASK, SPIN_GUEST]];
-        let members =
-            command::capture(workspace.cargo().args(["tree", "--workspace", "--edges", "normal", "--depth", "0"]))?;
-        for member in members.lines().filter_map(|line| line.split_whitespace().next()) {
-            let steps = tested.iter().flatten().filter(|name| **name == member);
-            assert_eq!(steps.count(), 1, "{member}");
-        }
-        Ok(())
-    }
-
-    #[test]
     fn libraries_include_the_promised_ones() -> Result<()> {
         let libraries = libraries(&Workspace::find()?)?;
         for name in ["dayfly-driver", "dayfly-engine"] {
@@ -139,7 +110,7 @@ mod tests {
         let tests = workspace.root.join("tests").display().to_string();
         let default_build = command::capture(workspace.cargo().args(["tree", "--edges", "normal,build"]))?;
         assert_eq!(default_build, tree("dayfly")?, "`cargo build` must build only the binary");
-        for host in ["dayfly", "dayfly-lambda", SPIN_GUEST, crate::host_component::PACKAGE] {
+        for host in ["dayfly", "dayfly-lambda", "dayfly-spin", crate::host_component::PACKAGE] {
             let tree = tree(host)?;
             for unwanted in [&tests, "dayfly-test-support", "dayfly-core"] {
                 assert!(!tree.contains(unwanted), "{host} depends on {unwanted}");
@@ -149,10 +120,11 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_is_tested_and_cannot_hide_its_tests() -> Result<()> {
-        let with_target = |target: Value| remaining(&json!({ "packages": [{ "name": "new", "targets": [target] }] }));
+    fn a_new_member_cannot_hide_its_tests() -> Result<()> {
+        let with_target =
+            |target: Value| check_packages(&json!({ "packages": [{ "name": "new", "targets": [target] }] }));
         let main = Workspace::find()?.root.join("xtask/src/main.rs");
-        assert_eq!(with_target(json!({ "kind": ["bin"], "test": true, "src_path": main }))?, ["new"]);
+        with_target(json!({ "kind": ["bin"], "test": true, "src_path": main }))?;
         // xtask's tests are in its submodules, so this also checks that modules are searched.
         assert!(with_target(json!({ "kind": ["bin"], "test": false, "src_path": main })).is_err());
         assert!(with_target(json!({ "kind": ["test"], "test": true, "required-features": ["extra"] })).is_err());

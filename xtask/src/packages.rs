@@ -1,4 +1,4 @@
-//! Builds the installable packages in `target/package` and runs their tests (packaging/tests).
+//! Builds the installable packages and runs their tests (packaging/tests).
 
 mod deb;
 mod image;
@@ -12,13 +12,17 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+use crate::harness::{self, Job};
 use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
+use crate::test_counts::TestCounts;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
-use crate::{clients, command, debian};
+use crate::{clients, command, debian, embedded, test_build};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+pub const NEEDS_ROOT: &str = "needs root, for dpkg, chroot and runc";
 
 /// Inputs and directories shared by all package builders.
 struct Staging<'a> {
@@ -31,9 +35,9 @@ struct Staging<'a> {
     output: PathBuf,
 }
 
-/// Builds all packages and returns their directory. If a build fails, existing packages are left
+/// Builds the packages of `program` in `directory`. If a build fails, existing packages are left
 /// untouched.
-pub fn make(workspace: &Workspace, program: &DayflyBinary) -> Result<PathBuf> {
+pub fn make(workspace: &Workspace, program: &DayflyBinary, directory: &Path) -> Result<()> {
     let version = command::capture(program.command().arg("--version"))?;
     ensure!(version.split_whitespace().take(2).eq(["dayfly", VERSION]), "the binary is not dayfly {VERSION}");
     debian::require(&[("strip", "binutils"), ("dpkg-shlibdeps", "dpkg-dev"), ("buildah", "buildah"), ("npm", "npm")])?;
@@ -47,9 +51,8 @@ pub fn make(workspace: &Workspace, program: &DayflyBinary) -> Result<PathBuf> {
     npm::make(&staging).context("cannot build the npm tarballs")?;
     image::make(&staging).context("cannot build the container image")?;
 
-    let directory = workspace.target.join("package");
-    fs::create_dir_all(&directory)?;
-    for old in entries(&directory)? {
+    fs::create_dir_all(directory)?;
+    for old in entries(directory)? {
         // Delete old wheels: the file name includes the platform tag, so a new wheel may not
         // overwrite the old one.
         if old.extension().is_some_and(|extension| extension == "whl") {
@@ -64,26 +67,43 @@ pub fn make(workspace: &Workspace, program: &DayflyBinary) -> Result<PathBuf> {
         fs::rename(made, &path)?;
         eprintln!("xtask: {} is ready", workspace.display_path(&path));
     }
-    fs::remove_dir_all(&staging.scratch)?;
-    Ok(directory)
+    Ok(fs::remove_dir_all(&staging.scratch)?)
 }
 
-/// Builds the packages, installs each in a clean environment, and runs a cluster there.
+/// `cargo xtask test-packages`: builds everything that [`job`] needs, and runs it.
 pub fn test(workspace: &Workspace, toolchain: &Toolchain, program: &DayflyBinary) -> Result<()> {
-    ensure!(debian::is_root()?, "the package tests must run as root, because they use dpkg, chroot and runc");
+    ensure!(debian::is_root()?, "this command {NEEDS_ROOT}");
+    install_test_tools()?;
+    embedded::build(workspace, toolchain)?;
+    let (mut common, mut lane) = (Command::new("none"), Command::new("none"));
+    clients::export_platforms(workspace, toolchain, &mut common)?;
+    let job = job(workspace, program)?;
+    let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-packages")?;
+    rabbitmq.export_to(&mut lane);
+    harness::run_all(workspace, vec![job], &common, &[lane], &mut TestCounts::default())
+}
+
+pub fn install_test_tools() -> Result<()> {
     let mut tools =
         ["buildah", "docker-compose", "fish", "runc", "umoci", "unzip", "zsh"].map(|name| (name, name)).to_vec();
     tools.push(("man", "man-db"));
-    debian::require(&tools)?;
-    let directory = make(workspace, program)?;
+    debian::require(&tools)
+}
+
+/// Builds the packages, and returns a job that installs each in a clean environment and runs a
+/// cluster there. The caller builds the Node.js host and the packages of Lambda and Spin.
+pub fn job<'a>(workspace: &'a Workspace, program: &DayflyBinary) -> Result<Job<'a>> {
+    let directory = test_build::directory(workspace).join("package");
+    make(workspace, program, &directory)?;
+    embedded::pack(workspace, &directory)?;
     let mut pytest = clients::python_tools(workspace)?.command("pytest")?;
     pytest.current_dir(workspace.root.join("packaging")).args(["--verbose", "--timeout", "600", "--basetemp"]);
     pytest.arg(workspace.cleared("test-packages")?);
-    clients::export_platforms(workspace, toolchain, &mut pytest)?;
-    let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-packages")?;
-    rabbitmq.export_to(&mut pytest);
-    command::run(pytest.env("DAYFLY_TEST_PACKAGES", directory).env("DAYFLY_TEST_VERSION", VERSION))?;
-    workspace.cleared("test-packages").map(drop)
+    pytest.env("DAYFLY_TEST_PACKAGES", directory).env("DAYFLY_TEST_VERSION", VERSION);
+    Ok(Job::new("packages", move |runner| {
+        runner.run(&mut pytest)?;
+        workspace.cleared("test-packages").map(drop)
+    }))
 }
 
 impl Staging<'_> {

@@ -1,5 +1,4 @@
-//! Builds the `dayfly` binary, which embeds the component, and creates cargo commands for the
-//! packages that depend on wasmtime.
+//! Builds the `dayfly` binary, which embeds the component.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -12,6 +11,7 @@ use clap::Args;
 
 use crate::command;
 use crate::component::{self, BuiltComponent};
+use crate::test_build;
 use crate::toolchain::{self, Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
 
@@ -52,19 +52,19 @@ impl DayflyBinary {
                 command::joined(component).and(native)
             })?;
         }
-        let program = Self::built(workspace);
+        let program = Self(workspace.target.join("release").join("dayfly"));
         eprintln!("xtask: {} is ready", workspace.display_path(&program.0));
         Ok(program)
     }
 
-    /// Builds the binary with the features of the test build, whose artifacts it shares.
+    /// Builds all binaries of the test build, and returns its `dayfly`.
     pub fn build_for_tests(workspace: &Workspace, component: &BuiltComponent) -> Result<Self> {
-        command::run(cargo_build(workspace, component, "release").args(["--bin", "dayfly"]))?;
-        Ok(Self::built(workspace))
+        test_build::build_binaries(workspace, component)?;
+        Ok(Self::of_test_build(workspace))
     }
 
-    pub fn built(workspace: &Workspace) -> Self {
-        Self(workspace.target.join("release").join("dayfly"))
+    pub fn of_test_build(workspace: &Workspace) -> Self {
+        Self(test_build::directory(workspace).join("dayfly"))
     }
 
     pub fn path(&self) -> &Path {
@@ -81,46 +81,4 @@ impl DayflyBinary {
         let error = self.command().args(arguments).exec();
         Err::<(), _>(error).with_context(|| format!("cannot run {}", self.0.display())).unwrap_err()
     }
-}
-
-/// Returns a `cargo build` command for binaries that shares its artifacts with the test build.
-pub fn cargo_build(workspace: &Workspace, component: &BuiltComponent, profile: &str) -> Command {
-    let mut cargo = cargo_on_hosts(workspace, component, "build");
-    // There are no examples, but `--examples` enables the features of dev-dependencies, as a test
-    // build does.
-    cargo.args(["--profile", profile, "--examples"]);
-    cargo
-}
-
-/// Packages that are built together in the release profile: those that depend on wasmtime, the
-/// simulation (which is too slow unoptimised), and packages that share their dependencies.
-pub const PACKAGES: [&str; 13] = [
-    "dayfly-cli",
-    "dayfly-conformance",
-    "dayfly-embed",
-    "dayfly-engine",
-    "dayfly-experiments",
-    "dayfly",
-    "dayfly-lambda",
-    "dayfly-local-cluster",
-    "dayfly-outside-host",
-    "dayfly-server",
-    "dayfly-simulation",
-    "dayfly-spin-emulator",
-    "dayfly-tests",
-];
-
-/// Returns a cargo command that selects all packages that depend on wasmtime, for use with a
-/// release-like profile.
-///
-/// The selection is always the same, because cargo unifies features across the selected packages. A
-/// different selection could rebuild wasmtime, which takes minutes.
-pub fn cargo_on_hosts(workspace: &Workspace, component: &BuiltComponent, subcommand: &str) -> Command {
-    let mut cargo = workspace.cargo();
-    cargo.arg(subcommand).env(component::VARIABLE, &component.path);
-    cargo.env("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/unoptimised-tests.sh"));
-    for package in PACKAGES {
-        cargo.args(["--package", package]);
-    }
-    cargo
 }

@@ -10,9 +10,11 @@ use clap::Args;
 use crate::component::BuiltComponent;
 use crate::embedded;
 use crate::faketime;
-use crate::lambda::Packager;
+use crate::lambda::{Bootstrap, Packager};
+use crate::program::DayflyBinary;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
+use crate::test_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -57,12 +59,12 @@ pub fn exec_soak(
 }
 
 fn prepare(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<Command> {
-    let packager = Packager::find_or_install(workspace)?;
+    let packager = Packager::find_or_install(workspace, Bootstrap::Deployed)?;
     // This builds all binaries, including the soak test and the Spin emulator.
-    let zip = packager.build_for_tests(component)?;
+    let zip = packager.package_x86_64(&DayflyBinary::build_for_tests(workspace, component)?)?;
     let applications = SpinPackage::package_all(workspace, toolchain, component)?;
     embedded::build(workspace, toolchain)?;
-    let mut soak = Command::new(workspace.target.join("release").join("soak"));
+    let mut soak = Command::new(test_build::directory(workspace).join("soak"));
     packager.export_to(&zip, &mut soak)?;
     applications[0].export_to(&mut soak);
     let rabbitmq = RabbitMq::start_fresh(workspace, "rabbitmq-soak")?;

@@ -7,9 +7,9 @@ use crate::command;
 use crate::component::BuiltComponent;
 use crate::embedded;
 use crate::faketime;
-use crate::program;
 use crate::rabbitmq::RabbitMq;
 use crate::spin::SpinPackage;
+use crate::test_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -28,18 +28,17 @@ pub fn make(workspace: &Workspace, toolchain: &Toolchain, name: &str, like: &str
     let component = BuiltComponent::build(workspace, toolchain)?;
     let applications = SpinPackage::package_all(workspace, toolchain, &component)?;
     embedded::build(workspace, toolchain)?;
-    command::run(program::cargo_build(workspace, &component, "release").arg("--bins"))?;
+    test_build::build_binaries(workspace, &component)?;
     let rabbitmq = RabbitMq::start_for_tests(workspace, 0)?;
-    let mut test = program::cargo_on_hosts(workspace, &component, "test");
+    let mut test = test_build::cargo(workspace, &component, "test");
     rabbitmq.export_to(&mut test);
     applications[0].export_to(&mut test);
     faketime::export_to(&mut test)?;
     command::run(test.env(VARIABLE, format!("{name}:{like}")).args([
-        "--release",
         "--test",
         "stored",
         "--",
-        crate::harness::WITH_SERVICES,
+        crate::test_binary::WITH_SERVICES,
     ]))?;
     // Run the tests on the new fixture: the version that wrote it must be able to read it.
     command::run(test.env_remove(VARIABLE).arg(name))

@@ -1,38 +1,30 @@
-//! `cargo xtask test`: runs all tests except those of the clients, packages and installation.
+//! `cargo xtask test`: builds the test jobs, runs them, and reports the results.
+
+mod hosts;
+mod steps;
 
 use std::fs;
-use std::path::PathBuf;
 use std::process::{Command, ExitCode};
-use std::thread::{self, Scope, ScopedJoinHandle};
-use std::time::{Duration, Instant};
+use std::thread;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 
+use self::hosts::OtherHosts;
+use self::steps::Steps;
 use crate::artifact::{self, Artifact};
-use crate::broker_tests::{self, VERSION_DEPENDENT};
 use crate::command::{self, joined};
 use crate::component::{BuiltComponent, machine_paths};
-use crate::debian;
-use crate::embedded;
-use crate::faketime;
-use crate::garage;
-use crate::harness::{self, TestBinary};
-use crate::host_component;
-use crate::lambda::{PackageArchitecture, Packager};
-use crate::lint;
+use crate::harness::{self, Job};
 use crate::local::LocalCluster;
 use crate::matrix::{self, ConformanceMatrix};
-use crate::members;
-use crate::program::{self, DayflyBinary};
-use crate::pyjwt;
+use crate::program::DayflyBinary;
 use crate::rabbitmq::{Installation, RabbitMq, RabbitMqNodes};
-use crate::spin::{self, SpinPackage};
-use crate::templates;
-use crate::test_counts::{LineCounter, TestCounts};
+use crate::test_binary::TestBinary;
+use crate::test_counts::TestCounts;
 use crate::toolchain::{Toolchain, ToolchainKind};
-use crate::upgrade::{self, EarlierBuild};
 use crate::workspace::Workspace;
+use crate::{debian, faketime, install, lint, members, templates, test_build};
 
 /// Environment variable that makes tests overwrite their golden files.
 const BLESS_VARIABLE: &str = "DAYFLY_BLESS";
@@ -41,8 +33,8 @@ const BLESS_VARIABLE: &str = "DAYFLY_BLESS";
 /// time waiting.
 const TEST_THREADS_MIN: usize = 4;
 
-/// Number of test binaries that run concurrently. Each gets its own RabbitMQ, since some tests stop
-/// the broker.
+/// Number of jobs that run concurrently. Each gets its own RabbitMQ, since some tests stop the
+/// broker.
 const LANES: usize = 2;
 
 /// Environment variable that restricts the conformance suite to the listed runners.
@@ -53,8 +45,8 @@ const NATIVE_RUNNERS: &str = "core,component,native,program,node";
 /// Environment variable that makes runners that differ only in their transport run a sample.
 const SAMPLE_VARIABLE: &str = "DAYFLY_TEST_SAMPLE";
 
-/// Test binaries that run only with `--ci` or `--all`. Most need the Lambda or the Spin package,
-/// and building those doubles the build time. `restart` spends minutes waiting for the broker.
+/// Test binaries that run only with `--ci` or `--all`. Most need the Lambda or the Spin package.
+/// `restart` spends minutes waiting for the broker.
 const SLOW_BINARIES: [&str; 14] = [
     "bucket",
     "deployments",
@@ -74,277 +66,165 @@ const SLOW_BINARIES: [&str; 14] = [
 
 #[derive(Args, Clone, Copy)]
 pub struct TestArgs {
-    /// Also run the lints, and the tests of Lambda, Spin, Node.js, upgrades and broker restarts.
+    /// Also run the lints, and the tests of Lambda, Spin, Node.js, upgrades, broker restarts, the
+    /// clients, the packages and the installation.
     #[arg(long)]
     ci: bool,
-    /// Like --ci, but compile each library alone, and run every scenario on every runner.
-    /// Otherwise, runners that differ only in their transport run the host scenarios and a sample.
+    /// Like --ci, but test the optimised packages, compile each library alone, and run every
+    /// scenario on every runner. Otherwise, runners that differ only in their transport run the
+    /// host scenarios and a sample.
     #[arg(long)]
     all: bool,
-    /// Run everything, and regenerate the golden files instead of comparing with them. Review the
-    /// diff before you commit it.
+    /// Run the Rust tests of --ci on every runner, and regenerate the golden files instead of
+    /// comparing with them. Review the diff before you commit it.
     #[arg(long)]
     bless: bool,
 }
 
-/// The artifacts that `--ci` builds in addition to the `dayfly` binary.
-struct PlatformArtifacts<'a> {
-    packager: Packager<'a>,
-    zip: PathBuf,
-    application: SpinPackage,
+impl TestArgs {
+    fn has_all_hosts(self) -> bool {
+        self.ci || self.all || self.bless
+    }
+
+    /// Returns whether to run the lints and to test the clients, packages and installation.
+    fn has_all_checks(self) -> bool {
+        self.ci || self.all
+    }
+
+    fn is_sampled(self) -> bool {
+        !self.all && !self.bless
+    }
 }
 
 pub struct Suite<'a> {
     workspace: &'a Workspace,
     toolchain: Option<ToolchainKind>,
-    has_all_hosts: bool,
-    is_exhaustive: bool,
-    bless: bool,
-    counts: TestCounts,
-    /// The name and duration of each finished step.
-    finished_steps: Vec<(&'static str, Duration)>,
+    args: TestArgs,
+    steps: Steps,
     /// The results of the conformance suite, once it has run.
     matrix: Option<ConformanceMatrix>,
 }
 
 impl<'a> Suite<'a> {
-    pub fn new(
-        workspace: &'a Workspace,
-        toolchain: Option<ToolchainKind>,
-        TestArgs { ci, all, bless }: TestArgs,
-    ) -> Self {
-        Self {
-            workspace,
-            toolchain,
-            has_all_hosts: ci || all || bless,
-            is_exhaustive: all || bless,
-            bless,
-            counts: TestCounts::default(),
-            finished_steps: Vec::new(),
-            matrix: None,
-        }
+    pub fn new(workspace: &'a Workspace, toolchain: Option<ToolchainKind>, args: TestArgs) -> Self {
+        Self { workspace, toolchain, args, steps: Steps::default(), matrix: None }
     }
 
     /// Runs the steps until one fails, then prints the conformance results, step timings and test
     /// totals.
     pub fn run(mut self) -> ExitCode {
-        let outcome = thread::scope(|scope| self.steps(scope));
+        let outcome = self.run_steps();
         if let Some(matrix) = &self.matrix {
             println!("\n== scenarios\n{}", matrix.render());
         }
-        println!("\n== times");
-        for (name, time) in &self.finished_steps {
-            println!("{:>8.1} s  {name}", time.as_secs_f64());
-        }
-        if !self.has_all_hosts {
-            let programs = SLOW_BINARIES.join(", ");
+        if !self.args.has_all_hosts() {
             println!(
-                "\n== not run without --ci or --all\nlints, Lambda, Spin and Node.js scenarios, and the test binaries {programs}"
+                "\n== not run without --ci or --all\nlints, clients, packages and installation\n\
+                 Lambda, Spin and Node.js scenarios\nthe test binaries {}",
+                SLOW_BINARIES.join(", ")
             );
         }
-        if !self.counts.skipped.is_empty() {
-            println!("\n== skipped\n{}", self.counts.skipped.join("\n"));
-        }
-        let mut code = ExitCode::SUCCESS;
-        if let Err(error) = outcome {
-            println!("\nxtask: {error:#}");
-            // Count a failure without a failed test (a lint, compile error or crash), so that the
-            // summary line does not report zero failures.
-            self.counts.failed = self.counts.failed.max(1);
-            code = ExitCode::FAILURE;
-        }
-        // The summary line uses the conventional "skipped" for what libtest calls "ignored".
-        println!(
-            "\n{} passed, {} failed, {} skipped",
-            self.counts.passed,
-            self.counts.failed,
-            self.counts.skipped.len()
-        );
-        code
+        self.steps.report(outcome)
     }
 
-    /// Runs all steps, with the quick ones first where dependencies allow. Builds run in the
-    /// background, to use the cores that whole-crate optimisation leaves idle. Packages that depend
-    /// on wasmtime are only built in the release profile.
-    fn steps<'scope>(&mut self, background: &'scope Scope<'scope, '_>) -> Result<()>
-    where
-        'a: 'scope,
-    {
-        let workspace = self.workspace;
-        self.step("check formatting", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
-        let mut lambda = None;
-        if self.has_all_hosts {
-            let packager = self.step("install Lambda tools", |_| Packager::find_or_install(workspace))?;
-            let mut bootstrap = command::low_priority(&packager.bootstrap_build(PackageArchitecture::X86_64)?);
-            lambda = Some((packager, background.spawn(move || command::run(&mut bootstrap))));
-        }
-        let (toolchain, component) = self.step("build and check the component", |suite| {
-            let toolchain = Toolchain::find(workspace, suite.toolchain)?;
-            let component = BuiltComponent::build(workspace, &toolchain)?;
-            suite.check(&Artifact {
-                name: "component",
-                bytes: &component.bytes,
-                golden: artifact::REPLICA_GOLDEN,
-                imports: &artifact::REPLICA_IMPORTS,
-                machine_paths: &machine_paths(workspace, &toolchain)?,
-            })?;
-            Ok((toolchain, component))
-        })?;
-        let is_exhaustive = self.is_exhaustive;
-        let lint = self.has_all_hosts.then_some(|| lint::run(workspace, &toolchain, is_exhaustive));
-        let (tested, linted) =
-            with_lints(lint, |start_lints| self.test_steps(background, lambda, &toolchain, &component, start_lints));
-        let linted = linted.map_or(Ok(()), |linted| self.step("lints", |_| linted));
-        both(tested, linted)
-    }
+    fn run_steps(&mut self) -> Result<()> {
+        let (workspace, args, forced) = (self.workspace, self.args, self.toolchain);
+        self.steps.run("check formatting", |_| command::run(workspace.cargo().args(["fmt", "--all", "--check"])))?;
+        members::check_targets(workspace)?;
+        let toolchain = Toolchain::find(workspace, forced)?;
+        // This command is never run. It only collects environment variables for the jobs.
+        let mut common = Command::new("none");
+        let (component, mut binaries, hosts) = self.build(&toolchain, &mut common)?;
+        binaries.retain(|binary| args.has_all_hosts() || !SLOW_BINARIES.contains(&binary.name.as_str()));
+        let cpu_bound: Vec<TestBinary> = binaries.extract_if(.., |binary| binary.is_cpu_bound()).collect();
 
-    /// Runs the steps that need the component. Calls `start_lints` once the CPUs are mostly idle.
-    fn test_steps<'scope>(
-        &mut self,
-        background: &'scope Scope<'scope, '_>,
-        lambda: Option<(Packager<'a>, ScopedJoinHandle<'scope, Result<()>>)>,
-        toolchain: &Toolchain,
-        component: &BuiltComponent,
-        start_lints: &mut dyn FnMut(),
-    ) -> Result<()>
-    where
-        'a: 'scope,
-    {
-        let workspace = self.workspace;
-        let on_hosts = |subcommand| program::cargo_on_hosts(workspace, component, subcommand);
-        let mut build = command::low_priority(on_hosts("build").args(["--release", "--bins"]));
-        let built = background.spawn(move || TestBinary::build_all(&mut build));
-        self.step("xtask tests", |suite| {
-            suite.tests(workspace.cargo().args(["test", "--profile", "xtask", "--package", members::XTASK]))
-        })?;
-        self.step("core and library tests", |suite| {
-            let packages = members::tested_natively(workspace)?;
-            let packages = packages.iter().flat_map(|package| ["--package", package]);
-            let mut test = workspace.cargo();
-            suite.set_bless_variable(&mut test);
-            suite.tests(test.args(["test", "--no-fail-fast"]).args(packages))
-        })?;
-        let guests = self.has_all_hosts.then(|| self.build_guests(toolchain, component)).transpose()?;
-        let mut programs = self.step("build binaries and tests", |_| joined(built))?;
-        // Doctests are run separately, since `cargo build --tests` omits them. It is fine if there
-        // are none.
-        self.step("doctests", |suite| {
-            suite.count_tests(on_hosts("test").args(["--release", "--doc", "--no-fail-fast"])).map(drop)
-        })?;
-        programs.retain(|program| self.has_all_hosts || !SLOW_BINARIES.contains(&program.name.as_str()));
-        // The brokers stop when they are dropped, even if the tests fail.
-        let brokers = self.step("start test brokers", |_| {
-            (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<Vec<_>>>()
-        })?;
-        let nodes = self.step("start three-node broker", |_| RabbitMqNodes::start_for_tests(workspace))?;
-        let packaging = lambda.map(|(packager, bootstrap)| {
-            background.spawn(move || {
-                joined(bootstrap)?;
-                Ok((packager.package(PackageArchitecture::X86_64)?, packager))
-            })
+        let (tested, prepared) = thread::scope(|scope| {
+            let preparing = scope.spawn(|| {
+                let hosts = hosts.map(|hosts| hosts.package(forced, &binaries)).transpose()?;
+                Ok((hosts, Brokers::start(workspace)?))
+            });
+            let tested = self.run_cpu_bound(&component, &cpu_bound, &common);
+            (tested, self.steps.run("build the packages and start the brokers", |_| joined(preparing)))
         });
-        let mut common = on_hosts("test");
-        self.set_bless_variable(&mut common);
-        self.step("experiment and simulation tests", |suite| {
-            LocalCluster::warm_cache(DayflyBinary::built(workspace).path())?;
-            let cpu_bound = programs.extract_if(.., |program| program.is_cpu_bound()).collect();
-            harness::run_all(workspace, cpu_bound, &common, &[Command::new("cargo")], &mut suite.counts)
-        })?;
-        let mut platforms = None;
-        if let Some((application, packaging)) = guests.zip(packaging) {
-            self.step("Spin guest tests", |suite| {
-                let mut test = workspace.cargo();
-                brokers[0].export_to(&mut test);
-                suite.tests(test.args([
-                    "test",
-                    "--no-fail-fast",
-                    "--package",
-                    members::SPIN_GUEST,
-                    "--",
-                    harness::WITH_SERVICES,
-                ]))
+
+        // The remaining tests often wait, which leaves CPU time for the checks that only compile.
+        let remaining = thread::scope(|scope| {
+            let compiling = args.has_all_checks().then(|| {
+                scope.spawn(|| {
+                    let (linted, installed) = match args.all {
+                        true => (lint::run(workspace, &toolchain), install::test_all(workspace, &component)),
+                        false => (
+                            lint::run_on_test_build(workspace, &toolchain, &component),
+                            install::test_quickly(workspace, &component),
+                        ),
+                    };
+                    both(linted.context("the lints failed"), installed.context("the installation failed"))
+                })
+            });
+            let tested = prepared.and_then(|(hosts, brokers)| {
+                let jobs = match hosts {
+                    Some(hosts) => hosts.into_jobs(&mut common),
+                    None => binaries.iter().map(TestBinary::job).collect(),
+                };
+                self.run_with_brokers(jobs, common, brokers)
+            });
+            let compiled = compiling.map(|compiling| self.steps.run("lints and installation", |_| joined(compiling)));
+            both(tested, compiled.unwrap_or(Ok(())))
+        });
+        both(tested, remaining)
+    }
+
+    /// Builds the component and the test binaries in the background. The other steps use the CPU
+    /// time that whole-crate optimisation leaves.
+    fn build(
+        &mut self,
+        toolchain: &Toolchain,
+        common: &mut Command,
+    ) -> Result<(BuiltComponent, Vec<TestBinary>, Option<OtherHosts<'a>>)> {
+        let (workspace, args) = (self.workspace, self.args);
+        thread::scope(|scope| {
+            let built = scope.spawn(|| {
+                let mut build = test_build::cargo(workspace, &BuiltComponent::build(workspace, toolchain)?, "build");
+                TestBinary::build(&mut command::low_priority(build.args(["--bins", "--tests"])))
+            });
+            let mut hosts = self.steps.run("install test tools", |counts| {
+                prepare_environment(args, common)?;
+                args.has_all_hosts().then(|| OtherHosts::install(workspace, args, counts)).transpose()
             })?;
-            let (zip, packager) = self.step("build Lambda package", |_| joined(packaging))?;
-            platforms = Some(PlatformArtifacts { packager, zip, application });
-        }
-        nodes.export_to(&mut common)?;
-        // The remaining tests mostly wait for I/O, which leaves CPU time for the lints.
-        start_lints();
-        self.step("integration and conformance tests", |suite| {
-            suite.run_broker_tests(programs, common, platforms.as_ref(), &brokers)
-        })?;
-        drop((brokers, nodes));
-        if !self.has_all_hosts {
-            return Ok(());
-        }
-        self.step("tests on the current RabbitMQ", |suite| {
-            let Some(current) = Installation::current(workspace)? else {
-                suite.counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
-                return Ok(());
-            };
-            broker_tests::run_on(current, workspace, component, &VERSION_DEPENDENT, |test| suite.tests(test))
+            if hosts.is_some() {
+                self.steps.run("validate Lambda templates", |_| templates::check(workspace))?;
+            }
+            let component = self.steps.run("build and check the components", |counts| {
+                let component = BuiltComponent::build(workspace, toolchain)?;
+                let replica = Artifact {
+                    name: "component",
+                    bytes: &component.bytes,
+                    golden: artifact::REPLICA_GOLDEN,
+                    imports: &artifact::REPLICA_IMPORTS,
+                    machine_paths: &machine_paths(workspace, toolchain)?,
+                };
+                artifact::check(workspace, &replica, args.bless, counts)?;
+                hosts.iter_mut().try_for_each(|hosts| hosts.build_guests(toolchain, &component, counts))?;
+                Ok(component)
+            })?;
+            Ok((component, self.steps.run("build binaries and tests", |_| joined(built))?, hosts))
         })
     }
 
-    /// Builds the Node.js host, and checks the Spin applications and Lambda templates. Returns the
-    /// application for the newest Spin release.
-    fn build_guests(&mut self, toolchain: &Toolchain, component: &BuiltComponent) -> Result<SpinPackage> {
+    fn run_cpu_bound(&mut self, component: &BuiltComponent, binaries: &[TestBinary], common: &Command) -> Result<()> {
         let workspace = self.workspace;
-        let application = self.step("build and check Spin applications", |suite| {
-            let mut applications = SpinPackage::package_all(workspace, toolchain, component)?;
-            for application in &applications {
-                suite.check(&Artifact {
-                    name: application.release.tests,
-                    bytes: &application.guest,
-                    golden: application.release.golden,
-                    imports: &spin::GUEST_IMPORTS,
-                    machine_paths: &machine_paths(workspace, toolchain)?,
-                })?;
-            }
-            Ok(applications.swap_remove(0))
-        })?;
-        self.step("build and check the host component", |suite| {
-            suite.check(&Artifact {
-                name: "host_component",
-                bytes: &host_component::build(workspace, toolchain)?.bytes,
-                golden: host_component::GOLDEN,
-                imports: &host_component::IMPORTS,
-                machine_paths: &machine_paths(workspace, toolchain)?,
-            })
-        })?;
-        self.step("build the Node.js host", |_| embedded::build(workspace, toolchain))?;
-        self.step("validate Lambda templates", |_| templates::check(workspace))?;
-        Ok(application)
+        self.steps.run("core, simulation and experiment tests", |counts| {
+            LocalCluster::warm_cache(DayflyBinary::of_test_build(workspace).path())?;
+            let mut doctests = test_build::cargo(workspace, component, "test");
+            doctests.args(["--doc", "--no-fail-fast"]);
+            let jobs = binaries.iter().map(TestBinary::job).chain([Job::of_commands("doctests", vec![doctests])]);
+            run_tests(workspace, jobs.collect(), common, &[(); 2].map(|()| Command::new("none")), counts)
+        })
     }
 
-    /// Runs the test binaries that use a broker. `common` only supplies environment variables.
-    fn run_broker_tests(
-        &mut self,
-        mut programs: Vec<TestBinary>,
-        mut common: Command,
-        platforms: Option<&PlatformArtifacts<'_>>,
-        brokers: &[RabbitMq],
-    ) -> Result<()> {
+    fn run_with_brokers(&mut self, jobs: Vec<Job<'_>>, mut common: Command, brokers: Brokers) -> Result<()> {
         let workspace = self.workspace;
-        // The guides' examples and the bucket backup test use curl.
-        debian::require(&[("curl", "curl")])?;
-        faketime::export_to(&mut common)?;
-        common.env(RUNNERS_VARIABLE, NATIVE_RUNNERS);
-        match self.is_exhaustive {
-            true => common.env_remove(SAMPLE_VARIABLE),
-            false => common.env(SAMPLE_VARIABLE, "1"),
-        };
-        if let Some(PlatformArtifacts { packager, zip, application }) = platforms {
-            common.env_remove(RUNNERS_VARIABLE);
-            if !garage::export_to(workspace, &mut common)? {
-                programs.retain(|program| program.name != garage::TESTS);
-                self.counts.skip(garage::TESTS, "needs micromamba or garage on the PATH");
-            }
-            pyjwt::export_to(workspace, &mut common)?;
-            packager.export_to(zip, &mut common)?;
-            application.export_to(&mut common);
-            upgrade::export_to(&EarlierBuild::pinned(workspace)?, &mut common)?;
-        }
+        brokers.nodes.export_to(&mut common)?;
         let threads = thread::available_parallelism().map_or(1, usize::from).max(TEST_THREADS_MIN);
         common.env("RUST_TEST_THREADS", threads.to_string());
         // Delete the results of an earlier run, so that they are not reported as this run's.
@@ -353,69 +233,60 @@ impl<'a> Suite<'a> {
             fs::remove_file(&file)?;
         }
         common.env(matrix::VARIABLE, &file);
-        let mut lanes = [(); LANES].map(|()| Command::new("cargo"));
-        std::iter::zip(brokers, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.export_to(lane));
-        let outcome = harness::run_all(workspace, programs, &common, &lanes, &mut self.counts);
-        outcome.and(ConformanceMatrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
-    }
-
-    /// Sets or removes `DAYFLY_BLESS`, which makes tests overwrite their golden files. Removing it
-    /// stops an inherited value from disabling the golden file comparisons.
-    fn set_bless_variable(&self, test: &mut Command) {
-        match self.bless {
-            true => test.env(BLESS_VARIABLE, "1"),
-            false => test.env_remove(BLESS_VARIABLE),
-        };
-    }
-
-    fn check(&mut self, artifact: &Artifact<'_>) -> Result<()> {
-        let passed = artifact::check(self.workspace, artifact, self.bless, &mut self.counts);
-        ensure!(passed, "checks of {} failed", artifact.name);
-        Ok(())
-    }
-
-    /// Runs one step, printing a heading before it and its result and duration after it.
-    fn step<T>(&mut self, name: &'static str, run: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
-        println!("\n== {name}");
-        let started = Instant::now();
-        let outcome = run(self);
-        let time = started.elapsed();
-        let status = if outcome.is_ok() { "done" } else { "FAILED" };
-        println!("== {name}: {status} in {:.1} s", time.as_secs_f64());
-        self.finished_steps.push((name, time));
-        outcome.map_err(|error| error.context(format!("the step \"{name}\" failed")))
-    }
-
-    /// Runs `cargo test` and counts its tests. Fails if none ran, which indicates a
-    /// misconfiguration.
-    fn tests(&mut self, cargo_test: &mut Command) -> Result<()> {
-        ensure!(self.count_tests(cargo_test)? > 0, "no test ran");
-        Ok(())
-    }
-
-    /// Runs `cargo test`, adds its tests to the total, and returns how many passed.
-    fn count_tests(&mut self, cargo_test: &mut Command) -> Result<u64> {
-        let mut counter = LineCounter::default();
-        let outcome = command::run_watched(cargo_test, |chunk| counter.add(chunk));
-        let passed = counter.counts.passed;
-        self.counts += counter.counts;
-        outcome.map(|()| passed)
+        let mut lanes = [(); LANES].map(|()| Command::new("none"));
+        std::iter::zip(&brokers.lanes, &mut lanes).for_each(|(rabbitmq, lane)| rabbitmq.export_to(lane));
+        let outcome = self
+            .steps
+            .run("integration and conformance tests", |counts| run_tests(workspace, jobs, &common, &lanes, counts));
+        both(outcome, ConformanceMatrix::read(&file).map(|matrix| self.matrix = Some(matrix)))
     }
 }
 
-/// Runs `tests`, and `lint` whether or not they pass. The lints start in the background when
-/// `tests` calls its argument, or else after `tests` has returned.
-fn with_lints(
-    mut lint: Option<impl FnOnce() -> Result<()> + Send>,
-    tests: impl FnOnce(&mut dyn FnMut()) -> Result<()>,
-) -> (Result<()>, Option<Result<()>>) {
-    thread::scope(|scope| {
-        let mut running = None;
-        let mut start = || running = running.take().or_else(|| lint.take().map(|lint| scope.spawn(lint)));
-        let tested = tests(&mut start);
-        start();
-        (tested, running.map(joined))
-    })
+/// The suite's brokers. They stop when they are dropped, even if a job fails.
+struct Brokers {
+    lanes: Vec<RabbitMq>,
+    nodes: RabbitMqNodes,
+}
+
+impl Brokers {
+    fn start(workspace: &Workspace) -> Result<Self> {
+        let lanes = (0..LANES).map(|number| RabbitMq::start_for_tests(workspace, number)).collect::<Result<_>>()?;
+        Ok(Self { lanes, nodes: RabbitMqNodes::start_for_tests(workspace)? })
+    }
+}
+
+/// Runs jobs, and fails if no test passed, which indicates a misconfiguration.
+fn run_tests(
+    workspace: &Workspace,
+    jobs: Vec<Job<'_>>,
+    common: &Command,
+    lanes: &[Command],
+    counts: &mut TestCounts,
+) -> Result<()> {
+    let passed_before = counts.passed;
+    harness::run_all(workspace, jobs, common, lanes, counts)?;
+    ensure!(counts.passed > passed_before, "no test ran");
+    Ok(())
+}
+
+/// Installs the tools that every level needs, and sets the variables that select tests. Unused
+/// variables are removed, so that an inherited value cannot disable a test.
+fn prepare_environment(args: TestArgs, common: &mut Command) -> Result<()> {
+    Installation::system()?;
+    // The guides' examples and the bucket backup test use curl.
+    debian::require(&[("curl", "curl")])?;
+    faketime::export_to(common)?;
+    for (name, value) in [
+        (BLESS_VARIABLE, args.bless.then_some("1")),
+        (SAMPLE_VARIABLE, args.is_sampled().then_some("1")),
+        (RUNNERS_VARIABLE, (!args.has_all_hosts()).then_some(NATIVE_RUNNERS)),
+    ] {
+        match value {
+            Some(value) => common.env(name, value),
+            None => common.env_remove(name),
+        };
+    }
+    Ok(())
 }
 
 /// Combines two results without dropping either error.
@@ -431,15 +302,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lint_failures_are_reported_whenever_the_tests_fail() {
-        for fails_early in [true, false] {
-            let (tested, linted) = with_lints(Some(|| Err(anyhow!("a lint failed"))), |start_lints| {
-                ensure!(!fails_early, "a test failed");
-                start_lints();
-                Err(anyhow!("a test failed"))
-            });
-            let error = both(tested, linted.expect("the lints ran")).expect_err("both failed");
-            assert_eq!(error.to_string(), "a test failed\nxtask: a lint failed");
-        }
+    fn no_failure_hides_another() {
+        let (test, lint) = (|| Err(anyhow!("a test failed")), || Err(anyhow!("a lint failed")));
+        let message = |outcome: Result<()>| outcome.expect_err("something failed").to_string();
+        assert_eq!(message(both(test(), lint())), "a test failed\nxtask: a lint failed");
+        assert_eq!(message(both(Ok(()), lint())), "a lint failed");
+        assert_eq!(message(both(test(), Ok(()))), "a test failed");
     }
 }

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::command;
 use crate::component::{self, BuiltComponent};
-use crate::program;
+use crate::test_build;
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
@@ -80,9 +80,9 @@ pub fn test(workspace: &Workspace, toolchain: &Toolchain, revisions: &[String]) 
             .collect::<Result<_>>()?,
     };
     let component = BuiltComponent::build(workspace, toolchain)?;
-    let mut test = program::cargo_on_hosts(workspace, &component, "test");
+    let mut test = test_build::cargo(workspace, &component, "test");
     export_to(&earlier, &mut test)?;
-    command::run(test.args(["--release", "--test", "upgrade", "--", crate::harness::WITH_SERVICES]))
+    command::run(test.args(["--test", "upgrade", "--", crate::test_binary::WITH_SERVICES]))
 }
 
 /// Parses the commit hashes from the contents of `tests/upgrade.toml`.

@@ -1,0 +1,138 @@
+//! What `--ci` adds to the suite: the packages of Lambda, Spin and Node.js, and the jobs that need
+//! them or further tools.
+
+use std::process::Command;
+
+use anyhow::Result;
+use clap::ValueEnum;
+
+use super::TestArgs;
+use crate::artifact::{self, Artifact};
+use crate::broker_tests::{self, VERSION_DEPENDENT};
+use crate::clients::ClientSuite;
+use crate::component::{BuiltComponent, machine_paths};
+use crate::harness::Job;
+use crate::lambda::{self, Bootstrap, Packager};
+use crate::program::DayflyBinary;
+use crate::rabbitmq::Installation;
+use crate::spin::{self, SpinPackage};
+use crate::test_binary::TestBinary;
+use crate::test_counts::TestCounts;
+use crate::toolchain::{Toolchain, ToolchainKind};
+use crate::upgrade::{self, EarlierBuild};
+use crate::workspace::Workspace;
+use crate::{command, debian, embedded, garage, host_component, packages, pyjwt};
+
+pub(super) struct OtherHosts<'a> {
+    workspace: &'a Workspace,
+    args: TestArgs,
+    packager: Packager<'a>,
+    /// Holds the environment variables that locate the packages and tools.
+    environment: Command,
+    jobs: Vec<Job<'a>>,
+    has_garage: bool,
+    current_broker: Option<Installation>,
+    tests_packages: bool,
+}
+
+impl<'a> OtherHosts<'a> {
+    /// Installs the tools, and counts the tests for which one is missing as skipped.
+    pub(super) fn install(workspace: &'a Workspace, args: TestArgs, counts: &mut TestCounts) -> Result<Self> {
+        let bootstrap = if args.all { Bootstrap::Deployed } else { Bootstrap::OfTestBuild };
+        let mut environment = Command::new("none");
+        lambda::python(workspace)?;
+        pyjwt::export_to(workspace, &mut environment)?;
+        upgrade::export_to(&EarlierBuild::pinned(workspace)?, &mut environment)?;
+        let mut hosts = Self {
+            workspace,
+            args,
+            packager: Packager::find_or_install(workspace, bootstrap)?,
+            has_garage: garage::export_to(workspace, &mut environment)?,
+            environment,
+            jobs: Vec::new(),
+            current_broker: None,
+            tests_packages: false,
+        };
+        if !hosts.has_garage {
+            counts.skip(garage::TESTS, "needs micromamba or garage on the PATH");
+        }
+        if args.has_all_checks() {
+            hosts.install_for_all_checks(counts)?;
+        }
+        Ok(hosts)
+    }
+
+    fn install_for_all_checks(&mut self, counts: &mut TestCounts) -> Result<()> {
+        let workspace = self.workspace;
+        self.current_broker = Installation::current(workspace)?;
+        if self.current_broker.is_none() {
+            counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
+        }
+        for suite in ClientSuite::value_variants() {
+            self.jobs.push(suite.job(workspace, DayflyBinary::of_test_build(workspace).path())?);
+        }
+        self.tests_packages = debian::is_root()?;
+        match self.tests_packages {
+            true => packages::install_test_tools()?,
+            false => counts.skip("package tests", packages::NEEDS_ROOT),
+        }
+        Ok(())
+    }
+
+    /// Builds and checks the Spin applications and the host component, and builds the Node.js host.
+    pub(super) fn build_guests(
+        &mut self,
+        toolchain: &Toolchain,
+        replica: &BuiltComponent,
+        counts: &mut TestCounts,
+    ) -> Result<()> {
+        let (workspace, bless) = (self.workspace, self.args.bless);
+        let machine_paths = &machine_paths(workspace, toolchain)?;
+        let applications = SpinPackage::package_all(workspace, toolchain, replica)?;
+        for SpinPackage { release, guest, .. } in &applications {
+            let (name, golden, imports) = (release.tests, release.golden, &spin::GUEST_IMPORTS);
+            artifact::check(
+                workspace,
+                &Artifact { name, bytes: guest, golden, imports, machine_paths },
+                bless,
+                counts,
+            )?;
+        }
+        applications[0].export_to(&mut self.environment);
+        let host = Artifact {
+            name: "host_component",
+            bytes: &host_component::build(workspace, toolchain)?.bytes,
+            golden: host_component::GOLDEN,
+            imports: &host_component::IMPORTS,
+            machine_paths,
+        };
+        artifact::check(workspace, &host, bless, counts)?;
+        embedded::build(workspace, toolchain).map(drop)
+    }
+
+    /// Builds the packages that contain a native binary, and adds the jobs for `binaries`. With
+    /// `--all`, the packages contain the binary that users run.
+    pub(super) fn package(mut self, forced: Option<ToolchainKind>, binaries: &[TestBinary]) -> Result<Self> {
+        let workspace = self.workspace;
+        let program = match self.args.all {
+            true => DayflyBinary::build(workspace, forced, &[])?,
+            false => DayflyBinary::of_test_build(workspace),
+        };
+        self.packager.export_to(&self.packager.package_x86_64(&program)?, &mut self.environment)?;
+        if self.tests_packages {
+            self.jobs.push(packages::job(workspace, &program)?);
+        }
+        if let Some(current) = self.current_broker.take() {
+            self.jobs.push(broker_tests::job(current, workspace, binaries, &VERSION_DEPENDENT)?);
+        }
+        let runnable = binaries.iter().filter(|binary| self.has_garage || binary.name != garage::TESTS);
+        self.jobs.extend(runnable.map(TestBinary::job));
+        Ok(self)
+    }
+
+    /// Returns the jobs, and adds their environment variables to `common`.
+    pub(super) fn into_jobs(self, common: &mut Command) -> Vec<Job<'a>> {
+        command::copy_environment(common, &self.environment);
+        self.jobs
+    }
+}
