@@ -134,9 +134,19 @@ impl SimulatedFunction {
 
     /// Like [`Self::start`], but runs `code`.
     pub fn start_code(code: &FunctionCode, cluster: &str, variables: &[(&str, &str)]) -> Result<Self> {
+        Self::start_with_timeout(code, cluster, variables, INVOCATION_TIMEOUT)
+    }
+
+    /// Like [`Self::start_code`], with another time limit for each invocation.
+    pub fn start_with_timeout(
+        code: &FunctionCode,
+        cluster: &str,
+        variables: &[(&str, &str)],
+        invocation: Duration,
+    ) -> Result<Self> {
         let broker = broker_url()?;
         let defaults = [("DAYFLY_BROKER", broker.as_str()), ("DAYFLY_CLUSTER", cluster), ("DAYFLY_LOG_LEVEL", "error")];
-        let mut function = Self::spawn_code(code, &[&defaults[..], variables].concat(), INVOCATION_TIMEOUT)?;
+        let mut function = Self::spawn_code(code, &[&defaults[..], variables].concat(), invocation)?;
         function.await_initialised()?;
         Ok(function)
     }

@@ -19,7 +19,7 @@ use dayfly_test_support::poll::TIMEOUT;
 use dayfly_test_support::poll::await_that;
 use dayfly_test_support::throttle::throttle_on;
 use dayfly_tests::control::control;
-use dayfly_tests::function::{InvocationResult, SimulatedFunction, read_response, tokio};
+use dayfly_tests::function::{FunctionCode, InvocationResult, SimulatedFunction, read_response, tokio};
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};
 use serde_json::{Value, json};
 
@@ -381,8 +381,10 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
 fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
     const FUNCTIONS: usize = 10;
     let cluster = fresh_cluster("lambda");
+    // A replica that asks its frozen peers for a repair is not idle, and runs until the time limit.
+    let (code, limit) = (FunctionCode::default(), Duration::from_secs(20));
     let functions: Vec<SimulatedFunction> = (0..FUNCTIONS)
-        .map(|_| SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.1")]))
+        .map(|_| SimulatedFunction::start_with_timeout(&code, &cluster, &[("DAYFLY_LINGER", "quiet:0.1")], limit))
         .collect::<Result<_>>()?;
     let (count, rounds) = (FUNCTIONS as u64, 3);
     for round in 0..rounds {
