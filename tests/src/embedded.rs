@@ -13,7 +13,7 @@ use crate::process::DayflyProcess;
 /// The package's HTTP server, which reads its settings from the environment.
 const SERVER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../hosts/node/bin/serve.js");
 
-/// V8 flags that save most of the time spent on WebAssembly code in a process that lives for seconds.
+/// V8 flags that skip the work on WebAssembly code that does not pay off within seconds.
 const SHORT_RUN: [&str; 3] = ["--wasm-lazy-validation", "--no-wasm-tier-up", "--no-wasm-dynamic-tiering"];
 
 /// Starts a replica in `cluster`, and waits until it serves HTTP. `flags` are settings in the form

@@ -59,7 +59,7 @@ pub enum ClientSuite {
 
 impl ClientSuite {
     /// Installs the suite's tools, and returns the job that runs it against `program`. The caller
-    /// builds the packages: the Node.js host for `Embedded`, and those of Lambda and Spin for `Web`.
+    /// builds the packages: the Node.js host for `Embedded`, and Lambda and Spin for `Web`.
     pub fn job(self, workspace: &Workspace, program: &Path) -> Result<Job<'static>> {
         let label = format!("clients-{self:?}").to_lowercase();
         let mut commands = match self {

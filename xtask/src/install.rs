@@ -94,7 +94,7 @@ impl Installer<'_> {
         outcome
     }
 
-    /// Tests `cargo install --path` on the unpacked source package, and builds [`BUILT_ALONE`] there.
+    /// Tests `cargo install --path` on the source package, and builds [`BUILT_ALONE`] in it.
     fn install_from_package(&self, component: &BuiltComponent) -> Result<()> {
         let package = source::package(self.workspace, component)?;
         command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(&self.directory))?;

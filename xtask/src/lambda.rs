@@ -193,7 +193,7 @@ impl<'a> Packager<'a> {
         self.root().join(architecture.name())
     }
 
-    /// Returns the directory of the zips. Those of the test build are kept apart from those to deploy.
+    /// Returns the directory of the zips. The test build must not overwrite those to deploy.
     fn root(&self) -> PathBuf {
         match self.bootstrap {
             Bootstrap::Deployed => self.workspace.target.join("lambda"),

@@ -1,5 +1,4 @@
-//! Inspects the workspace members with `cargo metadata`, so that a new crate is tested without being
-//! registered anywhere.
+//! Inspects the workspace members with `cargo metadata`, so that a new crate needs no registration.
 
 use std::fs;
 use std::path::Path;
