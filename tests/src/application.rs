@@ -316,7 +316,7 @@ fn linger(client: &mut RawHttpClient, seconds: u64) -> Result<Vec<Value>> {
 fn package() -> Result<PathBuf> {
     let value = env::var_os(PACKAGE_VARIABLE);
     Ok(value
-        .with_context(|| format!("{PACKAGE_VARIABLE} is not set: run the tests by `cargo xtask test --all`"))?
+        .with_context(|| format!("{PACKAGE_VARIABLE} is not set: run the tests by `cargo xtask test --ci`"))?
         .into())
 }
 
@@ -325,8 +325,7 @@ fn emulator_command() -> Result<Command> {
     let test_binary = env::current_exe()?;
     let mut directories = test_binary.ancestors().skip(1).take(2);
     let file = directories.find_map(|directory| Some(directory.join("spin-emulator")).filter(|file| file.is_file()));
-    let file =
-        file.context("no program `spin-emulator` beside this test: run the tests by `cargo xtask test --all`")?;
+    let file = file.context("no program `spin-emulator` beside this test: run the tests by `cargo xtask test --ci`")?;
     let mut command = Command::new(file);
     let package = package()?;
     command.arg("--compiled").arg(package.with_file_name("compiled")).arg("--from").arg(package);

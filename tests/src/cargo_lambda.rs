@@ -41,7 +41,7 @@ pub fn function(number: usize) -> String {
 
 fn path_from_env(variable: &str) -> Result<PathBuf> {
     let value = env::var_os(variable);
-    Ok(value.with_context(|| format!("{variable} is not set: run the tests by `cargo xtask test --all`"))?.into())
+    Ok(value.with_context(|| format!("{variable} is not set: run the tests by `cargo xtask test --ci`"))?.into())
 }
 
 /// A child process that is killed on drop.

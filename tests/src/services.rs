@@ -9,6 +9,6 @@ pub fn are_requested(arguments: &Arguments) -> bool {
 
 /// Returns an ignored placeholder test that names the services a skipped group of tests needs.
 pub fn skipped(name: &str, needs: &str) -> Trial {
-    let reason = format!("needs {needs}: cargo xtask test --all");
+    let reason = format!("needs {needs}: cargo xtask test --ci");
     Trial::ignorable_test(name, move || Ok(Completion::ignored_with(reason)))
 }

@@ -1,5 +1,5 @@
 //! Tests the guest's AMQP session against a real RabbitMQ over plain TCP, covering every route,
-//! publish outcome and connection error. `cargo xtask test --all` starts the broker and sets
+//! publish outcome and connection error. `cargo xtask test` starts the broker and sets
 //! `DAYFLY_TEST_BROKER`.
 
 use std::collections::VecDeque;
@@ -22,9 +22,7 @@ const READ_TIMEOUT: Duration = Duration::from_millis(10);
 
 fn url() -> String {
     std::env::var("DAYFLY_TEST_BROKER").unwrap_or_else(|_| {
-        panic!(
-            "DAYFLY_TEST_BROKER is not set: these tests need a private RabbitMQ, which `cargo xtask test --all` starts"
-        )
+        panic!("DAYFLY_TEST_BROKER is not set: these tests need a private RabbitMQ, which `cargo xtask test` starts")
     })
 }
 
@@ -210,7 +208,7 @@ impl TestSession {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn broadcast_reaches_every_session() {
     let opening = opening("everyone");
     let (mut a, mut b) = (TestSession::open(&opening), TestSession::open(&with_name(&opening, "b")));
@@ -227,7 +225,7 @@ fn broadcast_reaches_every_session() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn unicast_to_missing_inbox_is_unroutable() {
     let opening = opening("one");
     let (mut a, mut b) = (TestSession::open(&opening), TestSession::open(&with_name(&opening, "b")));
@@ -251,7 +249,7 @@ fn unicast_to_missing_inbox_is_unroutable() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn anyone_route_reaches_one_serving_session() {
     let opening = opening("anyone");
     let (mut a, _, servers) = TestSession::ready(opening.clone());
@@ -302,7 +300,7 @@ fn anyone_route_reaches_one_serving_session() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn publish_to_full_queue_fails() {
     let mut opening = opening("full");
     opening.bounds.anyone_bytes = 1_000;
@@ -312,7 +310,7 @@ fn publish_to_full_queue_fails() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn combiner_has_one_consumer_and_fails_over() {
     let opening = opening("combiner");
     let (mut a, mut b) = (TestSession::open(&opening), TestSession::open(&with_name(&opening, "b")));
@@ -335,7 +333,7 @@ fn combiner_has_one_consumer_and_fails_over() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn a_dropped_socket_loses_nothing() {
     let opening = opening("dropped");
     let mut a = TestSession::open(&opening);
@@ -367,7 +365,7 @@ fn a_dropped_socket_loses_nothing() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn newer_session_takes_over_the_inbox() {
     let opening = opening("take-over");
     let mut early = TestSession::open(&opening);
@@ -396,7 +394,7 @@ fn newer_session_takes_over_the_inbox() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn log_is_read_completely_and_in_order() {
     let mut opening = opening("log");
     opening.bounds.log_bytes = 32 << 20;
@@ -431,7 +429,7 @@ fn log_is_read_completely_and_in_order() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn heartbeats_keep_a_session_open() {
     let mut opening = opening("alive");
     opening.heartbeat_s = 1;
@@ -464,7 +462,7 @@ fn rejection_reason(opening: SessionOptions) -> String {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn wrong_password_is_reported_but_not_echoed() {
     let mut opening = opening("password");
     opening.address.password = "s3cret".to_owned();
@@ -474,7 +472,7 @@ fn wrong_password_is_reported_but_not_echoed() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn unknown_vhost_is_reported() {
     let mut opening = opening("vhost");
     opening.address.vhost = "no-such-vhost".to_owned();
@@ -483,7 +481,7 @@ fn unknown_vhost_is_reported() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn conflicting_queue_settings_are_reported() {
     let opening = opening("settings");
     TestSession::open(&opening).close();
@@ -497,7 +495,7 @@ fn conflicting_queue_settings_are_reported() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn deleting_the_inbox_breaks_the_session() {
     let opening = opening("deleted");
     let mut a = TestSession::open(&opening);
@@ -513,7 +511,7 @@ fn deleting_the_inbox_breaks_the_session() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn quorum_queues_redeliver_without_limit() {
     let bounds = Bounds { queue_type: QueueType::Quorum, ..Bounds::default() };
     let opening = SessionOptions { bounds, ..opening("quorum") };

@@ -11,7 +11,7 @@ use crate::garage::Garage;
 use crate::{expect, expect_visits, function, increment_times, program, up};
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn copied_objects_restore_the_state_of_a_forced_save() -> Result<()> {
     let (garage, cluster) = (&Garage::start()?, fresh_cluster("backup"));
     let node = NodeProcess::start_in_process_group(program(garage)?, &cluster, "a", &["--save-seconds", "0"])?;
@@ -26,7 +26,7 @@ fn copied_objects_restore_the_state_of_a_forced_save() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn forced_save_fails_until_the_bucket_accepts_it() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = up(garage, &["--save-seconds", "0"])?;
@@ -44,7 +44,7 @@ fn forced_save_fails_until_the_bucket_accepts_it() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn function_names_the_alternative_to_a_forced_save() -> Result<()> {
     let garage = &Garage::start()?;
     expect(&function(garage, &fresh_cluster("backup"), &[])?.post("/v1/save", &json!({}))?, 404, "confirm=stored")

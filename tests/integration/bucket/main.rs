@@ -27,7 +27,7 @@ const VISITS: &str = "/v1/data/gcounter/visits";
 const SAVE_ON_WRITE_ONLY: [&str; 4] = ["--confirm", "stored", "--save-seconds", "0"];
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn stored_writes_survive_killing_all_nodes() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -45,7 +45,7 @@ fn stored_writes_survive_killing_all_nodes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn stored_writes_survive_killing_a_local_cluster() -> Result<()> {
     let garage = &Garage::start()?;
     for run in 1..=3 {
@@ -58,7 +58,7 @@ fn stored_writes_survive_killing_a_local_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn stored_writes_survive_killing_functions() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -75,7 +75,7 @@ fn stored_writes_survive_killing_functions() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn function_saves_trigger_write_before_long_poll_returns() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -105,7 +105,7 @@ fn function_saves_trigger_write_before_long_poll_returns() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn function_saves_before_freeze_and_needs_bucket_to_start() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = fresh_cluster("bucket");
@@ -121,7 +121,7 @@ fn function_saves_before_freeze_and_needs_bucket_to_start() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn unsaved_writes_are_hidden_until_hung_store_recovers() -> Result<()> {
     let garage = &Garage::start()?;
     let cluster = up(garage, &["--confirm", "stored", "--replicas", "1", "--save-seconds", "1"])?;
@@ -148,7 +148,7 @@ fn unsaved_writes_are_hidden_until_hung_store_recovers() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn bucket_size_stays_bounded_across_restarts() -> Result<()> {
     let garage = &Garage::start()?;
     const VALUE_BYTES: u64 = 50_000;
@@ -171,7 +171,7 @@ fn bucket_size_stays_bounded_across_restarts() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn bucket_is_resealed_after_key_rotation() -> Result<()> {
     let garage = &Garage::start()?;
     let key = || {
@@ -189,7 +189,7 @@ fn bucket_is_resealed_after_key_rotation() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
     let garage = &Garage::start()?;
     let profile = garage.profile()?;
@@ -220,7 +220,7 @@ fn unusable_bucket_is_reported_with_the_cause() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn short_invocation_saves_its_write_before_the_freeze() -> Result<()> {
     let (garage, cluster, path) = (&Garage::start()?, fresh_cluster("short"), "/v1/data/gcounter/n");
     for counts in [1..4, 4..5] {

@@ -74,7 +74,7 @@ impl FlakyStore {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn startup_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     increment_times(store.up(&SAVE_ON_WRITE_ONLY)?.url(), 3)?;
@@ -88,7 +88,7 @@ fn startup_retries() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn startup_waits_for_slow_listings() -> Result<()> {
     let store = FlakyStore::start()?;
     increment_times(store.up(&SAVE_ON_WRITE_ONLY)?.url(), 3)?;
@@ -100,7 +100,7 @@ fn startup_waits_for_slow_listings() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn a_stored_write_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&SAVE_ON_WRITE_ONLY)?;
@@ -113,7 +113,7 @@ fn a_stored_write_retries() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&["--save-seconds", "0.1"])?;
@@ -132,7 +132,7 @@ fn a_periodic_save_retries_while_the_replica_stays_ready() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn a_shutdown_retries() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&["--save-seconds", "0"])?;
@@ -143,7 +143,7 @@ fn a_shutdown_retries() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn node_with_keep_retries_final_save_past_freeze_timeout() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
     let node =
@@ -157,7 +157,7 @@ fn node_with_keep_retries_final_save_past_freeze_timeout() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn function_retries_startup_writes_and_save_before_freeze() -> Result<()> {
     let (store, cluster) = (FlakyStore::start()?, fresh_cluster("bucket"));
     for (visits, confirm) in [(1, "stored"), (2, "broker")] {
@@ -178,7 +178,7 @@ fn function_retries_startup_writes_and_save_before_freeze() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn long_outage_is_reported_with_its_cause() -> Result<()> {
     let store = FlakyStore::start()?;
     let cluster = store.up(&SAVE_ON_WRITE_ONLY)?;
@@ -192,7 +192,7 @@ fn long_outage_is_reported_with_its_cause() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and Garage: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and Garage: cargo xtask test --ci"]
 fn a_permanent_failure_is_not_retried() -> Result<()> {
     let store = FlakyStore::start()?;
     store.proxy.inject("", [S3Fault::Status(403, "AccessDenied")]);

@@ -101,7 +101,7 @@ fn ephemeral_cluster_passes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn nodes_over_rabbitmq_pass() -> Result<()> {
     let cluster = fresh_cluster("deployment");
     let nodes = ["one", "two"].map(|name| NodeProcess::start(&cluster, name, &[]));
@@ -112,7 +112,7 @@ fn nodes_over_rabbitmq_pass() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn functions_pass() -> Result<()> {
     // A function keeps running (lingers) after each response, and a request during that time starts
     // another Lambda environment. With a short linger, four environments are enough.
@@ -133,7 +133,7 @@ fn functions_pass() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_application_passes() -> Result<()> {
     let state = SpinStateDirectory::new()?;
     let application =

@@ -42,7 +42,7 @@ fn buy(url: &str, is_doomed: bool, sold: &AtomicU64) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn stock_is_not_oversold_when_nodes_freeze_or_die() -> Result<()> {
     let cluster = fresh_cluster("stock");
     let start = |name| NodeProcess::start(&cluster, name, &[]).and_then(|node| node.await_ready().map(|()| node));

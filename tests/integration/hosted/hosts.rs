@@ -194,7 +194,7 @@ fn local_cluster_passes_and_logs_no_call_secrets() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn node_passes_and_reports_metrics() -> Result<()> {
     let (hooks, directory) = (Hooks::start()?, SpinStateDirectory::new()?);
     let (mut command, file) = (program(&directory)?, directory.state().join("dayfly.toml"));
@@ -216,7 +216,7 @@ fn node_passes_and_reports_metrics() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn invoke_action_reports_missing_credentials() -> Result<()> {
     let (hook, directory) = (Hook::start()?, SpinStateDirectory::new()?);
     let cluster = DayflyProcess::listening_in_process_group(
@@ -234,7 +234,7 @@ fn invoke_action_reports_missing_credentials() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn invalid_trigger_host_prevents_startup() -> Result<()> {
     const BAD: &str = "127.0.0.1:99999";
     let directory = SpinStateDirectory::new()?;
@@ -262,7 +262,7 @@ fn function(hosts: &str, linger: &str, seconds: u64) -> Result<(LambdaPlatform, 
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn function_passes_common_checks() -> Result<()> {
     let hooks = Hooks::start()?;
     // Keep one Lambda environment awake, as `dayfly keep` would. An environment that starts while
@@ -272,7 +272,7 @@ fn function_passes_common_checks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_function_stays_awake_for_a_call() -> Result<()> {
     for linger in ["quiet", "0"] {
         let hook = Hook::start()?;
@@ -293,7 +293,7 @@ fn application(state: &SpinStateDirectory, hosts: &str, variables: &[(&str, &str
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_passes_common_checks() -> Result<()> {
     let (hooks, state) = (Hooks::start()?, SpinStateDirectory::new()?);
     let names = KEYS.map(|(name, _)| name.to_lowercase());
@@ -304,7 +304,7 @@ fn spin_passes_common_checks() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_stays_awake_for_calls_and_reports_denied_hosts() -> Result<()> {
     let (hooks, state) = (Hooks::start()?, SpinStateDirectory::new()?);
     let application = application(&state, &hooks.listed(), &[("trigger_address", &hooks.first.host())])?;
@@ -322,7 +322,7 @@ fn concurrent_retry_at_two_replicas_counts_once() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn concurrent_retry_at_several_hosts_counts_once() -> Result<()> {
     let (cluster, state) = (fresh_cluster("repeats"), SpinStateDirectory::new()?);
     // Make each host delay sending its writes. The other hosts then apply the same request before

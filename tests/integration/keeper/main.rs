@@ -106,7 +106,7 @@ fn names(platform: &LambdaPlatform) -> BTreeSet<String> {
 /// loss on a platform that reclaims every environment at a fixed age. `tests/README.md` lists the
 /// variables that make this test run longer.
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn value_outlives_every_environment() -> Result<()> {
     let duration = Duration::from_secs(seconds("DAYFLY_KEEPER_LASTS", 60)?);
     let woken = seconds("DAYFLY_KEEPER_SECONDS", 5)?;
@@ -181,7 +181,7 @@ fn value_outlives_every_environment() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn functions_and_native_replicas_are_one_cluster() -> Result<()> {
     const FUNCTIONS: usize = 3;
     let cluster = fresh_cluster("mixed");

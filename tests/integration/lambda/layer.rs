@@ -54,7 +54,7 @@ fn init_response(function: &SimulatedFunction) -> Result<TestResponse> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn example_handler_counts_across_freezes_and_kills() -> Result<()> {
     let handler = Path::new(env!("CARGO_MANIFEST_DIR")).join("../hosts/lambda/templates/layer/function/app.handler");
     let (code, cluster) = (FunctionCode::python(&handler)?.with_layer(layer_directory()?), fresh_cluster("layer"));
@@ -73,7 +73,7 @@ fn example_handler_counts_across_freezes_and_kills() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn handler_keeps_its_connection_and_reads_what_was_written_during_a_freeze() -> Result<()> {
     let (node, function) = start(&[])?;
     ensure!(function.request(&increment())?.value()? == 1);
@@ -90,7 +90,7 @@ fn handler_keeps_its_connection_and_reads_what_was_written_during_a_freeze() -> 
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn unconfirmed_write_of_a_failed_handler_is_sent_before_the_freeze() -> Result<()> {
     let (node, function) = start(&[("DAYFLY_CONFIRM", "local"), ("DAYFLY_BURST_MS", "1000")])?;
     let mut event = url_event(&increment());
@@ -102,7 +102,7 @@ fn unconfirmed_write_of_a_failed_handler_is_sent_before_the_freeze() -> Result<(
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn request_during_initialization_is_served_and_leaves_the_replica_suspended() -> Result<()> {
     let (node, function) = start(&[("INIT_EVENT", &url_event(&increment()).to_string())])?;
     let metrics = String::from_utf8(RawHttpClient::new(function.layer_url()?)?.get("/metrics")?.body)?;
@@ -116,7 +116,7 @@ fn request_during_initialization_is_served_and_leaves_the_replica_suspended() ->
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn no_replica_starts_before_a_snapshot() -> Result<()> {
     let event = url_event(&increment()).to_string();
     let (_node, function) = start(&[("INIT_EVENT", &event), ("AWS_LAMBDA_INITIALIZATION_TYPE", "snap-start")])?;
@@ -127,7 +127,7 @@ fn no_replica_starts_before_a_snapshot() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn replica_suspends_without_telemetry() -> Result<()> {
     let (node, function) = start(&[("DAYFLY_CONFIRM", "local")])?;
     function.drop_telemetry("platform.start");
@@ -142,7 +142,7 @@ fn replica_suspends_without_telemetry() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn unreachable_broker_fails_the_request_but_not_the_function() -> Result<()> {
     let silent = TcpListener::bind("127.0.0.1:0")?;
     let broker = format!("amqp://guest:guest@{}/", silent.local_addr()?);
@@ -155,7 +155,7 @@ fn unreachable_broker_fails_the_request_but_not_the_function() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn token_keys_apply_to_the_handler() -> Result<()> {
     let dayfly = |arguments: &[&str], keys: Option<&str>| -> Result<String> {
         let variables = keys.map(|keys| ("DAYFLY_TOKEN_KEYS", keys));
@@ -174,7 +174,7 @@ fn token_keys_apply_to_the_handler() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn invalid_settings_stop_the_extension() -> Result<()> {
     let (code, broker) = (FunctionCode::command(["sleep", "600"]).with_layer(layer_directory()?), broker_url()?);
     let taken = TcpListener::bind("127.0.0.1:0")?;
@@ -188,7 +188,7 @@ fn invalid_settings_stop_the_extension() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn open_stream_continues_in_later_invocations() -> Result<()> {
     let (node, function) = start(&[])?;
     let mut stream = TcpStream::connect(function.layer_url()?.trim_start_matches("http://"))?;
@@ -209,7 +209,7 @@ fn open_stream_continues_in_later_invocations() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn read_drains_the_inbox_although_a_stream_kept_the_replica_awake_in_a_freeze() -> Result<()> {
     let (node, function) = start(&[("DAYFLY_MAX_STALENESS_MS", "0")])?;
     function.drop_telemetry("platform.start");

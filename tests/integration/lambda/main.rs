@@ -62,7 +62,7 @@ fn bootstrap(function: &SimulatedFunction) -> Result<Value> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn function_reads_writes_and_reports_its_location() -> Result<()> {
     let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[("DAYFLY_ZONE", "z1")])?;
     ensure!(function.get("/v1/data/gset/k")?.status == 404);
@@ -85,7 +85,7 @@ fn function_reads_writes_and_reports_its_location() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn function_serves_long_polls_and_event_streams() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let node = NodeProcess::start(&cluster, "writer", &[])?;
@@ -131,7 +131,7 @@ fn function_serves_long_polls_and_event_streams() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn response_is_sent_before_lingering() -> Result<()> {
     // Make the function keep running after its response (linger) for longer than any timeout in
     // this test. If the response were delayed until the linger ended, the process would already be
@@ -147,7 +147,7 @@ fn response_is_sent_before_lingering() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn idle_function_freezes_early_without_consumers() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let function = SimulatedFunction::start(&cluster, &[("DAYFLY_LINGER", "quiet:0.2")])?;
@@ -168,7 +168,7 @@ fn idle_function_freezes_early_without_consumers() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn zero_linger_freezes_after_the_response() -> Result<()> {
     let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[("LINGER", "0")])?;
     ensure!(function.post("/v1/data/gset/k", &json!({"add": ["x"]}))?.value()? == json!(["x"]));
@@ -178,7 +178,7 @@ fn zero_linger_freezes_after_the_response() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let first = SimulatedFunction::start(&cluster, &[])?;
@@ -207,7 +207,7 @@ fn a_value_survives_freeze_thaw_and_kill() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn function_reconnects_after_a_long_freeze() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // With a shorter AMQP heartbeat, a busy machine would lose connections even without a freeze.
@@ -227,7 +227,7 @@ fn function_reconnects_after_a_long_freeze() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn awake_period_is_capped_at_the_invocation_deadline() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     let broker = broker_url()?;
@@ -268,7 +268,7 @@ fn awake_period_is_capped_at_the_invocation_deadline() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn unknown_event_error_lists_accepted_events() -> Result<()> {
     let function = SimulatedFunction::start(&fresh_cluster("lambda"), &[])?;
     let InvocationResult::Error(kind, message) = function.invoke(json!({"hello": 1}))? else {
@@ -282,7 +282,7 @@ fn unknown_event_error_lists_accepted_events() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_bad_environment_is_reported_before_the_first_event() -> Result<()> {
     let limit = Duration::from_secs(10);
     for (variables, name, bound) in [
@@ -299,7 +299,7 @@ fn a_bad_environment_is_reported_before_the_first_event() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn requests_fail_until_the_broker_is_reachable() -> Result<()> {
     let held = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let proxy_address: SocketAddr = held.local_addr()?;
@@ -328,7 +328,7 @@ fn requests_fail_until_the_broker_is_reachable() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn frames_from_an_event_source_are_merged() -> Result<()> {
     let cluster = fresh_cluster("lambda");
     // Capture all broadcasts in a queue, like the one from which a Lambda event source mapping
@@ -377,7 +377,7 @@ fn frames_from_an_event_source_are_merged() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
     const FUNCTIONS: usize = 10;
     let cluster = fresh_cluster("lambda");
@@ -408,7 +408,7 @@ fn functions_that_are_frozen_most_of_the_time_converge() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn graceful_shutdown_leaves_cluster_and_deletes_inbox() -> Result<()> {
     let cluster = fresh_cluster("shutdown");
     let other = SimulatedFunction::start(&cluster, &[])?;

@@ -56,7 +56,7 @@ fn call(function: &SimulatedFunction, event: Value) -> Result<Value> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn reads_include_the_writes_made_during_a_freeze() -> Result<()> {
     for kind in [Layer, Npm, NpmUnwrapped] {
         let cluster = ShortCluster::start(kind, "")?;
@@ -88,7 +88,7 @@ fn reads_include_the_writes_made_during_a_freeze() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn reads_within_the_bound_leave_the_inbox_alone() -> Result<()> {
     for kind in [Layer, Npm] {
         let cluster = ShortCluster::start(kind, "600000")?;
@@ -103,7 +103,7 @@ fn reads_within_the_bound_leave_the_inbox_alone() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn read_fails_rather_than_exceed_the_bound() -> Result<()> {
     for kind in [Layer, Npm] {
         let cluster = ShortCluster::start(kind, "0")?;
@@ -121,7 +121,7 @@ fn read_fails_rather_than_exceed_the_bound() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn broker_log_outlives_every_environment() -> Result<()> {
     let cluster = fresh_cluster("short");
     let variables = [("DAYFLY_BROKER_LOG", "true"), ("DAYFLY_FILL_SECONDS", "30")];
@@ -134,7 +134,7 @@ fn broker_log_outlives_every_environment() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn trigger_fires_in_the_invocation_that_reaches_its_threshold() -> Result<()> {
     let variables = [("DAYFLY_LINGER", "confirmed"), ("DAYFLY_MAX_STALENESS_MS", "600000")];
     let function = SimulatedFunction::start(&fresh_cluster("short"), &variables)?;

@@ -22,7 +22,7 @@ fn run(test: impl FnOnce() -> Result<()>) {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn write_via_url_is_readable_at_another_environment() {
     run(|| {
         let emulator = CargoLambdaEmulator::start(&fresh_cluster("watch"))?;
@@ -51,7 +51,7 @@ fn write_via_url_is_readable_at_another_environment() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_packaged_function_and_a_native_replica_are_one_cluster() {
     run(|| {
         let emulator = CargoLambdaEmulator::start(&fresh_cluster("watch"))?;
@@ -77,7 +77,7 @@ fn a_packaged_function_and_a_native_replica_are_one_cluster() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn unknown_event_error_lists_accepted_events() {
     run(|| {
         let emulator = CargoLambdaEmulator::start(&fresh_cluster("watch"))?;
@@ -90,7 +90,7 @@ fn unknown_event_error_lists_accepted_events() {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn python_handler_writes_through_the_layer() -> Result<()> {
     const PATH: &str = "/v1/data/gcounter/visits";
     let emulator = CargoLambdaEmulator::start(&fresh_cluster("watch"))?;

@@ -16,7 +16,7 @@ const SEED: u64 = 6;
 const AWAITED_FAULTS: &[&str] = &["embedded-freeze", "embedded-kill", "layer-kill"];
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn replicas_on_all_hosts_converge_to_the_oracle() -> Result<()> {
     let settings = SoakSettings { awaited_faults: AWAITED_FAULTS, ..SoakSettings::short(SEED) };
     let report = run(&settings, &AtomicBool::new(false), &mut |_| {})?;

@@ -21,43 +21,43 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 static BROKER: Mutex<()> = Mutex::new(());
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn a_broker_restarted_under_load_loses_no_confirmed_write() {
     run(restart);
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn live_replicas_rebuild_a_broker_that_lost_its_disk() {
     run(lost_disk);
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn thawed_replica_backfills_a_recreated_log() {
     run(lost_disk_and_joiner);
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn replica_with_checkpoint_backfills_a_new_log() {
     run(new_log_and_directory);
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn memory_alarm_delays_writes_but_not_reads() {
     run(alarm);
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn shutdown_after_outage_publishes_accepted_writes() {
     run(outage_before_shutdown);
 }
 
 #[test]
-#[ignore = "needs RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ: cargo xtask test --ci"]
 fn queued_write_survives_outage_longer_than_retention() {
     run(long_outage);
 }

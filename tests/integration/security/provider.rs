@@ -198,25 +198,25 @@ fn outages_and_key_removal(host: RelyingHost, provider: &ProviderProcess) -> Res
 }
 
 #[test]
-#[ignore = "needs PyJWT, RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs PyJWT, RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn node_accepts_provider_tokens() -> Result<()> {
     check_host(RelyingHost::Node)
 }
 
 #[test]
-#[ignore = "needs PyJWT, RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs PyJWT, RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn function_accepts_provider_tokens() -> Result<()> {
     check_host(RelyingHost::Lambda)
 }
 
 #[test]
-#[ignore = "needs PyJWT, RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs PyJWT, RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_application_accepts_provider_tokens() -> Result<()> {
     check_host(RelyingHost::Spin)
 }
 
 #[test]
-#[ignore = "needs PyJWT and RabbitMQ: cargo xtask test --all"]
+#[ignore = "needs PyJWT and RabbitMQ: cargo xtask test --ci"]
 fn commands_check_the_provider_settings() -> Result<()> {
     let provider = ProviderProcess::start()?;
     let flags = SETTINGS.map(|(name, value)| format!("--{name}={value}")).join(" ");

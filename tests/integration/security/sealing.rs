@@ -52,7 +52,7 @@ fn await_value(url: &str, value: u64) -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
     let (cluster, state) = (fresh_cluster("sealed"), SpinStateDirectory::new()?);
     let node = node(&cluster, "a", OLD, &["--log-mib", "16"])?;
@@ -72,7 +72,7 @@ fn all_hosts_form_a_sealed_cluster_whose_log_shows_no_data() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn keys_are_introduced_and_rotated_without_downtime() -> Result<()> {
     let (cluster, logged) = (fresh_cluster("rotation"), ["--log-mib", "16"]);
     let (mut running, mut writes) = (node(&cluster, "first", "none", &logged)?, 0);
@@ -105,7 +105,7 @@ fn keys_are_introduced_and_rotated_without_downtime() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn joiner_with_wrong_key_rejects_writes() -> Result<()> {
     for [theirs, own] in [[OLD, NEW], [OLD, "none"], ["none", OLD]] {
         let cluster = fresh_cluster("other_key");
@@ -121,7 +121,7 @@ fn joiner_with_wrong_key_rejects_writes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn data_directory_is_resealed_and_requires_its_key() -> Result<()> {
     let directory = SpinStateDirectory::new()?;
     let up = format!("up --json --listen 127.0.0.1:0 --data {} --cluster-keys", directory.state().display());
@@ -144,7 +144,7 @@ fn data_directory_is_resealed_and_requires_its_key() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_store_is_resealed_and_requires_its_key() -> Result<()> {
     let (cluster, state) = (fresh_cluster("sealed_store"), SpinStateDirectory::new()?);
     let start = |keys: &str| SpinApplication::start(SpinRuntime::Emulator, &cluster, &state, &[("cluster_keys", keys)]);
@@ -165,7 +165,7 @@ fn spin_store_is_resealed_and_requires_its_key() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_connects_over_tls_with_a_trusted_certificate() -> Result<()> {
     let (cluster, state) = (fresh_cluster("tls"), SpinStateDirectory::new()?);
     let (url, authority) =

@@ -15,7 +15,7 @@ use crate::{run, send_request, stdout_of};
 const BEYOND_LOOPBACK: &str = "--listen 192.0.2.1:8080";
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn non_loopback_listener_without_keys_warns() -> Result<()> {
     let keyed = format!("--token-keys {}", stdout_of("token key")?);
     for command in ["up".to_owned(), format!("doctor --broker {}", broker_url()?)] {
@@ -28,7 +28,7 @@ fn non_loopback_listener_without_keys_warns() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn no_command_prints_valid_or_malformed_secrets() -> Result<()> {
     let (mut rng, directory) = (Rng::new(24), SpinStateDirectory::new()?);
     let (file, unused_port) = (directory.state().join("dayfly.toml"), dayfly_test_support::port::free_port()?);
@@ -56,7 +56,7 @@ fn no_command_prints_valid_or_malformed_secrets() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn logs_and_responses_show_no_key_token_or_ticket() -> Result<()> {
     let (key, sealing, directory) =
         (stdout_of("token key")?, stdout_of("token key cluster")?, SpinStateDirectory::new()?);

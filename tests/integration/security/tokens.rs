@@ -216,7 +216,7 @@ fn waits_stop_when_token_expires(url: &str, keys: &TestTokenKeys) -> Result<()> 
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn node_requires_tokens() -> Result<()> {
     let keys = TestTokenKeys::new()?;
     let node = NodeProcess::start(&fresh_cluster("tokens"), "a", &["--token-keys", &keys.setting])?;
@@ -228,7 +228,7 @@ fn node_requires_tokens() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn function_requires_tokens() -> Result<()> {
     let keys = TestTokenKeys::new()?;
     // Without the log, an environment that starts while all others are frozen lacks earlier writes.
@@ -244,7 +244,7 @@ fn function_requires_tokens() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_application_requires_tokens() -> Result<()> {
     let (keys, state) = (TestTokenKeys::new()?, SpinStateDirectory::new()?);
     let variables = [("token_keys", &*keys.setting), ("allow_origin", SHOP)];

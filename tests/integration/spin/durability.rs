@@ -22,7 +22,7 @@ const ADS: &str = "/v1/data/orset/ads";
 const SHOWN: &str = "/v1/data/gcounter/shown";
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn confirmed_write_is_stored_with_earlier_trigger_write() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("5")?;
@@ -35,7 +35,7 @@ fn confirmed_write_is_stored_with_earlier_trigger_write() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_trigger_write_is_stored_before_a_long_poll_reveals_it() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("4")?;
@@ -47,7 +47,7 @@ fn a_trigger_write_is_stored_before_a_long_poll_reveals_it() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_confirmed_decrement_is_stored_with_its_lease() -> Result<()> {
     on_each_platform(|deployment| {
         const SEATS: &str = "/v1/data/bcounter/seats";
@@ -61,7 +61,7 @@ fn a_confirmed_decrement_is_stored_with_its_lease() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn confirmed_write_is_stored_with_inherited_writes() -> Result<()> {
     on_each_platform(|deployment| {
         let application = deployment.start("10000")?;
@@ -83,7 +83,7 @@ fn confirmed_write_is_stored_with_inherited_writes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
     on_each_platform(|deployment| {
         let node = deployment.node()?;
@@ -108,7 +108,7 @@ fn writes_of_peers_are_stored_before_a_read_reveals_them() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
     on_each_platform(|deployment| {
         let (node, application) = (deployment.node()?, deployment.start("128")?);
@@ -127,7 +127,7 @@ fn a_write_of_a_peer_is_stored_before_a_stream_reveals_it() -> Result<()> {
 
 /// Runs only on the emulator, whose store can be made to fail by moving its directory.
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn while_the_store_fails_no_read_reveals_an_unstored_write() -> Result<()> {
     let deployment = SpinDeployment::new(SpinRuntime::Emulator)?;
     let application = SpinApplication::start_in_cluster(

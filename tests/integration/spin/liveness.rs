@@ -14,7 +14,7 @@ use serde_json::json;
 use super::{add, start};
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn health_needs_no_token_broker_or_allowed_origin() -> Result<()> {
     SpinRuntime::on_each(|runtime| {
         let state = SpinStateDirectory::new()?;
@@ -37,7 +37,7 @@ fn health_needs_no_token_broker_or_allowed_origin() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn unresponsive_store_fails_requests_and_the_health_check() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let states = [SpinStateDirectory::new()?, SpinStateDirectory::new()?];
@@ -70,7 +70,7 @@ fn unresponsive_store_fails_requests_and_the_health_check() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn connection_that_drops_during_the_start_is_replaced() -> Result<()> {
     let (cluster, state, proxy) = (fresh_cluster("spin"), SpinStateDirectory::new()?, super::broker_proxy()?);
     let broker = super::proxy_variables(&proxy)?;
@@ -93,7 +93,7 @@ fn connection_that_drops_during_the_start_is_replaced() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn abandoned_long_poll_releases_its_instance() -> Result<()> {
     const POLL: &str = "/v1/data/gcounter/votes?until=100";
     let state = SpinStateDirectory::new()?;

@@ -29,7 +29,7 @@ const TOTAL: &str = "/v1/data/gcounter/total";
 const DROP_EVERY: Duration = Duration::from_secs(20);
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn no_request_hangs_and_no_write_is_lost_while_connections_drop() -> Result<()> {
     let seconds = env::var("DAYFLY_SPIN_LOAD_SECONDS").ok().map(|text| text.parse()).transpose()?;
     SpinRuntime::on_each(|runtime| {

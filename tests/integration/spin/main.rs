@@ -82,7 +82,7 @@ fn settle(applications: &[&SpinApplication], nodes: &[&NodeProcess]) -> Result<S
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn application_serves_long_polls_and_event_streams() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = SpinStateDirectory::new()?;
@@ -117,7 +117,7 @@ fn application_serves_long_polls_and_event_streams() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn disallowed_origins_are_rejected() -> Result<()> {
     let state = SpinStateDirectory::new()?;
     let application = start(&fresh_cluster("spin"), &state, &[("allow_origin", "https://shop.example")])?;
@@ -147,7 +147,7 @@ fn disallowed_origins_are_rejected() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn spin_and_native_replicas_form_one_cluster() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let first_node = NodeProcess::start(&cluster, "first", &[])?;
@@ -193,7 +193,7 @@ fn spin_and_native_replicas_form_one_cluster() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn writes_survive_eviction_and_platform_restart() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = SpinStateDirectory::new()?;
@@ -230,7 +230,7 @@ fn writes_survive_eviction_and_platform_restart() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
     const CLIENTS: usize = 32;
     const REQUESTS: usize = 20;
@@ -262,7 +262,7 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn linger_request_keeps_an_instance_alive() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = SpinStateDirectory::new()?;
@@ -295,7 +295,7 @@ fn linger_request_keeps_an_instance_alive() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let proxy = broker_proxy()?;
@@ -347,7 +347,7 @@ fn broker_outage_affects_writes_by_confirm_mode() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn write_stored_in_outage_is_published_by_another_instance() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let proxy = broker_proxy()?;
@@ -373,7 +373,7 @@ fn write_stored_in_outage_is_published_by_another_instance() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn invalid_setting_error_names_the_variable() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let (url, address) = (broker_url()?, broker_address(&broker_url()?)?);
@@ -415,7 +415,7 @@ fn invalid_setting_error_names_the_variable() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn log_enabled_later_receives_the_stored_state() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let state = SpinStateDirectory::new()?;
@@ -433,7 +433,7 @@ fn log_enabled_later_receives_the_stored_state() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
     let cluster = fresh_cluster("spin");
     let states = [SpinStateDirectory::new()?, SpinStateDirectory::new()?];
@@ -462,9 +462,9 @@ fn no_inbox_of_an_instance_outlives_it_for_long() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn manifest_uses_its_variables_and_current_component() -> Result<()> {
-    let directory = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --all`")?;
+    let directory = env::var("DAYFLY_SPIN_PACKAGE").context("run the tests by `cargo xtask test --ci`")?;
     for directory in [Path::new(&directory).to_owned(), Path::new(&directory).with_file_name("dayfly-spin-4.0")] {
         let manifest: toml::Table = fs::read_to_string(directory.join("spin.toml"))?.parse()?;
         let component = &manifest["component"]["dayfly"];

@@ -18,7 +18,7 @@ const NAME: &str = "mq.dayfly.test";
 const LOOPBACK_NETWORK: &str = "127.0.0.0/8:*";
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn named_broker_is_reached_at_broker_address() -> Result<()> {
     let address = broker_address(&broker_url()?)?;
     let localhost = named_url(&address.replace("127.0.0.1", "localhost"))?;
@@ -32,7 +32,7 @@ fn named_broker_is_reached_at_broker_address() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn certificate_is_verified_against_the_name_in_the_url() -> Result<()> {
     let (url, authority) =
         (env::var("DAYFLY_TEST_BROKER_TLS")?, fs::read_to_string(env::var("DAYFLY_TEST_BROKER_CA")?)?);
@@ -51,7 +51,7 @@ fn certificate_is_verified_against_the_name_in_the_url() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn replica_follows_a_broker_whose_address_changes() -> Result<()> {
     let broker: SocketAddr = broker_address(&broker_url()?)?.parse()?;
     SpinRuntime::on_each(|runtime| {
@@ -71,7 +71,7 @@ fn replica_follows_a_broker_whose_address_changes() -> Result<()> {
 }
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn error_for_an_unresolved_name_says_what_to_set() -> Result<()> {
     let url = named_url(NAME)?;
     // The kernel accepts connections for this listener, but nothing ever responds.

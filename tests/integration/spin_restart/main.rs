@@ -12,7 +12,7 @@ use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use serde_json::json;
 
 #[test]
-#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --all"]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn a_restart_of_the_broker_loses_nothing() -> Result<()> {
     let cluster = fresh_cluster("spinrestart");
     let node = NodeProcess::start(&cluster, "node", &[])?;

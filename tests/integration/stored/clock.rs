@@ -60,7 +60,7 @@ pub fn run_at(
         return body(moment);
     }
     let library = env::var_os(FAKETIME_VARIABLE)
-        .with_context(|| format!("{FAKETIME_VARIABLE} is not set: run the tests with `cargo xtask test --all`"))?;
+        .with_context(|| format!("{FAKETIME_VARIABLE} is not set: run the tests with `cargo xtask test`"))?;
     fill_compilation_cache();
     for moment in moments {
         let offset_s = (i128::from(moment.time_ms(manifest)) - i128::from(system_now_ms())) / 1_000;

@@ -52,7 +52,7 @@ impl EarlierComponent {
     /// Fails if the variable is unset or names a missing file.
     pub fn from_env() -> Result<Vec<Self>> {
         let listed = env::var_os(VARIABLE).with_context(|| {
-            format!("{VARIABLE} names no earlier component: run `cargo xtask upgrade`, which builds some, or `cargo xtask test --all`")
+            format!("{VARIABLE} names no earlier component: run `cargo xtask upgrade`, which builds some, or `cargo xtask test --ci`")
         })?;
         let listed: Vec<Self> = env::split_paths(&listed).map(Self::at).collect::<Result<_>>()?;
         ensure!(!listed.is_empty(), "{VARIABLE} is empty: run `cargo xtask upgrade`");

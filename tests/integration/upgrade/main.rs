@@ -1,7 +1,7 @@
 //! Tests rolling upgrades, with an earlier component and the current one running under Wasmtime in
 //! one in-process cluster. There is one test per commit and scenario.
 //!
-//! `cargo xtask test --all` and `cargo xtask upgrade` build the earlier components from the commits
+//! `cargo xtask test --ci` and `cargo xtask upgrade` build the earlier components from the commits
 //! in `tests/upgrade.toml` or on the command line, and list them in `DAYFLY_TEST_EARLIER`.
 
 mod cluster;
