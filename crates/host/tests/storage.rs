@@ -238,7 +238,8 @@ proptest! {
                 drop(tasks.swap_remove(index));
             }
             if !store.values.borrow().keys().eq(&keys) {
-                (keys, state) = (store.values.borrow().keys().cloned().collect(), state_of(&store));
+                keys = store.values.borrow().keys().cloned().collect();
+                state = state_of(&store);
             }
             prop_assert_eq!(missing_dots(&state, &acknowledged.borrow()), vec![]);
         }
