@@ -22,10 +22,10 @@ use crate::workspace::{Workspace, cargo_home};
 /// Name of the temporary git repository. Cargo's cached clones of it have this prefix.
 const REPOSITORY: &str = "dayfly-test-install";
 
-/// The packages that are also built alone: a host that uses the promised Rust API with default
+/// The packages that are also checked alone: a host that uses the promised Rust API with default
 /// features, and the host without a compiler. In the test build, other packages could enable a
 /// feature that they lack.
-const BUILT_ALONE: [&str; 2] = ["dayfly-outside-host", "dayfly-lambda"];
+const CHECKED_ALONE: [&str; 2] = ["dayfly-outside-host", "dayfly-lambda"];
 
 /// Time limit for a write to reach the other replicas.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -94,7 +94,7 @@ impl Installer<'_> {
         outcome
     }
 
-    /// Tests `cargo install --path` on the source package, and builds [`BUILT_ALONE`] in it.
+    /// Tests `cargo install --path` on the source package, and checks [`CHECKED_ALONE`] in it.
     fn install_from_package(&self, component: &BuiltComponent) -> Result<()> {
         let package = source::package(self.workspace, component)?;
         command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(&self.directory))?;
@@ -106,8 +106,8 @@ impl Installer<'_> {
             cargo
         };
         self.install_and_smoke_test(cargo("install").args(["--path", "hosts/native"]))?;
-        for package in BUILT_ALONE {
-            command::run(&mut command::low_priority(cargo("build").args(["--package", package])))
+        for package in CHECKED_ALONE {
+            command::run(&mut command::low_priority(cargo("check").args(["--package", package])))
                 .with_context(|| format!("{package} does not compile alone"))?;
         }
         Ok(())
