@@ -25,12 +25,13 @@ use crate::{command, debian, embedded, program};
 /// Hypothesis is pinned because its version determines which test cases a seed generates.
 const HYPOTHESIS: &str = "hypothesis==6.177.3";
 const SCHEMATHESIS: [&str; 2] = ["schemathesis==4.32.5", HYPOTHESIS];
-const PYTHON_TOOLS: [&str; 11] = [
+const PYTHON_TOOLS: [&str; 12] = [
     "auditwheel==6.8.2",
     "botocore==1.45.8",
     "httpx==0.29.0",
     HYPOTHESIS,
     "mypy==2.5.0",
+    "pip==26.3.1",
     "pytest==9.2.0",
     "pytest-timeout==2.4.0",
     "PyYAML==6.0.5",
@@ -60,14 +61,14 @@ pub enum ClientSuite {
 impl ClientSuite {
     /// Installs the suite's tools, and returns the job that runs it against `program`. The caller
     /// builds the packages: the Node.js host for `Embedded`, and Lambda and Spin for `Web`.
-    pub fn job(self, workspace: &Workspace, program: &Path) -> Result<Job<'static>> {
+    pub fn job(self, workspace: &Workspace, program: &Path, is_sampled: bool) -> Result<Job<'static>> {
         let label = format!("clients-{self:?}").to_lowercase();
         let mut commands = match self {
             Self::Js => vec![npm_test(workspace, "clients/js")?],
             Self::Embedded => vec![embedded_test(workspace)?],
             Self::Python => python(workspace)?,
             Self::Web => vec![require_nginx().and_then(|()| npm_test(workspace, "tests/web"))?],
-            Self::Schemathesis => return schemathesis(workspace, label, program.to_owned()),
+            Self::Schemathesis => return schemathesis(workspace, label, program.to_owned(), is_sampled),
         };
         for command in &mut commands {
             command.env("DAYFLY", program);
@@ -96,7 +97,7 @@ pub fn test(
     if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
         export_platforms(workspace, &toolchain()?, &mut common)?;
     }
-    let jobs = suites.iter().map(|suite| suite.job(workspace, program.path())).collect::<Result<_>>()?;
+    let jobs = suites.iter().map(|suite| suite.job(workspace, program.path(), false)).collect::<Result<_>>()?;
     let needs_broker = suites != [ClientSuite::Schemathesis];
     let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-clients")).transpose()?;
     let mut lane = Command::new("none");
@@ -169,18 +170,21 @@ fn python(workspace: &Workspace) -> Result<Vec<Command>> {
         ("ruff", "check --config pyproject.toml ../../tests/lambda ../../hosts/lambda/templates/layer"),
         ("mypy", "--strict"),
         ("mypy", "--strict ../../tests/lambda ../../hosts/lambda/templates/layer"),
-        ("pytest", "--quiet"),
-        ("pytest", "--quiet -p no:cacheprovider ../../tests/api"),
+        ("pytest", "--quiet -rfEs"),
+        ("pytest", "--quiet -rfEs -p no:cacheprovider ../../tests/api"),
     ];
     lines.into_iter().map(command).collect()
 }
 
-fn schemathesis(workspace: &Workspace, label: String, program: PathBuf) -> Result<Job<'static>> {
+fn schemathesis(workspace: &Workspace, label: String, program: PathBuf, is_sampled: bool) -> Result<Job<'static>> {
     let mut run = Virtualenv::find_or_install(workspace, "schemathesis", &SCHEMATHESIS)?.command("schemathesis")?;
     // Use an empty directory, or Schemathesis would replay the cases saved by an earlier run.
     let directory = workspace.cleared("schemathesis")?;
     fs::create_dir_all(&directory)?;
-    run.current_dir(directory).arg("--config-file").arg(workspace.root.join("tests/api/schemathesis.toml"));
+    let read = |name: &str| fs::read_to_string(workspace.root.join("tests/api").join(name));
+    let sample = if is_sampled { read("sample.toml")? } else { String::new() };
+    fs::write(directory.join("schemathesis.toml"), read("schemathesis.toml")? + &sample)?;
+    run.current_dir(directory).args(["--config-file", "schemathesis.toml"]);
     run.env("SCHEMATHESIS_HOOKS", workspace.root.join("tests/api/hooks.py"));
     run.args(["run", "--checks", "all", "--seed", "1"]);
     Ok(Job::new(label, move |runner| {

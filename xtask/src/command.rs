@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
+/// The command prefix for the lowest CPU priority.
+const NICE: [&str; 3] = ["nice", "-n", "19"];
+
 /// Returns whether `program` is on the `PATH`.
 pub fn is_installed(program: &str) -> bool {
     find(program).is_some()
@@ -26,8 +29,8 @@ pub fn run(command: &mut Command) -> Result<()> {
 
 /// Returns a copy of `command` that runs under `nice` at the lowest CPU priority.
 pub fn low_priority(command: &Command) -> Command {
-    let mut nice = Command::new("nice");
-    nice.args(["-n", "19"]).arg(command.get_program()).args(command.get_args());
+    let mut nice = Command::new(NICE[0]);
+    nice.args(&NICE[1..]).arg(command.get_program()).args(command.get_args());
     copy_environment(&mut nice, command);
     if let Some(directory) = command.get_current_dir() {
         nice.current_dir(directory);
@@ -89,10 +92,12 @@ fn expect_success(command: &Command, status: ExitStatus) -> Result<()> {
     Ok(())
 }
 
-/// Formats a command for messages, without its options, such as `cargo build`.
+/// Formats a command for messages, without its options and [`NICE`], such as `cargo build`.
 fn name(command: &Command) -> String {
-    let program = Path::new(command.get_program()).file_name().unwrap_or_default();
-    let words = command.get_args().take_while(|word| !word.to_string_lossy().starts_with('-'));
+    let prefix = if command.get_program() == NICE[0] { NICE.len() } else { 0 };
+    let mut words = std::iter::once(command.get_program()).chain(command.get_args()).skip(prefix);
+    let program = words.next().and_then(|program| Path::new(program).file_name()).unwrap_or_default();
+    let words = words.take_while(|word| !word.to_string_lossy().starts_with('-'));
     let words: Vec<_> = std::iter::once(program).chain(words).map(|word| word.to_string_lossy()).collect();
     format!("`{}`", words.join(" "))
 }

@@ -43,7 +43,7 @@ impl BuiltComponent {
 
 /// Compiles a package to a core module and returns it encoded as a component.
 pub fn build(workspace: &Workspace, toolchain: &Toolchain, package: &str, features: &[&str]) -> Result<Vec<u8>> {
-    let mut build = toolchain.cargo_build(workspace)?;
+    let mut build = toolchain.cargo(workspace, "build")?;
     command::run(build.args(["--package", package, "--profile", PROFILE]).args(features))?;
     let module = toolchain.output(workspace, PROFILE).join(package.replace('-', "_")).with_extension("wasm");
     let module = fs::read(&module).with_context(|| format!("cannot read {}", module.display()))?;

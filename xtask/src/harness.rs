@@ -13,20 +13,30 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::command;
-use crate::test_counts::{LineCounter, TestCounts};
+use crate::test_counts::TestCounts;
 use crate::workspace::Workspace;
 
 /// Time limit for one command, after which it is assumed to hang.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_500);
 
 /// The slowest jobs, in the order in which they start. They come first, so that none is left
-/// running alone at the end.
-const LONGEST: [&str; 6] =
-    ["simulation-simulation", "tests-conformance", "tests-restart", "tests-keeper", "native-keep", "engine-amqp"];
-/// The job that runs last, when the machine is nearly idle. Its replicas give up on a silent peer
-/// after a short time, and under the load of the conformance suite a broker can take longer than
-/// that to start.
-const LAST: &str = "tests-mixed";
+/// running alone at the end. `tests-mixed` runs beside jobs that mostly wait, because its replicas
+/// give up on a silent peer after a short time, and a busy machine can take longer to start a broker.
+const LONGEST: [&str; 13] = [
+    "simulation-simulation",
+    "tests-mixed",
+    "tests-keeper",
+    "native-keep",
+    "tests-restart",
+    "tests-conformance",
+    "engine-amqp",
+    "clients-schemathesis",
+    "tests-upgrade",
+    "tests-lambda",
+    "tests-stored",
+    "tests-deployments",
+    "tests-spin",
+];
 
 type Work<'a> = Box<dyn FnOnce(&JobRunner<'_>) -> Result<()> + Send + 'a>;
 
@@ -47,8 +57,7 @@ impl<'a> Job<'a> {
     }
 
     fn rank(&self) -> usize {
-        let other = LONGEST.len() + usize::from(self.label == LAST);
-        LONGEST.iter().position(|label| *label == self.label).unwrap_or(other)
+        LONGEST.iter().position(|label| *label == self.label).unwrap_or(LONGEST.len())
     }
 }
 
@@ -88,7 +97,7 @@ pub fn run_all(
     let total = jobs.len();
     let waiting = Mutex::new(VecDeque::from(jobs));
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
-    let totals = Mutex::new((LineCounter::default(), Vec::new()));
+    let totals = Mutex::new((counts, Vec::new()));
     thread::scope(|scope| {
         for lane in lanes {
             scope.spawn(|| {
@@ -99,10 +108,10 @@ pub fn run_all(
                     let outcome = File::create(&path)
                         .with_context(|| format!("cannot write {}", path.display()))
                         .and_then(|output| work(&JobRunner { environment: [common, lane], output }));
-                    let printed = fs::read(&path).unwrap_or_default();
+                    let printed = String::from_utf8_lossy(&fs::read(&path).unwrap_or_default()).into_owned();
                     let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
-                    totals.0.add(&printed);
-                    print!("{}", String::from_utf8_lossy(&printed));
+                    totals.0.add_output(&printed);
+                    print!("{printed}");
                     let status = if outcome.is_ok() { "finished" } else { "FAILED" };
                     println!("-- {label} {status} in {:.1} s", started.elapsed().as_secs_f64());
                     if let Err(error) = outcome {
@@ -112,8 +121,7 @@ pub fn run_all(
             });
         }
     });
-    let (counter, failed) = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
-    *counts += counter.counts;
+    let (_, failed) = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     ensure!(failed.is_empty(), "{} of {total} jobs failed:\n  {}", failed.len(), failed.join("\n  "));
     Ok(())
 }

@@ -15,55 +15,43 @@ use crate::command;
 use crate::component::{self, BuiltComponent};
 use crate::local::LocalCluster;
 use crate::source;
-use crate::test_build;
 use crate::toolchain;
 use crate::workspace::{Workspace, cargo_home};
 
 /// Name of the temporary git repository. Cargo's cached clones of it have this prefix.
 const REPOSITORY: &str = "dayfly-test-install";
 
-/// The packages that are also checked alone: a host that uses the promised Rust API with default
-/// features, and the host without a compiler. In the test build, other packages could enable a
-/// feature that they lack.
-const CHECKED_ALONE: [&str; 2] = ["dayfly-outside-host", "dayfly-lambda"];
-
 /// Time limit for a write to reach the other replicas.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Installs `dayfly` from a git URL and from the source package, smoke-tests each binary, and
 /// removes the installations. Both reuse the dependencies of the release build.
-pub fn test_all(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
-    in_directory(workspace, Build::Release, |installer| {
+pub fn test(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
+    in_directory(workspace, |installer| {
+        // Most dependencies, especially wasmtime's compiler, then need no recompilation.
+        for part in [".fingerprint", "build", "deps"].map(|part| Path::new("release").join(part)) {
+            link_dependencies(&workspace.target.join(&part), &installer.directory.join("target").join(part))?;
+        }
         installer.install_from_git().context("from a git URL")?;
-        installer.install_from_package(component).context("from the source package")
+        let mut install = installer.cargo_in_package(component, "install")?;
+        installer.install_and_smoke_test(install.args(["--path", "hosts/native"])).context("from the source package")
     })?;
     eprintln!("xtask: the installations from a git URL and from the source package both work");
     Ok(())
 }
 
-/// Like [`test_all`], but installs only the source package, which has the same tracked files. It
-/// reuses the dependencies of the test build, and does not optimise the rest.
-pub fn test_quickly(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
-    in_directory(workspace, Build::Test, |installer| installer.install_from_package(component))?;
-    eprintln!("xtask: the installation from the source package works");
-    Ok(())
+/// Checks only what distinguishes the source package from the checkout: cargo accepts its workspace
+/// and lock file, and embeds its component without a WebAssembly toolchain.
+pub fn check_source_package(workspace: &Workspace, component: &BuiltComponent) -> Result<()> {
+    in_directory(workspace, |installer| {
+        command::run(installer.cargo_in_package(component, "check")?.args(["--package", "dayfly-embed"]))
+    })
 }
 
-/// The build whose dependencies an installation reuses.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Build {
-    Release,
-    Test,
-}
-
-/// Runs `install` in a temporary directory. Its `target` has the compiled dependencies of `build`,
-/// so that most of them, especially wasmtime's compiler, are not recompiled.
-fn in_directory(workspace: &Workspace, build: Build, install: impl FnOnce(&Installer<'_>) -> Result<()>) -> Result<()> {
-    let installer = Installer { workspace, build, directory: workspace.cleared("test-install")? };
-    let profile = if build == Build::Release { "release" } else { "debug" };
-    for part in [".fingerprint", "build", "deps"].map(|part| Path::new(profile).join(part)) {
-        link_dependencies(&workspace.target.join(&part), &installer.directory.join("target").join(part))?;
-    }
+/// Runs `install` in a temporary directory.
+fn in_directory(workspace: &Workspace, install: impl FnOnce(&Installer<'_>) -> Result<()>) -> Result<()> {
+    let installer = Installer { workspace, directory: workspace.cleared("test-install")? };
+    fs::create_dir_all(&installer.directory)?;
     let outcome = install(&installer);
     fs::remove_dir_all(installer.directory)?;
     outcome
@@ -71,7 +59,6 @@ fn in_directory(workspace: &Workspace, build: Build, install: impl FnOnce(&Insta
 
 struct Installer<'a> {
     workspace: &'a Workspace,
-    build: Build,
     directory: PathBuf,
 }
 
@@ -94,23 +81,15 @@ impl Installer<'_> {
         outcome
     }
 
-    /// Tests `cargo install --path` on the source package, and checks [`CHECKED_ALONE`] in it.
-    fn install_from_package(&self, component: &BuiltComponent) -> Result<()> {
+    /// Unpacks the source package, and returns a cargo command that runs in it.
+    fn cargo_in_package(&self, component: &BuiltComponent, subcommand: &str) -> Result<Command> {
         let package = source::package(self.workspace, component)?;
         command::run(Command::new("tar").arg("-xf").arg(package).arg("-C").arg(&self.directory))?;
-        let cargo = |subcommand| {
-            let mut cargo = self.cargo(subcommand);
-            // The package includes the component. Set an invalid toolchain name, so that any
-            // attempt to rebuild it fails.
-            cargo.current_dir(self.directory.join(source::NAME)).env(toolchain::VARIABLE, "none");
-            cargo
-        };
-        self.install_and_smoke_test(cargo("install").args(["--path", "hosts/native"]))?;
-        for package in CHECKED_ALONE {
-            command::run(&mut command::low_priority(cargo("check").args(["--package", package])))
-                .with_context(|| format!("{package} does not compile alone"))?;
-        }
-        Ok(())
+        let mut cargo = self.cargo(subcommand);
+        // The package includes the component. Set an invalid toolchain name, so that any attempt to
+        // rebuild it fails.
+        cargo.current_dir(self.directory.join(source::NAME)).env(toolchain::VARIABLE, "none");
+        Ok(cargo)
     }
 
     fn install_and_smoke_test(&self, install: &mut Command) -> Result<()> {
@@ -123,13 +102,6 @@ impl Installer<'_> {
         let mut cargo = self.workspace.cargo();
         cargo.current_dir(&self.directory).env("CARGO_TARGET_DIR", self.directory.join("target"));
         cargo.args([subcommand, "--locked"]).env_remove(component::VARIABLE);
-        match self.build {
-            Build::Release => cargo.args(["--profile", "release"]),
-            Build::Test => cargo
-                .args(["--profile", "dev"])
-                .envs(test_build::ONE_OFF_SETTINGS)
-                .env("RUSTC_WRAPPER", test_build::wrapper(self.workspace, "unoptimised")),
-        };
         cargo
     }
 }

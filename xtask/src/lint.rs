@@ -6,10 +6,20 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use crate::component::BuiltComponent;
+use crate::component::{self, BuiltComponent};
 use crate::toolchain::{self, Toolchain};
 use crate::workspace::Workspace;
-use crate::{command, members, spin, test_build};
+use crate::{command, host_component, members, spin, test_build};
+
+/// The packages that `--ci` checks alone: the binary, and a host that uses the promised Rust API
+/// with default features.
+const CHECKED_ALONE: [&str; 2] = ["dayfly", "dayfly-outside-host"];
+/// The host that has no compiler.
+const LAMBDA: &str = "dayfly-lambda";
+
+/// The WebAssembly-only packages, with crate types that need no linker but give the dependencies
+/// the same LTO settings as the real crate types do.
+const GUESTS: [(&str, &str); 2] = [(spin::GUEST, "rlib,staticlib"), (host_component::PACKAGE, "rlib")];
 
 /// Runs all lints with cargo's own commands, which check every dependency first.
 pub fn run(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
@@ -20,16 +30,13 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     command::run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))?;
     let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib", "--bins", "--examples"]);
     command::run(doc.env("RUSTDOCFLAGS", "-D warnings"))?;
-    // Cargo unifies the features of the packages in one command, which hides a missing feature.
-    for library in members::libraries(workspace)? {
-        command::run(&mut cargo(&["check", "--lib", "--package", &library]))
-            .with_context(|| format!("{library} does not compile alone"))?;
-    }
+    let libraries = members::libraries(workspace)?;
+    check_alone(libraries.iter().map(String::as_str).chain(CHECKED_ALONE).chain([LAMBDA]), || cargo(&["check"]))?;
     outside_the_test_build(workspace, toolchain)
 }
 
-/// Like [`run`], but reuses the test build, which clippy has compiled. It documents only the
-/// libraries, and compiles none of them alone.
+/// Like [`run`], but reuses the test build, which clippy has compiled. It does not run rustdoc,
+/// and checks only [`CHECKED_ALONE`] alone.
 pub fn run_on_test_build(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<()> {
     // Cargo repeats the warnings of the crates that it need not rebuild.
     let mut build = test_build::cargo(workspace, component, "build");
@@ -39,10 +46,20 @@ pub fn run_on_test_build(workspace: &Workspace, toolchain: &Toolchain, component
     ensure!(diagnostics.is_empty(), "clippy reports:\n{}", diagnostics.concat());
     ensure!(built.status.success(), "`cargo build` failed:\n{}", String::from_utf8_lossy(&built.stderr));
 
-    let mut doc = test_build::cargo(workspace, component, "test");
-    doc.args(["--doc", "--no-fail-fast"]).env("RUSTDOC", test_build::wrapper(workspace, "document"));
-    command::run(&mut command::low_priority(&doc)).context("rustdoc failed")?;
+    check_alone(CHECKED_ALONE, || {
+        let mut check = workspace.cargo();
+        check.arg("check").envs(test_build::ONE_OFF_SETTINGS).env(component::VARIABLE, &component.path);
+        command::low_priority(&check)
+    })?;
     outside_the_test_build(workspace, toolchain)
+}
+
+/// Runs `check` on each package. Cargo unifies the features of the packages in one command, which
+/// would hide a missing feature.
+fn check_alone<'a>(packages: impl IntoIterator<Item = &'a str>, check: impl Fn() -> Command) -> Result<()> {
+    packages.into_iter().try_for_each(|package| {
+        command::run(check().args(["--package", package])).with_context(|| format!("{package} does not compile alone"))
+    })
 }
 
 /// Returns the warnings and errors in cargo's JSON messages.
@@ -61,7 +78,22 @@ fn outside_the_test_build(workspace: &Workspace, toolchain: &Toolchain) -> Resul
     // so the file need not exist.
     clippy.env("CUSTOM_LIBFUZZER_PATH", workspace.target.join("libfuzzer.a"));
     command::run(&mut command::low_priority(&clippy))?;
-    spin::lint_guest(workspace, toolchain)
+    guests(workspace, toolchain)
+}
+
+/// Runs clippy on the Spin guest and the host component. It reuses the dependencies of their builds,
+/// which `cargo clippy` would check again. Skipped with Debian's toolchain, which lacks clippy.
+fn guests(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
+    if !matches!(toolchain, Toolchain::Rustup { .. }) {
+        eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.description());
+        return Ok(());
+    }
+    GUESTS.into_iter().try_for_each(|(package, crate_types)| {
+        let mut clippy = toolchain.cargo(workspace, "rustc")?;
+        clippy.args(["--package", package, "--lib", "--crate-type", crate_types, "--profile", component::PROFILE]);
+        clippy.env("RUSTC_WORKSPACE_WRAPPER", test_build::wrapper(workspace, "lint"));
+        command::run(&mut command::low_priority(&clippy))
+    })
 }
 
 #[cfg(test)]

@@ -318,7 +318,7 @@ fn run(XtaskArgs { toolchain, task }: XtaskArgs) -> Result<ExitCode> {
         }
         XtaskCommand::TestInstall => {
             build_program()?;
-            install::test_all(&workspace, &build_component()?)?;
+            install::test(&workspace, &build_component()?)?;
         }
         XtaskCommand::Mutations { filters, simulation } => {
             mutations::check(&workspace, &filters, simulation.as_deref())?

@@ -97,7 +97,7 @@ pub fn job<'a>(workspace: &'a Workspace, program: &DayflyBinary) -> Result<Job<'
     make(workspace, program, &directory)?;
     embedded::pack(workspace, &directory)?;
     let mut pytest = clients::python_tools(workspace)?.command("pytest")?;
-    pytest.current_dir(workspace.root.join("packaging")).args(["--verbose", "--timeout", "600", "--basetemp"]);
+    pytest.current_dir(workspace.root.join("packaging")).args(["--verbose", "-rfEs", "--timeout", "600", "--basetemp"]);
     pytest.arg(workspace.cleared("test-packages")?);
     pytest.env("DAYFLY_TEST_PACKAGES", directory).env("DAYFLY_TEST_VERSION", VERSION);
     Ok(Job::new("packages", move |runner| {

@@ -54,6 +54,9 @@ const NODES: u16 = 3;
 /// The conda-forge package of the current RabbitMQ release.
 const CURRENT_PACKAGE: &str = "rabbitmq-server=4.2";
 
+/// Disables busy-waiting in Erlang's schedulers, which would take CPU time from the tests.
+const NO_BUSY_WAIT: &str = "+sbwt none +sbwtdcpu none +sbwtdio none";
+
 /// The location of an installed RabbitMQ.
 #[derive(Clone)]
 pub struct Installation {
@@ -344,7 +347,7 @@ fn environment(directory: &str, home: &str, port: u16, epmd_port: u16, node_port
         ("ERL_EPMD_PORT", epmd_port.to_string()),
         ("ERL_EPMD_ADDRESS", "127.0.0.1".to_owned()),
         // Stop `rabbitmqctl` from leaving a stray epmd behind when the server is not running.
-        ("RABBITMQ_CTL_ERL_ARGS", "-start_epmd false".to_owned()),
+        ("RABBITMQ_CTL_ERL_ARGS", format!("-start_epmd false {NO_BUSY_WAIT}")),
         ("RABBITMQ_DIST_PORT", node_port.to_string()),
         // Ignore the configuration of any system-wide RabbitMQ.
         ("RABBITMQ_CONF_ENV_FILE", format!("{directory}/none")),
@@ -359,10 +362,9 @@ fn environment(directory: &str, home: &str, port: u16, epmd_port: u16, node_port
         ("RABBITMQ_PID_FILE", format!("{directory}/pid")),
         // By default, Erlang writes crash dumps to the working directory, which is the checkout.
         ("ERL_CRASH_DUMP", format!("{directory}/crash.dump")),
-        // Disable busy-waiting in Erlang's schedulers, which would take CPU time from the tests.
         (
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS",
-            "-kernel inet_dist_use_interface {127,0,0,1} +sbwt none +sbwtdcpu none +sbwtdio none".to_owned(),
+            format!("-kernel inet_dist_use_interface {{127,0,0,1}} {NO_BUSY_WAIT}"),
         ),
     ];
     pairs.map(|(key, value)| format!("export {key}='{value}'\n")).concat()

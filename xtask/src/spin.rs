@@ -9,9 +9,8 @@ use anyhow::{Context, Result, ensure};
 use dayfly_host::settings::render;
 use sha2::{Digest, Sha256};
 
-use crate::command;
 use crate::component::{self, BuiltComponent};
-use crate::toolchain::{TARGET, Toolchain};
+use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
 /// Environment variable that passes tests the directory of the application for the newest Spin
@@ -19,7 +18,7 @@ use crate::workspace::Workspace;
 const PACKAGE_VARIABLE: &str = "DAYFLY_SPIN_PACKAGE";
 
 /// The cargo package of the guest, the Wasm component that hosts a replica inside Spin.
-const GUEST: &str = "dayfly-spin";
+pub const GUEST: &str = "dayfly-spin";
 
 /// Directory of the manifest templates, relative to the workspace root.
 const TEMPLATES: &str = "hosts/spin/templates";
@@ -127,19 +126,6 @@ impl SpinPackage {
     pub fn export_to(&self, command: &mut Command) {
         command.env(PACKAGE_VARIABLE, &self.directory);
     }
-}
-
-/// Runs clippy on the WebAssembly-only code of the guest and the host component. Skipped with
-/// Debian's toolchain, which lacks clippy.
-pub fn lint_guest(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
-    if !matches!(toolchain, Toolchain::Rustup { .. }) {
-        eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.description());
-        return Ok(());
-    }
-    let mut clippy = workspace.cargo();
-    clippy.args(["clippy", "--package", GUEST, "--lib", "--target", TARGET, "--profile", component::PROFILE]);
-    clippy.args(["--package", crate::host_component::PACKAGE]);
-    command::run(&mut command::low_priority(clippy.args(["--", "-D", "warnings"])))
 }
 
 /// Substitutes the `@NAME@` placeholders in a template. Unused values are allowed, but a

@@ -3,9 +3,8 @@
 mod hosts;
 mod steps;
 
-use std::fs;
 use std::process::{Command, ExitCode};
-use std::thread;
+use std::{env, fs, thread};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
@@ -152,10 +151,10 @@ impl<'a> Suite<'a> {
             let compiling = args.has_all_checks().then(|| {
                 scope.spawn(|| {
                     let (linted, installed) = match args.all {
-                        true => (lint::run(workspace, &toolchain), install::test_all(workspace, &component)),
+                        true => (lint::run(workspace, &toolchain), install::test(workspace, &component)),
                         false => (
                             lint::run_on_test_build(workspace, &toolchain, &component),
-                            install::test_quickly(workspace, &component),
+                            install::check_source_package(workspace, &component),
                         ),
                     };
                     both(linted.context("the lints failed"), installed.context("the installation failed"))
@@ -184,6 +183,7 @@ impl<'a> Suite<'a> {
         let (workspace, args) = (self.workspace, self.args);
         thread::scope(|scope| {
             let built = scope.spawn(|| {
+                test_build::build_wasmtime(workspace)?;
                 let mut build = test_build::cargo(workspace, &BuiltComponent::build(workspace, toolchain)?, "build");
                 TestBinary::build(&mut command::low_priority(build.args(["--bins", "--tests"])))
             });
@@ -276,6 +276,8 @@ fn prepare_environment(args: TestArgs, common: &mut Command) -> Result<()> {
     // The guides' examples and the bucket backup test use curl.
     debian::require(&[("curl", "curl")])?;
     faketime::export_to(common)?;
+    // With `RUST_BACKTRACE` set, anyhow would unwind the stack for every error in a polling loop.
+    common.env("RUST_LIB_BACKTRACE", env::var_os("RUST_LIB_BACKTRACE").unwrap_or_else(|| "0".into()));
     for (name, value) in [
         (BLESS_VARIABLE, args.bless.then_some("1")),
         (SAMPLE_VARIABLE, args.is_sampled().then_some("1")),

@@ -1,6 +1,4 @@
-//! Counts passed, failed and ignored tests by parsing libtest's output.
-
-use std::ops::AddAssign;
+//! Counts passed, failed and skipped tests in the output of libtest, pytest and Node.js.
 
 /// Test counts, summed over the test binaries of a run.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -12,9 +10,16 @@ pub struct TestCounts {
 }
 
 impl TestCounts {
-    /// Adds the counts from a summary line such as `test result: ok. 3 passed; 0 failed; …`, which
-    /// each test binary prints once, or the test that a line reports as ignored.
-    pub fn add_line(&mut self, line: &str) {
+    /// Adds the counts and the skipped tests in the output of a job.
+    pub fn add_output(&mut self, output: &str) {
+        for line in output.lines() {
+            self.add_libtest_line(line);
+            self.add_pytest_line(line);
+            self.add_node_line(line);
+        }
+    }
+
+    fn add_libtest_line(&mut self, line: &str) {
         if let Some(counts) = line.strip_prefix("test result: ") {
             self.passed += number_before(counts, " passed");
             self.failed += number_before(counts, " failed");
@@ -26,17 +31,30 @@ impl TestCounts {
         }
     }
 
+    /// Parses `3 passed, 1 failed in 5.01s`, and the lines that `pytest -rs` prints.
+    fn add_pytest_line(&mut self, line: &str) {
+        let line = line.trim_start_matches(['=', ' ']);
+        if line.starts_with(|first: char| first.is_ascii_digit()) && line.contains(" in ") {
+            self.passed += number_before(line, " passed");
+            self.failed += number_before(line, " failed") + number_before(line, " error");
+        } else if let Some((name, reason)) = line.strip_prefix("SKIPPED ").and_then(|it| it.split_once(": ")) {
+            self.skip(name, reason);
+        }
+    }
+
+    /// Parses the output of `node --test --test-reporter=spec`.
+    fn add_node_line(&mut self, line: &str) {
+        let count = |name: &str| line.strip_prefix(name).and_then(|number| number.parse().ok()).unwrap_or(0);
+        self.passed += count("ℹ pass ");
+        self.failed += count("ℹ fail ") + count("ℹ cancelled ");
+        if let Some((name, reason)) = line.trim_start().strip_prefix("﹣ ").and_then(|it| it.rsplit_once(" # ")) {
+            self.skip(name.rsplit_once(" (").map_or(name, |(name, _duration)| name), reason);
+        }
+    }
+
     /// Records that the test or step `name` did not run.
     pub fn skip(&mut self, name: &str, reason: &str) {
         self.skipped.push(format!("{name}: {reason}"));
-    }
-}
-
-impl AddAssign for TestCounts {
-    fn add_assign(&mut self, other: Self) {
-        self.passed += other.passed;
-        self.failed += other.failed;
-        self.skipped.extend(other.skipped);
     }
 }
 
@@ -47,29 +65,9 @@ fn number_before(text: &str, word: &str) -> u64 {
     text[digits_at..end].parse().unwrap_or(0)
 }
 
-/// Splits streamed output into lines and sums the test counts in them.
-#[derive(Default)]
-pub struct LineCounter {
-    pub counts: TestCounts,
-    /// The incomplete last line of the output so far.
-    unfinished: Vec<u8>,
-}
-
-impl LineCounter {
-    pub fn add(&mut self, chunk: &[u8]) {
-        for part in chunk.split_inclusive(|byte| *byte == b'\n') {
-            self.unfinished.extend_from_slice(part);
-            if part.ends_with(b"\n") {
-                self.counts.add_line(&String::from_utf8_lossy(&self.unfinished));
-                self.unfinished.clear();
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use super::{LineCounter, TestCounts};
+    use super::TestCounts;
 
     const OUTPUT: &str = "\
 running 3 tests
@@ -83,24 +81,43 @@ test result: \u{1b}[31mFAILED\u{1b}[m. 1 passed; 2 failed; 0 ignored; 0 measured
 a line of a test: test result: 9 passed
 ";
 
-    fn expected() -> TestCounts {
+    fn counts(passed: u64, failed: u64, skipped: &[&str]) -> TestCounts {
+        TestCounts { passed, failed, skipped: skipped.iter().map(|line| (*line).to_owned()).collect() }
+    }
+
+    fn parsed(output: &str) -> TestCounts {
+        let mut counts = TestCounts::default();
+        counts.add_output(output);
+        counts
+    }
+
+    #[test]
+    fn libtest_summaries_are_summed_and_other_lines_are_not() {
         let skipped = ["b: needs a broker", "c: no spin: set DAYFLY_SPIN", "d: no reason given"];
-        TestCounts { passed: 13, failed: 2, skipped: skipped.map(str::to_owned).to_vec() }
+        assert_eq!(parsed(OUTPUT), counts(13, 2, &skipped));
     }
 
     #[test]
-    fn summaries_are_summed_and_other_lines_are_not() {
-        let mut counter = LineCounter::default();
-        counter.add(OUTPUT.as_bytes());
-        assert_eq!(counter.counts, expected());
+    fn pytest_summaries_are_summed() {
+        let output = "\
+SKIPPED [1] test_a.py:3: needs root: try sudo
+1 failed, 143 passed, 1 skipped, 1 error in 163.64s (0:02:43)
+=========== 14 passed in 108.72s (0:01:48) ===========
+  37129 generated, 37129 passed
+";
+        assert_eq!(parsed(output), counts(157, 2, &["[1] test_a.py:3: needs root: try sudo"]));
     }
 
     #[test]
-    fn output_may_be_split_anywhere() {
-        for length in 1..OUTPUT.len() {
-            let mut counter = LineCounter::default();
-            OUTPUT.as_bytes().chunks(length).for_each(|chunk| counter.add(chunk));
-            assert_eq!(counter.counts, expected(), "pieces of {length}");
-        }
+    fn node_summaries_are_summed() {
+        let output = "\
+✔ a replica is skipped (12.28ms)
+  ﹣ a page (dark) (0.1ms) # needs Chromium
+ℹ pass 97
+ℹ fail 1
+ℹ cancelled 2
+ℹ skipped 1
+";
+        assert_eq!(parsed(output), counts(97, 3, &["a page (dark): needs Chromium"]));
     }
 }

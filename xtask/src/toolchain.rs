@@ -75,19 +75,19 @@ impl Toolchain {
         bail!("no installed toolchain can compile for {TARGET}: {advice}")
     }
 
-    /// Returns a `cargo build` command for [`TARGET`] that keeps local paths out of its output.
-    pub fn cargo_build(&self, workspace: &Workspace) -> Result<Command> {
+    /// Returns a cargo command for [`TARGET`] that keeps local paths out of its output.
+    pub fn cargo(&self, workspace: &Workspace, subcommand: &str) -> Result<Command> {
         let (mut command, source) = match self {
             Self::Rustup { sysroot } => (workspace.cargo(), vec![sysroot.join("lib/rustlib/src/rust")]),
             Self::Debian(debian) => (debian.cargo(workspace), debian.sources.clone()),
         };
-        command.arg("build").args(matches!(self, Self::Debian(_)).then_some("-Zbuild-std=std,panic_abort"));
+        command.arg(subcommand).args(matches!(self, Self::Debian(_)).then_some("-Zbuild-std=std,panic_abort"));
         remap_paths(&mut command, workspace, &source)?;
         command.args(["--target", TARGET]);
         Ok(command)
     }
 
-    /// Returns the directory in which [`Self::cargo_build`] puts the artifacts of `profile`.
+    /// Returns the directory in which [`Self::cargo`] puts the artifacts of `profile`.
     pub fn output(&self, workspace: &Workspace, profile: &str) -> PathBuf {
         let target = match self {
             Self::Rustup { .. } => workspace.target.clone(),

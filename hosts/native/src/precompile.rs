@@ -65,11 +65,11 @@ pub fn run(args: &PrecompileArgs) -> anyhow::Result<()> {
         TargetArchitecture::X86_64 => Target::X86_64,
         TargetArchitecture::Arm64 => Target::Arm64,
     };
+    let write_error = |file: &str| format!("cannot write {}", args.directory.join(file).display());
+    fs::create_dir_all(&args.directory).with_context(|| write_error(""))?;
     // `Limits` affects the compiled code only through the memory layout. That layout is the same
     // for any host that runs fewer than 16,000 replicas, so the defaults suffice.
     let artefact = Runtime::precompile(COMPONENT, Limits::default(), target)?;
-    let write_error = |file: &str| format!("cannot write {}", args.directory.join(file).display());
-    fs::create_dir_all(&args.directory).with_context(|| write_error(""))?;
     artefact.write(&args.directory).with_context(|| write_error(CODE_FILE))?;
     println!("{}  {} bytes", args.directory.join(CODE_FILE).display(), artefact.code.len());
     println!("{}  {}", args.directory.join(HASH_FILE).display(), artefact.component_hash);

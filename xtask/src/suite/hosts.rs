@@ -69,7 +69,11 @@ impl<'a> OtherHosts<'a> {
             counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
         }
         for suite in ClientSuite::value_variants() {
-            self.jobs.push(suite.job(workspace, DayflyBinary::of_test_build(workspace).path())?);
+            self.jobs.push(suite.job(
+                workspace,
+                DayflyBinary::of_test_build(workspace).path(),
+                self.args.is_sampled(),
+            )?);
         }
         self.tests_packages = debian::is_root()?;
         match self.tests_packages {

@@ -68,7 +68,8 @@ fn unprivileged_command(directory: &SharedTempDirectory) -> Command {
         set_mode(&copy, 0o755);
     }
     let mut program = Command::new(copy);
-    program.uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID);
+    // This user cannot write to root's cache, and would compile the component at every start.
+    program.uid(UNPRIVILEGED_ID).gid(UNPRIVILEGED_ID).env("XDG_CACHE_HOME", directory.0.path().join("cache"));
     program
 }
 
