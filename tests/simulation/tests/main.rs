@@ -31,10 +31,6 @@ use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::types::{KeyAction, SimOperation};
 use serde_json::Value;
 
-/// The simulation allocates a lot, and runs faster with the allocator of the `dayfly` binary.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// How long test replicas promise their peers that they will keep running. No test that uses this
 /// value runs that long.
 const AWAKE_MS: u64 = 3_000_000;
