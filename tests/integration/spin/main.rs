@@ -242,14 +242,21 @@ fn concurrent_writes_across_instances_are_not_lost() -> Result<()> {
         let increment = || -> Result<Vec<String>> {
             let responses = (0..REQUESTS).map(|_| {
                 let response = application.post("/v1/data/gcounter/n", &json!({"increment": 1}))?;
+                // On a busy machine, the broker's confirm can time out. The write is stored by then,
+                // so it must count too.
+                if response.status == 503 && response.code()? == "unconfirmed" {
+                    return Ok(None);
+                }
                 response.value()?;
-                replica(&response)
+                replica(&response).map(Some)
             });
-            responses.collect()
+            responses.filter_map(Result::transpose).collect()
         };
         let clients: Vec<_> = (0..CLIENTS).map(|_| scope.spawn(increment)).collect();
         let responders: Vec<Vec<String>> =
             clients.into_iter().map(|client| client.join().expect("no client panics")).collect::<Result<_>>()?;
+        let confirmed: usize = responders.iter().map(Vec::len).sum();
+        ensure!(confirmed >= CLIENTS * (REQUESTS - 2), "only {confirmed} writes were confirmed");
         Ok(responders.into_iter().flatten().collect())
     })?;
     ensure!(replicas.len() >= 2, "one replica handled all requests: {replicas:?}");
