@@ -84,7 +84,7 @@ export interface Settings {
   holdFolding: boolean;
   brokerLog: boolean;
   brokerLogMib: number;
-  /** The directory in which the state is saved. */
+  /** The directory in which the state is saved. Only replicas with a broker can share one. */
   data: string;
   saveSeconds: number;
   freezeOnExit: boolean;

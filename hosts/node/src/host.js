@@ -73,8 +73,9 @@ export class Host extends EventEmitter {
     this.#settings = settings;
     this.#options = options;
     this.#start();
-    this.#store = new DirectoryStore(resolve(this.setting("data") ?? ""));
-    this.#isMemoryOnly = !this.setting("broker") && !this.setting("data");
+    const [data, hasBroker] = [this.setting("data"), Boolean(this.setting("broker"))];
+    this.#store = new DirectoryStore(resolve(data ?? ""), hasBroker, (message) => this.log("warn", message));
+    this.#isMemoryOnly = !hasBroker && !data;
     this.#logsJson = this.setting("log-format") === "json";
     this.#isSilent = this.setting("log-level") === "off";
   }
@@ -280,6 +281,7 @@ export class Host extends EventEmitter {
     // `connect` and `close` report their own failures, but nothing may be waiting for this one.
     if (failure && this.#hasStarted && !this.#isLeaving) this.log("error", `stopped permanently: ${failure}`);
     this.#release();
+    this.#store.close();
     this.emit("stopped", failure);
   }
 

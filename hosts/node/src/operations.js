@@ -3,6 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { lstat, mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { DirectoryInUse, lockDirectory } from "./directory-lock.js";
 
 /** @typedef {{tag: string, val?: unknown}} Outcome `outcome` in wit/host/runtime.wit. */
 
@@ -16,11 +17,27 @@ const ABANDONED_MS = 600_000;
 /** Stores each value in a file. */
 export class DirectoryStore {
   #directory;
+  #isShared;
+  #warn;
   /** @type {Promise<void> | undefined} */
   #prepared;
+  #unlock = () => {};
+  #isClosed = false;
 
-  constructor(/** @type {string} */ directory) {
+  /**
+   * @param {string} directory
+   * @param {boolean} isShared Whether the replica has a broker, and so can share the directory.
+   * @param {(message: string) => void} warn
+   */
+  constructor(directory, isShared, warn) {
     this.#directory = directory;
+    this.#isShared = isShared;
+    this.#warn = warn;
+  }
+
+  close() {
+    this.#isClosed = true;
+    this.#unlock();
   }
 
   async list() {
@@ -58,7 +75,7 @@ export class DirectoryStore {
     return DONE;
   }
 
-  /** Deletes abandoned files, and fails if the directory is not writable. */
+  /** Deletes abandoned files and takes the lock. Fails if the directory is in use or not writable. */
   async #prepare() {
     for (const name of await readdir(this.#directory)) {
       if (!name.startsWith(KEY_PREFIX) || !name.endsWith(PARTIAL)) continue;
@@ -67,6 +84,13 @@ export class DirectoryStore {
     }
     const probe = KEY_PREFIX + randomUUID() + PARTIAL;
     await writeFile(join(this.#directory, probe), "probe").finally(() => this.delete(probe));
+    try {
+      this.#unlock = await lockDirectory(this.#directory, this.#isShared);
+    } catch (/** @type {any} */ error) {
+      if (error instanceof DirectoryInUse) throw error;
+      this.#warn(`cannot lock ${this.#directory}, so make sure that only this replica uses it: ${error.message}`);
+    }
+    if (this.#isClosed) this.#unlock();
   }
 }
 

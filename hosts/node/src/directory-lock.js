@@ -1,0 +1,124 @@
+// Keeps replicas from sharing a data directory unless all of them have a broker.
+//
+// Node has no file locks. Instead, each holder listens on a Unix socket in the directory, which the
+// kernel closes when the process dies. It then connects to the sockets of the others, so of two
+// replicas that start together, at least one sees the other.
+
+import { randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { rmSync } from "node:fs";
+import { readdir, rename, rm, symlink } from "node:fs/promises";
+import { connect, createServer } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout } from "node:timers/promises";
+
+/** The name of a holder's socket. The host component ignores names that start with a dot. */
+const SOCKET = /^\.dayfly-(shared|sole)-(\d+)-[0-9a-f]{8}$/;
+/** Leaves room for a socket's name. A longer path than 103 bytes could be silently truncated. */
+const DIRECTORY_BYTES_MAX = 68;
+/** Replicas that start together may both give way, so each tries again after a random pause. */
+const ATTEMPTS = 12;
+const PAUSE_MAX_MS = 150;
+
+export class DirectoryInUse extends Error {}
+
+/**
+ * Locks a directory, and returns the function that unlocks it. Rejects with `DirectoryInUse`, or
+ * with another error if the file system has no sockets.
+ * @param {string} directory
+ * @param {boolean} isShared Whether to admit other holders that share the lock too.
+ * @returns {Promise<() => void>}
+ */
+export function lockDirectory(directory, isShared) {
+  return withShortPath(directory, async (short) => {
+    for (let attempt = 1; ; attempt++) {
+      const name = `.dayfly-${isShared ? "shared" : "sole"}-${process.pid}-${randomId()}`;
+      const server = await listen(short, name);
+      const unlock = () => {
+        server.close();
+        try {
+          rmSync(join(directory, name));
+        } catch {
+          // The next holder deletes the closed socket.
+        }
+      };
+      const holder = await findHolder(short, name, isShared).catch((error) => {
+        unlock();
+        throw error;
+      });
+      if (holder === undefined) return unlock;
+      unlock();
+      if (attempt === ATTEMPTS) {
+        throw new DirectoryInUse(
+          `${directory} is in use by process ${holder}; replicas can share a directory only if all of them have a broker`,
+        );
+      }
+      await setTimeout(Math.random() * PAUSE_MAX_MS);
+    }
+  });
+}
+
+/** The socket gets its name only once it listens, so that nobody takes it for a dead holder's. */
+async function listen(/** @type {string} */ directory, /** @type {string} */ name) {
+  const path = join(directory, `.dayfly-new-${randomId()}`);
+  const server = createServer((socket) => socket.destroy()).unref();
+  // A failure to accept a connection does not affect the lock.
+  server.on("error", () => {});
+  try {
+    // Without `exclusive`, a worker of `node:cluster` would have its primary process listen.
+    await once(server.listen({ path, exclusive: true, writableAll: true }), "listening");
+    await rename(path, join(directory, name));
+    return server;
+  } catch (error) {
+    server.close();
+    throw error;
+  }
+}
+
+/**
+ * Returns the process id of a conflicting holder, and deletes the sockets of dead holders.
+ * @param {string} directory
+ * @param {string} own
+ * @param {boolean} isShared
+ */
+async function findHolder(directory, own, isShared) {
+  for (const name of await readdir(directory)) {
+    const [, mode, pid] = SOCKET.exec(name) ?? [];
+    if (!mode || name === own) continue;
+    const path = join(directory, name);
+    if (!(await isListening(path))) await rm(path, { force: true }).catch(() => {});
+    else if (!isShared || mode !== "shared") return pid;
+  }
+}
+
+/** The kernel accepts the connection even if the holder is busy or frozen. */
+async function isListening(/** @type {string} */ path) {
+  const socket = connect(path);
+  try {
+    await once(socket, "connect");
+    return true;
+  } catch (/** @type {any} */ error) {
+    return !["ECONNREFUSED", "ENOENT", "ENOTSOCK"].includes(error.code);
+  } finally {
+    socket.destroy();
+  }
+}
+
+/**
+ * Calls `action` with the directory's path, or with a temporary link to it if that is too long.
+ * @template T
+ * @param {string} directory
+ * @param {(path: string) => Promise<T>} action
+ */
+async function withShortPath(directory, action) {
+  if (Buffer.byteLength(directory) <= DIRECTORY_BYTES_MAX) return action(directory);
+  const name = `dayfly-${randomId()}`;
+  const link = Buffer.byteLength(join(tmpdir(), name)) <= DIRECTORY_BYTES_MAX ? join(tmpdir(), name) : `/tmp/${name}`;
+  await symlink(directory, link);
+  return action(link).finally(() => rm(link, { force: true }));
+}
+
+function randomId() {
+  return randomBytes(4).toString("hex");
+}

@@ -1,0 +1,96 @@
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { readdirSync, writeFileSync } from "node:fs";
+import { Server } from "node:net";
+import { createInterface } from "node:readline";
+import { test } from "node:test";
+import { connect } from "dayfly-embedded";
+import { newCluster, open, scratchDirectory } from "./databases.js";
+
+const inUse = (pid = process.pid) => ({ code: "closed", message: new RegExp(`in use by process ${pid};`) });
+const sockets = (/** @type {string} */ data) => readdirSync(data).filter((name) => name.startsWith("."));
+
+/** Runs a module that has imported `connect`, and returns the process and its first line. */
+async function start(/** @type {import("node:test").TestContext} */ t, /** @type {string} */ source) {
+  const file = `${scratchDirectory()}/main.mjs`;
+  writeFileSync(file, `import { connect } from "${import.meta.resolve("dayfly-embedded")}";\n${source}`);
+  const child = spawn(process.execPath, [file], { stdio: ["ignore", "pipe", "inherit"] });
+  t.after(() => child.kill("SIGKILL"));
+  const [line] = await once(createInterface({ input: child.stdout }), "line");
+  return { child, line };
+}
+
+test("a directory is locked until its replica is closed", async (t) => {
+  for (const data of [scratchDirectory(), `${scratchDirectory()}/${"é".repeat(100)}`]) {
+    const first = await open(t, { data });
+    await first.gcounter("n").increment();
+    await assert.rejects(connect({ data, env: {} }), inUse());
+    await first.close();
+    assert.deepEqual(sockets(data), []);
+    assert.equal(await (await open(t, { data })).gcounter("n").get(), 1);
+  }
+});
+
+test("of replicas that start together, exactly one gets the directory", async (t) => {
+  const data = scratchDirectory();
+  const results = await Promise.allSettled([1, 2, 3, 4].map(() => open(t, { data })));
+  assert.deepEqual(results.map((it) => it.status).toSorted(), ["fulfilled", "rejected", "rejected", "rejected"]);
+});
+
+test("a frozen process keeps the lock, and a killed one does not", async (t) => {
+  const data = scratchDirectory();
+  const { child } = await start(t, `await connect(${JSON.stringify({ data, env: {} })}); console.log("open");`);
+  child.kill("SIGSTOP");
+  await assert.rejects(connect({ data, env: {} }), inUse(child.pid));
+  child.kill("SIGKILL");
+  await once(child, "exit");
+  await (await open(t, { data })).close();
+  assert.deepEqual(sockets(data), []);
+});
+
+test("a cluster worker can be replaced", async (t) => {
+  const { line } = await start(
+    t,
+    `import cluster from "node:cluster";
+    import { once } from "node:events";
+    if (cluster.isWorker) {
+      const options = ${JSON.stringify({ data: scratchDirectory(), env: {} })};
+      process.send(await connect(options).then(() => "open", () => "refused"));
+    } else {
+      const results = [];
+      const fork = async () => results.push(...(await once(cluster.fork(), "message")).slice(0, 1));
+      const killAll = () => Promise.all(Object.values(cluster.workers).map((it) => (it.process.kill(9), once(it, "exit"))));
+      for (const step of [fork, fork, killAll, fork, killAll]) await step();
+      console.log(results.join());
+    }`,
+  );
+  assert.equal(line, "open,refused,open");
+});
+
+test("replicas share a directory only if all of them have a broker", async (t) => {
+  const options = { ...newCluster(), data: scratchDirectory() };
+  const alone = { ...options, broker: undefined, env: {} };
+  const workers = await Promise.all([open(t, options), open(t, options)]);
+  await workers[0].gcounter("n").increment();
+  assert.equal(await workers[1].gcounter("n").until(1), 1);
+  await workers[0].close();
+  await assert.rejects(connect(alone), inUse());
+  await workers[1].close();
+  await open(t, alone);
+  await assert.rejects(connect({ ...options, env: {} }), inUse());
+});
+
+test("a start that is abandoned leaves no lock", async (t) => {
+  const data = scratchDirectory();
+  await assert.rejects(connect({ data, env: {}, deadlineMs: 1 }), { code: "timeout" });
+  await open(t, { data });
+});
+
+test("a file system without sockets gets a warning", async (t) => {
+  t.mock.method(Server.prototype, "listen", () => assert.fail("ENOTSUP"));
+  const messages = [];
+  const db = await open(t, { data: scratchDirectory(), logLevel: "warn", log: (_, message) => messages.push(message) });
+  assert.equal(await db.gcounter("n").increment(), 1);
+  assert.match(messages.join(), /cannot lock .*ENOTSUP/);
+});
