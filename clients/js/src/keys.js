@@ -27,5 +27,9 @@ export class KeySource {
 
 /** Avoids `crypto.randomUUID`, which is unavailable in pages served over plain HTTP. */
 function randomId() {
-  return Array.from(crypto.getRandomValues(new Uint8Array(12)), (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const words = crypto.getRandomValues(new Uint32Array(3));
+  // Processes that were restored from one snapshot may get the same random numbers.
+  words[0] ^= Date.now();
+  words[1] ^= performance.now() * 1e6;
+  return Array.from(words, (word) => word.toString(16).padStart(8, "0")).join("");
 }

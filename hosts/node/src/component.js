@@ -1,12 +1,12 @@
 // Instantiates the replica and the host component, and links them in JavaScript. Composing them
 // ahead of time would need WebAssembly's multiple memories, which Node 20 lacks.
 
-import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { directory } from "../generated/assets.cjs";
 import { instantiate as instantiateHost } from "../generated/host.js";
 import { instantiate as instantiateReplica } from "../generated/replica.js";
+import { randomU64 } from "./snapstart.js";
 
 /** @typedef {Record<string, (...all: any[]) => any>} Runtime The functions of wit/host/runtime.wit. */
 
@@ -18,7 +18,7 @@ const WASI = {
     },
   },
   "wasi:clocks/monotonic-clock": { now: process.hrtime.bigint },
-  "wasi:random/random": { getRandomU64: () => randomBytes(8).readBigUInt64LE() },
+  "wasi:random/random": { getRandomU64: randomU64 },
 };
 
 /**

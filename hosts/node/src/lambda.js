@@ -3,6 +3,7 @@
 
 import { setImmediate } from "node:timers/promises";
 import { Host } from "./host.js";
+import { checkSnapshotIsTaken } from "./snapstart.js";
 
 /** The time granted to a call when Lambda's deadline is unknown. It exceeds any long poll. */
 const CALL_MS = 120_000;
@@ -20,7 +21,9 @@ export function createHost(settings, options) {
   const broker = new Map(settings).get("broker") ?? variables.get("DAYFLY_BROKER");
   // The option `env` selects settings, and cannot stop Lambda from freezing the process.
   const isLambda = process.env.AWS_LAMBDA_RUNTIME_API || variables.get("AWS_LAMBDA_RUNTIME_API");
-  return isLambda && broker ? new InvokedHost(settings, options) : new Host(settings, options);
+  if (!isLambda || !broker) return new Host(settings, options);
+  checkSnapshotIsTaken();
+  return new InvokedHost(settings, options);
 }
 
 /**
