@@ -53,8 +53,8 @@ impl ExportQuery {
     /// Returns the cell and the set element at which the page starts, or `None` if it has no keys.
     fn first_item<'a>(&'a self, store: &'a Store) -> Option<(Cell, &'a [u8])> {
         match &self.from {
-            None => Some((Cell::of_key(&self.prefix, DataType::ALL[0]), &[])),
-            Some(ExportCursor::Piece(key, at)) => {
+            // A key outside `prefix` is not looked up, since the access token may not cover it.
+            Some(ExportCursor::Piece(key, at)) if key.name.starts_with(&self.prefix) => {
                 let cell = Cell { path: at.path.clone(), leaf: at.leaf, ..Cell::of_key(&key.name, key.data_type) };
                 // If the element is gone, start at its prefix. Importing an element twice is
                 // harmless.
@@ -62,7 +62,9 @@ impl ExportQuery {
                     store.find(&cell).filter(|_| at.leaf.is_set()).and_then(|set| at.least_element(store, set).ok());
                 Some((cell, exact.unwrap_or(&at.element)))
             }
+            Some(ExportCursor::Piece(key, _)) if key.name > self.prefix => None,
             Some(ExportCursor::View(_) | ExportCursor::Trigger(_)) => None,
+            None | Some(ExportCursor::Piece(..)) => Some((Cell::of_key(&self.prefix, DataType::ALL[0]), &[])),
         }
     }
 
