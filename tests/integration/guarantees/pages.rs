@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, ensure};
 
 /// Directories to skip, because they hold no source files of the project.
-const SKIPPED_DIRECTORIES: [&str; 3] = ["target", ".git", "node_modules"];
+const SKIPPED_DIRECTORIES: [&str; 5] = ["target", ".git", "node_modules", "generated", "dist"];
 /// Suffixes that identify an inline code span as a path.
 const PATH_SUFFIXES: [&str; 6] = [".rs", ".toml", ".md", ".wit", ".py", "/"];
 /// Prefixes of paths that are generated or lie outside the repository, and are not checked.
