@@ -21,7 +21,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_500);
 
 /// The slowest jobs, in the order in which they start. They come first, so that none is left
 /// running alone at the end. `tests-mixed` runs beside jobs that mostly wait, because its replicas
-/// give up on a silent peer after a short time, and a busy machine can take longer to start a broker.
+/// give up on a silent peer sooner than a busy machine can restart a broker.
 const LONGEST: [&str; 13] = [
     "simulation-simulation",
     "tests-mixed",

@@ -81,8 +81,8 @@ fn outside_the_test_build(workspace: &Workspace, toolchain: &Toolchain) -> Resul
     guests(workspace, toolchain)
 }
 
-/// Runs clippy on the Spin guest and the host component. It reuses the dependencies of their builds,
-/// which `cargo clippy` would check again. Skipped with Debian's toolchain, which lacks clippy.
+/// Runs clippy on the Spin guest and the host component. It reuses their dependencies, which
+/// `cargo clippy` would check again. Skipped with Debian's toolchain, which lacks clippy.
 fn guests(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     if !matches!(toolchain, Toolchain::Rustup { .. }) {
         eprintln!("xtask: skipping the lints of the Spin guest, because {} has no clippy", toolchain.description());

@@ -14,7 +14,7 @@ use crate::workspace::Workspace;
 pub const ONE_OFF_SETTINGS: [(&str, &str); 3] =
     [("CARGO_INCREMENTAL", "0"), ("CARGO_PROFILE_DEV_DEBUG", "false"), ("CARGO_PROFILE_DEV_CODEGEN_UNITS", "1")];
 
-/// There are no examples, but this flag enables the features of dev-dependencies, as `--tests` does.
+/// There are no examples, but like `--tests`, this flag enables the features of dev-dependencies.
 const WITH_TEST_FEATURES: &str = "--examples";
 
 /// Returns a cargo command that selects every package, and embeds `component`.

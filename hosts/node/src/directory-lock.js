@@ -59,7 +59,7 @@ export function lockDirectory(directory, isShared) {
   });
 }
 
-/** The socket gets its name only once it listens, so that nobody takes it for a dead holder's. */
+/** The socket is renamed once it listens, because other replicas delete those that do not. */
 async function listen(/** @type {string} */ directory, /** @type {string} */ name) {
   const path = join(directory, `.dayfly-new-${randomId()}`);
   const server = createServer((socket) => socket.destroy()).unref();

@@ -75,7 +75,7 @@ export class DirectoryStore {
     return DONE;
   }
 
-  /** Deletes abandoned files and takes the lock. Fails if the directory is in use or not writable. */
+  /** Deletes abandoned files and takes the lock. Fails if the directory is in use or read-only. */
   async #prepare() {
     for (const name of await readdir(this.#directory)) {
       if (!name.startsWith(KEY_PREFIX) || !name.endsWith(PARTIAL)) continue;

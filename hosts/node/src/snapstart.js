@@ -16,7 +16,7 @@ export function checkSnapshotIsTaken() {
   );
 }
 
-/** Returns a number that differs between clones. The state of Node's generator is in the snapshot. */
+/** Returns a number that differs between clones. Node's own generator is in the snapshot. */
 export function randomU64() {
   if (!usesSnapStart()) return randomBytes(8).readBigUInt64LE();
   const [bytes, file] = [Buffer.alloc(8), openSync("/dev/urandom", "r")];
