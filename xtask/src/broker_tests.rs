@@ -14,7 +14,7 @@ use crate::test_build;
 use crate::test_counts::TestCounts;
 use crate::workspace::Workspace;
 
-/// Name filters for the tests that `cargo xtask test --ci` repeats on the current RabbitMQ
+/// Name filters for the tests that `cargo xtask test --all` repeats on the current RabbitMQ
 /// release. They cover queue declarations and `dayfly doctor`, where RabbitMQ 3 and 4 differ.
 pub const VERSION_DEPENDENT: [&str; 3] = ["quorum", "doctor", "keep_their_type"];
 

@@ -61,14 +61,14 @@ pub enum ClientSuite {
 impl ClientSuite {
     /// Installs the suite's tools, and returns the job that runs it against `program`. The caller
     /// builds the packages: the Node.js host for `Embedded`, and Lambda and Spin for `Web`.
-    pub fn job(self, workspace: &Workspace, program: &Path, is_sampled: bool) -> Result<Job<'static>> {
+    pub fn job(self, workspace: &Workspace, program: &Path) -> Result<Job<'static>> {
         let label = format!("clients-{self:?}").to_lowercase();
         let mut commands = match self {
             Self::Js => vec![npm_test(workspace, "clients/js")?],
             Self::Embedded => vec![embedded_test(workspace)?],
             Self::Python => python(workspace)?,
             Self::Web => vec![require_nginx().and_then(|()| npm_test(workspace, "tests/web"))?],
-            Self::Schemathesis => return schemathesis(workspace, label, program.to_owned(), is_sampled),
+            Self::Schemathesis => return schemathesis(workspace, label, program.to_owned()),
         };
         for command in &mut commands {
             command.env("DAYFLY", program);
@@ -97,7 +97,7 @@ pub fn test(
     if suites.contains(&ClientSuite::Web) && choice.program.is_none() {
         export_platforms(workspace, &toolchain()?, &mut common)?;
     }
-    let jobs = suites.iter().map(|suite| suite.job(workspace, program.path(), false)).collect::<Result<_>>()?;
+    let jobs = suites.iter().map(|suite| suite.job(workspace, program.path())).collect::<Result<_>>()?;
     let needs_broker = suites != [ClientSuite::Schemathesis];
     let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-clients")).transpose()?;
     let mut lane = Command::new("none");
@@ -176,15 +176,12 @@ fn python(workspace: &Workspace) -> Result<Vec<Command>> {
     lines.into_iter().map(command).collect()
 }
 
-fn schemathesis(workspace: &Workspace, label: String, program: PathBuf, is_sampled: bool) -> Result<Job<'static>> {
+fn schemathesis(workspace: &Workspace, label: String, program: PathBuf) -> Result<Job<'static>> {
     let mut run = Virtualenv::find_or_install(workspace, "schemathesis", &SCHEMATHESIS)?.command("schemathesis")?;
     // Use an empty directory, or Schemathesis would replay the cases saved by an earlier run.
     let directory = workspace.cleared("schemathesis")?;
     fs::create_dir_all(&directory)?;
-    let read = |name: &str| fs::read_to_string(workspace.root.join("tests/api").join(name));
-    let sample = if is_sampled { read("sample.toml")? } else { String::new() };
-    fs::write(directory.join("schemathesis.toml"), read("schemathesis.toml")? + &sample)?;
-    run.current_dir(directory).args(["--config-file", "schemathesis.toml"]);
+    run.current_dir(directory).arg("--config-file").arg(workspace.root.join("tests/api/schemathesis.toml"));
     run.env("SCHEMATHESIS_HOOKS", workspace.root.join("tests/api/hooks.py"));
     run.args(["run", "--checks", "all", "--seed", "1"]);
     Ok(Job::new(label, move |runner| {

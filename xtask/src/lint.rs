@@ -11,11 +11,10 @@ use crate::toolchain::{self, Toolchain};
 use crate::workspace::Workspace;
 use crate::{command, host_component, members, spin, test_build};
 
-/// The packages that `--ci` checks alone: the binary, and a host that uses the promised Rust API
-/// with default features.
-const CHECKED_ALONE: [&str; 2] = ["dayfly", "dayfly-outside-host"];
-/// The host that has no compiler.
-const LAMBDA: &str = "dayfly-lambda";
+/// A host that uses the promised Rust API with default features.
+const OUTSIDE_HOST: &str = "dayfly-outside-host";
+/// The packages of the binaries that users run.
+const BINARIES: [&str; 2] = ["dayfly", "dayfly-lambda"];
 
 /// The WebAssembly-only packages, with crate types that need no linker but give the dependencies
 /// the same LTO settings as the real crate types do.
@@ -31,12 +30,12 @@ pub fn run(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     let mut doc = cargo(&["doc", "--workspace", "--no-deps", "--lib", "--bins", "--examples"]);
     command::run(doc.env("RUSTDOCFLAGS", "-D warnings"))?;
     let libraries = members::libraries(workspace)?;
-    check_alone(libraries.iter().map(String::as_str).chain(CHECKED_ALONE).chain([LAMBDA]), || cargo(&["check"]))?;
+    check_alone(libraries.iter().map(String::as_str).chain([OUTSIDE_HOST]).chain(BINARIES), || cargo(&["check"]))?;
     outside_the_test_build(workspace, toolchain)
 }
 
 /// Like [`run`], but reuses the test build, which clippy has compiled. It does not run rustdoc,
-/// and checks only [`CHECKED_ALONE`] alone.
+/// and checks only [`OUTSIDE_HOST`] alone.
 pub fn run_on_test_build(workspace: &Workspace, toolchain: &Toolchain, component: &BuiltComponent) -> Result<()> {
     // Cargo repeats the warnings of the crates that it need not rebuild.
     let mut build = test_build::cargo(workspace, component, "build");
@@ -46,7 +45,7 @@ pub fn run_on_test_build(workspace: &Workspace, toolchain: &Toolchain, component
     ensure!(diagnostics.is_empty(), "clippy reports:\n{}", diagnostics.concat());
     ensure!(built.status.success(), "`cargo build` failed:\n{}", String::from_utf8_lossy(&built.stderr));
 
-    check_alone(CHECKED_ALONE, || {
+    check_alone([OUTSIDE_HOST], || {
         let mut check = workspace.cargo();
         check.arg("check").envs(test_build::ONE_OFF_SETTINGS).env(component::VARIABLE, &component.path);
         command::low_priority(&check)

@@ -63,15 +63,17 @@ const SLOW_BINARIES: [&str; 14] = [
     "upgrade",
 ];
 
+/// Test binaries that run only with `--all` or `--bless`. They run whole experiments.
+const NIGHTLY_BINARIES: [&str; 2] = ["experiment", "experiment_screenshot"];
+
 #[derive(Args, Clone, Copy)]
 pub struct TestArgs {
-    /// Also run the lints, and the tests of Lambda, Spin, Node.js, upgrades, broker restarts, the
-    /// clients, the packages and the installation.
+    /// Also run the lints, and the tests of Lambda, Spin, Node.js, upgrades, broker restarts and
+    /// the clients.
     #[arg(long)]
     ci: bool,
-    /// Like --ci, but test the optimised packages, compile each library alone, and run every
-    /// scenario on every runner. Otherwise, runners that differ only in their transport run the
-    /// host scenarios and a sample.
+    /// Run everything: also the optimised packages and their installation, the current RabbitMQ,
+    /// Schemathesis, the experiments, each package alone, and every scenario on every runner.
     #[arg(long)]
     all: bool,
     /// Run the Rust tests of --ci on every runner, and regenerate the golden files instead of
@@ -85,7 +87,7 @@ impl TestArgs {
         self.ci || self.all || self.bless
     }
 
-    /// Returns whether to run the lints and to test the clients, packages and installation.
+    /// Returns whether to run the lints and to check the source package.
     fn has_all_checks(self) -> bool {
         self.ci || self.all
     }
@@ -118,9 +120,16 @@ impl<'a> Suite<'a> {
         }
         if !self.args.has_all_hosts() {
             println!(
-                "\n== not run without --ci or --all\nlints, clients, packages and installation\n\
+                "\n== not run without --ci or --all\nlints and clients\n\
                  Lambda, Spin and Node.js scenarios\nthe test binaries {}",
                 SLOW_BINARIES.join(", ")
+            );
+        }
+        if self.args.is_sampled() {
+            println!(
+                "\n== not run without --all\npackages and installation, Schemathesis, the current RabbitMQ\n\
+                 the test binaries {}",
+                NIGHTLY_BINARIES.join(", ")
             );
         }
         self.steps.report(outcome)
@@ -135,6 +144,7 @@ impl<'a> Suite<'a> {
         let mut common = Command::new("none");
         let (component, mut binaries, hosts) = self.build(&toolchain, &mut common)?;
         binaries.retain(|binary| args.has_all_hosts() || !SLOW_BINARIES.contains(&binary.name.as_str()));
+        binaries.retain(|binary| !args.is_sampled() || !NIGHTLY_BINARIES.contains(&binary.name.as_str()));
         let cpu_bound: Vec<TestBinary> = binaries.extract_if(.., |binary| binary.is_cpu_bound()).collect();
 
         let (tested, prepared) = thread::scope(|scope| {

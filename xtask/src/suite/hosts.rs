@@ -1,5 +1,5 @@
-//! What `--ci` adds to the suite: the packages of Lambda, Spin and Node.js, and the jobs that need
-//! them or further tools.
+//! What `--ci` and `--all` add to the suite: the packages of Lambda, Spin and Node.js, and the jobs
+//! that need them or further tools.
 
 use std::process::Command;
 
@@ -56,24 +56,22 @@ impl<'a> OtherHosts<'a> {
         if !hosts.has_garage {
             counts.skip(garage::TESTS, "needs micromamba or garage on the PATH");
         }
-        if args.has_all_checks() {
-            hosts.install_for_all_checks(counts)?;
+        let program = DayflyBinary::of_test_build(workspace);
+        for suite in ClientSuite::value_variants() {
+            if args.all || (args.ci && *suite != ClientSuite::Schemathesis) {
+                hosts.jobs.push(suite.job(workspace, program.path())?);
+            }
+        }
+        if args.all {
+            hosts.install_for_nightly(counts)?;
         }
         Ok(hosts)
     }
 
-    fn install_for_all_checks(&mut self, counts: &mut TestCounts) -> Result<()> {
-        let workspace = self.workspace;
-        self.current_broker = Installation::current(workspace)?;
+    fn install_for_nightly(&mut self, counts: &mut TestCounts) -> Result<()> {
+        self.current_broker = Installation::current(self.workspace)?;
         if self.current_broker.is_none() {
             counts.skip("tests on the current RabbitMQ", "needs micromamba on the PATH");
-        }
-        for suite in ClientSuite::value_variants() {
-            self.jobs.push(suite.job(
-                workspace,
-                DayflyBinary::of_test_build(workspace).path(),
-                self.args.is_sampled(),
-            )?);
         }
         self.tests_packages = debian::is_root()?;
         match self.tests_packages {
