@@ -50,12 +50,14 @@ pub use crate::compat::{Gate, Pass};
 pub(crate) use export::ExportQuery;
 pub(crate) use export_line::ExportLine;
 pub use gate::{AuthGate, Authorized};
+pub(crate) use header::BrokerNeed;
 pub(crate) use header::if_none_match;
 pub(crate) use import::ImportBatch;
 pub(crate) use missing_key::explain_missing_key;
 pub(crate) use page::{KeysPage, MembersPage, NamesPage, ValuesPage};
 pub(crate) use read_options::{ReadExtent, ReadOptions, ReadSelection};
 pub(crate) use response::ApiResponse;
+pub(crate) use response::RESPONSE_MAX_BYTES;
 pub use token::{SessionToken, TOKEN_MAX_WRITERS};
 pub(crate) use usage::UsageQuery;
 pub(crate) use view::{
@@ -83,6 +85,9 @@ pub(crate) struct ApiCall {
     /// Id of the write's pending request for the right to decrement a bounded counter, from the
     /// `dayfly-lease` header. The host sets the header when it retries the write.
     pub claim: Option<u64>,
+    pub broker: BrokerNeed,
+    /// The size of the largest value that the response may hold, if less than the store's size.
+    pub response_max_bytes: Option<usize>,
     pub kind: CallKind,
 }
 
@@ -178,6 +183,7 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         CallKind::Import(_) => (None, header::claim(&request.headers)),
         _ => (None, None),
     };
+    let broker = idempotency_key.as_ref().map(|_| header::broker_need(&request.headers)).unwrap_or_default();
     Ok(ApiCall {
         after,
         after_read: after_read.flatten(),
@@ -186,6 +192,8 @@ fn parse_unscoped(request: &Request) -> Result<ApiCall, RequestError> {
         idempotency_key,
         scope: None,
         claim,
+        broker,
+        response_max_bytes: header::response_max_bytes(&request.headers),
         kind,
     })
 }
@@ -404,6 +412,8 @@ mod tests {
             context: SessionToken::default(),
             observed: None,
             claim: None,
+            broker: BrokerNeed::Required,
+            response_max_bytes: None,
             idempotency_key: None,
             scope: None,
             kind: CallKind::Status,

@@ -1,5 +1,5 @@
 //! The errors of the HTTP API, with their status codes and messages. A rejected request has no
-//! effect.
+//! effect, except for [`RequestError::WrittenValueTooLarge`].
 
 use std::borrow::Cow;
 
@@ -34,11 +34,16 @@ pub enum BatchLimit {
     Frame(usize),
     /// The maximum size of the record that detects a retry, in bytes.
     IdempotencyRecord(usize),
+    /// The number of stored items that one request may visit.
+    Work,
 }
 
 impl BatchLimit {
     fn message(self) -> String {
         match self {
+            Self::Work => {
+                "the request would scan the same large keys many times; split it into smaller requests".into()
+            }
             Self::Operations(limit) => format!("the batch has more than {limit} operations; send fewer at a time"),
             Self::Frame(limit) => format!(
                 "the encoded changes exceed {limit} bytes, the limit of one message between replicas; send fewer \
@@ -121,6 +126,8 @@ pub enum RequestError {
     ResponseTooLarge,
     /// The value of a single key exceeds the size limit of a response.
     ValueTooLarge,
+    /// A write was applied, but the resulting value exceeds the size limit of a response.
+    WrittenValueTooLarge,
     /// The content type of the request is not JSON.
     BadContentType,
     /// The data type does not support the operation.
@@ -129,6 +136,8 @@ pub enum RequestError {
     BadValue(String),
     /// This replica has not yet received the writes that the request depends on.
     NotYet,
+    /// The write has an idempotency key, and the replica is bootstrapping or has no broker.
+    CutOff,
     /// Too many writes are waiting for the broker.
     Busy,
     /// The store has reached its size limit.
@@ -168,12 +177,12 @@ impl RequestError {
             Self::PayloadTooLarge => (413, "payload_too_large"),
             Self::BatchTooLarge(_) => (413, "batch_too_large"),
             Self::BodyTooLarge => (413, "body_too_large"),
-            Self::ResponseTooLarge | Self::ValueTooLarge => (413, "answer_too_large"),
+            Self::ResponseTooLarge | Self::ValueTooLarge | Self::WrittenValueTooLarge => (413, "answer_too_large"),
             Self::BadContentType => (415, "bad_content_type"),
             Self::WrongOperation(_) => (422, "wrong_operation"),
             Self::BadValue(_) => (422, "bad_value"),
             Self::KeyReused | Self::KeyOutdated => (422, "key_reused"),
-            Self::NotYet | Self::LeasePending(_) => (503, "not_yet"),
+            Self::NotYet | Self::CutOff | Self::LeasePending(_) => (503, "not_yet"),
             Self::Busy => (503, "busy"),
             Self::NoRights => (503, "no_rights"),
             Self::StoreFull | Self::KeysFull => (507, "store_full"),
@@ -265,16 +274,22 @@ impl RequestError {
             Self::BodyTooLarge => "the body exceeds 2097152 bytes; split it into smaller requests".into(),
             Self::ResponseTooLarge => "the requested values exceed 4 MiB in total; request fewer keys at a time".into(),
             Self::ValueTooLarge => {
-                "the value exceeds 4 MiB; read it in pages: start with ?after= and pass each `next` \
+                "the value is too large for one response; read it in pages: start with ?after= and pass each `next` \
                     cursor as `after`"
                     .into()
             }
+            Self::WrittenValueTooLarge => "the write was applied, but the value is too large for one response; send \
+                prefer: return=minimal, and read the value in pages"
+                .into(),
             Self::BadContentType => {
                 "unsupported content type; send JSON with content-type application/json, or omit the header".into()
             }
             Self::NotYet => "this replica may not have received writes that the request depends on, such as those \
                     in dayfly-after, or it is still starting, or the value has not reached `until`; retry on any \
                     replica, or send prefer: wait=SECONDS to wait"
+                .into(),
+            Self::CutOff => "this replica is still starting or cannot reach the broker, so it did not apply this \
+                attempt; retry on any replica, with the same idempotency-key"
                 .into(),
             Self::Busy => "too many writes are waiting for the broker, or the broker log is waiting for a \
                 snapshot; try again later"

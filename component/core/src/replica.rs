@@ -2,7 +2,7 @@
 //!
 //! `node` holds the state that all features share. Each feature has a module that owns its state
 //! and borrows the node: `repair`, `combiner`, `expiry`, `idempotency`, `corrections`, `folding`,
-//! `views`, `triggers`, `leases`, `watches`, `tokens`, `sealing` and `journal`.
+//! `views`, `triggers`, `leases`, `watches`, `tokens`, `sealing`, `resend` and `journal`.
 //!
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
@@ -24,6 +24,7 @@ mod node;
 mod recycling;
 mod repair;
 mod requests;
+mod resend;
 mod sealing;
 mod shared_watch;
 mod stored;
@@ -40,7 +41,6 @@ pub use crate::effect::{Part, Saved};
 use crate::http::{Request, Response};
 use crate::member::AWAKE_PERIOD_MAX_MS;
 use crate::spread::log_check::LogCheck;
-use crate::spread::outbox::PendingWrite;
 use crate::store::Store;
 use crate::time::{Timestamp, Turn};
 use crate::views::{TICK_ROWS, ViewRegistry};
@@ -55,6 +55,7 @@ use leases::LeaseClaims;
 use node::Node;
 use node::outage::Recovery;
 use repair::AntiEntropy;
+use resend::UnsentWrites;
 pub use sealing::KeyState;
 use sealing::Sealing;
 use triggers::TriggerRunner;
@@ -114,9 +115,7 @@ pub struct Replica {
     watches: WatchRegistry,
     sealing: Sealing,
     journal: DeltaJournal,
-    /// Writes that the broker had not confirmed when this replica reset itself. They are reapplied
-    /// after bootstrap unless a peer has them.
-    to_redo: Vec<PendingWrite>,
+    unsent: UnsentWrites,
     calls: CallHistory,
 }
 
@@ -152,7 +151,7 @@ impl Replica {
             watches: WatchRegistry::default(),
             sealing: Sealing::default(),
             journal: DeltaJournal::default(),
-            to_redo: Vec::new(),
+            unsent: UnsentWrites::default(),
             calls: CallHistory { last_at: turn.now, ..CallHistory::default() },
             node: Node::new(config, turn),
         };
@@ -315,6 +314,7 @@ impl Replica {
     pub fn invoke(&mut self, request: &Request, turn: &mut Turn<'_>) -> Response {
         self.begin(turn);
         self.node.apply_folds();
+        self.node.store.begin_request();
         let (mut response, after) = match api::parse(request).and_then(|call| self.handle_call(call, turn)) {
             Ok(result) => result,
             Err(error) => (ApiResponse::error(&error), None),
@@ -366,9 +366,10 @@ impl Replica {
     /// Resets the replica after it was frozen for so long that the cluster dropped it as a member
     /// and its inbox expired.
     fn restart(&mut self, turn: &mut Turn<'_>) {
-        let unsettled = self.node.reincarnate(turn);
+        let unsettled = self.node.outbox.reset();
         self.claims.reset(&unsettled);
-        self.to_redo.extend(unsettled);
+        self.unsent.keep(unsettled, &self.node.store);
+        self.node.reincarnate(turn);
         self.collector = Collector::default();
         self.collector.advance_time(&mut self.node, turn.now);
         self.watches.invalidate(&mut self.node.store);
@@ -392,7 +393,7 @@ impl Replica {
             && self.combiner.due().is_none()
             && self.node.log.first_message().is_none()
             && !self.log_check.is_urgent()
-            && self.to_redo.is_empty()
+            && self.unsent.is_empty()
             && self.corrections.is_idle()
             && !self.collector.is_waiting()
             && self.claims.is_empty()

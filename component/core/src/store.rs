@@ -10,6 +10,7 @@ mod attempts;
 mod baselines;
 mod compare;
 mod counters;
+mod ended_ttls;
 mod exact;
 mod expiring_keys;
 mod expiry;
@@ -22,6 +23,7 @@ mod live;
 mod records;
 mod repeats;
 mod retired;
+mod scans;
 mod siblings;
 mod state;
 mod sums;
@@ -57,17 +59,19 @@ pub use crate::wire::repair::Description;
 pub use attempts::RetriedRequest;
 pub use baselines::RemovedTotals;
 pub use compare::PeerMissing;
+pub use ended_ttls::TtlChanges;
 pub use exact::StateDifference;
 pub use expiry::{ItemKey, TtlFormat};
 pub use key_lifetime::{DotBounds, KeyLifetime, KeyTtl};
 pub use leases::CounterLease;
 pub use lifetime::{GRACE_MS, ItemPiece, Lifetime, TtlItem, may_be_collected};
 pub use retired::{FoldState, LateWrites};
+pub use scans::RankedItem;
 pub use state::JoinStats;
 pub use touched::{CellChange, ChangeFeed, ChangedKeys};
 pub use usage::StoreUsage;
 pub use walk::StatePiece;
-pub use write::{CounterChange, StoreFull, Write, WritePiece};
+pub use write::{CounterChange, StoreFull, Write, WritePiece, import_reserve};
 pub use writer::SAVE_BLOCK;
 
 /// The CRDT state of a replica: all live entries, the causal context, and local indexes over both.
@@ -91,8 +95,10 @@ pub struct Store {
     /// checkpoints can be incremental.
     save_version: u32,
     deadlines: Deadlines,
+    ended_ttls: ended_ttls::EndedTtls,
     expiring_keys: ExpiringKeys,
     records: Records,
+    scans: scans::Scans,
     /// Number of cells that hold a counter's totals for one TTL period (a generation). If it is 0,
     /// reads skip the search for such cells.
     generation_count: usize,

@@ -27,7 +27,7 @@ pub mod test_replica;
 pub mod threshold;
 pub mod value_ref;
 
-use crate::error::RequestError;
+use crate::error::{BatchLimit, RequestError};
 use crate::ids::clock::Stamp;
 use crate::store::{Store, StoreFull, Write};
 use crate::time::Timestamp;
@@ -38,6 +38,12 @@ impl From<StoreFull> for RequestError {
     fn from(_: StoreFull) -> Self {
         Self::StoreFull
     }
+}
+
+/// Fails if the request has scanned too much. Call this between the parts of a request, each of
+/// which may scan a whole key.
+pub fn check_work(store: &Store) -> Result<(), RequestError> {
+    if store.has_exceeded_work_limit() { Err(RequestError::BatchTooLarge(BatchLimit::Work)) } else { Ok(()) }
 }
 
 /// Applies an operation to a key. On error, `write` may hold partial changes; drop it to roll them

@@ -87,7 +87,7 @@ impl Generator {
             "key" | "name" => &NAMES,
             "rank" | "fields" => &["a", "b", "m/a", "m", "n"],
             "type" => &["gcounter", "orset", "map"],
-            "limit" | "top" | "until" => &["1", "2"],
+            "earlier_bytes" | "limit" | "top" | "until" => &["1", "2"],
             "order" => &["asc", "desc"],
             "contains" => &["[%22a%22]"],
             "count" | "definitions" | "details" | "dry_run" | "size" | "ttls" => &["true", "false"],

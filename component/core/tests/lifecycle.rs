@@ -382,7 +382,10 @@ fn writes_retried_during_outage_count_once() {
         let request = Request {
             method: "POST".into(),
             path: "/v1/data/gcounter/k".into(),
-            headers: vec![("idempotency-key".into(), format!("{key:036}"))],
+            headers: vec![
+                ("idempotency-key".into(), format!("{key:036}")),
+                ("dayfly-broker".into(), "optional".into()),
+            ],
             body: br#"{"increment":1}"#.into(),
             ..Request::default()
         };

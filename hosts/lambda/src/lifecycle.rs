@@ -233,6 +233,9 @@ impl ReplicaManager {
         grant: Grant,
         deadline: Instant,
     ) -> Result<Response, ReplicaUnavailable> {
+        // Rendering a value that Lambda cannot return could exhaust the function's memory.
+        let mut request = request.clone();
+        request.headers.push(("dayfly-response-max".to_owned(), crate::response::RESPONSE_BYTES_MAX.to_string()));
         // The replica may stop or freeze between being woken and receiving the request, so retry
         // once.
         for _ in 0..2 {

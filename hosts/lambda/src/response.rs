@@ -7,7 +7,7 @@ use dayfly_host::http::wait::{RETRY, STREAM_HEADERS};
 use serde_json::{Map, Value, json};
 
 /// Lambda's 6 MiB limit on a response payload, less a safety margin.
-const RESPONSE_BYTES_MAX: usize = (6 << 20) - (64 << 10);
+pub const RESPONSE_BYTES_MAX: usize = (6 << 20) - (64 << 10);
 
 pub fn from_replica(response: Response) -> Value {
     let status = response.status;

@@ -177,6 +177,9 @@ impl SimCluster<'_> {
         }
         for receipt in receipts.iter().filter(|receipt| receipt.verdict == PublishOutcome::Confirmed) {
             self.acknowledge_clients(id, receipt.id);
+            if let Some(confirmed) = &mut self.confirmed {
+                confirmed.insert((id, receipt.id), self.now);
+            }
         }
         self.apply_observed_effects(id, &effects)
     }

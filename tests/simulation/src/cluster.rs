@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
-use dayfly_core::effect::{Frame, Receipt, Route};
+use dayfly_core::effect::{Frame, FrameId, Receipt, Route};
 use dayfly_core::snapshot::LogGrowth;
 use dayfly_host::memory_broker::{MemoryBroker, MemoryBrokerLimits, Source};
 
@@ -104,6 +104,8 @@ pub struct SimCluster<'m> {
     pub publish_filter: Option<PublishFilter>,
     /// The frames published since capturing began, or `None` if capturing is off.
     pub published: Option<Vec<PublishedFrame>>,
+    /// When each node learned that the broker has confirmed a frame, or `None` to not record this.
+    pub confirmed: Option<BTreeMap<(SimNodeId, FrameId), u64>>,
     /// Every saved version of each checkpoint part, oldest first, by part key.
     pub checkpoint: BTreeMap<String, Vec<Vec<u8>>>,
     /// The times until which each replica has promised its peers to keep running, keyed by replica
@@ -159,6 +161,7 @@ impl<'m> SimCluster<'m> {
             filter: None,
             publish_filter: None,
             published: None,
+            confirmed: None,
             checkpoint: BTreeMap::new(),
             announced: BTreeMap::new(),
             log_mark: LogGrowth::default(),

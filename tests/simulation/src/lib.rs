@@ -40,6 +40,7 @@ pub mod capture;
 pub mod client;
 pub mod cluster;
 mod delivery;
+pub mod durability;
 pub mod features;
 pub mod finish;
 pub mod generate;

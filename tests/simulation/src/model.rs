@@ -297,6 +297,16 @@ impl ExpectedState {
         self.unlink(dot);
     }
 
+    /// Returns the part of this state that concerns `dots`.
+    pub fn restricted_to(&self, dots: &BTreeSet<Dot>) -> Self {
+        let mut part = Self::default();
+        for dot in dots.iter().filter(|dot| self.has_seen(**dot)) {
+            part.seen.entry(dot.writer).or_default().insert(dot.seq.0);
+            self.live.get(dot).into_iter().for_each(|fact| part.link(*dot, fact.clone()));
+        }
+        part
+    }
+
     /// Joins the expected state of another replica.
     pub fn join_view(&mut self, other: &Self) {
         for (writer, seqs) in &other.seen {

@@ -34,9 +34,9 @@ struct NodeModel {
     /// For each unconfirmed frame with writes of this node: the encoded frame, and the indexes of
     /// those writes in the history.
     carried: BTreeMap<FrameId, (Vec<u8>, Vec<usize>)>,
-    /// Writes that were unconfirmed when the replica discarded its state, and that it must apply
-    /// again.
-    to_reapply: Vec<usize>,
+    /// Writes that were unconfirmed when the replica discarded its state, and that it must send
+    /// again, each with its delta.
+    to_reapply: Vec<(usize, ExpectedState)>,
     /// The state that the replica discarded after being frozen for longer than the cluster waits
     /// for a silent replica. The replica restores this state if no peer has a copy of the database.
     before_reset: Option<ExpectedState>,
@@ -167,7 +167,8 @@ impl SimOracle {
         let carried = std::mem::take(&mut node_model.carried).into_values().flat_map(|(_, writes)| writes);
         let mut unsettled: Vec<usize> = carried.collect();
         unsettled.append(&mut node_model.unsent_writes);
-        node_model.to_reapply.append(&mut unsettled);
+        let delta_of = |index: usize| (index, node_model.view.restricted_to(&self.history.writes[index].dots()));
+        node_model.to_reapply.extend(unsettled.into_iter().map(delta_of));
         let before_reset = std::mem::take(&mut node_model.view);
         if before_reset != ExpectedState::default() {
             node_model.before_reset = Some(before_reset);
@@ -484,15 +485,16 @@ impl SimOracle {
         for body in node_model.unresolved.extract_if(.., |body| is_all_in(&self.expanded[&**body], call.store)) {
             node_model.view.join(&self.model, &self.expanded[&*body]);
         }
+        if effects.serve_anyone {
+            self.reapply_writes(call.node);
+        }
+        let node_model = &mut self.nodes[call.node];
         let is_restored = |before_reset: &mut ExpectedState| {
             before_reset.dots().all(|dot| call.store.has_seen(dot))
                 && before_reset.dots().any(|dot| !node_model.view.has_seen(dot))
         };
         if let Some(before_reset) = node_model.before_reset.take_if(is_restored) {
             node_model.view.join_view(&before_reset);
-        }
-        if effects.serve_anyone && !self.nodes[call.node].to_reapply.is_empty() {
-            self.reapply_writes(call)?;
         }
         self.record_baselines(call)?;
         for frame in &effects.frames {
@@ -537,25 +539,15 @@ impl SimOracle {
         }
     }
 
-    fn reapply_writes(&mut self, call: ObservedCall<'_>) -> Result<()> {
-        for index in std::mem::take(&mut self.nodes[call.node].to_reapply) {
-            let view = &self.nodes[call.node].view;
-            let write = &self.history.writes[index];
-            if write.dots().iter().all(|dot| view.has_seen(*dot)) {
-                continue;
-            }
-            let operations = write.operations.clone();
-            let writer = self.nodes[call.node].writer.unwrap_or(WriterId(0));
-            let mut transaction = ModelTransaction::new(view, writer, view.max_seq(writer) + 1, UNKNOWN_STAMP);
-            if operations.iter().any(|operation| transaction.perform(operation).is_err()) {
-                continue;
-            }
-            if let Some(again) = self.perform(call, &operations, false).context("a reapplied write")? {
+    fn reapply_writes(&mut self, node: usize) {
+        let node_model = &mut self.nodes[node];
+        for (index, delta) in std::mem::take(&mut node_model.to_reapply) {
+            if !delta.dots().all(|dot| node_model.view.has_seen(dot)) {
                 self.reapplied += 1;
-                self.nodes[call.node].unsent_writes.push(again);
+                node_model.view.join_view(&delta);
+                node_model.unsent_writes.push(index);
             }
         }
-        Ok(())
     }
 
     fn emitted(&mut self, call: ObservedCall<'_>, frame: &dayfly_core::effect::Frame) -> Result<()> {
@@ -729,16 +721,7 @@ impl SimOracle {
                 .sent(frame, chunk, &own_dots, &context_dots)
                 .with_context(|| format!("the local writes cover {own_dots:?}"))?;
         } else {
-            // The frame must contain exactly the dots of its writes, with one exception. After a
-            // replica discards its state, it reapplies its unconfirmed writes, and these may also
-            // remove dots that a repair response had marked as removed. So allow extra removed dots
-            // once any write has been reapplied.
-            let is_extra = |dot: &&Dot| !own_dots.contains(dot) && !self.model.is_dropped(**dot);
-            let is_right = own_dots.is_subset(&context_dots) && !context_dots.iter().any(|dot| is_extra(&dot));
-            ensure!(
-                own_dots == context_dots || (is_right && self.reapplied > 0),
-                "the frame covers {context_dots:?}, but its writes cover {own_dots:?}"
-            );
+            ensure!(own_dots == context_dots, "the frame covers {context_dots:?}, but its writes cover {own_dots:?}");
         }
         node_model.unsent_writes = waiting.into_iter().chain(std::mem::take(&mut node_model.unsent_writes)).collect();
         for write in node_model.awaited.get(&frame.id).into_iter().flatten() {

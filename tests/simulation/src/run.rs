@@ -1,5 +1,6 @@
 //! Runs whole seeds, in parallel, and collects their results and failures.
 
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -78,4 +79,15 @@ pub fn run_all(seeds: std::ops::Range<u64>, factory: &dyn InstanceFactory) -> (B
     outcomes.sort_unstable_by_key(|(seed, _)| *seed);
     failures.sort_unstable_by_key(|(seed, _)| *seed);
     (outcomes, failures)
+}
+
+/// Runs `run` for each seed, on all CPU cores. The results are in no particular order.
+pub fn in_parallel<T: Send>(seeds: Range<u64>, run: impl Fn(u64) -> T + Sync) -> Vec<T> {
+    let next = AtomicU64::new(seeds.start);
+    let taken = || std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed)).take_while(|it| seeds.contains(it));
+    std::thread::scope(|scope| {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(|| taken().map(&run).collect::<Vec<T>>())).collect();
+        threads.into_iter().flat_map(|it| it.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    })
 }

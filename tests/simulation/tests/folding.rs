@@ -108,7 +108,10 @@ impl FoldingHarness {
 
     /// Sends `action` for the counter `n`, with one extra header unless its value is empty.
     fn write(&mut self, id: SimNodeId, action: KeyAction, header: (&str, &str)) -> Response {
-        self.send(id, write_request(&[SimOperation { name: "n".into(), data_type: COUNTER, action }]), header)
+        let mut request = write_request(&[SimOperation { name: "n".into(), data_type: COUNTER, action }]);
+        // These tests also write with an idempotency key at a replica that is cut off.
+        request.headers.push(("dayfly-broker".into(), "optional".into()));
+        self.send(id, request, header)
     }
 
     /// Disconnects a replica from the broker, and makes it publish so that it notices the failure.

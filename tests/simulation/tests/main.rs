@@ -5,6 +5,7 @@ mod bootstrap;
 mod clocks;
 mod combining;
 mod costs;
+mod durability;
 mod features;
 mod folding;
 mod log;

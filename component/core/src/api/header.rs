@@ -34,6 +34,32 @@ pub fn token(headers: &Headers, name: &str) -> Result<Option<(SessionToken, Opti
     observed::parse(text).map(Some).ok_or_else(unusable)
 }
 
+/// What the host knows about the broker, for a write with an idempotency key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BrokerNeed {
+    /// The host acknowledges a write only once the broker has confirmed it.
+    #[default]
+    Required,
+    /// Like `Required`, but the host is disconnected.
+    Down,
+    /// The host acknowledges writes without the broker.
+    Optional,
+}
+
+/// Parses `dayfly-broker`, which a host appends to the client's headers.
+pub fn broker_need(headers: &Headers) -> BrokerNeed {
+    match all(headers, "dayfly-broker").last() {
+        Some("down") => BrokerNeed::Down,
+        Some("optional") => BrokerNeed::Optional,
+        _ => BrokerNeed::Required,
+    }
+}
+
+/// Parses `dayfly-response-max`, which a host sets if its platform limits the size of a response.
+pub fn response_max_bytes(headers: &Headers) -> Option<usize> {
+    all(headers, "dayfly-response-max").filter_map(|text| text.parse().ok()).min()
+}
+
 /// Parses `dayfly-observed`, if present. Fails if its token came from a write rather than a read.
 pub fn observed(headers: &Headers) -> Result<Option<ObservedContext>, RequestError> {
     let not_from_read =

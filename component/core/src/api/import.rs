@@ -20,6 +20,8 @@ const TRANSACTION_BYTES: usize = 384;
 pub struct ImportBatch {
     pub lines: Vec<ExportLine>,
     pub is_dry_run: bool,
+    /// For a dry run, how much the earlier lines of the same export would add to the store.
+    pub earlier_bytes: u64,
     /// A cryptographic hash of the lines, which identifies repetitions of this request.
     pub digest: u64,
     /// An estimate of the frame size that the lines need, whatever the state of the replica.
@@ -27,11 +29,13 @@ pub struct ImportBatch {
 }
 
 impl ImportBatch {
-    pub const QUERY: [&str; 1] = ["dry_run"];
+    pub const QUERY: [&str; 2] = ["dry_run", "earlier_bytes"];
 
     pub fn parse(request: &Request) -> Result<Self, RequestError> {
-        let [dry_run] = query::parameters(&request.query, Self::QUERY)?;
+        let [dry_run, earlier_bytes] = query::parameters(&request.query, Self::QUERY)?;
         let is_dry_run = parse_boolean("dry_run", dry_run)?;
+        let invalid = |_| RequestError::BadRequest("`earlier_bytes` must be a whole number of bytes".into());
+        let earlier_bytes = earlier_bytes.map_or(Ok(0), |text| text.parse()).map_err(invalid)?;
         let texts: Option<Vec<String>> = serde_json::from_str(body::validated_json(request)?.get()).ok();
         let texts = texts.ok_or_else(|| {
             RequestError::BadRequest("the body must be an array of strings, each a line of an export".into())
@@ -42,7 +46,7 @@ impl ImportBatch {
         let lines: Vec<_> = texts.iter().enumerate().map(line).collect::<Result<_, _>>()?;
         let sizes = lines.iter().zip(&texts).map(|(line, text)| frame_bytes(line, text.len()));
         let frame_bytes = sizes.fold(0, usize::saturating_add);
-        Ok(Self { lines, is_dry_run, digest: hash([&fingerprint(&texts.concat())[..]]), frame_bytes })
+        Ok(Self { lines, is_dry_run, earlier_bytes, digest: hash([&fingerprint(&texts.concat())[..]]), frame_bytes })
     }
 }
 

@@ -53,8 +53,8 @@ impl ApiResponse {
     }
 
     /// Builds the response to `GET /v1/data`: a page of keys with their values, a count or a
-    /// ranking.
-    pub fn values(store: &Store, page: &ValuesPage) -> Self {
+    /// ranking. A value of up to `whole_max_bytes` gets a page to itself if it needs one.
+    pub fn values(store: &Store, page: &ValuesPage, whole_max_bytes: usize) -> Self {
         let ValuesPage { keys: KeysPage { prefix, limit, .. }, data_type, .. } = page;
         let matches_type = |cell: &&Cell| data_type.is_none_or(|data_type| cell.key_type == data_type);
         let rest = keys(store, &page.keys.first_cell(), prefix).filter(matches_type);
@@ -66,7 +66,7 @@ impl ApiResponse {
                 let top = order.top(scored(store, rest), *count);
                 return Self::list(
                     "values",
-                    top.iter().map(|key| listed(store, &Cell::of_key(key.name, key.data_type))),
+                    top.iter().map(|key| listed(store, &Cell::of_key(key.name, key.data_type), RESPONSE_MAX_BYTES)),
                     None,
                 );
             }
@@ -74,14 +74,15 @@ impl ApiResponse {
                 // A key outside `prefix` is not looked up, since the access token may not cover it.
                 let from_name = keys(store, &Cell::of_key(name, DataType::ALL[0]), prefix);
                 let named = from_name.take_while(|key| *key.name == **name).filter(matches_type);
-                let standing = order.standing(scored(store, named), scored(store, rest));
+                let board = format!("keys {:?} {:?}", page.keys, page.data_type);
+                let standing = order.standing((store, &board), scored(store, named), scored(store, rest));
                 return Self::json(200, format!("{{{}}}", standing_members(&standing)).into_bytes());
             }
             None => {}
         }
         let (mut items, mut bytes, mut last) = (Vec::new(), 0, None);
         for cell in rest {
-            let item = (items.len() < *limit).then(|| listed(store, cell));
+            let item = (items.len() < *limit).then(|| listed(store, cell, whole_max_bytes));
             let Some(item) = item.filter(|item| last.is_none() || bytes + item.len() <= RESPONSE_MAX_BYTES) else {
                 return Self::list("values", items.into_iter(), last.map(|last| cursor(last).to_text()));
             };
@@ -95,7 +96,8 @@ impl ApiResponse {
     pub fn read_many(store: &Store, keys: &[(String, DataType)]) -> Result<Self, RequestError> {
         let mut bytes = 0;
         let items = keys.iter().map(|(name, data_type)| {
-            let item = read(store, name, *data_type).ok_or(RequestError::ValueTooLarge)?;
+            types::check_work(store)?;
+            let item = read(store, name, *data_type, RESPONSE_MAX_BYTES).ok_or(RequestError::ValueTooLarge)?;
             bytes += item.len();
             if bytes > RESPONSE_MAX_BYTES { Err(RequestError::ResponseTooLarge) } else { Ok(item) }
         });
@@ -139,15 +141,15 @@ fn detailed(store: &Store, Cell { name, key_type, .. }: &Cell) -> String {
 }
 
 /// Renders a key and its value, if any, as JSON. Returns `None` if the value is too large.
-fn read(store: &Store, name: &str, data_type: DataType) -> Option<String> {
-    let page = paging::read_first(store, name, data_type, RESPONSE_MAX_BYTES);
+fn read(store: &Store, name: &str, data_type: DataType, max_bytes: usize) -> Option<String> {
+    let page = paging::read_first(store, name, data_type, max_bytes);
     page.next.is_none().then(|| item(name, data_type, page.json.as_deref(), types::expires_at(store, name, data_type)))
 }
 
 /// Renders a key for a listing. An oversized value is replaced by `"too_large":true`, so that it
 /// does not fail the whole page.
-fn listed(store: &Store, key: &Cell) -> String {
-    read(store, &key.name, key.key_type).unwrap_or_else(|| {
+fn listed(store: &Store, key: &Cell, max_bytes: usize) -> String {
+    read(store, &key.name, key.key_type, max_bytes).unwrap_or_else(|| {
         let mut item = item(&key.name, key.key_type, None, None);
         item.insert_str(item.len() - 1, r#","too_large":true"#);
         item
@@ -195,7 +197,7 @@ mod tests {
 
     fn response(store: &Store, query: &str) -> Value {
         let page = ValuesPage::parse(query).unwrap_or_else(|error| panic!("{query}: {}", error.message()));
-        serde_json::from_slice(&ApiResponse::values(store, &page).body).unwrap()
+        serde_json::from_slice(&ApiResponse::values(store, &page, RESPONSE_MAX_BYTES).body).unwrap()
     }
 
     #[test]

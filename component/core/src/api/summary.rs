@@ -5,8 +5,8 @@ use crate::api::page::{TOP, parse_integer};
 use crate::api::response::{ApiResponse, item};
 use crate::error::RequestError;
 use crate::store::Store;
-use crate::types::collection;
 use crate::types::ranking::{RankOrder, Scored, Standing, scored_fields};
+use crate::types::{check_work, collection};
 use crate::values::cell::DataType;
 use crate::values::json::{self, Json, NESTING_MAX};
 use crate::values::number;
@@ -89,8 +89,9 @@ impl ApiResponse {
         let members = match query {
             SummaryQuery::Size => format!(r#""size":{}"#, collection::size(store, name, key_type)),
             SummaryQuery::Contains(items) => {
-                let found = items.iter().map(|item| collection::contains(store, name, key_type, item));
-                format!(r#""contains":{}"#, found.collect::<serde_json::Value>())
+                let contains = |item| check_work(store).map(|()| collection::contains(store, name, key_type, item));
+                let found: Result<serde_json::Value, _> = items.iter().map(String::as_str).map(contains).collect();
+                format!(r#""contains":{}"#, found?)
             }
             SummaryQuery::Ranking(RankingQuery::Top(count, order)) => {
                 if !or_empty && !store.has_visible_key(name, key_type) {
@@ -100,7 +101,7 @@ impl ApiResponse {
                 format!(r#""top":[{}]"#, top.join(","))
             }
             SummaryQuery::Ranking(RankingQuery::Rank(field, order)) => {
-                standing_members(&order.standing(fields(Some(field)), fields(None)))
+                standing_members(&order.standing((store, &format!("map {name}")), fields(Some(field)), fields(None)))
             }
         };
         let mut body = item(name, key_type, None, None);

@@ -1,5 +1,4 @@
-//! Builds responses that contain the value of one key, paging the value if it exceeds the response
-//! size limit.
+//! Builds responses that contain the value of one key, or one page of it.
 
 use crate::api::cursor;
 use crate::api::read_options::{ReadExtent, ReadOptions, ReadSelection};
@@ -16,15 +15,21 @@ use crate::values::cell::DataType;
 const PAGE_BYTES: usize = 1 << 20;
 
 impl ApiResponse {
-    /// Builds the response to a single-key read.
-    pub fn read(store: &Store, name: &str, data_type: DataType, options: &ReadOptions) -> Result<Self, RequestError> {
+    /// Builds the response to a single-key read. A whole value may take up to `whole_max_bytes`.
+    pub fn read(
+        store: &Store,
+        name: &str,
+        data_type: DataType,
+        options: &ReadOptions,
+        whole_max_bytes: usize,
+    ) -> Result<Self, RequestError> {
         let fields = match &options.part {
             ReadSelection::All => None,
             ReadSelection::Fields(fields) => Some(&fields[..]),
             ReadSelection::Summary(query) => return Self::summary(store, name, data_type, query, options.or_empty),
         };
         let (from, max_bytes) = match &options.extent {
-            ReadExtent::Whole => (None, RESPONSE_MAX_BYTES),
+            ReadExtent::Whole => (None, whole_max_bytes),
             ReadExtent::FirstPage => (None, PAGE_BYTES),
             ReadExtent::PageFrom(position) => (Some(position), PAGE_BYTES),
         };
@@ -47,13 +52,23 @@ impl ApiResponse {
         Ok(Self::page(store, name, data_type, page))
     }
 
-    /// Builds the response to a single-key write. The write has already been applied, so an
-    /// oversized value is not an error: the response contains its first page.
-    /// `has_expire` adds whether the key exists.
-    pub fn written(store: &Store, name: &str, data_type: DataType, has_expire: bool) -> Self {
-        let mut page = paging::read_first(store, name, data_type, RESPONSE_MAX_BYTES);
-        if page.next.is_some() {
-            page = paging::read_first(store, name, data_type, PAGE_BYTES);
+    /// Builds the response to a single-key write, which has already been applied. `has_expire` adds
+    /// whether the key exists.
+    ///
+    /// `whole_max_bytes` is `None` for a client that is known to follow `next`. It gets the first
+    /// page of a large value.
+    pub fn written(
+        store: &Store,
+        name: &str,
+        data_type: DataType,
+        has_expire: bool,
+        whole_max_bytes: Option<usize>,
+    ) -> Self {
+        let mut page = paging::read_first(store, name, data_type, whole_max_bytes.unwrap_or(RESPONSE_MAX_BYTES));
+        match (&page.next, whole_max_bytes) {
+            (Some(_), Some(_)) => return Self::error(&RequestError::WrittenValueTooLarge),
+            (Some(_), None) => page = paging::read_first(store, name, data_type, PAGE_BYTES),
+            (None, _) => {}
         }
         let exists = has_expire.then(|| page.json.is_some().to_string());
         Self::page(store, name, data_type, page).with_member("exists", exists)

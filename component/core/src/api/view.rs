@@ -86,6 +86,9 @@ pub struct RepairView {
     pub received_bytes: u64,
     pub asked: u64,
     pub answered: u64,
+    /// The running peers that do not have the whole database yet.
+    pub bootstrapping_peers: u64,
+    pub complete_peers: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]

@@ -111,7 +111,7 @@ impl WatchedPath {
         if routes::is_unwatchable(&request.path) {
             return Err(RequestError::BadRequest(format!("{} cannot be watched", quoted(&request.path))));
         }
-        Ok(call)
+        Ok(ApiCall { response_max_bytes: Some(RESPONSE_MAX_BYTES), ..call })
     }
 
     /// Returns the request for an event stream of this read, which has the same rights and bodies.

@@ -5,6 +5,7 @@
 //! | two replicas applied one request | merge the attempts (`types/retries.rs`) |
 //! | a counter was deleted during an increment | an entry that subtracts the deleted total |
 //! | a write was concurrent with a first TTL | an entry that applies the TTL to it |
+//! | a write brought back a deleted TTL | remove the TTL again (`store/ended_ttls.rs`) |
 //!
 //! Each correction is idempotent. For the first two, the affected writer acts immediately. Other
 //! replicas wait briefly and act only if it has not, since it may be frozen or dead.
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 
 use super::idempotency::Idempotency;
 use super::node::Node;
+use crate::ids::dot::Dot;
 use crate::store::{ItemKey, TtlFormat};
 use crate::time::{Timestamp, Turn};
 use crate::types::expiry::Uncovered;
@@ -38,6 +40,8 @@ pub struct Corrections {
     /// of times that its correction may still be postponed.
     totals: Vec<(Cell, Baseline, u8)>,
     uncovered: BTreeMap<ItemKey, Uncovered>,
+    /// The expiry entries that would apply a deleted TTL to newer data.
+    ended_ttls: Vec<Dot>,
 }
 
 impl Corrections {
@@ -64,7 +68,8 @@ impl Corrections {
             }
         }
         node.store.review_expiring_keys();
-        if node.store.has_uncovered_keys() {
+        self.ended_ttls.extend(node.store.take_ended_ttls());
+        if node.store.has_uncovered_keys() || !self.ended_ttls.is_empty() {
             self.due = Some(turn.now);
         }
         for (cell, baseline) in node.store.take_reappeared_totals() {
@@ -83,9 +88,13 @@ impl Corrections {
         if self.due(node).is_none_or(|at| at > by) {
             return;
         }
-        let Self { totals, uncovered, due: _ } = std::mem::take(self);
+        let Self { totals, uncovered, ended_ttls, due: _ } = std::mem::take(self);
         let may_subtract = node.members.member_lacking(Formats::WITH_OBSERVED, turn.now).is_none();
         idempotency.cancel_planned(node, turn);
+        if !ended_ttls.is_empty() {
+            let writer = node.own_writer(turn);
+            node.drop_entries(writer, &ended_ttls, turn);
+        }
         for (cell, baseline, tries) in totals {
             if !may_subtract || !node.store.lacks_baseline(&cell, baseline) {
                 continue;

@@ -103,7 +103,7 @@ impl Replica {
                 self.restore_pre_freeze_state();
             }
             if self.node.is_consistent() {
-                self.redo(turn);
+                self.unsent.resend(&mut self.node, &mut self.folding.rescue, turn);
                 self.claims.release_orphans(&mut self.node, turn);
             }
         }

@@ -19,7 +19,7 @@ use crate::time::{Timestamp, Turn};
 use crate::types::counter;
 use crate::values::payload::fold;
 use crate::values::payload::fold::Fold;
-use rescue::Rescue;
+pub use rescue::Rescue;
 use round::FoldRound;
 
 /// The maximum number of garbage collection transactions per call. The rest run in a later call, so

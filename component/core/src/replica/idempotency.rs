@@ -1,6 +1,9 @@
 //! Idempotency keys: recognizes retries, and merges attempts that two replicas have both applied.
 //! The record of each key is stored as CRDT entries (`types/idempotency.rs`, `types/retries.rs`).
 //!
+//! A replica that may lack the first attempt does not apply a write with a key, since the attempt
+//! would overwrite newer values and could not be acknowledged anyway.
+//!
 //! The rejection of a write that may be a retry is delayed. If the first attempt was applied
 //! elsewhere, its frame may still be in this replica's inbox, and a rejection would wrongly report
 //! that nothing was applied. So the host holds the request until the replica has read its inbox
@@ -10,10 +13,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::node::Node;
 use super::node::barrier::{BarrierMark, PROBE_MS};
+use crate::api::BrokerNeed;
 use crate::error::RequestError;
+use crate::ids::dot::Dot;
+use crate::store::Write;
 use crate::time::{Timestamp, Turn};
 use crate::types::idempotency::IdempotencyKey;
-use crate::types::retries::Retried;
+use crate::types::retries::{self, Retried};
 use crate::wire::formats::Formats;
 
 /// The `dayfly-lease` id that marks a request whose rejection is being delayed. Real
@@ -53,6 +59,37 @@ impl Idempotency {
 
     pub fn expire(&mut self, now: Timestamp) {
         self.held.retain(|_, (_, began)| now.0.abs_diff(began.0) < TIMEOUT_MS);
+    }
+
+    /// Rejects a write with an idempotency key that this replica has not applied yet, if the
+    /// replica is bootstrapping or cut off from the broker.
+    ///
+    /// After a failed publish, the connection may already be back. The request is then held until
+    /// a probe has shown that.
+    pub fn admit(
+        &mut self,
+        node: &mut Node,
+        once: &IdempotencyKey,
+        (broker, claim): (BrokerNeed, Option<u64>),
+        now: Timestamp,
+    ) -> Result<(), RequestError> {
+        let is_unfit = broker == BrokerNeed::Down || !node.repair.is_complete();
+        let is_ready = broker == BrokerNeed::Optional || (!is_unfit && !node.outage.is_active());
+        if is_ready || once.first_record(&node.store).is_some() {
+            return Ok(());
+        }
+        let key = &once.key;
+        if is_unfit || node.outage.silent_since(now).is_some() {
+            self.release(key);
+            return Err(RequestError::CutOff);
+        }
+        if !self.held.contains_key(key) {
+            if claim == Some(HELD) || self.held.len() >= WAITING_MAX {
+                return Err(RequestError::CutOff);
+            }
+            self.held.insert(key.clone(), (node.barrier.mark(), now));
+        }
+        Err(RequestError::LeasePending(HELD))
     }
 
     /// Returns the error for a write that has an idempotency key and failed a check.
@@ -124,6 +161,23 @@ pub fn extend_window(node: &mut Node, once: &IdempotencyKey, turn: &mut Turn<'_>
     }
 }
 
+/// Broadcasts the attempt with the given record again, if this replica may have it only from a
+/// repair. The broker may never have received it, and a retry is about to succeed.
+pub fn publish_attempt(node: &mut Node, once: &IdempotencyKey, record: Dot, turn: &mut Turn<'_>) {
+    if node.fetched_at.is_none_or(|at| at.plus_ms(node.config.skew_ms) < once.recorded_at(&node.store)) {
+        return;
+    }
+    let dots = retries::remains_of_attempt(&node.store, &once.key, record);
+    let cover = |write: &mut Write<'_>| {
+        dots.iter().for_each(|dot| write.cover_dot(*dot));
+        Ok(())
+    };
+    // The size of these entries is not accounted for, so they get a frame to themselves.
+    node.flush_all(turn);
+    node.correct(cover, turn);
+    node.flush_all(turn);
+}
+
 fn cancel_attempts(node: &mut Node, key: &str, turn: &mut Turn<'_>) {
     for retried in Retried::all(&node.store, key) {
         // Cancel each duplicate increment in a separate write, since together they may not fit in a
@@ -132,6 +186,9 @@ fn cancel_attempts(node: &mut Node, key: &str, turn: &mut Turn<'_>) {
         let records = retried.settled_records(&node.store);
         for cancellation in retried.cancellations(&node.store) {
             node.correct(|write| cancellation.write(write), turn);
+            // The delta names another writer's total. If that were replaced before the frame is
+            // built, its writer would take the frame for a deletion.
+            node.flush_all(turn);
         }
         if !records.is_empty() {
             let writer = node.own_writer(turn);

@@ -8,10 +8,11 @@ use super::Replica;
 use crate::api::{ApiResponse, ExportLine, ImportBatch, SessionToken, WriteResponseKind};
 use crate::effect::FrameId;
 use crate::error::{BatchLimit, RequestError};
-use crate::store::Store;
-use crate::time::Turn;
+use crate::store::{Store, Write, import_reserve};
+use crate::time::{Timestamp, Turn};
 use crate::triggers::run::TriggerRun;
 use crate::triggers::{StoredTrigger, TRIGGERS_MAX};
+use crate::types;
 use crate::types::catalog;
 use crate::types::export::ExportValue;
 use crate::types::idempotency::IdempotencyKey;
@@ -20,6 +21,7 @@ use crate::types::restore::{self, Restoration};
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 use crate::views::VIEWS_MAX;
+use crate::wire::formats::Formats;
 
 /// Keeps the idempotency record of a request within its limit, however large frames may be.
 const BATCH_MAX_BYTES: usize = 64 << 10;
@@ -45,30 +47,74 @@ impl Replica {
         let has_expired = |line: &&ExportLine| matches!(line, ExportLine::Piece(it) if it.has_expired(store.now()));
         let expired: usize = batch.lines.iter().filter(has_expired).map(ExportLine::item_count).sum();
         let imported = batch.lines.iter().map(ExportLine::item_count).sum::<usize>() - expired;
-        let mut response = ApiResponse::json(200, format!(r#"{{"imported":{imported},"expired":{expired}}}"#).into());
+        let counts = format!(r#""imported":{imported},"expired":{expired}"#);
         if batch.is_dry_run {
+            let bytes = self.try_import(batch, turn)?;
+            let mut response = ApiResponse::json(200, format!(r#"{{{counts},"bytes":{bytes}}}"#).into());
             response.headers.push(("dayfly-context".into(), context.to_text()));
             return Ok((response, None));
         }
-        let (transactions, round) = plan(store, batch);
+        let mut response = ApiResponse::json(200, format!("{{{counts}}}").into());
+        let (mut transactions, changes_counter) = plan(store, &batch.lines);
+        if batch.lines.len() == 1 && batch.frame_bytes > self.node.config.frame_bytes as usize {
+            split_off_ttls(&mut transactions, store.now());
+        }
+        let is_unused = |round: &u32| {
+            (0..transactions.len()).all(|index| idempotency_key(batch, *round, index).first_record(store).is_none())
+        };
+        // Counting the earlier imports of these lines lets deleted data be imported again.
+        let round = changes_counter.then(|| (0..u32::MAX).find(is_unused)).flatten();
         if transactions.len() > 1 {
             // Start a new frame, so that peers receive all totals of a counter together.
             self.node.flush_all(turn);
         }
         let mut after = None;
         for (index, operations) in transactions.into_iter().enumerate().filter(|(_, it)| !it.is_empty()) {
-            if index > 0 {
+            if index > 0 && changes_counter {
                 self.node.writer.id = None;
             }
             let once = round.map(|round| idempotency_key(batch, round, index));
             let written;
             (written, after) =
-                self.write(operations, WriteResponseKind::Minimal, context, (None, once, claim), turn)?;
+                self.write(operations, (WriteResponseKind::Minimal, 0), context, (None, once, claim), turn)?;
             let token = written.headers.iter().find(|(name, _)| name == "dayfly-context");
             context = token.and_then(|(_, text)| SessionToken::from_text(text)).expect("a write returns a token");
         }
         response.headers.push(("dayfly-context".into(), context.to_text()));
         Ok((response, after.or_else(|| self.node.last_unconfirmed(turn))))
+    }
+
+    /// Applies the lines and rolls them back. Returns how many bytes they would add to the store.
+    fn try_import(&mut self, batch: &ImportBatch, turn: &mut Turn<'_>) -> Result<usize, RequestError> {
+        let mut planned = Vec::new();
+        for (index, line) in batch.lines.iter().enumerate() {
+            let (mut transactions, _) = plan(&self.node.store, std::slice::from_ref(line));
+            transactions.truncate(1);
+            split_off_ttls(&mut transactions, self.node.store.now());
+            for mut operations in transactions {
+                self.node.check_formats(&mut operations, Formats::default(), turn.now)?;
+                planned.push((index, operations));
+            }
+        }
+        let limit = usize::try_from(self.node.config.store_bytes).unwrap_or(usize::MAX);
+        let room = (limit + import_reserve(limit)).saturating_sub(self.node.store.limited_bytes());
+        let (writer, frame_max) = (self.node.own_writer(turn), self.node.frame_max_bytes());
+        self.node.store.ttl_format = self.node.ttl_format(turn.now);
+        let (stamp, before) = (self.node.writer.clock.tick(turn.now), self.node.store.usage().data);
+        let mut write = Write::begin(&mut self.node.store, writer, usize::MAX);
+        for (index, operations) in planned {
+            let (in_line, wire_bytes) = (|error| RequestError::InBatch(index, Box::new(error)), write.wire_bytes());
+            types::check_work(write.store())?;
+            for (name, data_type, operation) in &operations {
+                types::apply(&mut write, name, *data_type, operation, stamp).map_err(in_line)?;
+            }
+            if write.wire_bytes().saturating_sub(wire_bytes) > frame_max {
+                return Err(in_line(RequestError::BatchTooLarge(BatchLimit::Frame(frame_max))));
+            }
+        }
+        let added = write.store().usage().data.saturating_sub(before);
+        let fits = batch.earlier_bytes.saturating_add(added as u64) <= room as u64;
+        if fits { Ok(added) } else { Err(RequestError::StoreFull) }
     }
 
     /// Views are not checked against each other, because they may arrive in any order.
@@ -108,11 +154,10 @@ impl Replica {
 /// Returns the transactions to apply. Those after the first hold the further totals of counters
 /// beyond 64 bits, and each needs a new writer id.
 ///
-/// If a counter changes, also returns how many earlier imports of these lines the replica knows.
-/// This number is part of the idempotency key, so that deleted data can be imported again.
-fn plan(store: &Store, batch: &ImportBatch) -> (Vec<Operations>, Option<u32>) {
+/// Also returns whether a counter changes.
+fn plan(store: &Store, lines: &[ExportLine]) -> (Vec<Operations>, bool) {
     let (mut transactions, mut changes_counter) = (vec![Operations::new()], false);
-    for line in &batch.lines {
+    for line in lines {
         match line {
             ExportLine::Header | ExportLine::End => {}
             ExportLine::Piece(piece) => {
@@ -137,11 +182,22 @@ fn plan(store: &Store, batch: &ImportBatch) -> (Vec<Operations>, Option<u32>) {
             }
         }
     }
-    let is_unused = |round: &u32| {
-        (0..transactions.len()).all(|index| idempotency_key(batch, *round, index).first_record(store).is_none())
-    };
-    let round = changes_counter.then(|| (0..u32::MAX).find(is_unused)).flatten();
-    (transactions, round)
+    (transactions, changes_counter)
+}
+
+/// Moves the TTL of one line's set elements to a second transaction. A TTL repeats its element, so
+/// the two may not fit in one frame.
+fn split_off_ttls(transactions: &mut Vec<Operations>, now: Timestamp) {
+    if let [(name, data_type, Operation::Restore(restoration))] = &mut transactions[0][..]
+        && let Restoration::Piece(piece) = &mut **restoration
+        && piece.cell.leaf.is_set()
+        && piece.expires_at.is_some()
+        && !piece.has_expired(now)
+    {
+        let ttls = (name.clone(), *data_type, Operation::Restore(Box::new(Restoration::ElementTtls(piece.clone()))));
+        piece.expires_at = None;
+        transactions.push(vec![ttls]);
+    }
 }
 
 fn idempotency_key(batch: &ImportBatch, round: u32, transaction: usize) -> IdempotencyKey {

@@ -19,7 +19,7 @@ use crate::member::clocks::Clocks;
 use crate::member::{Members, name_from};
 use crate::repair::recent_roots::RecentRoots;
 use crate::repair::{Repair, RepairLimits};
-use crate::spread::outbox::{Outbox, PendingWrite};
+use crate::spread::outbox::Outbox;
 use crate::spread::overlay::OverlayState;
 use crate::spread::share_watch::ShareWatch;
 use crate::spread::snapshot::BrokerLog;
@@ -48,6 +48,8 @@ pub struct Node {
     /// Counts the changes to the set of garbage-collected writers.
     pub fold_generation: u64,
     pub loading: Loading,
+    /// When a repair last changed the state. It can bring writes that the broker has not received.
+    pub fetched_at: Option<Timestamp>,
     pub members: Members,
     pub clocks: Clocks,
     /// The repair sessions, which also track whether bootstrap is complete.
@@ -86,6 +88,7 @@ pub struct NodeCounters {
     pub shares: u64,
     pub combined: u64,
     pub redone: u64,
+    /// Only earlier versions raise this. It stays in the state that an instance hands over.
     pub redo_rejected: u64,
     pub rescued: u64,
     pub inherited: u64,
@@ -108,6 +111,7 @@ impl Node {
             recent_roots: RecentRoots::default(),
             fold_generation: 0,
             loading: Loading::default(),
+            fetched_at: None,
             members: Members::new(config.retention_ms, config.skew_ms),
             clocks: Clocks::default(),
             repair: Self::new_repair(&config),
@@ -138,8 +142,8 @@ impl Node {
     }
 
     /// Begins a new incarnation with an empty store, after a freeze so long that the cluster
-    /// dropped this member. Returns the writes that the broker had not confirmed.
-    pub fn reincarnate(&mut self, turn: &mut Turn<'_>) -> Vec<PendingWrite> {
+    /// dropped this member.
+    pub fn reincarnate(&mut self, turn: &mut Turn<'_>) {
         self.incarnation = turn.now.0.max(self.incarnation + 1);
         // Use `Store::new()`: the first changes to a `Store::default()` would be missing from
         // checkpoints.
@@ -165,7 +169,6 @@ impl Node {
         if self.is_awake {
             self.repair.wake(turn, &self.store);
         }
-        self.outbox.reset()
     }
 
     /// Returns whether bootstrap has completed and no repair response is only partly applied.

@@ -175,6 +175,7 @@ impl AntiEntropy {
         changed |= node.store.mark_seen(released.later.into_dots()).changed();
         node.recent_roots.note(node.store.root());
         self.has_changed_state |= changed;
+        node.fetched_at = changed.then_some(turn.now).or(node.fetched_at);
         let equal = node.store.root() == root;
         let reply = RepairPieceInfo { from, complete, root, changed, equal, bytes };
         if let Some((peer, root)) = node.repair.handle_response(response, reply, turn, &node.store) {

@@ -7,9 +7,9 @@ use super::node::writes::AppliedWrite;
 use super::repair::compare;
 use super::{Replica, folding, idempotency, tokens, triggers, views};
 use crate::api::{
-    ApiCall, ApiResponse, CallKind, ClockView, CombiningView, LeasesView, LogView, MemberView, ReadExtent, ReadOptions,
-    ReadSelection, RepairView, SessionToken, StatusView, TriggersView, UsageView, WriteResponseKind,
-    explain_missing_key, observed, openapi,
+    ApiCall, ApiResponse, CallKind, ClockView, CombiningView, LeasesView, LogView, MemberView, RESPONSE_MAX_BYTES,
+    ReadExtent, ReadOptions, ReadSelection, RepairView, SessionToken, StatusView, TriggersView, UsageView,
+    WriteResponseKind, explain_missing_key, observed, openapi,
 };
 use crate::effect::{FrameId, Route};
 use crate::error::RequestError;
@@ -23,6 +23,7 @@ use crate::types::operation::Operation;
 use crate::types::{catalog, rights};
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
+use crate::values::payload::request::IdempotencyKeyKind;
 use crate::views::VIEWS_MAX;
 use crate::wire::formats::Formats;
 use crate::wire::frame::FrameBody;
@@ -60,6 +61,9 @@ impl Replica {
             self.watches.note_unmet(&call);
             return Err(RequestError::NotYet);
         }
+        // The instance has memory for several copies of the store.
+        let store_bytes = usize::try_from(self.node.config.store_bytes).unwrap_or(usize::MAX).max(RESPONSE_MAX_BYTES);
+        let max_bytes = call.response_max_bytes.map_or(store_bytes, |it| it.min(store_bytes));
         let response = match call.kind {
             CallKind::Write { operations, response } => {
                 let once = match call.scope {
@@ -68,10 +72,13 @@ impl Replica {
                         .map(|it| it.in_scope(&scope, &self.node.store, self.node.has_older_members(turn.now))),
                     None => call.idempotency_key,
                 };
-                return self.write(operations, response, call.context, (call.observed, once, claim), turn);
+                if let Some(once) = &once {
+                    self.idempotency.admit(&mut self.node, once, (call.broker, *claim), turn.now)?;
+                }
+                return self.write(operations, (response, max_bytes), call.context, (call.observed, once, claim), turn);
             }
             CallKind::Read { name, data_type, options: look } => {
-                let response = match self.read(&name, data_type, &look, turn.now) {
+                let response = match self.read(&name, data_type, &look, max_bytes, turn.now) {
                     Err(RequestError::NoSuchKey) if call.scope.is_none() && !look.or_empty => {
                         return Err(explain_missing_key(&self.node.store, &name, data_type));
                     }
@@ -94,7 +101,11 @@ impl Replica {
                 self.with_context(response, (call.context, call.after), keys, turn.now)
             }
             CallKind::Watch(list) => self.poll_watches(&list, turn)?,
-            CallKind::Values(page) => ApiResponse::values(&self.node.store, &page).with_etag(),
+            CallKind::Values(page) => {
+                // A listing must not fail, so it stays well below a platform's limit.
+                let max_bytes = call.response_max_bytes.map_or(max_bytes, |_| RESPONSE_MAX_BYTES);
+                ApiResponse::values(&self.node.store, &page, max_bytes).with_etag()
+            }
             CallKind::Keys(page) => ApiResponse::keys(&self.node.store, &page).with_etag(),
             CallKind::Export(query) => {
                 self.require_whole_state().map(|()| ApiResponse::export(&self.node.store, &query))?
@@ -144,18 +155,19 @@ impl Replica {
         Ok((response, None))
     }
 
-    pub(super) fn read(
+    fn read(
         &self,
         name: &str,
         data_type: DataType,
         look: &ReadOptions,
+        max_bytes: usize,
         now: Timestamp,
     ) -> Result<ApiResponse, RequestError> {
         if look.until.as_ref().is_some_and(|bound| !bound.is_reached(&self.node.store, name, data_type)) {
             return Err(RequestError::NotYet);
         }
         let locked = if data_type == DataType::BCounter { rights::locked(&self.node.store, name, now) } else { 0 };
-        Ok(ApiResponse::read(&self.node.store, name, data_type, look)?.with_locked(locked))
+        Ok(ApiResponse::read(&self.node.store, name, data_type, look, max_bytes)?.with_locked(locked))
     }
 
     /// Adds the `dayfly-context` header to a read response, unless some member's version cannot
@@ -179,7 +191,7 @@ impl Replica {
     pub(super) fn write(
         &mut self,
         operations: Vec<(String, DataType, Operation)>,
-        kind: WriteResponseKind,
+        (kind, max_bytes): (WriteResponseKind, usize),
         mut context: SessionToken,
         (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         turn: &mut Turn<'_>,
@@ -208,6 +220,7 @@ impl Replica {
             }
             Some((first, true)) => {
                 once.iter().for_each(|once| idempotency::extend_window(&mut self.node, once, turn));
+                once.iter().for_each(|once| idempotency::publish_attempt(&mut self.node, once, first, turn));
                 context.check_room(first.writer)?;
                 context.insert(first.writer, first.seq);
                 context.check_room(writer)?;
@@ -230,9 +243,21 @@ impl Replica {
         // A write may be a no-op only because an earlier write had the same effect, and that one
         // can still be lost. Respond only once the broker has confirmed earlier writes.
         let after = after.or_else(|| self.node.last_unconfirmed(turn));
+        // A later frame can be confirmed although the one with the first attempt fails.
+        let after = earlier.and_then(|(first, _)| self.node.outbox.frame_of(first)).or(after);
         let (name, data_type) = first.expect("a parsed write has an operation");
         let mut response = match kind {
-            WriteResponseKind::Value => ApiResponse::written(&self.node.store, &name, data_type, has_expire),
+            WriteResponseKind::Value => {
+                // The client libraries that send sequenced keys also read the remaining pages.
+                let reads_pages = key.is_some_and(|key| IdempotencyKeyKind::of(&key) == IdempotencyKeyKind::Sequenced);
+                ApiResponse::written(
+                    &self.node.store,
+                    &name,
+                    data_type,
+                    has_expire,
+                    (!reads_pages).then_some(max_bytes),
+                )
+            }
             WriteResponseKind::Minimal => ApiResponse::no_content(),
             WriteResponseKind::Batch { changes } => ApiResponse::applied(count, changes.then_some(&changed)),
         };
@@ -264,38 +289,13 @@ impl Replica {
         if observed.is_some() {
             folding::expect_sums(&mut self.node, turn.now);
         }
-        self.node.apply(operations, observed, once, is_batch, turn)
-    }
-
-    /// Reapplies the writes that this replica accepted in an earlier incarnation (before it
-    /// rejoined the cluster) and that no peer has received.
-    pub(super) fn redo(&mut self, turn: &mut Turn<'_>) {
-        for written in std::mem::take(&mut self.to_redo) {
-            let is_repeated = written.once.as_ref().is_some_and(|once| once.first_record(&self.node.store).is_some());
-            let is_lost = self.node.store.is_retired(written.first.writer)
-                && self.node.was_folded_without(written.first) == Some(true);
-            // A trigger run is not reapplied: the trigger fires again unless another replica has
-            // run it meanwhile.
-            let is_run = matches!(written.operations.last(), Some((.., Operation::Record(SystemCatalog::Runs, _))));
-            if is_run || is_repeated || (self.node.store.has_seen_all(&written.dots) && !is_lost) {
-                // Skip trigger runs, writes that the client has already retried, and writes that
-                // did reach the peers.
-                continue;
-            }
-            if written.observed.is_some() {
-                folding::expect_sums(&mut self.node, turn.now);
-            }
-            // No client is waiting for an error such as an overflow or a full store, so failures
-            // are only counted.
-            match self.node.apply(written.operations, written.observed, written.once, false, turn) {
-                Ok(_) => self.node.counts.redone += 1,
-                Err(_) => self.node.counts.redo_rejected += 1,
-            }
-        }
+        self.node.apply(&operations, observed.as_deref(), once, is_batch, turn)
     }
 
     fn status(&self, turn: &Turn<'_>) -> StatusView<'_> {
         let (counts, (waiting, due)) = (&self.node.counts, self.triggers.conditions().counts());
+        let awake_peers = || self.node.members.awake_peers(&self.node.name, turn.now);
+        let peers = |complete| awake_peers().filter(|(_, member)| member.complete == complete).count() as u64;
         StatusView {
             name: &self.node.name,
             cluster: &self.node.config.cluster,
@@ -333,6 +333,8 @@ impl Replica {
                 received_bytes: self.node.repair.received_bytes,
                 asked: self.node.repair.requests_sent,
                 answered: counts.repair_requests_served,
+                bootstrapping_peers: peers(false),
+                complete_peers: peers(true),
             },
             clocks_off: self
                 .node

@@ -6,11 +6,9 @@ use crate::api::{ApiResponse, CallKind};
 use crate::error::RequestError;
 use crate::time::Turn;
 
-/// Bounds the work of one request, in bytes rendered. The next request continues with the remaining
-/// reads, because the ETags of the earlier ones are then cached.
+/// Bounds the bytes that one request renders, as the store bounds the items that it scans. The next
+/// request continues with the remaining reads, because the ETags of the earlier ones are cached.
 const WORK_MAX_BYTES: usize = 16 << 20;
-/// The extra work charged for a listing, which may scan many keys for a short response.
-const LISTING_BYTES: usize = 64 << 10;
 
 impl Replica {
     pub(super) fn poll_watches(&mut self, list: &WatchList, turn: &mut Turn<'_>) -> Result<ApiResponse, RequestError> {
@@ -32,11 +30,15 @@ impl Replica {
                 Err(error) => ApiResponse::error(&error),
             };
             // A value that is too large took as much work as a full response.
-            if !changes.push(index, &response) || response.status == 413 || work > WORK_MAX_BYTES {
+            if !changes.push(index, &response) || response.status == 413 || self.is_out_of_budget(work) {
                 break;
             }
         }
         Ok(changes.finish(|| (!is_lagging).then(|| WatchCursor::of(&self.node.store, turn.now))))
+    }
+
+    fn is_out_of_budget(&self, rendered_bytes: usize) -> bool {
+        rendered_bytes > WORK_MAX_BYTES || self.node.store.has_worked_long()
     }
 
     /// The read that exceeds the work limit counts as changed, so that the client polls again.
@@ -55,7 +57,7 @@ impl Replica {
         if response.is_backfilling {
             return Ok(None);
         }
-        *work += response.body.len() + if matches!(kind, CallKind::Values(_)) { LISTING_BYTES } else { 0 };
+        *work += response.body.len();
         let etag = bare_etag(response.etag().unwrap_or_default());
         // Changes may be pending in a view, so that its cached response could be older than the
         // one that a client has from another replica.
@@ -64,6 +66,6 @@ impl Replica {
         if !is_view && watch.etag.as_ref().is_some_and(|old| old != etag) {
             self.watches.cache_response(&watch.path, &response);
         }
-        Ok((watch.etag.as_deref() != Some(etag) || *work > WORK_MAX_BYTES).then_some(response))
+        Ok((watch.etag.as_deref() != Some(etag) || self.is_out_of_budget(*work)).then_some(response))
     }
 }

@@ -151,6 +151,7 @@ impl Replica {
     /// has no writer in common with that state.
     pub(super) fn restore_pre_freeze_state(&mut self) {
         let Some(pre_freeze_store) = self.node.loading.pre_freeze_store.take() else { return };
+        self.unsent.forget_delivered(&self.node);
         if self.node.repair.found_no_peer()
             || pre_freeze_store.context().all(|(writer, _)| self.node.store.seen(writer).is_none())
         {

@@ -2,17 +2,13 @@
 //! broker confirms them.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use crate::effect::{Frame, FrameId, PublishOutcome, Receipt, Route};
 use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
-use crate::ids::observed::ObservedContext;
 use crate::store::{CounterChange, WritePiece};
 use crate::time::Timestamp;
 use crate::types::idempotency::IdempotencyKey;
-use crate::types::operation::Operation;
-use crate::values::cell::DataType;
 
 /// The maximum number of unconfirmed writes. Further writes are rejected.
 pub const UNSETTLED_MAX_WRITES: usize = 10_000;
@@ -25,9 +21,7 @@ const ADDRESSED_MAX: usize = 1024;
 const RESEND_MIN_MS: u64 = 100;
 const RESEND_MAX_MS: u64 = 5_000;
 
-/// The writes of one HTTP request. They are kept until the broker confirms them, since they may
-/// have to be reapplied if the process is frozen for so long that the cluster gives up on this
-/// replica.
+/// The writes of one HTTP request. They are kept until the broker confirms them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingWrite {
     /// The dots that the write's delta covers.
@@ -35,10 +29,6 @@ pub struct PendingWrite {
     /// The first dot that the write created.
     pub first: Dot,
     pub counts: Vec<CounterChange>,
-    pub operations: Vec<(String, DataType, Operation)>,
-    /// The dots that the write was allowed to remove (`dayfly-observed`), or `None` if it was
-    /// unrestricted.
-    pub observed: Option<Rc<ObservedContext>>,
     /// The idempotency key of the request, if it had one.
     pub once: Option<IdempotencyKey>,
     /// An upper bound on the encoded size of the write's delta.
@@ -47,10 +37,9 @@ pub struct PendingWrite {
 
 impl PendingWrite {
     /// Creates a pending write for one piece of a transaction that is split across frames. `first`
-    /// is the first dot of the whole transaction. The piece's delta can be sent, but `operations`
-    /// is empty, so nothing is reapplied if the cluster gives up on this replica.
+    /// is the first dot of the whole transaction.
     pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
-        Self { dots, first, counts: Vec::new(), operations: Vec::new(), observed: None, once: None, wire_bytes }
+        Self { dots, first, counts: Vec::new(), once: None, wire_bytes }
     }
 }
 
@@ -300,6 +289,12 @@ impl Outbox {
     pub fn last_with_writes(&self) -> Option<FrameId> {
         let sent = self.unsettled.iter().rfind(|(_, unsettled)| !unsettled.writes.is_empty()).map(|(id, _)| *id);
         self.batch.as_ref().map(|batch| batch.id).or(sent)
+    }
+
+    /// Returns the id of the sent but unconfirmed frame that carries the local write with `dot`.
+    pub fn frame_of(&self, dot: Dot) -> Option<FrameId> {
+        let is_own = |write: &PendingWrite| write.first.writer == dot.writer && write.dots.contains(dot);
+        self.unsettled.iter().find(|(_, unsettled)| unsettled.writes.iter().any(is_own)).map(|(id, _)| *id)
     }
 
     /// Returns whether the broker has confirmed all writes and retained frames.

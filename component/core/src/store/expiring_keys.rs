@@ -43,6 +43,11 @@ impl ExpiringKeys {
         }
     }
 
+    /// Returns whether `key` has entries that belong to no lifetime.
+    pub(super) fn is_uncovered(&self, key: &Cell) -> bool {
+        self.uncovered.contains_key(key)
+    }
+
     pub(super) fn clear_cache(&mut self) {
         *self.cached.get_mut() = None;
     }
@@ -103,6 +108,7 @@ impl Store {
     pub fn review_expiring_keys(&mut self) {
         while let Some((id, items)) = self.expiring_keys.changed.pop_first() {
             let key = Cell::of_key(&id.0, id.1);
+            self.check_for_ended_ttl(&key, &[]);
             let ttl = self.key_ttl(&key).expect("only indexed keys are reviewed");
             let born = ttl.deadline().and(ttl.current.as_ref()).map(|it| it.lifetime.span.born);
             let state = self.expiring_keys.states.get_mut(&id).expect("only indexed keys are reviewed");

@@ -262,7 +262,9 @@ impl Store {
 
     /// Returns the items with a TTL that have changed since the last call.
     pub fn take_changed_items(&mut self) -> BTreeSet<ItemKey> {
-        std::mem::take(&mut self.deadlines.changed)
+        let changed = std::mem::take(&mut self.deadlines.changed);
+        changed.iter().for_each(|(cell, element)| self.check_for_ended_ttl(cell, element));
+        changed
     }
 
     /// Marks an item as changed after its cell gained or lost an entry. Only called while some item
@@ -285,6 +287,7 @@ impl Store {
         self.deadlines.with_generations += usize::from(!is_plain);
         self.deadlines.pending.insert((at, slot));
         self.deadlines.earliest_added = Some(self.deadlines.earliest_added.map_or(at, |other| other.min(at)));
+        self.note_ttl_addition(EntryRef(slot));
         self.recheck_item(slot);
     }
 
@@ -296,6 +299,7 @@ impl Store {
         if holds_records(cell) {
             return self.forget_record(slot);
         }
+        self.note_ttl_removal(EntryRef(slot));
         self.recheck_item(slot);
         self.deadlines.with_generations -= usize::from(!is_plain);
         let at = self.deadlines.emptied.remove(&slot).unwrap_or(at);

@@ -55,7 +55,7 @@ pub struct Lifetime {
 pub(super) struct ExpiryEntry {
     entry: EntryRef,
     pub dot: Dot,
-    expiry: Expiry,
+    pub expiry: Expiry,
     pub span: LifetimeSpan,
     is_conditional: bool,
     has_span: bool,

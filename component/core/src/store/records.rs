@@ -72,6 +72,13 @@ impl Store {
         self.records.sequenced.first().map(|(at, _)| *at)
     }
 
+    /// Returns the record of a sequenced key that is least likely to be needed: the oldest of those
+    /// that are kept for much longer than `usual_ms`, or else the oldest of all.
+    pub fn oldest_sequenced_record(&self, usual_ms: u64) -> Option<EntryRef> {
+        let long_lived = self.records.sequenced.range((self.now().plus_ms(2 * usual_ms), 0)..).next();
+        long_lived.or(self.records.sequenced.first()).map(|(_, slot)| EntryRef(*slot))
+    }
+
     /// Removes up to `COLLECTED_MAX` expired records, oldest first, excluding the idempotency keys
     /// that client libraries generate. Returns whether any were removed.
     pub fn remove_expired_records(&mut self) -> bool {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use super::writer::seen_digest;
 use super::{EntryRef, Store};
 use crate::ids::digest::Digest;
-use crate::ids::dot::{Dot, Rank, WriterId};
+use crate::ids::dot::{Dot, Rank, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::values::cell::Cell;
 use crate::values::payload::Payload;
 use crate::values::payload::fold::{self, CutoffProposal, Fold, GcProgress, Tails};
-use crate::wire::chunk::{ChunkEntry, ChunkPart};
+use crate::wire::chunk::{Chunk, ChunkEntry, ChunkPart};
 
 /// The replicated state of folding (garbage collection of dead writers), merged from all live
 /// entries that record its progress.
@@ -157,6 +157,18 @@ impl Store {
             }
         }
         self.remove(dots).removed
+    }
+
+    /// Saves the entries of a local write's `delta` that a join would ignore in `late_writes`.
+    pub fn keep_late_entries(&mut self, delta: &Chunk) {
+        for part in delta.parts.iter().filter(|part| self.retired.fold_state.retired.contains(part.writer.rank())) {
+            for entry in part.entries.iter() {
+                let (dot, cell) = (Dot { writer: part.writer, seq: Seq(entry.seq) }, &delta.cells[entry.cell as usize]);
+                if self.late_writes.dots.contains(dot) {
+                    self.late_writes.dropped.push((dot, cell.clone(), entry.payload.clone()));
+                }
+            }
+        }
     }
 
     /// Iterates over the ids of all writers in the causal context.

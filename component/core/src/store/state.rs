@@ -186,7 +186,7 @@ impl Store {
     /// Iterates in order over all non-empty cells that are greater than or equal to `from`.
     pub fn cells_from<'s>(&'s self, from: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
         let range = self.cell_index.range::<Cell, _>((Bound::Included(from), Bound::Unbounded));
-        range.map(|(cell, index)| (&**cell, CellRef(*index)))
+        range.map(|(cell, index)| (&**cell, CellRef(*index))).inspect(|_| self.scans.visit())
     }
 
     /// Iterates in order over the cells of one key, including metadata cells. A map has a cell for
@@ -207,7 +207,12 @@ impl Store {
 
     /// Iterates over the live entries of a cell. Entries of a set are ordered by element.
     pub fn entries(&self, cell: CellRef) -> impl DoubleEndedIterator<Item = EntryRef> + '_ {
-        self.cells[cell.0 as usize].entries.iter().chain(self.inline_entries(cell.0)).map(EntryRef)
+        self.cells[cell.0 as usize]
+            .entries
+            .iter()
+            .chain(self.inline_entries(cell.0))
+            .map(EntryRef)
+            .inspect(|_| self.scans.visit())
     }
 
     /// Returns the number of live entries in a cell.
@@ -230,7 +235,7 @@ impl Store {
     /// Iterates over the live entries of a set whose element is greater than or equal to `least`.
     pub fn entries_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
         let entries = &self.cells[cell.0 as usize].entries;
-        entries.range(self.element_position(cell, least), entries.end()).map(EntryRef)
+        entries.range(self.element_position(cell, least), entries.end()).map(EntryRef).inspect(|_| self.scans.visit())
     }
 
     /// Returns the smallest element of a set that is greater than or equal to `least`.

@@ -11,12 +11,18 @@ use crate::ids::observed::ObservedContext;
 use crate::store::{EntryRef, Store};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
-use crate::values::payload::request::Skipped;
+use crate::values::payload::request::ItemHash;
 use crate::values::payload::{Payload, total};
 use crate::wire::chunk::{CHUNK_BYTES, INTERVAL_BYTES, PART_BYTES, entry_wire_bytes};
 
 /// When a cell with more entries than this is removed, its entries are sorted by dot first.
 const SORTED_ABOVE: usize = 1_000;
+
+/// Returns by how much an import may exceed the store's size limit. The exported store may have
+/// been above its limit, or have held its data in a more compact format.
+pub fn import_reserve(limit_bytes: usize) -> usize {
+    limit_bytes / 2
+}
 
 /// A transaction on the store. Its changes are immediately visible through [`Write::store`], and
 /// are rolled back if it is dropped without [`Write::commit`].
@@ -36,13 +42,15 @@ pub struct Write<'s> {
     /// Upper bound on the encoded size of the delta, in bytes.
     wire_bytes: usize,
     limit_bytes: usize,
+    /// How far this transaction may exceed `limit_bytes`.
+    reserve_bytes: usize,
     /// If set, removals affect only the entries that the client has observed and those written by
     /// this transaction. If `None`, they affect all entries.
     observed: Option<&'s ObservedContext>,
     /// The counters in which this transaction has replaced the writer's total.
     counts: Vec<CounterChange>,
     /// Items for which no entry was written, because an equal or winning value was already present.
-    skipped: Vec<Skipped>,
+    skipped: Vec<ItemHash>,
     /// The timestamp of the most recent TTL that this transaction has replaced.
     replaced_ttl: Option<Stamp>,
     /// Size in bytes above which a large removal continues in a new frame (see `pieces`).
@@ -97,6 +105,7 @@ impl<'s> Write<'s> {
             cells: BTreeSet::new(),
             wire_bytes: CHUNK_BYTES,
             limit_bytes,
+            reserve_bytes: 0,
             observed: None,
             counts: Vec::new(),
             skipped: Vec::new(),
@@ -110,6 +119,11 @@ impl<'s> Write<'s> {
     /// [`Self::commit_pieces`] to get them.
     pub fn split_at(&mut self, piece_bytes: usize) {
         self.piece_bytes = piece_bytes;
+    }
+
+    /// Returns the limit given to [`Self::split_at`] if the delta has outgrown it.
+    pub fn exceeded_bytes(&self) -> Option<usize> {
+        (self.wire_bytes > self.piece_bytes || self.is_split()).then_some(self.piece_bytes)
     }
 
     /// Returns whether the delta has been split into more than one piece.
@@ -135,12 +149,12 @@ impl<'s> Write<'s> {
     /// Records that a write to an item needed no new entry, because an equal or winning value was
     /// already present.
     pub fn skip(&mut self, cell: &Cell, element: &[u8]) {
-        self.skipped.push(Skipped::new(cell, element));
+        self.skipped.push(ItemHash::new(cell, element));
     }
 
     /// Returns the items whose write was skipped because an equal or winning value was already
     /// present.
-    pub fn skipped(&self) -> &[Skipped] {
+    pub fn skipped(&self) -> &[ItemHash] {
         &self.skipped
     }
 
@@ -224,7 +238,7 @@ impl<'s> Write<'s> {
     }
 
     fn check_room(&self, payload: &[u8]) -> Result<(), StoreFull> {
-        let is_full = self.store.limited_bytes() + payload.len() > self.limit_bytes;
+        let is_full = self.store.limited_bytes() + payload.len() > self.limit_bytes.saturating_add(self.reserve_bytes);
         if is_full { Err(StoreFull) } else { Ok(()) }
     }
 
@@ -271,6 +285,11 @@ impl<'s> Write<'s> {
     /// Disables the size limit, so that this transaction can write to a full store.
     pub fn lift_limit(&mut self) {
         self.limit_bytes = usize::MAX;
+    }
+
+    /// Lets this transaction exceed the size limit by [`import_reserve`].
+    pub fn raise_limit_for_import(&mut self) {
+        self.reserve_bytes = import_reserve(self.limit_bytes);
     }
 
     /// Restricts removals to the entries covered by `observed` and those written by this

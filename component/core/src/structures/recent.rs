@@ -1,6 +1,7 @@
 //! A map with bounded memory that evicts the least recently inserted entries.
 
 use std::collections::BTreeMap;
+use std::ops::{Bound, RangeInclusive};
 
 /// A cache of weighted entries that evicts the oldest ones in batches. It retains the most recent
 /// entries up to at least a configured total weight, and at most twice that weight.
@@ -39,6 +40,17 @@ impl<K: Ord, V> Recent<K, V> {
     pub fn remove(&mut self, key: &K) -> Option<(K, V)> {
         let latest = self.latest.remove_entry(key).inspect(|(_, (_, weight))| self.weight -= weight);
         latest.or_else(|| self.earlier.remove_entry(key)).map(|(key, (value, _))| (key, value))
+    }
+
+    /// Returns the value for `key`, if present.
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.latest.get(key).or_else(|| self.earlier.get(key)).map(|(value, _)| value)
+    }
+
+    /// Iterates over the entries whose keys are in `range`, in no particular order.
+    pub fn range(&self, range: RangeInclusive<K>) -> impl Iterator<Item = (&K, &V)> {
+        let bounds = (Bound::Included(range.start()), Bound::Included(range.end()));
+        self.latest.range(bounds).chain(self.earlier.range(bounds)).map(|(key, (value, _))| (key, value))
     }
 
     /// Returns whether the map is empty.

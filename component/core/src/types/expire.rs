@@ -6,12 +6,12 @@
 
 use std::rc::Rc;
 
-use crate::error::RequestError;
+use crate::error::{BatchLimit, RequestError};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::Dot;
 use crate::store::Write;
 use crate::types::expiry::{self, TtlSpec};
-use crate::types::{map, set};
+use crate::types::{check_work, map, set};
 use crate::values::cell::Cell;
 use crate::values::payload::as_text;
 use crate::values::payload::expiry::{COVER_DOTS_MAX, Cover};
@@ -25,11 +25,16 @@ pub fn fields(
     stamp: Stamp,
 ) -> Result<(), RequestError> {
     let path_of = |name: &String| at.path.iter().cloned().chain([Rc::from(name.as_str())]).collect();
-    let paths = names.map_or_else(|| vec![at.path.clone()], |names| names.iter().map(path_of).collect());
-    let cells = paths.into_iter().flat_map(|path| map::leaves(map::under(write.store(), &at.name, at.key_type, path)));
-    // A field of another type with the same name as the nested map is not a part of it.
-    let cells: Vec<Cell> = cells.filter(|(it, _)| it.path.len() > at.path.len()).map(|(it, _)| it.base()).collect();
-    cells.iter().try_for_each(|cell| leaf(write, cell, None, ttl, stamp))
+    let paths: Vec<Vec<Rc<str>>> =
+        names.map_or_else(|| vec![at.path.clone()], |names| names.iter().map(path_of).collect());
+    for path in paths {
+        check_work(write.store())?;
+        let cells = map::leaves(map::under(write.store(), &at.name, at.key_type, path));
+        // A field of another type with the same name as the nested map is not a part of it.
+        let cells: Vec<Cell> = cells.filter(|(it, _)| it.path.len() > at.path.len()).map(|(it, _)| it.base()).collect();
+        cells.iter().try_for_each(|cell| leaf(write, cell, None, ttl, stamp))?;
+    }
+    Ok(())
 }
 
 /// Sets the TTL of the value in `cell`. For a set, sets that of the given elements, or of all.
@@ -53,6 +58,9 @@ pub fn leaf(
 }
 
 fn item(write: &mut Write<'_>, cell: &Cell, element: &[u8], ttl: TtlSpec, stamp: Stamp) -> Result<(), RequestError> {
+    if let Some(limit) = write.exceeded_bytes() {
+        return Err(RequestError::BatchTooLarge(BatchLimit::Frame(limit)));
+    }
     let store = write.store();
     let item = store.item(cell, element);
     let former = expiry::current_expiry(store, &item, cell);

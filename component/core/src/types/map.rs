@@ -8,7 +8,7 @@ use crate::ids::clock::Stamp;
 use crate::store::{CellRef, Store, Write};
 use crate::types::expiry::TtlSpec;
 use crate::types::operation::Operation;
-use crate::types::{expire, leaf};
+use crate::types::{check_work, expire, leaf};
 use crate::values::cell::{Cell, DataType, PATH_MAX_BYTES, PATH_MAX_FIELDS};
 
 /// Applies an operation to the map or nested map at `at.path`. `ttl` is inherited from the
@@ -44,6 +44,7 @@ pub fn apply(
         }
         Operation::RemoveFields(fields) => {
             for field in fields {
+                check_work(write.store())?;
                 let path: Vec<Rc<str>> = at.path.iter().cloned().chain([field.as_str().into()]).collect();
                 let cells: Vec<Cell> =
                     under(write.store(), &at.name, at.key_type, path).map(|(cell, _)| cell.clone()).collect();

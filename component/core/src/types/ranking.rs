@@ -1,10 +1,11 @@
 //! Leaderboards: orders the fields of a map, or the keys under a prefix, by their numeric values.
 
 use std::cmp::Ordering;
+use std::rc::Rc;
 
 use super::{leaf, map};
 use crate::error::{RequestError, quoted};
-use crate::store::Store;
+use crate::store::{RankedItem, Store};
 use crate::values::cell::DataType;
 use crate::values::number;
 
@@ -22,7 +23,7 @@ pub enum RankOrder {
 #[derive(Debug)]
 pub struct Scored<'s> {
     /// The name of the field or key.
-    pub name: &'s str,
+    pub name: &'s Rc<str>,
     /// The type of the value.
     pub data_type: DataType,
     /// The value, as a JSON number.
@@ -63,19 +64,40 @@ impl RankOrder {
     }
 
     /// Returns the position among `all` of the best item in `named`, which holds one name's values
-    /// of different types.
+    /// of different types. `board` identifies `all` among the rankings of `store`.
     pub fn standing<'s>(
         self,
+        (store, board): (&Store, &str),
         named: impl Iterator<Item = Scored<'s>>,
-        all: impl Iterator<Item = Scored<'s>>,
+        mut all: impl Iterator<Item = Scored<'s>>,
     ) -> Standing {
         let best = named.min_by(|one, other| self.compare(one, other));
+        if let Some(sorted) = store.cached_ranking(format!("{self:?} {board}"), || self.sort(&mut all)) {
+            let place = best.map(RankedItem::from).map(|best| {
+                (sorted.partition_point(|it| self.compare_ranked(it, &best).is_lt()) + 1, best.score.into())
+            });
+            return Standing { place, total: sorted.len() };
+        }
         let (mut ahead, mut total) = (0, 0);
         for item in all {
             total += 1;
             ahead += usize::from(best.as_ref().is_some_and(|best| self.compare(&item, best).is_lt()));
         }
         Standing { place: best.map(|best| (ahead + 1, best.score)), total }
+    }
+
+    fn sort<'s>(self, all: impl Iterator<Item = Scored<'s>>) -> Rc<[RankedItem]> {
+        let mut sorted: Vec<RankedItem> = all.map(RankedItem::from).collect();
+        sorted.sort_unstable_by(|one, other| self.compare_ranked(one, other));
+        sorted.into()
+    }
+
+    /// Orders like [`Self::compare`], without parsing most scores again.
+    fn compare_ranked(self, one: &RankedItem, other: &RankedItem) -> Ordering {
+        let by_float = one.exact.zip(other.exact).and_then(|(one, other)| one.partial_cmp(&other));
+        let ascending = by_float.unwrap_or_else(|| number::compare_values(&one.score, &other.score));
+        let by_score = if self == Self::Ascending { ascending } else { ascending.reverse() };
+        by_score.then_with(|| (&one.name, one.data_type).cmp(&(&other.name, other.data_type)))
     }
 
     /// Orders by score. Ties, including `5` and `5.0`, are ordered by name in both directions.
@@ -85,6 +107,14 @@ impl RankOrder {
             Self::Descending => number::compare_values(&other.score, &one.score),
         };
         by_score.then_with(|| (one.name, one.data_type).cmp(&(other.name, other.data_type)))
+    }
+}
+
+impl From<Scored<'_>> for RankedItem {
+    fn from(Scored { name, data_type, score }: Scored<'_>) -> Self {
+        // A float distinguishes all decimals of up to 15 digits. An exponent may be out of range.
+        let exact = (score.len() <= 15 && !score.contains(['e', 'E'])).then(|| score.parse().ok()).flatten();
+        Self { name: Rc::clone(name), data_type, score: score.into(), exact }
     }
 }
 

@@ -20,6 +20,8 @@ pub enum Restoration {
     Piece(ExportPiece),
     /// Adds one of a counter's further [`totals`], under a writer that has none in that counter.
     Total(ExportPiece, i128),
+    /// Sets the TTL of set elements that were just restored without it.
+    ElementTtls(ExportPiece),
     /// Defines a view or trigger, even if the views that it uses have not been imported yet.
     Definition(SystemCatalog, String),
     /// Defines a trigger under its exported id. Holds the id and the definition.
@@ -42,15 +44,22 @@ impl Restoration {
     }
 
     pub(super) fn formats(&self) -> Formats {
-        let (Self::Piece(piece) | Self::Total(piece, _)) = self else { return Formats::WITH_PROGRAMS };
+        let (Self::Piece(piece) | Self::Total(piece, _) | Self::ElementTtls(piece)) = self else {
+            return Formats::WITH_PROGRAMS;
+        };
         let of_ttl = if piece.expires_at.is_some() { Formats::WITH_EXPIRY } else { Formats::default() };
         Operation::Delete.formats(piece.cell.leaf).max(of_ttl)
     }
 
     pub(super) fn apply(&self, write: &mut Write<'_>, name: &str, stamp: Stamp) -> Result<(), RequestError> {
+        write.raise_limit_for_import();
         match self {
             Self::Piece(piece) | Self::Total(piece, _) if piece.has_expired(write.store().now()) => Ok(()),
             Self::Piece(piece) => restore(write, piece, stamp),
+            Self::ElementTtls(piece) => {
+                write.lift_limit();
+                piece.values().iter().try_for_each(|it| write_item(write, piece, it.as_bytes(), stamp, |_, _| Ok(())))
+            }
             Self::Total(piece, amount) => {
                 // The first total is already committed, so the others must not fail.
                 write.lift_limit();

@@ -1,6 +1,7 @@
 //! Deduplicates a write that several replicas applied under the same idempotency key.
 //!
-//! The attempts are treated as copies of one write, so removing one copy removes all of them.
+//! The attempts are treated as copies of one write, so removing one copy removes all of them. The
+//! exception is a copy that has replaced a newer value, since nothing could restore that value.
 //! Non-counter values need nothing more, because equal entries read as one value. For an increment,
 //! all copies but one are cancelled by a *repeat* entry (`store/repeats.rs`). Every decision
 //! depends only on the replicated state, so replicas that decide concurrently agree.
@@ -17,7 +18,7 @@ use crate::store::{EntryRef, RetriedRequest, Store, Write, may_be_collected};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::expiry::{Expiry, of_target, target_of};
-use crate::values::payload::request::{Effect, Overwritten, Recorded, Skipped};
+use crate::values::payload::request::{Effect, ItemHash, Overwritten, Recorded};
 
 /// If the timestamps of two attempts differ by less than this, their order may be due to clock
 /// skew.
@@ -45,6 +46,8 @@ pub struct Cancellation {
     /// Whether a deletion of the counter removed the same increment as applied by another replica.
     /// If so, every copy of the increment must be cancelled.
     is_deleted: bool,
+    /// The counter cell and the writer of the copy that keeps counting.
+    kept: Option<(Cell, WriterId)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,9 +81,24 @@ impl WriteAttempt {
     fn has_written(&self, (cell, element): &ItemRef<'_>, other: &Self, is_later: bool) -> bool {
         match self.record.writer.has_generations() {
             _ if !may_skip(cell.leaf) => true,
-            true => !self.effect.may_have_skipped(Skipped::new(cell, element)),
+            true => !self.effect.may_have_skipped(ItemHash::new(cell, element)),
             false => is_later || self.effect.0 >= other.effect.0,
         }
+    }
+
+    /// Returns whether this attempt may have overwritten a value that was written after `earlier`,
+    /// another attempt of the same request.
+    ///
+    /// Keeping such attempts ensures that merging never removes an item's last value. Of the
+    /// attempts that were overwritten, take the latest. The chain of writes that overwrote it ends
+    /// in a live value, and if that is a duplicate, it satisfies this test.
+    fn may_have_replaced_newer(&self, earlier: &Self, (cell, element): &ItemRef<'_>) -> bool {
+        // Only this type's values carry a timestamp, which orders the chain despite clock skew.
+        let margin_ms = if cell.leaf == DataType::LwwRegister { 0 } else { SIMULTANEOUS_MS };
+        let known: BTreeSet<Overwritten> = earlier.effect.overwritten().collect();
+        self.stamp.time().plus_ms(margin_ms) >= earlier.stamp.time()
+            && (self.effect.overwritten_in(ItemHash::new(cell, element)).any(|it| !known.contains(&it))
+                || self.effect.overwritten().count() >= idempotency::OVERWRITTEN_MAX)
     }
 
     /// Returns this attempt's dots as `Overwritten` ids for the given item. If another request's
@@ -173,8 +191,7 @@ impl Retried {
 
     /// Returns whether the value that `attempt` wrote was overwritten only by a late retry of an
     /// older request. If so, the value written by `copy`, another attempt of this request, must be
-    /// kept. Without this exception, two requests retried in opposite order would each remove the
-    /// other's value, leaving none.
+    /// kept, because older replicas remove the late retry's value.
     ///
     /// If `copy` ran much later than `attempt`, also requires that `copy` overwrote the older
     /// request's value.
@@ -201,12 +218,13 @@ impl Retried {
         let mut stale = DotSet::default();
         for (index, attempt) in self.0.iter().enumerate() {
             for (item, dot) in values[index].iter().filter(|((cell, _), _)| is_value(cell)) {
-                let has_lost_value = |(number, other): (usize, &WriteAttempt)| {
-                    !live[number].contains(item)
-                        && other.has_written(item, attempt, number > index)
-                        && !self.was_reordered(store, other, attempt, item)
+                let has_lost_value = |(number, other): &(usize, &WriteAttempt)| {
+                    !live[*number].contains(item) && other.has_written(item, attempt, *number > index)
                 };
-                if self.0.iter().enumerate().any(has_lost_value) {
+                let lost = || self.0.iter().enumerate().filter(has_lost_value).map(|(_, other)| other);
+                if lost().any(|other| !self.was_reordered(store, other, attempt, item))
+                    && !lost().any(|other| attempt.may_have_replaced_newer(other, item))
+                {
                     stale.insert(*dot);
                 }
             }
@@ -311,12 +329,15 @@ impl Retried {
         let mut all = Vec::new();
         for copies in by_counter.into_values() {
             let is_deleted = copies.iter().any(|(.., state)| *state == IncrementState::Deleted);
-            let surplus = copies
-                .into_iter()
-                .filter(|(.., state)| *state != IncrementState::Cancelled)
-                .skip(usize::from(!is_deleted));
+            let mut surplus = copies.into_iter().filter(|(.., state)| *state != IncrementState::Cancelled);
+            let kept = (!is_deleted).then(|| surplus.next()).flatten().map(|(cell, it, _)| (cell, it.up_to.writer));
             let counting = surplus.filter(|(.., state)| *state == IncrementState::Counting);
-            all.extend(counting.map(|(counter, repeat, _)| Cancellation { counter, repeat, is_deleted }));
+            all.extend(counting.map(|(counter, repeat, _)| Cancellation {
+                counter,
+                repeat,
+                is_deleted,
+                kept: kept.clone(),
+            }));
         }
         all
     }
@@ -331,6 +352,16 @@ impl Retried {
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()
     }
+}
+
+/// Returns the dots of what remains of the attempt with idempotency key `key` and the given record:
+/// its live entries, and the totals that include its increments.
+pub fn remains_of_attempt(store: &Store, key: &str, record: Dot) -> Vec<Dot> {
+    let found = idempotency::records_for_key(store, key).into_iter().find(|((_, dot), _)| *dot == record);
+    let Some(((stamp, _), Recorded(_, _, Some(effect)))) = found else { return Vec::new() };
+    let attempt = WriteAttempt { record, effect, stamp };
+    let totals = attempt.increments().filter_map(|(cell, _)| Some(counter::total_of(store, &cell, record.writer)?.0));
+    attempt.entries(store).chain(totals).map(|entry| store.dot(entry)).chain([record]).collect()
 }
 
 impl Cancellation {
@@ -348,8 +379,14 @@ impl Cancellation {
     /// Writes an entry that cancels the duplicate increment. Several replicas may safely write it
     /// concurrently.
     pub fn write(&self, write: &mut Write<'_>) -> Result<(), RequestError> {
-        let Self { counter, repeat, is_deleted } = self;
+        let Self { counter, repeat, is_deleted, kept } = self;
         write.put(&counter.repeats(), &repeat.payload())?;
+        // Send the copy that counts in the same delta. Its own frame may never reach the broker.
+        if let Some((entry, _)) =
+            kept.as_ref().and_then(|(cell, writer)| counter::total_of(write.store(), cell, *writer))
+        {
+            write.cover_dot(write.store().dot(entry));
+        }
         let (store, writer) = (write.store(), repeat.up_to.writer);
         let is_whole_total = |(entry, total)| store.dot(entry) == repeat.up_to && total == repeat.total;
         // Only an unexpired total may be removed below. An expired one is left to garbage

@@ -1,5 +1,6 @@
 //! Tests of export and import through the HTTP API, on a virtual clock.
 
+mod capacity;
 mod cases;
 #[expect(dead_code, reason = "shared with tests that use all of it")]
 #[path = "../load/cluster.rs"]

@@ -29,7 +29,7 @@ fn large_collections() -> LoadCluster {
 fn summaries_of_large_values_follow_expiry_and_removal() {
     for data_type in ["rwset", "map"] {
         let (mut cluster, path) = (large_collections(), format!("/v1/data/{data_type}/large"));
-        assert_eq!(cluster.send(0, &request("GET", &path, &Value::Null, &[])).status, 413);
+        assert!(cluster.send(0, &request("GET", &path, &Value::Null, &[])).body.len() > 4 << 20);
         let [size, contains, page] = ["size=true", &format!("contains={}", json!([0, 20, 21].map(name))), "limit=1"]
             .map(|query| format!("{path}?{query}"));
         let watches = [&size, &contains, &page]

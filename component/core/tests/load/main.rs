@@ -13,3 +13,4 @@ mod stepped;
 mod triggers;
 mod views;
 mod watches;
+mod work;

@@ -55,11 +55,17 @@ fn large_set(data_type: &str) -> (LoadCluster, String) {
     (cluster, path)
 }
 
+/// Sends a request as the host of a platform that limits its responses to `LIMIT`.
+fn send_limited(cluster: &mut LoadCluster, method: &str, path: &str, body: &Value) -> Response {
+    cluster.send(0, &request(method, path, body, &[("dayfly-response-max", &LIMIT.to_string())]))
+}
+
 #[test]
-fn oversized_set_must_be_read_in_pages() {
+fn large_set_is_read_whole_or_in_pages() {
     for data_type in ["gset", "orset", "rwset", "twopset"] {
         let (mut cluster, path) = large_set(data_type);
-        let rejected = get(&mut cluster, &path);
+        assert!(cluster.get(&path)["value"] == json!((0..100).map(element).collect::<Vec<_>>()));
+        let rejected = send_limited(&mut cluster, "GET", &path, &Value::Null);
         assert_eq!((rejected.status, &json_of(&rejected)["error"]["code"]), (413, &json!("answer_too_large")));
         assert!(json_of(&rejected)["error"]["message"].as_str().unwrap().contains("?after="));
         assert!(has_context(&get(&mut cluster, &format!("{path}?after="))));
@@ -99,28 +105,42 @@ fn map_pages_split_nested_sets_and_omit_expired_items() {
         write(&mut cluster, path, json!({"update": {field: update}}));
     }
     cluster.advance(2_000);
-    assert_eq!(get(&mut cluster, path).status, 413);
+    assert_eq!(send_limited(&mut cluster, "GET", path, &Value::Null).status, 413);
     assert!(read_pages(&mut cluster, &format!("{path}?"), "") == expected);
     let some = json!({"field-1": expected["field-1"], "field-4": expected["field-4"], "field-5": expected["field-5"]});
     assert!(read_pages(&mut cluster, &format!("{path}?fields=field-5,field-1,absent,field-4&"), "") == some);
 }
 
 #[test]
-fn write_to_large_value_returns_first_page() {
+fn write_to_large_value_returns_all_of_it_or_an_error() {
     let (mut cluster, path) = large_set("orset");
-    let mut written = cluster.ok("POST", &path, &json!({"add": [element(100)]}));
+    let rejected = send_limited(&mut cluster, "POST", &path, &json!({"add": [element(100)]}));
+    assert_eq!((rejected.status, rejected.after.is_some()), (413, true));
+    assert!(json_of(&rejected)["error"]["message"].as_str().unwrap().contains("was applied"));
+    let written = cluster.ok("POST", &path, &json!({"add": [element(101)]}));
+    assert!(written["value"] == json!((0..=101).map(element).collect::<Vec<_>>()) && written["next"].is_null());
+}
+
+#[test]
+fn client_library_gets_the_first_page_of_a_written_value() {
+    let (mut cluster, path) = large_set("orset");
+    let key = [("idempotency-key", "dayfly-seq:0123456789abcdef:1")];
+    let mut written = json_of(&cluster.send(0, &request("POST", &path, &json!({"add": [element(100)]}), &key)));
     let rest = read_pages(&mut cluster, &format!("{path}?"), written["next"].as_str().unwrap());
     merge(&mut written["value"], rest);
     assert!(written["value"] == json!((0..=100).map(element).collect::<Vec<_>>()));
 }
 
 #[test]
-fn listing_marks_oversized_value_and_continues() {
+fn listing_returns_a_large_value_or_marks_it() {
     let (mut cluster, _) = large_set("orset");
     write(&mut cluster, "/v1/data/gcounter/small", json!({"increment": 1}));
     let listed =
         json!([{"key": "large", "type": "orset", "too_large": true}, {"key": "small", "type": "gcounter", "value": 1}]);
-    assert_eq!(cluster.get("/v1/data")["values"], listed);
+    assert_eq!(json_of(&send_limited(&mut cluster, "GET", "/v1/data", &Value::Null))["values"], listed);
+    let first = cluster.get("/v1/data");
+    assert!(first["values"][0]["value"] == json!((0..100).map(element).collect::<Vec<_>>()));
+    assert_eq!(cluster.get(&format!("/v1/data?after={}", first["next"].as_str().unwrap()))["values"][0], listed[1]);
     let read = request("POST", "/v1/read", &json!([{"type": "orset", "key": "large"}]), &[]);
     assert_eq!(cluster.send(0, &read).status, 413);
 }

@@ -42,7 +42,7 @@ pub struct ImportArgs {
     /// The export, or - for stdin
     file: PathBuf,
 
-    /// Check the file and count its items, but write nothing
+    /// Check the file and that it fits in the store, but write nothing
     #[arg(long)]
     dry_run: bool,
 
@@ -66,6 +66,9 @@ pub struct ImportArgs {
 struct ImportTotals {
     imported: u64,
     expired: u64,
+    /// What a dry run would add to the store. Earlier versions do not report it.
+    #[serde(default)]
+    bytes: u64,
 }
 
 /// One reading of the file.
@@ -92,7 +95,7 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<()> {
         let outcome = pass(ImportPass::FinishedTriggers).and_then(|_| pass(ImportPass::All));
         totals = outcome.context("the import is incomplete, and is safe to run again")?;
     }
-    let ImportTotals { imported, expired } = totals;
+    let ImportTotals { imported, expired, bytes: _ } = totals;
     let summary = match (args.json, args.dry_run) {
         (true, dry_run) => json!({"imported": imported, "expired": expired, "dry_run": dry_run}).to_string(),
         (false, true) => format!("would import {} and skip {} expired", counted(imported, "item"), grouped(expired)),
@@ -127,7 +130,10 @@ fn send(
 ) -> anyhow::Result<()> {
     let body = batch.iter().map(|line| &*line.text).collect::<Value>().to_string();
     let outcome = match pass {
-        ImportPass::Check => client.read("POST", "/v1/import?dry_run=true", Some(&body)),
+        ImportPass::Check if totals.bytes == 0 => client.read("POST", "/v1/import?dry_run=true", Some(&body)),
+        ImportPass::Check => {
+            client.read("POST", &format!("/v1/import?dry_run=true&earlier_bytes={}", totals.bytes), Some(&body))
+        }
         ImportPass::FinishedTriggers | ImportPass::All => client.write("POST", "/v1/import", Some(&body)),
     };
     match outcome.map_err(explain_old_server) {
@@ -144,6 +150,7 @@ fn send(
             let added: ImportTotals = parsed(&outcome?)?;
             totals.imported += added.imported;
             totals.expired += added.expired;
+            totals.bytes += added.bytes;
             Ok(())
         }
     }

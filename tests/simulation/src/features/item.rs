@@ -10,6 +10,8 @@ use crate::node::SimNodeId;
 
 /// The deadline of an item that never expires, as set by `"expires_in": null`.
 pub const NEVER: u64 = u64::MAX;
+/// Attempts that are less than this far apart have no known order.
+const SIMULTANEOUS_MS: u64 = 2_000;
 /// The modelled value of a write that disables a flag, or removes an element from an `rwset` or
 /// `twopset`.
 pub const OFF: i64 = 0;
@@ -208,7 +210,9 @@ impl<'i> ItemChecker<'i> {
             if expired.contains(attempts) {
                 write_states.expired |= this;
             } else if removed.contains(attempts)
-                || (is_deduplicated && (attempts & removed).any(|it| !self.event(it).may_be_redundant))
+                || (is_deduplicated
+                    && (attempts & removed).any(|it| !self.event(it).may_be_redundant)
+                    && !(attempts - removed).any(|it| self.may_have_replaced_newer(it)))
             {
                 write_states.removed |= this;
             } else {
@@ -222,6 +226,21 @@ impl<'i> ItemChecker<'i> {
             }
         }
         write_states
+    }
+
+    /// Returns whether `attempt` may have overwritten a value that an earlier attempt of the same
+    /// request did not. It then takes the place of that value, and counts as a write of its own.
+    fn may_have_replaced_newer(&self, attempt: usize) -> bool {
+        let (own, attempts) = (self.event(attempt), self.attempts(attempt));
+        let others = self.item.all() - attempts;
+        let is_settled = (own.seen.may & others).all(|it| self.attempts(it).len() == 1 && !self.item.ttls.has(it));
+        (own.seen.may & others & self.item.writes).any(|write| self.may_erase(attempt, write))
+            && (attempts - EventSet::of(attempt)).any(|other| {
+                let other = self.event(other);
+                let knew_the_same =
+                    own.seen.must.contains(other.seen.may & others) && other.seen.must.contains(own.seen.may & others);
+                own.at + SIMULTANEOUS_MS + self.limits.skew_ms >= other.at && !(is_settled && knew_the_same)
+            })
     }
 
     /// Returns the guarantee that is violated if a read shows `write` although the model says that

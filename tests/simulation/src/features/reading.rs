@@ -1,7 +1,6 @@
 //! Models the "Types" section of the guarantees: checks that a value can result from the writes
 //! that must or may be visible.
 
-use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use dayfly_core::cell::DataType;
@@ -64,30 +63,9 @@ impl ItemChecker<'_> {
         };
         let lost = (states.required - compatible).iter().find(|write| {
             let group = self.with_successors(*write);
-            (group & states.possible & compatible).is_empty()
-                && (group & states.at_risk).is_empty()
-                && !self.may_overwrite_each_other(group)
+            (group & states.possible & compatible).is_empty() && (group & states.at_risk).is_empty()
         });
         lost.map_or(Ok(()), |write| Err((self.rule_for_loss(), Some(write))))
-    }
-
-    /// Returns whether a retried write and another write may have overwritten each other: the other
-    /// write overwrote the first attempt, and the retry then overwrote the other write. Both values
-    /// are then lost, which is a documented limit of retries.
-    fn may_overwrite_each_other(&self, group: EventSet) -> bool {
-        let replicas: BTreeSet<usize> = group.iter().map(|write| self.event(write).node.0).collect();
-        group.any(|retry| {
-            let attempts = self.attempts(retry);
-            let overwritten = self.event(retry).unexpired.may - attempts;
-            (attempts - EventSet::of(retry)).any(|first| {
-                overwritten.any(|write| {
-                    let other_first = self.event(write).attempts.iter().next().unwrap_or(write);
-                    let crosses =
-                        self.attempts(write).len() > 1 && self.event(other_first).node != self.event(first).node;
-                    self.event(write).seen.may.has(first) || crosses || (replicas.len() > 2 && first < write)
-                })
-            })
-        })
     }
 
     fn check_possible(&self, states: &WriteStates, writes: EventSet) -> Result<(), Mismatch> {

@@ -119,6 +119,7 @@ impl FeatureScenario<'_> {
         };
         let (is_expire, mut http) = (request.ttl_ms.is_some() && !request.is_write, request.http.clone());
         if is_expire && request.id == id {
+            http.headers.push(("dayfly-broker".into(), "optional".into()));
             http.headers.push(("idempotency-key".into(), format!("expire-{}", self.rng.below(u64::MAX))));
         }
         let (response, body) = self.send(node, &http)?;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Context, Result};
 use dayfly_core::cell::DataType;
@@ -27,6 +26,7 @@ use crate::instance::{CoreFactory, InstanceFactory};
 use crate::node::{SimNodeId, SimNodePhase};
 use crate::plan::SimPlan;
 use crate::rng::SimRng;
+use crate::run::in_parallel;
 
 const STEPS: u64 = 120;
 const KEYS: usize = 6;
@@ -82,22 +82,9 @@ pub struct FeatureScenario<'m> {
 /// With `earlier`, each cluster starts with replicas of that version, runs both versions for a
 /// third of the steps, and then completes the upgrade.
 pub fn run_seeds(seeds: Range<u64>, earlier: Option<&dyn InstanceFactory>) -> FeatureReport {
-    let next = AtomicU64::new(seeds.start);
-    let work = || {
-        let mut report = FeatureReport::default();
-        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        taken
-            .take_while(|seed| seeds.contains(seed))
-            .for_each(|seed| report.merge(run_seed(seed, earlier, RENEWED_KEYS)));
-        report
-    };
-    std::thread::scope(|scope| {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
-        let mut report = FeatureReport::default();
-        threads.into_iter().for_each(|thread| report.merge(thread.join().expect("each seed catches its panics")));
-        report
-    })
+    let mut total = FeatureReport::default();
+    in_parallel(seeds, |seed| run_seed(seed, earlier, RENEWED_KEYS)).into_iter().for_each(|it| total.merge(it));
+    total
 }
 
 /// Replays a seed that found a bug in a run without `expire` requests. Any additional request would

@@ -335,6 +335,8 @@ impl FeatureScenario<'_> {
         if !self.attempts_of(request).1.is_empty() {
             http.headers.push(("dayfly-retry".into(), "true".into()));
         }
+        // Hosts that need no broker let a cut-off replica apply retries, which creates duplicates.
+        http.headers.push(("dayfly-broker".into(), "optional".into()));
         http.headers.extend(lease.map(|lease| ("dayfly-lease".into(), lease)));
         let (response, body) = self.send(node, &http)?;
         if let Some(lease) = header(&response, "dayfly-lease") {
@@ -582,6 +584,7 @@ impl FeatureScenario<'_> {
         let name = format!("reuse-{request}");
         let mut http = json_request("POST", &format!("/v1/data/gcounter/{name}"), &json!({ "increment": 1 }));
         http.headers.push(("idempotency-key".into(), idempotency_key(request)));
+        http.headers.push(("dayfly-broker".into(), "optional".into()));
         let (_, body) = self.send(node, &http)?;
         if body["error"]["code"] != "key_reused" && body["error"]["code"] != "not_yet" {
             self.report_violation(Rule::KeyScope, None, &format!("r{} responds to a reused key with {body}", node.0));

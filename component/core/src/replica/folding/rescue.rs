@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use crate::error::RequestError;
 use crate::ids::dot::Dot;
 use crate::replica::node::Node;
-use crate::store::{LateWrites, Write};
+use crate::spread::outbox::PendingWrite;
+use crate::store::{LateWrites, Store, Write};
 use crate::time::Turn;
 use crate::types::counter;
 use crate::types::idempotency::IdempotencyKey;
@@ -35,18 +36,17 @@ pub struct Rescue {
 impl Rescue {
     /// Records the writes that are unconfirmed as an outage begins.
     pub fn track_unconfirmed(&mut self, node: &mut Node) {
-        for written in node.outbox.unconfirmed() {
-            let Dot { writer, seq } = written.first;
-            node.store.late_writes.dots.insert_span(
-                writer,
-                seq.0,
-                written.dots.of(writer).map_or(seq.0, |own| own.max()),
-            );
-            self.keys.insert(written.first, written.once.clone());
-            for count in &written.counts {
-                let former = count.former.map(|(_, total)| total);
-                self.increments.entry(count.cell.clone()).or_default().insert(written.first, former);
-            }
+        node.outbox.unconfirmed().for_each(|written| self.track(&mut node.store, written));
+    }
+
+    /// Records a write that may reach the peers only after its writer has been folded.
+    pub fn track(&mut self, store: &mut Store, written: &PendingWrite) {
+        let Dot { writer, seq } = written.first;
+        store.late_writes.dots.insert_span(writer, seq.0, written.dots.of(writer).map_or(seq.0, |own| own.max()));
+        self.keys.insert(written.first, written.once.clone());
+        for count in &written.counts {
+            let former = count.former.map(|(_, total)| total);
+            self.increments.entry(count.cell.clone()).or_default().insert(written.first, former);
         }
     }
 

@@ -71,6 +71,11 @@ impl BrokerOutage {
         if self.long_ended.is_some() { Recovery::CatchingUp } else { Recovery::Complete }
     }
 
+    /// Records that a long outage has ended with a bootstrap, which leaves nothing to catch up on.
+    pub fn note_caught_up(&mut self, now: Timestamp) {
+        self.long_ended = Some(Timestamp(now.0.saturating_sub(CATCH_UP_MS)));
+    }
+
     /// Returns when the replica is assumed to have caught up after a long outage.
     pub fn caught_up_at(&self, pace: FoldTiming) -> Option<Timestamp> {
         self.long_ended.map(|at| at.plus_ms(CATCH_UP_MS.min(pace.wait_ms / 2)))

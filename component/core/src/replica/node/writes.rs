@@ -1,7 +1,5 @@
 //! Local writes: runs a transaction on the store and queues its delta in the outbox.
 
-use std::rc::Rc;
-
 use super::Node;
 use super::former_totals::FormerTotals;
 use super::writer_id::SpareWriterIds;
@@ -81,8 +79,8 @@ impl Node {
     /// Applies the operations atomically and queues their delta in the outbox.
     pub fn apply(
         &mut self,
-        operations: Vec<(String, DataType, Operation)>,
-        observed: Option<Rc<ObservedContext>>,
+        operations: &[(String, DataType, Operation)],
+        observed: Option<&ObservedContext>,
         once: Option<IdempotencyKey>,
         is_batch: bool,
         turn: &mut Turn<'_>,
@@ -91,12 +89,13 @@ impl Node {
         let retention = self.writer.key_retention;
         // A batch must become visible atomically, so it must fit in one frame. A single removal may
         // span several.
-        let may_cut = !is_batch && matches!(operations[..], [(.., Operation::Delete | Operation::RemoveFields(_))]);
+        let may_cut = !is_batch && matches!(operations, [(.., Operation::Delete | Operation::RemoveFields(_))]);
         let is_too_large = |write: &Write<'_>| write.wire_bytes() > bound || (write.is_split() && !may_cut);
         let run = |write: &mut Write<'_>, stamp| {
             write.split_at(if may_cut { bound - FRAME_SLACK_BYTES as usize } else { bound });
             let mut changed = Vec::with_capacity(operations.len());
             for (index, (name, data_type, operation)) in operations.iter().enumerate() {
+                types::check_work(write.store())?;
                 let changes = write.changes();
                 types::apply(write, name, *data_type, operation, stamp)
                     .map_err(|error| if is_batch { RequestError::InBatch(index, Box::new(error)) } else { error })?;
@@ -120,8 +119,8 @@ impl Node {
             self.flush_all(turn);
         }
         let writer = self.own_writer(turn);
-        let (made, changed) = self.transact(writer, observed.as_deref(), run, turn)?;
-        let after = made.map(|made| self.outbox.add(PendingWrite { operations, observed, once, ..made }));
+        let (made, changed) = self.transact(writer, observed, run, turn)?;
+        let after = made.map(|made| self.outbox.add(PendingWrite { once, ..made }));
         Ok(AppliedWrite { after, changed })
     }
 
@@ -140,6 +139,7 @@ impl Node {
         let fill = self.config.frame_bytes as usize;
         let before = self.store.root();
         let (made, outcome) = loop {
+            self.store.begin_request();
             let mut write = Write::begin(&mut self.store, writer, limit).observing(observed);
             let outcome = run(&mut write, stamp)?;
             let wire_bytes = if write.is_split() { fill } else { write.wire_bytes() };
@@ -195,8 +195,6 @@ impl Node {
             run(write)
         };
         if let Ok((Some(made), ())) = self.transact(writer, None, run, turn) {
-            // `made.operations` stays empty, because only client writes are reapplied when the
-            // replica rejoins the cluster after a long freeze.
             self.outbox.add(made);
         }
     }

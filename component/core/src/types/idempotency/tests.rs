@@ -9,7 +9,8 @@ use crate::types::operation::Operation;
 use crate::types::test_replica::TestReplica;
 
 const COUNTER: DataType = DataType::GCounter;
-const RETENTION: IdempotencyRetention = IdempotencyRetention { window_ms: 3_600_000, budget_bytes: 2_000 };
+const RETENTION: IdempotencyRetention =
+    IdempotencyRetention { window_ms: 3_600_000, budget_bytes: 2_000, sequenced_bytes: usize::MAX };
 const START: Timestamp = Timestamp(1_800_000_000_000);
 
 fn site(number: u64) -> TestReplica {

@@ -202,7 +202,7 @@ fn a_late_retry_does_not_extend_a_shortened_ttl() {
 #[test]
 fn reordered_retries_do_not_remove_each_other() {
     for (data_type, [first, second], expected) in [
-        (DataType::LwwRegister, [r#"{"set":1}"#, r#"{"set":2}"#], "2"),
+        (DataType::LwwRegister, [r#"{"set":1}"#, r#"{"set":2}"#], "1"),
         (DataType::OrSet, [r#"{"add":[1]}"#, r#"{"add":[1,2]}"#], "[1,2]"),
     ] {
         let [mut cut_off, mut active] = sites(true);
@@ -215,7 +215,7 @@ fn reordered_retries_do_not_remove_each_other() {
 }
 
 #[test]
-fn simultaneous_reordered_retries_keep_one_value() {
+fn simultaneous_reordered_retries_keep_a_value() {
     let (register, [mut left, mut right]) = (DataType::MvRegister, sites(true));
     left.stamp = right.stamp;
     for (site, operations) in
@@ -224,7 +224,7 @@ fn simultaneous_reordered_retries_keep_one_value() {
         operations.into_iter().for_each(|operation| site.run_idempotent(register, operation));
     }
     let value = settle(&mut left, &mut right, register);
-    assert!(matches!(value.as_deref(), Some("[1]" | "[2]")), "{value:?}");
+    assert!(matches!(value.as_deref(), Some("[1]" | "[2]" | "[1,2]")), "{value:?}");
 }
 
 #[test]
@@ -237,9 +237,38 @@ fn late_retry_does_not_restore_overwritten_value() {
     assert_eq!(settle(&mut first, &mut second, register), None);
     let mut late = TestReplica::new(WriterId::generate(second.stamp.time(), &mut || 3 << 32).with_generations().0);
     late.stamp = Stamp::at(second.stamp.time().plus_ms(60_000));
-    late.run(register, r#"{"set":0}"#).unwrap();
     late.run_idempotent(register, r#"{"set":2}"#);
     assert_eq!(settle(&mut late, &mut second, register), None);
+}
+
+#[test]
+fn crossed_retries_keep_the_last_value() {
+    for (data_type, [first, second, third]) in [
+        (DataType::LwwRegister, [r#"{"set":1}"#, r#"{"set":2}"#, r#"{"set":3}"#]),
+        (DataType::MvRegister, [r#"{"set":1}"#, r#"{"set":2}"#, r#"{"set":3}"#]),
+        (DataType::OrSet, [r#"{"add":[1]}"#, r#"{"add":[1,1]}"#, r#"{"add":[1,1,1]}"#]),
+    ] {
+        let [mut cut_off, mut active] = sites(true);
+        active.run_idempotent(data_type, first);
+        cut_off.run_idempotent(data_type, second);
+        active.run(data_type, third).unwrap();
+        let later = active.stamp.time().plus_ms(3_000);
+        for (site, retry) in [(&mut cut_off, first), (&mut active, second)] {
+            site.set_clock(later);
+            site.run_idempotent(data_type, retry);
+        }
+        assert!(settle(&mut active, &mut cut_off, data_type).is_some(), "{data_type:?}");
+    }
+}
+
+#[test]
+fn deletion_removes_an_earlier_attempt_whatever_it_overwrote() {
+    let (register, [mut cut_off, mut active]) = (DataType::LwwRegister, sites(true));
+    cut_off.run(register, r#"{"set":"stale"}"#).unwrap();
+    cut_off.run_idempotent(register, r#"{"set":"session"}"#);
+    active.run_idempotent(register, r#"{"set":"session"}"#);
+    active.run(register, r#"{"delete":true}"#).unwrap();
+    assert_eq!(settle(&mut active, &mut cut_off, register), None);
 }
 
 #[test]

@@ -87,6 +87,11 @@ impl Expiry {
         !self.is_lifted && (other.is_lifted || self.at < other.at)
     }
 
+    /// Returns when this TTL was set. The stamp of a `ttl_if_none` counts down from [`TIME_END`].
+    pub fn set_at(self) -> Timestamp {
+        TIME_END.checked_sub(self.stamp.0).map_or(self.stamp.time(), Timestamp)
+    }
+
     /// Encodes this deadline in the older form, without write times, for the item identified by
     /// `leaf` and `element`.
     pub fn payload(self, leaf: DataType, element: &[u8]) -> Vec<u8> {

@@ -165,7 +165,16 @@ pub struct Overwritten {
     seq: u64,
 }
 
+/// Marks the hash of an item in the list of overwritten entries. The entries of that item follow.
+/// Older replicas skip it, because it is not a hexadecimal number.
+const ITEM_MARK: char = 'i';
+
 impl Overwritten {
+    fn parse(text: &str) -> Option<Self> {
+        let (hash, seq) = text.split_at_checked(8)?;
+        Some(Self { hash: u32::from_str_radix(hash, 16).ok()?, seq: u64::from_str_radix(seq, 16).ok()? })
+    }
+
     /// Builds the identifier of the entry with `dot` in the item given by `cell` and `element`.
     pub fn new(cell: &Cell, element: &[u8], dot: Dot) -> Self {
         let parts = [&cell.hash().to_be_bytes()[..], element, &{ dot.writer.0 }.to_be_bytes()];
@@ -174,15 +183,15 @@ impl Overwritten {
     }
 }
 
-/// The hash of an item for which a request wrote no entry, because the value was already present.
+/// Identifies an item in an idempotency record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Skipped(u32);
+pub struct ItemHash(u32);
 
 /// Maximum number of items that an idempotency record lists as skipped because their value was
 /// already present. If there are more, it records only that some were skipped.
 const SKIPPED_MAX: usize = 64;
 
-impl Skipped {
+impl ItemHash {
     /// Hashes the item given by `cell` and `element`. `element` is empty except for sets.
     pub fn new(cell: &Cell, element: &[u8]) -> Self {
         // Truncating is fine, since all bits of the hash are equally well mixed.
@@ -201,9 +210,19 @@ impl Effect {
     /// These notes are stored in a dummy `Added` with type number 0, which older replicas ignore.
     /// Its name holds `overwritten`, its path `skipped`, and its sequence number offset
     /// `replaced_ttl`. Its amount is 1 if any item was skipped.
-    pub fn with_notes(mut self, overwritten: &[Overwritten], skipped: &[Skipped], replaced_ttl: Option<Stamp>) -> Self {
+    pub fn with_notes(
+        mut self,
+        overwritten: &[(ItemHash, Overwritten)],
+        skipped: &[ItemHash],
+        replaced_ttl: Option<Stamp>,
+    ) -> Self {
         if !overwritten.is_empty() || !skipped.is_empty() || replaced_ttl.is_some() {
-            let texts: Vec<String> = overwritten.iter().map(|it| format!("{:08x}{:x}", it.hash, it.seq)).collect();
+            let mut texts = Vec::new();
+            for of_item in overwritten.chunk_by(|one, other| one.0 == other.0) {
+                // A request that created one dot wrote to one item.
+                texts.extend((self.0 > 1).then(|| format!("{ITEM_MARK}{}", of_item[0].0.text())));
+                texts.extend(of_item.iter().map(|(_, it)| format!("{:08x}{:x}", it.hash, it.seq)));
+            }
             let named = if skipped.len() <= SKIPPED_MAX { skipped } else { &[] };
             let path = named.iter().map(|item| item.text()).collect();
             let Stamp(replaced_ttl) = replaced_ttl.unwrap_or_default();
@@ -224,17 +243,23 @@ impl Effect {
 
     /// Returns whether the request may have left `item` unchanged because its value was already
     /// present. Records written by older versions lack this information.
-    pub fn may_have_skipped(&self, item: Skipped) -> bool {
+    pub fn may_have_skipped(&self, item: ItemHash) -> bool {
         let mut notes = self.notes().filter(|note| note.4 != 0);
         notes.any(|Added(_, named, ..)| named.is_empty() || named.contains(&item.text()))
     }
 
     /// Iterates over the entries that the request overwrote.
     pub fn overwritten(&self) -> impl Iterator<Item = Overwritten> + '_ {
-        let texts = self.notes().flat_map(|note| note.0.split(' '));
-        texts.filter_map(|text| {
-            let (hash, seq) = text.split_at_checked(8)?;
-            Some(Overwritten { hash: u32::from_str_radix(hash, 16).ok()?, seq: u64::from_str_radix(seq, 16).ok()? })
+        self.notes().flat_map(|note| note.0.split(' ')).filter_map(Overwritten::parse)
+    }
+
+    /// Iterates over the entries that the request overwrote in `item`, or in any item if the record
+    /// does not name their items.
+    pub fn overwritten_in(&self, item: ItemHash) -> impl Iterator<Item = Overwritten> + '_ {
+        let (own, mut is_own) = (item.text(), true);
+        self.notes().flat_map(|note| note.0.split(' ')).filter_map(move |text| {
+            is_own = text.strip_prefix(ITEM_MARK).map_or(is_own, |hash| hash == own);
+            Overwritten::parse(text).filter(|_| is_own)
         })
     }
 }

@@ -1,0 +1,180 @@
+//! Keeps a deleted item's TTL from applying to the item's next value.
+//!
+//! A write that is concurrent with a deletion carries the item's TTL, which then returns after the
+//! deletion. The state does not distinguish it from a TTL that has only just arrived. Each replica
+//! therefore remembers the TTLs that it has recently seen deleted, and removes such a TTL again if
+//! it meets newer data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::lifetime::ExpiryEntry;
+use super::records::holds_records;
+use super::{CellRef, EntryRef, ItemKey, Store};
+use crate::ids::digest::hash;
+use crate::ids::dot::{Dot, Seq};
+use crate::structures::recent::Recent;
+use crate::time::Timestamp;
+use crate::values::cell::{Cell, DataType};
+use crate::values::payload::expiry::{ExpiryPayload, target, target_of};
+use crate::wire::chunk::Chunk;
+
+/// How many deleted TTLs are remembered at least.
+const REMEMBERED: usize = 5_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Ending {
+    /// The start of the lifetime that the deletion ended.
+    born: Timestamp,
+    seen_at: Timestamp,
+    /// Whether the TTL has already returned once and met newer data.
+    has_newer_data: bool,
+}
+
+/// The TTLs that one delta removes, each with the start of its lifetime, and the TTLs that it sets.
+#[derive(Debug, Default)]
+pub struct TtlChanges {
+    removed: Vec<(u64, Timestamp)>,
+    set: BTreeSet<u64>,
+}
+
+/// Items are identified by a hash of their cell and element.
+#[derive(Debug)]
+pub(super) struct EndedTtls {
+    /// The lifetimes that have lost their last expiry entry during this call, by item.
+    removed: BTreeMap<u64, Timestamp>,
+    /// The item and the start of the lifetime of recently replaced expiry entries. A peer's
+    /// deletion may name one of them.
+    replaced: Recent<Dot, (u64, Timestamp)>,
+    ended: Recent<u64, Ending>,
+    /// The changed items whose TTL has been deleted before.
+    to_check: BTreeSet<ItemKey>,
+}
+
+impl Default for EndedTtls {
+    fn default() -> Self {
+        Self {
+            removed: BTreeMap::new(),
+            replaced: Recent::with_weight(REMEMBERED as u64),
+            ended: Recent::with_weight(REMEMBERED as u64),
+            to_check: BTreeSet::new(),
+        }
+    }
+}
+
+fn item_hash(expiry_cell: &Cell, target: &[u8]) -> u64 {
+    hash([&expiry_cell.hash().to_be_bytes()[..], target])
+}
+
+impl Store {
+    /// Returns the start of the lifetime of an expiry entry.
+    fn born_of(&self, entry: EntryRef) -> Option<Timestamp> {
+        match ExpiryPayload::of_payload(self.payload(entry)) {
+            ExpiryPayload::Deadline(_, span) => span.map(|it| it.born),
+            ExpiryPayload::Cover(_) => None,
+        }
+    }
+
+    fn hash_of(&self, entry: EntryRef) -> u64 {
+        item_hash(self.cell_of(entry), target_of(self.payload(entry)))
+    }
+
+    /// Notes that TTL metadata is about to be removed.
+    pub(super) fn note_ttl_removal(&mut self, entry: EntryRef) {
+        let Some(born) = self.born_of(entry).filter(|_| self.deadline_of(entry.0) > self.now()) else { return };
+        let mut others = self.entries_of_element(CellRef(self.entry(entry.0).cell), target_of(self.payload(entry)));
+        let is_continued = others.any(|it| it != entry && self.born_of(it).is_some_and(|other| other <= born));
+        drop(others);
+        let item = self.hash_of(entry);
+        self.ended_ttls.replaced.insert(self.dot(entry), (item, born), 1);
+        if !is_continued && self.ended_ttls.removed.len() < REMEMBERED {
+            self.ended_ttls.removed.insert(item, born);
+        }
+    }
+
+    /// Adds the TTLs that a piece of a peer's delta removes and sets to `changes`. Call this after
+    /// joining the piece.
+    pub fn scan_ttl_changes(&self, piece: &Chunk, changes: &mut TtlChanges) {
+        for part in piece.parts.iter().filter(|_| self.has_ttls()) {
+            let dot = |seq| Dot { writer: part.writer, seq: Seq(seq) };
+            let named =
+                part.context.iter().flat_map(|(low, high)| self.ended_ttls.replaced.range(dot(low)..=dot(high)));
+            changes.removed.extend(named.map(|(_, ttl)| *ttl));
+            for (cell, entry) in part.entries.iter().map(|it| (&piece.cells[it.cell as usize], it)) {
+                if cell.leaf == DataType::Expiry && !holds_records(cell) {
+                    changes.set.insert(item_hash(cell, target_of(&entry.payload)));
+                }
+            }
+        }
+    }
+
+    /// Notes the TTLs that a delta has removed without setting another. Unlike the state, the delta
+    /// shows this even if a concurrent write has already carried the TTL on.
+    pub fn note_deleted_ttls(&mut self, TtlChanges { removed, set }: TtlChanges) {
+        removed.into_iter().filter(|(item, _)| !set.contains(item)).for_each(|(item, born)| self.end_ttl(item, born));
+    }
+
+    fn end_ttl(&mut self, item: u64, born: Timestamp) {
+        let ending = Ending { born, seen_at: self.now(), has_newer_data: false };
+        self.ended_ttls.ended.replace_with(item, 1, |known| known.filter(|it| it.born >= born).unwrap_or(ending));
+    }
+
+    /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
+    pub(super) fn note_ttl_addition(&mut self, entry: EntryRef) {
+        if let Some(born) = self.born_of(entry).filter(|_| !self.ended_ttls.removed.is_empty()) {
+            let item = self.hash_of(entry);
+            if self.ended_ttls.removed.get(&item).is_some_and(|removed| born <= *removed) {
+                self.ended_ttls.removed.remove(&item);
+            }
+        }
+    }
+
+    /// Schedules a check of an item or a whole key whose values or TTL metadata have changed.
+    pub(super) fn check_for_ended_ttl(&mut self, cell: &Cell, element: &[u8]) {
+        let ended = &self.ended_ttls.ended;
+        if !ended.is_empty() && ended.get(&item_hash(&cell.expiry(), &target(cell.leaf, element))).is_some() {
+            self.ended_ttls.to_check.insert((cell.clone(), element.to_vec()));
+        }
+    }
+
+    /// Returns the dots of the expiry entries that would apply a deleted TTL to newer data. Must be
+    /// called at the end of each call from the host.
+    pub fn take_ended_ttls(&mut self) -> Vec<Dot> {
+        let mut dots = Vec::new();
+        for (cell, element) in std::mem::take(&mut self.ended_ttls.to_check) {
+            let item = item_hash(&cell.expiry(), &target(cell.leaf, &element));
+            let Some(ending) = self.ended_ttls.ended.get(&item).copied() else { continue };
+            let metadata = self.ttl_metadata(&cell, &element);
+            // A deadline that has passed still hides its own values. It can only harm a lifetime
+            // that began before it.
+            let is_joined =
+                |at| metadata.expiry_entries.iter().any(|it| ending.born < it.span.born && it.span.born < at);
+            let is_ended = |ExpiryEntry { span, expiry, .. }: &&ExpiryEntry| {
+                span.born <= ending.born
+                    && expiry.set_at() <= ending.seen_at
+                    && (expiry.at > self.now() || is_joined(expiry.at))
+            };
+            let ended: Vec<Dot> = metadata.expiry_entries.iter().filter(is_ended).map(|it| it.dot).collect();
+            let has_newer_data = || {
+                ending.has_newer_data
+                    || metadata.expiry_entries.iter().any(|it| it.span.born > ending.born)
+                    || metadata.covers.iter().any(|(_, cover)| cover.is_weak)
+                    || self.has_uncovered_entries(&cell, &element)
+            };
+            if !ended.is_empty() && has_newer_data() {
+                self.ended_ttls.ended.insert(item, Ending { has_newer_data: true, ..ending }, 1);
+                dots.extend(ended);
+            }
+        }
+        while let Some((item, born)) = self.ended_ttls.removed.pop_first() {
+            self.end_ttl(item, born);
+        }
+        dots
+    }
+
+    fn has_uncovered_entries(&self, cell: &Cell, element: &[u8]) -> bool {
+        match cell.is_whole_collection(element) {
+            true => self.expiring_keys.is_uncovered(cell),
+            false => !self.item(cell, element).uncovered().is_empty(),
+        }
+    }
+}

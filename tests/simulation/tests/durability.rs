@@ -1,0 +1,18 @@
+//! Checks the invariants in `src/durability`. `DAYFLY_SEEDS` sets the number of seeds and
+//! `DAYFLY_FIRST_SEED` the first one.
+
+mod cases;
+
+use dayfly_simulation::durability::run_seeds;
+use dayfly_simulation::instance::CoreFactory;
+
+use crate::random::env_number;
+
+#[test]
+fn acknowledged_writes_are_never_lost() {
+    let (first, count) = (env_number("DAYFLY_FIRST_SEED").unwrap_or(0), env_number("DAYFLY_SEEDS").unwrap_or(200));
+    let report = run_seeds(first..first + count, &CoreFactory);
+    println!("{report}");
+    assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
+    assert!(count < 200 || report.situations.values().all(|count| *count > 0), "a situation never occurred");
+}

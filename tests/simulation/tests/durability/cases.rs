@@ -1,0 +1,144 @@
+//! One example of each way in which an acknowledged write could be lost.
+
+use dayfly_core::http::Request;
+use dayfly_simulation::client::get_request;
+use dayfly_simulation::cluster::SimCluster;
+use dayfly_simulation::node::SimNodeId;
+use dayfly_simulation::plan::SimPlan;
+use serde_json::{Value, json};
+
+use crate::{AWAKE_MS, cluster, join};
+
+const RETENTION_MS: u64 = 120_000;
+
+struct Pair {
+    cluster: SimCluster<'static>,
+    active: SimNodeId,
+    /// The replica that gets cut off.
+    other: SimNodeId,
+}
+
+impl Pair {
+    fn new() -> Self {
+        let mut plan = SimPlan { folds: true, ..SimPlan::fault_free() };
+        plan.config.retention_ms = RETENTION_MS;
+        let mut cluster = cluster(plan);
+        let (active, other) = (join(&mut cluster, "active", true), join(&mut cluster, "other", false));
+        cluster.run_for(2_000).expect("a run");
+        Self { cluster, active, other }
+    }
+
+    /// Sends operations on the key `k` as a batch, and returns the response's error code.
+    fn send(&mut self, node: SimNodeId, data_type: &str, operations: &[Value], headers: &[(&str, &str)]) -> Value {
+        let mut operations = operations.to_vec();
+        operations.iter_mut().for_each(|it| (it["type"], it["key"]) = (data_type.into(), "k".into()));
+        let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let body = json!(operations).to_string().into_bytes();
+        let request = Request { method: "POST".into(), path: "/v1/batch".into(), headers, body, ..Request::default() };
+        let response = self.cluster.query(node, &request).expect("a call");
+        self.run(100);
+        serde_json::from_slice::<Value>(&response.body).expect("JSON")["error"]["code"].clone()
+    }
+
+    fn write(&mut self, node: SimNodeId, data_type: &str, operations: &[Value]) {
+        assert_eq!(self.send(node, data_type, operations, &[]), Value::Null);
+    }
+
+    fn run(&mut self, ms: u64) {
+        self.cluster.run_for(ms).expect("a run");
+    }
+
+    fn read(&mut self, node: SimNodeId, data_type: &str) -> Value {
+        let response = self.cluster.query(node, &get_request(&format!("/v1/data/{data_type}/k"))).expect("a call");
+        serde_json::from_slice::<Value>(&response.body).expect("JSON")["value"].clone()
+    }
+}
+
+#[test]
+fn replica_that_may_lack_the_first_attempt_rejects_a_key() {
+    let (mut pair, set) = (Pair::new(), [json!({"set": 1})]);
+    let (active, other) = (pair.active, pair.other);
+    assert_eq!(pair.send(active, "lwwregister", &set, &[("idempotency-key", "known")]), Value::Null);
+    let newcomer = join(&mut pair.cluster, "newcomer", false);
+    assert_eq!(pair.send(newcomer, "mvregister", &set, &[("idempotency-key", "a")]), "not_yet");
+    assert_eq!(pair.send(other, "mvregister", &set, &[("idempotency-key", "b"), ("dayfly-broker", "down")]), "not_yet");
+    pair.cluster.disconnect(other);
+    pair.write(other, "gcounter", &[json!({"increment": 1})]);
+    assert_eq!(pair.send(other, "mvregister", &set, &[("idempotency-key", "c")]), "not_yet");
+    assert_eq!(pair.read(other, "mvregister"), Value::Null);
+    assert_eq!(pair.send(other, "lwwregister", &set, &[("idempotency-key", "known")]), Value::Null);
+    let local = [("idempotency-key", "d"), ("dayfly-broker", "optional")];
+    assert_eq!(pair.send(other, "mvregister", &set, &local), Value::Null);
+}
+
+#[test]
+fn write_from_before_a_long_freeze_leaves_later_ones_alone() {
+    // The longer freezes let the cluster fold the writers in between.
+    for retentions in [1, 2, 3, 6] {
+        for (data_type, [old, stale, later], expected) in [
+            (
+                "lwwregister",
+                [json!({"set": "user"}), json!({"set": "admin"}), json!({"set": "banned"})],
+                json!("banned"),
+            ),
+            ("orset", [json!({"add": ["old"]}), json!({"delete": true}), json!({"add": ["new"]})], json!(["new"])),
+            ("pncounter", [json!({"increment": 1}), json!({"increment": 2}), json!({"increment": 4})], json!(7)),
+        ] {
+            let mut pair = Pair::new();
+            let (active, other) = (pair.active, pair.other);
+            pair.write(active, data_type, &[old]);
+            pair.cluster.disconnect(other);
+            pair.write(other, data_type, &[stale]);
+            pair.cluster.freeze(other);
+            pair.run(retentions * RETENTION_MS + 1_000);
+            pair.write(active, data_type, &[later]);
+            pair.cluster.reconnect(other);
+            pair.cluster.wake(other, AWAKE_MS).expect("a wake");
+            pair.run(RETENTION_MS);
+            assert_eq!(
+                [active, other].map(|it| pair.read(it, data_type)),
+                [&expected; 2].map(Value::clone),
+                "{retentions}"
+            );
+        }
+    }
+}
+
+#[test]
+fn deleted_ttl_does_not_return_with_a_concurrent_write() {
+    let field = |by: u64| json!({"update": {"f": {"type": "gcounter", "increment": by}}});
+    let with = |mut write: Value, seconds: u64, if_none: bool| {
+        (write["expires_in"], write["ttl_if_none"]) = (seconds.into(), if_none.into());
+        write
+    };
+    let count = |by: u64| json!({"increment": by});
+    for is_retried in [true, false] {
+        for (data_type, first, concurrent, new) in [
+            ("pncounter", vec![with(count(1), 20, false)], count(2), count(500)),
+            ("gcounter", vec![with(count(1), 20, true)], with(count(2), 20, true), with(count(500), 100, true)),
+            ("map", vec![with(field(1), 20, false)], field(2), field(500)),
+            ("map", vec![field(1), with(json!({"expire": true}), 20, false)], field(2), field(500)),
+            (
+                "orset",
+                vec![json!({"add": [1]}), with(json!({"expire": true}), 20, false)],
+                json!({"add": [2]}),
+                json!({"add": [500]}),
+            ),
+        ] {
+            let mut pair = Pair::new();
+            let (active, other, key) = (pair.active, pair.other, [("idempotency-key", "retried")]);
+            pair.write(active, data_type, &first);
+            pair.cluster.disconnect(other);
+            for node in [other].into_iter().chain(is_retried.then_some(active)) {
+                assert_eq!(pair.send(node, data_type, std::slice::from_ref(&concurrent), &key), Value::Null);
+            }
+            pair.write(active, data_type, &[json!({"delete": true})]);
+            pair.write(active, data_type, &[new]);
+            pair.cluster.reconnect(other);
+            pair.run(60_000);
+            for value in [active, other].map(|it| pair.read(it, data_type).to_string()) {
+                assert!(value.contains("50"), "{first:?}, retried: {is_retried}, reads {value}");
+            }
+        }
+    }
+}
