@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dayfly_driver::{Driver, Grant, Lease, Policy, ShortPolicy};
+use dayfly_driver::{Driver, Grant, Lease, Policy, SERVED_MS, ShortPolicy};
 use dayfly_host::settings::table;
 use dayfly_host::short::{ShortSettings, has_due_triggers};
 
@@ -13,7 +13,7 @@ use crate::runtime::{ComponentDriverTypes, HostRuntime};
 use crate::settings::ComponentSettings;
 use crate::wit::Command;
 
-/// How long a new replica waits for a peer to serve its bootstrap.
+/// How long a new replica waits for a peer to serve its bootstrap, if none is connected yet.
 const BOOTSTRAP_MS: u32 = 1_000;
 /// How long the replica may run for its start, or for a request outside an invocation.
 const IMPLICIT_GRANT_MS: u64 = 10_000;
@@ -53,6 +53,8 @@ pub struct LifecycleProgress {
     suspend_timeout: Option<Duration>,
     /// Whether the host waits for `suspended`.
     awaits_suspension: bool,
+    /// The time until which `started` waits for the broker to confirm the replica's announcement.
+    start_deadline_ms: Option<u64>,
     has_reported_ready: bool,
     has_warned: bool,
 }
@@ -90,7 +92,8 @@ impl HostRuntime {
             ClusterLink::Solo(_) => 0,
             // Go straight to the broker log. With 0, the replica would skip the log too.
             ClusterLink::Remote(_) if servers == 0 && self.settings.shared.log_bytes > 0 => 1,
-            ClusterLink::Remote(_) => BOOTSTRAP_MS,
+            ClusterLink::Remote(_) if servers == 0 => BOOTSTRAP_MS,
+            ClusterLink::Remote(_) => SERVED_MS,
         };
         match lifecycle::start(&self.settings.config(&self.name, bootstrap_ms)) {
             Ok(started) => {
@@ -155,7 +158,7 @@ impl HostRuntime {
                     self.driver.begin(now());
                 }
                 self.await_bootstrap();
-                self.commands.push(Command::Started);
+                self.lifecycle.start_deadline_ms = Some(steady_ms() + millis(SETTLE_MAX));
                 true
             }
             RuntimePhase::Running => self.can_run_tasks() && self.advance_running(),
@@ -169,6 +172,12 @@ impl HostRuntime {
     }
 
     fn advance_running(&mut self) -> bool {
+        // A peer that stops after `started` must know that this replica needs its data.
+        let is_announced = self.driver.is_complete() || (!self.driver.is_waking() && self.driver.unsettled() == 0);
+        let is_due = |at: &mut u64| is_announced || self.driver.is_short() || *at <= steady_ms();
+        if self.lifecycle.start_deadline_ms.take_if(is_due).is_some() {
+            self.commands.push(Command::Started);
+        }
         if self.driver.is_complete() && !std::mem::replace(&mut self.lifecycle.has_reported_ready, true) {
             self.commands.push(Command::Ready);
         }
@@ -180,7 +189,7 @@ impl HostRuntime {
             if self.settings.values.switch(&table::KEEP) {
                 self.driver.suspend(timeout, now());
             } else {
-                self.driver.leave(timeout, now());
+                self.driver.hand_over(timeout, now());
             }
         } else if let Some(timeout) = self.lifecycle.suspend_timeout.filter(|_| is_active) {
             self.driver.suspend(timeout, now());
@@ -216,6 +225,9 @@ impl HostRuntime {
         match &self.storage.error {
             Some(reason) if unsent == 0 => Some(format!("the final save failed: {reason}")),
             Some(reason) => Some(format!("{writes}, and saving them failed: {reason}")),
+            None if self.driver.stranded_peers() > 0 && !self.storage.is_enabled() => {
+                Some("a peer had not copied this replica's data yet, and no running replica has all of it".to_owned())
+            }
             None if unsent == 0 => None,
             None if self.storage.is_enabled() => Some(format!("{writes}; restart with the same data to send them")),
             None => Some(format!("{writes}, so they may be lost")),

@@ -270,9 +270,12 @@ impl HostRuntime {
     }
 
     fn execute(&mut self, id: u32) {
-        let Some(open) = self.requests.open.get(&id) else { return };
+        let Some(open) = self.requests.open.get_mut(&id) else { return };
         if matches!(open.progress, RequestProgress::Applied) {
             return;
+        }
+        if !is_read(&open.request.method, &open.request.path) {
+            self.driver.describe_broker(&mut Rc::make_mut(&mut open.request).headers, self.settings.confirms_broker);
         }
         let request = Rc::clone(&open.request);
         if self.driver.is_short() && self.driver.is_too_stale(now()) && reads_data(&request.method, &request.path) {

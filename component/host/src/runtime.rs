@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dayfly_amqp::session::SessionEvent;
-use dayfly_driver::{Action, BrokerOutcome, Driver, FrameId, Host, Task, Watch};
+use dayfly_driver::{Action, BrokerOutcome, Driver, FrameId, Host, PeerStatus, Task, Watch};
 use dayfly_host::Rng;
 use dayfly_host::settings::{table, unknown_variables};
 use serde_json::Value;
@@ -216,7 +216,15 @@ impl HostRuntime {
             Task::DoubtLog => self.take(log_check::doubt()),
             Task::SendBurst => self.take(bursts::send()),
             Task::CountUnsent => {
-                let writes = self.status()["unsettled"].as_u64().unwrap_or(0);
+                let status = self.status();
+                let count = |name| status["repair"][name].as_u64().unwrap_or(0);
+                let peers = PeerStatus {
+                    bootstrapping: count("bootstrapping_peers"),
+                    complete: count("complete_peers"),
+                    served: count("answered"),
+                };
+                self.driver.peers(peers, now());
+                let writes = status["unsettled"].as_u64().unwrap_or(0);
                 self.driver.unsent(usize::try_from(writes).unwrap_or(usize::MAX), now());
             }
             Task::Connect => self.link.connect(),

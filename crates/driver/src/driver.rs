@@ -2,6 +2,7 @@
 //! derives the host's tasks from this state.
 
 mod due;
+mod handover;
 mod short;
 mod turn;
 
@@ -10,6 +11,8 @@ use std::time::Duration;
 
 use dayfly_amqp::Source;
 
+use self::handover::Handover;
+pub use self::handover::PeerStatus;
 pub use self::short::ShortPolicy;
 use self::short::ShortState;
 use crate::backoff::Backoff;
@@ -34,6 +37,8 @@ const CATCH_UP_PAUSE_MAX: Duration = Duration::from_millis(100);
 const BROKER_WAIT: Duration = Duration::from_secs(2);
 /// Minimum interval between ticks, in case the component keeps requesting an immediate tick.
 const TICK_MIN: Duration = Duration::from_millis(1);
+
+const BROKER_HEADER: &str = "dayfly-broker";
 
 /// The lifecycle phase of a replica.
 #[derive(Debug)]
@@ -178,6 +183,9 @@ pub struct Driver<H: Host> {
     is_calling: bool,
     /// The state of short invocations, if they are enabled.
     short: Option<Box<ShortState>>,
+    /// Set while the replica serves bootstrapping peers before it leaves.
+    handover: Option<Handover>,
+    stranded_peers: u64,
 
     frames: Frames,
     responses: PendingResponses<H::Answer>,
@@ -225,6 +233,8 @@ impl<H: Host> Driver<H> {
             unsent: 0,
             is_calling: false,
             short: None,
+            handover: None,
+            stranded_peers: 0,
             frames: Frames::default(),
             responses: PendingResponses::default(),
             group_commit: GroupCommit::default(),
@@ -447,6 +457,15 @@ impl<H: Host> Driver<H> {
         }
     }
 
+    /// Tells the component, in a request header, whether it may apply a write with an idempotency
+    /// key while it is bootstrapping or cut off. `waits_for_broker` is whether the host
+    /// acknowledges a write only once the broker has confirmed it.
+    pub fn describe_broker(&self, headers: &mut Vec<(String, String)>, waits_for_broker: bool) {
+        headers.retain(|(name, _)| !name.eq_ignore_ascii_case(BROKER_HEADER));
+        let state = if waits_for_broker { (!self.is_linked()).then_some("down") } else { Some("optional") };
+        headers.extend(state.map(|state| (BROKER_HEADER.to_owned(), state.to_owned())));
+    }
+
     /// Holds a response until the broker confirms frame `id`.
     pub fn respond_after(&mut self, id: FrameId, response: H::Answer, now: Now) {
         self.responses.add(id, now.steady + self.policy.confirm, response);
@@ -547,7 +566,7 @@ impl<H: Host> Driver<H> {
     fn begin_drain(&mut self, leaves: bool, timeout: Duration, now: Now) {
         let was_complete = self.awake_until.is_some() && self.serves_anyone;
         let drain = DrainProgress::new(leaves, timeout, self.policy.settle, self.is_linked(), was_complete);
-        self.phase = DriverPhase::Draining(drain);
+        (self.phase, self.handover) = (DriverPhase::Draining(drain), None);
         // Drop the bounded counter decrements that are waiting for exclusive access, because the
         // component abandons its claims on those counters when it is suspended.
         self.parked = ParkedRequests::default();
@@ -606,12 +625,12 @@ impl<H: Host> Driver<H> {
 
     /// Returns whether the replica is flushing its writes before it freezes or leaves.
     pub fn is_draining(&self) -> bool {
-        matches!(self.phase, DriverPhase::Draining(_))
+        matches!(self.phase, DriverPhase::Draining(_)) || self.handover.is_some()
     }
 
     /// Returns whether the replica is flushing its writes before it leaves the cluster.
     pub fn is_leaving(&self) -> bool {
-        matches!(&self.phase, DriverPhase::Draining(drain) if drain.leaves)
+        matches!(&self.phase, DriverPhase::Draining(drain) if drain.leaves) || self.handover.is_some()
     }
 
     /// Returns whether the host should continue reading the broker log.

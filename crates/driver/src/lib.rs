@@ -36,11 +36,11 @@ mod tests;
 
 pub use backoff::Backoff;
 pub use compat::Verdict;
-pub use driver::{Driver, ShortPolicy};
+pub use driver::{Driver, PeerStatus, ShortPolicy};
 pub use durability::Disclosure;
 pub use host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
 pub use messages::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 pub use parked::{awaits_lease, forget_lease};
-pub use policy::{Grant, Lease, Policy};
+pub use policy::{Grant, Lease, Policy, SERVED_MS};
 pub use stall::Watch;
 pub use task::{Action, Task};

@@ -45,6 +45,10 @@ pub struct Grant {
     pub quiet_ms: Option<u64>,
 }
 
+/// How long a new replica waits for a response if the broker reports a connected peer that has the
+/// whole database, in milliseconds. That peer may be busy, and giving up would leave a partial copy.
+pub const SERVED_MS: u32 = 30_000;
+
 /// A replica announces to its peers when it will freeze. By default it starts to suspend this long
 /// before that time, so that it is frozen when they expect it to be.
 const FREEZE_MARGIN: Duration = Duration::from_millis(50);

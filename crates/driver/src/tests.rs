@@ -1,5 +1,6 @@
 //! Tests in virtual time that check which tasks and actions the driver produces for each event.
 
+mod handover;
 mod leases;
 mod short;
 
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use dayfly_amqp::Source;
 
-use crate::{Action, BrokerOutcome, Driver, Effects, FrameId, Grant, Host, Lease, Now, Policy, Task};
+use crate::{Action, BrokerOutcome, Driver, Effects, FrameId, Grant, Host, Lease, Now, PeerStatus, Policy, Task};
 
 /// A test host that uses ids as frames and strings for all other types.
 struct TestHost;
@@ -38,6 +39,7 @@ struct Rig {
     effects: Effects<FrameId>,
     /// The number of unconfirmed writes that the mock component reports.
     unsent: usize,
+    peers: PeerStatus,
     /// The id of the frame that the broker must confirm before the next response is sent.
     after: Option<FrameId>,
     /// Requests for which the mock component reports that they must wait for exclusive access to a
@@ -78,6 +80,7 @@ impl Rig {
             now_ms: 0,
             effects,
             unsent: 0,
+            peers: PeerStatus::default(),
             after: None,
             awaiting_lease: Vec::new(),
         }
@@ -147,6 +150,7 @@ impl Rig {
             }
             Task::CountUnsent => {
                 self.driver.unsent(self.unsent, self.now());
+                self.driver.peers(self.peers, self.now());
                 return "count unsent".to_owned();
             }
             Task::Connect => return "connect".to_owned(),

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_driver::{Driver, Policy, ShortPolicy, Task, awaits_lease};
+use dayfly_driver::{Driver, PeerStatus, Policy, ShortPolicy, Task, awaits_lease};
 use dayfly_host::http::wait::{is_not_yet, is_read};
 use dayfly_host::short::{self, ShortSettings};
 use dayfly_host::watches::{PollQueue, is_poll};
@@ -445,7 +445,7 @@ impl EventLoop {
             }
             LoopCommand::Leave { timeout, done } => {
                 self.storage.save_ahead(&mut self.component)?;
-                self.component.driver.leave(timeout, clock.now());
+                self.component.driver.hand_over(timeout, clock.now());
                 self.waiting.push(done);
             }
         }
@@ -529,7 +529,15 @@ impl EventLoop {
                     }
                 }
                 Task::CountUnsent => {
-                    let writes = self.component.status()?["unsettled"].as_u64().unwrap_or(0);
+                    let status = self.component.status()?;
+                    let count = |name| status["repair"][name].as_u64().unwrap_or(0);
+                    let peers = PeerStatus {
+                        bootstrapping: count("bootstrapping_peers"),
+                        complete: count("complete_peers"),
+                        served: count("answered"),
+                    };
+                    self.component.driver.peers(peers, self.component.clock.now());
+                    let writes = status["unsettled"].as_u64().unwrap_or(0);
                     self.component
                         .driver
                         .unsent(usize::try_from(writes).unwrap_or(usize::MAX), self.component.clock.now());
@@ -611,6 +619,7 @@ impl EventLoop {
         if let Some(taken) = &taken {
             taken.store(true, Ordering::SeqCst);
         }
+        self.component.driver.describe_broker(&mut request.headers, self.component.options.confirm != Confirm::Local);
         let mut response = self.component.instance.invoke(&request)?;
         self.storage.complete_status(&request, &mut response);
         let effects = std::mem::replace(&mut response.effects, no_effects());
@@ -706,6 +715,7 @@ impl EventLoop {
             complete: self.component.driver.is_complete(),
             log_cut_at: self.replay.cut_at(),
             unsent_writes: self.component.driver.unsent_writes(),
+            stranded_peers: self.component.driver.stranded_peers(),
             ..Report::default()
         };
         self.storage.describe(&mut report);

@@ -21,6 +21,7 @@ pub(crate) struct InstanceData {
     /// Number of times that the current call's deadline was extended.
     extensions: u32,
     overran: bool,
+    pub(crate) has_time_limit: bool,
     /// The memory size in bytes that the current call last requested and was denied.
     refused_bytes: Option<usize>,
     /// Current size of the instance's memory in bytes. It never shrinks.
@@ -47,6 +48,7 @@ impl InstanceData {
             began: CallStart::Unmeasured,
             extensions: 0,
             overran: false,
+            has_time_limit: true,
             refused_bytes: None,
             memory_bytes: 0,
         }
@@ -92,6 +94,9 @@ impl InstanceData {
             (Some(began), Some(now)) => now.saturating_sub(began),
             _ => limit,
         };
+        if !guest.has_time_limit {
+            return Ok(UpdateDeadline::Continue(guest.call_ticks()));
+        }
         if used < limit.mul_f32(0.8) && guest.extensions < EXTENSIONS_MAX {
             guest.extensions += 1;
             return Ok(UpdateDeadline::Continue(guest.call_ticks()));

@@ -207,6 +207,12 @@ impl Instance {
         function(&mut self.store, &self.instance, "dayfly:replica/moving@0.1.0", name).filter(|_| self.lost.is_none())
     }
 
+    /// Lets calls run for any length of time. Use this if the instance may hold the last copy of
+    /// the data: whatever delays it may delay its peers too.
+    pub fn lift_time_limit(&mut self) {
+        self.store.data_mut().has_time_limit = false;
+    }
+
     /// Calls `folding.hold` to prevent the garbage collection of dead writers. Must precede
     /// [`Self::start`] or [`Self::unpack`]. Does nothing for an older component, which never
     /// collects them.

@@ -77,6 +77,11 @@ impl ReplicaOptions {
         self.vault.is_some() || self.objects.is_some()
     }
 
+    /// Returns whether every acknowledged write has a copy outside the replicas.
+    pub(crate) fn stores_each_write(&self) -> bool {
+        self.confirm == Confirm::Stored || (self.confirm == Confirm::Broker && self.config.log_bytes > 0)
+    }
+
     /// Returns options for an always-awake replica whose writes wait up to 10 s for a broker
     /// confirm.
     pub fn standing(config: Config) -> Self {

@@ -65,10 +65,8 @@ pub enum StartError {
     Broker(BrokerError),
 }
 
-/// Bootstrap timeout in milliseconds for a long-running replica when a peer with a full copy of the
-/// data is known to exist. A peer on a busy machine may take seconds to respond, so silence does
-/// not mean that the database is empty.
-pub const SERVED_MS: u32 = 30_000;
+/// The bootstrap timeout in milliseconds if a peer with the whole database is connected.
+pub const SERVED_MS: u32 = dayfly_driver::SERVED_MS;
 
 /// Capacity of the command queue. Senders wait while it is full.
 const COMMANDS_MAX: usize = 256;
@@ -133,16 +131,18 @@ impl Replica {
             return Err(StartError::Config("`confirm` is `stored`, but no checkpoint store is configured".to_owned()));
         }
         options.config.component_hash = runtime.component_hash().to_owned();
-        let is_long_running = !matches!(options.lease, Lease::Granted { .. });
-        let has_short_bootstrap = is_long_running && (1..SERVED_MS).contains(&options.config.bootstrap_ms);
-        if has_short_bootstrap && broker.servers().await.is_some_and(|servers| servers > 0) {
-            options.config.bootstrap_ms = SERVED_MS;
+        let servers = if options.config.bootstrap_ms > 0 { broker.servers().await } else { None };
+        if servers.is_some_and(|servers| servers > 0) {
+            options.config.bootstrap_ms = options.config.bootstrap_ms.max(SERVED_MS);
         }
-        if short.is_some() && options.config.log_bytes > 0 && broker.servers().await == Some(0) {
+        if short.is_some() && options.config.log_bytes > 0 && servers == Some(0) {
             // No peer can respond, so go straight to the broker log. 0 would skip the log too.
             options.config.bootstrap_ms = options.config.bootstrap_ms.min(1);
         }
         let mut instance = runtime.instantiate(world).map_err(StartError::Instance)?;
+        if !options.stores_each_write() {
+            instance.lift_time_limit();
+        }
         if options.hold_folding {
             instance.hold_folding().map_err(StartError::Instance)?;
         }

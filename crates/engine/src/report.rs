@@ -87,6 +87,9 @@ pub struct Report {
     /// Number of accepted writes that the broker has not confirmed. It is updated only while the
     /// replica freezes or leaves, so after leaving it is the number of writes never confirmed.
     pub unsent_writes: usize,
+    /// The number of peers that were still bootstrapping when the replica left, if no other running
+    /// replica had the whole database.
+    pub stranded_peers: u64,
     /// Whether the checkpoint held the whole state when the replica last froze or left. Always
     /// `false` without a checkpoint store.
     pub stored_whole: bool,

@@ -460,3 +460,19 @@ async fn failing_guest_stops_only_its_replica() {
     assert!(matches!(out_of_memory.ended().await, Ended::Lost(_)));
     assert_eq!(increment(&good).await.status, 200);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_copy_of_the_data_outlasts_the_time_limit() {
+    let limits = Limits { instances: 1, call_ms: 10, ..Limits::default() };
+    let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
+    let cluster = BusCluster::new();
+    let replica =
+        Replica::start(&runtime, Arc::new(cluster.bus.clone()), SystemWorld, cluster.options).await.expect("it starts");
+    for batch in 0..100 {
+        let elements: Vec<String> = (0..1_000).map(|at| (batch * 1_000 + at).to_string()).collect();
+        let body = format!(r#"[{{"type":"gset","key":"s","add":[{}]}}]"#, elements.join(","));
+        assert_eq!(replica.invoke(request("POST", "/v1/batch", &body)).await.expect("it runs").status, 200);
+    }
+    // Rendering 100,000 elements takes many times the limit.
+    assert_eq!(replica.invoke(request("GET", "/v1/data/gset/s", "")).await.expect("it runs").status, 200);
+}

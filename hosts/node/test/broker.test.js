@@ -68,6 +68,19 @@ for (const [transport, Adapter] of Object.entries({ library: BrokerAdapter, sock
       await assert.rejects(call("checkQueue", "node.a"), { code: 404 });
     });
 
+    check("closing each replica as soon as its successor has connected loses nothing", async ({ start }) => {
+      let db = await start();
+      const value = "x".repeat(30_000);
+      for (let key = 0; key < 100; key++) await db.lwwregister(`k${key}`).set(value, { minimal: true });
+      for (let deployment = 0; deployment < 3; deployment++) {
+        const next = await start();
+        await db.close();
+        db = next;
+      }
+      await db.ready();
+      assert.equal((await db.status()).keys, 100);
+    });
+
     check("reads continue during an outage, and writes arrive once after it", async ({ start }, t) => {
       const proxy = await link(t, BROKER);
       const [a, b] = [await start({ broker: proxy.url }), await start()];

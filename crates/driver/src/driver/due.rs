@@ -31,8 +31,8 @@ impl<H: Host> Driver<H> {
                 self.responses.next(),
                 self.parked.next().map(|at| at.max(now.steady)),
                 self.group_commit.expects_until(now.steady).filter(|_| self.policy.prompt && self.responses.len() > 0),
-                self.saves.next(),
-                self.period_end(now),
+                self.saves.next().filter(|_| self.handover.is_none()),
+                self.handover_deadline().or_else(|| self.period_end(now)),
                 self.short_due(now),
             ]),
         }

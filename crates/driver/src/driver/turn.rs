@@ -329,6 +329,12 @@ impl<H: Host> Driver<H> {
     /// Shortly before the replica is due to freeze, either extends its running time or starts to
     /// suspend it. Also advances a suspension in progress.
     fn renew_or_end(&mut self, now: Now) -> StepOutcome<H> {
+        if let Some(handover) = &mut self.handover {
+            if !std::mem::replace(&mut handover.is_counted, true) {
+                return More(Task::CountUnsent);
+            }
+            return if self.finish_handover(now) { Restart } else { EndTurn };
+        }
         if self.is_short() && self.advance_short(now) {
             return Restart;
         }

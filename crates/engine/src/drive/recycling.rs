@@ -54,6 +54,9 @@ impl Recycler {
         let Some(pieces) = component.instance.pack()? else { return Ok(None) };
         // Keep the current instance if the runtime cannot create another.
         let Ok(mut fresh) = self.runtime.instantiate(SystemWorld) else { return Ok(None) };
+        if !component.options.stores_each_write() {
+            fresh.lift_time_limit();
+        }
         if component.options.hold_folding && fresh.hold_folding().is_err() {
             return Ok(None);
         }

@@ -29,7 +29,8 @@ pub struct NodeShutdown<'a> {
 
 impl NodeShutdown<'_> {
     /// Shuts the replica down, logging progress while it waits. Fails if accepted writes were
-    /// neither published nor saved, if the final save failed, or if the replica stopped abnormally.
+    /// neither published nor saved, if a peer was left without the data, if the final save failed,
+    /// or if the replica stopped abnormally.
     pub async fn run(&self) -> Result<()> {
         let name = self.replica.name();
         info!(replica = name, "shutting down: {}", if self.keep { "freezing" } else { "leaving the cluster" });
@@ -69,6 +70,10 @@ impl NodeShutdown<'_> {
                 warn!(replica = name, "stopping with {}", self.describe_unsent(&report));
             }
             _ => bail!("{name} has stopped with {}: {}", self.describe_unsent(&report), unsent_reason(&report)),
+        }
+        if report.stranded_peers > 0 && !report.stored_whole {
+            let peers = counted(report.stranded_peers, "peer");
+            bail!("{name} has stopped while {peers} had not copied its data yet; no running replica has all of it");
         }
         info!(replica = name, "{}", if self.keep { "frozen" } else { "left" });
         Ok(())

@@ -175,7 +175,7 @@ impl SpinHost {
         if let Err(rejection) = check_cluster_keys() {
             return rejection;
         }
-        let Some((response, write)) = self.invoke(request).await else {
+        let Some((response, write)) = self.invoke(request, replica.settings.confirm.requires_broker()).await else {
             return no_replica("the replica abandoned the request while waiting for a counter lease");
         };
         let Some(disclosure) = Disclosure::of(&request.method, &request.path, response.status) else {

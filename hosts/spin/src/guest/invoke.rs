@@ -16,14 +16,13 @@ use super::policy::{InvokeOutput, SpinParkedRequest};
 impl SpinHost {
     /// Runs a request on the component. Returns `None` if the request was dropped, without being
     /// applied, while it waited for the right to decrement a bounded counter.
-    pub async fn invoke(self: &Rc<Self>, request: &api::Request) -> Option<InvokeOutput> {
-        let mut lease = Vec::new();
-        let invoked = self.invoke_once(request);
-        if !awaits_lease(&invoked.0.headers, &mut lease) {
+    pub async fn invoke(self: &Rc<Self>, request: &api::Request, waits_for_broker: bool) -> Option<InvokeOutput> {
+        let mut request = request.clone();
+        self.state.borrow().driver.describe_broker(&mut request.headers, waits_for_broker);
+        let invoked = self.invoke_once(&request);
+        if !awaits_lease(&invoked.0.headers, &mut request.headers) {
             return Some(invoked);
         }
-        let mut request = request.clone();
-        request.headers.extend(lease);
         let parked = Rc::new(SpinParkedRequest { request: RefCell::new(request), response: Cell::new(None) });
         self.state.borrow_mut().driver.park(Rc::clone(&parked), now());
         self.wait_until(|_| Rc::strong_count(&parked) == 1).await;

@@ -23,7 +23,8 @@ use super::response::{SpinResponse, check_cluster_keys, no_replica};
 use super::values::{SpinValues, to_storage_parts};
 use crate::settings::SpinSettings;
 
-/// How long a new replica waits for a peer to serve its bootstrap, in milliseconds.
+/// How long a new replica waits for a peer to serve its bootstrap, in milliseconds, if the broker
+/// has not reported whether one is connected.
 const BOOTSTRAP_MS: u32 = 1_000;
 /// Assumed maximum clock skew between replicas, in milliseconds.
 const SKEW_MS: u64 = 2_000;
@@ -299,7 +300,8 @@ fn config(replica: &ReplicaInfo, bootstrap_peers: Option<u32>) -> Config {
         // bootstrap. If the broker keeps a log of past writes, use 1 ms instead, because replaying
         // that log is part of the bootstrap.
         Some(0) => u32::from(settings.shared.log_bytes > 0),
-        Some(_) | None => BOOTSTRAP_MS,
+        Some(_) => dayfly_driver::SERVED_MS,
+        None => BOOTSTRAP_MS,
     };
     Config {
         cluster: settings.shared.cluster.clone(),
