@@ -1,4 +1,4 @@
-//! Tests that the client commands print a whole value even if it is too large for one response.
+//! Tests that the client commands print a whole value even if a write returns only its first page.
 
 use std::process::Command;
 
@@ -14,7 +14,7 @@ fn get_and_update_print_a_set_beyond_the_response_limit() {
         let add = json!([{"type": "orset", "key": "large", "add": [element]}]);
         assert_eq!(cluster.send("POST", "/v1/batch", &add).status, 200);
     }
-    assert_eq!(cluster.get("/v1/data/orset/large").status, 413);
+    assert_eq!(cluster.get("/v1/data/orset/large").status, 200);
     let printed = |arguments: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dayfly"));
         command.args(arguments).arg("--json").env("DAYFLY_URL", format!("http://{}", cluster.address));
