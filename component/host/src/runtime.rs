@@ -217,12 +217,7 @@ impl HostRuntime {
             Task::SendBurst => self.take(bursts::send()),
             Task::CountUnsent => {
                 let status = self.status();
-                let count = |name| status["repair"][name].as_u64().unwrap_or(0);
-                let peers = PeerStatus {
-                    bootstrapping: count("bootstrapping_peers"),
-                    complete: count("complete_peers"),
-                    served: count("answered"),
-                };
+                let peers = PeerStatus::from_fields(|name| status["repair"][name].as_u64().unwrap_or(0));
                 self.driver.peers(peers, now());
                 let writes = status["unsettled"].as_u64().unwrap_or(0);
                 self.driver.unsent(usize::try_from(writes).unwrap_or(usize::MAX), now());

@@ -530,12 +530,7 @@ impl EventLoop {
                 }
                 Task::CountUnsent => {
                     let status = self.component.status()?;
-                    let count = |name| status["repair"][name].as_u64().unwrap_or(0);
-                    let peers = PeerStatus {
-                        bootstrapping: count("bootstrapping_peers"),
-                        complete: count("complete_peers"),
-                        served: count("answered"),
-                    };
+                    let peers = PeerStatus::from_fields(|name| status["repair"][name].as_u64().unwrap_or(0));
                     self.component.driver.peers(peers, self.component.clock.now());
                     let writes = status["unsettled"].as_u64().unwrap_or(0);
                     self.component

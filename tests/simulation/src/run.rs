@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use anyhow::{Result, anyhow, ensure};
@@ -55,29 +54,16 @@ pub fn run_twice(seed: u64, factory: &dyn InstanceFactory) -> Result<SeedResult>
 pub type BySeed<T> = Vec<(u64, T)>;
 
 /// Runs the seeds on all CPU cores. Returns the results and the failure messages, sorted by seed.
-pub fn run_all(seeds: std::ops::Range<u64>, factory: &dyn InstanceFactory) -> (BySeed<SeedResult>, BySeed<String>) {
-    let next = AtomicU64::new(seeds.start);
-    let (outcomes, failures) = (Mutex::new(Vec::new()), Mutex::new(Vec::new()));
-    let work = || {
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= seeds.end {
-                break;
-            }
-            match run_twice(seed, factory) {
-                Ok(outcome) => outcomes.lock().expect("no thread panics here").push((seed, outcome)),
-                Err(error) => failures.lock().expect("no thread panics here").push((seed, format!("{error:#}"))),
-            }
+pub fn run_all(seeds: Range<u64>, factory: &dyn InstanceFactory) -> (BySeed<SeedResult>, BySeed<String>) {
+    let mut results = in_parallel(seeds, |seed| (seed, run_twice(seed, factory)));
+    results.sort_unstable_by_key(|(seed, _)| *seed);
+    let (mut outcomes, mut failures) = (Vec::new(), Vec::new());
+    for (seed, result) in results {
+        match result {
+            Ok(outcome) => outcomes.push((seed, outcome)),
+            Err(error) => failures.push((seed, format!("{error:#}"))),
         }
-    };
-    std::thread::scope(|scope| {
-        let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        (0..threads).for_each(|_| drop(scope.spawn(work)));
-    });
-    let mut outcomes = outcomes.into_inner().expect("no thread panics here");
-    let mut failures = failures.into_inner().expect("no thread panics here");
-    outcomes.sort_unstable_by_key(|(seed, _)| *seed);
-    failures.sort_unstable_by_key(|(seed, _)| *seed);
+    }
     (outcomes, failures)
 }
 

@@ -19,6 +19,17 @@ pub struct PeerStatus {
     pub served: u64,
 }
 
+impl PeerStatus {
+    /// Reads the status through `field`, which returns the named number in the object `repair`.
+    pub fn from_fields(field: impl Fn(&str) -> u64) -> Self {
+        Self {
+            bootstrapping: field("bootstrapping_peers"),
+            complete: field("complete_peers"),
+            served: field("answered"),
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Handover {
     /// The end of the time for both the handover and the flush that follows it.
@@ -65,7 +76,7 @@ impl<H: Host> Driver<H> {
     }
 
     /// Returns when the handover ends even if peers are still bootstrapping. A silent peer may be
-    /// busy or dead, so it gets the whole timeout only if nobody else can serve it.
+    /// busy or dead, so it gets the whole timeout only if no other replica can serve it.
     pub(super) fn handover_deadline(&self) -> Option<Duration> {
         let Handover { until, progress_at, peers, .. } = self.handover.as_ref()?;
         let is_only_source = peers.is_some_and(|it| it.bootstrapping > 0 && it.complete == 0);
