@@ -457,7 +457,7 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Tells the component, in a request header, whether it may apply a write with an idempotency
+    /// Sets the header that decides whether the component may apply a write with an idempotency
     /// key while it is bootstrapping or cut off. `waits_for_broker` is whether the host
     /// acknowledges a write only once the broker has confirmed it.
     pub fn describe_broker(&self, headers: &mut Vec<(String, String)>, waits_for_broker: bool) {

@@ -46,7 +46,7 @@ pub struct Grant {
 }
 
 /// How long a new replica waits for a response if the broker reports a connected peer that has the
-/// whole database, in milliseconds. That peer may be busy, and giving up would leave a partial copy.
+/// whole database, in milliseconds. That peer may be busy, and a timeout leaves a partial copy.
 pub const SERVED_MS: u32 = 30_000;
 
 /// A replica announces to its peers when it will freeze. By default it starts to suspend this long

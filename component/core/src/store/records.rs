@@ -73,9 +73,9 @@ impl Store {
     }
 
     /// Returns the record of a sequenced key that is least likely to be needed: the oldest of those
-    /// that are kept for much longer than `usual_ms`, or else the oldest of all.
-    pub fn oldest_sequenced_record(&self, usual_ms: u64) -> Option<EntryRef> {
-        let long_lived = self.records.sequenced.range((self.now().plus_ms(2 * usual_ms), 0)..).next();
+    /// that are kept for much longer than `default_ms`, or else the oldest of all.
+    pub fn oldest_sequenced_record(&self, default_ms: u64) -> Option<EntryRef> {
+        let long_lived = self.records.sequenced.range((self.now().plus_ms(2 * default_ms), 0)..).next();
         long_lived.or(self.records.sequenced.first()).map(|(_, slot)| EntryRef(*slot))
     }
 

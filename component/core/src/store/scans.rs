@@ -55,7 +55,7 @@ impl Store {
         self.scans.visits.set(0);
     }
 
-    /// Returns whether the request has done so much work that it should end at the next chance.
+    /// Returns whether the request has done so much work that it should end as soon as it can.
     pub fn has_worked_long(&self) -> bool {
         self.scans.visits.get() > VISITS_MIN
     }

@@ -24,7 +24,7 @@ fn has_left(tasks: Vec<String>) -> bool {
 #[test]
 fn replica_leaves_once_its_peers_have_bootstrapped() {
     let mut rig = leaving(PeerStatus::default());
-    // The newcomer's announcement arrives before the heartbeat is confirmed.
+    // The new replica's announcement arrives before the heartbeat is confirmed.
     rig.peers.bootstrapping = 1;
     assert!(!has_left(rig.settle(1, BrokerOutcome::Confirmed)));
     assert!(!has_left(rig.advance(10_000)) && rig.driver.takes_messages());

@@ -229,7 +229,7 @@ impl<'i> ItemChecker<'i> {
     }
 
     /// Returns whether `attempt` may have overwritten a value that an earlier attempt of the same
-    /// request did not. It then takes the place of that value, and counts as a write of its own.
+    /// request did not. It then takes the place of that value, and counts as a separate write.
     fn may_have_replaced_newer(&self, attempt: usize) -> bool {
         let (own, attempts) = (self.event(attempt), self.attempts(attempt));
         let others = self.item.all() - attempts;

@@ -59,8 +59,8 @@ fn replica_that_may_lack_the_first_attempt_rejects_a_key() {
     let (mut pair, set) = (Pair::new(), [json!({"set": 1})]);
     let (active, other) = (pair.active, pair.other);
     assert_eq!(pair.send(active, "lwwregister", &set, &[("idempotency-key", "known")]), Value::Null);
-    let newcomer = join(&mut pair.cluster, "newcomer", false);
-    assert_eq!(pair.send(newcomer, "mvregister", &set, &[("idempotency-key", "a")]), "not_yet");
+    let starting = join(&mut pair.cluster, "starting", false);
+    assert_eq!(pair.send(starting, "mvregister", &set, &[("idempotency-key", "a")]), "not_yet");
     assert_eq!(pair.send(other, "mvregister", &set, &[("idempotency-key", "b"), ("dayfly-broker", "down")]), "not_yet");
     pair.cluster.disconnect(other);
     pair.write(other, "gcounter", &[json!({"increment": 1})]);
