@@ -138,11 +138,10 @@ impl Store {
     }
 
     /// Returns the hash under which [`RemovedTotals`] lists `entry` as a restart marker (a zero
-    /// total written when a count restarts), or `None` if the entry's total is not 0.
+    /// total written when a count restarts), or `None` if the entry is an ordinary total.
     fn marker_hash(&self, entry: EntryRef) -> Option<u32> {
-        let cell = self.cell_of(entry);
-        let is_zero = total::amount(cell.leaf, self.payload(entry)) == 0;
-        is_zero.then(|| cell.hash().wrapping_add(self.dot(entry).seq.0 as u32))
+        let hash = || self.cell_of(entry).hash().wrapping_add(self.dot(entry).seq.0 as u32);
+        total::is_marker(self.payload(entry)).then(hash)
     }
 
     /// Returns the value of a counter: each writer's running total plus the combined totals of
@@ -190,7 +189,7 @@ impl Store {
         if totals.next().is_none() {
             return u64::MAX;
         }
-        let marker = totals.find(|entry| total::amount(counter.leaf, self.payload(*entry)) == 0);
+        let marker = totals.find(|entry| total::is_marker(self.payload(*entry)));
         let baseline = self.effective_baselines(counter).remove(&writer).map(|(_, baseline)| baseline.up_to);
         marker.map(|marker| self.dot(marker)).max(baseline).map_or(0, |dot| dot.seq.0)
     }
@@ -231,11 +230,11 @@ impl Store {
     pub fn applies(&self, counter: &Cell, Baseline { leaf, up_to, total }: Baseline) -> bool {
         let entries = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, up_to.writer));
         let later = entries.take_while(|entry| self.dot(*entry) > up_to);
-        let mut totals = later.map(|entry| total::amount(leaf, self.payload(entry)));
+        let mut totals = later.map(|entry| self.payload(entry));
         // A `gcounter` total only grows. If 5 was deleted and the writer's newest total is 2, the
         // writer must have restarted from zero, even if its restart marker has not arrived yet. The
         // 5 must then not be subtracted.
         let can_continue = |newest| leaf != DataType::GCounter || (0..=newest).contains(&total);
-        totals.next().is_some_and(can_continue) && totals.all(|older| older != 0)
+        totals.next().is_some_and(|newest| can_continue(total::amount(leaf, newest))) && !totals.any(total::is_marker)
     }
 }

@@ -72,7 +72,7 @@ impl Store {
         let Some(own) = self.repeats.0.get(counter).and_then(|writers| writers.get(&writer)) else { return 0 };
         let mut totals = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, writer));
         let Some(newest) = totals.next().map(|entry| self.dot(entry).seq.0) else { return 0 };
-        let restart = totals.find(|entry| total::amount(counter.leaf, self.payload(*entry)) == 0);
+        let restart = totals.find(|entry| total::is_marker(self.payload(*entry)));
         let after = restart.map_or(0, |marker| self.dot(marker).seq.0).max(seq).min(newest);
         let outside = own.amounts.range(..=after).chain(own.amounts.range(newest + 1..));
         own.sum - outside.map(|(_, (amount, _))| amount).sum::<i128>()

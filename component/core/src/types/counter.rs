@@ -36,7 +36,7 @@ pub fn add(write: &mut Write<'_>, cell: &Cell, up: u64, down: u64) -> Result<(),
         mark_restart(write, cell)?;
     }
     write.note_count(cell, own.map(|own| (own, sum - by)));
-    let payload = total::payload(cell.leaf, sum);
+    let payload = total::running(cell.leaf, sum);
     match own {
         Some(own) => Ok(write.replace_entry(own, cell, &payload)?),
         None => Ok(write.put(cell, &payload)?),

@@ -65,7 +65,7 @@ impl Restoration {
                 write.lift_limit();
                 write_value(write, piece, stamp, |write, cell| {
                     write.note_count(cell, None);
-                    Ok(write.put(cell, &total::payload(cell.leaf, *amount))?)
+                    Ok(write.put(cell, &total::running(cell.leaf, *amount))?)
                 })
             }
             Self::Definition(within, definition) => catalog::write(write, *within, name, Some(definition), stamp),

@@ -256,6 +256,10 @@ fn count_of(chunk: &Chunk, part: &ChunkPart) -> Option<(bool, u32, PackedTotal)>
         _ => return None,
     };
     let total = i32::try_from(total::amount(leaf, &entry.payload)).ok()?;
+    // The receiver would rebuild a total of 0 as a restart marker.
+    if total == 0 && !total::is_marker(&entry.payload) {
+        return None;
+    }
     let seq = u16::try_from(entry.seq).ok()?;
     let reach = u8::try_from(entry.seq - first).ok()?;
     // With no dots between the replaced entry and the new one, `covers_span` makes no difference.

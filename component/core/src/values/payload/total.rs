@@ -4,9 +4,9 @@ use super::bytes::Payload;
 use crate::structures::codec::{ByteReader, ByteWriter, CodecError, encode_u32};
 use crate::values::cell::DataType;
 
-/// A writer's total as a positive and a negative part, at least one of which is 0. A `gcounter`
-/// does not store the negative part. Separate sums of all increments and decrements are not kept,
-/// since they could overflow while the total stays in range.
+/// A writer's total as a positive and a negative part. A `gcounter` does not store the negative
+/// part. Separate sums of all increments and decrements are not kept, since they could overflow
+/// while the total stays in range.
 type Total = (u64, u64);
 
 /// Encodes a writer's total, which must be within the range of the counter type `leaf`.
@@ -23,6 +23,17 @@ pub fn payload(leaf: DataType, total: i128) -> Payload {
         payload.number(down);
     }
     Payload::from(&payload.into_bytes()[..])
+}
+
+/// Encodes a total like [`payload`], but never as a restart marker (`store/baselines.rs`) if the
+/// counter can return to 0. A replica that misses the removal of that total would otherwise take
+/// the writer's earlier increments for deleted.
+pub fn running(leaf: DataType, total: i128) -> Payload {
+    if total == 0 && leaf != DataType::GCounter { Payload::from(&[1, 1][..]) } else { payload(leaf, total) }
+}
+
+pub fn is_marker(payload: &[u8]) -> bool {
+    matches!(payload, [0] | [0, 0])
 }
 
 /// Decodes the writer's total from a validated counter payload.
