@@ -47,6 +47,7 @@ use crate::views::{TICK_ROWS, ViewRegistry};
 use crate::wire::frame::FrameBody;
 use combiner::Combiner;
 use corrections::Corrections;
+use deadlines::Deadline;
 use expiry::Collector;
 use folding::FoldScheduler;
 use idempotency::Idempotency;
@@ -267,6 +268,12 @@ impl Replica {
         self.node.log.abandon();
         self.node.is_awake = false;
         self.node.has_left = true;
+        // Stale writes cannot wait any longer.
+        if self.is_due(Deadline::Unsent, turn.now) {
+            self.unsent.resend(&mut self.node, &mut self.folding.rescue, turn);
+            self.node.flush_all(turn);
+        }
+        self.node.resend_failed(Timestamp(u64::MAX), turn);
         let own = self.node.record();
         self.node.members.observe(&own, turn.now);
         self.node.announce(FrameBody::Heartbeat, turn);
@@ -293,7 +300,9 @@ impl Replica {
     /// Handles the publish outcomes of frames that earlier calls returned.
     pub fn settle(&mut self, receipts: &[Receipt], turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
+        let mut has_returned = false;
         for receipt in receipts {
+            has_returned |= receipt.verdict != PublishOutcome::Failed && self.node.has_stale_writes(turn.now);
             self.note_outcome(receipt.verdict, turn.now);
             if let Some(gone) = self.node.outbox.settle(*receipt, turn.now) {
                 self.node.handle_lost_inbox(&gone, turn);
@@ -305,6 +314,9 @@ impl Replica {
                 // snapshot id, which stops peers from requesting another snapshot.
                 self.node.broadcast.heartbeat_at = Some(turn.now);
             }
+        }
+        if has_returned {
+            self.unsent.withhold(&mut self.node, turn);
         }
         self.work(turn);
         self.effects(turn)
@@ -368,7 +380,7 @@ impl Replica {
     fn restart(&mut self, turn: &mut Turn<'_>) {
         let unsettled = self.node.outbox.reset();
         self.claims.reset(&unsettled);
-        self.unsent.keep(unsettled, &self.node.store);
+        self.unsent.keep(unsettled, &mut self.node.store);
         self.node.reincarnate(turn);
         self.collector = Collector::default();
         self.collector.advance_time(&mut self.node, turn.now);

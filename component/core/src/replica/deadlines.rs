@@ -19,6 +19,8 @@ pub enum Deadline {
     WriteBatch,
     /// Resend the frames whose publish failed.
     Resend,
+    /// Send the writes that were unconfirmed during a long freeze or a long outage.
+    Unsent,
     /// Broadcast directly, because the combiner (the replica that merges and relays deltas) has
     /// been silent for too long.
     CombinerSilent,
@@ -60,10 +62,11 @@ pub enum Deadline {
 }
 
 impl Deadline {
-    const OF_REPLICATION: [Self; 13] = [
+    const OF_REPLICATION: [Self; 14] = [
         Self::Combined,
         Self::WriteBatch,
         Self::Resend,
+        Self::Unsent,
         Self::CombinerSilent,
         Self::Repair,
         Self::Heartbeat,
@@ -100,12 +103,14 @@ impl Replica {
         if self.node.is_awake {
             repair::tick(&mut self.node, turn);
             if self.node.repair.is_complete() {
-                self.restore_pre_freeze_state();
+                self.unsent.restore_pre_freeze_state(&mut self.node);
             }
-            if self.node.is_consistent() {
-                self.unsent.resend(&mut self.node, &mut self.folding.rescue, turn);
-                self.claims.release_orphans(&mut self.node, turn);
-            }
+        }
+        if self.is_due(Deadline::Unsent, turn.now) {
+            self.unsent.resend(&mut self.node, &mut self.folding.rescue, turn);
+        }
+        if self.node.is_awake && self.node.is_consistent() && self.unsent.is_empty() {
+            self.claims.release_orphans(&mut self.node, turn);
         }
         if self.anti_entropy.announce(&mut self.node, turn) {
             // Bootstrap has finished, so responses no longer carry `dayfly-complete: false`.
@@ -187,6 +192,7 @@ impl Replica {
             Deadline::Combined => self.combiner.due(),
             Deadline::WriteBatch => self.node.batch_due(now),
             Deadline::Resend => self.node.outbox.resend_due(),
+            Deadline::Unsent => self.unsent.due(&self.node),
             Deadline::CombinerSilent => self.node.broadcast.share_watch.due(self.node.config.combine_ms),
             Deadline::Repair => self.node.repair.due().filter(|_| self.node.is_awake),
             Deadline::Heartbeat => self.node.broadcast.heartbeat_at,

@@ -159,7 +159,8 @@ impl FoldScheduler {
 }
 
 fn round(node: &Node, now: Timestamp) -> FoldRound<'_> {
-    FoldRound { store: &node.store, pace: node.fold_timing(), since: Timestamp(node.incarnation), now }
+    let since = Timestamp(node.incarnation).max(node.outage.rejoined_at);
+    FoldRound { store: &node.store, pace: node.fold_timing(), since, now }
 }
 
 /// Returns the reason and the name of a member that blocks the garbage collection of dead writers,

@@ -15,6 +15,7 @@ pub mod writes;
 use crate::api::{DroppedView, TrafficView};
 use crate::config::{Config, FRAME_SLACK_BYTES, FoldTiming};
 use crate::ids::dot::Dot;
+use crate::ids::intervals::DotSet;
 use crate::member::clocks::Clocks;
 use crate::member::{Members, name_from};
 use crate::repair::recent_roots::RecentRoots;
@@ -148,8 +149,9 @@ impl Node {
         // Use `Store::new()`: the first changes to a `Store::default()` would be missing from
         // checkpoints.
         let pre_freeze_store = std::mem::replace(&mut self.store, Store::new());
-        if !pre_freeze_store.is_empty() {
-            self.loading.pre_freeze_store = Some(pre_freeze_store);
+        match &mut self.loading.pre_freeze_store {
+            Some(earlier) => earlier.join_store(&pre_freeze_store, &DotSet::default()),
+            none => *none = Some(pre_freeze_store).filter(|store| !store.is_empty()),
         }
         self.outage.had_older_members = self.members.member_lacking(Formats::WITH_GENERATIONS, turn.now).is_some();
         self.recent_roots = RecentRoots::default();

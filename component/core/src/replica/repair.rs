@@ -95,7 +95,7 @@ impl AntiEntropy {
         // been arriving steadily.
         let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
         let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
-        if !node.observe_sender(from, DigestFreshness::Transient, turn) {
+        if !node.observe_sender(from, DigestFreshness::Transient, turn) || node.has_stale_writes(turn.now) {
             return;
         }
         if let Some(ahead_ms) = ahead_ms.filter(|_| is_fresh) {

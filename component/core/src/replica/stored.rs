@@ -1,5 +1,4 @@
-//! Saves and loads checkpoints, and replays the broker log. Also restores the state that a replica
-//! had before its process was paused for so long that it had to bootstrap again.
+//! Saves and loads checkpoints, and replays the broker log.
 
 use dayfly_crypto::SealDestination;
 
@@ -8,7 +7,6 @@ use super::deadlines::Deadline;
 use crate::effect::{Effects, Part, Route, Saved};
 use crate::ids::digest::Digest;
 use crate::repair::{LOADING_ANNOUNCE_MS, LOADING_MS};
-use crate::store::DotRange;
 use crate::structures::codec::CodecError;
 use crate::time::Turn;
 use crate::wire::frame::{Combined, FrameBody};
@@ -144,22 +142,6 @@ impl Replica {
         // loading. The digest would be lost if the frame went through the combiner (the replica
         // that merges broadcasts).
         self.node.send(Route::Everyone, FrameBody::Wake, None, turn);
-    }
-
-    /// Joins the state that this replica set aside when a long pause of its process forced it to
-    /// bootstrap again. Does so only if the bootstrap found no peer, or found a new database that
-    /// has no writer in common with that state.
-    pub(super) fn restore_pre_freeze_state(&mut self) {
-        let Some(pre_freeze_store) = self.node.loading.pre_freeze_store.take() else { return };
-        self.unsent.forget_delivered(&self.node);
-        if self.node.repair.found_no_peer()
-            || pre_freeze_store.context().all(|(writer, _)| self.node.store.seen(writer).is_none())
-        {
-            for piece in pre_freeze_store.walk_down(DotRange::ALL, None, self.node.config.frame_bytes as usize) {
-                self.node.store.join(&piece.chunk);
-            }
-            self.node.recent_roots.note(self.node.store.root());
-        }
     }
 
     /// Performs the broker log tasks that are due: checking that the log holds the local state,

@@ -66,6 +66,14 @@ struct UnconfirmedFrame {
     resend_at: Option<Timestamp>,
     /// The backoff to apply after the next failure.
     wait_ms: u64,
+    /// Whether the frame is no longer resent, because its writes will be sent in a new one.
+    is_withheld: bool,
+}
+
+impl UnconfirmedFrame {
+    fn has_failed_writes(&self) -> bool {
+        self.resend_at.is_some() && !self.writes.is_empty()
+    }
 }
 
 #[derive(Clone, Debug, Default)]
@@ -210,8 +218,11 @@ impl Outbox {
     ) -> Frame {
         self.address(id, &route);
         let frame = Frame { id, route: route.clone(), body: body.clone(), ttl_ms: None };
-        let (resend_at, wait_ms) = (None, RESEND_MIN_MS);
-        self.hold(id, UnconfirmedFrame { first_id: id, route, body, first_message, writes, resend_at, wait_ms });
+        let (first_id, resend_at, wait_ms, is_withheld) = (id, None, RESEND_MIN_MS, false);
+        self.hold(
+            id,
+            UnconfirmedFrame { first_id, route, body, first_message, writes, resend_at, wait_ms, is_withheld },
+        );
         frame
     }
 
@@ -279,9 +290,31 @@ impl Outbox {
             .collect()
     }
 
+    /// Delays the resend of all failed frames by the longest backoff.
+    pub fn postpone_resend(&mut self, now: Timestamp) {
+        let due = self.unsettled.values_mut().filter_map(|unsettled| unsettled.resend_at.as_mut());
+        due.for_each(|at| *at = now.plus_ms(RESEND_MAX_MS));
+    }
+
+    /// Stops resending the failed frames with local writes, and returns those writes, oldest first.
+    /// They count as unconfirmed until [`Self::drop_withheld`].
+    pub fn withhold_failed_writes(&mut self) -> Vec<PendingWrite> {
+        let mut failed: Vec<_> = self.unsettled.values_mut().filter(|it| it.has_failed_writes()).collect();
+        failed.sort_by_key(|unsettled| unsettled.first_id);
+        failed.iter_mut().for_each(|unsettled| (unsettled.resend_at, unsettled.is_withheld) = (None, true));
+        failed.into_iter().flat_map(|unsettled| unsettled.writes.clone()).collect()
+    }
+
+    pub fn drop_withheld(&mut self) {
+        let withheld = self.unsettled.iter().filter(|(_, unsettled)| unsettled.is_withheld);
+        for id in withheld.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.release(id);
+        }
+    }
+
     /// Returns whether a frame with local writes has failed and is waiting to be resent.
     pub fn has_failed_writes(&self) -> bool {
-        self.unsettled.values().any(|unsettled| unsettled.resend_at.is_some() && !unsettled.writes.is_empty())
+        self.unsettled.values().any(|unsettled| unsettled.has_failed_writes() || unsettled.is_withheld)
     }
 
     /// Returns the id of the last unconfirmed frame with local writes, which may be the unsent

@@ -1,13 +1,18 @@
 //! The CRDT join. A dot that both sides have seen stays live only if it is live on both sides. A
 //! dot that is new to this store is adopted as received, whether live or removed.
 
+use std::collections::BTreeSet;
+
 use super::known_cells::KnownCells;
 use super::writer::Writer;
 use crate::ids::dot::WriterId;
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::store::state::JoinStats;
-use crate::store::{EntryRef, Store};
+use crate::store::{DotRange, EntryRef, Store};
 use crate::wire::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
+
+/// Bounds the memory that [`Store::join_store`] needs.
+const JOINED_PIECE_BYTES: usize = 256 << 10;
 
 impl Store {
     /// Merges a chunk into the store, and returns what changed.
@@ -38,6 +43,38 @@ impl Store {
             let live = context.iter().flat_map(|(low, high)| writer.live_within(low, high));
             context.subtract(&live.map(|live| (live.seq(), live.seq())).collect())
         })
+    }
+
+    /// Forgets that the removed entries among `dots` have been seen. Repair then fetches them again
+    /// instead of spreading their removal. Their writers must not write here any more, because a
+    /// forgotten dot could be issued twice.
+    pub fn forget_removals(&mut self, dots: &DotSet) {
+        for (writer, seqs) in dots.iter() {
+            let Some(index) = self.writers.find(writer) else { continue };
+            self.move_to_table(index);
+            let before = self.writers.get(index).digest();
+            self.writers.get_mut(index).forget_removed(seqs);
+            self.refresh_from(before, index);
+        }
+        let unused: BTreeSet<WriterId> =
+            self.writers.iter().filter(|(_, writer)| writer.is_unused()).map(|(_, writer)| writer.id()).collect();
+        self.retain_writers(|writer| !unused.contains(&writer));
+    }
+
+    /// Removes the other writers, which must have no entries and no share in the digest.
+    pub(super) fn retain_writers(&mut self, is_kept: impl Fn(WriterId) -> bool) {
+        let indices = self.writers.retain(is_kept);
+        self.table.iter_mut().for_each(|entry| entry.writer = indices[entry.writer as usize]);
+    }
+
+    /// Joins the whole state of `other`, except for the dots in `excluded`.
+    pub fn join_store(&mut self, other: &Self, excluded: &DotSet) {
+        let kept = |writer, seen: &Intervals| seen.subtract(excluded.of(writer).unwrap_or(&Intervals::default()));
+        let mut only = DotSet::default();
+        other.context().for_each(|(writer, seen)| only.extend_writer(writer, &kept(writer, &seen)));
+        for piece in other.walk_down(DotRange::ALL, Some(&only), JOINED_PIECE_BYTES) {
+            self.join(&piece.chunk);
+        }
     }
 
     fn remove_filtered(

@@ -101,8 +101,7 @@ impl Store {
                 self.retired.fold_state = FoldState::default();
                 self.drop_folded(&entries);
                 self.root.subtract(self.seen_digest(|writer| !is_kept(writer)));
-                let indices = self.writers.retain(is_kept);
-                self.table.iter_mut().for_each(|entry| entry.writer = indices[entry.writer as usize]);
+                self.retain_writers(is_kept);
             }
             self.retired.fold_state = fold_state;
         }

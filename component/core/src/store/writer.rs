@@ -209,6 +209,15 @@ impl Writer {
         new
     }
 
+    /// Takes dots out of the causal context, unless they are live. The writer's digest is stale
+    /// until [`Self::refresh`].
+    pub fn forget_removed(&mut self, dots: &Intervals) {
+        let live = dots.iter().flat_map(|(low, high)| self.live_within(low, high));
+        let removed = dots.subtract(&live.map(|live| (live.seq(), live.seq())).collect());
+        let full = self.full();
+        full.seen = full.seen.subtract(&removed);
+    }
+
     /// Changes the sequence number of a live entry to `seq`, the new maximum, and marks `dots` as
     /// seen. `dots` must be a short list that includes `seq`. Returns how many dots were new. The
     /// writer's digest is stale until [`Self::refresh`].

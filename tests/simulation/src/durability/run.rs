@@ -172,7 +172,8 @@ impl<'m> Run<'m> {
                 74..88 => self.begin_fault(node)?,
                 88..92 => self.kill(node),
                 92..97 if self.cluster.living().len() < REPLICAS_MAX => self.start_replica()?,
-                92..99 => {}
+                92..98 => {}
+                98 => self.lose_all_replicas()?,
                 _ => self.outlast_faults()?,
             }
             let longest_ms = pick(&mut self.rng, &[1, 10, 300, 300, 1_000, 3_000]);
@@ -242,11 +243,35 @@ impl<'m> Run<'m> {
         {
             return Ok(());
         }
-        let retention_ms = self.cluster.plan.config.retention_ms;
         let is_long = fault != Fault::Busy && self.rng.below(if current.is_some() { 2 } else { 8 }) == 0;
         let longest_ms = if fault == Fault::Busy { 6_000 } else { pick(&mut self.rng, &[3_000, 8_000, 25_000]) };
-        let ms = if is_long { retention_ms + self.rng.below(3 * retention_ms) } else { self.rng.below(longest_ms) };
+        let ms = if is_long { self.beyond_retention_ms() } else { self.rng.below(longest_ms) };
         self.count("freeze beyond the retention, after a partition", is_long && current.is_some());
+        self.inject(node, fault, ms)
+    }
+
+    fn beyond_retention_ms(&mut self) -> u64 {
+        let retention_ms = self.cluster.plan.config.retention_ms;
+        retention_ms + self.rng.below(3 * retention_ms)
+    }
+
+    /// Freezes or cuts off one replica after another until their inboxes have expired, so that the
+    /// last one alone has the latest writes. They return in any order.
+    fn lose_all_replicas(&mut self) -> Result<()> {
+        self.outlast_faults()?;
+        self.count("all replicas away beyond the retention", true);
+        for node in self.cluster.living() {
+            for _ in 0..3 {
+                self.send_from_some_client()?;
+                self.advance(200)?;
+            }
+            let (fault, ms) = (pick(&mut self.rng, &[Fault::Freeze, Fault::Partition]), self.beyond_retention_ms());
+            self.inject(node, fault, ms)?;
+        }
+        self.outlast_faults()
+    }
+
+    fn inject(&mut self, node: SimNodeId, fault: Fault, ms: u64) -> Result<()> {
         self.note(None, format!("r{}: {fault:?} begins", node.0));
         self.faults.insert(node, (fault, self.cluster.now + ms));
         match fault {

@@ -105,6 +105,81 @@ fn write_from_before_a_long_freeze_leaves_later_ones_alone() {
 }
 
 #[test]
+fn replica_that_wakes_last_keeps_the_writes_that_only_it_has() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.write(active, "orset", &[json!({"add": ["shared"]})]);
+    pair.cluster.freeze(other);
+    pair.write(active, "orset", &[json!({"add": ["latest"]})]);
+    pair.cluster.freeze(active);
+    for node in [other, active] {
+        pair.run(2 * RETENTION_MS);
+        pair.cluster.wake(node, AWAKE_MS).expect("a wake");
+    }
+    pair.run(20_000);
+    assert_eq!([active, other].map(|it| pair.read(it, "orset")), [0; 2].map(|_| json!(["latest", "shared"])));
+}
+
+#[test]
+fn deletion_from_a_long_outage_leaves_later_increments_alone() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.write(active, "pncounter", &[json!({"increment": 1})]);
+    pair.run(2_000);
+    // This total has the newer writer, so it will anchor the sum.
+    pair.write(other, "pncounter", &[json!({"increment": 2})]);
+    pair.cluster.disconnect(other);
+    pair.write(other, "pncounter", &[json!({"delete": true})]);
+    pair.write(active, "pncounter", &[json!({"increment": 500})]);
+    pair.run(4 * RETENTION_MS);
+    pair.cluster.reconnect(other);
+    pair.run(RETENTION_MS);
+    for value in [active, other].map(|it| pair.read(it, "pncounter")) {
+        assert!(value.as_u64().is_some_and(|it| (500..=503).contains(&it)), "{value}");
+    }
+}
+
+#[test]
+fn overwrite_from_a_long_outage_leaves_a_value_if_its_replica_dies() {
+    for lifetime_ms in (0..12_000).step_by(400) {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        pair.write(active, "lwwregister", &[json!({"set": "acknowledged"})]);
+        pair.write(other, "gset", &[json!({"add": [1]})]);
+        pair.write(other, "gset", &[json!({"delete": true})]);
+        pair.cluster.disconnect(other);
+        pair.write(other, "lwwregister", &[json!({"set": "late"})]);
+        pair.run(5 * RETENTION_MS);
+        pair.cluster.reconnect(other);
+        pair.run(lifetime_ms);
+        pair.cluster.kill(other);
+        pair.run(5_000);
+        assert_ne!(pair.read(active, "lwwregister"), Value::Null, "killed after {lifetime_ms} ms");
+    }
+}
+
+#[test]
+fn missed_replacement_of_a_zero_total_does_not_cancel_an_increment() {
+    let mut pair = Pair::new();
+    let (active, other, key) = (pair.active, pair.other, [("idempotency-key", "retried")]);
+    pair.cluster.stall(other);
+    assert_eq!(pair.send(active, "pncounter", &[json!({"increment": 4})], &key), Value::Null);
+    pair.cluster.thaw(other).expect("a thaw");
+    assert_eq!(pair.send(other, "pncounter", &[json!({"increment": 4})], &key), Value::Null);
+    pair.run(2_000);
+    // Either writer's copy may be the one that counts, so both totals pass through 0.
+    for node in [active, other] {
+        pair.write(node, "pncounter", &[json!({"decrement": 4})]);
+        pair.cluster.plan.loss = 1_000;
+        pair.write(node, "pncounter", &[json!({"increment": 3})]);
+        pair.cluster.plan.loss = 0;
+        pair.write(node, "pncounter", &[json!({"increment": 1})]);
+        pair.run(10_000);
+    }
+    assert_eq!([active, other].map(|it| pair.read(it, "pncounter")), [4, 4].map(Value::from));
+}
+
+#[test]
 fn deleted_ttl_does_not_return_with_a_concurrent_write() {
     let field = |by: u64| json!({"update": {"f": {"type": "gcounter", "increment": by}}});
     let with = |mut write: Value, seconds: u64, if_none: bool| {

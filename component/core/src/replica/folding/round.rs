@@ -33,7 +33,7 @@ const TAILS_MAX: usize = 256;
 pub struct FoldRound<'s> {
     pub store: &'s Store,
     pub pace: FoldTiming,
-    /// When this replica last started or reset itself.
+    /// When this replica last started, reset itself or returned from a long outage.
     pub since: Timestamp,
     pub now: Timestamp,
 }

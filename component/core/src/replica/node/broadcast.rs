@@ -151,8 +151,23 @@ impl Node {
         id
     }
 
+    /// Returns whether local writes have failed during an outage so long that peers may have folded
+    /// what they remove. Such writes must not spread before the replica has caught up.
+    pub fn has_stale_writes(&self, now: Timestamp) -> bool {
+        self.outage.is_long(self.fold_timing(), now)
+            && self.outbox.has_failed_writes()
+            && !self.has_left
+            && self.overlay.is_none()
+    }
+
     /// Resends the frames whose publish failed and whose retry is due at or before `by`.
-    pub fn resend_failed(&mut self, by: Timestamp, turn: &Turn<'_>) {
+    pub fn resend_failed(&mut self, by: Timestamp, turn: &mut Turn<'_>) {
+        if self.has_stale_writes(turn.now) {
+            self.outbox.postpone_resend(turn.now);
+            // Its confirm shows that the outage is over.
+            self.send_probe(Route::One(self.name.clone()), turn);
+            return;
+        }
         let again = self.outbox.resend(by);
         if !again.is_empty() && self.overlay.is_none() {
             // The resent frames carry a stale digest, so follow them with a heartbeat.

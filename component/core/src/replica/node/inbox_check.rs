@@ -129,6 +129,11 @@ impl InboxCheck {
         matches!(self.state, InboxCheckState::Verified)
     }
 
+    /// Returns whether the check has ended after a comparison with some peer.
+    pub fn is_verified_by_peer(&self) -> bool {
+        self.is_verified() && self.has_compared
+    }
+
     /// Returns when to repeat the pending request for the peers' digests.
     pub fn due(&self) -> Option<Timestamp> {
         match self.state {

@@ -22,6 +22,8 @@ pub struct BrokerOutage {
     /// The end of the last outage that was long enough for peers to garbage-collect this replica's
     /// writer id.
     long_ended: Option<Timestamp>,
+    /// The same time, which is kept after the replica has recovered.
+    pub rejoined_at: Timestamp,
     /// Whether a member ran an older version when this replica was last connected to the cluster.
     pub had_older_members: bool,
 }
@@ -60,14 +62,21 @@ impl BrokerOutage {
         self.began = Some(at);
     }
 
+    /// Returns whether the current outage has lasted long enough for peers to fold this replica's
+    /// writer.
+    pub fn is_long(&self, pace: FoldTiming, now: Timestamp) -> bool {
+        self.began.is_some_and(|at| now.since_ms(at) > pace.wait_ms / 2)
+    }
+
     /// Records a successful publish, which ends any current outage.
     pub fn recover(&mut self, pace: FoldTiming, now: Timestamp) -> Recovery {
-        let long_ms = pace.wait_ms / 2;
-        if self.began.take().is_some_and(|at| now.since_ms(at) > long_ms) {
-            self.long_ended = Some(now);
+        let was_long = self.is_long(pace, now);
+        self.began = None;
+        if was_long {
+            (self.long_ended, self.rejoined_at) = (Some(now), now);
             return Recovery::AfterLongOutage;
         }
-        self.long_ended.take_if(|at| now.since_ms(*at) > 4 * long_ms);
+        self.long_ended.take_if(|at| now.since_ms(*at) > 2 * pace.wait_ms);
         if self.long_ended.is_some() { Recovery::CatchingUp } else { Recovery::Complete }
     }
 

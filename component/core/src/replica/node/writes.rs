@@ -229,7 +229,7 @@ impl Node {
 
     /// Returns the id of the last unconfirmed frame with local writes. Resends failed frames first,
     /// since a resend changes a frame's id and the old id would never be confirmed.
-    pub fn last_unconfirmed(&mut self, turn: &Turn<'_>) -> Option<FrameId> {
+    pub fn last_unconfirmed(&mut self, turn: &mut Turn<'_>) -> Option<FrameId> {
         if self.outbox.has_failed_writes() {
             self.resend_failed(Timestamp(u64::MAX), turn);
         }
