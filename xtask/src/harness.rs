@@ -19,6 +19,9 @@ use crate::workspace::Workspace;
 /// Time limit for one command, after which it is assumed to hang.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1_500);
 
+/// How much of a failed job's output the final error repeats.
+const DETAIL_LINES: usize = 20;
+
 /// The slowest jobs, in the order in which they start. They come first, so that none is left
 /// running alone at the end. `tests-mixed` runs beside jobs that mostly wait, because its replicas
 /// give up on a silent peer sooner than a busy machine can restart a broker.
@@ -115,7 +118,7 @@ pub fn run_all(
                     let status = if outcome.is_ok() { "finished" } else { "FAILED" };
                     println!("-- {label} {status} in {:.1} s", started.elapsed().as_secs_f64());
                     if let Err(error) = outcome {
-                        totals.1.push(format!("{label}: {error:#}"));
+                        totals.1.push(format!("{label}: {error:#}{}", failure_details(&printed)));
                     }
                 }
             });
@@ -124,6 +127,14 @@ pub fn run_all(
     let (_, failed) = totals.into_inner().unwrap_or_else(PoisonError::into_inner);
     ensure!(failed.is_empty(), "{} of {total} jobs failed:\n  {}", failed.len(), failed.join("\n  "));
     Ok(())
+}
+
+/// Returns libtest's report of the failed tests, or else the end of the output. It is repeated at
+/// the end of a run, because CI may keep only that part of the log.
+fn failure_details(output: &str) -> String {
+    let lines: Vec<&str> = output.lines().filter(|line| !line.trim().is_empty()).collect();
+    let start = lines.iter().position(|line| *line == "failures:").unwrap_or(lines.len().saturating_sub(DETAIL_LINES));
+    lines[start..].iter().take(DETAIL_LINES).fold(String::new(), |text, line| text + &format!("\n    | {line:.500}"))
 }
 
 #[cfg(test)]
@@ -151,13 +162,16 @@ mod tests {
 
     #[test]
     fn failed_job_is_reported_and_all_tests_are_counted() {
-        let fails = shell("echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101");
+        let fails = shell(
+            "echo failures:; echo the cause; echo 'test result: FAILED. 1 passed; 2 failed; 0 ignored'; exit 101",
+        );
         let (outcome, counts) = run(vec![
             Job::of_commands("well", vec![shell(PASSES)]),
             Job::of_commands("ill", vec![fails, shell(PASSES)]),
         ]);
         let error = outcome.expect_err("one fails").to_string();
         assert!(error.contains("1 of 2 jobs failed") && error.contains("ill: "), "{error}");
+        assert!(error.contains("| the cause"), "{error}");
         assert_eq!(counts, TestCounts { passed: 4, failed: 2, skipped: Vec::new() });
     }
 
