@@ -21,11 +21,17 @@ const DIRECTORY_BYTES_MAX = 68;
 const ATTEMPTS = 12;
 const PAUSE_MAX_MS = 150;
 
-export class DirectoryInUse extends Error {}
+/** How file systems without sockets, such as FAT and SMB, fail. */
+const UNSUPPORTED = ["ENOTSUP", "EOPNOTSUPP", "ENOSYS", "EPERM", "EINVAL"];
+
+/** Returns whether `lockDirectory` failed because the directory cannot hold a socket. */
+export function isUnsupported(/** @type {any} */ error) {
+  return process.platform === "win32" || UNSUPPORTED.includes(error.code);
+}
 
 /**
- * Locks a directory, and returns the function that unlocks it. Rejects with `DirectoryInUse`, or
- * with another error if the file system has no sockets.
+ * Locks a directory, and returns the function that unlocks it. Rejects if it is in use or cannot
+ * be locked.
  * @param {string} directory
  * @param {boolean} isShared Whether to admit other holders that share the lock too.
  * @returns {Promise<() => void>}
@@ -50,7 +56,7 @@ export function lockDirectory(directory, isShared) {
       if (holder === undefined) return unlock;
       unlock();
       if (attempt === ATTEMPTS) {
-        throw new DirectoryInUse(
+        throw new Error(
           `${directory} is in use by process ${holder}; replicas can share a directory only if all of them have a broker`,
         );
       }

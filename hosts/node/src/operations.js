@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { lstat, mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { DirectoryInUse, lockDirectory } from "./directory-lock.js";
+import { isUnsupported, lockDirectory } from "./directory-lock.js";
 
 /** @typedef {{tag: string, val?: unknown}} Outcome `outcome` in wit/host/runtime.wit. */
 
@@ -87,7 +87,7 @@ export class DirectoryStore {
     try {
       this.#unlock = await lockDirectory(this.#directory, this.#isShared);
     } catch (/** @type {any} */ error) {
-      if (error instanceof DirectoryInUse) throw error;
+      if (!isUnsupported(error)) throw error;
       this.#warn(`cannot lock ${this.#directory}, so make sure that only this replica uses it: ${error.message}`);
     }
     if (this.#isClosed) this.#unlock();

@@ -87,8 +87,17 @@ test("a start that is abandoned leaves no lock", async (t) => {
   await open(t, { data });
 });
 
+function failToListen(t, code) {
+  t.mock.method(Server.prototype, "listen", () => assert.fail(Object.assign(new Error(code), { code })));
+}
+
+test("a lock that fails for another reason prevents the start", async (t) => {
+  failToListen(t, "EMFILE");
+  await assert.rejects(open(t, { data: scratchDirectory() }), /EMFILE/);
+});
+
 test("a file system without sockets gets a warning", async (t) => {
-  t.mock.method(Server.prototype, "listen", () => assert.fail("ENOTSUP"));
+  failToListen(t, "ENOTSUP");
   const messages = [];
   const db = await open(t, { data: scratchDirectory(), logLevel: "warn", log: (_, message) => messages.push(message) });
   assert.equal(await db.gcounter("n").increment(), 1);
