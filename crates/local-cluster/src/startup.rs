@@ -14,10 +14,9 @@ use super::slot::ReplicaSlot;
 const STARTS_AT_ONCE: usize = 32;
 /// How long the first replica may take to start before waiting clients are notified of the delay.
 pub const STARTUP_NOTICE_DELAY: Duration = Duration::from_secs(2);
-/// How long to wait for the first replica to finish bootstrapping, as a multiple of the bootstrap
-/// timeout. If it takes longer, it must be copying data from peers in other processes, and the
-/// remaining replicas start without waiting for it.
-const FIRST_REPLICA_TIMEOUT_FACTOR: u32 = 3;
+/// How long to wait for initial replicas to finish bootstrapping, as a multiple of the bootstrap
+/// timeout. If they take longer, they must be copying a large database, and startup continues.
+const BOOTSTRAP_WAIT_FACTOR: u32 = 3;
 
 /// A replica start in progress. It is counted in `LocalPlatformState::starting` until the replica
 /// is registered or this value is dropped.
@@ -63,6 +62,8 @@ impl LocalPlatform {
                 started?;
             }
         }
+        // A replica rejects writes with an idempotency key until it has bootstrapped.
+        self.await_bootstrap(&self.replicas()).await;
         let mut state = self.lock();
         state.is_started = true;
         // Start the countdowns to the random kills only now, so that a slow startup does not
@@ -74,15 +75,20 @@ impl LocalPlatform {
         Ok(())
     }
 
+    /// Waits for a limited time until none of `replicas` is bootstrapping.
+    async fn await_bootstrap(&self, replicas: &[Replica]) {
+        let limit = Duration::from_millis(self.settings.options.config.bootstrap_ms.into()) * BOOTSTRAP_WAIT_FACTOR;
+        let all = async {
+            for replica in replicas {
+                let _ = replica.watch().wait_for(|it| it.complete || matches!(it.phase, Phase::Ended(_))).await;
+            }
+        };
+        let _ = timeout(limit, all).await;
+    }
+
     async fn await_founder(&self, founder: &Replica) -> Result<(), StartError> {
-        let mut report = founder.watch();
-        let settled = report.wait_for(|report| report.complete || matches!(report.phase, Phase::Ended(_)));
         if self.settings.stores() {
-            let limit =
-                Duration::from_millis(self.settings.options.config.bootstrap_ms.into()) * FIRST_REPLICA_TIMEOUT_FACTOR;
-            // A timeout needs no handling, because the code below checks the replica's status
-            // either way.
-            let _ = timeout(limit, settled).await;
+            self.await_bootstrap(std::slice::from_ref(founder)).await;
         }
         match founder.report().phase {
             Phase::Ended(Ended::Lost(lost)) => Err(StartError::Instance(lost)),

@@ -9,6 +9,7 @@ use dayfly_cli::text::counted;
 use dayfly_engine::{Ended, Phase, Replica, Report, Rng};
 use dayfly_server::metrics::StatusMetrics;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
 
 use super::platform::{LocalPlatform, LocalPlatformState};
 use super::slot::{KillReason, ReplicaSlot};
@@ -18,6 +19,8 @@ const REAP_INTERVAL: Duration = Duration::from_millis(50);
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Extra lifetime granted after a pause, so that the replicas can reconnect before any is killed.
 const PAUSE_GRACE: Duration = Duration::from_secs(5);
+/// How long the last replica waits at shutdown for the others to leave.
+const LAST_REPLICA_DELAY_MAX: Duration = Duration::from_secs(4);
 /// The maximum lifetime, as a multiple of the mean.
 const LIFETIME_FACTOR_MAX: f64 = 3.0;
 
@@ -55,7 +58,7 @@ impl LocalPlatform {
     /// writes and leave the cluster, and are given time for as long as the disk and the broker make
     /// progress.
     pub async fn close(&self) -> Vec<String> {
-        let replicas: Vec<Replica> = {
+        let mut replicas: Vec<Replica> = {
             let mut state = self.lock();
             state.closed = true;
             // Dropping the senders notifies the queued requests of the shutdown.
@@ -64,8 +67,21 @@ impl LocalPlatform {
             state.slots.values().filter(|slot| !slot.is_ready).for_each(|slot| slot.replica.kill());
             state.slots.values().filter(|slot| slot.is_ready).map(|slot| slot.replica.clone()).collect()
         };
-        let departures: JoinSet<_> = replicas.into_iter().map(leave_cluster).collect();
-        let mut failures: Vec<String> = departures.join_all().await.into_iter().flatten().collect();
+        // A replica serves other processes' new replicas only while it knows no other source for
+        // them, so one must see the others leave first.
+        let is_source = |report: Report| report.complete && matches!(report.phase, Phase::Awake { .. });
+        let last = replicas.iter().position(|it| !self.settings.is_new_cluster && is_source(it.report()));
+        let last = last.map(|at| replicas.swap_remove(at));
+        let mut departures: JoinSet<_> = replicas.into_iter().map(leave_cluster).collect();
+        let mut failures = Vec::new();
+        if let Some(last) = last {
+            let deadline = Instant::now() + LAST_REPLICA_DELAY_MAX;
+            while let Ok(Some(departure)) = timeout_at(deadline, departures.join_next()).await {
+                failures.extend(departure.unwrap_or_else(|error| Some(error.to_string())));
+            }
+            departures.spawn(leave_last(last));
+        }
+        failures.extend(departures.join_all().await.into_iter().flatten());
         failures.sort_unstable();
         failures
     }
@@ -172,6 +188,17 @@ async fn leave_cluster(replica: Replica) -> Option<String> {
         }
         Some(Ok(())) | None => None,
     }
+}
+
+/// Like [`leave_cluster`], but also reports the peers that are left without a complete copy.
+async fn leave_last(replica: Replica) -> Option<String> {
+    let failure = leave_cluster(replica.clone()).await;
+    let report = replica.report();
+    failure.or_else(|| {
+        let peers = counted(report.stranded_peers, "peer");
+        (report.stranded_peers > 0 && !report.stored_whole)
+            .then(|| format!("{peers} had not copied the data yet; no running replica has all of it"))
+    })
 }
 
 /// Maps a uniform sample in `[0, 1)` to an exponentially distributed lifetime, capped at

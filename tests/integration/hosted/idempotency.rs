@@ -42,7 +42,8 @@ fn increment_at_once(urls: &[&str], counter: &str, key: &str) -> Result<Vec<Test
     let (start, batch) = (Barrier::new(urls.len()), json!([{"type": "gcounter", "key": counter, "increment": 1}]));
     let increment = |url: &str| {
         start.wait();
-        let headers = [("idempotency-key", key), ("prefer", "return=representation")];
+        // The host holds the request while a new replica bootstraps.
+        let headers = [("idempotency-key", key), ("prefer", "return=representation, wait=20")];
         let response = send_request(url, "POST", "/v1/batch", &headers, &batch)?;
         ensure!(response.status == 200, "{url}: {} {}", response.status, json_of(&response));
         Ok(response)

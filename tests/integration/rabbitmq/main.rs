@@ -2,6 +2,7 @@
 //! (SIGSTOP), kills (SIGKILL), inbox overflow and the broker log.
 
 mod federation;
+mod local_cluster;
 
 use std::process::Command;
 use std::thread;
