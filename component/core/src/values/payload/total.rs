@@ -32,6 +32,7 @@ pub fn running(leaf: DataType, total: i128) -> Payload {
     if total == 0 && leaf != DataType::GCounter { Payload::from(&[1, 1][..]) } else { payload(leaf, total) }
 }
 
+/// Returns whether a counter payload is a restart marker.
 pub fn is_marker(payload: &[u8]) -> bool {
     matches!(payload, [0] | [0, 0])
 }
