@@ -169,7 +169,7 @@ pub fn publish_attempt(node: &mut Node, once: &IdempotencyKey, record: Dot, turn
     }
     let dots = retries::remains_of_attempt(&node.store, &once.key, record);
     let cover = |write: &mut Write<'_>| {
-        dots.iter().for_each(|dot| write.cover_dot(*dot));
+        dots.iter().for_each(|dot| write.include_entry(*dot));
         Ok(())
     };
     // The size of these entries is not accounted for, so they get a frame to themselves.

@@ -39,7 +39,7 @@ impl UnsentWrites {
             spare_folded_totals(store, &mut delta);
             store.join(&delta);
         }
-        for write in writes {
+        for write in writes.into_iter().filter_map(without_included) {
             self.frozen_dots.extend(&write.dots);
             // The steps of folding rest on an agreement that has lapsed.
             if !write.first.writer.is_for_folding() {
@@ -67,10 +67,13 @@ impl UnsentWrites {
     pub fn withhold(&mut self, node: &mut Node, turn: &Turn<'_>) {
         node.flush(turn);
         let (writes, mut dots) = (node.outbox.withhold_failed_writes(), DotSet::default());
-        for write in writes {
+        for write in writes.into_iter().filter_map(without_included) {
             dots.extend(&write.dots);
             let delta = node.store.extract(&write.dots);
             self.withheld.push((write, delta));
+        }
+        if self.withheld.is_empty() {
+            return node.outbox.drop_withheld();
         }
         node.store.forget_removals(&dots);
         (node.writer.id, node.recent_roots) = (None, RecentRoots::default());
@@ -122,6 +125,16 @@ impl UnsentWrites {
             node.overlay.iter_mut().for_each(|overlay| overlay.schedule_local_write(turn.now));
         }
     }
+}
+
+/// Reduces a write to its own changes, if it has any. The entries that it only passed on may have
+/// been replaced since, and a new frame would show them as deleted.
+fn without_included(mut write: PendingWrite) -> Option<PendingWrite> {
+    if !write.included.is_empty() {
+        let included: DotSet = std::mem::take(&mut write.included).into_iter().collect();
+        write.dots = write.dots.dots().filter(|dot| !included.contains(*dot)).collect();
+    }
+    (!write.dots.is_empty()).then_some(write)
 }
 
 /// Keeps `delta` from deleting counter totals that are being folded. A sum counts only while its

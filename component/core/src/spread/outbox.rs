@@ -29,6 +29,8 @@ pub struct PendingWrite {
     /// The first dot that the write created.
     pub first: Dot,
     pub counts: Vec<CounterChange>,
+    /// The dots in `dots` that belong to earlier writes, and that this write leaves live.
+    pub included: Vec<Dot>,
     /// The idempotency key of the request, if it had one.
     pub once: Option<IdempotencyKey>,
     /// An upper bound on the encoded size of the write's delta.
@@ -39,7 +41,7 @@ impl PendingWrite {
     /// Creates a pending write for one piece of a transaction that is split across frames. `first`
     /// is the first dot of the whole transaction.
     pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
-        Self { dots, first, counts: Vec::new(), once: None, wire_bytes }
+        Self { dots, first, counts: Vec::new(), included: Vec::new(), once: None, wire_bytes }
     }
 }
 

@@ -49,6 +49,8 @@ pub struct Write<'s> {
     observed: Option<&'s ObservedContext>,
     /// The counters in which this transaction has replaced the writer's total.
     counts: Vec<CounterChange>,
+    /// The dots passed to [`Self::include_entry`].
+    included: Vec<Dot>,
     /// Items for which no entry was written, because an equal or winning value was already present.
     skipped: Vec<ItemHash>,
     /// The timestamp of the most recent TTL that this transaction has replaced.
@@ -108,6 +110,7 @@ impl<'s> Write<'s> {
             reserve_bytes: 0,
             observed: None,
             counts: Vec::new(),
+            included: Vec::new(),
             skipped: Vec::new(),
             replaced_ttl: None,
             piece_bytes: usize::MAX,
@@ -479,9 +482,20 @@ impl<'s> Write<'s> {
         *self.writer_index.get_or_insert_with(|| self.store.writers.find_or_insert(self.writer))
     }
 
+    /// Includes a live entry of an earlier write in the delta, for peers that may lack it.
+    pub fn include_entry(&mut self, dot: Dot) {
+        self.included.push(dot);
+        self.cover_dot(dot);
+    }
+
+    /// Returns the dots passed to [`Self::include_entry`].
+    pub fn take_included(&mut self) -> Vec<Dot> {
+        std::mem::take(&mut self.included)
+    }
+
     /// Adds a dot to the delta's causal context and updates the size estimate. A dot that extends
     /// an interval takes no extra space.
-    pub fn cover_dot(&mut self, dot: Dot) {
+    fn cover_dot(&mut self, dot: Dot) {
         let intervals = |context: &DotSet| context.of(dot.writer).map(|writer_index| writer_index.interval_count());
         let before = intervals(&self.context);
         self.context.insert(dot);

@@ -159,6 +159,24 @@ fn overwrite_from_a_long_outage_leaves_a_value_if_its_replica_dies() {
 }
 
 #[test]
+fn total_passed_on_during_a_long_outage_is_not_taken_for_deleted() {
+    let mut pair = Pair::new();
+    let (active, other, key) = (pair.active, pair.other, [("idempotency-key", "retried")]);
+    // A replica that has an attempt only from a repair sends it again when it gets a retry.
+    pair.cluster.plan.loss = 1_000;
+    assert_eq!(pair.send(active, "gcounter", &[json!({"increment": 1})], &key), Value::Null);
+    pair.cluster.plan.loss = 0;
+    pair.run(5_000);
+    pair.cluster.disconnect(other);
+    assert_eq!(pair.send(other, "gcounter", &[json!({"increment": 1})], &key), Value::Null);
+    pair.write(active, "gcounter", &[json!({"increment": 2})]);
+    pair.run(RETENTION_MS);
+    pair.cluster.reconnect(other);
+    pair.run(20_000);
+    assert_eq!([active, other].map(|it| pair.read(it, "gcounter")), [3, 3].map(Value::from));
+}
+
+#[test]
 fn missed_replacement_of_a_zero_total_does_not_cancel_an_increment() {
     let mut pair = Pair::new();
     let (active, other, key) = (pair.active, pair.other, [("idempotency-key", "retried")]);

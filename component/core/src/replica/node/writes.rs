@@ -153,12 +153,13 @@ impl Node {
                     self.writer.former_totals.note(writer, write.counts());
                 }
                 let (first, counts) = (Dot { writer, seq: Seq(write.first()) }, write.take_counts());
+                let included = write.take_included();
                 let (earlier, last) = write.commit_pieces();
                 for piece in earlier {
                     self.outbox.add(PendingWrite::of_piece(piece, first));
                     self.flush_all(turn);
                 }
-                break (PendingWrite { counts, ..PendingWrite::of_piece(last, first) }, outcome);
+                break (PendingWrite { counts, included, ..PendingWrite::of_piece(last, first) }, outcome);
             }
             // The write does not fit into the pending frame: roll it back, send the frame, and
             // retry. The rollback is needed because frames are built from the store. Suppose this
