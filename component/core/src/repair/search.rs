@@ -2,7 +2,7 @@
 //!
 //! The search fails after a period without responses. The replica then replays the broker log or
 //! assumes that the database is new. Silence counts only if a peer could have responded: the broker
-//! has confirmed the request, and no peer is known to be loading a checkpoint.
+//! is reachable and has confirmed the request, and no peer is known to be loading a checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,8 @@ use crate::time::Timestamp;
 /// The number of consecutive timeouts after which bootstrap gives up, even though some members
 /// claim to have the whole database.
 const WAITS_MAX: u32 = 10;
+/// If the end of a wait is noticed this late, the process was paused.
+const LATE_MS: u64 = 1_000;
 /// How long a peer counts as loading a checkpoint after it last announced so. It repeats the
 /// announcement every [`LOADING_ANNOUNCE_MS`].
 pub const LOADING_MS: u64 = 10_000;
@@ -37,6 +39,8 @@ pub(super) struct BootstrapSearch {
     /// The frame id and send time of the oldest bootstrap request that is waiting for a broker
     /// confirmation. Cleared when that frame or any later one is confirmed.
     unconfirmed: Option<(FrameId, Timestamp)>,
+    /// Whether the latest publish failed.
+    is_cut_off: bool,
     /// The peers that are loading a checkpoint, each with the time at which that status expires.
     loading: BTreeMap<String, Timestamp>,
 }
@@ -63,7 +67,7 @@ impl BootstrapSearch {
     /// Restarts a wait period that ended while the process was paused and could not receive
     /// responses.
     pub fn resume_after_pause(&mut self, now: Timestamp) {
-        if self.ends_at.is_some_and(|at| at.plus_ms(self.wait_ms) < now) {
+        if self.ends_at.is_some_and(|at| at.plus_ms(self.wait_ms.min(LATE_MS)) < now) {
             self.begin(now);
             self.waits = 0;
         }
@@ -74,8 +78,12 @@ impl BootstrapSearch {
     }
 
     /// Handles a publish outcome, and restarts the wait if the broker was slow to confirm a
-    /// request.
+    /// request, or has just come back.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) {
+        let was_cut_off = std::mem::replace(&mut self.is_cut_off, receipt.verdict == PublishOutcome::Failed);
+        if was_cut_off && !self.is_cut_off && self.ends_at.is_some() {
+            self.begin(now);
+        }
         let Some((first, sent_at)) = self.unconfirmed else { return };
         if receipt.verdict != PublishOutcome::Confirmed || receipt.id < first {
             return;
@@ -115,7 +123,7 @@ impl BootstrapSearch {
         }
         let is_unconfirmed = self.unconfirmed.is_some_and(|(_, sent_at)| self.is_long(sent_at, now));
         self.loading.retain(|_, until| *until > now);
-        if is_unconfirmed || !self.loading.is_empty() {
+        if is_unconfirmed || self.is_cut_off || !self.loading.is_empty() {
             self.begin(now);
             return false;
         }
@@ -184,6 +192,21 @@ mod tests {
         // peer that received the first request then cannot respond either.
         search.note_request_sent(FrameId(2), Timestamp(333));
         assert!(!search.has_failed(false, Timestamp(WAIT_MS)));
+    }
+
+    #[test]
+    fn silence_does_not_count_during_an_outage_or_a_pause() {
+        let mut search = begun();
+        search.settle(Receipt { id: FrameId(1), verdict: PublishOutcome::Failed }, Timestamp(500));
+        assert!(!search.has_failed(false, Timestamp(WAIT_MS)));
+        search.settle(confirmed(2), Timestamp(1_900));
+        assert!(!search.has_failed(false, Timestamp(2_899)));
+        assert!(search.has_failed(false, Timestamp(2_900)));
+
+        let mut search = BootstrapSearch::new(30_000);
+        search.begin(Timestamp(0));
+        search.resume_after_pause(Timestamp(33_000));
+        assert!(!search.has_failed(false, Timestamp(33_000)));
     }
 
     #[test]
