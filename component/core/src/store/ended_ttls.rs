@@ -15,25 +15,39 @@ use crate::ids::dot::{Dot, Seq};
 use crate::structures::recent::Recent;
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
-use crate::values::payload::expiry::{ExpiryPayload, target, target_of};
+use crate::values::payload::expiry::{Expiry, ExpiryPayload, target, target_of};
 use crate::wire::chunk::Chunk;
 
 /// How many deleted TTLs are remembered at least.
 const REMEMBERED: usize = 5_000;
 
+/// How many deleted lifetimes are remembered per item.
+const LIFETIMES: usize = 3;
+/// How much earlier than a deleted lifetime its successor may seem to have begun.
+const SKEW_MS: u64 = 2_000;
+
+#[derive(Clone, Copy, Debug)]
+struct Ttl {
+    /// The start of its lifetime.
+    born: Timestamp,
+    set_at: Timestamp,
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Ending {
-    /// The start of the lifetime that the deletion ended.
+    /// The starts of the lifetimes that were deleted last, which identify them on any clock.
+    deleted: [Timestamp; LIFETIMES],
+    /// Lifetimes that began until this time are taken for ended too.
     born: Timestamp,
     seen_at: Timestamp,
     /// Whether the TTL has already returned once and met newer data.
     has_newer_data: bool,
 }
 
-/// The TTLs that one delta removes, each with the start of its lifetime, and the TTLs that it sets.
+/// The TTLs that one delta removes, and those that it sets, by item.
 #[derive(Debug, Default)]
 pub struct TtlChanges {
-    removed: Vec<(u64, Timestamp)>,
+    removed: Vec<(u64, Ttl)>,
     set: BTreeSet<u64>,
 }
 
@@ -41,10 +55,9 @@ pub struct TtlChanges {
 #[derive(Debug)]
 pub(super) struct EndedTtls {
     /// The lifetimes that have lost their last expiry entry during this call, by item.
-    removed: BTreeMap<u64, Timestamp>,
-    /// The item and the start of the lifetime of recently replaced expiry entries. A peer's
-    /// deletion may name one of them.
-    replaced: Recent<Dot, (u64, Timestamp)>,
+    removed: BTreeMap<u64, Ttl>,
+    /// The recently replaced expiry entries, with their items. A peer's deletion may name one.
+    replaced: Recent<Dot, (u64, Ttl)>,
     ended: Recent<u64, Ending>,
     /// The changed items whose TTL has been deleted before.
     to_check: BTreeSet<ItemKey>,
@@ -85,9 +98,10 @@ impl Store {
         let is_continued = others.any(|it| it != entry && self.born_of(it).is_some_and(|other| other <= born));
         drop(others);
         let item = self.hash_of(entry);
-        self.ended_ttls.replaced.insert(self.dot(entry), (item, born), 1);
+        let ttl = Ttl { born, set_at: Expiry::of_payload(self.payload(entry)).set_at() };
+        self.ended_ttls.replaced.insert(self.dot(entry), (item, ttl), 1);
         if !is_continued && self.ended_ttls.removed.len() < REMEMBERED {
-            self.ended_ttls.removed.insert(item, born);
+            self.ended_ttls.removed.insert(item, ttl);
         }
     }
 
@@ -110,19 +124,27 @@ impl Store {
     /// Notes the TTLs that a delta has removed without setting another. Unlike the state, the delta
     /// shows this even if a concurrent write has already carried the TTL on.
     pub fn note_deleted_ttls(&mut self, TtlChanges { removed, set }: TtlChanges) {
-        removed.into_iter().filter(|(item, _)| !set.contains(item)).for_each(|(item, born)| self.end_ttl(item, born));
+        removed.into_iter().filter(|(item, _)| !set.contains(item)).for_each(|(item, ttl)| self.end_ttl(item, ttl));
     }
 
-    fn end_ttl(&mut self, item: u64, born: Timestamp) {
-        let ending = Ending { born, seen_at: self.now(), has_newer_data: false };
-        self.ended_ttls.ended.replace_with(item, 1, |known| known.filter(|it| it.born >= born).unwrap_or(ending));
+    fn end_ttl(&mut self, item: u64, Ttl { born, set_at }: Ttl) {
+        let seen_at = self.now().max(set_at);
+        let first = Ending { deleted: [born; LIFETIMES], born, seen_at, has_newer_data: false };
+        self.ended_ttls.ended.replace_with(item, 1, |known| match known {
+            None => first,
+            Some(known) if known.deleted.contains(&born) => known,
+            Some(known) => {
+                let deleted = std::array::from_fn(|at| at.checked_sub(1).map_or(born, |at| known.deleted[at]));
+                Ending { deleted, ..if known.born >= born { known } else { first } }
+            }
+        });
     }
 
     /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
     pub(super) fn note_ttl_addition(&mut self, entry: EntryRef) {
         if let Some(born) = self.born_of(entry).filter(|_| !self.ended_ttls.removed.is_empty()) {
             let item = self.hash_of(entry);
-            if self.ended_ttls.removed.get(&item).is_some_and(|removed| born <= *removed) {
+            if self.ended_ttls.removed.get(&item).is_some_and(|removed| born <= removed.born) {
                 self.ended_ttls.removed.remove(&item);
             }
         }
@@ -142,21 +164,30 @@ impl Store {
         let mut dots = Vec::new();
         for (cell, element) in std::mem::take(&mut self.ended_ttls.to_check) {
             let item = item_hash(&cell.expiry(), &target(cell.leaf, &element));
-            let Some(ending) = self.ended_ttls.ended.get(&item).copied() else { continue };
+            let Some(mut ending) = self.ended_ttls.ended.get(&item).copied() else { continue };
             let metadata = self.ttl_metadata(&cell, &element);
+            // The writer of a newer lifetime may have had a slower clock.
+            let is_deleted = |it: &ExpiryEntry| ending.deleted.contains(&it.span.born);
+            let others = metadata.expiry_entries.iter().filter(|it| !is_deleted(it) && it.expiry.at > self.now());
+            if let Some(other) = others.map(|it| it.span.born).max()
+                && ending.born.since_ms(other) <= SKEW_MS
+                && metadata.expiry_entries.iter().any(is_deleted)
+            {
+                ending.born = ending.born.min(Timestamp(other.0.saturating_sub(1)));
+            }
+            let is_newer = |born| ending.born < born && !ending.deleted.contains(&born);
             // A deadline that has passed still hides its own values. It can only harm a lifetime
             // that began before it.
-            let is_joined =
-                |at| metadata.expiry_entries.iter().any(|it| ending.born < it.span.born && it.span.born < at);
+            let is_joined = |at| metadata.expiry_entries.iter().any(|it| is_newer(it.span.born) && it.span.born < at);
             let is_ended = |ExpiryEntry { span, expiry, .. }: &&ExpiryEntry| {
-                span.born <= ending.born
+                !is_newer(span.born)
                     && expiry.set_at() <= ending.seen_at
                     && (expiry.at > self.now() || is_joined(expiry.at))
             };
             let ended: Vec<Dot> = metadata.expiry_entries.iter().filter(is_ended).map(|it| it.dot).collect();
             let has_newer_data = || {
                 ending.has_newer_data
-                    || metadata.expiry_entries.iter().any(|it| it.span.born > ending.born)
+                    || metadata.expiry_entries.iter().any(|it| is_newer(it.span.born))
                     || metadata.covers.iter().any(|(_, cover)| cover.is_weak)
                     || self.has_uncovered_entries(&cell, &element)
             };
@@ -165,8 +196,8 @@ impl Store {
                 dots.extend(ended);
             }
         }
-        while let Some((item, born)) = self.ended_ttls.removed.pop_first() {
-            self.end_ttl(item, born);
+        while let Some((item, ttl)) = self.ended_ttls.removed.pop_first() {
+            self.end_ttl(item, ttl);
         }
         dots
     }

@@ -1,5 +1,6 @@
 //! One example of each way in which an acknowledged write could be lost.
 
+use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_simulation::client::get_request;
 use dayfly_simulation::cluster::SimCluster;
@@ -195,6 +196,26 @@ fn missed_replacement_of_a_zero_total_does_not_cancel_an_increment() {
         pair.run(10_000);
     }
     assert_eq!([active, other].map(|it| pair.read(it, "pncounter")), [4, 4].map(Value::from));
+}
+
+#[test]
+fn deleted_ttl_does_not_meet_the_ttl_of_a_slower_clock() {
+    let mut pair = Pair::new();
+    let config = Config { name: Some("ahead".into()), ..pair.cluster.plan.config.clone() };
+    let (active, other, ahead) = (pair.active, pair.other, pair.cluster.start(config, 1_500).expect("a start"));
+    pair.cluster.wake(ahead, AWAKE_MS).expect("a wake");
+    pair.run(2_000);
+    let count = |by: u64, seconds: u64| [json!({"increment": by, "expires_in": seconds, "ttl_if_none": true})];
+    pair.write(ahead, "gcounter", &count(1, 20));
+    pair.cluster.disconnect(other);
+    pair.write(other, "gcounter", &count(2, 20));
+    pair.write(active, "gcounter", &[json!({"delete": true})]);
+    pair.write(active, "gcounter", &count(500, 100));
+    pair.cluster.reconnect(other);
+    pair.run(60_000);
+    for value in [active, other].map(|it| pair.read(it, "gcounter")) {
+        assert!(value.as_u64() >= Some(500), "{value}");
+    }
 }
 
 #[test]
