@@ -20,6 +20,8 @@ use serde_json::Value;
 use crate::{HOST_SCENARIOS, report, serve};
 
 const LEASE: &str = "dayfly-lease";
+/// The request headers that a host sets itself instead of forwarding them.
+const SET_BY_HOST: [&str; 3] = [LEASE, "dayfly-broker", "dayfly-response-max"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum HostDefect {
@@ -197,7 +199,7 @@ fn deficient_lease_handling_fails() -> Result<()> {
 fn dropping_any_header_that_invoke_reads_fails() -> Result<()> {
     let (_, rest) = include_str!("../../../wit/api.wit").split_once("`invoke` reads:").context("no header list")?;
     let (list, _) = rest.split_once('.').context("the header list does not end")?;
-    list.split('`').skip(1).step_by(2).filter(|name| *name != LEASE).try_for_each(|name| match name {
+    list.split('`').skip(1).step_by(2).filter(|name| !SET_BY_HOST.contains(name)).try_for_each(|name| match name {
         "accept" => expect_failure(HostDefect::DropsHeader(name), "host_streams_changes", "no_such_key"),
         _ => expect_failure(HostDefect::DropsHeader(name), "host_forwards_headers", &format!("{name} = ")),
     })
