@@ -39,8 +39,8 @@ pub(super) struct BootstrapSearch {
     /// The frame id and send time of the oldest bootstrap request that is waiting for a broker
     /// confirmation. Cleared when that frame or any later one is confirmed.
     unconfirmed: Option<(FrameId, Timestamp)>,
-    /// Whether the latest publish failed.
-    is_cut_off: bool,
+    /// Since when all publishes have failed.
+    cut_off_at: Option<Timestamp>,
     /// The peers that are loading a checkpoint, each with the time at which that status expires.
     loading: BTreeMap<String, Timestamp>,
 }
@@ -78,10 +78,11 @@ impl BootstrapSearch {
     }
 
     /// Handles a publish outcome, and restarts the wait if the broker was slow to confirm a
-    /// request, or has just come back.
+    /// request, or is back from a long outage.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) {
-        let was_cut_off = std::mem::replace(&mut self.is_cut_off, receipt.verdict == PublishOutcome::Failed);
-        if was_cut_off && !self.is_cut_off && self.ends_at.is_some() {
+        if receipt.verdict == PublishOutcome::Failed {
+            self.cut_off_at.get_or_insert(now);
+        } else if self.cut_off_at.take().is_some_and(|at| self.is_long(at, now)) && self.ends_at.is_some() {
             self.begin(now);
         }
         let Some((first, sent_at)) = self.unconfirmed else { return };
@@ -121,9 +122,10 @@ impl BootstrapSearch {
         if self.ends_at.is_none_or(|at| at > now) {
             return false;
         }
-        let is_unconfirmed = self.unconfirmed.is_some_and(|(_, sent_at)| self.is_long(sent_at, now));
+        let is_unconfirmed =
+            self.cut_off_at.is_some() || self.unconfirmed.is_some_and(|(_, sent_at)| self.is_long(sent_at, now));
         self.loading.retain(|_, until| *until > now);
-        if is_unconfirmed || self.is_cut_off || !self.loading.is_empty() {
+        if is_unconfirmed || !self.loading.is_empty() {
             self.begin(now);
             return false;
         }

@@ -156,6 +156,7 @@ impl Node {
     pub fn has_stale_writes(&self, now: Timestamp) -> bool {
         self.outage.is_long(self.fold_timing(), now)
             && self.outbox.has_failed_writes()
+            && self.is_folding_supported(now)
             && !self.has_left
             && self.overlay.is_none()
     }
