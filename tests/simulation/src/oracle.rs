@@ -541,11 +541,19 @@ impl SimOracle {
 
     fn reapply_writes(&mut self, node: usize) {
         let node_model = &mut self.nodes[node];
-        for (index, delta) in std::mem::take(&mut node_model.to_reapply) {
+        let writes = std::mem::take(&mut node_model.to_reapply);
+        let is_confirmed = |dot: &Dot| !writes.iter().any(|(_, delta)| delta.has_seen(*dot));
+        let earlier = node_model.before_reset.iter().filter(|_| !writes.is_empty()).flat_map(ExpectedState::dots);
+        let missing: Vec<Dot> = earlier.filter(|dot| !node_model.view.has_seen(*dot) && is_confirmed(dot)).collect();
+        for (index, delta) in &writes {
             if !delta.dots().all(|dot| node_model.view.has_seen(dot)) {
                 self.reapplied += 1;
-                node_model.view.join_view(&delta);
-                node_model.unsent_writes.push(index);
+                node_model.view.join_view(delta);
+                // A write must not get ahead of a later one that only repair can spread.
+                let write = &self.history.writes[*index];
+                if !missing.iter().any(|dot| dot.writer == write.writer && dot.seq.0 > write.seqs.start) {
+                    node_model.unsent_writes.push(*index);
+                }
             }
         }
     }

@@ -4,9 +4,11 @@
 //! causal context, as if their frames had only been delayed. They therefore cannot remove or
 //! overwrite anything that was written meanwhile.
 
+use std::collections::BTreeMap;
+
 use super::folding::Rescue;
 use super::node::Node;
-use crate::ids::dot::Dot;
+use crate::ids::dot::{Dot, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::repair::recent_roots::RecentRoots;
 use crate::spread::outbox::PendingWrite;
@@ -15,49 +17,83 @@ use crate::time::{Timestamp, Turn};
 use crate::types::counter;
 use crate::wire::chunk::Chunk;
 
-/// The unconfirmed writes that wait until the replica has caught up. Each list is ordered by age,
-/// and holds the deltas too.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// A write from before a long freeze, which the current store lacks.
+    Frozen,
+    /// The same, if peers lack a confirmed write that followed it. A frame could show its entries
+    /// as removed without their replacements, so repair spreads both writes together.
+    Overtaken,
+    /// A write from a long outage, whose removals the store has forgotten.
+    Withheld,
+}
+
+struct UnsentWrite {
+    kind: Kind,
+    write: PendingWrite,
+    delta: Chunk,
+}
+
+/// The unconfirmed writes that wait until the replica has caught up.
 #[derive(Default)]
 pub struct UnsentWrites {
-    /// The writes from before a long freeze, which the current store lacks.
-    frozen: Vec<(PendingWrite, Chunk)>,
-    /// The dots of those writes and of the unconfirmed steps of folding.
+    /// Oldest first.
+    writes: Vec<UnsentWrite>,
+    /// The dots of the writes from before a long freeze, and of the unconfirmed steps of folding.
     frozen_dots: DotSet,
-    /// The writes from a long outage, whose removals the store has forgotten.
-    withheld: Vec<(PendingWrite, Chunk)>,
 }
 
 impl UnsentWrites {
     pub fn is_empty(&self) -> bool {
-        self.frozen.is_empty() && self.withheld.is_empty()
+        self.writes.is_empty()
     }
 
-    /// Copies the deltas of `writes` from `store`, which a long freeze is about to set aside.
-    pub fn keep(&mut self, writes: Vec<PendingWrite>, store: &mut Store) {
-        // The withheld writes are among `writes`, and need their removals back.
-        for (_, mut delta) in self.withheld.drain(..) {
-            spare_folded_totals(store, &mut delta);
-            store.join(&delta);
-        }
+    fn has_withheld(&self) -> bool {
+        self.writes.last().is_some_and(|it| it.kind == Kind::Withheld)
+    }
+
+    /// Copies the deltas of `writes` from `store`, and returns their dots.
+    fn add(&mut self, kind: Kind, writes: Vec<PendingWrite>, store: &Store) -> DotSet {
+        let mut dots = DotSet::default();
         for write in writes.into_iter().filter_map(without_included) {
-            self.frozen_dots.extend(&write.dots);
-            // The steps of folding rest on an agreement that has lapsed.
-            if !write.first.writer.is_for_folding() {
-                let delta = store.extract(&write.dots);
-                self.frozen.push((write, delta));
+            dots.extend(&write.dots);
+            // The steps of folding rest on an agreement that lapses during a long freeze.
+            if kind == Kind::Withheld || !write.first.writer.is_for_folding() {
+                self.writes.push(UnsentWrite { kind, delta: store.extract(&write.dots), write });
             }
         }
+        dots
+    }
+
+    /// Keeps the unconfirmed `writes` of `store`, which a long freeze is about to set aside.
+    pub fn keep(&mut self, writes: Vec<PendingWrite>, store: &mut Store) {
+        // The withheld writes are among `writes`, and need their removals back.
+        for mut withheld in self.writes.extract_if(.., |it| it.kind == Kind::Withheld) {
+            spare_folded_totals(store, &mut withheld.delta);
+            store.join(&withheld.delta);
+        }
+        let dots = self.add(Kind::Frozen, writes, store);
+        self.frozen_dots.extend(&dots);
     }
 
     /// Joins the state from before a long freeze, which may hold acknowledged writes that no peer
     /// has. The replica must have just bootstrapped.
     pub fn restore_pre_freeze_state(&mut self, node: &mut Node) {
         let Some(earlier) = node.loading.pre_freeze_store.take() else { return };
+        let unconfirmed = std::mem::take(&mut self.frozen_dots);
         let is_lost = |first: Dot| node.store.is_retired(first.writer) && node.was_folded_without(first) == Some(true);
-        self.frozen.retain(|(write, _)| !node.store.has_seen_all(&write.dots) || is_lost(write.first));
+        self.writes.retain(|UnsentWrite { kind, write, .. }| {
+            *kind == Kind::Withheld || !node.store.has_seen_all(&write.dots) || is_lost(write.first)
+        });
+        let mut last_missing = BTreeMap::new();
+        for UnsentWrite { kind, write: PendingWrite { first, .. }, .. } in &mut self.writes {
+            let find = || last_missing_seq(first.writer, &earlier, &unconfirmed, &node.store);
+            if *kind == Kind::Frozen && first.seq.0 < *last_missing.entry(first.writer).or_insert_with(find) {
+                *kind = Kind::Overtaken;
+            }
+        }
         let is_only_copy =
             node.repair.found_no_peer() || earlier.context().all(|(writer, _)| node.store.seen(writer).is_none());
-        let unconfirmed = std::mem::take(&mut self.frozen_dots);
         node.store.join_store(&earlier, &if is_only_copy { DotSet::default() } else { unconfirmed });
         node.recent_roots.note(node.store.root());
     }
@@ -66,13 +102,8 @@ impl UnsentWrites {
     /// forgets their removals, so that repair cannot spread those either.
     pub fn withhold(&mut self, node: &mut Node, turn: &Turn<'_>) {
         node.flush(turn);
-        let (writes, mut dots) = (node.outbox.withhold_failed_writes(), DotSet::default());
-        for write in writes.into_iter().filter_map(without_included) {
-            dots.extend(&write.dots);
-            let delta = node.store.extract(&write.dots);
-            self.withheld.push((write, delta));
-        }
-        if self.withheld.is_empty() {
+        let dots = self.add(Kind::Withheld, node.outbox.withhold_failed_writes(), &node.store);
+        if !self.has_withheld() {
             return node.outbox.drop_withheld();
         }
         node.store.forget_removals(&dots);
@@ -85,7 +116,7 @@ impl UnsentWrites {
             return None;
         }
         let is_ready = node.can_decide() && node.repair.is_idle();
-        if self.withheld.is_empty() {
+        if !self.has_withheld() {
             return is_ready.then_some(Timestamp(0));
         }
         if node.has_left || (is_ready && node.inbox_check.is_verified_by_peer()) {
@@ -97,17 +128,21 @@ impl UnsentWrites {
     /// Joins and sends the writes. `rescue` writes again those whose writer has been folded.
     pub fn resend(&mut self, node: &mut Node, rescue: &mut Rescue, turn: &mut Turn<'_>) {
         node.outbox.drop_withheld();
-        node.counts.redone += self.frozen.len() as u64;
         let mut writes = Vec::new();
-        let frozen = self.frozen.drain(..).map(|it| (it, true));
-        for ((write, mut delta), is_new) in frozen.chain(self.withheld.drain(..).map(|it| (it, false))) {
+        for UnsentWrite { kind, write, mut delta } in self.writes.drain(..) {
             spare_folded_totals(&node.store, &mut delta);
-            if is_new {
+            if kind != Kind::Withheld {
+                node.counts.redone += 1;
                 rescue.track(&mut node.store, &write);
                 node.store.keep_late_entries(&delta);
             }
-            node.join(&delta, None, turn);
-            writes.push(write);
+            if kind == Kind::Overtaken {
+                node.store.join(&delta);
+                node.recent_roots.note(node.store.root());
+            } else {
+                node.join(&delta, None, turn);
+                writes.push(write);
+            }
         }
         // A rewritten value goes first, so that no peer has only the removal of its predecessor.
         node.outage.note_caught_up(turn.now);
@@ -125,6 +160,15 @@ impl UnsentWrites {
             node.overlay.iter_mut().for_each(|overlay| overlay.schedule_local_write(turn.now));
         }
     }
+}
+
+/// Returns the last confirmed dot of `writer` that `earlier` has and `current` lacks, or 0.
+fn last_missing_seq(writer: WriterId, earlier: &Store, unconfirmed: &DotSet, current: &Store) -> u64 {
+    if current.is_retired(writer) {
+        return 0;
+    }
+    let seen = |store: &Store| store.seen(writer).unwrap_or_default().into_owned();
+    seen(earlier).subtract(&seen(current)).subtract(unconfirmed.of(writer).unwrap_or(&Intervals::default())).max()
 }
 
 /// Reduces a write to its own changes, if it has any. The entries that it only passed on may have

@@ -71,7 +71,10 @@ impl Store {
     pub fn join_store(&mut self, other: &Self, excluded: &DotSet) {
         let kept = |writer, seen: &Intervals| seen.subtract(excluded.of(writer).unwrap_or(&Intervals::default()));
         let mut only = DotSet::default();
-        other.context().for_each(|(writer, seen)| only.extend_writer(writer, &kept(writer, &seen)));
+        let digest = |store: &Self, writer| store.writers.find(writer).map(|index| store.writers.get(index).digest());
+        for (writer, seen) in other.context().filter(|(writer, _)| digest(self, *writer) != digest(other, *writer)) {
+            only.extend_writer(writer, &kept(writer, &seen));
+        }
         for piece in other.walk_down(DotRange::ALL, Some(&only), JOINED_PIECE_BYTES) {
             self.join(&piece.chunk);
         }
