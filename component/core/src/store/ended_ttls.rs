@@ -184,7 +184,7 @@ impl Store {
                     && expiry.set_at() <= ending.seen_at
                     && (expiry.at > self.now() || is_joined(expiry.at))
             };
-            let ended: Vec<Dot> = metadata.expiry_entries.iter().filter(is_ended).map(|it| it.dot).collect();
+            let ended: Vec<&ExpiryEntry> = metadata.expiry_entries.iter().filter(is_ended).collect();
             let has_newer_data = || {
                 ending.has_newer_data
                     || metadata.expiry_entries.iter().any(|it| is_newer(it.span.born))
@@ -193,7 +193,12 @@ impl Store {
             };
             if !ended.is_empty() && has_newer_data() {
                 self.ended_ttls.ended.insert(item, Ending { has_newer_data: true, ..ending }, 1);
-                dots.extend(ended);
+                dots.extend(ended.iter().map(|it| it.dot));
+            } else {
+                // If several deleted lifetimes have returned, the last one is the newer data.
+                let age = |entry: &ExpiryEntry| ending.deleted.iter().position(|it| *it == entry.span.born);
+                let last = metadata.expiry_entries.iter().filter_map(age).min();
+                dots.extend(ended.iter().filter(|it| age(it) > last).map(|it| it.dot));
             }
         }
         while let Some((item, ttl)) = self.ended_ttls.removed.pop_first() {

@@ -56,7 +56,8 @@ pub fn write_contents(
     let metadata: Vec<Dot> = current.iter().flat_map(|it| it.metadata()).map(|it| store.dot(it)).collect();
     let deadlines: Vec<Dot> =
         current.iter().flat_map(|it| it.lifetime.expiry_entries()).map(|it| store.dot(it)).collect();
-    // A key that looks empty may have values that are still in transit, and those need the TTL.
+    // A key that looks empty may have values that are still in transit, and those need the TTL. A
+    // removal ends it regardless, or they would bring it back for the key's next values.
     let has_all = current.is_some_and(|it| it.bounds.dots().all(|dot| store.has_all_up_to(dot)));
     if has_all && !exists(store, key, current) {
         // Every item has reached its own deadline, so this write creates the key again.
@@ -67,7 +68,7 @@ pub fn write_contents(
     apply(write)?;
     drop_ttls_of_replaced_items(write, &ttl.hidden, key);
     if is_removal || write.created_dots() == made {
-        if has_all && write.store().key_ttl(key).is_none_or(|it| it.current.is_none()) {
+        if (is_removal || has_all) && write.store().key_ttl(key).is_none_or(|it| it.current.is_none()) {
             metadata.iter().for_each(|dot| write.drop_dot(*dot));
         }
         return Ok(());

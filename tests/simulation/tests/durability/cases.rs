@@ -256,3 +256,42 @@ fn deleted_ttl_does_not_return_with_a_concurrent_write() {
         }
     }
 }
+
+#[test]
+fn deletion_ends_the_ttl_of_a_key_whose_values_are_in_transit() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    pair.cluster.plan.loss = 1_000;
+    pair.write(other, "orset", &[json!({"add": [1]})]);
+    pair.cluster.plan.loss = 0;
+    pair.write(other, "orset", &[json!({"add": [2]}), json!({"expire": true, "expires_in": 20})]);
+    pair.cluster.disconnect(other);
+    assert_eq!(pair.read(active, "orset"), json!([2]));
+    pair.write(active, "orset", &[json!({"delete": true})]);
+    pair.write(active, "orset", &[json!({"add": [500]})]);
+    pair.cluster.reconnect(other);
+    pair.run(60_000);
+    assert_eq!([active, other].map(|it| pair.read(it, "orset")), [0; 2].map(|_| json!([1, 500])));
+}
+
+#[test]
+fn deleted_ttl_does_not_meet_a_later_one_that_was_deleted_too() {
+    let mut pair = Pair::new();
+    let (active, other, third) = (pair.active, pair.other, join(&mut pair.cluster, "third", false));
+    pair.run(2_000);
+    let count = |by: u64, seconds: u64| [json!({"increment": by, "expires_in": seconds, "ttl_if_none": true})];
+    for (node, by, seconds) in [(other, 2, 20), (third, 500, 100)] {
+        pair.write(active, "gcounter", &count(1, seconds));
+        pair.cluster.disconnect(node);
+        pair.write(node, "gcounter", &count(by, seconds));
+        pair.write(active, "gcounter", &[json!({"delete": true})]);
+    }
+    for node in [third, other] {
+        pair.cluster.reconnect(node);
+        pair.run(3_000);
+    }
+    pair.run(54_000);
+    for value in [active, other, third].map(|it| pair.read(it, "gcounter")) {
+        assert!(value.as_u64() >= Some(500), "{value}");
+    }
+}
