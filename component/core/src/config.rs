@@ -166,6 +166,9 @@ pub(crate) struct FoldTiming {
     /// The minimum age of a writer id before it may be garbage-collected, so that its last writes
     /// have replicated.
     pub age_ms: u64,
+    /// A period without new writer ids that may hide writers. It is shorter than any absence that
+    /// costs a replica its inbox, on any clock.
+    pub idle_ms: u64,
 }
 
 impl FoldTiming {
@@ -174,6 +177,8 @@ impl FoldTiming {
         // intervals derived below are at least a second long.
         let wait_ms = config.retention_ms.max(4_000) + config.skew_ms;
         let writer_ms = WRITER_MAX_MS.min(wait_ms / 4);
-        Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms: writer_ms + wait_ms / 8 + config.skew_ms }
+        let age_ms = writer_ms + wait_ms / 8 + config.skew_ms;
+        let idle_ms = config.retention_ms.saturating_sub(config.skew_ms).max(wait_ms / 2);
+        Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms, idle_ms }
     }
 }

@@ -110,7 +110,7 @@ impl FoldRound<'_> {
         activity.sort_unstable();
         let is_recent = |at| self.now.since_ms(at) < RETURN_RETENTIONS * self.pace.wait_ms;
         let mut pairs = activity.windows(2);
-        pairs.find(|pair| pair[1].since_ms(pair[0]) > self.pace.wait_ms && is_recent(pair[1])).map(|pair| pair[0])
+        pairs.find(|pair| pair[1].since_ms(pair[0]) > self.pace.idle_ms && is_recent(pair[1])).map(|pair| pair[0])
     }
 
     /// Returns the rank (an age order) below which writers are old enough to be proposed for
