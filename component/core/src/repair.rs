@@ -48,7 +48,7 @@ const DRAIN_MS: u64 = 250;
 /// The maximum time for which a running replica is assumed to leave a frame unread in its inbox.
 ///
 /// A new replica never receives frames published before its inbox existed. After this long, its
-/// peers have read all such frames. Only then does an equal digest prove that bootstrap missed
+/// peers have read all such frames. Only then does an equal digest suggest that bootstrap missed
 /// nothing.
 const BEHIND_MS: u64 = 10_000;
 /// The maximum number of peers remembered as not supporting fast-path repair.
@@ -95,6 +95,9 @@ pub struct Repair {
     has_prompted_combiner: bool,
     /// The search for a peer that has the whole database, to bootstrap from.
     search: BootstrapSearch,
+    /// Whether the search continues without an open request, and needs another frame's confirm to
+    /// show that the broker is reachable.
+    wants_probe: bool,
     /// Whether the search ended without finding a peer that has the whole database.
     found_no_peer: bool,
     /// The dot ranges that bootstrap still has to check by sending a request directly to the inbox
@@ -110,6 +113,9 @@ pub struct Repair {
     has_removed_all: bool,
     /// When this replica first started running. Its inbox has existed at least since that time.
     joined_at: Option<Timestamp>,
+    /// When a complete peer's equal digest finishes bootstrap, if no such peer is running and can
+    /// be asked. The digest may be old, so the rest of the inbox is read first.
+    accept_digest_at: Option<Timestamp>,
     /// The fully bootstrapped peer to query next, through its inbox, to confirm that this replica's
     /// bootstrap missed nothing.
     to_confirm: Option<String>,
@@ -193,7 +199,7 @@ impl Repair {
         let check = self.divergence.due().filter(|_| self.is_idle());
         let confirm = self.to_confirm.as_ref().filter(|_| self.is_idle()).map(|_| Timestamp(0));
         let give_up = self.search.ends_at().filter(|_| !self.complete && !self.wants_replay);
-        [renew, check, confirm, give_up].into_iter().flatten().min()
+        [renew, check, confirm, give_up, self.accept_digest_at].into_iter().flatten().min()
     }
 
     /// Starts bootstrap if it is needed, or resumes the pending sessions. Called when the replica
@@ -219,6 +225,7 @@ impl Repair {
     pub fn resume_after_pause(&mut self, now: Timestamp) {
         let drained_at = self.pace.timeout(DRAIN_MS, now);
         self.sessions.iter_mut().for_each(|session| session.retry_at = session.retry_at.max(drained_at));
+        self.accept_digest_at = self.accept_digest_at.and(Some(drained_at));
         self.search.resume_after_pause(now);
     }
 
@@ -257,12 +264,7 @@ impl Repair {
     pub fn agree(&mut self, peer: &str, complete: bool, now: Timestamp) {
         self.divergence.agree(peer);
         if complete && !self.complete && self.joined_at.is_some_and(|at| now.since_ms(at) >= BEHIND_MS) {
-            // Drop all sessions except an initial request that has had no response yet, since that
-            // response also carries the member list.
-            self.sessions.retain(|session| session.members && !session.is_begun);
-            self.backlog.clear();
-            self.is_partial = false;
-            self.finish_bootstrap();
+            self.accept_digest_at.get_or_insert(now.plus_ms(DRAIN_MS));
         }
         if self.is_idle() {
             self.is_partial = false;
@@ -316,6 +318,10 @@ impl Repair {
         std::mem::take(&mut self.wants_combiner_root)
     }
 
+    pub fn take_wants_probe(&mut self) -> bool {
+        std::mem::take(&mut self.wants_probe)
+    }
+
     fn open(&mut self, kind: RepairKind, pending: DotRanges, peer: Option<String>, turn: &mut Turn<'_>) {
         if self.is_idle() {
             self.pace = TransferPace::default();
@@ -356,7 +362,7 @@ impl Repair {
     fn finish_bootstrap(&mut self) {
         self.complete = true;
         self.wants_replay = false;
-        self.to_confirm = None;
+        (self.to_confirm, self.accept_digest_at) = (None, None);
         self.search.end();
     }
 }

@@ -16,3 +16,16 @@ fn acknowledged_writes_are_never_lost() {
     assert!(report.violations.is_empty(), "broken invariants: {:?}", report.violations.keys());
     assert!(count < 200 || report.situations.values().all(|count| *count > 0), "a situation never occurred");
 }
+
+#[test]
+fn seeds_that_found_faults_pass() {
+    for (seed, fault) in [
+        (103_902, "a bootstrap search ends during an outage"),
+        (308_651, "a bootstrap search sends nothing, and misses an outage"),
+        (300_517, "an old digest completes a bootstrap"),
+        (311_135, "a replica folds alone after a freeze just beyond the retention"),
+    ] {
+        let report = run_seeds(seed..seed + 1, &CoreFactory);
+        assert!(report.violations.is_empty(), "{fault}: {report}");
+    }
+}

@@ -74,6 +74,7 @@ impl Repair {
     pub fn tick(&mut self, turn: &mut Turn<'_>, store: &Store, peers: RepairPeers<'_>) -> Vec<OutgoingRepairRequest> {
         let now = turn.now;
         let divergent_peers = || peers.members.divergent_peers(peers.own, peers.root, peers.include_incomplete, now);
+        self.accept_digest_if_alone(now, peers);
         self.end_search_if_futile(now, peers);
         let lacks_something = || !self.complete || !store.gaps().is_empty();
         if self.is_idle() && self.divergence.take_due(now, lacks_something) {
@@ -160,6 +161,18 @@ impl Repair {
         requests
     }
 
+    /// Finishes bootstrap after an equal digest, unless a running peer can confirm it.
+    fn accept_digest_if_alone(&mut self, now: Timestamp, peers: RepairPeers<'_>) {
+        if self.accept_digest_at.take_if(|at| *at <= now).is_some() && peers.awake(true).next().is_none() {
+            // Drop all sessions except an initial request that has had no response yet, since that
+            // response also carries the member list.
+            self.sessions.retain(|session| session.members && !session.is_begun);
+            self.backlog.clear();
+            self.is_partial = false;
+            self.finish_bootstrap();
+        }
+    }
+
     /// Ends the bootstrap search if no peer with the whole database seems to exist or none
     /// responds.
     fn end_search_if_futile(&mut self, now: Timestamp, peers: RepairPeers<'_>) {
@@ -172,6 +185,7 @@ impl Repair {
             // any more. Query a peer that has the whole database next.
             if self.is_idle() && self.to_confirm.is_none() {
                 self.to_confirm = complete_peer.map(str::to_owned);
+                self.wants_probe = complete_peer.is_none();
             }
             return;
         }

@@ -2,7 +2,7 @@
 //!
 //! The search fails after a period without responses. The replica then replays the broker log or
 //! assumes that the database is new. Silence counts only if a peer could have responded: the broker
-//! has confirmed the request, and no peer is known to be loading a checkpoint.
+//! is reachable and has confirmed the request, and no peer is known to be loading a checkpoint.
 
 use std::collections::BTreeMap;
 
@@ -39,6 +39,8 @@ pub(super) struct BootstrapSearch {
     /// The frame id and send time of the oldest bootstrap request that is waiting for a broker
     /// confirmation. Cleared when that frame or any later one is confirmed.
     unconfirmed: Option<(FrameId, Timestamp)>,
+    /// Since when all publishes have failed.
+    cut_off_at: Option<Timestamp>,
     /// The peers that are loading a checkpoint, each with the time at which that status expires.
     loading: BTreeMap<String, Timestamp>,
 }
@@ -76,8 +78,13 @@ impl BootstrapSearch {
     }
 
     /// Handles a publish outcome, and restarts the wait if the broker was slow to confirm a
-    /// request.
+    /// request, or is back from a long outage.
     pub fn settle(&mut self, receipt: Receipt, now: Timestamp) {
+        if receipt.verdict == PublishOutcome::Failed {
+            self.cut_off_at.get_or_insert(now);
+        } else if self.cut_off_at.take().is_some_and(|at| self.is_long(at, now)) && self.ends_at.is_some() {
+            self.begin(now);
+        }
         let Some((first, sent_at)) = self.unconfirmed else { return };
         if receipt.verdict != PublishOutcome::Confirmed || receipt.id < first {
             return;
@@ -115,7 +122,8 @@ impl BootstrapSearch {
         if self.ends_at.is_none_or(|at| at > now) {
             return false;
         }
-        let is_unconfirmed = self.unconfirmed.is_some_and(|(_, sent_at)| self.is_long(sent_at, now));
+        let is_unconfirmed =
+            self.cut_off_at.is_some() || self.unconfirmed.is_some_and(|(_, sent_at)| self.is_long(sent_at, now));
         self.loading.retain(|_, until| *until > now);
         if is_unconfirmed || !self.loading.is_empty() {
             self.begin(now);
@@ -189,7 +197,14 @@ mod tests {
     }
 
     #[test]
-    fn silence_does_not_count_during_a_pause() {
+    fn silence_does_not_count_during_an_outage_or_a_pause() {
+        let mut search = begun();
+        search.settle(Receipt { id: FrameId(1), verdict: PublishOutcome::Failed }, Timestamp(500));
+        assert!(!search.has_failed(false, Timestamp(WAIT_MS)));
+        search.settle(confirmed(2), Timestamp(1_900));
+        assert!(!search.has_failed(false, Timestamp(2_899)));
+        assert!(search.has_failed(false, Timestamp(2_900)));
+
         let mut search = BootstrapSearch::new(30_000);
         search.begin(Timestamp(0));
         search.resume_after_pause(Timestamp(33_000));

@@ -7,6 +7,7 @@ pub mod compare;
 mod fast_path;
 
 use super::node::Node;
+use super::node::barrier::PROBE_MS;
 use super::node::broadcast::{BroadcastMode, CLOSING_HEARTBEAT_MS};
 use super::node::members::{DigestFreshness, FrameSender};
 use crate::effect::Route;
@@ -243,6 +244,11 @@ fn send_due_requests(node: &mut Node, turn: &mut Turn<'_>) {
     };
     for OutgoingRepairRequest { route, request, ttl_ms } in node.repair.tick(turn, &node.store, peers) {
         let frame = node.send(route, FrameBody::RepairRequest(request), Some(ttl_ms), turn);
+        node.repair.note_request_sent(frame, turn.now);
+    }
+    if node.repair.take_wants_probe() {
+        let probe = FrameBody::Probe((turn.chance)());
+        let frame = node.send(Route::One(node.name.clone()), probe, Some(PROBE_MS), turn);
         node.repair.note_request_sent(frame, turn.now);
     }
     if node.repair.take_wants_combiner_root() {

@@ -233,7 +233,7 @@ fn equally_stale_replicas_do_not_oversell() {
 
 #[test]
 fn bootstrap_from_a_lagging_peer_does_not_oversell() {
-    let (mut harness, [_lagging, seller]) = cluster_with_stock(1, plan(), 1);
+    let (mut harness, [lagging, seller]) = cluster_with_stock(1, plan(), 1);
     // Drop all frames to the inbox of `r0`, so that it misses the decrement. Bootstrap requests
     // arrive on a separate, shared queue, so `r0` still serves them and sends the new replica an
     // outdated counter value.
@@ -242,7 +242,12 @@ fn bootstrap_from_a_lagging_peer_does_not_oversell() {
     harness.advance(100);
     harness.cluster.freeze(seller);
     let joiner = harness.start(0);
+    harness.advance(30_000);
+    assert!(!harness.cluster.node(joiner).serve_anyone, "a running peer must confirm the copy");
+    harness.cluster.freeze(lagging);
     harness.until("the new replica has bootstrapped", |harness| harness.cluster.node(joiner).serve_anyone);
+    harness.thaw(lagging);
+    harness.advance(100);
     assert_eq!(harness.stock(joiner, "k"), [1, 0]);
     let ticket = harness.send(joiner, by(-1));
     harness.advance(100);
