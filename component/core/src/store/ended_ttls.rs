@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::lifetime::ExpiryEntry;
 use super::records::holds_records;
-use super::{CellRef, EntryRef, ItemKey, Store};
+use super::{CellRef, EntryRef, GRACE_MS, ItemKey, Store};
 use crate::ids::digest::hash;
 use crate::ids::dot::{Dot, Seq};
 use crate::structures::recent::Recent;
@@ -93,14 +93,16 @@ impl Store {
 
     /// Notes that TTL metadata is about to be removed.
     pub(super) fn note_ttl_removal(&mut self, entry: EntryRef) {
-        let Some(born) = self.born_of(entry).filter(|_| self.deadline_of(entry.0) > self.now()) else { return };
+        // A peer's deletion may be read after the deadline. Garbage collection comes later still.
+        let deadline = self.deadline_of(entry.0);
+        let Some(born) = self.born_of(entry).filter(|_| deadline.plus_ms(GRACE_MS) > self.now()) else { return };
         let mut others = self.entries_of_element(CellRef(self.entry(entry.0).cell), target_of(self.payload(entry)));
         let is_continued = others.any(|it| it != entry && self.born_of(it).is_some_and(|other| other <= born));
         drop(others);
         let item = self.hash_of(entry);
         let ttl = Ttl { born, set_at: Expiry::of_payload(self.payload(entry)).set_at() };
         self.ended_ttls.replaced.insert(self.dot(entry), (item, ttl), 1);
-        if !is_continued && self.ended_ttls.removed.len() < REMEMBERED {
+        if !is_continued && deadline > self.now() && self.ended_ttls.removed.len() < REMEMBERED {
             self.ended_ttls.removed.insert(item, ttl);
         }
     }
@@ -108,7 +110,7 @@ impl Store {
     /// Adds the TTLs that a piece of a peer's delta removes and sets to `changes`. Call this after
     /// joining the piece.
     pub fn scan_ttl_changes(&self, piece: &Chunk, changes: &mut TtlChanges) {
-        for part in piece.parts.iter().filter(|_| self.has_ttls()) {
+        for part in piece.parts.iter().filter(|_| !self.ended_ttls.replaced.is_empty()) {
             let dot = |seq| Dot { writer: part.writer, seq: Seq(seq) };
             let named =
                 part.context.iter().flat_map(|(low, high)| self.ended_ttls.replaced.range(dot(low)..=dot(high)));
