@@ -120,14 +120,15 @@ impl KeyHistory {
     }
 
     /// Returns whether the key was deleted with `deadline` before `write`, no replica reported that
-    /// deadline for `write`, and no later request happened to set the same one.
+    /// deadline for `write`, and no request since happened to set the same one.
     fn has_ended(&self, deadline: u64, write: &Operation) -> bool {
         let has_removed = |it: &Attempt| it.before.deadline == Some(deadline) && it.after.values.is_empty();
         let is_earlier = |it: &&Operation| it.acknowledged_at.is_some_and(|at| at <= write.attempts[0].at);
-        let sets_it_later = |it: &Attempt| it.deadline == Some(deadline) && it.at >= write.attempts[0].at;
-        self.deletions().filter(is_earlier).any(|it| it.attempts.iter().all(has_removed))
+        let first_attempts = || self.operations.iter().filter_map(|it| it.attempts.first());
+        let is_set_since = |time: u64| first_attempts().any(|it| it.deadline == Some(deadline) && it.at > time);
+        let ends_it = |it: &Operation| it.attempts.iter().all(has_removed) && !is_set_since(it.attempts[0].at);
+        self.deletions().filter(is_earlier).any(ends_it)
             && write.attempts.iter().all(|it| it.after.deadline != Some(deadline))
-            && !self.operations.iter().filter_map(|it| it.attempts.first()).any(sets_it_later)
     }
 
     /// Returns whether `read` shows a register value that `deletion` had removed. A value that
