@@ -24,6 +24,8 @@ fn seeds_that_found_faults_pass() {
         (308_651, "a bootstrap search sends nothing, and misses an outage"),
         (300_517, "an old digest completes a bootstrap"),
         (311_135, "a replica folds alone after a freeze just beyond the retention"),
+        (410_806, "a deletion is read after the deadline of its TTL"),
+        (414_227, "a late retry removes a value, and is dropped itself"),
     ] {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         assert!(report.violations.is_empty(), "{fault}: {report}");

@@ -136,6 +136,9 @@ impl UnsentWrites {
                 rescue.track(&mut node.store, &write);
                 node.store.keep_late_entries(&delta);
             }
+            if is_superseded(&write, &node.store) {
+                continue;
+            }
             if kind == Kind::Overtaken {
                 node.store.join(&delta);
                 node.recent_roots.note(node.store.root());
@@ -160,6 +163,13 @@ impl UnsentWrites {
             node.overlay.iter_mut().for_each(|overlay| overlay.schedule_local_write(turn.now));
         }
     }
+}
+
+/// Returns whether only the removals of `write` would remain: its writer has been forgotten, and
+/// its values are not written again because another replica has applied the request too.
+fn is_superseded(write: &PendingWrite, store: &Store) -> bool {
+    let writer = write.first.writer;
+    store.is_retired(writer) && write.once.as_ref().is_some_and(|once| once.is_applied_by_another(store, writer))
 }
 
 /// Returns the last confirmed dot of `writer` that `earlier` has and `current` lacks, or 0.
