@@ -26,6 +26,7 @@ fn seeds_that_found_faults_pass() {
         (311_135, "a replica folds alone after a freeze just beyond the retention"),
         (410_806, "a deletion is read after the deadline of its TTL"),
         (414_227, "a late retry removes a value, and is dropped itself"),
+        (507_547, "the extension of a record overtakes its write"),
     ] {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         assert!(report.violations.is_empty(), "{fault}: {report}");

@@ -51,6 +51,12 @@ fn retry_keeps_its_ttl_if_peers_collected_the_others() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
+#[test]
+fn overwritten_value_stays_hidden_after_a_long_outage() {
+    let report = run_seeds(221..222, None);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 /// Reproduces the entry under "Known faults" in the guarantees. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

@@ -153,29 +153,37 @@ impl Idempotency {
     }
 }
 
-/// Extends the idempotency record of a retried request if it is about to expire.
-pub fn extend_window(node: &mut Node, once: &IdempotencyKey, turn: &mut Turn<'_>) {
-    if once.needs_extension(&node.store, node.writer.key_retention) {
-        let (stamp, retention) = (node.writer.clock.tick(turn.now), node.writer.key_retention);
+/// Handles the retry of an attempt with the given record. Extends the record if it is about to
+/// expire, and broadcasts the attempt again if the broker may lack it.
+///
+/// That is so if this replica may have the attempt only from a repair. It is also so if its frame
+/// is unconfirmed: a peer that got only the extension would acknowledge a write that it lacks.
+pub fn repeat_attempt(node: &mut Node, once: &IdempotencyKey, record: Dot, turn: &mut Turn<'_>) {
+    let retention = node.writer.key_retention;
+    let needs_extension = once.needs_extension(&node.store, retention);
+    let unconfirmed = node.outbox.sent_write(record).filter(|_| needs_extension).map(|(_, write)| write);
+    let is_fetched = node.fetched_at.is_some_and(|at| at.plus_ms(node.config.skew_ms) >= once.recorded_at(&node.store));
+    let is_repeated = is_fetched || unconfirmed.is_some();
+    if is_repeated {
+        let mut dots = retries::remains_of_attempt(&node.store, &once.key, record);
+        // Removals must not travel without the entries that replace them.
+        let intact = unconfirmed.filter(|write| write.created().all(|dot| node.store.is_live(dot)));
+        dots.extend(intact.iter().flat_map(|write| write.dots.dots()));
+        let include = |write: &mut Write<'_>| {
+            dots.iter().for_each(|dot| write.include_dot(*dot));
+            Ok(())
+        };
+        // The size of these entries is not accounted for, so they get a frame to themselves.
+        node.flush_all(turn);
+        node.correct(include, turn);
+    }
+    if needs_extension {
+        let stamp = node.writer.clock.tick(turn.now);
         node.correct(|write| once.extend(write, stamp, retention), turn);
     }
-}
-
-/// Broadcasts the attempt with the given record again, if this replica may have it only from a
-/// repair. The broker may never have received it, and a retry is about to succeed.
-pub fn publish_attempt(node: &mut Node, once: &IdempotencyKey, record: Dot, turn: &mut Turn<'_>) {
-    if node.fetched_at.is_none_or(|at| at.plus_ms(node.config.skew_ms) < once.recorded_at(&node.store)) {
-        return;
+    if is_repeated {
+        node.flush_all(turn);
     }
-    let dots = retries::remains_of_attempt(&node.store, &once.key, record);
-    let cover = |write: &mut Write<'_>| {
-        dots.iter().for_each(|dot| write.include_entry(*dot));
-        Ok(())
-    };
-    // The size of these entries is not accounted for, so they get a frame to themselves.
-    node.flush_all(turn);
-    node.correct(cover, turn);
-    node.flush_all(turn);
 }
 
 fn cancel_attempts(node: &mut Node, key: &str, turn: &mut Turn<'_>) {

@@ -219,8 +219,7 @@ impl Replica {
                 return Err(RequestError::KeyOutdated);
             }
             Some((first, true)) => {
-                once.iter().for_each(|once| idempotency::extend_window(&mut self.node, once, turn));
-                once.iter().for_each(|once| idempotency::publish_attempt(&mut self.node, once, first, turn));
+                once.iter().for_each(|once| idempotency::repeat_attempt(&mut self.node, once, first, turn));
                 context.check_room(first.writer)?;
                 context.insert(first.writer, first.seq);
                 context.check_room(writer)?;
@@ -244,7 +243,7 @@ impl Replica {
         // can still be lost. Respond only once the broker has confirmed earlier writes.
         let after = after.or_else(|| self.node.last_unconfirmed(turn));
         // A later frame can be confirmed although the one with the first attempt fails.
-        let after = earlier.and_then(|(first, _)| self.node.outbox.frame_of(first)).or(after);
+        let after = earlier.and_then(|(first, _)| self.node.outbox.sent_write(first)).map(|(id, _)| id).or(after);
         let (name, data_type) = first.expect("a parsed write has an operation");
         let mut response = match kind {
             WriteResponseKind::Value => {

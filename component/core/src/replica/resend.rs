@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::folding::Rescue;
 use super::node::Node;
-use crate::ids::dot::{Dot, WriterId};
+use crate::ids::dot::{Dot, WriterId, time_of_rank};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::repair::recent_roots::RecentRoots;
 use crate::spread::outbox::PendingWrite;
@@ -24,7 +24,7 @@ enum Kind {
     /// The same, if peers lack a confirmed write that followed it. A frame could show its entries
     /// as removed without their replacements, so repair spreads both writes together.
     Overtaken,
-    /// A write from a long outage, whose removals the store has forgotten.
+    /// A write from a long outage, whose removals the store may have forgotten.
     Withheld,
 }
 
@@ -52,17 +52,17 @@ impl UnsentWrites {
         self.writes.last().is_some_and(|it| it.kind == Kind::Withheld)
     }
 
-    /// Copies the deltas of `writes` from `store`, and returns their dots.
-    fn add(&mut self, kind: Kind, writes: Vec<PendingWrite>, store: &Store) -> DotSet {
-        let mut dots = DotSet::default();
+    /// Copies the deltas of `writes` from `store`.
+    fn add(&mut self, kind: Kind, writes: Vec<PendingWrite>, store: &Store) {
         for write in writes.into_iter().filter_map(without_included) {
-            dots.extend(&write.dots);
+            if kind == Kind::Frozen {
+                self.frozen_dots.extend(&write.dots);
+            }
             // The steps of folding rest on an agreement that lapses during a long freeze.
             if kind == Kind::Withheld || !write.first.writer.is_for_folding() {
                 self.writes.push(UnsentWrite { kind, delta: store.extract(&write.dots), write });
             }
         }
-        dots
     }
 
     /// Keeps the unconfirmed `writes` of `store`, which a long freeze is about to set aside.
@@ -72,8 +72,7 @@ impl UnsentWrites {
             spare_folded_totals(store, &mut withheld.delta);
             store.join(&withheld.delta);
         }
-        let dots = self.add(Kind::Frozen, writes, store);
-        self.frozen_dots.extend(&dots);
+        self.add(Kind::Frozen, writes, store);
     }
 
     /// Joins the state from before a long freeze, which may hold acknowledged writes that no peer
@@ -99,12 +98,20 @@ impl UnsentWrites {
     }
 
     /// Withholds the writes that failed during a long outage, which has just ended. The store
-    /// forgets their removals, so that repair cannot spread those either.
+    /// forgets the removals that folding may have made harmful, so that repair cannot spread them.
     pub fn withhold(&mut self, node: &mut Node, turn: &Turn<'_>) {
         node.flush(turn);
-        let dots = self.add(Kind::Withheld, node.outbox.withhold_failed_writes(), &node.store);
+        let known = self.writes.len();
+        self.add(Kind::Withheld, node.outbox.withhold_failed_writes(), &node.store);
         if !self.has_withheld() {
             return node.outbox.drop_withheld();
+        }
+        let mut dots = DotSet::default();
+        for UnsentWrite { write, .. } in &self.writes[known..] {
+            // An offline writer is folded a week later than the others.
+            if write.deletes_totals || time_of_rank(write.first.writer.rank()) <= turn.now {
+                dots.extend(&write.dots);
+            }
         }
         node.store.forget_removals(&dots);
         (node.writer.id, node.recent_roots) = (None, RecentRoots::default());

@@ -29,8 +29,10 @@ pub struct PendingWrite {
     /// The first dot that the write created.
     pub first: Dot,
     pub counts: Vec<CounterChange>,
-    /// The dots in `dots` that belong to earlier writes, and that this write leaves live.
+    /// The dots in `dots` that belong to earlier writes, which this write only passes on.
     pub included: Vec<Dot>,
+    /// Whether the write may delete counter totals, rather than only replace its own.
+    pub deletes_totals: bool,
     /// The idempotency key of the request, if it had one.
     pub once: Option<IdempotencyKey>,
     /// An upper bound on the encoded size of the write's delta.
@@ -41,7 +43,12 @@ impl PendingWrite {
     /// Creates a pending write for one piece of a transaction that is split across frames. `first`
     /// is the first dot of the whole transaction.
     pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
-        Self { dots, first, counts: Vec::new(), included: Vec::new(), once: None, wire_bytes }
+        Self { dots, first, counts: Vec::new(), included: Vec::new(), deletes_totals: true, once: None, wire_bytes }
+    }
+
+    /// Iterates over the dots that the write created.
+    pub fn created(&self) -> impl Iterator<Item = Dot> + '_ {
+        self.dots.dots().filter(|dot| dot.writer == self.first.writer && dot.seq >= self.first.seq)
     }
 }
 
@@ -326,10 +333,10 @@ impl Outbox {
         self.batch.as_ref().map(|batch| batch.id).or(sent)
     }
 
-    /// Returns the id of the sent but unconfirmed frame that carries the local write with `dot`.
-    pub fn frame_of(&self, dot: Dot) -> Option<FrameId> {
-        let is_own = |write: &PendingWrite| write.first.writer == dot.writer && write.dots.contains(dot);
-        self.unsettled.iter().find(|(_, unsettled)| unsettled.writes.iter().any(is_own)).map(|(id, _)| *id)
+    /// Returns the local write that created `dot` and its frame, if that is sent but unconfirmed.
+    pub fn sent_write(&self, dot: Dot) -> Option<(FrameId, &PendingWrite)> {
+        let is_own = |write: &&PendingWrite| write.first.writer == dot.writer && write.dots.contains(dot);
+        self.unsettled.iter().find_map(|(id, unsettled)| Some((*id, unsettled.writes.iter().find(is_own)?)))
     }
 
     /// Returns whether the broker has confirmed all writes and retained frames.

@@ -49,7 +49,7 @@ pub struct Write<'s> {
     observed: Option<&'s ObservedContext>,
     /// The counters in which this transaction has replaced the writer's total.
     counts: Vec<CounterChange>,
-    /// The dots passed to [`Self::include_entry`].
+    /// The dots passed to [`Self::include_dot`].
     included: Vec<Dot>,
     /// Items for which no entry was written, because an equal or winning value was already present.
     skipped: Vec<ItemHash>,
@@ -392,6 +392,12 @@ impl<'s> Write<'s> {
         })
     }
 
+    /// Returns whether this transaction has removed a counter total without replacing it.
+    pub fn has_deleted_totals(&self) -> bool {
+        let dropped = |undo: &&UndoEntry| matches!(undo, UndoEntry::Dropped { cell, .. } if cell.leaf.is_counter());
+        self.undo.iter().filter(dropped).count() > self.counts().iter().filter(|it| it.former.is_some()).count()
+    }
+
     /// Returns the number of dots that this transaction has created.
     pub fn created_dots(&self) -> u64 {
         self.next - self.first
@@ -482,13 +488,13 @@ impl<'s> Write<'s> {
         *self.writer_index.get_or_insert_with(|| self.store.writers.find_or_insert(self.writer))
     }
 
-    /// Includes a live entry of an earlier write in the delta, for peers that may lack it.
-    pub fn include_entry(&mut self, dot: Dot) {
+    /// Includes a dot of an earlier write in the delta, for peers that may lack it.
+    pub fn include_dot(&mut self, dot: Dot) {
         self.included.push(dot);
         self.cover_dot(dot);
     }
 
-    /// Returns the dots passed to [`Self::include_entry`].
+    /// Returns the dots passed to [`Self::include_dot`].
     pub fn take_included(&mut self) -> Vec<Dot> {
         std::mem::take(&mut self.included)
     }

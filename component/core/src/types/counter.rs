@@ -130,7 +130,7 @@ pub fn fold_totals(write: &mut Write<'_>, cell: &Cell, writers: &[WriterId]) -> 
     }
     // Readers ignore the sum unless they also have the total of `anchor`, so send that total in the
     // same delta.
-    write.include_entry(write.store().dot(total(write, anchor).0));
+    write.include_dot(write.store().dot(total(write, anchor).0));
     Ok(write.put(&cell.sums(), &Fold::CounterSum(sum).payload())?)
 }
 

@@ -385,7 +385,7 @@ impl Cancellation {
         if let Some((entry, _)) =
             kept.as_ref().and_then(|(cell, writer)| counter::total_of(write.store(), cell, *writer))
         {
-            write.include_entry(write.store().dot(entry));
+            write.include_dot(write.store().dot(entry));
         }
         let (store, writer) = (write.store(), repeat.up_to.writer);
         let is_whole_total = |(entry, total)| store.dot(entry) == repeat.up_to && total == repeat.total;

@@ -152,6 +152,7 @@ impl Node {
                     }
                     self.writer.former_totals.note(writer, write.counts());
                 }
+                let deletes_totals = write.has_deleted_totals();
                 let (first, counts) = (Dot { writer, seq: Seq(write.first()) }, write.take_counts());
                 let included = write.take_included();
                 let (earlier, last) = write.commit_pieces();
@@ -159,7 +160,10 @@ impl Node {
                     self.outbox.add(PendingWrite::of_piece(piece, first));
                     self.flush_all(turn);
                 }
-                break (PendingWrite { counts, included, ..PendingWrite::of_piece(last, first) }, outcome);
+                break (
+                    PendingWrite { counts, included, deletes_totals, ..PendingWrite::of_piece(last, first) },
+                    outcome,
+                );
             }
             // The write does not fit into the pending frame: roll it back, send the frame, and
             // retry. The rollback is needed because frames are built from the store. Suppose this
