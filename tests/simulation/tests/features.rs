@@ -57,6 +57,20 @@ fn overwritten_value_stays_hidden_after_a_long_outage() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
+#[test]
+fn ttl_that_is_set_concurrently_with_a_deletion_applies() {
+    for seed in [409, 438, 663] {
+        let report = run_seeds(seed..seed + 1, None);
+        assert!(report.violations.is_empty(), "{report}");
+    }
+}
+
+#[test]
+fn renewal_that_is_concurrent_with_a_deletion_spares_the_next_value() {
+    let report = run_seeds(985..986, None);
+    assert!(report.violations.is_empty(), "{report}");
+}
+
 /// Reproduces the entry under "Known faults" in the guarantees. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

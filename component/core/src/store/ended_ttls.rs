@@ -39,7 +39,8 @@ struct Ending {
     deleted: [Timestamp; LIFETIMES],
     /// Lifetimes that began until this time are taken for ended too.
     born: Timestamp,
-    seen_at: Timestamp,
+    /// When the latest of the deleted TTLs was set. One that was set later is a new TTL.
+    set_at: Timestamp,
     /// Whether the TTL has already returned once and met newer data.
     has_newer_data: bool,
 }
@@ -130,16 +131,25 @@ impl Store {
     }
 
     fn end_ttl(&mut self, item: u64, Ttl { born, set_at }: Ttl) {
-        let seen_at = self.now().max(set_at);
-        let first = Ending { deleted: [born; LIFETIMES], born, seen_at, has_newer_data: false };
+        let first = Ending { deleted: [born; LIFETIMES], born, set_at, has_newer_data: false };
         self.ended_ttls.ended.replace_with(item, 1, |known| match known {
             None => first,
-            Some(known) if known.deleted.contains(&born) => known,
+            Some(known) if known.deleted.contains(&born) => Ending { set_at: set_at.max(known.set_at), ..known },
             Some(known) => {
                 let deleted = std::array::from_fn(|at| at.checked_sub(1).map_or(born, |at| known.deleted[at]));
-                Ending { deleted, ..if known.born >= born { known } else { first } }
+                Ending { deleted, set_at: set_at.max(known.set_at), ..if known.born >= born { known } else { first } }
             }
         });
+    }
+
+    /// Notes that a whole key has lost the last value of the lifetime that began at `born`. Expiry
+    /// entries that were concurrent with the deletion remain.
+    pub(super) fn note_emptied_key(&mut self, key: &Cell, born: Timestamp) {
+        let entries = self.ttl_metadata(key, &[]).expiry_entries;
+        let remaining = entries.iter().filter(|it| it.span.born == born && it.expiry.at > self.now());
+        if let Some(set_at) = remaining.map(|it| it.expiry.set_at()).max() {
+            self.end_ttl(item_hash(&key.expiry(), &target(key.leaf, &[])), Ttl { born, set_at });
+        }
     }
 
     /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
@@ -183,7 +193,7 @@ impl Store {
             let is_joined = |at| metadata.expiry_entries.iter().any(|it| is_newer(it.span.born) && it.span.born < at);
             let is_ended = |ExpiryEntry { span, expiry, .. }: &&ExpiryEntry| {
                 !is_newer(span.born)
-                    && expiry.set_at() <= ending.seen_at
+                    && expiry.set_at() <= ending.set_at
                     && (expiry.at > self.now() || is_joined(expiry.at))
             };
             let ended: Vec<&ExpiryEntry> = metadata.expiry_entries.iter().filter(is_ended).collect();

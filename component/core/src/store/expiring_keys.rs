@@ -112,13 +112,16 @@ impl Store {
             let ttl = self.key_ttl(&key).expect("only indexed keys are reviewed");
             let born = ttl.deadline().and(ttl.current.as_ref()).map(|it| it.lifetime.span.born);
             let state = self.expiring_keys.states.get_mut(&id).expect("only indexed keys are reviewed");
-            let is_new = std::mem::replace(&mut state.born, born) != born;
+            let former = std::mem::replace(&mut state.born, born);
             if state.hidden != ttl.hidden {
                 state.hidden = ttl.hidden.clone();
                 self.report_contents(&key);
             }
+            if let Some(former) = former.filter(|_| ttl.current.is_none()) {
+                self.note_emptied_key(&key, former);
+            }
             if let Some(born) = born {
-                let candidates: DotBounds = match is_new {
+                let candidates: DotBounds = match former != Some(born) {
                     true => self.contents(&key).map(|entry| self.dot(entry)).collect(),
                     false => items.iter().flat_map(|it| self.entries_of_item(it)).map(|it| self.dot(it)).collect(),
                 };
