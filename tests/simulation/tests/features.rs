@@ -51,24 +51,26 @@ fn retry_keeps_its_ttl_if_peers_collected_the_others() {
     assert!(report.violations.is_empty(), "{report}");
 }
 
-#[test]
-fn overwritten_value_stays_hidden_after_a_long_outage() {
-    let report = run_seeds(221..222, None);
-    assert!(report.violations.is_empty(), "{report}");
-}
-
-#[test]
-fn ttl_that_is_set_concurrently_with_a_deletion_applies() {
-    for seed in [409, 438, 663] {
-        let report = run_seeds(seed..seed + 1, None);
+fn assert_seeds_pass(seeds: &[u64]) {
+    for seed in seeds {
+        let report = run_seeds(*seed..seed + 1, None);
         assert!(report.violations.is_empty(), "{report}");
     }
 }
 
 #[test]
+fn overwritten_value_stays_hidden_after_a_long_outage() {
+    assert_seeds_pass(&[221]);
+}
+
+#[test]
+fn ttl_that_is_set_concurrently_with_a_deletion_applies() {
+    assert_seeds_pass(&[409, 438, 663]);
+}
+
+#[test]
 fn renewal_that_is_concurrent_with_a_deletion_spares_the_next_value() {
-    let report = run_seeds(985..986, None);
-    assert!(report.violations.is_empty(), "{report}");
+    assert_seeds_pass(&[985]);
 }
 
 /// Reproduces the entry under "Known faults" in the guarantees. Remove both once it is fixed.

@@ -117,7 +117,8 @@ impl Store {
                 state.hidden = ttl.hidden.clone();
                 self.report_contents(&key);
             }
-            if let Some(former) = former.filter(|_| ttl.current.is_none()) {
+            let is_void = |born: &Timestamp| !ttl.lifetimes().any(|it| it.lifetime.includes(*born));
+            if let Some(former) = former.filter(|born| ttl.current.is_none() && is_void(born)) {
                 self.note_emptied_key(&key, former);
             }
             if let Some(born) = born {
