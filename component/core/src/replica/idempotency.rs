@@ -161,7 +161,7 @@ impl Idempotency {
 pub fn repeat_attempt(node: &mut Node, once: &IdempotencyKey, record: Dot, turn: &mut Turn<'_>) {
     let retention = node.writer.key_retention;
     let needs_extension = once.needs_extension(&node.store, retention);
-    let unconfirmed = node.outbox.sent_write(record).filter(|_| needs_extension).map(|(_, write)| write);
+    let unconfirmed = needs_extension.then(|| node.outbox.sent_write(record)).flatten().map(|(_, write)| write);
     let is_fetched = node.fetched_at.is_some_and(|at| at.plus_ms(node.config.skew_ms) >= once.recorded_at(&node.store));
     let is_repeated = is_fetched || unconfirmed.is_some();
     if is_repeated {

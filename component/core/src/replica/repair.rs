@@ -7,7 +7,6 @@ pub mod compare;
 mod fast_path;
 
 use super::node::Node;
-use super::node::barrier::PROBE_MS;
 use super::node::broadcast::{BroadcastMode, CLOSING_HEARTBEAT_MS};
 use super::node::members::{DigestFreshness, FrameSender};
 use crate::effect::Route;
@@ -247,9 +246,8 @@ fn send_due_requests(node: &mut Node, turn: &mut Turn<'_>) {
         node.repair.note_request_sent(frame, turn.now);
     }
     if node.repair.take_wants_probe() {
-        let probe = FrameBody::Probe((turn.chance)());
-        let frame = node.send(Route::One(node.name.clone()), probe, Some(PROBE_MS), turn);
-        node.repair.note_request_sent(frame, turn.now);
+        node.send_probe(Route::One(node.name.clone()), turn);
+        node.repair.note_request_sent(node.outbox.last_id(), turn.now);
     }
     if node.repair.take_wants_combiner_root() {
         // Compare with the combiner (the replica that merges all broadcasts) instead of with each
