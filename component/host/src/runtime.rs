@@ -217,7 +217,8 @@ impl HostRuntime {
             Task::SendBurst => self.take(bursts::send()),
             Task::CountUnsent => {
                 let status = self.status();
-                let peers = PeerStatus::from_fields(|name| status["repair"][name].as_u64().unwrap_or(0));
+                let peers =
+                    PeerStatus::from_fields(|at| status.pointer(at)?.as_u64(), |at| status.pointer(at)?.as_bool());
                 self.driver.peers(peers, now());
                 let writes = status["unsettled"].as_u64().unwrap_or(0);
                 self.driver.unsent(usize::try_from(writes).unwrap_or(usize::MAX), now());

@@ -530,7 +530,8 @@ impl EventLoop {
                 }
                 Task::CountUnsent => {
                     let status = self.component.status()?;
-                    let peers = PeerStatus::from_fields(|name| status["repair"][name].as_u64().unwrap_or(0));
+                    let peers =
+                        PeerStatus::from_fields(|at| status.pointer(at)?.as_u64(), |at| status.pointer(at)?.as_bool());
                     self.component.driver.peers(peers, self.component.clock.now());
                     let writes = status["unsettled"].as_u64().unwrap_or(0);
                     self.component

@@ -87,8 +87,8 @@ pub struct Report {
     /// Number of accepted writes that the broker has not confirmed. It is updated only while the
     /// replica freezes or leaves, so after leaving it is the number of writes never confirmed.
     pub unsent_writes: usize,
-    /// The number of peers that were still bootstrapping when the replica left, if no other running
-    /// replica had the whole database.
+    /// The number of peers that were still bootstrapping when the replica left, if neither another
+    /// running replica nor the broker log had the whole database.
     pub stranded_peers: u64,
     /// Whether the checkpoint held the whole state when the replica last froze or left. Always
     /// `false` without a checkpoint store.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::Driver;
 use crate::host::{Host, Now};
 
-/// What `/v1/status` reports about the peers, under `repair`.
+/// What `/v1/status` reports about the peers, and about other sources of the database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PeerStatus {
     /// The running peers that do not have the whole database yet.
@@ -17,16 +17,25 @@ pub struct PeerStatus {
     pub complete: u64,
     /// The number of repair requests that this replica has served.
     pub served: u64,
+    /// Whether the broker log has this replica's data.
+    pub is_logged: bool,
 }
 
 impl PeerStatus {
-    /// Reads the status through `field`, which returns the named number in the object `repair`.
-    pub fn from_fields(field: impl Fn(&str) -> u64) -> Self {
+    /// Reads the status through two functions that return the value at a JSON pointer.
+    pub fn from_fields(number: impl Fn(&str) -> Option<u64>, flag: impl Fn(&str) -> Option<bool>) -> Self {
+        let number = |pointer| number(pointer).unwrap_or(0);
         Self {
-            bootstrapping: field("bootstrapping_peers"),
-            complete: field("complete_peers"),
-            served: field("answered"),
+            bootstrapping: number("/repair/bootstrapping_peers"),
+            complete: number("/repair/complete_peers"),
+            served: number("/repair/answered"),
+            is_logged: number("/log/bound_bytes") > 0 && flag("/log/checking") == Some(false),
         }
+    }
+
+    /// Returns how many peers can get the database only from this replica.
+    fn dependent(self) -> u64 {
+        if self.complete > 0 || self.is_logged { 0 } else { self.bootstrapping }
     }
 }
 
@@ -69,17 +78,17 @@ impl<H: Host> Driver<H> {
         }
     }
 
-    /// Returns how many peers were still bootstrapping when this replica left, if no other running
-    /// replica had the whole database.
+    /// Returns how many peers were still bootstrapping when this replica left, if neither another
+    /// running replica nor the broker log had the whole database.
     pub fn stranded_peers(&self) -> u64 {
         self.stranded_peers
     }
 
     /// Returns when the handover ends even if peers are still bootstrapping. A silent peer may be
-    /// busy or dead, so it gets the whole timeout only if no other replica can serve it.
+    /// busy or dead, so it gets the whole timeout only if it has no other source.
     pub(super) fn handover_deadline(&self) -> Option<Duration> {
         let Handover { until, progress_at, peers, .. } = self.handover.as_ref()?;
-        let is_only_source = peers.is_some_and(|it| it.bootstrapping > 0 && it.complete == 0);
+        let is_only_source = peers.is_some_and(|it| it.dependent() > 0);
         Some(if is_only_source { *until } else { (*progress_at + self.policy.settle).min(*until) })
     }
 
@@ -95,7 +104,7 @@ impl<H: Host> Driver<H> {
             return false;
         }
         let timeout = handover.until.saturating_sub(now.steady);
-        self.stranded_peers = if peers.complete == 0 { peers.bootstrapping } else { 0 };
+        self.stranded_peers = peers.dependent();
         self.leave(if peers.bootstrapping > 0 { timeout.max(self.policy.settle) } else { timeout }, now);
         true
     }
