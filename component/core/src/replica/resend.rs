@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 
 use super::folding::Rescue;
 use super::node::Node;
-use crate::ids::dot::{Dot, WriterId, time_of_rank};
+use crate::ids::dot::{Dot, Rank, WriterId, time_of_rank};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::repair::recent_roots::RecentRoots;
 use crate::spread::outbox::PendingWrite;
 use crate::store::{EntryRef, Store};
 use crate::time::{Timestamp, Turn};
 use crate::types::counter;
+use crate::values::cell::Cell;
 use crate::wire::chunk::Chunk;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -199,18 +200,31 @@ fn without_included(mut write: PendingWrite) -> Option<PendingWrite> {
 }
 
 /// Keeps `delta` from deleting counter totals that are being folded. A sum counts only while its
-/// newest total exists, and it may include increments that the deletion never saw.
+/// newest total exists, and it may include older increments that the deletion never saw.
 fn spare_folded_totals(store: &Store, delta: &mut Chunk) {
     let Chunk { cells, parts } = delta;
+    let mut named = DotSet::default();
+    parts.iter().for_each(|part| named.extend_writer(part.writer, &part.context));
+    let mut oldest_unseen = BTreeMap::new();
     for part in parts.iter_mut().filter(|part| part.writer.rank() < store.fold_state().closed) {
-        let is_deleted_total = |entry: &EntryRef| {
+        let may_be_anchor = |entry: &EntryRef| {
             let cell = store.cell_of(*entry);
-            cell.leaf.is_counter() && !part.entries.iter().any(|it| cells[it.cell as usize] == *cell)
+            let find = || oldest_unseen_rank(store, cell, &named);
+            cell.leaf.is_counter()
+                && !part.entries.iter().any(|it| cells[it.cell as usize] == *cell)
+                && oldest_unseen.entry(cell).or_insert_with(find).is_some_and(|rank| rank <= part.writer.rank())
         };
         let live = part.context.iter().flat_map(|(low, high)| store.entries_within(part.writer, low, high));
-        let spared: Intervals =
-            live.filter(is_deleted_total).map(|it| store.dot(it).seq.0).map(|it| (it, it)).collect();
+        let spared: Intervals = live.filter(may_be_anchor).map(|it| store.dot(it).seq.0).map(|it| (it, it)).collect();
         part.context = part.context.subtract(&spared);
     }
     parts.retain(|part| !part.context.is_empty());
+}
+
+/// Returns the rank of the oldest writer whose increments to `counter` are not among `named`.
+fn oldest_unseen_rank(store: &Store, counter: &Cell, named: &DotSet) -> Option<Rank> {
+    let totals = store.find(counter).into_iter().flat_map(|found| store.entries(found));
+    let totals = totals.map(|entry| (entry, store.dot(entry).writer.rank()));
+    let sums = store.sums(counter).map(|(entry, sum)| (entry, sum.from));
+    totals.chain(sums).filter(|(entry, _)| !named.contains(store.dot(*entry))).map(|(_, rank)| rank).min()
 }
