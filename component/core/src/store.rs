@@ -20,6 +20,7 @@ mod known_cells;
 mod leases;
 mod lifetime;
 mod live;
+mod orphaned_ttls;
 mod records;
 mod repeats;
 mod retired;

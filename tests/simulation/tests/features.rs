@@ -65,12 +65,22 @@ fn overwritten_value_stays_hidden_after_a_long_outage() {
 
 #[test]
 fn ttl_that_is_set_concurrently_with_a_deletion_applies() {
-    assert_seeds_pass(&[409, 438, 663]);
+    assert_seeds_pass(&[409, 438, 663, 1042, 2541, 2707]);
 }
 
 #[test]
 fn renewal_that_is_concurrent_with_a_deletion_spares_the_next_value() {
-    assert_seeds_pass(&[985]);
+    assert_seeds_pass(&[985, 1543, 1813]);
+}
+
+#[test]
+fn deletion_from_a_long_outage_applies_unless_it_could_cancel_a_sum() {
+    assert_seeds_pass(&[1739, 1824]);
+}
+
+#[test]
+fn retried_expire_yields_only_to_a_ttl_that_applies_to_its_values() {
+    assert_seeds_pass(&[1364, 2283]);
 }
 
 /// Reproduces the entry under "Known faults" in the guarantees. Remove both once it is fixed.

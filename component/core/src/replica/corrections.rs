@@ -6,11 +6,12 @@
 //! | a counter was deleted during an increment | an entry that subtracts the deleted total |
 //! | a write was concurrent with a first TTL | an entry that applies the TTL to it |
 //! | a write brought back a deleted TTL | remove the TTL again (`store/ended_ttls.rs`) |
+//! | a value overtook the deletion before it | remove the old TTL (`store/orphaned_ttls.rs`) |
 //!
 //! Each correction is idempotent. For the first two, the affected writer acts immediately. Other
 //! replicas wait briefly and act only if it has not, since it may be frozen or dead.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::idempotency::Idempotency;
 use super::node::Node;
@@ -42,6 +43,8 @@ pub struct Corrections {
     uncovered: BTreeMap<ItemKey, Uncovered>,
     /// The expiry entries that would apply a deleted TTL to newer data.
     ended_ttls: Vec<Dot>,
+    /// The items and keys whose TTL has outlived the values that it was set on.
+    orphaned: BTreeSet<ItemKey>,
 }
 
 impl Corrections {
@@ -61,15 +64,19 @@ impl Corrections {
         if node.is_consistent() && idempotency.merge_attempts(node) {
             self.due = Some(turn.now);
         }
-        for key in node.store.take_changed_items() {
-            if let Some(uncovered) = Uncovered::find(&node.store, &key) {
-                self.uncovered.insert(key, uncovered);
+        let items = node.store.take_changed_items();
+        for key in &items {
+            if let Some(uncovered) = Uncovered::find(&node.store, key) {
+                self.uncovered.insert(key.clone(), uncovered);
                 self.due = Some(turn.now);
             }
         }
         node.store.review_expiring_keys();
+        // A bootstrap does not show whether the values were deleted or have expired.
+        let changed = items.into_iter().chain(node.store.take_maybe_orphaned_keys());
+        self.orphaned.extend(changed.filter(|it| node.repair.is_complete() && !node.store.orphaned_ttl(it).is_empty()));
         self.ended_ttls.extend(node.store.take_ended_ttls());
-        if node.store.has_uncovered_keys() || !self.ended_ttls.is_empty() {
+        if node.store.has_uncovered_keys() || !self.ended_ttls.is_empty() || !self.orphaned.is_empty() {
             self.due = Some(turn.now);
         }
         for (cell, baseline) in node.store.take_reappeared_totals() {
@@ -88,7 +95,8 @@ impl Corrections {
         if self.due(node).is_none_or(|at| at > by) {
             return;
         }
-        let Self { totals, uncovered, ended_ttls, due: _ } = std::mem::take(self);
+        let Self { totals, uncovered, mut ended_ttls, orphaned, due: _ } = std::mem::take(self);
+        ended_ttls.extend(orphaned.iter().flat_map(|it| node.store.orphaned_ttl(it)));
         let may_subtract = node.members.member_lacking(Formats::WITH_OBSERVED, turn.now).is_none();
         idempotency.cancel_planned(node, turn);
         if !ended_ttls.is_empty() {

@@ -162,6 +162,12 @@ impl Store {
         }
     }
 
+    /// Returns whether this replica remembers the deletion of the lifetime that began at `born`.
+    pub(super) fn has_seen_deleted(&self, cell: &Cell, element: &[u8], born: Timestamp) -> bool {
+        let ending = self.ended_ttls.ended.get(&item_hash(&cell.expiry(), &target(cell.leaf, element)));
+        ending.is_some_and(|it| it.deleted.contains(&born))
+    }
+
     /// Schedules a check of an item or a whole key whose values or TTL metadata have changed.
     pub(super) fn check_for_ended_ttl(&mut self, cell: &Cell, element: &[u8]) {
         let ended = &self.ended_ttls.ended;
@@ -199,7 +205,7 @@ impl Store {
             let ended: Vec<&ExpiryEntry> = metadata.expiry_entries.iter().filter(is_ended).collect();
             let has_newer_data = || {
                 ending.has_newer_data
-                    || metadata.expiry_entries.iter().any(|it| is_newer(it.span.born))
+                    || ended.iter().any(|it| is_joined(it.expiry.at))
                     || metadata.covers.iter().any(|(_, cover)| cover.is_weak)
                     || self.has_uncovered_entries(&cell, &element)
             };

@@ -23,12 +23,16 @@ pub(super) struct ExpiringKeys {
     changed: BTreeMap<NameAndType, BTreeSet<ItemKey>>,
     /// The entries that belong to no lifetime, and the time at which they were found.
     uncovered: BTreeMap<Cell, (Timestamp, DotBounds)>,
+    /// The reviewed keys whose TTL may have been orphaned (`orphaned_ttls.rs`).
+    maybe_orphaned: BTreeSet<ItemKey>,
 }
 
 #[derive(Debug, Default)]
 struct ExpiringKey {
     /// The start of the lifetime that had a deadline ahead at the last review.
     born: Option<Timestamp>,
+    /// Whether an item has reached its own deadline in that lifetime. Its absence is no deletion.
+    has_expired_items: bool,
     /// The entries that were hidden at the last review.
     hidden: DotBounds,
     /// Bounds below which the key has no value, so that a void TTL causes only one scan.
@@ -40,6 +44,13 @@ impl ExpiringKeys {
     pub(super) fn note_restored(&mut self, cell: &Cell) {
         if let Some(state) = self.states.get_mut(&name_and_type(cell)) {
             state.vacant.take();
+        }
+    }
+
+    /// Notes that an item of the key that contains `cell` has reached its own deadline.
+    pub(super) fn note_expired_item(&mut self, cell: &Cell) {
+        if let Some(state) = self.states.get_mut(&name_and_type(cell)) {
+            state.has_expired_items = true;
         }
     }
 
@@ -113,6 +124,10 @@ impl Store {
             let born = ttl.deadline().and(ttl.current.as_ref()).map(|it| it.lifetime.span.born);
             let state = self.expiring_keys.states.get_mut(&id).expect("only indexed keys are reviewed");
             let former = std::mem::replace(&mut state.born, born);
+            state.has_expired_items &= former == born;
+            if born.is_some() && !state.has_expired_items {
+                self.expiring_keys.maybe_orphaned.insert((key.clone(), Vec::new()));
+            }
             if state.hidden != ttl.hidden {
                 state.hidden = ttl.hidden.clone();
                 self.report_contents(&key);
@@ -136,6 +151,11 @@ impl Store {
                 self.expiring_keys.states.remove(&id);
             }
         }
+    }
+
+    /// Takes the reviewed keys whose TTL may have been orphaned.
+    pub fn take_maybe_orphaned_keys(&mut self) -> BTreeSet<ItemKey> {
+        std::mem::take(&mut self.expiring_keys.maybe_orphaned)
     }
 
     /// Returns whether some entries must still be made to expire with their key.

@@ -85,7 +85,9 @@ impl Store {
             let entry = self.table.get(slot);
             let (cell, payload) = (entry.cell, entry.payload.clone());
             self.report_change(cell, &payload);
-            self.note_key_metadata(EntryRef(slot));
+            if !self.note_key_metadata(EntryRef(slot)) {
+                self.expiring_keys.note_expired_item(&self.cells[cell as usize].cell);
+            }
         }
     }
 

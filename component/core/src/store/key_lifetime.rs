@@ -135,7 +135,13 @@ impl Store {
     }
 
     /// Finds a live value of `key` that is within `bounds` but not within `taken`.
-    fn find_bounded(&self, key: &Cell, bounds: &DotBounds, taken: &DotBounds, vacant: &mut DotBounds) -> Option<Dot> {
+    pub(super) fn find_bounded(
+        &self,
+        key: &Cell,
+        bounds: &DotBounds,
+        taken: &DotBounds,
+        vacant: &mut DotBounds,
+    ) -> Option<Dot> {
         if bounds.dots().all(|dot| vacant.includes(dot)) {
             return None;
         }

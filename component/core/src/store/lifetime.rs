@@ -195,9 +195,11 @@ impl Lifetime {
         self.expiry_entries.iter().filter(|it| it.is_conditional).map(|it| it.dot)
     }
 
-    /// Returns the TTLs that the lifetime's expiry entries hold, including overruled ones.
-    pub fn ttls(&self) -> impl Iterator<Item = Expiry> + '_ {
-        self.expiry_entries.iter().map(|it| it.expiry)
+    /// Iterates over the TTLs, including overruled ones, that apply to all values of the expiry
+    /// entry `entry`. There are none if it belongs to another lifetime.
+    pub fn ttls_around(&self, entry: EntryRef) -> impl Iterator<Item = Expiry> + '_ {
+        let born = self.expiry_entries.iter().find(|it| it.entry == entry).map(|it| it.span.born);
+        self.expiry_entries.iter().filter(move |it| Some(it.span.born) <= born).map(|it| it.expiry)
     }
 
     /// Iterates over the entries that store the TTLs set during this lifetime.
@@ -255,7 +257,7 @@ impl Store {
 
     /// Returns whether the value that a cover lists as `dot` is still in `cell`. A counter total
     /// lives on in its writer's later totals, until it is deleted.
-    fn survives(&self, cell: &Cell, dot: Dot) -> bool {
+    pub(super) fn survives(&self, cell: &Cell, dot: Dot) -> bool {
         match dot.writer {
             WriterId(0) => self.find(&cell.in_generation(dot.seq.0)).is_some(),
             writer if cell.leaf.is_counter() => dot.seq.0 > self.deleted_up_to(cell, writer),

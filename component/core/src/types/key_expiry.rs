@@ -71,6 +71,7 @@ pub fn write_contents(
         if (is_removal || has_all) && write.store().key_ttl(key).is_none_or(|it| it.current.is_none()) {
             metadata.iter().for_each(|dot| write.drop_dot(*dot));
         }
+        keep_ttl_of_remaining_values(write, key);
         return Ok(());
     }
     let unbounded = (!ttl.ended.is_empty()).then(|| expiry::unbounded(stamp));
@@ -79,6 +80,17 @@ pub fn write_contents(
     deadlines.iter().filter(|dot| dot.writer == writer).for_each(|dot| write.drop_dot(*dot));
     write.put(&key.expiry(), &expiry.conditional_payload(span, key.leaf, &[]))?;
     if deadlines.len() > EXPIRY_ENTRIES_MAX { replace_metadata(write, key, expiry, span) } else { Ok(()) }
+}
+
+/// Shows that a removal knew the TTL of `key`, if it has left only weakly covered values. Peers
+/// would otherwise take the TTL for orphaned.
+fn keep_ttl_of_remaining_values(write: &mut Write<'_>, key: &Cell) {
+    let (store, item) = (write.store(), (key.clone(), Vec::new()));
+    let ttl = store.key_ttl(key).filter(|_| !store.orphaned_ttl(&item).is_empty());
+    let Some(KeyLifetime { lifetime, witness, .. }) = ttl.as_ref().and_then(|it| it.current.as_ref()) else { return };
+    let cover = Cover { time: lifetime.span.born, review_at: lifetime.expiry.at, is_weak: false, dots: vec![*witness] };
+    // A full store must not reject a removal. The key then loses its TTL.
+    _ = expiry::put_cover(write, (key, &[]), &cover);
 }
 
 /// Removes the per-item TTLs of items that expired with `key` and that this write has overwritten.

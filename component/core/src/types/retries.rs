@@ -260,7 +260,7 @@ impl Retried {
                     .ttl_before(own.stamp)
                     .is_some_and(|it| it.stamp < attempt.effect.replaced_ttl() && it.expires_before(own));
                 let overrules = |other: Expiry| {
-                    let is_between = self.0[0].stamp < other.stamp && other.stamp < own.stamp;
+                    let is_between = self.0[0].stamp < other.stamp && other.precedes(own);
                     is_between && own.stamp.time() < other.at && !may_be_outdated
                 };
                 // A later write that had seen this request's TTL would have replaced an attempt's
@@ -279,9 +279,8 @@ impl Retried {
     /// that was set after the first attempt and that can safely apply instead.
     fn undoes_key_ttl(&self, store: &Store, attempt: &WriteAttempt, key: &Cell, entry: EntryRef) -> bool {
         let (Some(ttl), own) = (store.key_ttl(key), Expiry::of_payload(store.payload(entry))) else { return false };
-        let lifetimes = ttl.lifetimes().map(|it| &it.lifetime);
-        let ttls = lifetimes.filter(|it| it.expiry_entries().any(|it| it == entry)).flat_map(|it| it.ttls());
-        ttls.filter(|it| it.stamp < own.stamp).max_by_key(|it| it.stamp).is_some_and(|other| {
+        let ttls = ttl.lifetimes().flat_map(|it| it.lifetime.ttls_around(entry));
+        ttls.filter(|it| it.precedes(own)).max_by_key(|it| it.stamp).is_some_and(|other| {
             let may_be_outdated = other.stamp < attempt.effect.replaced_ttl() && other.expires_before(own);
             self.0[0].stamp < other.stamp
                 && own.stamp.time() < other.at

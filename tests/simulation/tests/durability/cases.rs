@@ -295,3 +295,51 @@ fn deleted_ttl_does_not_meet_a_later_one_that_was_deleted_too() {
         assert!(value.as_u64() >= Some(500), "{value}");
     }
 }
+
+#[test]
+fn value_that_overtakes_a_deletion_does_not_get_the_old_ttl() {
+    let field = |by: u64| json!({"update": {"f": {"type": "gcounter", "increment": by}}});
+    let expire = |target: Value| json!({"expire": target, "expires_in": 20});
+    for (data_type, old, expire, new) in [
+        ("orset", json!({"add": [1]}), expire(json!(true)), json!({"add": [500]})),
+        ("mvregister", json!({"set": 1}), expire(json!(true)), json!({"set": 500})),
+        ("map", field(1), expire(json!(true)), field(500)),
+        ("map", field(1), expire(json!(["f"])), field(500)),
+    ] {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        pair.write(active, data_type, &[old]);
+        pair.cluster.disconnect(active);
+        pair.write(active, data_type, &[json!({"delete": true})]);
+        pair.write(other, data_type, std::slice::from_ref(&expire));
+        // The deletion's frame now waits seconds for its next retry.
+        pair.run(4_000);
+        pair.cluster.reconnect(active);
+        pair.write(active, data_type, &[new]);
+        pair.run(60_000);
+        for value in [active, other].map(|it| pair.read(it, data_type).to_string()) {
+            assert!(value.contains("500"), "{data_type} with {expire} reads {value}");
+        }
+    }
+}
+
+#[test]
+fn key_keeps_its_ttl_when_only_a_concurrently_added_item_remains() {
+    for is_removed in [true, false] {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        pair.cluster.disconnect(other);
+        let first = if is_removed { json!({"add": [1]}) } else { json!({"add": [1], "expires_in": 10}) };
+        pair.write(active, "orset", &[first, json!({"expire": true, "expires_in": 50})]);
+        pair.write(other, "orset", &[json!({"add": [2]})]);
+        pair.cluster.reconnect(other);
+        pair.run(3_000);
+        if is_removed {
+            pair.write(other, "orset", &[json!({"remove": [1]})]);
+        }
+        pair.run(40_000);
+        assert_eq!(pair.read(active, "orset"), json!([2]));
+        pair.run(10_000);
+        assert_eq!([active, other].map(|it| pair.read(it, "orset")), [Value::Null, Value::Null], "{is_removed}");
+    }
+}

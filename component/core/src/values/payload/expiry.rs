@@ -87,9 +87,15 @@ impl Expiry {
         !self.is_lifted && (other.is_lifted || self.at < other.at)
     }
 
+    /// Returns whether this TTL was set before `other`. Of two that were set at the same time, the
+    /// longer one counts as first.
+    pub fn precedes(self, other: Self) -> bool {
+        self.stamp < other.stamp || (self.stamp == other.stamp && other.expires_before(self))
+    }
+
     /// Returns when this TTL was set. The stamp of a `ttl_if_none` counts down from [`TIME_END`].
     pub fn set_at(self) -> Timestamp {
-        TIME_END.checked_sub(self.stamp.0).map_or(self.stamp.time(), Timestamp)
+        TIME_END.checked_sub(self.stamp.0).filter(|_| !self.is_lifted).map_or(self.stamp.time(), Timestamp)
     }
 
     /// Encodes this deadline in the older form, without write times, for the item identified by
