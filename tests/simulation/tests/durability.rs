@@ -27,6 +27,8 @@ fn seeds_that_found_faults_pass() {
         (410_806, "a deletion is read after the deadline of its TTL"),
         (414_227, "a late retry removes a value, and is dropped itself"),
         (507_547, "the extension of a record overtakes its write"),
+        (807_389, "a deleted TTL returns while a replica bootstraps"),
+        (808_221, "a retry overwrites a value while its first attempt is being deleted"),
     ] {
         let report = run_seeds(seed..seed + 1, &CoreFactory);
         assert!(report.violations.is_empty(), "{fault}: {report}");

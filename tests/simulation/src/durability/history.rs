@@ -105,6 +105,7 @@ impl KeyHistory {
         let passed: Vec<u64> = deadlines.filter(|at| (on_any_clock..=now + self.skew_ms).contains(at)).collect();
         if shown().any(|it| it.has_attempt_since(on_any_clock))
             || self.deletions().any(|it| it.has_attempt_since(written_at))
+            || self.deletions().any(|it| it.has_attempt_since(on_any_clock) && self.has_deleted_successor(it, write))
             || passed.iter().any(|deadline| !self.has_ended(*deadline, write))
         {
             return None;
@@ -117,6 +118,14 @@ impl KeyHistory {
         } else {
             Invariant::ValueSurvives
         })
+    }
+
+    /// Returns whether `deletion` removed the value of a request that overwrote `write`. With two
+    /// attempts of that request, the deletion can precede the overwrite within the clock skew.
+    fn has_deleted_successor(&self, deletion: &Operation, write: &Operation) -> bool {
+        let Action::Write(value) = write.action else { return false };
+        let removed = deletion.attempts.iter().flat_map(|it| &it.before.values).filter_map(|it| self.writer_of(*it));
+        self.overwrites && removed.flat_map(|it| &it.attempts).any(|it| it.before.values.contains(&value))
     }
 
     /// Returns whether the key was deleted with `deadline` before `write`, no replica reported that

@@ -424,7 +424,10 @@ impl<'m> Run<'m> {
     /// reported as `invariant`, if that is given.
     fn check(&mut self, node: SimNodeId, since: u64, invariant: Option<Invariant>) -> Result<()> {
         for key in 0..KEYS {
-            let read = self.read(node, key)?;
+            let mut read = self.read(node, key)?;
+            // A complete copy must have the values. The removal of a deleted TTL that has just
+            // returned may still be in transit, so deadlines are checked after convergence.
+            read.deadline.take_if(|_| invariant == Some(Invariant::CompleteCopyIsWhole));
             if let Err((broken, index)) = self.keys[key].1.check(&read, since, self.cluster.now) {
                 let problem = format!("r{} reads {:?} despite #{index}", node.0, read.values);
                 self.report_violation(invariant.unwrap_or(broken), Some(key), &problem);
