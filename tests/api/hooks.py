@@ -42,4 +42,7 @@ def filter_failure(ctx, failure, case, response):
     # On this path, the schema cannot tie the operation to the type.
     if case.path == "/v1/data/{type}" and response.status_code == 422:
         pattern += "|wrong_operation|bad_value"
+    # A dry run reports that the bytes which the request itself declares would not fit.
+    if "earlier_bytes" in (case.query or {}) and response.status_code == 507:
+        pattern = "store_full"
     return not (is_about_status and pattern and re.search(pattern, response.text))
