@@ -21,7 +21,14 @@ const WRITE_TEST_BYTES: usize = 64 * 1024;
 #[derive(Debug)]
 pub struct DirectoryLock {
     path: PathBuf,
-    _file: File,
+    file: File,
+}
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        // Closing is not enough: a child process that is just starting shares the open file.
+        let _ = self.file.unlock();
+    }
 }
 
 impl DirectoryLock {
@@ -63,7 +70,7 @@ impl DirectoryLock {
         // Ignore write errors: the contents are informational, and the lock works even on a full
         // disk.
         let _ = file.set_len(0).and_then(|()| writeln!(file, "{} {}", std::process::id(), contents.name));
-        Ok(Some(Self { path: path.to_owned(), _file: file }))
+        Ok(Some(Self { path: path.to_owned(), file }))
     }
 
     /// Returns the path of the locked directory.
@@ -178,4 +185,20 @@ fn command(pid: u32) -> Option<String> {
         Some(word) => format!("{program} {word}"),
         None => program,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_is_released_although_a_child_process_shares_its_file() {
+        let path = std::env::temp_dir().join(format!("dayfly-lock-{}", std::process::id()));
+        let lock = DirectoryLock::take(&path).unwrap();
+        let _inherited = lock.file.try_clone().unwrap();
+        drop(lock);
+        let again = DirectoryLock::take(&path);
+        fs::remove_dir_all(&path).unwrap();
+        again.unwrap();
+    }
 }
