@@ -215,7 +215,7 @@ type NodeLauncher = fn(&str, &str, &[&str]) -> Result<NodeProcess>;
 /// Creates a backend that starts each replica with `launch`.
 pub(crate) fn backend(scenario: &ConformanceScenario, launch: NodeLauncher) -> Box<dyn TestBackend> {
     let cluster = fresh_cluster(&scenario.name);
-    Box::new(NodeStage { launch, defaults: scenario.config.clone(), cluster, replicas: Vec::new() })
+    Box::new(NodeStage { launch, defaults: scenario.config.clone(), cluster, replicas: Vec::new(), missed_write: None })
 }
 
 /// Returns the reason why this runner cannot execute `step`, or `None` if it can.
@@ -290,6 +290,8 @@ struct NodeStage {
     /// The unique name of this run's default cluster, and the prefix of its other cluster names.
     cluster: String,
     replicas: Vec<NodeReplica>,
+    /// The session token of the last write that a frozen replica has missed.
+    missed_write: Option<String>,
 }
 
 impl NodeStage {
@@ -335,6 +337,17 @@ impl NodeStage {
         let replica = self.replica(label)?;
         replica.node.as_ref().with_context(|| format!("{label} is not running"))
     }
+
+    /// Lets a thawed replica read its inbox if it is alone, and so has no digest to compare with.
+    /// The scenario itself checks whether the write has arrived.
+    fn await_missed_write(&mut self) -> Result<()> {
+        let [label] = &self.awake()[..] else { return Ok(()) };
+        let Some(token) = self.missed_write.clone() else { return Ok(()) };
+        let headers = vec![("dayfly-after".into(), token), ("prefer".into(), "wait=10".into())];
+        let (method, path) = ("GET".into(), "/v1/data/gcounter/any".into());
+        let read = TestRequest { method, path, query: String::new(), headers, body: Vec::new() };
+        self.node(label)?.client()?.request(&read).map(drop)
+    }
 }
 
 impl TestBackend for NodeStage {
@@ -375,7 +388,12 @@ impl TestBackend for NodeStage {
     }
 
     fn request(&mut self, label: &str, request: &TestRequest, _confirmed: bool) -> Result<TestResponse> {
-        self.node(label)?.client()?.request(request)
+        let response = self.node(label)?.client()?.request(request)?;
+        let is_missed = request.method != "GET" && self.replicas.iter().any(|replica| replica.is_frozen);
+        if let Some(token) = response.header("dayfly-context").filter(|_| is_missed) {
+            self.missed_write = Some(token.to_owned());
+        }
+        Ok(response)
     }
 
     fn client(&mut self, label: &str) -> Result<Box<dyn StreamingClient>> {
@@ -383,6 +401,7 @@ impl TestBackend for NodeStage {
     }
 
     fn settle(&mut self, within_ms: u64, _quiet: bool) -> Result<Vec<Vec<String>>> {
+        self.await_missed_write()?;
         let mut clusters: BTreeMap<&str, (Vec<&NodeProcess>, Vec<String>)> = BTreeMap::new();
         for replica in self.replicas.iter().filter(|replica| !replica.is_frozen) {
             let Some(node) = &replica.node else { continue };
