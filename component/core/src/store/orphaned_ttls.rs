@@ -9,11 +9,11 @@ use super::lifetime::{Lifetime, TtlMetadata};
 use super::{ItemKey, Store};
 use crate::ids::dot::{Dot, WriterId};
 use crate::values::cell::Cell;
-use crate::values::payload::expiry::Cover;
 
-/// Iterates over the covers that assign values to `lifetime`.
-fn covers_of<'m>(metadata: &'m TtlMetadata, lifetime: &'m Lifetime) -> impl Iterator<Item = &'m Cover> {
-    metadata.covers.iter().map(|(_, cover)| cover).filter(|it| !it.is_marker() && lifetime.includes(it.time))
+/// Iterates over the dots that client writes have assigned to `lifetime`.
+fn listed_by_clients<'m>(metadata: &'m TtlMetadata, lifetime: &'m Lifetime) -> impl Iterator<Item = &'m Dot> {
+    let covers = metadata.covers.iter().map(|(_, cover)| cover);
+    covers.filter(|it| !it.is_marker() && !it.is_weak && lifetime.includes(it.time)).flat_map(|it| &it.dots)
 }
 
 impl Store {
@@ -38,7 +38,7 @@ impl Store {
             WriterId(0) => self.has_seen_deleted(cell, element, lifetime.span.born),
             _ => self.has_seen(*dot),
         };
-        let mut listed = covers_of(metadata, lifetime).filter(|it| !it.is_weak).flat_map(|it| &it.dots).peekable();
+        let mut listed = listed_by_clients(metadata, lifetime).peekable();
         lifetime.conditional_dots().count() == lifetime.expiry_entries().count()
             && listed.peek().is_some()
             && listed.all(|dot| is_deleted(dot) && !self.survives(cell, *dot))
@@ -47,7 +47,7 @@ impl Store {
     fn orphaned_key_lifetime(&self, key: &Cell, metadata: &TtlMetadata) -> Option<Lifetime> {
         let ttl = self.key_ttl(key)?;
         let current = ttl.current.as_ref()?;
-        let listed = covers_of(metadata, &current.lifetime).filter(|it| !it.is_weak).flat_map(|it| &it.dots);
+        let listed = listed_by_clients(metadata, &current.lifetime);
         let bounds: DotBounds = listed.copied().chain(current.lifetime.conditional_dots()).collect();
         let is_orphaned = !bounds.includes(current.witness)
             && bounds.dots().all(|dot| self.has_all_up_to(dot))
