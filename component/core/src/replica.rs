@@ -185,6 +185,7 @@ impl Replica {
         let was_awake = self.node.is_awake;
         self.node.is_awake = true;
         self.node.loading.announce_at = None;
+        self.node.note_checkpoint();
         if std::mem::take(&mut self.node.has_left) {
             // This replica had announced that it left the cluster, so it rejoins as a new
             // incarnation.

@@ -252,6 +252,12 @@ impl SimCluster<'_> {
         Ok(())
     }
 
+    /// Returns the parts of a full checkpoint of a node.
+    pub fn save_whole(&mut self, id: SimNodeId) -> Result<Vec<Vec<u8>>> {
+        let saved = self.call(id, "save", |instance, now| instance.save(now, 0))?;
+        Ok(saved.parts.into_iter().map(|part| part.chunk).collect())
+    }
+
     /// Loads one checkpoint part into a node.
     pub fn load(&mut self, id: SimNodeId, part: &[u8]) -> Result<()> {
         let loaded = self.call(id, "load", |instance, now| instance.load(now, part))?;

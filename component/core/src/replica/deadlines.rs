@@ -103,6 +103,9 @@ impl Replica {
         if self.node.is_awake {
             repair::tick(&mut self.node, turn);
             if self.node.repair.is_complete() {
+                self.node.check_checkpoint(turn);
+            }
+            if self.node.repair.is_complete() {
                 self.unsent.restore_pre_freeze_state(&mut self.node);
             }
         }

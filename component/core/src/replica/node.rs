@@ -7,6 +7,7 @@ mod former_totals;
 mod inbox_check;
 mod join;
 pub mod members;
+mod old_checkpoint;
 pub mod outage;
 mod overlay;
 mod writer_id;
@@ -30,6 +31,7 @@ use crate::wire::formats::Formats;
 use barrier::Barrier;
 use broadcast::Broadcast;
 use inbox_check::InboxCheck;
+use old_checkpoint::LoadedCheckpoint;
 use outage::BrokerOutage;
 use writes::LocalWriter;
 
@@ -77,6 +79,9 @@ pub struct Loading {
     /// When to next remind peers that this replica is loading a checkpoint. `None` if it is not
     /// loading one.
     pub announce_at: Option<Timestamp>,
+    /// Whether a checkpoint part has been loaded since the replica last woke.
+    pub has_loaded: bool,
+    pub checkpoint: Option<LoadedCheckpoint>,
 }
 
 /// The counters that `/v1/status` reports.

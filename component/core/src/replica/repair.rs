@@ -95,7 +95,8 @@ impl AntiEntropy {
         // been arriving steadily.
         let behind_ms = ahead_ms.map_or(0, |ahead_ms| ahead_ms.min(0).unsigned_abs());
         let is_fresh = node.members.is_heard_steadily(from.name(), behind_ms, turn.now);
-        if !node.observe_sender(from, DigestFreshness::Transient, turn) || node.has_stale_writes(turn.now) {
+        let is_valid = node.observe_sender(from, DigestFreshness::Transient, turn);
+        if !is_valid || node.has_stale_writes(turn.now) || node.has_old_checkpoint() {
             return;
         }
         if let Some(ahead_ms) = ahead_ms.filter(|_| is_fresh) {

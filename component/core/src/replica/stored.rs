@@ -43,6 +43,7 @@ impl Replica {
         self.node.join_writes(EncodedWrites::of_chunk(&chunk)?, turn);
         self.note_joined_piece(before);
         self.collector.note_loaded();
+        self.node.loading.has_loaded = true;
         self.announce_loading(turn);
         Ok(self.effects(turn))
     }

@@ -104,8 +104,7 @@ impl FeatureScenario<'_> {
     }
 
     pub fn save_checkpoint(&mut self, node: SimNodeId) -> Result<()> {
-        let saved = self.cluster.call(node, "save", |instance, now| instance.save(now, 0))?;
-        let parts = saved.parts.into_iter().map(|part| part.chunk).collect();
+        let parts = self.cluster.save_whole(node)?;
         self.checkpoints.push(SavedReplica { parts, member: self.members[node.0].clone(), saved_at: self.cluster.now });
         Ok(())
     }

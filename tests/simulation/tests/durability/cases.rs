@@ -343,3 +343,35 @@ fn key_keeps_its_ttl_when_only_a_concurrently_added_item_remains() {
         assert_eq!([active, other].map(|it| pair.read(it, "orset")), [Value::Null, Value::Null], "{is_removed}");
     }
 }
+
+#[test]
+fn unacknowledged_write_in_an_old_checkpoint_removes_nothing() {
+    for retentions in [1, 2, 3, 4, 6] {
+        for data_type in ["pncounter", "lwwregister"] {
+            let mut pair = Pair::new();
+            let (active, other, is_counter) = (pair.active, pair.other, data_type == "pncounter");
+            pair.write(active, data_type, &[if is_counter { json!({"increment": 1}) } else { json!({"set": 1}) }]);
+            pair.run(2_000);
+            // This total has the newer writer, so it will anchor the sum.
+            pair.write(other, "pncounter", &[json!({"increment": if is_counter { 2 } else { 1 }})]);
+            if !is_counter {
+                pair.write(other, "pncounter", &[json!({"delete": true})]);
+            }
+            pair.cluster.disconnect(other);
+            pair.write(other, data_type, &[if is_counter { json!({"delete": true}) } else { json!({"set": 2}) }]);
+            let saved = pair.cluster.save_whole(other).expect("a save");
+            pair.cluster.kill(other);
+            pair.write(active, "pncounter", &[json!({"increment": 500})]);
+            pair.run(retentions * RETENTION_MS);
+
+            let config = crate::config(&pair.cluster.plan, "restarted", false);
+            let restarted = pair.cluster.start(config, 0).expect("a start");
+            saved.iter().for_each(|part| pair.cluster.load(restarted, part).map(drop).expect("a load"));
+            pair.cluster.wake(restarted, AWAKE_MS).expect("a wake");
+            pair.run(20_000);
+            let [first, second] = [active, restarted].map(|it| pair.read(it, data_type).as_u64());
+            let least = Some(if is_counter { 500 } else { 1 });
+            assert!(first == second && first >= least, "{data_type} after {retentions}: {first:?}, {second:?}");
+        }
+    }
+}
