@@ -152,7 +152,7 @@ impl ItemChecker<'_> {
                     let is_under_other = other == write || self.event(write).seen.must.has(other);
                     let is_only_successor =
                         self.event(other).seen.must.has(ttl) && self.carriers(ttl, other).is_empty();
-                    let may_be_gone = self.may_be_removed(other) || self.may_be_removed_with_retry(other);
+                    let may_be_gone = self.may_be_removed(other);
                     self.known.must.has(other)
                         && self.overlaps(other, ttl)
                         && !self.may_follow_deadline(other, ttl)
@@ -161,21 +161,6 @@ impl ItemChecker<'_> {
                         && (!may_be_gone || (is_under_other && is_only_successor))
                 })
         })
-    }
-
-    /// Returns whether `ttl` may have been lost because of a retry, which is a documented limit. A
-    /// retry can take over the TTL from the entry that it overwrites. If another attempt of the
-    /// same request is removed or overwritten, the retry is removed too, and the TTL with it.
-    fn may_be_removed_with_retry(&self, ttl: usize) -> bool {
-        let others = (self.item.writes & self.known.may) - self.attempts(ttl);
-        others.any(|retry| self.may_erase(retry, ttl) && self.may_lose_counterpart(retry))
-    }
-
-    /// Returns whether another attempt of the same request may have been removed or overwritten.
-    fn may_lose_counterpart(&self, attempt: usize) -> bool {
-        let events = (self.item.all() & self.known.may) - EventSet::of(attempt);
-        let counterparts = self.attempts(attempt) - EventSet::of(attempt);
-        counterparts.any(|counterpart| events.any(|event| self.may_erase(event, counterpart)))
     }
 
     /// Returns whether the deadline of `ttl` may be void. That happens if a replica that had not
@@ -355,17 +340,6 @@ impl ItemChecker<'_> {
         self.item.deadline(ttl) <= self.clock
             && !may_start_generation
             && !may_lose_ttl
-            && !self.may_lose_ttl_with_retry(ttl, write)
             && !self.may_be_ignored_without_ttl(ttl)
-    }
-
-    /// Returns whether `ttl` may have been lost before it applied to `write`. Removing or
-    /// overwriting one attempt of a retried request deletes its other attempts too, and one of
-    /// those may carry the TTL ("Retries" guarantee 3).
-    fn may_lose_ttl_with_retry(&self, ttl: usize, write: usize) -> bool {
-        let may_be_erased = |carrier| !self.event(carrier).seen.must.has(write) && self.may_lose_counterpart(carrier);
-        let writes = self.item.writes & self.known.may;
-        let carriers = writes.filter(|it| it == ttl || self.event(it).unexpired.may.has(ttl));
-        ttl != write && (carriers - EventSet::of(write)).any(may_be_erased)
     }
 }

@@ -311,21 +311,7 @@ impl<'i> ItemChecker<'i> {
             self.event(removal).unexpired.must.has(write)
                 && self.is_first_attempt(removal)
                 && !self.may_miss_total(removal, write)
-                && !self.may_miss_reordered(removal, write)
         })
-    }
-
-    /// Returns whether `removal` may have missed some attempts of the request that made `write`.
-    /// This can happen if `write` was overwritten by the retry of an older request. It is a
-    /// documented limit of retries.
-    fn may_miss_reordered(&self, removal: usize, write: usize) -> bool {
-        let (ItemEvent { seen, .. }, attempts) = (self.event(removal), self.attempts(write));
-        let overwriters = (self.known.may & self.item.writes) - attempts;
-        !seen.must.contains(attempts)
-            && overwriters.any(|retry| {
-                let may_be_older = |first| !attempts.any(|attempt| self.attempt_precedes(attempt, first));
-                self.may_erase(retry, write) && (self.attempts(retry) - EventSet::of(retry)).any(may_be_older)
-            })
     }
 
     /// Returns the increments that may be concurrent with this deletion of a counter.
