@@ -238,7 +238,7 @@ impl Replica {
         if self.node.broadcast.heartbeat_at.take().is_some() {
             self.node.announce(FrameBody::Heartbeat, turn);
         }
-        self.node.log.abandon();
+        self.pause_log(turn);
         self.node.is_awake = false;
         self.effects(turn)
     }
@@ -266,6 +266,7 @@ impl Replica {
         self.begin(turn);
         self.send_pending(turn);
         self.node.hand_over_writers(turn);
+        self.pause_log(turn);
         self.node.log.abandon();
         self.node.is_awake = false;
         self.node.has_left = true;
@@ -311,9 +312,7 @@ impl Replica {
             self.node.repair.settle(*receipt, turn.now);
             self.claims.settle(&mut self.node, *receipt, turn);
             if self.node.log.settle(*receipt, turn.now) {
-                // The snapshot is complete. Send a heartbeat now: its header carries the new
-                // snapshot id, which stops peers from requesting another snapshot.
-                self.node.broadcast.heartbeat_at = Some(turn.now);
+                self.announce_snapshot(turn);
             }
         }
         if has_returned {
@@ -404,7 +403,7 @@ impl Replica {
             && self.node.repair.is_idle()
             && self.node.outbox.is_settled()
             && self.combiner.due().is_none()
-            && self.node.log.first_message().is_none()
+            && !self.node.log.is_writing()
             && !self.log_check.is_urgent()
             && self.unsent.is_empty()
             && self.corrections.is_idle()

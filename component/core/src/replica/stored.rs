@@ -15,6 +15,8 @@ use crate::wire::writes::EncodedWrites;
 /// A replica notifies its peers that it is loading stored data only once loading has taken this
 /// long. This is well below the time that a bootstrapping peer waits for a response.
 const LOADING_QUIET_MS: u64 = 200;
+/// The host recognizes the frame that completes a snapshot by its TTL (`wit/types.wit`).
+const SNAPSHOT_END_TTL_MS: u32 = u32::MAX;
 
 impl Replica {
     /// Returns the unencrypted checkpoint parts that changed since version `since`.
@@ -53,6 +55,7 @@ impl Replica {
         self.begin(turn);
         let before = self.node.store.root();
         for body in bodies {
+            self.node.log.note_replayed(body.len());
             let Some(body) = self.sealing.unseal_replayed(&mut self.node, body) else { continue };
             let Some((frame, writes)) = self.open(&body) else { continue };
             self.sealing.note_replayed(&self.node, frame.log.snapshot, frame.complete);
@@ -97,6 +100,10 @@ impl Replica {
             }
             self.work(turn);
         } else {
+            if end {
+                // The state lacks what the host counts as replayed.
+                self.node.log.abandon();
+            }
             self.announce_loading(turn);
         }
         self.effects(turn)
@@ -145,15 +152,36 @@ impl Replica {
         self.node.send(Route::Everyone, FrameBody::Wake, None, turn);
     }
 
-    /// Performs the broker log tasks that are due: checking that the log holds the local state,
-    /// requesting a snapshot, and writing the next pieces of a snapshot in progress.
-    pub(super) fn tick_log(&mut self, turn: &mut Turn<'_>) {
-        if self.is_due(Deadline::LogCheck, turn.now) {
-            self.log_check.begin_replay(&self.node.store);
+    /// Requests a snapshot that is due and pauses the one in progress, before the replica stops.
+    pub(super) fn pause_log(&mut self, turn: &mut Turn<'_>) {
+        if self.node.is_awake && self.node.repair.is_complete() {
+            self.node.log.hasten_request(turn.now);
+            self.request_snapshot_if_due(turn);
         }
+        self.node.log.pause();
+    }
+
+    fn request_snapshot_if_due(&mut self, turn: &mut Turn<'_>) {
         if self.node.log.poll_request(turn) {
             self.node.send(Route::Combiner, FrameBody::SnapshotDue, None, turn);
         }
+    }
+
+    /// Tells peers and later readers of the log that a snapshot is complete. Each frame's header
+    /// carries the new snapshot id, which stops them from requesting another.
+    pub(super) fn announce_snapshot(&mut self, turn: &Turn<'_>) {
+        self.node.send(Route::Log, FrameBody::Heartbeat, Some(SNAPSHOT_END_TTL_MS), turn);
+        self.node.broadcast.heartbeat_at = Some(turn.now);
+    }
+
+    /// Performs the broker log tasks that are due: checking that the log holds the local state,
+    /// requesting a snapshot, and writing the next pieces of a snapshot in progress.
+    pub(super) fn tick_log(&mut self, turn: &mut Turn<'_>) {
+        self.node.log.note_state(self.node.store.bytes());
+        if self.is_due(Deadline::LogCheck, turn.now) {
+            self.log_check.begin_replay(&self.node.store);
+        }
+        self.request_snapshot_if_due(turn);
         if self.is_due(Deadline::Snapshot, turn.now) {
             // Send pending local writes first, so that peers do not receive them in the snapshot
             // before their regular broadcast.

@@ -8,6 +8,9 @@
 //! A snapshot must contain everything that the broker will drop. The replica that writes it may
 //! have missed frames, so it replays the log first.
 //!
+//! A new replica reads the log from the latest snapshot. Snapshots are therefore also written when
+//! the log has grown by a few times the state's size, so that a cold start costs what the state does.
+//!
 //! Replicas may be too short-lived to observe all log growth since the last snapshot, so they
 //! gossip a running estimate. When a snapshot is due, any replica requests it from the combiner.
 //! The request stays in the queue until the snapshot is confirmed, so another replica takes over if
@@ -30,10 +33,14 @@ const MESSAGE_BYTES: u64 = 256;
 /// log would make the next one due immediately. The cap is never reached with the recommended log
 /// size (`log-bytes` in `wit/lifecycle.wit`).
 const SNAPSHOT_DIVISOR: u64 = 8;
-/// A snapshot is due when a quarter of the log's capacity has been written since the last one, and
-/// urgent at half.
+/// A snapshot is due at the latest when a quarter of the log's capacity has been written since the
+/// last one, and urgent at half.
 const DUE_DIVISOR: u64 = 4;
 const URGENT_DIVISOR: u64 = 2;
+/// It is due earlier, once the growth exceeds `GROWTH_MIN_BYTES` plus `GROWTH_STATES` times the
+/// store's memory. The growth includes the last snapshot, which is smaller than that memory.
+const GROWTH_MIN_BYTES: u64 = 256 << 10;
+const GROWTH_STATES: u64 = 3;
 /// The maximum random delay before a non-urgent snapshot request, which lets another replica send
 /// it first.
 const REQUEST_JITTER_MS: u64 = 1_000;
@@ -50,7 +57,12 @@ pub struct BrokerLog {
     /// Whether a peer's frames show that it uses a broker log.
     is_used_by_peers: bool,
     mark: LogGrowth,
+    /// The memory of this replica's store, or `None` until it has the whole database.
+    state_bytes: Option<u64>,
+    /// The log space that was replayed for this replica's latest snapshot.
+    replayed_bytes: u64,
     request_at: Option<Timestamp>,
+    has_requested: bool,
     writing: Option<SnapshotProgress>,
     /// How many snapshots this replica has written.
     pub written: u64,
@@ -59,8 +71,9 @@ pub struct BrokerLog {
 /// The progress of a snapshot that this replica is writing.
 #[derive(Debug)]
 struct SnapshotProgress {
-    /// The number of the received message that requested the snapshot.
-    message: u64,
+    /// The number of the received message that requested the snapshot, or `None` if a freeze has
+    /// returned that message to the broker.
+    message: Option<u64>,
     began: Timestamp,
     /// Whether the log has been replayed since the snapshot was requested, so that the local state
     /// includes every logged write.
@@ -84,7 +97,10 @@ impl BrokerLog {
             bound_bytes,
             is_used_by_peers: false,
             mark: LogGrowth::default(),
+            state_bytes: None,
+            replayed_bytes: 0,
             request_at: None,
+            has_requested: false,
             writing: None,
             written: 0,
         }
@@ -112,6 +128,8 @@ impl BrokerLog {
     pub fn merge(&mut self, mark: LogGrowth) {
         self.is_used_by_peers |= mark != LogGrowth::default();
         if self.bound_bytes > 0 {
+            // The peer has taken over a snapshot that a freeze interrupted here.
+            self.writing.take_if(|writing| writing.message.is_none() && mark.snapshot > self.mark.snapshot);
             self.mark = self.mark.max(mark);
         }
     }
@@ -128,8 +146,23 @@ impl BrokerLog {
         self.mark.bytes = self.mark.bytes.max(self.bound_bytes / DUE_DIVISOR + 1);
     }
 
+    /// Records the memory of the store, which has the whole database.
+    pub fn note_state(&mut self, bytes: usize) {
+        self.state_bytes = Some(bytes as u64);
+    }
+
+    /// Accounts for a message of `bytes` that was replayed.
+    pub fn note_replayed(&mut self, bytes: usize) {
+        if self.wants_replay() {
+            self.replayed_bytes += bytes as u64 + MESSAGE_BYTES;
+        }
+    }
+
     fn is_due(&self) -> bool {
-        self.bound_bytes > 0 && self.mark.bytes > self.bound_bytes / DUE_DIVISOR
+        let for_cold_starts = self.state_bytes.map_or(u64::MAX, |bytes| GROWTH_MIN_BYTES + GROWTH_STATES * bytes);
+        // A host that cannot skip to a snapshot replays the whole log for each one.
+        let worthwhile = for_cold_starts.max(self.replayed_bytes / DUE_DIVISOR);
+        self.bound_bytes > 0 && self.mark.bytes > worthwhile.min(self.bound_bytes / DUE_DIVISOR)
     }
 
     /// Returns whether writes must be rejected until the next snapshot, because the broker could
@@ -153,7 +186,7 @@ impl BrokerLog {
     /// Returns whether to request a snapshot from the combiner now, and schedules the next request.
     pub fn poll_request(&mut self, turn: &mut Turn<'_>) -> bool {
         if !self.is_due() || self.writing.is_some() {
-            self.request_at = None;
+            (self.request_at, self.has_requested) = (None, false);
             return false;
         }
         match self.request_at {
@@ -161,21 +194,32 @@ impl BrokerLog {
                 let is_urgent = self.mark.bytes > self.bound_bytes / URGENT_DIVISOR;
                 let wait_ms = if is_urgent { REQUEST_RETRY_MS } else { (turn.chance)() % REQUEST_JITTER_MS };
                 self.request_at = Some(turn.now.plus_ms(wait_ms));
+                self.has_requested = is_urgent;
                 is_urgent
             }
             Some(at) if at <= turn.now => {
-                self.request_at = Some(turn.now.plus_ms(REQUEST_RETRY_MS));
+                (self.request_at, self.has_requested) = (Some(turn.now.plus_ms(REQUEST_RETRY_MS)), true);
                 true
             }
             Some(_) => false,
         }
     }
 
+    /// Ends the random delay of the first request, which a short invocation would never outlast.
+    pub fn hasten_request(&mut self, now: Timestamp) {
+        if !self.has_requested {
+            self.request_at = Some(now);
+        }
+    }
+
     /// Starts a snapshot if one is due. `message` is the number of the received request.
     pub fn begin(&mut self, message: u64, now: Timestamp) {
-        if self.is_due() && self.writing.is_none() {
+        if let Some(writing) = &mut self.writing {
+            writing.message.get_or_insert(message);
+        } else if self.is_due() {
+            self.replayed_bytes = 0;
             self.writing = Some(SnapshotProgress {
-                message,
+                message: Some(message),
                 began: now,
                 has_read: false,
                 covered_bytes: self.mark.bytes,
@@ -192,15 +236,27 @@ impl BrokerLog {
         self.writing.as_ref().is_some_and(|writing| !writing.has_read)
     }
 
-    /// Records that the whole log has been replayed.
+    /// Records that the log has been replayed to its end. The host tells later readers to start
+    /// there, so pieces that were sent before are sent again.
     pub fn end_replay(&mut self) {
         if let Some(writing) = &mut self.writing {
-            writing.has_read = true;
+            (writing.has_read, writing.rest, writing.unsettled) = (true, DotRanges::all(), BTreeMap::new());
         }
     }
 
-    /// Abandons the current snapshot because the process is about to be frozen. The replica that
-    /// next consumes the snapshot request writes it instead.
+    /// Releases the snapshot request before a freeze, so that another replica can take over. The
+    /// pieces sent so far stay valid, and this replica continues after them unless one does.
+    pub fn pause(&mut self) {
+        self.writing.take_if(|writing| !writing.has_read);
+        self.writing.iter_mut().for_each(|writing| writing.message = None);
+    }
+
+    /// Returns whether this replica has an unfinished snapshot.
+    pub fn is_writing(&self) -> bool {
+        self.writing.is_some()
+    }
+
+    /// Abandons the current snapshot. The replica that next consumes the request writes it instead.
     pub fn abandon(&mut self) {
         self.writing = None;
     }
@@ -209,7 +265,7 @@ impl BrokerLog {
     /// must stay unacknowledged until the snapshot is complete, so that the broker redelivers it if
     /// this replica dies.
     pub fn first_message(&self) -> Option<u64> {
-        self.writing.as_ref().map(|writing| writing.message)
+        self.writing.as_ref()?.message
     }
 
     /// Returns the next snapshot piece to send, or `None` if there is none or it has to wait.
@@ -257,7 +313,7 @@ impl BrokerLog {
         // Make the snapshot id exceed all earlier ones, even if clocks differ.
         self.mark = LogGrowth { snapshot: writing.began.0.max(self.mark.snapshot + 1), bytes };
         self.writing = None;
-        self.request_at = None;
+        (self.request_at, self.has_requested) = (None, false);
         self.written += 1;
         true
     }
@@ -400,6 +456,36 @@ mod tests {
             "the growth includes later frames and the snapshot itself"
         );
         assert_eq!((log.first_message(), log.written), (None, 1));
+    }
+
+    #[test]
+    fn snapshot_of_a_small_state_is_due_early_and_requested_before_a_freeze() {
+        let mut log = BrokerLog::new(BOUND);
+        log.grow(300 << 10);
+        log.note_state(100 << 10);
+        assert_eq!(log.due(), None);
+        log.note_state(1 << 10);
+        assert!(!at(0, |turn| log.poll_request(turn)));
+        for (now, is_sent) in [(1, true), (2, false)] {
+            log.hasten_request(Timestamp(now));
+            assert_eq!(at(now, |turn| log.poll_request(turn)), is_sent);
+        }
+    }
+
+    #[test]
+    fn paused_snapshot_continues_unless_a_peer_has_written_one() {
+        let (store, mut log) = (state(), BrokerLog::new(BOUND));
+        log.grow(DUE + 1);
+        log.begin(1, Timestamp(0));
+        log.end_replay();
+        let first = log.next_piece(&store, 4_096, Timestamp(0)).expect("there is room").covers;
+        log.pause();
+        assert_eq!(log.first_message(), None);
+        assert!(log.next_piece(&store, 4_096, Timestamp(0)).is_some_and(|piece| piece.covers != first));
+        log.end_replay();
+        assert!(log.next_piece(&store, 4_096, Timestamp(0)).is_some_and(|piece| piece.covers == first));
+        log.merge(LogGrowth { snapshot: 5, bytes: 0 });
+        assert!(!log.is_writing());
     }
 
     #[test]

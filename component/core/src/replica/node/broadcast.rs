@@ -15,6 +15,8 @@ use crate::wire::frame::{Frame, FrameBody};
 /// How long after its last frame with writes a replica broadcasts its digest again. A peer that
 /// missed that frame detects the loss from the digest.
 pub const CLOSING_HEARTBEAT_MS: u64 = 500;
+/// The write batching window while the broker is silent. It keeps the unconfirmed frames few.
+const OUTAGE_BURST_MS: u32 = 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BroadcastMode {
@@ -213,6 +215,7 @@ impl Node {
     pub fn batch_due(&self, now: Timestamp) -> Option<Timestamp> {
         match &self.overlay {
             Some(overlay) => self.outbox.batch_dots().and(overlay.turn_at()),
+            None if self.outage.silent_since(now).is_some() => self.outbox.batch_due(OUTAGE_BURST_MS, now),
             None => self.outbox.batch_due(self.config.burst_ms, now),
         }
     }
