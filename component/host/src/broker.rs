@@ -57,7 +57,7 @@ impl DerefMut for BrokerLink {
 }
 
 fn endpoint(settings: &LinkSettings) -> Endpoint {
-    let address = settings.address.clone();
+    let address = settings.addresses.current().clone();
     Endpoint {
         host: address.host,
         port: address.port,

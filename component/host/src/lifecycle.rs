@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use dayfly_driver::{Driver, Grant, Lease, Policy, SERVED_MS, ShortPolicy};
+use dayfly_driver::{Backoff, Driver, Grant, Lease, Policy, SERVED_MS, ShortPolicy};
 use dayfly_host::settings::table;
 use dayfly_host::short::{ShortSettings, has_due_triggers};
 
-use crate::clock::{millis, now, steady_ms, wall_ms};
+use crate::clock::{millis, now, steady, steady_ms, wall_ms};
 use crate::link::ClusterLink;
 use crate::replica::lifecycle;
 use crate::runtime::{ComponentDriverTypes, HostRuntime};
@@ -43,6 +43,9 @@ pub struct LifecycleProgress {
     pub is_leaving: bool,
     /// The reason why the replica has stopped, unless it left gracefully.
     pub error: Option<String>,
+    /// When to try again to open the first connection.
+    pub retry_at: Option<Duration>,
+    backoff: Backoff,
     /// The deadline of the current invocation, in Unix milliseconds.
     invocation_until_ms: Option<u64>,
     /// Whether the driver has yet to learn that the invocation has ended.
@@ -105,7 +108,18 @@ impl HostRuntime {
         }
     }
 
+    /// Schedules another attempt at the first connection, and fails the requests that wait for it.
+    pub fn retry_start(&mut self, jitter: f64) {
+        self.lifecycle.retry_at = Some(steady() + self.lifecycle.backoff.pause(jitter));
+        self.fail_open_requests();
+    }
+
+    pub fn is_retrying_start(&self) -> bool {
+        self.lifecycle.phase == RuntimePhase::Connecting && self.link_error.is_some()
+    }
+
     pub fn begin_invocation(&mut self, remaining_ms: u64) {
+        self.lifecycle.retry_at = self.lifecycle.retry_at.map(|_| Duration::ZERO);
         self.lifecycle.invocation_until_ms = Some(wall_ms() + remaining_ms);
         (self.lifecycle.is_finishing, self.lifecycle.suspend_timeout) = (false, None);
         if self.driver.is_short() && self.lifecycle.phase == RuntimePhase::Running && !self.lifecycle.is_leaving {
@@ -159,6 +173,15 @@ impl HostRuntime {
                 }
                 self.await_bootstrap();
                 self.lifecycle.start_deadline_ms = Some(steady_ms() + millis(SETTLE_MAX));
+                true
+            }
+            RuntimePhase::Connecting if self.lifecycle.retry_at.take_if(|at| *at <= steady()).is_some() => {
+                self.link.connect();
+                true
+            }
+            RuntimePhase::Connecting if self.is_retrying_start() && self.lifecycle.awaits_suspension => {
+                self.lifecycle.awaits_suspension = false;
+                self.commands.push(Command::Suspended(0));
                 true
             }
             RuntimePhase::Running => self.can_run_tasks() && self.advance_running(),
@@ -244,6 +267,7 @@ impl HostRuntime {
             }
         }
         (self.lifecycle.phase, self.lifecycle.error) = (RuntimePhase::Closing, error);
+        self.lifecycle.retry_at = None;
         self.operations.clear();
         self.storage = Default::default();
         self.end_subscriptions();

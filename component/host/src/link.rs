@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dayfly_amqp::session::{BrokerAddress, LinkSettings, SessionDelivery, SessionEvent, SessionFrame};
+use dayfly_amqp::session::{BrokerAddress, BrokerAddresses, LinkSettings, SessionDelivery, SessionEvent, SessionFrame};
 use dayfly_amqp::{Birth, Bounds, Names, Route, Source};
 use dayfly_host::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
 use dayfly_host::settings::table;
@@ -34,7 +34,7 @@ impl ClusterLink {
             return Ok(Self::Solo(Box::new(SoloLink { broker, name, events: VecDeque::new() })));
         };
         let settings = LinkSettings {
-            address: BrokerAddress::read_setting(url)?,
+            addresses: BrokerAddresses::read(url, random(), BrokerAddress::read_setting)?,
             ca: values.text_given(&table::CA_FILE).map(str::to_owned),
             names: Names::new(&shared.cluster)?,
             bounds: Bounds {

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dayfly_driver::{Disclosure, awaits_lease, forget_lease};
+use dayfly_host::http::confirm::{self, BrokerWait, ConfirmRejection, Confirmation};
 use dayfly_host::http::origin::cors_headers;
 use dayfly_host::http::wait::{WaitOptions, is_not_yet, is_read};
 use dayfly_host::http::{durability, is_api_header};
@@ -24,10 +25,13 @@ use crate::wit::{self, Caller, Command};
 
 /// The minimum interval between attempts of a write that needs data from another replica.
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+/// Many such writes lengthen the interval to this much for each, to leave time for reads.
+const WRITE_RETRY_SHARE: Duration = Duration::from_millis(1);
 
 pub struct OpenRequest {
     pub request: Rc<Request>,
     pub waits: WaitOptions,
+    pub confirmation: Confirmation,
     pub progress: RequestProgress,
     /// The origin that may read the response.
     pub origin: Option<String>,
@@ -125,8 +129,8 @@ impl OpenRequests {
     }
 
     pub fn retry_blocked_writes(&mut self) {
-        if !self.blocked_writes.is_empty() {
-            self.retry_at.get_or_insert_with(|| steady() + WRITE_RETRY_INTERVAL);
+        if let count @ 1.. = u32::try_from(self.blocked_writes.len()).unwrap_or(u32::MAX) {
+            self.retry_at.get_or_insert_with(|| steady() + WRITE_RETRY_INTERVAL.max(WRITE_RETRY_SHARE * count));
         }
     }
 
@@ -175,7 +179,9 @@ impl HostRuntime {
             Err(response) => return Some(response.into_wit(id)),
         };
         let (request, progress) = (Rc::new(request), RequestProgress::Queued);
-        let open = OpenRequest { request, waits, progress, origin, arrived: steady(), read: None, timer: None };
+        let confirmation = self.settings.confirm_rules.default;
+        let open =
+            OpenRequest { request, waits, confirmation, progress, origin, arrived: steady(), read: None, timer: None };
         if let Some(response) = self.route(&open.request) {
             return Some(open.with_cors(response).into_wit(id));
         }
@@ -275,7 +281,17 @@ impl HostRuntime {
             return;
         }
         if !is_read(&open.request.method, &open.request.path) {
-            self.driver.describe_broker(&mut Rc::make_mut(&mut open.request).headers, self.settings.confirms_broker);
+            open.confirmation = match self.settings.confirm_rules.for_write(&open.request.headers) {
+                Ok(confirmation) => confirmation,
+                Err(ConfirmRejection { status, code, message }) => {
+                    return self.respond(id, PlainResponse::error(status, code, &message));
+                }
+            };
+            let needs_broker = open.confirmation.broker == BrokerWait::Fully;
+            if needs_broker && !is_host_route(&open.request.path) && self.driver.has_too_many_waiting(now()) {
+                return self.respond(id, PlainResponse::retryable("busy", confirm::TOO_MANY_WAITING));
+            }
+            self.driver.describe_broker(&mut Rc::make_mut(&mut open.request).headers, needs_broker);
         }
         let request = Rc::clone(&open.request);
         if self.driver.is_short() && self.driver.is_too_stale(now()) && reads_data(&request.method, &request.path) {
@@ -297,9 +313,12 @@ impl HostRuntime {
         } else if let Some(timeout) = open.waits.timeout.filter(|_| is_not_yet(response.status, &response.body)) {
             let until = open.arrived + timeout;
             self.hold_long_poll(id, response, until);
-        } else if let Some(frame) = after.filter(|_| self.settings.confirms_broker) {
+        } else if let Some(frame) = after.filter(|_| open.confirmation.broker != BrokerWait::Never) {
+            match open.confirmation.broker {
+                BrokerWait::Briefly => self.driver.respond_soon(frame, (id, response), now()),
+                BrokerWait::Never | BrokerWait::Fully => self.driver.respond_after(frame, (id, response), now()),
+            }
             self.mark_applied(id);
-            self.driver.respond_after(frame, (id, response), now());
         } else {
             self.respond_once_stored(id, response);
         }
@@ -328,17 +347,22 @@ impl HostRuntime {
 
     /// Sends a response of the replica. With `confirm=stored`, the state is saved first.
     pub fn respond_once_stored(&mut self, id: u32, response: PlainResponse) {
-        let open = self.requests.open.get(&id).filter(|_| self.settings.confirms_stored);
+        let open = self.requests.open.get(&id).filter(|open| open.confirmation.is_stored);
         match open.and_then(|open| Disclosure::of(&open.request.method, &open.request.path, response.status)) {
             Some(disclosure) => {
                 self.mark_applied(id);
-                self.emit_once_stored(HeldOutput::Response(id, disclosure, response));
+                self.emit_after_save(HeldOutput::Response(id, disclosure, response));
             }
             None => self.respond(id, response),
         }
     }
 
-    pub fn respond_unconfirmed(&mut self, id: u32) {
+    /// Finishes a request whose write the broker did not confirm in time.
+    pub fn respond_unconfirmed(&mut self, id: u32, mut response: PlainResponse) {
+        if self.requests.open.get(&id).is_some_and(|open| open.confirmation.broker == BrokerWait::Briefly) {
+            confirm::drop_session_token(&mut response.headers);
+            return self.respond_once_stored(id, response);
+        }
         let cause = durability::broker_cause(self.driver.is_linked().then(|| self.link.blocked()));
         self.respond(id, self.unconfirmed(&cause));
     }
@@ -364,7 +388,7 @@ impl HostRuntime {
         self.requests.open.remove(&id)
     }
 
-    /// Finishes all requests, because the replica has stopped.
+    /// Finishes all requests, because the replica has stopped or could not start.
     pub fn fail_open_requests(&mut self) {
         while let Some((&id, open)) = self.requests.open.first_key_value() {
             let response = if matches!(open.progress, RequestProgress::Applied) {

@@ -42,19 +42,22 @@ impl HostRuntime {
                 let text = "no such path; the available paths are /v1/…, /healthz and /readyz";
                 PlainResponse::error(404, "no_such_path", text)
             }
-            _ if has_stopped => PlainResponse::no_replica(&self.stop_message()),
+            _ if has_stopped || self.is_retrying_start() => PlainResponse::no_replica(&self.stop_message()),
             _ => return None,
         })
     }
 
     pub fn stop_message(&self) -> String {
+        if self.is_retrying_start() {
+            return with_reason("the replica is still trying to connect to the broker", self.link_error.as_deref());
+        }
         with_reason("the replica has stopped", self.lifecycle.error.as_deref())
     }
 
     fn readiness(&self) -> PlainResponse {
         let (code, text, reason) = if !self.driver.is_linked() {
             ("not_connected", "not connected to the broker", self.link_error.as_deref())
-        } else if let Some(reason) = self.link.blocked() {
+        } else if let Some(reason) = self.link.blocked().or(self.driver.stall()) {
             ("blocked", "the broker is not accepting messages", Some(reason))
         } else if !self.driver.is_complete() {
             ("not_complete", "the replica is still bootstrapping", None)

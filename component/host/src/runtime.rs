@@ -128,6 +128,9 @@ impl HostRuntime {
                 link.probe(millis(began.steady));
             }
             link.tick(millis(began.steady));
+            if self.driver.check_confirms(link.blocked().is_some(), began) {
+                link.fail_unconfirmed(millis(began.steady));
+            }
         }
         self.handle_link_events();
         if was_paused && self.is_serving() {
@@ -168,6 +171,7 @@ impl HostRuntime {
             self.deferred_requests_due().filter(|_| is_serving),
             self.watches.due().filter(|_| is_serving),
             self.storage.announce_at,
+            self.lifecycle.retry_at,
         ];
         let due = times.into_iter().flatten().min().filter(|_| self.lifecycle.phase != RuntimePhase::Stopped)?;
         let timeout = due.saturating_sub(now.steady);
@@ -188,7 +192,12 @@ impl HostRuntime {
         while self.can_run_tasks() {
             let task = self.driver.next(now());
             self.perform_actions();
-            let Some(task) = task else { return };
+            let Some(task) = task else {
+                if let Some(link) = self.link.remote().filter(|_| !self.driver.is_reading_log()) {
+                    link.stop_reading_log();
+                }
+                return;
+            };
             if matches!(task, Task::Receive(_) | Task::Replay(..) | Task::Settle(_) | Task::Tick) {
                 self.requests.retry_blocked_writes();
             }
@@ -226,7 +235,9 @@ impl HostRuntime {
             Task::Connect => self.link.connect(),
             Task::Disconnect => self.link.disconnect(),
             Task::Retire => self.link.remote().into_iter().for_each(|link| link.retire(steady_ms())),
-            Task::ReadLog => self.link.remote().into_iter().for_each(|link| link.read_log(random())),
+            Task::ReadLog => {
+                self.link.remote().into_iter().for_each(|link| link.read_log(self.driver.log_cursor(), random()));
+            }
             Task::Load => self.storage.request_load(),
             Task::Save => self.storage.request_checkpoint(),
             Task::SaveAll => self.storage.request_final_checkpoint(),
@@ -265,10 +276,13 @@ impl HostRuntime {
         while let Some(action) = self.driver.next_action() {
             match action {
                 Action::ServeAnyone(serves) => self.link.serve_anyone(serves),
-                Action::Publish(frames) => frames.into_iter().for_each(|frame| self.link.publish(frame)),
+                Action::Publish(frames) => {
+                    self.link.remote().into_iter().for_each(|link| link.set_replayed(self.driver.replayed()));
+                    frames.into_iter().for_each(|frame| self.link.publish(frame));
+                }
                 Action::Acknowledge(tags) => self.link.acknowledge(&tags),
                 Action::Answer((id, response)) => self.respond_once_stored(id, response),
-                Action::Unconfirmed((id, _)) => self.respond_unconfirmed(id),
+                Action::Unconfirmed((id, response)) => self.respond_unconfirmed(id, response),
             }
         }
     }
@@ -288,9 +302,10 @@ impl HostRuntime {
                 SessionEvent::Ready { backlog, servers } => self.note_linked(backlog, servers),
                 SessionEvent::Settled(outcomes) => self.driver.settled(outcomes, now),
                 SessionEvent::Delivered(it) => self.driver.delivered(it.source, it.tag, it.body, now),
-                SessionEvent::LogBatch(bodies) => self.driver.log(bodies, false),
-                SessionEvent::LogEnd => self.driver.log(Vec::new(), true),
-                SessionEvent::Refused(reason) | SessionEvent::Broken(reason) => self.note_unlinked(reason),
+                SessionEvent::LogBatch(bodies, cursor) => self.driver.log_at(bodies, false, cursor),
+                SessionEvent::LogEnd(cursor) => self.driver.log_at(Vec::new(), true, cursor),
+                SessionEvent::Refused(reason) => self.note_unlinked(reason, false),
+                SessionEvent::Broken(reason) => self.note_unlinked(reason, true),
                 SessionEvent::TakenOver => {
                     self.stop(Some(format!("a newer replica named {} has taken over the inbox", self.name)));
                 }
@@ -327,15 +342,17 @@ impl HostRuntime {
         }
     }
 
-    fn note_unlinked(&mut self, reason: String) {
-        if self.lifecycle.phase == RuntimePhase::Connecting {
+    fn note_unlinked(&mut self, reason: String, is_transient: bool) {
+        let is_starting = self.lifecycle.phase == RuntimePhase::Connecting;
+        if is_starting && !(is_transient && self.settings.retries_start && !self.lifecycle.is_leaving) {
             return self.stop(Some(format!("cannot connect to the broker: {reason}")));
         }
         if self.link_error.as_ref() != Some(&reason) {
             self.log("warn", format!("not connected to the broker, retrying: {reason}"));
         }
         self.link_error = Some(reason);
-        self.driver.unlinked(Rng::new(random()).next_f64(), now());
+        let jitter = Rng::new(random()).next_f64();
+        if is_starting { self.retry_start(jitter) } else { self.driver.unlinked(jitter, now()) }
     }
 
     /// Drops the work that depends on the state, which the replica has discarded after a freeze

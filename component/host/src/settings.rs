@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dayfly_host::aws::Credentials;
+use dayfly_host::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_host::settings::{
     EMBEDDED, ProviderSettings, ReplicaSettings, Setting, SettingOrigin, SettingValues, closest, environment_variable,
     table,
@@ -25,9 +26,9 @@ pub struct ComponentSettings {
     pub short: Option<ShortSettings>,
     pub credentials: Option<Credentials>,
     pub awake_period: Duration,
-    /// Whether a write is acknowledged only after the broker has confirmed it.
-    pub confirms_broker: bool,
-    /// Whether a response is sent only after the state that it shows is stored.
+    pub retries_start: bool,
+    pub confirm_rules: ConfirmRules,
+    /// Whether, by default, a response is sent only after the state that it shows is stored.
     pub confirms_stored: bool,
     region: String,
     host: String,
@@ -60,6 +61,12 @@ impl ComponentSettings {
         check_combinations(&values, &shared, has_invocations)?;
         let key_pair = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
         let aws_region = variable("AWS_REGION").filter(|_| has_invocations && !values.is_given(&table::REGION));
+        let confirm = values.text(&table::CONFIRM);
+        let confirm_rules = ConfirmRules {
+            default: Confirmation::new(confirm != "local", confirm == "stored"),
+            can_store: values.is_given(&table::DATA),
+            is_strict: shared.strict_confirm,
+        };
         Ok(Self {
             shared,
             provider: ProviderSettings::new(&values)?,
@@ -70,8 +77,9 @@ impl ComponentSettings {
                 session_token: variable("AWS_SESSION_TOKEN"),
             }),
             awake_period: Duration::from_secs_f64(values.seconds_given(&table::AWAKE_SECONDS).unwrap_or(AWAKE_SECONDS)),
-            confirms_broker: values.text(&table::CONFIRM) != "local",
-            confirms_stored: values.text(&table::CONFIRM) == "stored",
+            retries_start: values.is_given(&table::RETRY_START) && values.switch(&table::RETRY_START),
+            confirm_rules,
+            confirms_stored: confirm == "stored",
             region: aws_region.unwrap_or_else(|| values.text(&table::REGION).to_owned()),
             host: options.host.clone(),
             component_hash: options.component_hash.clone(),

@@ -201,10 +201,14 @@ impl HostRuntime {
 
     /// Sends output now or, with `confirm=stored`, after the next save.
     pub fn emit_once_stored(&mut self, output: HeldOutput) {
-        match (self.settings.confirms_stored, self.storage.is_loaded) {
-            (false, _) => self.emit(output, None),
-            (true, true) => self.storage.held.push(output),
-            (true, false) => self.emit(output, Some("the replica has stopped or dropped its state")),
+        if self.settings.confirms_stored { self.emit_after_save(output) } else { self.emit(output, None) }
+    }
+
+    pub fn emit_after_save(&mut self, output: HeldOutput) {
+        if self.storage.is_loaded {
+            self.storage.held.push(output);
+        } else {
+            self.emit(output, Some("the replica has stopped or dropped its state"));
         }
     }
 
@@ -213,12 +217,11 @@ impl HostRuntime {
         (self.storage.is_loaded, self.storage.is_final) = (false, false);
         take(&mut self.storage.held).into_iter().for_each(|output| self.emit(output, Some(STATE_DROPPED)));
         let mut unsaved = Vec::new();
-        if self.settings.confirms_stored {
-            self.driver.retain_responses(|(id, _)| {
-                unsaved.push(*id);
-                false
-            });
-        }
+        self.driver.retain_responses(|(id, _)| {
+            let needs_save = self.requests.open.get(id).is_some_and(|open| open.confirmation.is_stored);
+            unsaved.extend(needs_save.then_some(*id));
+            !needs_save
+        });
         for id in unsaved {
             self.respond(id, self.unconfirmed(&durability::store_cause(STATE_DROPPED)));
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dayfly_driver::forget_lease;
 use dayfly_host::http::wait::{
-    COMMENT, COMMENT_EVERY, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
+    COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
 };
 use dayfly_host::settings::table;
 use dayfly_host::watches::{ReadId, SharedReadRegistry};
@@ -75,13 +75,14 @@ fn sharing_key(Request { method, path, query, headers, body }: &Request) -> (Str
 impl HostRuntime {
     /// Makes a request wait for a better result than `response`.
     pub fn hold_long_poll(&mut self, id: u32, response: PlainResponse, until: Duration) {
-        if until <= steady() {
+        let is_write = self.requests.open.get(&id).is_some_and(|it| !is_read(&it.request.method, &it.request.path));
+        if until <= steady() || (is_write && self.requests.blocked_writes.len() >= HELD_WRITES_MAX) {
             return self.respond_once_stored(id, response);
         }
         self.reject_excess_watch(id);
         let Some(open) = self.requests.open.get_mut(&id) else { return };
         open.progress = RequestProgress::Polling(response);
-        if is_read(&open.request.method, &open.request.path) {
+        if !is_write {
             open.read = Some(self.watches.subscribe(id, &open.request));
         } else {
             // The next attempt must ask for a new counter lease.

@@ -170,6 +170,11 @@ impl Refusal {
         Self::Unreachable(format!("{address} did not respond within {limit_ms} ms; check the host, port and firewalls"))
     }
 
+    /// Builds the error for a connection on which the broker has stopped confirming messages.
+    pub fn unconfirmed(address: &str) -> Self {
+        Self::Unreachable(format!("{address} stopped confirming messages; a broker node may have failed"))
+    }
+
     /// Builds the error for a connection that was lost during the activity `doing`.
     pub fn broke(doing: &str, reply_text: &str) -> Self {
         Self::Unreachable(format!("the connection was lost while {doing}: {reply_text}"))

@@ -1,8 +1,7 @@
 //! End markers that show a reader of the broker log where to stop.
 //!
 //! A RabbitMQ stream does not report its end offset over AMQP. A reader therefore publishes a
-//! marker to the log, waits for the confirm, and reads from the beginning until it finds that
-//! marker. It skips the markers of other readers.
+//! marker to the log, and reads until it finds that marker. It skips the markers of other readers.
 
 use std::fmt;
 
@@ -13,9 +12,6 @@ pub const LOG_MARK: &str = "dayfly.log-end";
 /// The body of the marker message that a reader appends to the broker log to find its end. It is
 /// only meant for operators who inspect the stream.
 pub const LOG_MARK_BODY: &[u8] = b"end";
-
-/// Consumer arguments that start reading the log at its oldest message.
-pub const LOG_START: [(&str, crate::Argument); 1] = [("x-stream-offset", crate::Argument::Word("first"))];
 
 /// The id of a marker message. A reader appends the marker to the broker log, and stops reading
 /// when it reaches that marker.

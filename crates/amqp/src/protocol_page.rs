@@ -100,7 +100,7 @@ fn consumers_are_documented() {
     assert_documented(&format!("| inbox | {PREFETCH} | {priority} |"));
     assert_documented(&format!("| `combiner` | {PREFETCH} | none |"));
     assert_documented(&format!("| `anyone` | {ANYONE_PREFETCH} | none |"));
-    assert_documented(&format!("| log | {LOG_PREFETCH} | {} |", listed(&LOG_START)));
+    assert_documented(&format!("| log | {LOG_PREFETCH} | {} |", listed(&LogSeek::Next.arguments())));
     assert_documented(&format!("the header `{}` came", FORWARDING_HEADERS.join("` or `")));
     assert_documented(&format!("for at most {} ms", TAKE_OVER_MAX.as_millis()));
 }

@@ -1,6 +1,6 @@
 //! Maps a frame's route and TTL to the AMQP parameters with which it is published.
 
-use crate::Names;
+use crate::{LogPosition, Names};
 
 /// The destination of a frame. Mirrors the WIT type `types.route`, for which each host generates
 /// separate bindings. `N` is the type of a replica name.
@@ -56,6 +56,9 @@ pub struct Publication {
     /// The message TTL in milliseconds. Frames that carry writes have no TTL, because they must
     /// survive a broker outage of any length; the queues' size limits bound them instead.
     pub expiration_ms: Option<u32>,
+    /// Whether the frame completes a snapshot. The replica marks it with a TTL, which no other frame
+    /// for the log has.
+    ends_snapshot: bool,
 }
 
 impl Publication {
@@ -74,7 +77,15 @@ impl Publication {
         };
         let to_one_queue = matches!(route, Route::One(_) | Route::Anyone);
         let persistent = !(to_one_queue && ttl_ms.is_some());
-        Some(Self { exchange, key, mandatory, persistent, expiration_ms: ttl_ms })
+        let ends_snapshot = route == Route::Log && ttl_ms.is_some();
+        let expiration_ms = ttl_ms.filter(|_| !ends_snapshot);
+        Some(Self { exchange, key, mandatory, persistent, expiration_ms, ends_snapshot })
+    }
+
+    /// Returns the AMQP `type`. `replayed` is where the replica's last complete pass over the log
+    /// ended, so a snapshot that it completes covers everything up to there.
+    pub fn kind(&self, replayed: Option<LogPosition>) -> Option<String> {
+        replayed.filter(|_| self.ends_snapshot).map(LogPosition::to_start_type)
     }
 
     /// Returns the AMQP delivery mode: 2 for persistent, 1 for transient.

@@ -27,6 +27,7 @@
 //! processed and the messages are redelivered to the next session.
 
 mod address;
+mod addresses;
 mod command;
 mod consuming;
 mod content;
@@ -50,10 +51,11 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use crate::{AckTracker, DeliveryLimit, Hints, Refusal};
+use crate::{AckTracker, DeliveryLimit, Hints, LogCursor, LogPosition, Refusal};
 use amq_protocol::protocol::{AMQPClass, connection};
 
 pub use address::BrokerAddress;
+pub use addresses::BrokerAddresses;
 pub use command::{
     ChannelCall, ChannelReport, LibraryDelivery, LibraryPublish, LinkTransport, TableValue, TransportCommand,
     TransportEvent, TransportFailure,
@@ -258,7 +260,7 @@ impl AmqpSession {
             return None;
         }
         let event = self.events.pop_front();
-        if let Some(SessionEvent::LogBatch(_)) = &event {
+        if let Some(SessionEvent::LogBatch(..)) = &event {
             self.acknowledge_log();
         }
         event
@@ -272,6 +274,12 @@ impl AmqpSession {
         let logged = self.options.bounds.log_bytes > 0;
         self.outbox.push(frame, &self.options.names, logged);
         self.write_frames();
+    }
+
+    /// Sets where the replica's last complete pass over the broker log ended. See
+    /// [`crate::Publication::kind`].
+    pub fn set_replayed(&mut self, position: Option<LogPosition>) {
+        self.outbox.replayed = position;
     }
 
     /// Returns the number of frames whose publish outcome is not known yet.
@@ -307,15 +315,16 @@ impl AmqpSession {
         }
     }
 
-    /// Reads the broker log from its beginning to its current end. The session must be ready.
+    /// Reads the broker log from `cursor` to its current end, instead of any read in progress. The
+    /// session must be ready.
     ///
-    /// Emits any number of [`SessionEvent::LogBatch`] events, then [`SessionEvent::LogEnd`]. Does
-    /// nothing if a read is in progress. A cluster without a log behaves as if the log were empty.
-    /// To find the end, the session first publishes a marker message to the log. `random`
-    /// distinguishes that marker from those of other readers.
-    pub fn read_log(&mut self, random: u64) {
+    /// Emits any number of [`SessionEvent::LogBatch`] events, then [`SessionEvent::LogEnd`]. A
+    /// cluster without a log behaves as if the log were empty. To find the end, the session first
+    /// publishes a marker message to the log. `random` distinguishes that marker from those of other
+    /// readers.
+    pub fn read_log(&mut self, cursor: LogCursor, random: u64) {
         if matches!(self.phase, SessionPhase::Ready) {
-            self.open_log(random);
+            self.open_log(cursor, random);
         }
     }
 
@@ -458,7 +467,7 @@ impl AmqpSession {
     /// Discards queued deliveries, which can no longer be acknowledged once the connection closes.
     fn drop_deliveries(&mut self) {
         self.events.retain(|event| {
-            !matches!(event, SessionEvent::Delivered(_) | SessionEvent::LogBatch(_) | SessionEvent::LogEnd)
+            !matches!(event, SessionEvent::Delivered(_) | SessionEvent::LogBatch(..) | SessionEvent::LogEnd(_))
         });
     }
 }

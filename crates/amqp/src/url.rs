@@ -1,8 +1,33 @@
-//! Redacts passwords and tickets from URLs before they are printed.
+//! Splits a list of broker URLs, and redacts passwords and tickets from URLs before they are
+//! printed.
+
+/// The error for a list of broker URLs that would split the database.
+pub const DIFFERENT_VHOSTS: &str =
+    "the URLs in `broker` name different virtual hosts, but must all be nodes of one broker";
+
+/// The timeout in milliseconds for logging in to one of several broker nodes, after which the next
+/// one is tried.
+pub const NODE_CONNECT_MS: u64 = 3_000;
+
+/// Splits a comma-separated list of broker URLs. A comma that no scheme follows belongs to a
+/// password or virtual host.
+pub fn split_urls(list: &str) -> Vec<&str> {
+    let (mut urls, mut start) = (Vec::new(), 0);
+    for (comma, _) in list.match_indices(',') {
+        let rest = list[comma + 1..].trim_start();
+        let has_scheme = |scheme: &str| rest.get(..scheme.len()).is_some_and(|it| it.eq_ignore_ascii_case(scheme));
+        if has_scheme("amqp://") || has_scheme("amqps://") {
+            urls.push(list[start..comma].trim_end());
+            start = list.len() - rest.len();
+        }
+    }
+    urls.push(&list[start..]);
+    urls
+}
 
 /// Returns `text` with URL passwords, and everything after `ticket=`, replaced by `***`.
 pub fn masked(text: &str) -> String {
-    let text = without_password(text);
+    let text = Vec::from_iter(split_urls(text).into_iter().map(without_password)).join(",");
     text.split_once("ticket=").map(|(before, _)| format!("{before}ticket=***")).unwrap_or(text)
 }
 
@@ -57,7 +82,23 @@ fn ends_with_port(authority: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{has_bare_separator, masked};
+    use proptest::prelude::*;
+
+    use super::{has_bare_separator, masked, split_urls};
+
+    proptest! {
+        #[test]
+        fn a_list_is_split_and_each_password_is_masked(
+            passwords in prop::collection::vec("[ -~é]{1,9}", 1..4),
+            separator in " ?, ?",
+        ) {
+            let url = |password: &str| format!("amqp://me:{password}@host:1/v");
+            let urls = Vec::from_iter(passwords.iter().map(|password| url(password)));
+            let list = urls.join(&separator);
+            prop_assert_eq!(masked(&list), vec![url("***"); urls.len()].join(","));
+            prop_assert_eq!(split_urls(&list), urls);
+        }
+    }
 
     #[test]
     fn unencoded_separator_in_password_is_detected() {

@@ -3,23 +3,27 @@
 
 mod due;
 mod handover;
+mod outage;
 mod short;
 mod turn;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dayfly_amqp::Source;
+use dayfly_amqp::{LogCursor, LogPosition, Source};
 
 use self::handover::Handover;
 pub use self::handover::PeerStatus;
+pub use self::outage::BEST_EFFORT_WAIT;
 pub use self::short::ShortPolicy;
 use self::short::ShortState;
 use crate::backoff::Backoff;
+use crate::confirm_watch::ConfirmWatch;
 use crate::drain::DrainProgress;
 use crate::frames::Frames;
 use crate::group_commit::GroupCommit;
 use crate::host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
+use crate::log_replay::LogReplay;
 use crate::messages::IncomingMessages;
 use crate::parked::ParkedRequests;
 use crate::policy::{Grant, Lease, Policy};
@@ -175,7 +179,6 @@ pub struct Driver<H: Host> {
     /// connection. This is the deadline for that wait.
     reload_deadline: Option<Duration>,
     catch_up: Option<CatchUp>,
-    is_reading_log: bool,
     wakes: u64,
     /// Number of writes that the broker had not confirmed at the last count.
     unsent: usize,
@@ -188,13 +191,14 @@ pub struct Driver<H: Host> {
     stranded_peers: u64,
 
     frames: Frames,
+    confirm_watch: ConfirmWatch,
     responses: PendingResponses<H::Answer>,
     group_commit: GroupCommit,
     saves: Saves,
     // Inputs that have not been passed to the component yet.
     receipts: Vec<Receipt>,
     messages: IncomingMessages<H>,
-    log: VecDeque<(Vec<H::Body>, bool)>,
+    log: LogReplay<H::Body>,
     requests: VecDeque<H::Request>,
     passive_requests: VecDeque<H::Request>,
     parked: ParkedRequests<H::Request>,
@@ -228,7 +232,6 @@ impl<H: Host> Driver<H> {
             idle_since: now.steady,
             reload_deadline: None,
             catch_up: None,
-            is_reading_log: false,
             wakes: 0,
             unsent: 0,
             is_calling: false,
@@ -236,12 +239,13 @@ impl<H: Host> Driver<H> {
             handover: None,
             stranded_peers: 0,
             frames: Frames::default(),
+            confirm_watch: ConfirmWatch::new(now.steady),
             responses: PendingResponses::default(),
             group_commit: GroupCommit::default(),
             saves: Saves::new(policy.save_every, now.steady),
             receipts: Vec::new(),
             messages: IncomingMessages::default(),
-            log: VecDeque::new(),
+            log: LogReplay::default(),
             requests: VecDeque::new(),
             passive_requests: VecDeque::new(),
             parked: ParkedRequests::default(),
@@ -281,6 +285,7 @@ impl<H: Host> Driver<H> {
         }
         if effects.started_anew {
             self.has_restarted = true;
+            self.log = LogReplay::default();
             // The component restarted with empty state before it forwarded the pending broker
             // messages. Drop the messages without acknowledging them, so that the broker requeues
             // them when the connection closes.
@@ -359,7 +364,7 @@ impl<H: Host> Driver<H> {
             *timeout = now.steady;
         }
         if self.policy.log_over_link {
-            self.stop_reading();
+            self.log.stop();
         }
         if let DriverPhase::Draining(drain) = &mut self.phase {
             drain.needs_leave_message = false;
@@ -392,16 +397,15 @@ impl<H: Host> Driver<H> {
         self.catch_up = None;
     }
 
-    fn stop_reading(&mut self) {
-        self.log.clear();
-        self.is_reading_log = false;
-    }
-
     /// Reports the broker's publish outcomes for frames.
     pub fn settled(&mut self, outcomes: impl IntoIterator<Item = (FrameId, BrokerOutcome)>, now: Now) {
         self.backoff.reset();
         let receipts = outcomes.into_iter().filter_map(|(id, outcome)| self.frames.settle(id, outcome, now.steady));
+        let known = self.receipts.len();
         self.receipts.extend(receipts);
+        if self.receipts.len() > known {
+            self.confirm_watch = ConfirmWatch::new(now.steady);
+        }
     }
 
     /// Returns whether the replica accepts broker messages. Messages that arrive while it is
@@ -424,9 +428,23 @@ impl<H: Host> Driver<H> {
 
     /// Passes the next messages read from the broker log. `end` marks the last batch.
     pub fn log(&mut self, bodies: Vec<H::Body>, end: bool) {
-        if self.is_reading_log {
-            self.log.push_back((bodies, end));
-        }
+        self.log_at(bodies, end, LogCursor::default());
+    }
+
+    /// Like [`Driver::log`], with the cursor at which a read continues after these messages.
+    pub fn log_at(&mut self, bodies: Vec<H::Body>, end: bool, cursor: LogCursor) {
+        self.log.push(bodies, end, cursor);
+    }
+
+    /// Returns where to start reading the broker log.
+    pub fn log_cursor(&self) -> LogCursor {
+        self.log.cursor
+    }
+
+    /// Returns where the last complete pass over the broker log ended. The host needs it to publish
+    /// the frame that completes a snapshot.
+    pub fn replayed(&self) -> Option<LogPosition> {
+        self.log.end
     }
 
     // Requests and lifecycle commands.
@@ -635,7 +653,7 @@ impl<H: Host> Driver<H> {
 
     /// Returns whether the host should continue reading the broker log.
     pub fn is_reading_log(&self) -> bool {
-        self.is_reading_log
+        self.log.is_reading
     }
 
     /// Returns whether the replica is waking up and not yet ready to serve requests.

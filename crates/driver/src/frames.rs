@@ -59,6 +59,11 @@ impl Frames {
         self.in_flight.get(&id).copied()
     }
 
+    /// Returns the publish time of the first frame in flight.
+    pub(crate) fn oldest(&self) -> Option<Duration> {
+        self.in_flight.values().next().copied()
+    }
+
     pub(crate) fn are_settled(&self) -> bool {
         self.in_flight.is_empty()
     }

@@ -17,12 +17,14 @@
 
 mod backoff;
 mod compat;
+mod confirm_watch;
 mod drain;
 mod driver;
 mod durability;
 mod frames;
 mod group_commit;
 mod host;
+mod log_replay;
 mod messages;
 mod parked;
 mod policy;
@@ -36,7 +38,7 @@ mod tests;
 
 pub use backoff::Backoff;
 pub use compat::Verdict;
-pub use driver::{Driver, PeerStatus, ShortPolicy};
+pub use driver::{BEST_EFFORT_WAIT, Driver, PeerStatus, ShortPolicy};
 pub use durability::Disclosure;
 pub use host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
 pub use messages::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use crate::host::FrameId;
 
-/// Pending responses with their deadlines, keyed by the frame that they wait for.
-///
-/// All responses have the same timeout, so each list is sorted by deadline.
+/// Pending responses, keyed by the frame that they wait for, and sorted by their deadlines.
 #[derive(Debug)]
 pub(crate) struct PendingResponses<A>(BTreeMap<FrameId, Vec<(Duration, A)>>);
 
@@ -19,7 +17,8 @@ impl<A> Default for PendingResponses<A> {
 
 impl<A> PendingResponses<A> {
     pub(crate) fn add(&mut self, id: FrameId, until: Duration, response: A) {
-        self.0.entry(id).or_default().push((until, response));
+        let list = self.0.entry(id).or_default();
+        list.insert(list.partition_point(|(other, _)| *other <= until), (until, response));
     }
 
     /// Removes and returns the responses that wait for frame `id`.

@@ -42,8 +42,8 @@ pub enum Task<H: Host> {
     Disconnect,
     /// Close the broker connection and delete the inbox, because the replica has left.
     Retire,
-    /// Start reading the broker log from its oldest message, and pass the messages to
-    /// [`crate::Driver::log`].
+    /// Start reading the broker log at [`crate::Driver::log_cursor`], and pass the messages to
+    /// [`crate::Driver::log_at`]. Or read it from its oldest message, for [`crate::Driver::log`].
     ReadLog,
     /// Load the checkpoint into the component.
     Load,

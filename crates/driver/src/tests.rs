@@ -2,6 +2,7 @@
 
 mod handover;
 mod leases;
+mod outage;
 mod short;
 
 use std::time::Duration;

@@ -14,6 +14,7 @@
 //! If two links consume the same inbox, the newer one takes over, as ordered by
 //! [`dayfly_amqp::Birth`]. If the older link is frozen, it finds out when it resumes reading.
 
+mod broker_nodes;
 mod config;
 mod confirms;
 mod doctor;
@@ -36,10 +37,11 @@ use lapin::Channel;
 use lapin::options::ConfirmSelectOptions;
 use tokio::time::timeout;
 
-use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LogReader};
+use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LogCursor, LogReader};
 
+pub use broker_nodes::{BrokerNode, inspect_nodes};
 pub use config::AmqpConfig;
-pub use dayfly_amqp::{DeliveryLimit, QueueType, masked};
+pub use dayfly_amqp::{DeliveryLimit, QueueType, masked, split_urls};
 pub use doctor::{FiniteLimits, Flaw, Found, Inspection, Permission, Purged, inspect, inspect_with_inboxes, purge};
 use endpoint::Endpoint;
 use error::BrokerContext;
@@ -95,7 +97,8 @@ impl Broker for AmqpBroker {
             let ((connection, probed), publisher) =
                 tokio::try_join!(shared.consuming.take_probed(), shared.publisher())?;
             let link = link::open(shared, connection.clone(), probed, publisher, &attachment);
-            Ok(Box::new(shared.with_timeout(&connection, link).await?) as Box<dyn Link>)
+            let link = shared.with_timeout(&connection, link).await.inspect_err(|_| connection.leave_node())?;
+            Ok(Box::new(link) as Box<dyn Link>)
         })
     }
 
@@ -136,6 +139,10 @@ impl Broker for AmqpBroker {
     }
 
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
+        self.read_log_from(LogCursor::OLDEST)
+    }
+
+    fn read_log_from(&self, cursor: LogCursor) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
         Box::pin(async move {
             let shared = &self.shared;
             if shared.config.log_bytes == 0 {
@@ -147,7 +154,7 @@ impl Broker for AmqpBroker {
                 return Err(Refusal::blocked(&reason).into());
             }
             let (connection, publisher) = tokio::try_join!(shared.consuming.take(), shared.publisher())?;
-            let reader = log_reader::open(shared, connection.clone(), publisher);
+            let reader = log_reader::open(shared, connection.clone(), publisher, cursor);
             Ok(Box::new(shared.with_timeout(&connection, reader).await?) as Box<dyn LogReader>)
         })
     }
@@ -188,7 +195,7 @@ impl AmqpContext {
         let ms = self.config.connect_ms;
         timeout(Duration::from_millis(ms), operation).await.unwrap_or_else(|_| {
             connection.mark_dead();
-            let reason = format!("{} took longer than {ms} ms to respond", self.endpoint.address);
+            let reason = format!("{} took longer than {ms} ms to respond", connection.address());
             Err(BrokerError::Unreachable(reason))
         })
     }

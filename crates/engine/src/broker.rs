@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::contract::{Frame, Receipt};
 
-pub use dayfly_amqp::Source;
+pub use dayfly_amqp::{LogCursor, LogPosition, Source};
 pub use dayfly_driver::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 
 /// A boxed future, for async methods of trait objects.
@@ -49,18 +49,30 @@ pub trait Broker: Send + Sync {
     /// Opens the broker log at its oldest message, or returns [`BrokerError::Refused`] if the
     /// cluster has no log. No link is needed, and any number of readers may be open.
     fn read_log(&self) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>>;
+
+    /// Like [`Broker::read_log`], but may skip the messages before `cursor`, and those that a later
+    /// snapshot covers. The default implementation skips nothing.
+    fn read_log_from(&self, _cursor: LogCursor) -> BoxFuture<'_, Result<Box<dyn LogReader>, BrokerError>> {
+        self.read_log()
+    }
 }
 
-/// Reads the broker log once, from the oldest retained message to the newest one at the time it was
-/// opened. The reader may be dropped at any time.
+/// Reads the broker log once, up to the newest message at the time it was opened. The reader may be
+/// dropped at any time.
 pub trait LogReader: Send {
     /// Returns the next batch of messages, oldest first, or `None` from the end of the log onwards.
     ///
     /// A batch has at most [`BATCH_MESSAGES_MAX`] messages and, unless it is a single message, at
-    /// most [`BATCH_BYTES_MAX`] bytes. After an error, the log must be opened again.
+    /// most [`BATCH_BYTES_MAX`] bytes. It is empty if only the cursor has moved. After an error,
+    /// the log must be opened again.
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Vec<Bytes>>, BrokerError>>;
 
-    /// Returns how many messages the broker had trimmed before the first one read, or 0 if unknown.
+    /// Returns where a later read can continue after the batches so far.
+    fn cursor(&self) -> LogCursor {
+        LogCursor::default()
+    }
+
+    /// Returns how many of the needed messages the broker had trimmed, or 0 if unknown.
     fn dropped(&self) -> u64 {
         0
     }
@@ -112,6 +124,22 @@ pub trait Link: Send {
     fn blocked(&self) -> Option<String> {
         None
     }
+
+    /// Returns whether the broker has announced that it reads nothing from publishers, so that a new
+    /// connection would not help.
+    fn has_alarm(&self) -> bool {
+        self.blocked().is_some()
+    }
+
+    /// Drops a link on which the broker confirms nothing, so that the next one does not share its
+    /// connection. Returns the reason to report.
+    fn abandon(self: Box<Self>) -> BrokerError {
+        dayfly_amqp::Refusal::unconfirmed("the broker").into()
+    }
+
+    /// Sets where the replica's last complete pass over the broker log ended. A snapshot that the
+    /// replica completes lets later readers start there.
+    fn set_replayed(&mut self, _position: Option<LogPosition>) {}
 
     /// Acknowledges the deliveries with these tags. Unknown tags are ignored.
     fn acknowledge(&mut self, tags: &[u64]);

@@ -16,6 +16,7 @@ mod object_storage;
 mod recycling;
 mod replay;
 mod reporter;
+mod requests;
 mod responses;
 mod storage;
 mod subscription;
@@ -23,12 +24,12 @@ mod watches;
 mod webhooks;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_driver::{Driver, PeerStatus, Policy, ShortPolicy, Task, awaits_lease};
-use dayfly_host::http::wait::{is_not_yet, is_read};
+use dayfly_driver::{Driver, PeerStatus, Policy, ShortPolicy, Task};
+use dayfly_host::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_host::short::{self, ShortSettings};
 use dayfly_host::watches::{PollQueue, is_poll};
 use tokio::sync::{mpsc, oneshot, watch};
@@ -42,7 +43,6 @@ use self::native::{ConfirmWaiter, DriverClock, QueuedInvocation, ResponseChannel
 use self::recycling::Recycler;
 use self::replay::{LogReadResult, LogReplayer};
 use self::reporter::StatusPublisher;
-use self::responses::{no_effects, too_stale};
 use self::storage::{Checkpointer, SaveOutcome, StorageEvent};
 pub use self::subscription::Watched;
 use self::watches::WatchedReads;
@@ -159,6 +159,7 @@ pub(crate) struct StartedInstance {
 /// The event loop of one replica, with all the state that it owns.
 pub(crate) struct EventLoop {
     component: DrivenInstance,
+    confirm_rules: ConfirmRules,
     commands: mpsc::Receiver<LoopCommand>,
     /// A command that arrived while the replica was suspending, and that can only run while it is
     /// awake. It is handled before any other command.
@@ -222,7 +223,13 @@ impl EventLoop {
         // The RNGs only add jitter to retries, so a fixed seed is an acceptable fallback.
         let rng = || Rng::new(getrandom::u64().unwrap_or(0));
         let connection = ConnectionManager::new(Arc::clone(&broker), attachment, link, clock, rng(), counters.clone());
+        let confirm_rules = ConfirmRules {
+            default: Confirmation::new(options.confirm != Confirm::Local, options.confirm == Confirm::Stored),
+            can_store: options.stores(),
+            is_strict: runtime.is_confirm_strict,
+        };
         let mut drive = Self {
+            confirm_rules,
             component: DrivenInstance { instance, driver, connection, options, clock, epoch: 0 },
             commands,
             next_command: None,
@@ -265,6 +272,7 @@ impl EventLoop {
         self.component.driver.begin(self.component.clock.now());
         self.expect_wait(Duration::ZERO);
         loop {
+            self.component.connection.check_confirms(&mut self.component.driver)?;
             self.run_tasks().await?;
             self.storage.clean_up_if_due(&mut self.component)?;
             self.watches.notify(&mut self.component, &mut self.storage)?;
@@ -452,19 +460,6 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Queues a client's request.
-    fn ask(&mut self, invocation: QueuedInvocation) {
-        let DrivenInstance { driver, options, clock, .. } = &mut self.component;
-        let Request { method, path, headers, .. } = &invocation.request;
-        // With `Confirm::Stored`, a read may wait for a save, which a frozen replica cannot run.
-        if !driver.is_short() || !is_read(method, path) || options.confirm == Confirm::Stored {
-            return driver.ask(invocation);
-        }
-        let may_be_stale =
-            matches!(invocation.reply, ResponseChannel::Once(_)) && short::may_be_stale(method, path, headers);
-        driver.ask_read(invocation, may_be_stale, clock.now());
-    }
-
     /// Runs the driver's tasks until none are left.
     async fn run_tasks(&mut self) -> Result<(), LoopExit> {
         while let Some(task) = self.component.driver.next(self.component.clock.now()) {
@@ -558,7 +553,7 @@ impl EventLoop {
                     self.notify_waiters();
                     return Err(LoopExit(Ended::Left));
                 }
-                Task::ReadLog => self.replay.start(),
+                Task::ReadLog => self.replay.start(self.component.driver.log_cursor()),
                 Task::Load => {
                     self.storage.load(&mut self.component).await?;
                     self.expect_wait(Duration::ZERO);
@@ -585,74 +580,6 @@ impl EventLoop {
             // The caller may have dropped its receiver.
             let _ = done.send(());
         }
-    }
-
-    fn invoke(&mut self, QueuedInvocation { mut request, reply, taken }: QueuedInvocation) -> Result<(), LoopExit> {
-        let responder = match reply {
-            ResponseChannel::Once(responder) => responder,
-            ResponseChannel::Saved(outcome) => {
-                // The caller may have dropped its receiver.
-                let _ = outcome.send(self.storage.request_save(&self.component));
-                return Ok(());
-            }
-            ResponseChannel::Changes(subscriber) => {
-                let watched = self.watches.watch(&mut self.component, &mut self.storage, request)?;
-                // The caller may have dropped its receiver.
-                let _ = subscriber.send(watched);
-                return Ok(());
-            }
-        };
-        // Skip the request if the client has disconnected, since the response could not be
-        // delivered.
-        if responder.is_closed() {
-            return Ok(());
-        }
-        let DrivenInstance { driver, clock, connection, .. } = &self.component;
-        if driver.is_short() && driver.is_too_stale(clock.now()) && short::reads_data(&request.method, &request.path) {
-            drop(responder.send(too_stale(connection.name())));
-            return Ok(());
-        }
-        if let Some(taken) = &taken {
-            taken.store(true, Ordering::SeqCst);
-        }
-        self.component.driver.describe_broker(&mut request.headers, self.component.options.confirm != Confirm::Local);
-        let mut response = self.component.instance.invoke(&request)?;
-        self.storage.complete_status(&request, &mut response);
-        let effects = std::mem::replace(&mut response.effects, no_effects());
-        if self.component.driver.is_frozen() && is_not_yet(response.status, &response.body) {
-            // The awaited write may be in the inbox.
-            self.component.take(effects);
-            let invocation = QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken };
-            self.component.driver.ask_read(invocation, false, self.component.clock.now());
-            return Ok(());
-        }
-        if awaits_lease(&response.headers, &mut request.headers) {
-            if let Some(taken) = &taken {
-                taken.store(false, Ordering::SeqCst);
-            }
-            self.component.driver.park(
-                QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken },
-                self.component.clock.now(),
-            );
-            self.component.take(effects);
-            return Ok(());
-        }
-        let confirm = if taken.is_some() { self.component.options.confirm } else { Confirm::Local };
-        self.component.take_after(effects, |component| {
-            let responder = match component.disclosure(&request, &response) {
-                Some(disclosure) => self.storage.once_stored(component, responder, disclosure),
-                None => responder,
-            };
-            match response.after.filter(|_| confirm != Confirm::Local) {
-                None => drop(responder.send(response)),
-                Some(id) => component.driver.respond_after(
-                    id,
-                    ConfirmWaiter::Client { reply: responder, response },
-                    component.clock.now(),
-                ),
-            }
-        });
-        Ok(())
     }
 
     /// Moves the replica to a fresh instance if that frees a lot of memory and nothing is in
@@ -715,7 +642,7 @@ impl EventLoop {
             ..Report::default()
         };
         self.storage.describe(&mut report);
-        self.component.connection.describe(&mut report);
+        self.component.connection.describe(&self.component.driver, &mut report);
         self.reporter.publish(report);
     }
 }

@@ -66,9 +66,12 @@ pub struct Report {
     /// The last connection error while the replica is disconnected. The replica tries to reconnect
     /// after any error, because it may hold data that no other replica has.
     pub unlinked: Option<String>,
-    /// The reason why the broker is blocking publishers, such as a memory alarm. Writes wait for
-    /// their confirmation meanwhile. The value is up to 2 s old.
+    /// The reason why the broker is blocking publishers, such as a memory alarm, or that it has
+    /// confirmed nothing for 10 s. Writes wait for their confirmation meanwhile. The value is up to
+    /// 2 s old.
     pub blocked: Option<String>,
+    /// For how many seconds published frames have waited without the broker settling any.
+    pub confirm_wait_s: u64,
     /// Whether the replica is awake and has a full copy of the data, so that new peers can
     /// bootstrap from it (`effects.serve-anyone`). Stays `true` while the replica is suspending.
     pub complete: bool,

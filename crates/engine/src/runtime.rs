@@ -29,6 +29,7 @@ pub struct Runtime {
     shared: Arc<CompiledRuntime>,
     keys: Arc<Keys>,
     key_limits: KeyLimits,
+    pub(crate) is_confirm_strict: bool,
 }
 
 struct CompiledRuntime {
@@ -134,7 +135,7 @@ impl Runtime {
         let pre = ReplicaPre::new(linker.instantiate_pre(component).map_err(contract)?).map_err(contract)?;
         let ticker = Ticker::start(&engine);
         let shared = Arc::new(CompiledRuntime { pre, engine, component_hash, limits, ticker });
-        Ok(Self { shared, keys: Arc::default(), key_limits: KeyLimits::default() })
+        Ok(Self { shared, keys: Arc::default(), key_limits: KeyLimits::default(), is_confirm_strict: false })
     }
 
     /// Returns the SHA-256 of the component as 64 hex digits, for use as `config.component-hash`.
@@ -154,6 +155,12 @@ impl Runtime {
     /// make [`Self::instantiate`] fail.
     pub fn with_key_limits(self, key_limits: KeyLimits) -> Self {
         Self { key_limits, ..self }
+    }
+
+    /// Returns the runtime whose replicas, if `is_strict`, reject a write that asks for a weaker
+    /// confirmation than [`crate::ReplicaOptions::confirm`].
+    pub fn with_strict_confirm(self, is_strict: bool) -> Self {
+        Self { is_confirm_strict: is_strict, ..self }
     }
 
     pub(crate) fn keys(&self) -> &Keys {

@@ -1,5 +1,6 @@
 //! HTTP behavior that is the same on every host. The hosts do the I/O.
 
+pub mod confirm;
 pub mod durability;
 pub mod origin;
 pub mod wait;
@@ -8,6 +9,12 @@ pub mod wake;
 /// Builds the JSON body of an error response, as defined in `docs/reference/http-api.md`.
 pub fn error_body(code: &str, message: &str) -> serde_json::Value {
     serde_json::json!({ "error": { "code": code, "message": message } })
+}
+
+/// Returns the value of the first preference called `name` in a `prefer` header (RFC 7240).
+fn preference<'h>(header: &'h str, name: &str) -> Option<&'h str> {
+    let mut pairs = header.split(',').filter_map(|preference| preference.split(';').next()?.split_once('='));
+    pairs.find(|(other, _)| other.trim().eq_ignore_ascii_case(name)).map(|(_, value)| value.trim().trim_matches('"'))
 }
 
 /// Returns whether the API reads this header (`docs/reference/http-api.md`). Others can be dropped,

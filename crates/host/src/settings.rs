@@ -24,6 +24,6 @@ mod values;
 pub use kind::{SettingKind, SettingValue, is_name};
 pub use names::{closest, environment_variable, spin_variable, unknown_variables};
 pub use provider::{JwksSource, ProviderSettings};
-pub use replica::{ReplicaSettings, log_mib};
+pub use replica::{ReplicaSettings, log_mib, queue_type};
 pub use setting::{EMBEDDED, LAMBDA, NATIVE, SPIN, Setting, SettingDefault};
 pub use values::{SettingError, SettingOrigin, SettingValues};

@@ -6,13 +6,14 @@
 //! disconnects. Waiters never search for a replica themselves: [`LocalPlatform::dispatch`]
 //! recomputes the assignments whenever the state changes.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{InvokeError, Replica, Watched};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::platform::{LocalClusterSettings, LocalPlatform, LocalPlatformState, QueuedRequest, Region, ReplicaPermit};
 use super::slot::ReplicaSlot;
@@ -20,6 +21,25 @@ use super::startup::STARTUP_NOTICE_DELAY;
 use dayfly_server::HttpServerError;
 
 const QUEUE_WAIT: Duration = Duration::from_secs(10);
+/// How often a request in progress checks whether it only waits for a broker that is away.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Runs a request on the permit's replica. In a broker outage, the permit is released early, so
+/// that waiting writes do not keep reads from the replica.
+async fn invoke_with(permit: ReplicaPermit, request: Request) -> Result<Response, InvokeError> {
+    let replica = permit.replica.clone();
+    let mut response = pin!(replica.invoke(request));
+    loop {
+        if let Ok(response) = timeout(OUTAGE_CHECK_INTERVAL, &mut response).await {
+            return response;
+        }
+        let report = replica.report();
+        if report.unlinked.is_some() || report.blocked.is_some() || report.confirm_wait_s > 0 {
+            drop(permit);
+            return response.await;
+        }
+    }
+}
 
 /// A request's position in the dispatch queue. Dropping it removes the request from the queue.
 struct QueueTicket<'a> {
@@ -40,7 +60,7 @@ impl LocalPlatform {
         let deadline = Instant::now() + QUEUE_WAIT;
         loop {
             let permit = self.acquire_permit(name, deadline).await?;
-            match (permit.replica.invoke(request.clone()).await, name) {
+            match (invoke_with(permit, request.clone()).await, name) {
                 (Ok(response), _) => {
                     self.traffic.count(&request, &response);
                     return Ok(response);
@@ -246,7 +266,7 @@ pub fn shutting_down() -> HttpServerError {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::{Pin, pin};
+    use std::pin::Pin;
     use std::task::Poll;
 
     use dayfly_engine::{Bus, BusConfig, Lease, Limits, ReplicaOptions, Runtime, default_config};

@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use dayfly_host::http::wait::HELD_WRITES_MAX;
 use dayfly_host::settings::SettingValues;
 use dayfly_host::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
 use hyper::Request;
@@ -35,6 +36,8 @@ const HEADERS_MAX: usize = 64;
 const HEAD_MAX: Duration = Duration::from_secs(15);
 /// How long in-flight requests may take to finish during a shutdown.
 const GRACE: Duration = Duration::from_secs(3);
+/// A write that takes longer than this counts as waiting, like a long poll.
+const SLOW_WRITE: Duration = Duration::from_millis(250);
 /// The delay before retrying after `accept` fails, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -66,6 +69,8 @@ pub struct ConnectionSlot {
     connection_permits: Arc<Semaphore>,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
     waiting: Arc<Semaphore>,
+    /// Limits the writes that are repeated after `not_yet`.
+    pub(super) held_writes: Arc<Semaphore>,
     shutdown: watch::Receiver<bool>,
     pub(super) budget: Arc<Budget>,
 }
@@ -84,6 +89,17 @@ impl ConnectionSlot {
         let permit = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| HttpServerError::TooManyWatches)?;
         self.set(None);
         Ok(WatchPermit { slot: Arc::clone(self), _permit: permit })
+    }
+
+    /// Awaits a write. If that is slow, as in a broker outage, the connection stops counting as
+    /// active, so that reads and health checks still get one.
+    pub(super) async fn await_write<T>(self: &Arc<Self>, write: impl Future<Output = T>) -> T {
+        let mut write = pin!(write);
+        if let Ok(outcome) = tokio::time::timeout(SLOW_WRITE, &mut write).await {
+            return outcome;
+        }
+        let _permit = self.wait();
+        write.await
     }
 
     fn set(&self, permit: Option<OwnedSemaphorePermit>) {
@@ -123,6 +139,7 @@ pub async fn serve<H: ReplicaBackend>(
     files::raise_limit();
     let connection_permits = Arc::new(Semaphore::new(connections_max.served));
     let waiting = Arc::new(Semaphore::new(connections_max.waiting));
+    let held_writes = Arc::new(Semaphore::new(HELD_WRITES_MAX));
     let budget = Budget::new(connections_max.buffer_bytes);
     let mut connections = JoinSet::new();
     loop {
@@ -140,6 +157,7 @@ pub async fn serve<H: ReplicaBackend>(
                     connection_permits,
                     permit: Mutex::new(Some(permit)),
                     waiting,
+                    held_writes: Arc::clone(&held_writes),
                     shutdown: shutdown.clone(),
                     budget,
                 };

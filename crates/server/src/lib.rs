@@ -23,6 +23,7 @@ mod socket;
 mod usage_warnings;
 mod wake;
 mod watch;
+mod write;
 
 pub use body::ServerBody;
 pub use connection::ConnectionLimits;

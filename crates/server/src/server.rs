@@ -22,7 +22,7 @@ use super::budget::{Charge, FREE_BYTES};
 use super::connection::ConnectionSlot;
 use super::error::HttpServerError;
 use super::wake::{self, Woken};
-use super::{ServerBody, console, cors, request_id, save, watch};
+use super::{ServerBody, console, cors, request_id, save, watch, write};
 
 /// The timeout for reading a request body.
 const BODY_MAX: Duration = Duration::from_secs(30);
@@ -189,6 +189,7 @@ async fn route<H: ReplicaBackend>(
     }
     let only_reads = is_read(&request.method, &request.path);
     let reply = match wait_options.timeout {
+        timeout if !only_reads => Box::pin(write::send(backend, name, request, timeout, slot)).await,
         Some(timeout) => Box::pin(watch::long_poll(backend, name, request, timeout, slot)).await,
         None => backend.invoke(name, request).await,
     };

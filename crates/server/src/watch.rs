@@ -7,7 +7,7 @@ use dayfly_engine::Watched;
 use dayfly_engine::contract::{self, Request};
 use dayfly_host::http::wait::{
     COMMENT, COMMENT_EVERY, EVENT_END, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_prefix_if_changed,
-    is_not_yet, is_read,
+    is_not_yet,
 };
 use hyper::body::Bytes;
 use hyper::http::{HeaderName, HeaderValue, Response};
@@ -21,14 +21,11 @@ use super::{HttpServerError, ReplicaBackend, ServerBody};
 
 /// The delay before watching another replica after the previous one froze or stopped.
 const REWATCH_DELAY: Duration = Duration::from_millis(100);
-/// The retry interval for a write that depends on data that has not been replicated to this replica
-/// yet.
-const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// The number of consecutive failures to find a replica after which a stream ends, leaving the
 /// client to reconnect.
 const TRIES_MAX: u32 = 300;
 
-/// Serves a long poll, responding once there is a result or `timeout` has passed.
+/// Serves a read as a long poll, responding once there is a result or `timeout` has passed.
 pub async fn long_poll<H: ReplicaBackend>(
     backend: &H,
     name: Option<&str>,
@@ -46,7 +43,7 @@ pub async fn long_poll<H: ReplicaBackend>(
     Box::pin(retry(backend, name, request, response, until, slot)).await
 }
 
-/// Repeats a request whose response was 304 or `not_yet`, until it succeeds or the deadline passes.
+/// Repeats a read whose response was 304 or `not_yet`, until it succeeds or the deadline passes.
 async fn retry<H: ReplicaBackend>(
     backend: &H,
     name: Option<&str>,
@@ -56,23 +53,8 @@ async fn retry<H: ReplicaBackend>(
     slot: &Arc<ConnectionSlot>,
 ) -> Result<contract::Response, HttpServerError> {
     let _permit = slot.wait()?;
-    let is_read = is_read(&request.method, &request.path);
-    if !is_read && !request.headers.iter().any(is_after) {
-        // A removal with `dayfly-observed` names entries that the client may have read at another
-        // replica, and gets `not_yet` until they arrive here. Their arrival does not always cause a
-        // change notification, so poll.
-        while is_not_yet(response.status, &response.body) && Instant::now() < until && !slot.is_shutting_down() {
-            sleep(WRITE_RETRY_INTERVAL).await;
-            response = backend.invoke(name, request.clone()).await?;
-        }
-        return Ok(response);
-    }
-    // A watch (a subscription to changes) reruns its request, which could apply a write twice. For
-    // a write, watch a harmless read that waits for the same earlier writes (the `dayfly-after`
-    // header) instead.
-    let watched_read = if is_read { request.clone() } else { read_after(&request) };
     while Instant::now() < until && !slot.is_shutting_down() {
-        let mut watched = match backend.watch(name, watched_read.clone()).await {
+        let mut watched = match backend.watch(name, request.clone()).await {
             Ok(watched) => watched,
             Err(error) if name.is_some() => return Err(error),
             Err(_) => {
@@ -81,19 +63,16 @@ async fn retry<H: ReplicaBackend>(
             }
         };
         while let Some(update) = next(&mut watched, until, slot).await {
-            if !is_not_yet(update.status, &update.body) {
-                if is_read && update.body.len() > FREE_BYTES {
-                    // Each long poll gets its own copy of the body, so check that the memory budget
-                    // for responses is not exhausted.
-                    slot.budget.check()?;
-                }
-                response = if is_read { (*update).clone() } else { backend.invoke(name, request.clone()).await? };
-                if !is_not_yet(response.status, &response.body) {
-                    return Ok(response);
-                }
-            } else if is_read {
-                // The session's writes may have arrived, so that a timeout is no longer an error.
-                response = (*update).clone();
+            let is_result = !is_not_yet(update.status, &update.body);
+            if is_result && update.body.len() > FREE_BYTES {
+                // Each long poll gets its own copy of the body, so check that the memory budget for
+                // responses is not exhausted.
+                slot.budget.check()?;
+            }
+            // The session's writes may have arrived, so that a timeout is no longer an error.
+            response = (*update).clone();
+            if is_result {
+                return Ok(response);
             }
         }
         if Instant::now() < until {
@@ -109,22 +88,6 @@ async fn next(watched: &mut Watched, until: Instant, slot: &ConnectionSlot) -> O
     tokio::select! {
         update = timeout_at(until, watched.next()) => update.ok().flatten(),
         () = slot.shutdown() => None,
-    }
-}
-
-fn is_after((name, _): &(String, String)) -> bool {
-    name == "dayfly-after"
-}
-
-/// Builds a cheap read that waits for the same earlier writes as `request`, as named by its
-/// `dayfly-after` header.
-fn read_after(request: &Request) -> Request {
-    Request {
-        method: "GET".to_owned(),
-        path: "/v1/keys".to_owned(),
-        query: "limit=1".to_owned(),
-        headers: request.headers.iter().filter(|header| is_after(header)).cloned().collect(),
-        body: Vec::new(),
     }
 }
 

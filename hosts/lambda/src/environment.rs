@@ -31,6 +31,7 @@ pub struct LambdaSettings {
     pub provider: Option<ProviderSettings>,
     pub key_limits: KeyLimits,
     pub confirm: Confirm,
+    pub strict_confirm: bool,
     /// The bucket for checkpoints, if any. It is not accessed before the first event.
     pub bucket: Option<Arc<Bucket>>,
     pub save_every: Duration,
@@ -95,6 +96,7 @@ impl LambdaSettings {
             keys: Keys { cluster: settings.cluster, token_keys, cluster_keys },
             provider: ProviderSettings::new(&values)?,
             confirm,
+            strict_confirm: settings.strict_confirm,
             bucket,
             save_every: Duration::from_secs_f64(values.seconds(&table::SAVE_SECONDS)),
             hold_folding: settings.hold_folding,

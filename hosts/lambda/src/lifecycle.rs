@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dayfly_engine::contract::{Request, Response};
@@ -48,6 +48,7 @@ pub struct ReplicaManager {
     running: Mutex<Option<RunningReplica>>,
     /// Whether the deployment has been checked for a source to bootstrap from.
     is_checked: AtomicBool,
+    start_failure: std::sync::Mutex<Option<String>>,
 }
 
 #[derive(Clone)]
@@ -154,7 +155,14 @@ pub enum ReplicaUnavailable {
 impl ReplicaManager {
     pub fn new(runtime: Runtime, environment: LambdaSettings) -> Result<Self, BrokerError> {
         let broker = Arc::new(AmqpBroker::new(environment.broker.clone())?);
-        Ok(Self { runtime, broker, environment, running: Mutex::new(None), is_checked: AtomicBool::new(false) })
+        Ok(Self {
+            runtime,
+            broker,
+            environment,
+            running: Mutex::new(None),
+            is_checked: AtomicBool::new(false),
+            start_failure: None.into(),
+        })
     }
 
     pub async fn running(&self) -> Option<RunningReplica> {
@@ -183,9 +191,20 @@ impl ReplicaManager {
             }
             *running = None;
         }
-        let started = timeout_at(deadline, self.start(grant)).await.map_err(too_late)??;
+        let started = timeout_at(deadline, self.start(grant)).await.map_err(too_late).flatten();
+        let started = started.inspect_err(|error| self.log_start_failure(error))?;
         *running = Some(started.clone());
         Ok(started)
+    }
+
+    /// Logs why no replica started, unless the last attempt failed for the same reason.
+    fn log_start_failure(&self, error: &ReplicaUnavailable) {
+        let mut last = self.start_failure.lock().unwrap_or_else(PoisonError::into_inner);
+        if let ReplicaUnavailable::NoReplica(reason) = error
+            && last.replace(reason.clone()).as_ref() != Some(reason)
+        {
+            warn!("{reason}");
+        }
     }
 
     async fn start(&self, grant: Grant) -> Result<RunningReplica, ReplicaUnavailable> {
@@ -206,6 +225,7 @@ impl ReplicaManager {
             .await
             .map_err(|error| ReplicaUnavailable::NoReplica(format!("no replica could be started: {error}")))?;
         info!(replica = replica.name(), "started");
+        tokio::spawn(log_connection_errors(replica.name().to_owned(), replica.news()));
         tokio::spawn(log_checkpoint_errors(replica.name().to_owned(), replica.news()));
         let running = RunningReplica { replica, started, bootstrap_ms: Arc::new(OnceLock::new()) };
         let (mut report, bootstrap_ms) = (running.replica.watch(), Arc::downgrade(&running.bootstrap_ms));
@@ -280,6 +300,17 @@ impl ReplicaManager {
         if let Ok(Some(running)) = timeout_at(deadline, self.running()).await {
             // If the graceful shutdown times out, peers treat the replica as if it had been killed.
             let _ = timeout_at(deadline, running.replica.leave()).await;
+            let (replica, unsent) = (running.replica.name(), running.replica.report().unsent_writes);
+            if unsent > 0 {
+                warn!(replica, "the replica stopped with {unsent} writes that the broker has not accepted");
+            }
+            // Lambda leaves no time to serve peers, and a frozen replica does not know who runs.
+            if self.environment.bucket.is_none() && self.environment.config.log_bytes == 0 {
+                warn!(
+                    replica,
+                    "stopped without a bucket or broker log: the data is lost unless another replica has it"
+                );
+            }
         }
     }
 
@@ -294,6 +325,18 @@ impl ReplicaManager {
                 running.freeze(FREEZE_TIMEOUT, deadline).await;
             }
             running.warn_about_unsent_writes();
+        }
+    }
+}
+
+/// Logs why the replica cannot reach the broker, whenever the reason changes.
+async fn log_connection_errors(replica: String, mut reports: watch::Receiver<Report>) {
+    let mut logged = None;
+    while let Ok(report) = reports.wait_for(|report| report.unlinked != logged).await {
+        logged.clone_from(&report.unlinked);
+        match &logged {
+            Some(reason) => warn!(replica, "not connected to the broker: {reason}"),
+            None => info!(replica, "reconnected"),
         }
     }
 }

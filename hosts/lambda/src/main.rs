@@ -165,7 +165,8 @@ fn prepare(layer: Option<&LayerFiles>) -> Result<(ReplicaManager, Option<Gate>, 
     // mounts the package read-only.
     let runtime = unsafe { Runtime::map(&directory, limits) };
     let runtime = runtime.map_err(|error| InitError { kind: "Dayfly.Component", reason: error.to_string() })?;
-    let runtime = runtime.with_key_limits(environment.key_limits).with_keys(environment.keys.clone()).map_err(bad)?;
+    let runtime = runtime.with_key_limits(environment.key_limits).with_strict_confirm(environment.strict_confirm);
+    let runtime = runtime.with_keys(environment.keys.clone()).map_err(bad)?;
     if let Some(hosts) = &environment.trigger_hosts {
         let mut instance = runtime.instantiate(SystemWorld).map_err(|lost| bad(lost.to_string()))?;
         instance.allow_calls(hosts).map_err(|error| bad(format!("DAYFLY_TRIGGER_HOSTS: {error}")))?;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use dayfly_cli::{TextTable, text};
-use dayfly_engine::amqp::{self, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
+use dayfly_engine::amqp::{self, BrokerNode, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
 use dayfly_host::settings::ProviderSettings;
 use serde_json::json;
@@ -105,6 +105,7 @@ pub fn run(args: &DoctorArgs) -> anyhow::Result<ExitCode> {
         Ok((inspection, limits)) => {
             let mut checks = vec![ok(format!("connected to {} ({})", masked(&config.url), inspection.product))];
             checks.extend(examine(&inspection, &limits, &config));
+            checks.extend(broker_nodes(&runtime.block_on(amqp::inspect_nodes(&config))?));
             checks.push(federation(runtime.block_on(amqp::is_federated(&config))));
             checks
         }
@@ -200,6 +201,20 @@ fn examine(inspection: &Inspection, limits: &FiniteLimits, config: &AmqpConfig) 
         None => check_existing_resource(found, &config.cluster),
     }));
     checks
+}
+
+/// Checks that several addresses all belong to one broker.
+fn broker_nodes(nodes: &[BrokerNode]) -> Vec<Check> {
+    let first = nodes.iter().find_map(|node| node.cluster_name.as_ref().ok());
+    let check = |BrokerNode { address, cluster_name }: &BrokerNode| match cluster_name {
+        Ok(name) if Some(name) == first => ok(format!("{address} is a node of the broker {name}")),
+        Ok(name) => fail(
+            format!("{address} is a node of another broker, {name}"),
+            "two brokers split the database: list only nodes of one RabbitMQ cluster, with one cluster_name",
+        ),
+        Err(error) => warn(error.to_string(), "start that node, or remove it from --broker"),
+    };
+    if nodes.len() > 1 { nodes.iter().map(check).collect() } else { Vec::new() }
 }
 
 fn federation(is_federated: Result<bool, BrokerError>) -> Check {
@@ -365,6 +380,14 @@ mod tests {
         for check in checks {
             assert_eq!(check.advice.is_some(), check.status != Ok, "{check:?}");
         }
+    }
+
+    #[test]
+    fn addresses_of_two_brokers_fail() {
+        let names = [Err(BrokerError::Unreachable(String::new())), Ok("a"), Ok("a"), Ok("b")];
+        let nodes = names.map(|name| BrokerNode { address: "h:1".to_owned(), cluster_name: name.map(str::to_owned) });
+        let statuses = Vec::from_iter(broker_nodes(&nodes).iter().map(|check| check.status));
+        assert_eq!(statuses, [CheckStatus::Warn, CheckStatus::Ok, CheckStatus::Ok, CheckStatus::Fail]);
     }
 
     #[test]

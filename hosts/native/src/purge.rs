@@ -162,7 +162,7 @@ impl Management {
         if host.is_empty() {
             return Err(wrong());
         }
-        let broker = config.url.split_once("://").map_or("", |(_, rest)| rest);
+        let broker = amqp::split_urls(&config.url)[0].split_once("://").map_or("", |(_, rest)| rest);
         let broker = broker.split('?').next().unwrap_or_default();
         let (authority, vhost) = broker.split_once('/').unwrap_or((broker, ""));
         let credentials =

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dayfly_cli::Failure;
-use dayfly_engine::amqp::QueueType;
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
@@ -16,14 +15,14 @@ use dayfly_engine::{
     ReplicaOptions, Runtime, StartError, archive,
 };
 use dayfly_host::http::origin::OriginPolicy;
-use dayfly_host::settings::{ReplicaSettings, log_mib};
+use dayfly_host::settings::{ReplicaSettings, log_mib, queue_type};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 
 use crate::COMPONENT;
 use crate::settings::table::{
     ALLOW_HOST, ALLOW_ORIGIN, AWAKE_SECONDS, BROKER, BURST_MS, CA_FILE, CLUSTER, CLUSTER_KEYS, CONFIRM, DATA,
-    HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, QUEUE_TYPE, SAVE_SECONDS, STORE_MIB,
+    HOLD_FOLDING, IDEMPOTENCY_MIB, IDEMPOTENCY_SECONDS, INBOX_MIB, LISTEN, SAVE_SECONDS, STORE_MIB, STRICT_CONFIRM,
     TOKEN_JWKS, TOKEN_KEYS, TRIGGER_HOSTS,
 };
 use crate::settings::{SettingError, SettingValues};
@@ -67,7 +66,7 @@ pub fn runtime(values: &SettingValues, limits: Limits) -> anyhow::Result<Runtime
     let limits = Limits { instances: limits.instances + 1, ..limits };
     let runtime = Runtime::with_compile_notice(COMPONENT, limits, || crate::logging::notice(values, COMPILING));
     let runtime = runtime.context("cannot load the replica component")?.with_key_limits(key_limits(values));
-    runtime.with_keys(keys).map_err(anyhow::Error::msg)
+    runtime.with_strict_confirm(values.switch(&STRICT_CONFIRM)).with_keys(keys).map_err(anyhow::Error::msg)
 }
 
 /// Returns a warning if the server listens on a non-loopback address without requiring access
@@ -230,9 +229,7 @@ pub fn amqp(values: &SettingValues) -> Option<AmqpConfig> {
 
 /// Applies the configured broker log size and queue type to `config`.
 pub fn with_queue_settings(values: &SettingValues, config: AmqpConfig) -> AmqpConfig {
-    let queue_type =
-        QueueType::of_word(values.text(&QUEUE_TYPE)).expect("the settings parser accepts only valid values");
-    AmqpConfig { log_bytes: log_mib(values) << 20, queue_type, ..config }
+    AmqpConfig { log_bytes: log_mib(values) << 20, queue_type: queue_type(values), ..config }
 }
 
 /// Like [`amqp`], but returns a usage error if no broker is configured.

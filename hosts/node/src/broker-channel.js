@@ -165,7 +165,9 @@ function delivered(consumer, { fields, properties, content }) {
     redelivered: fields.redelivered,
     kind: properties.type,
     id: properties.messageId,
-    headerNames: Object.keys(properties.headers ?? {}),
+    headerNames: Object.entries(properties.headers ?? {}).map(([name, value]) =>
+      name === "x-stream-offset" ? `${name}=${value}` : name,
+    ),
     body: content,
   };
   return { tag: "delivered", val };

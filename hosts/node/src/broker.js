@@ -169,9 +169,9 @@ function readAuthority(path) {
 function eventOf(error) {
   const reply = replyOf(error);
   if (reply) return { tag: "rejected", val: reply };
-  // amqplib drops the code and text of a rejected `connection.open`. RabbitMQ uses 530 for those.
+  // amqplib drops the code and text of a rejected `connection.open`, which may be temporary.
   if (error.message.startsWith("Expected ConnectionOpenOk")) {
-    return { tag: "rejected", val: [530, "it is missing, forbidden, down or takes no more connections"] };
+    return { tag: "ended", val: ["other", "the vhost is missing, forbidden, down or takes no more connections"] };
   }
   const code = String(error.code);
   const text = error.reason || error.message || code;

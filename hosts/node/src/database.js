@@ -27,6 +27,8 @@ export class Dayfly extends Client {
 
   constructor(/** @type {Options} */ options = {}) {
     const { client, settings, environment, log } = splitOptions(options);
+    // Nobody awaits the constructor, so it has no other way to handle an outage.
+    if (options.retryStart === undefined) settings.push(["retry-start", "true"]);
     const host = createHost(settings, { environment, log, ...options[INTERNALS] });
     const local = new LocalReplica(host);
     try {
@@ -46,7 +48,8 @@ export class Dayfly extends Client {
   }
 
   static async connect(/** @type {Options} */ options = {}) {
-    const db = new Dayfly(options);
+    const isObject = Object.prototype.toString.call(options) === "[object Object]";
+    const db = new Dayfly(isObject ? { ...options, retryStart: options.retryStart ?? false } : options);
     const { deadlineMs = START_TIMEOUT_MS } = options;
     await within(deadlineMs, undefined, awaitStart(db.#host, db.#started)).catch(() => {
       db.#host.leave(0);

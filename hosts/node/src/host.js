@@ -56,7 +56,8 @@ export class Host extends EventEmitter {
   #lastId = 0;
   #restartedAt = -Infinity;
   #isPollScheduled = false;
-  #hasStarted = false;
+  /** Whether no caller waits for the start, and would therefore see its failure. */
+  #isUnattended;
   #isReady = false;
   #isLeaving = false;
   #isMemoryOnly;
@@ -77,6 +78,7 @@ export class Host extends EventEmitter {
     this.#store = new DirectoryStore(resolve(data ?? ""), hasBroker, (message) => this.log("warn", message));
     this.#isMemoryOnly = !hasBroker && !data;
     this.#logsJson = this.setting("log-format") === "json";
+    this.#isUnattended = this.setting("retry-start") === "true";
     this.#isSilent = this.setting("log-level") === "off";
   }
 
@@ -223,7 +225,7 @@ export class Host extends EventEmitter {
         this.#isReady = true;
         return this.emit(tag);
       case "started":
-        this.#hasStarted = true;
+        this.#isUnattended = true;
         return this.emit(tag, val);
       case "suspended":
         return this.emit(tag, val);
@@ -279,7 +281,7 @@ export class Host extends EventEmitter {
   #stop(/** @type {string | undefined} */ failure) {
     this.failure = failure;
     // `connect` and `close` report their own failures, but nothing may be waiting for this one.
-    if (failure && this.#hasStarted && !this.#isLeaving) this.log("error", `stopped permanently: ${failure}`);
+    if (failure && this.#isUnattended && !this.#isLeaving) this.log("error", `stopped permanently: ${failure}`);
     this.#release();
     this.#store.close();
     this.emit("stopped", failure);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dayfly_amqp::Secret;
+use dayfly_host::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_host::http::origin::{OriginPolicy, host_of, is_loopback};
 use dayfly_host::settings::{
     ProviderSettings, ReplicaSettings, SPIN, SettingOrigin, SettingValues, spin_variable, table,
@@ -43,7 +44,7 @@ impl SpinConfirm {
 #[allow(missing_docs, reason = "the other fields are documented in wit/lifecycle.wit")]
 pub struct SpinSettings {
     pub shared: ReplicaSettings,
-    /// The broker URL, `amqp://USER:PASSWORD@HOST:PORT/VHOST`.
+    /// The broker URL, `amqp://USER:PASSWORD@HOST:PORT/VHOST`, or a list of them.
     pub broker: String,
     /// The addresses at which Spin allows connections to the broker, in the syntax of
     /// `allowed_outbound_hosts`.
@@ -140,6 +141,12 @@ impl SpinSettings {
             aws_secret_access_key: secret(&table::AWS_SECRET_ACCESS_KEY),
             aws_session_token: secret(&table::AWS_SESSION_TOKEN),
         })
+    }
+
+    /// Returns the confirmations that a write may ask for.
+    pub fn confirm_rules(&self) -> ConfirmRules {
+        let default = Confirmation::new(self.confirm.requires_broker(), self.confirm.requires_store());
+        ConfirmRules { default, can_store: true, is_strict: self.shared.strict_confirm }
     }
 
     /// Returns the origin policy for a request to the given host, or `None` if all origins are

@@ -400,12 +400,12 @@ fn log_is_read_completely_and_in_order() {
     opening.bounds.log_bytes = 32 << 20;
     let mut a = TestSession::open(&opening);
     let read = |peer: &mut TestSession| {
-        peer.session.read_log(unique());
+        peer.session.read_log(dayfly_amqp::LogCursor::default(), unique());
         let mut bodies = Vec::new();
         loop {
             let batch = peer.find("log", |event| match event {
-                SessionEvent::LogBatch(batch) => Some(Some(batch.clone())),
-                SessionEvent::LogEnd => Some(None),
+                SessionEvent::LogBatch(batch, _) => Some(Some(batch.clone())),
+                SessionEvent::LogEnd(_) => Some(None),
                 _ => None,
             });
             match batch {

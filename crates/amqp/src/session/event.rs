@@ -1,7 +1,7 @@
 //! The options, frames and events that a host exchanges with an AMQP session.
 
 pub use crate::BrokerOutcome;
-use crate::{Birth, Bounds, Names, Route, Source};
+use crate::{Birth, Bounds, LogCursor, Names, Route, Source};
 
 use super::BrokerAddress;
 
@@ -73,10 +73,10 @@ pub enum SessionEvent {
     Delivered(SessionDelivery),
     /// The next messages of the broker log, oldest first. A batch has at most
     /// [`LOG_BATCH_MESSAGES_MAX`] messages and, unless it has only one, [`LOG_BATCH_BYTES_MAX`]
-    /// bytes.
-    LogBatch(Vec<Vec<u8>>),
+    /// bytes. It may be empty, to report only the cursor at which a later read can continue.
+    LogBatch(Vec<Vec<u8>>, LogCursor),
     /// The log has been read up to where it ended when [`super::AmqpSession::read_log`] was called.
-    LogEnd,
+    LogEnd(LogCursor),
     /// Final event: the broker rejected a request. Retrying will not help until the cause in the
     /// message is fixed.
     Refused(String),

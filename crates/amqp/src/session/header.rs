@@ -1,7 +1,7 @@
 //! Minimal parsers for `connection.start` and content headers, the two incoming frames that contain
 //! field tables. They read only the fields that we need and never recurse into a table.
 
-use crate::{DeliveryLimit, FORWARDING_HEADERS};
+use crate::{DeliveryLimit, FORWARDING_HEADERS, LOG_OFFSET};
 
 /// The relevant fields of the broker's `connection.start` method.
 #[derive(Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub(super) struct Header {
     pub(super) id: Option<String>,
     /// Whether the message came from another broker.
     pub(super) is_forwarded: bool,
+    /// The message's offset, if it comes from a stream.
+    pub(super) offset: Option<u64>,
 }
 
 /// The encoding of each message property, in wire order. The first property has the highest flag
@@ -83,21 +85,21 @@ impl Header {
 
     fn properties(mut fields: Fields<'_>) -> Option<Self> {
         let flags = u16::from_be_bytes(*fields.take(2)?.first_chunk()?);
-        let (mut kind, mut id, mut is_forwarded) = (None, None, false);
+        let (mut kind, mut id, mut headers) = (None, None, &[][..]);
         for (position, property) in PROPERTIES.iter().enumerate() {
             if flags & (1 << (15 - position)) == 0 {
                 continue;
             }
             match property {
                 Property::Short => drop(fields.short()?),
-                Property::Table => is_forwarded = has_forwarding_header(fields.long()?),
+                Property::Table => headers = fields.long()?,
                 Property::Byte => drop(fields.byte()?),
                 Property::Time => drop(fields.take(8)?),
                 Property::Id => id = Some(String::from_utf8(fields.short()?.to_vec()).ok()?),
                 Property::Kind => kind = Some(String::from_utf8(fields.short()?.to_vec()).ok()?),
             }
         }
-        Some(Self { size: 0, kind, id, is_forwarded })
+        Some(Self { size: 0, kind, id, is_forwarded: has_forwarding_header(headers), offset: stream_offset(headers) })
     }
 }
 
@@ -105,6 +107,13 @@ impl Header {
 /// themselves, so the table need not be parsed to rule out a match inside a value.
 fn has_forwarding_header(table: &[u8]) -> bool {
     FORWARDING_HEADERS.iter().any(|name| table.windows(name.len()).any(|part| part == name.as_bytes()))
+}
+
+/// Searches an encoded table, in the same way, for the signed 64-bit offset that a stream adds.
+fn stream_offset(table: &[u8]) -> Option<u64> {
+    let entry = |part: &[u8]| part.strip_prefix(LOG_OFFSET.as_bytes())?.strip_prefix(b"l")?.first_chunk().copied();
+    let bytes = table.windows(LOG_OFFSET.len() + 9).find_map(entry)?;
+    u64::try_from(i64::from_be_bytes(bytes)).ok()
 }
 
 /// A cursor over the unread bytes of a frame payload.

@@ -13,7 +13,7 @@ use super::{
     AmqpSession, BrokerOutcome, CONSUME, ChannelCall, ChannelReport, LOG, LibraryDelivery, LibraryPublish, PUBLISH,
     TableValue, TransportCommand, TransportEvent, TransportFailure, UNEXPECTED_METHOD, index,
 };
-use crate::{Ack, DeliveryLimit, FORWARDING_HEADERS, Refusal};
+use crate::{Ack, DeliveryLimit, FORWARDING_HEADERS, LOG_OFFSET, Refusal};
 
 impl AmqpSession {
     pub(super) fn on_transport(&mut self, event: TransportEvent, now_ms: u64) {
@@ -98,10 +98,11 @@ fn delivered(delivery: LibraryDelivery) -> AmqpMessage {
     let deliver =
         basic::Deliver { consumer_tag: consumer.into(), delivery_tag: tag, redelivered, ..basic::Deliver::default() };
     let is_forwarded = header_names.iter().any(|name| FORWARDING_HEADERS.contains(&name.as_str()));
+    let offset = header_names.iter().find_map(|name| name.strip_prefix(LOG_OFFSET)?.strip_prefix('=')?.parse().ok());
     let size = body.len() as u64;
     AmqpMessage {
         cause: MessageCause::Delivered(deliver),
-        header: Header { size, kind, id, is_forwarded },
+        header: Header { size, kind, id, is_forwarded, offset },
         body: if size <= BODY_BYTES_MAX { body } else { Vec::new() },
     }
 }

@@ -7,10 +7,10 @@ use super::handshake::SessionPhase;
 use super::request::AmqpRequest;
 use super::writer::AmqpFrameWriter;
 use super::{
-    AmqpSession, BrokerAddress, CONSUME, LinkTransport, SessionEvent, SessionFrame, SessionOptions, TransportCommand,
+    AmqpSession, BrokerAddresses, CONSUME, LinkTransport, SessionEvent, SessionFrame, SessionOptions, TransportCommand,
     TransportEvent, index,
 };
-use crate::{Birth, Bounds, Hints, Names, PREFETCH, Refusal};
+use crate::{Birth, Bounds, Hints, LogCursor, LogPosition, NODE_CONNECT_MS, Names, PREFETCH, Refusal};
 
 /// The timeout for connecting, logging in and declaring the queues.
 const CONNECT_MS: u64 = 10_000;
@@ -21,8 +21,8 @@ const HEARTBEAT_S: u16 = 20;
 /// The settings of a [`SessionLink`].
 #[derive(Clone, Debug)]
 pub struct LinkSettings {
-    /// The broker's address and the credentials.
-    pub address: BrokerAddress,
+    /// The addresses of the broker's nodes, with the credentials.
+    pub addresses: BrokerAddresses,
     /// The path of a PEM file with additional certificate authorities, which the host reads.
     pub ca: Option<String>,
     /// The names of the cluster's exchange and queues.
@@ -38,7 +38,7 @@ pub struct LinkSettings {
 impl LinkSettings {
     /// Returns the heartbeat interval to propose, in seconds. 0 accepts the broker's proposal.
     pub fn heartbeat_s(&self) -> u16 {
-        self.address.heartbeat_s.unwrap_or(HEARTBEAT_S)
+        self.addresses.current().heartbeat_s.unwrap_or(HEARTBEAT_S)
     }
 }
 
@@ -59,12 +59,16 @@ pub struct SessionLink {
     has_inbox: bool,
     doubts_log: bool,
     is_abandoned: bool,
+    /// The number of addresses left to try before a failure to connect is reported.
+    untried: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SessionLinkState {
     Down,
-    Connecting,
+    Connecting {
+        since_ms: u64,
+    },
     /// Reusing a suspended session. If that fails, a new one is opened without reporting an error.
     Resuming,
     Up,
@@ -96,6 +100,7 @@ impl SessionLink {
             has_inbox: false,
             doubts_log: false,
             is_abandoned: false,
+            untried: 0,
         }
     }
 
@@ -113,6 +118,7 @@ impl SessionLink {
             seconds => u64::from(seconds) * 2_000,
         };
         self.events.clear();
+        self.untried = self.settings.addresses.count() - 1;
         match (&mut self.state, &mut self.session) {
             (State::Closing { next, .. }, _) => *next = Some(birth),
             (State::Suspended { since_ms }, Some(session)) if now_ms.saturating_sub(*since_ms) < kept_ms => {
@@ -179,9 +185,31 @@ impl SessionLink {
     }
 
     /// See [`AmqpSession::read_log`].
-    pub fn read_log(&mut self, random: u64) {
+    pub fn read_log(&mut self, cursor: LogCursor, random: u64) {
         if let Some(session) = self.active() {
-            session.read_log(random);
+            session.read_log(cursor, random);
+        }
+    }
+
+    /// See [`AmqpSession::stop_reading_log`].
+    pub fn stop_reading_log(&mut self) {
+        if let Some(session) = self.active() {
+            session.stop_reading_log();
+        }
+    }
+
+    /// See [`AmqpSession::set_replayed`].
+    pub fn set_replayed(&mut self, position: Option<LogPosition>) {
+        if let Some(session) = self.active() {
+            session.set_replayed(position);
+        }
+    }
+
+    /// Gives up a connection on which the broker confirms nothing. [`SessionEvent::Broken`] follows.
+    pub fn fail_unconfirmed(&mut self, now_ms: u64) {
+        if let Some(session) = &mut self.session {
+            session.fail(Refusal::unconfirmed(&session.options.address.to_string()));
+            self.advance(now_ms);
         }
     }
 
@@ -270,7 +298,8 @@ impl SessionLink {
         let is_late = self.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
         let Some(session) = &mut self.session else { return };
         if is_late {
-            session.fail(Refusal::too_slow(&self.settings.address.to_string(), REPLY_MS.into()));
+            let limit_ms = if matches!(self.state, State::Connecting { .. }) { NODE_CONNECT_MS } else { REPLY_MS };
+            session.fail(Refusal::too_slow(&session.options.address.to_string(), limit_ms.into()));
         } else if session.next_tick_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             session.tick(now_ms);
         }
@@ -289,7 +318,10 @@ impl SessionLink {
     fn deadline_ms(&self) -> Option<u64> {
         match self.state {
             State::Probing { deadline_ms } | State::Closing { deadline_ms, .. } => Some(deadline_ms),
-            State::Down | State::Connecting | State::Resuming | State::Up | State::Suspended { .. } => None,
+            State::Connecting { since_ms } if self.settings.addresses.count() > 1 => {
+                (!self.session.as_ref()?.phase.has_channels()).then_some(since_ms + NODE_CONNECT_MS)
+            }
+            State::Down | State::Connecting { .. } | State::Resuming | State::Up | State::Suspended { .. } => None,
         }
     }
 
@@ -299,15 +331,15 @@ impl SessionLink {
 
     fn open(&mut self, birth: Birth, now_ms: u64) {
         self.abort();
-        let LinkSettings { address, names, bounds, name, inbox_expires_ms, ca: _ } = self.settings.clone();
-        let (heartbeat_s, connect_ms) = (HEARTBEAT_S, CONNECT_MS);
+        let LinkSettings { addresses, names, bounds, name, inbox_expires_ms, ca: _ } = self.settings.clone();
+        let (address, heartbeat_s, connect_ms) = (addresses.current().clone(), HEARTBEAT_S, CONNECT_MS);
         let options = SessionOptions { address, names, bounds, name, inbox_expires_ms, heartbeat_s, connect_ms, birth };
         let mut session = AmqpSession::new(options, now_ms);
         (session.hints, session.expects_inbox) = (Hints::GENERAL, self.has_inbox);
         if self.transport == LinkTransport::Library {
             session.writer = AmqpFrameWriter::for_library();
         }
-        (self.session, self.state) = (Some(session), State::Connecting);
+        (self.session, self.state) = (Some(session), State::Connecting { since_ms: now_ms });
         self.commands.push(TransportCommand::Connect);
     }
 
@@ -357,7 +389,13 @@ impl SessionLink {
             // The broker may still hold messages for consumers that had started. That counts as a
             // lost connection, so only an earlier failure is hidden.
             State::Resuming if session.has_spare_channel => self.open(session.options.birth, now_ms),
-            State::Connecting | State::Resuming | State::Up | State::Probing { .. } => {
+            State::Connecting { .. } if self.untried > 0 && last != Some(&SessionEvent::TakenOver) => {
+                self.untried -= 1;
+                self.settings.addresses.advance();
+                self.open(session.options.birth, now_ms);
+            }
+            State::Connecting { .. } | State::Resuming | State::Up | State::Probing { .. } => {
+                self.settings.addresses.advance();
                 self.events.extend(session.events);
             }
         }

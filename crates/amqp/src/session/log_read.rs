@@ -1,7 +1,7 @@
-//! Reads the broker log, the stream of past broadcasts. The stream does not report its end, so the
-//! reader first publishes a marker message, then reads from the beginning up to that marker.
+//! Runs a [`LogPass`] on the session's log channel. A consumer cannot change its offset, so the
+//! channel is closed and opened again for each one.
 
-use crate::{Ack, LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LOG_START, LogMark, Logged, Refusal};
+use crate::{Ack, LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LogCursor, LogMessage, LogPass, LogSeek, LogStep, Refusal};
 use amq_protocol::protocol::basic::{self, AMQPProperties};
 use amq_protocol::protocol::{AMQPClass, channel};
 
@@ -10,61 +10,79 @@ use super::handshake::SessionPhase;
 use super::header::Header;
 use super::request::{AmqpRequest, LOG_TAG};
 use super::writer::table;
-use super::{AmqpSession, BrokerOutcome, LOG, LOG_BATCH_BYTES_MAX, LOG_BATCH_MESSAGES_MAX, SUCCESS, SessionEvent};
+use super::{
+    AmqpSession, BrokerOutcome, LOG, LOG_BATCH_BYTES_MAX, LOG_BATCH_MESSAGES_MAX, SUCCESS, SessionEvent, index,
+};
 
-/// The progress of reading the broker log.
+/// Skipped messages are acknowledged in groups of this size, well within the prefetch count.
+const SKIPPED_PER_ACK: u64 = 64;
+
+/// The state of the log channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LogReadState {
     Closed,
-    /// The end marker, a message that shows this reader where to stop, has been published to the
-    /// log and awaits the broker's confirm.
-    Marking(LogMark),
     /// The log is being consumed. `upto` is the tag of the latest delivery.
     Reading {
-        mark: LogMark,
+        pass: LogPass,
         upto: u64,
     },
-    /// The read has reached the end of the log, and its channel is closing. If the host has
-    /// requested another read meanwhile, `next` identifies the message that will mark the end of
-    /// that read.
+    /// The channel is closing. `next` is the consumer to start afterwards.
     Closing {
-        next: Option<LogMark>,
+        next: Option<(LogPass, LogSeek)>,
     },
 }
 
 impl AmqpSession {
-    pub(super) fn open_log(&mut self, random: u64) {
+    pub(super) fn open_log(&mut self, cursor: LogCursor, random: u64) {
+        self.stop_reading_log();
         if self.options.bounds.log_bytes == 0 {
-            self.events.push_back(SessionEvent::LogEnd);
-            return;
+            return self.events.push_back(SessionEvent::LogEnd(cursor));
         }
-        let mark = LogMark { random };
-        match &mut self.log_read {
-            LogReadState::Closed => self.publish_mark(mark),
-            LogReadState::Closing { next } => *next = Some(mark),
-            LogReadState::Marking(_) | LogReadState::Reading { .. } => {}
+        self.replace_log_consumer(Some((LogPass::new(cursor, random), LogSeek::Next)));
+    }
+
+    /// Ends the read of the broker log, if there is one, and discards its pending events.
+    pub fn stop_reading_log(&mut self) {
+        self.events.retain(|event| !matches!(event, SessionEvent::LogBatch(..) | SessionEvent::LogEnd(_)));
+        if self.phase == SessionPhase::Ready {
+            self.replace_log_consumer(None);
         }
     }
 
-    fn publish_mark(&mut self, mark: LogMark) {
-        self.log_read = LogReadState::Marking(mark);
+    fn replace_log_consumer(&mut self, next: Option<(LogPass, LogSeek)>) {
+        match (self.log_read, next) {
+            (LogReadState::Closed, None) => {}
+            (LogReadState::Closed, Some((pass, seek))) => self.consume_log(pass, seek),
+            (LogReadState::Closing { .. }, _) => self.log_read = LogReadState::Closing { next },
+            (LogReadState::Reading { .. }, _) => {
+                self.log_read = LogReadState::Closing { next };
+                let close =
+                    channel::Close { reply_code: SUCCESS, reply_text: "read".into(), class_id: 0, method_id: 0 };
+                let class = AMQPClass::Channel(channel::AMQPMethod::Close(close));
+                self.send_request(LOG, AmqpRequest::CloseChannel, class);
+            }
+        }
+    }
+
+    fn consume_log(&mut self, pass: LogPass, seek: LogSeek) {
+        self.log_read = LogReadState::Reading { pass, upto: 0 };
         self.open_channel(LOG);
+        let log = self.options.names.log.clone();
+        if seek != LogSeek::Next {
+            return self.start_consumer(LOG, LOG_TAG, &log, LOG_PREFETCH, table(&seek.arguments()));
+        }
         self.enable_confirms(LOG);
-        let properties = AMQPProperties::default().with_type(LOG_MARK.into()).with_message_id(mark.to_string().into());
-        let routing_key = self.options.names.log.as_str().into();
-        let publish = basic::Publish { routing_key, mandatory: true, ..basic::Publish::default() };
+        // The broker handles a channel's methods in order, so the consumer receives the marker.
+        self.start_consumer(LOG, LOG_TAG, &log, LOG_PREFETCH, table(&seek.arguments()));
+        let id = pass.mark().to_string();
+        let properties = AMQPProperties::default().with_type(LOG_MARK.into()).with_message_id(id.into());
+        let publish = basic::Publish { routing_key: log.as_str().into(), mandatory: true, ..basic::Publish::default() };
         self.writer.message(LOG, publish, properties, LOG_MARK_BODY);
     }
 
     pub(super) fn on_mark_confirmed(&mut self, outcome: BrokerOutcome) {
-        match (self.log_read, outcome) {
-            (LogReadState::Marking(mark), BrokerOutcome::Confirmed) => {
-                self.log_read = LogReadState::Reading { mark, upto: 0 };
-                let log = self.options.names.log.clone();
-                self.start_consumer(LOG, LOG_TAG, &log, LOG_PREFETCH, table(&LOG_START));
-            }
-            (LogReadState::Marking(_), BrokerOutcome::Failed | BrokerOutcome::Unroutable) => self.on_mark_returned(),
-            (LogReadState::Closed | LogReadState::Reading { .. } | LogReadState::Closing { .. }, _) => {}
+        if outcome != BrokerOutcome::Confirmed && matches!(self.log_read, LogReadState::Reading { .. }) {
+            self.on_mark_returned();
         }
     }
 
@@ -79,64 +97,60 @@ impl AmqpSession {
     }
 
     pub(super) fn on_logged(&mut self, tag: u64, header: &Header, body: Vec<u8>) {
-        // Ignore deliveries unless a read is in progress. The broker can still deliver messages
-        // after the read has finished, until the channel is closed.
-        let LogReadState::Reading { mark, .. } = self.log_read else { return };
-        if matches!(self.phase, SessionPhase::Closing) {
+        // The broker can still deliver messages after a consumer has finished, until the channel is
+        // closed.
+        let (LogReadState::Reading { pass, upto }, SessionPhase::Ready) = (&mut self.log_read, self.phase) else {
             return;
-        }
-        self.log_read = LogReadState::Reading { mark, upto: tag };
-        match mark.tell(header.kind.as_deref(), header.id.as_deref()) {
-            Logged::Message => self.add_logged(body),
-            Logged::ForeignMark => {
-                // Stream messages are normally acknowledged when the host takes a batch of them.
-                // This message only marks where another reader stops, so it is never put in a
-                // batch. Acknowledge it now, unless a batch is pending, whose cumulative ack will
-                // include it.
-                if !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {
-                    self.acknowledge_log();
-                }
+        };
+        let (kind, id) = (header.kind.as_deref(), header.id.as_deref());
+        let step = pass.handle(LogMessage { offset: header.offset, kind, id, body: &body });
+        *upto = tag;
+        let pass = *pass;
+        match step {
+            LogStep::Skip if tag.is_multiple_of(SKIPPED_PER_ACK) => self.acknowledge_log(),
+            LogStep::Skip => {}
+            LogStep::Replay => self.add_logged(Some(body), pass.cursor()),
+            LogStep::Seek(seek) => {
+                self.add_logged(None, pass.cursor());
+                self.replace_log_consumer(Some((pass, seek)));
             }
-            Logged::OwnMark => {
-                self.events.push_back(SessionEvent::LogEnd);
-                self.log_read = LogReadState::Closing { next: None };
-                let close =
-                    channel::Close { reply_code: SUCCESS, reply_text: "read".into(), class_id: 0, method_id: 0 };
-                let class = AMQPClass::Channel(channel::AMQPMethod::Close(close));
-                self.send_request(LOG, AmqpRequest::CloseChannel, class);
+            LogStep::End => {
+                self.events.push_back(SessionEvent::LogEnd(pass.cursor()));
+                self.replace_log_consumer(None);
             }
         }
     }
 
-    fn add_logged(&mut self, body: Vec<u8>) {
+    fn add_logged(&mut self, body: Option<Vec<u8>>, cursor: LogCursor) {
         let last = self.events.iter_mut().rev().find_map(|event| match event {
-            SessionEvent::LogBatch(batch) => Some(batch),
+            SessionEvent::LogBatch(batch, cursor) => Some((batch, cursor)),
             _ => None,
         });
-        if let Some(batch) = last
+        if let Some((batch, after_batch)) = last
             && batch.len() < LOG_BATCH_MESSAGES_MAX
-            && batch.iter().map(Vec::len).sum::<usize>() + body.len() <= LOG_BATCH_BYTES_MAX
+            && batch.iter().chain(&body).map(Vec::len).sum::<usize>() <= LOG_BATCH_BYTES_MAX
         {
-            batch.push(body);
+            batch.extend(body);
+            *after_batch = cursor;
         } else {
-            self.events.push_back(SessionEvent::LogBatch(vec![body]));
+            self.events.push_back(SessionEvent::LogBatch(Vec::from_iter(body), cursor));
         }
     }
 
     /// Acknowledges the log deliveries once the host has taken all batches, so that the broker
     /// sends more. Acknowledging does not remove messages from a stream.
     pub(super) fn acknowledge_log(&mut self) {
-        let LogReadState::Reading { upto, .. } = self.log_read else { return };
-        if upto > 0 && !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(_))) {
-            self.writer.method(LOG, consuming::method(Ack { tag: upto, multiple: true }));
+        let LogReadState::Reading { upto: upto @ 1.., .. } = &mut self.log_read else { return };
+        if !self.events.iter().any(|event| matches!(event, SessionEvent::LogBatch(..))) {
+            self.writer.method(LOG, consuming::method(Ack { tag: std::mem::take(upto), multiple: true }));
         }
     }
 
     pub(super) fn on_log_closed(&mut self) {
-        if let LogReadState::Closing { next } = std::mem::replace(&mut self.log_read, LogReadState::Closed)
-            && let Some(mark) = next
-        {
-            self.publish_mark(mark);
+        // A channel that is closed early may never confirm its consumer.
+        self.pending_requests[index(LOG)].clear();
+        if let LogReadState::Closing { next } = std::mem::replace(&mut self.log_read, LogReadState::Closed) {
+            self.replace_log_consumer(next.filter(|_| self.phase == SessionPhase::Ready));
         }
     }
 }

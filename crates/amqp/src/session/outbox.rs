@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::{Birth, Names, Publication, Route, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_TTL_MS};
+use crate::{Birth, LogPosition, Names, Publication, Route, TAKE_OVER, TAKE_OVER_BODY, TAKE_OVER_TTL_MS};
 use amq_protocol::protocol::basic::{AMQPProperties, Publish};
 
 use super::writer::AmqpFrameWriter;
@@ -21,6 +21,8 @@ pub(super) struct SessionOutbox {
     last: u64,
     /// The sequence numbers of in-flight messages that the broker returned as unroutable.
     returned: BTreeSet<u64>,
+    /// Where the replica's last complete pass over the broker log ended.
+    pub(super) replayed: Option<LogPosition>,
 }
 
 #[derive(Debug)]
@@ -29,6 +31,7 @@ struct QueuedPublish {
     /// The AMQP parameters for publishing the frame, or `None` if its destination cannot exist. In
     /// that case, the frame is reported as unroutable.
     publication: Option<Publication>,
+    kind: Option<String>,
     body: Vec<u8>,
 }
 
@@ -47,7 +50,13 @@ const NAME_BYTES_MAX: usize = 255;
 
 impl SessionOutbox {
     pub(super) fn new() -> Self {
-        Self { waiting: VecDeque::new(), in_flight: VecDeque::new(), last: 0, returned: BTreeSet::new() }
+        Self {
+            waiting: VecDeque::new(),
+            in_flight: VecDeque::new(),
+            last: 0,
+            returned: BTreeSet::new(),
+            replayed: None,
+        }
     }
 
     /// Queues a frame for [`SessionOutbox::write`].
@@ -56,12 +65,13 @@ impl SessionOutbox {
             Route::One(name) if names.inbox(name).len() > NAME_BYTES_MAX => None,
             route => Publication::new(route, frame.ttl_ms, names, logged),
         };
-        self.waiting.push_back(QueuedPublish { id: frame.id, publication, body: frame.body });
+        let kind = publication.as_ref().and_then(|publication| publication.kind(self.replayed));
+        self.waiting.push_back(QueuedPublish { id: frame.id, publication, kind, body: frame.body });
     }
 
     /// Encodes all queued frames into `writer`.
     pub(super) fn write(&mut self, writer: &mut AmqpFrameWriter) {
-        while let Some(QueuedPublish { id, publication, body }) = self.waiting.pop_front() {
+        while let Some(QueuedPublish { id, publication, kind, body }) = self.waiting.pop_front() {
             let Some(publication) = publication else {
                 let outcome = Some(BrokerOutcome::Unroutable);
                 self.in_flight.push_back(InFlightPublish { id: Some(id), number: self.last, outcome });
@@ -71,6 +81,9 @@ impl SessionOutbox {
             let mut properties = AMQPProperties::default().with_delivery_mode(publication.delivery_mode());
             if let Some(ms) = publication.expiration_ms {
                 properties = properties.with_expiration(ms.to_string().into());
+            }
+            if let Some(kind) = kind {
+                properties = properties.with_type(kind.into());
             }
             if publication.mandatory {
                 // The broker returns unroutable messages without their confirm sequence number. Put

@@ -3,7 +3,7 @@
 mod frames;
 mod link;
 
-use crate::{Birth, Bounds, Names, Route, Source};
+use crate::{Birth, Bounds, LOG_OFFSET, Names, Route, Source};
 use amq_protocol::frame::{AMQPFrame, parse_frame};
 use amq_protocol::protocol::basic::{AMQPMethod as Basic, AMQPProperties};
 use amq_protocol::protocol::connection::AMQPMethod as Connecting;
@@ -525,41 +525,42 @@ fn handshake_times_out() {
 #[test]
 fn log_is_read_in_batches_up_to_marker() {
     let mut session = ready();
-    session.read_log(LOG_RANDOM);
-    assert_eq!(sent(&mut session).len(), 5);
-    session.receive(&[channel_open_ok(LOG), select_ok(LOG), acked(LOG, 1, false)].concat(), 0);
-    assert_eq!(sent(&mut session).len(), 2);
-    session.receive(&consuming(LOG, "log"), 0);
-    let mark = |random: u64| {
-        AMQPProperties::default().with_type("dayfly.log-end".into()).with_message_id(format!("{random:016x}").into())
+    let closed = method(LOG, AMQPClass::Channel(channel::AMQPMethod::CloseOk(channel::CloseOk {})));
+    let at = |offset: u64| {
+        let mut headers = amq_protocol::types::FieldTable::default();
+        headers.insert(LOG_OFFSET.into(), amq_protocol::types::AMQPValue::LongLongInt(offset as i64));
+        AMQPProperties::default().with_headers(headers)
     };
-    session.receive(&delivery(LOG, "log", 1, mark(6), b"end"), 0);
-    assert_eq!(sent(&mut session).len(), 1, "a foreign mark is acknowledged");
-    let none = AMQPProperties::default;
-    for tag in 2..=300 {
-        session.receive(&delivery(LOG, "log", tag, none(), b"m"), 0);
-    }
+    let mark = |offset, random: u64| {
+        at(offset).with_type("dayfly.log-end".into()).with_message_id(format!("{random:016x}").into())
+    };
+    session.read_log(LogCursor::OLDEST, LOG_RANDOM);
+    assert_eq!(sent(&mut session).len(), 7);
+    session.receive(&[channel_open_ok(LOG), select_ok(LOG), consuming(LOG, "log"), acked(LOG, 1, false)].concat(), 0);
+    session.receive(&[delivery(LOG, "log", 1, mark(364, LOG_RANDOM), b"end"), closed.clone()].concat(), 0);
+    assert_eq!(events(&mut session), [SessionEvent::LogBatch(Vec::new(), LogCursor::OLDEST)]);
+    assert_eq!(sent(&mut session).len(), 4, "the channel is replaced");
+    session.receive(&[channel_open_ok(LOG), consuming(LOG, "log")].concat(), 0);
+    (1..=64).for_each(|tag| session.receive(&delivery(LOG, "log", tag, mark(tag - 1, 6), b"end"), 0));
+    assert_eq!(sent(&mut session).len(), 1, "foreign marks are acknowledged");
+    (65..=364).for_each(|tag| session.receive(&delivery(LOG, "log", tag, at(tag - 1), b"m"), 0));
     assert_eq!(session.outgoing(), b"", "nothing has been taken");
-    let batch = session.next_event();
-    assert!(matches!(&batch, Some(SessionEvent::LogBatch(it)) if it.len() == LOG_BATCH_MESSAGES_MAX), "{batch:?}");
-    let batch = session.next_event();
-    assert!(
-        matches!(&batch, Some(SessionEvent::LogBatch(it)) if it.len() == 299 - LOG_BATCH_MESSAGES_MAX),
-        "{batch:?}"
-    );
-    let ack = basic::Ack { delivery_tag: 300, multiple: true };
+    for (length, last) in [(LOG_BATCH_MESSAGES_MAX, 319), (300 - LOG_BATCH_MESSAGES_MAX, 363)] {
+        let Some(SessionEvent::LogBatch(batch, cursor)) = session.next_event() else { panic!("no batch") };
+        assert_eq!((batch.len(), cursor.position()), (length, Some(LogPosition::new(last, None, b"m"))));
+    }
+    let ack = basic::Ack { delivery_tag: 364, multiple: true };
     assert_eq!(sent(&mut session), [AMQPFrame::Method(LOG, AMQPClass::Basic(Basic::Ack(ack)))]);
-    session.receive(&delivery(LOG, "log", 301, mark(LOG_RANDOM), b"end"), 0);
-    session.receive(&delivery(LOG, "log", 302, none(), b"later"), 0);
-    assert_eq!(events(&mut session), [SessionEvent::LogEnd]);
+    session.receive(&delivery(LOG, "log", 365, mark(364, LOG_RANDOM), b"end"), 0);
+    session.receive(&delivery(LOG, "log", 366, at(365), b"later"), 0);
+    assert!(matches!(events(&mut session)[..], [SessionEvent::LogEnd(_)]));
     // Request another log read while the previous read's channel is still closing. The new read
     // must start only after `close-ok` arrives.
     session.outgoing();
-    session.read_log(LOG_RANDOM);
+    session.read_log(LogCursor::OLDEST, LOG_RANDOM);
     assert_eq!(session.outgoing(), b"");
-    let ok = channel::AMQPMethod::CloseOk(channel::CloseOk {});
-    session.receive(&method(LOG, AMQPClass::Channel(ok)), 0);
-    assert_eq!(sent(&mut session).len(), 5);
+    session.receive(&closed, 0);
+    assert_eq!(sent(&mut session).len(), 7);
 }
 
 #[test]

@@ -57,7 +57,7 @@ impl<H: Host> Driver<H> {
             DriverPhase::Awake => {
                 has_input
                     || self.messages.have_arrived()
-                    || !self.log.is_empty()
+                    || self.log.has_batches()
                     || self.extend_until.is_some()
                     || (!self.requests.is_empty() && self.has_caught_up(now))
             }

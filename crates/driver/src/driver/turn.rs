@@ -87,7 +87,7 @@ impl<H: Host> Driver<H> {
             return Next;
         }
         self.forget_link(now.steady);
-        self.stop_reading();
+        self.log.stop();
         Last(if matches!(self.phase, DriverPhase::Gone) { Task::Retire } else { Task::Disconnect })
     }
 
@@ -148,7 +148,7 @@ impl<H: Host> Driver<H> {
         if std::mem::take(&mut self.has_restarted) {
             self.reload_deadline = Some(now.steady + BROKER_WAIT);
             self.forget_link(now.steady);
-            self.stop_reading();
+            self.log.stop();
             // Peers may not know about the restarted replica yet, so announce it again after
             // reconnecting.
             self.is_unannounced = true;
@@ -185,7 +185,11 @@ impl<H: Host> Driver<H> {
 
     fn report_lost_log(&mut self, _: Now) -> StepOutcome<H> {
         let can_check = self.is_awake() && self.is_linked();
-        if can_check && std::mem::take(&mut self.log_may_be_lost) { Once(Task::DoubtLog) } else { Next }
+        if !(can_check && std::mem::take(&mut self.log_may_be_lost)) {
+            return Next;
+        }
+        self.log.is_check_due = true;
+        Once(Task::DoubtLog)
     }
 
     fn settle(&mut self, now: Now) -> StepOutcome<H> {
@@ -242,10 +246,8 @@ impl<H: Host> Driver<H> {
     }
 
     fn replay(&mut self, _: Now) -> StepOutcome<H> {
-        let is_awake = self.is_awake();
-        let Some((bodies, end)) = self.log.pop_front_if(|_| is_awake) else { return Next };
-        self.is_reading_log = !end;
-        More(Task::Replay(bodies, end))
+        let batch = if self.is_awake() { self.log.pop() } else { None };
+        batch.map_or(Next, |(bodies, end)| More(Task::Replay(bodies, end)))
     }
 
     fn retry_parked(&mut self, now: Now) -> StepOutcome<H> {
@@ -308,13 +310,13 @@ impl<H: Host> Driver<H> {
         if !self.wants_log {
             // Stop reading the broker log once the component no longer needs it, for example
             // because a peer has supplied the data.
-            self.is_reading_log = false;
+            self.log.stop();
         }
         let can_read = self.is_linked() || !self.policy.log_over_link;
-        if !self.wants_log || self.is_reading_log || !can_read || self.is_draining() {
+        if !self.wants_log || self.log.is_reading || !can_read || self.is_draining() {
             return Next;
         }
-        self.is_reading_log = true;
+        self.log.begin(self.serves_anyone);
         Once(Task::ReadLog)
     }
 

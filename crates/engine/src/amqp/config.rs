@@ -11,7 +11,7 @@ use dayfly_amqp::{Bounds, QueueType, masked};
 pub struct AmqpConfig {
     /// `amqp://user:password@host:port/vhost`, or `amqps://` for TLS. The parts default to `guest`,
     /// `guest`, `localhost`, 5672 (5671 for TLS) and `/`. User, password and vhost must be
-    /// percent-encoded.
+    /// percent-encoded. For a broker with several nodes, this may be a comma-separated list.
     pub url: String,
     /// The cluster name, which is part of every exchange and queue name.
     pub cluster: String,

@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use dayfly_amqp::{Names, Publication};
+use dayfly_amqp::{LogPosition, Names, Publication};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use lapin::message::BasicReturnMessage;
@@ -28,6 +28,8 @@ pub(super) struct ConfirmTracker {
     returned: BTreeSet<u64>,
     /// Whether the broker rejected the most recently settled broadcast frame.
     pub(super) is_fan_out_rejected: bool,
+    /// Where the replica's last complete pass over the broker log ended.
+    pub(super) replayed: Option<LogPosition>,
 }
 
 struct NumberedConfirm {
@@ -44,6 +46,7 @@ impl ConfirmTracker {
             pending: FuturesUnordered::new(),
             returned: BTreeSet::new(),
             is_fan_out_rejected: false,
+            replayed: None,
         }
     }
 
@@ -58,6 +61,9 @@ impl ConfirmTracker {
         let mut properties = BasicProperties::default().with_delivery_mode(publication.delivery_mode());
         if let Some(ms) = publication.expiration_ms {
             properties = properties.with_expiration(ms.to_string().into());
+        }
+        if let Some(kind) = publication.kind(self.replayed) {
+            properties = properties.with_type(kind.into());
         }
         let Publication { exchange, key, mandatory, .. } = publication;
         if mandatory {

@@ -1,9 +1,10 @@
-//! Parses a broker's URL and TLS settings, and opens connections to it.
+//! Parses a broker's URLs and TLS settings, and opens connections to one of its nodes.
 
 use std::str::FromStr;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use dayfly_amqp::{Names, Refusal, has_bare_separator, masked};
+use dayfly_amqp::{DIFFERENT_VHOSTS, NODE_CONNECT_MS, Names, Refusal, has_bare_separator, masked, split_urls};
 use lapin::tcp::OwnedTLSConfig;
 use lapin::uri::{AMQPScheme, AMQPUri};
 use lapin::{Connection, ConnectionProperties};
@@ -13,42 +14,62 @@ use super::AmqpConfig;
 use super::error;
 use crate::broker::BrokerError;
 
-/// A validated broker address with its credentials and TLS settings.
+/// The validated addresses of a broker, with its TLS settings.
 pub(super) struct Endpoint {
-    uri: AMQPUri,
-    /// The broker's `host:port`, for error messages.
-    pub(super) address: String,
+    pub(super) nodes: Vec<NodeAddress>,
+    /// The index of the node that is tried first.
+    current: AtomicUsize,
     certificates: Option<String>,
     cluster: String,
     names: Names,
     limit: Duration,
 }
 
-impl Endpoint {
-    pub(super) fn new(config: &AmqpConfig) -> Result<Self, BrokerError> {
-        let refuse = |reason: String| BrokerError::Refused(reason);
-        let read = match has_bare_separator(&config.url) {
+/// The address of one broker node, with the credentials.
+pub(super) struct NodeAddress {
+    pub(super) uri: AMQPUri,
+    /// The node's `host:port`, for error messages.
+    pub(super) address: String,
+}
+
+impl NodeAddress {
+    fn parse(url: &str, heartbeat_s: u16) -> Result<Self, String> {
+        let read = match has_bare_separator(url) {
             true => Err("the password seems to contain an unescaped /, ? or #".to_owned()),
-            false => AMQPUri::from_str(&config.url),
+            false => AMQPUri::from_str(url),
         };
         let mut uri = read.map_err(|reason| {
-            let shown = masked(&config.url);
+            let shown = masked(url);
             // Some parse errors quote the URL, so mask its password there too.
-            let reason = reason.replace(&config.url, &shown);
-            refuse(format!(
+            let reason = reason.replace(url, &shown);
+            format!(
                 "{shown} is not a valid broker URL such as amqp://user:password@host:5672/vhost: {reason}. \
                  Percent-encode special characters in the user, password and vhost: / is %2F, @ %40, : %3A, # %23, ? \
                  %3F, % %25 and a space %20"
-            ))
+            )
         })?;
-        if let Some(host) = literal_v6(&config.url) {
+        if let Some(host) = literal_v6(url) {
             uri.authority.host = host;
         }
         if uri.vhost.is_empty() {
             "/".clone_into(&mut uri.vhost);
         }
-        if uri.query.heartbeat.is_none() {
-            uri.query.heartbeat = Some(config.heartbeat_s);
+        uri.query.heartbeat.get_or_insert(heartbeat_s);
+        Ok(Self { address: format!("{}:{}", uri.authority.host, uri.authority.port), uri })
+    }
+
+    pub(super) fn is_tls(&self) -> bool {
+        self.uri.scheme == AMQPScheme::AMQPS
+    }
+}
+
+impl Endpoint {
+    pub(super) fn new(config: &AmqpConfig) -> Result<Self, BrokerError> {
+        let refuse = |reason: String| BrokerError::Refused(reason);
+        let nodes = split_urls(&config.url).into_iter().map(|url| NodeAddress::parse(url, config.heartbeat_s));
+        let nodes = nodes.collect::<Result<Vec<_>, _>>().map_err(refuse)?;
+        if nodes.iter().any(|node| node.uri.vhost != nodes[0].uri.vhost) {
+            return Err(refuse(DIFFERENT_VHOSTS.to_owned()));
         }
         let names = Names::new(&config.cluster).map_err(refuse)?;
         let certificates = match &config.ca_file {
@@ -62,21 +83,14 @@ impl Endpoint {
                 Some(text)
             }
         };
-        let address = format!("{}:{}", uri.authority.host, uri.authority.port);
+        // A random first node spreads the processes over the broker.
+        let current = AtomicUsize::new(getrandom::u32().unwrap_or(0) as usize % nodes.len());
         let limit = Duration::from_millis(config.connect_ms);
-        Ok(Self { uri, address, certificates, cluster: config.cluster.clone(), names, limit })
+        Ok(Self { nodes, current, certificates, cluster: config.cluster.clone(), names, limit })
     }
 
     pub(super) fn names(&self) -> &Names {
         &self.names
-    }
-
-    pub(super) fn is_tls(&self) -> bool {
-        self.uri.scheme == AMQPScheme::AMQPS
-    }
-
-    pub(super) fn uri(&self) -> &AMQPUri {
-        &self.uri
     }
 
     pub(super) fn limit(&self) -> Duration {
@@ -87,12 +101,60 @@ impl Endpoint {
         OwnedTLSConfig { identity: None, cert_chain: self.certificates.clone() }
     }
 
+    /// Returns the index of the node that new connections try first.
+    pub(super) fn current(&self) -> usize {
+        self.current.load(Ordering::Relaxed)
+    }
+
+    /// Makes new connections avoid a node that has failed, unless they already do.
+    pub(super) fn leave_node(&self, index: usize) {
+        let next = (index + 1) % self.nodes.len();
+        let _ = self.current.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);
+    }
+
     pub(super) fn timeout_error(&self) -> BrokerError {
-        let ms = self.limit.as_millis();
-        Refusal::too_slow(&self.address, ms).into()
+        Refusal::too_slow(&self.nodes[self.current()].address, self.limit.as_millis()).into()
     }
 
     pub(super) async fn connect(&self) -> Result<Connection, BrokerError> {
+        self.on_any_node(|node| self.connect_to(node)).await.map(|(connection, _)| connection)
+    }
+
+    /// Runs `attempt` for one node after another until it succeeds, and returns that node's index
+    /// too. If all fail, a rejection is reported in preference to an unreachable node.
+    pub(super) async fn on_any_node<'a, T, F: Future<Output = Result<T, BrokerError>>>(
+        &'a self,
+        attempt: impl Fn(&'a NodeAddress) -> F,
+    ) -> Result<(T, usize), BrokerError> {
+        let (first, mut errors) = (self.current(), Vec::new());
+        for index in (first..self.nodes.len()).chain(0..first) {
+            match self.with_node_timeout(&self.nodes[index], attempt(&self.nodes[index])).await {
+                Ok(value) => {
+                    self.current.store(index, Ordering::Relaxed);
+                    return Ok((value, index));
+                }
+                Err(error) => errors.push(error),
+            }
+            // The caller may give up before the next node responds.
+            self.leave_node(index);
+        }
+        let rejection = errors.iter().position(|error| matches!(error, BrokerError::Refused(_)));
+        Err(errors.swap_remove(rejection.unwrap_or(0)))
+    }
+
+    pub(super) async fn with_node_timeout<T>(
+        &self,
+        node: &NodeAddress,
+        attempt: impl Future<Output = Result<T, BrokerError>>,
+    ) -> Result<T, BrokerError> {
+        let limit =
+            if self.nodes.len() > 1 { self.limit.min(Duration::from_millis(NODE_CONNECT_MS)) } else { self.limit };
+        timeout(limit, attempt)
+            .await
+            .unwrap_or_else(|_| Err(Refusal::too_slow(&node.address, limit.as_millis()).into()))
+    }
+
+    pub(super) async fn connect_to(&self, node: &NodeAddress) -> Result<Connection, BrokerError> {
         let properties = ConnectionProperties::default()
             .with_client_property("product".into(), "Dayfly".into())
             .with_client_property("version".into(), env!("CARGO_PKG_VERSION").into())
@@ -100,15 +162,10 @@ impl Endpoint {
         let runtime = lapin::runtime::default_runtime().map_err(|error| {
             BrokerError::Refused(format!("no async runtime is available: {}", error::describe(&error)))
         })?;
-        let attempt = Connection::connect_uri_with_config(self.uri.clone(), properties, self.tls(), runtime);
-        match timeout(self.limit, attempt).await {
-            Ok(Ok(connection)) => Ok(connection),
-            Ok(Err(error)) => {
-                let user = &self.uri.authority.userinfo.username;
-                Err(error::connect_error(&error, &self.address, user, &self.uri.vhost, self.is_tls()))
-            }
-            Err(_) => Err(self.timeout_error()),
-        }
+        let NodeAddress { uri, address } = node;
+        Connection::connect_uri_with_config(uri.clone(), properties, self.tls(), runtime).await.map_err(|error| {
+            error::connect_error(&error, address, &uri.authority.userinfo.username, &uri.vhost, node.is_tls())
+        })
     }
 }
 
@@ -152,7 +209,7 @@ mod tests {
 
     #[test]
     fn address_and_vhost_are_parsed_from_url() {
-        let endpoint = |url: &str| Endpoint::new(&AmqpConfig::new(url, "c")).expect("the URL is valid");
+        let endpoint = |url: &str| NodeAddress::parse(url, 0).expect("the URL is valid");
         assert_eq!(endpoint("amqp://[::1]:1234/%2f").uri.authority.host, "::1");
         assert_eq!(endpoint("amqp://u:p@127.0.0.1").address, "127.0.0.1:5672");
         assert_eq!(endpoint("amqps://h").address, "h:5671");
@@ -171,6 +228,7 @@ mod tests {
             let reason = refused(AmqpConfig::new(url, "c"));
             assert!(reason.contains("is not a valid broker URL") && !reason.contains("secret"), "{reason}");
         }
+        assert!(refused(AmqpConfig::new("amqp://a/v,amqp://b/w", "c")).contains("different virtual hosts"));
         assert!(refused(AmqpConfig::new("amqp://h", "C")).contains("is not a valid cluster name"));
         let ca_file = Some("no-such-file.pem".into());
         assert!(refused(AmqpConfig { ca_file, ..AmqpConfig::new("amqps://h", "c") }).contains("no-such-file.pem"));

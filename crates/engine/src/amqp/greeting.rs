@@ -9,9 +9,8 @@ use dayfly_amqp::DeliveryLimit;
 use futures_util::{AsyncReadExt, AsyncWriteExt};
 use lapin::tcp::AMQPUriTcpExt;
 use lapin::types::{AMQPValue, FieldTable};
-use tokio::time::timeout;
 
-use super::endpoint::Endpoint;
+use super::endpoint::{Endpoint, NodeAddress};
 use super::error;
 use crate::broker::BrokerError;
 
@@ -22,6 +21,7 @@ const GREETING_BYTES_MAX: usize = 1 << 16;
 pub(super) struct Greeting {
     pub(super) product: String,
     pub(super) version: String,
+    pub(super) cluster_name: String,
 }
 
 impl Greeting {
@@ -32,18 +32,15 @@ impl Greeting {
 }
 
 pub(super) async fn read(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
-    match timeout(endpoint.limit(), handshake(endpoint)).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(endpoint.timeout_error()),
-    }
+    endpoint.on_any_node(|node| handshake(endpoint, node)).await.map(|(greeting, _)| greeting)
 }
 
-async fn handshake(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
-    let on_socket = |error| error::socket_error(&error, &endpoint.address, endpoint.is_tls());
+pub(super) async fn handshake(endpoint: &Endpoint, node: &NodeAddress) -> Result<Greeting, BrokerError> {
+    let on_socket = |error| error::socket_error(&error, &node.address, node.is_tls());
     let runtime = lapin::runtime::default_runtime()
         .map_err(|error| BrokerError::Refused(format!("no async runtime is available: {}", error::describe(&error))))?;
     let tls = endpoint.tls();
-    let stream = endpoint.uri().connect_with_config_async(tls.as_ref(), &runtime).await;
+    let stream = node.uri.connect_with_config_async(tls.as_ref(), &runtime).await;
     let mut stream = stream.map_err(on_socket)?;
     let header = AMQPFrame::ProtocolHeader(ProtocolVersion::amqp_0_9_1());
     let (hello, _) = gen_frame(&header)(WriteContext::from(Vec::new()))
@@ -63,13 +60,17 @@ async fn handshake(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
         match parse_frame(received.as_slice()) {
             Ok((_, AMQPFrame::Method(0, AMQPClass::Connection(connection::AMQPMethod::Start(start))))) => {
                 let text = |key: &str| text_of(&start.server_properties, key);
-                return Ok(Greeting { product: text("product"), version: text("version") });
+                return Ok(Greeting {
+                    product: text("product"),
+                    version: text("version"),
+                    cluster_name: text("cluster_name"),
+                });
             }
             Err(error) if error.is_incomplete() => {}
             Ok(_) | Err(_) => break,
         }
     }
-    Err(error::no_amqp(&endpoint.address))
+    Err(error::no_amqp(&node.address))
 }
 
 fn text_of(properties: &FieldTable, key: &str) -> String {

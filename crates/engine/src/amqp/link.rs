@@ -29,8 +29,8 @@ use super::pool::ConnectionHandle;
 use super::topology::{self, declare_and_bind, declare_passive, declare_shared, table};
 use super::{AmqpContext, PublishChannel};
 use crate::broker::{
-    Attachment, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BoxFuture, BrokerError, Delivery, Link, LinkEvent, PROBE_MAX,
-    Source,
+    Attachment, BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BoxFuture, BrokerError, Delivery, Link, LinkEvent, LogPosition,
+    PROBE_MAX, Source,
 };
 use crate::contract::Frame;
 use crate::world::system_now_ms;
@@ -514,10 +514,8 @@ impl Link for AmqpLink {
                 Err(_) => {
                     connections.iter().for_each(ConnectionHandle::mark_dead);
                     let limit = PROBE_MAX.as_millis();
-                    let reason = format!(
-                        "{} did not respond to a liveness check within {limit} ms",
-                        self.shared.endpoint.address
-                    );
+                    let reason =
+                        format!("{} did not respond to a liveness check within {limit} ms", publishing.address());
                     self.fail(BrokerError::Unreachable(reason));
                 }
             }
@@ -525,10 +523,24 @@ impl Link for AmqpLink {
     }
 
     fn blocked(&self) -> Option<String> {
-        let rejected =
-            "a queue is rejecting messages, as a full inbox does under a policy with overflow: reject-publish";
+        let rejected = "a queue is rejecting messages, as a classic queue does if its broker node is down, or a full \
+            inbox under a policy with overflow: reject-publish";
         let alarm = self.channels.as_ref()?.publisher.connection.blocked();
         alarm.or_else(|| self.outcomes.is_fan_out_rejected.then(|| rejected.to_owned()))
+    }
+
+    fn has_alarm(&self) -> bool {
+        self.channels.as_ref().is_some_and(|channels| channels.publisher.connection.blocked().is_some())
+    }
+
+    fn abandon(self: Box<Self>) -> BrokerError {
+        let connections = self.channels.iter().flat_map(|it| [&it.connection, &it.publisher.connection]);
+        connections.for_each(ConnectionHandle::mark_dead);
+        Refusal::unconfirmed(self.channels.as_ref().map_or("the broker", |it| it.publisher.connection.address())).into()
+    }
+
+    fn set_replayed(&mut self, position: Option<LogPosition>) {
+        self.outcomes.replayed = position;
     }
 
     fn acknowledge(&mut self, tags: &[u64]) {

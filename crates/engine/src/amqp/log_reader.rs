@@ -1,13 +1,14 @@
-//! Reads the broker log, a RabbitMQ stream. A reader appends an end marker when it opens, then
-//! consumes from the oldest message up to that marker.
+//! Reads the broker log, a RabbitMQ stream, as a [`LogPass`] directs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_amqp::{LOG_MARK, LOG_MARK_BODY, LOG_PREFETCH, LOG_START, LogMark, Logged, Refusal};
+use dayfly_amqp::{LOG_MARK, LOG_MARK_BODY, LOG_OFFSET, LOG_PREFETCH, LogMessage, LogPass, LogSeek, LogStep, Refusal};
 use futures_util::{FutureExt, StreamExt};
+use lapin::message::Delivery;
 use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicPublishOptions};
+use lapin::protocol::constants::REPLY_SUCCESS;
 use lapin::types::AMQPValue;
 use lapin::{BasicProperties, Channel, Confirmation, Consumer};
 use tokio::time::timeout;
@@ -16,43 +17,35 @@ use super::error::{BrokerContext, request_error};
 use super::pool::ConnectionHandle;
 use super::topology::{self, declare_shared, table};
 use super::{AmqpContext, PublishChannel};
-use crate::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BoxFuture, BrokerError, LogReader};
+use crate::broker::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX, BoxFuture, BrokerError, LogCursor, LogReader};
+
+const OPERATION: &str = "reading the broker log";
+/// Messages are acknowledged in groups of this size. That replenishes the prefetch window, and does
+/// not remove them from the stream.
+const MESSAGES_PER_ACK: u64 = 64;
 
 /// A reader of the broker log.
 pub(super) struct AmqpLogReader {
+    shared: Arc<AmqpContext>,
+    pass: LogPass,
     /// The stream consumer, or `None` once the end marker has been reached.
     open: Option<LogConsumer>,
-    limit: Duration,
-    /// Stream offset of the first message, or `None` until one has arrived.
-    first: Option<u64>,
-}
-
-/// The header that holds a message's zero-based offset in the stream.
-const OFFSET: &str = "x-stream-offset";
-
-fn offset(delivery: &lapin::message::Delivery) -> Option<u64> {
-    let AMQPValue::LongLongInt(offset) = delivery.properties.headers().as_ref()?.inner().get(OFFSET)? else {
-        return None;
-    };
-    u64::try_from(*offset).ok()
 }
 
 struct LogConsumer {
     consumer: Consumer,
     channel: Channel,
-    /// The marker message that this reader appended to the log. Reading stops when it arrives.
-    mark: LogMark,
     /// A message that did not fit into the previous batch.
-    next: Option<lapin::message::Delivery>,
-    _connection: ConnectionHandle,
+    next: Option<Delivery>,
+    connection: ConnectionHandle,
 }
 
-/// Appends a marker message that shows where to stop reading, and starts consuming the log from its
-/// oldest message.
+/// Starts consuming at the end of the log, and appends the marker that shows where to stop reading.
 pub(super) async fn open(
     shared: &Arc<AmqpContext>,
     connection: ConnectionHandle,
     publisher: PublishChannel,
+    cursor: LogCursor,
 ) -> Result<AmqpLogReader, BrokerError> {
     let names = &shared.names;
     let mut channel = connection.channel().await?;
@@ -64,7 +57,10 @@ pub(super) async fn open(
     let operation = || format!("reading {log}");
     let random =
         getrandom::u64().map_err(|error| BrokerError::Refused(format!("cannot generate a random number: {error}")))?;
-    let mark = LogMark { random };
+    let pass = LogPass::new(cursor, random);
+    // The log may have been deleted after it was declared on this connection.
+    let consumer = consume(&channel, log, LogSeek::Next).await.inspect_err(|_| connection.note_declared(false))?;
+    let mark = pass.mark();
     let properties = BasicProperties::default().with_type(LOG_MARK.into()).with_message_id(mark.to_string().into());
     let options = BasicPublishOptions { mandatory: true, immediate: false };
     let put = async {
@@ -87,90 +83,102 @@ pub(super) async fn open(
             )));
         }
     }
-    topology::prefetch(&channel, LOG_PREFETCH).await.broker_context(operation)?;
-    let options = BasicConsumeOptions::default();
-    let consumer =
-        channel.basic_consume(log.into(), "".into(), options, table(&LOG_START)).await.broker_context(operation)?;
-    let open = LogConsumer { consumer, channel, mark, next: None, _connection: connection };
-    Ok(AmqpLogReader { open: Some(open), limit: Duration::from_millis(shared.config.connect_ms), first: None })
+    let open = Some(LogConsumer { consumer, channel, next: None, connection });
+    Ok(AmqpLogReader { shared: Arc::clone(shared), pass, open })
+}
+
+async fn consume(channel: &Channel, log: &str, seek: LogSeek) -> Result<Consumer, BrokerError> {
+    let operation = || format!("reading {log}");
+    topology::prefetch(channel, LOG_PREFETCH).await.broker_context(operation)?;
+    let (options, arguments) = (BasicConsumeOptions::default(), table(&seek.arguments()));
+    channel.basic_consume(log.into(), "".into(), options, arguments).await.broker_context(operation)
+}
+
+fn message_of(Delivery { properties, data, .. }: &Delivery) -> LogMessage<'_> {
+    let offset = match properties.headers().as_ref().and_then(|headers| headers.inner().get(LOG_OFFSET)) {
+        Some(AMQPValue::LongLongInt(offset)) => u64::try_from(*offset).ok(),
+        _ => None,
+    };
+    let [kind, id] = [properties.kind(), properties.message_id()].map(|text| text.as_ref().map(|text| text.as_str()));
+    LogMessage { offset, kind, id, body: data }
+}
+
+impl LogConsumer {
+    /// Returns the next message. Without `wait`, returns `None` unless one has already arrived.
+    async fn receive(&mut self, wait: Option<Duration>) -> Result<Option<Delivery>, BrokerError> {
+        if let Some(delivery) = self.next.take() {
+            return Ok(Some(delivery));
+        }
+        let timed_out = |_| BrokerError::Unreachable("timed out before reaching the end of the broker log".to_owned());
+        let item = match (self.consumer.next().now_or_never(), wait) {
+            (Some(item), _) => item,
+            (None, Some(limit)) => timeout(limit, self.consumer.next()).await.map_err(timed_out)?,
+            (None, None) => return Ok(None),
+        };
+        let delivery = item.ok_or_else(|| BrokerError::Unreachable("the broker log was deleted".to_owned()))?;
+        let delivery = delivery.map_err(|error| request_error(&error, OPERATION))?;
+        if delivery.delivery_tag.is_multiple_of(MESSAGES_PER_ACK) {
+            let acknowledged = self.channel.basic_ack(delivery.delivery_tag, BasicAckOptions { multiple: true });
+            acknowledged.await.broker_context(|| OPERATION.to_owned())?;
+        }
+        Ok(Some(delivery))
+    }
+
+    async fn seek(&mut self, log: &str, seek: LogSeek) -> Result<(), BrokerError> {
+        // A closed channel delivers nothing either, so an error can be ignored.
+        let _ = self.channel.close(REPLY_SUCCESS, "read".into()).await;
+        self.channel = self.connection.channel().await?;
+        self.consumer = consume(&self.channel, log, seek).await?;
+        Ok(())
+    }
 }
 
 impl AmqpLogReader {
-    /// Reads the next batch of messages, and returns it with a flag for whether the end marker was
-    /// reached.
-    async fn batch(
-        open: &mut LogConsumer,
-        limit: Duration,
-        first: &mut Option<u64>,
-    ) -> Result<(Vec<Bytes>, bool), BrokerError> {
-        let mut batch = Vec::new();
-        let (mut bytes, mut last_tag, mut ended) = (0, None, false);
-        while batch.len() < BATCH_MESSAGES_MAX {
-            let delivery = match open.next.take() {
-                Some(delivery) => delivery,
-                None => {
-                    // Block for the first message of a batch, then add only messages that have
-                    // already arrived.
-                    let item = if batch.is_empty() {
-                        let timed_out = |_| {
-                            BrokerError::Unreachable("timed out before reaching the end of the broker log".to_owned())
-                        };
-                        timeout(limit, open.consumer.next()).await.map_err(timed_out)?
-                    } else {
-                        let Some(item) = open.consumer.next().now_or_never() else { break };
-                        item
-                    };
-                    match item {
-                        Some(Ok(delivery)) => delivery,
-                        Some(Err(error)) => return Err(request_error(&error, "reading the broker log")),
-                        None => return Err(BrokerError::Unreachable("the broker log was deleted".to_owned())),
-                    }
+    /// Waits for the first message of a batch, and adds those that have already arrived.
+    async fn batch(&mut self) -> Result<Option<Vec<Bytes>>, BrokerError> {
+        let Some(open) = &mut self.open else { return Ok(None) };
+        let (limit, before) = (Duration::from_millis(self.shared.config.connect_ms), self.pass.cursor());
+        let (mut batch, mut bytes) = (Vec::new(), 0);
+        while batch.len() < BATCH_MESSAGES_MAX
+            && let Some(delivery) = open.receive(batch.is_empty().then_some(limit)).await?
+        {
+            if !batch.is_empty() && bytes + delivery.data.len() > BATCH_BYTES_MAX {
+                open.next = Some(delivery);
+                break;
+            }
+            match self.pass.handle(message_of(&delivery)) {
+                LogStep::Skip => {}
+                LogStep::Replay => {
+                    bytes += delivery.data.len();
+                    batch.push(Bytes::from(delivery.data));
                 }
-            };
-            *first = first.or_else(|| offset(&delivery));
-            let properties = &delivery.properties;
-            let kind = properties.kind().as_ref().map(|kind| kind.as_str());
-            let id = properties.message_id().as_ref().map(|id| id.as_str());
-            match open.mark.tell(kind, id) {
-                Logged::OwnMark => {
-                    ended = true;
-                    break;
-                }
-                Logged::ForeignMark => last_tag = Some(delivery.delivery_tag),
-                Logged::Message => {
-                    if !batch.is_empty() && bytes + delivery.data.len() > BATCH_BYTES_MAX {
-                        open.next = Some(delivery);
+                LogStep::Seek(seek) => {
+                    let connection = open.connection.clone();
+                    self.shared.with_timeout(&connection, open.seek(&self.shared.names.log, seek)).await?;
+                    if self.pass.cursor() != before {
                         break;
                     }
-                    bytes += delivery.data.len();
-                    last_tag = Some(delivery.delivery_tag);
-                    batch.push(Bytes::from(delivery.data));
+                }
+                LogStep::End => {
+                    self.open = None;
+                    return Ok(Some(batch).filter(|batch| !batch.is_empty()));
                 }
             }
         }
-        if let Some(tag) = last_tag.filter(|_| !ended) {
-            // Acknowledging replenishes the prefetch window. It does not remove messages from a
-            // stream.
-            let acknowledged = open.channel.basic_ack(tag, BasicAckOptions { multiple: true }).await;
-            acknowledged.broker_context(|| "reading the broker log".to_owned())?;
-        }
-        Ok((batch, ended))
+        Ok(Some(batch))
     }
 }
 
 impl LogReader for AmqpLogReader {
     fn next(&mut self) -> BoxFuture<'_, Result<Option<Vec<Bytes>>, BrokerError>> {
-        Box::pin(async move {
-            let Some(open) = &mut self.open else { return Ok(None) };
-            let (batch, ended) = Self::batch(open, self.limit, &mut self.first).await?;
-            if ended {
-                self.open = None;
-            }
-            Ok(Some(batch).filter(|batch| !batch.is_empty()))
-        })
+        Box::pin(self.batch())
+    }
+
+    fn cursor(&self) -> LogCursor {
+        self.pass.cursor()
     }
 
     fn dropped(&self) -> u64 {
-        self.first.unwrap_or_default()
+        self.pass.dropped()
     }
 }

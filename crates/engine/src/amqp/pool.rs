@@ -33,6 +33,9 @@ struct PoolState {
 
 struct PooledConnection {
     connection: Connection,
+    endpoint: Arc<Endpoint>,
+    /// The index of the connection's node in `endpoint`.
+    node: usize,
     /// Whether the cluster's shared queues were declared on this connection and have not been found
     /// missing since.
     declared: AtomicBool,
@@ -156,11 +159,13 @@ impl Pool {
         {
             return Err(error.clone());
         }
-        match self.endpoint.connect().await {
-            Ok(connection) => {
+        match self.endpoint.on_any_node(|node| self.endpoint.connect_to(node)).await {
+            Ok((connection, node)) => {
                 let (declared, timed_out) = (AtomicBool::new(false), AtomicBool::new(false));
                 let (alarm, unlimited) = (BlockedMonitor::of(&connection).into(), OnceCell::new());
-                let shared = Arc::new(PooledConnection { connection, declared, timed_out, alarm, unlimited });
+                let endpoint = Arc::clone(&self.endpoint);
+                let shared =
+                    Arc::new(PooledConnection { connection, endpoint, node, declared, timed_out, alarm, unlimited });
                 connections.live.push(Arc::clone(&shared));
                 connections.failed = None;
                 Ok((ConnectionHandle { shared }, true))
@@ -183,7 +188,8 @@ fn links_max(connection: &Connection) -> usize {
 
 impl PooledConnection {
     fn is_usable(&self) -> bool {
-        self.connection.status().connected() && !self.timed_out.load(Ordering::Relaxed)
+        let is_alive = self.connection.status().connected() && !self.timed_out.load(Ordering::Relaxed);
+        is_alive && self.node == self.endpoint.current()
     }
 
     fn blocked(&self) -> Option<String> {
@@ -254,6 +260,17 @@ impl ConnectionHandle {
     /// Marks the connection as dead, so that the pool no longer hands it out.
     pub(super) fn mark_dead(&self) {
         self.shared.timed_out.store(true, Ordering::Relaxed);
+        self.leave_node();
+    }
+
+    /// Makes later links use another broker node than this connection's, if there is one.
+    pub(super) fn leave_node(&self) {
+        self.shared.endpoint.leave_node(self.shared.node);
+    }
+
+    /// Returns the `host:port` of the connection's node.
+    pub(super) fn address(&self) -> &str {
+        &self.shared.endpoint.nodes[self.shared.node].address
     }
 
     /// Returns whether the cluster's shared queues must still be declared on this connection.

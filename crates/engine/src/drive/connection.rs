@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dayfly_driver::{Action, Driver, Watch};
-use dayfly_host::http::durability;
+use dayfly_host::http::{confirm, durability};
 use tokio::time::timeout;
 
 use super::LoopExit;
@@ -86,10 +86,12 @@ impl ConnectionManager {
         &self.attachment.name
     }
 
-    pub(super) fn describe(&self, report: &mut Report) {
+    pub(super) fn describe(&self, driver: &Driver<Native>, report: &mut Report) {
         report.connected = self.link.is_some();
         report.unlinked.clone_from(&self.last_error);
-        report.blocked = self.link.as_ref().and_then(|link| link.blocked());
+        report.blocked =
+            self.link.as_ref().and_then(|link| link.blocked().or_else(|| driver.stall().map(str::to_owned)));
+        report.confirm_wait_s = driver.confirm_wait().as_secs();
         (report.freeze_gaps, report.freeze_gap_ms_max) = self.stalls;
     }
 
@@ -125,14 +127,22 @@ impl ConnectionManager {
                 (Action::ServeAnyone(serve), Some(link)) => link.serve_anyone(serve),
                 (Action::Publish(frames), Some(link)) => {
                     self.counters.sent(&frames);
+                    link.set_replayed(driver.replayed());
                     link.publish(frames);
                 }
                 (Action::Acknowledge(tags), Some(link)) => link.acknowledge(&tags),
                 (Action::ServeAnyone(_) | Action::Publish(_) | Action::Acknowledge(_), None) => {}
                 // Send errors are ignored here and below, because the caller may have dropped its
                 // receiver.
-                (Action::Answer(ConfirmWaiter::Client { reply: responder, response }), _) => {
-                    drop(responder.send(response))
+                (
+                    Action::Answer(
+                        ConfirmWaiter::Client { reply, response } | ConfirmWaiter::BestEffort { reply, response },
+                    ),
+                    _,
+                ) => drop(reply.send(response)),
+                (Action::Unconfirmed(ConfirmWaiter::BestEffort { reply, mut response }), _) => {
+                    confirm::drop_session_token(&mut response.headers);
+                    drop(reply.send(response))
                 }
                 (Action::Answer(ConfirmWaiter::Delivery(done)), _) => drop(done.send(())),
                 (Action::Unconfirmed(ConfirmWaiter::Client { reply: responder, .. }), _) => {
@@ -223,6 +233,14 @@ impl ConnectionManager {
         }
         driver.unlinked(self.rng.next_f64(), self.clock.now());
         Ok(())
+    }
+
+    /// Gives up the connection if the broker has confirmed nothing for too long.
+    pub(super) fn check_confirms(&mut self, driver: &mut Driver<Native>) -> Result<(), LoopExit> {
+        let Some(link) = self.link.take_if(|link| driver.check_confirms(link.has_alarm(), self.clock.now())) else {
+            return Ok(());
+        };
+        self.handle_link_event(driver, LinkEvent::Broken(link.abandon()))
     }
 
     /// Checks whether the process was paused, and if so probes the broker connection. A failed

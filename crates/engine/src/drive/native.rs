@@ -55,6 +55,8 @@ pub(super) enum ResponseChannel {
 pub(super) enum ConfirmWaiter {
     /// A client whose response is held until its write is confirmed.
     Client { reply: oneshot::Sender<Response>, response: Response },
+    /// A client whose write succeeds even if the broker does not confirm it in time.
+    BestEffort { reply: oneshot::Sender<Response>, response: Response },
     /// A caller of `Replica::deliver`, waiting for its messages to be processed.
     Delivery(oneshot::Sender<()>),
 }
@@ -62,7 +64,7 @@ pub(super) enum ConfirmWaiter {
 impl ConfirmWaiter {
     pub(super) fn is_connected(&self) -> bool {
         match self {
-            Self::Client { reply, .. } => !reply.is_closed(),
+            Self::Client { reply, .. } | Self::BestEffort { reply, .. } => !reply.is_closed(),
             Self::Delivery(done) => !done.is_closed(),
         }
     }

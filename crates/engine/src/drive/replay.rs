@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 use super::component::DrivenInstance;
 use super::counters::Counters;
-use crate::broker::{BoxFuture, Broker, BrokerError, LogReader};
+use crate::broker::{BoxFuture, Broker, BrokerError, LogCursor, LogReader};
 use crate::world::Rng;
 
 /// A read from the broker log that is in progress.
@@ -18,7 +18,7 @@ type Reading = BoxFuture<'static, LogReadResult>;
 /// The result of one read from the broker log.
 pub(super) enum LogReadResult {
     Batch(Box<dyn LogReader>, Vec<Bytes>),
-    End,
+    End(LogCursor),
     Failed(BrokerError),
 }
 
@@ -34,10 +34,10 @@ struct LogPassStats {
 }
 
 /// Waits for `pause`, then opens the broker log and reads its first batch.
-fn open(broker: Arc<dyn Broker>, pause: Duration) -> Reading {
+fn open(broker: Arc<dyn Broker>, pause: Duration, cursor: LogCursor) -> Reading {
     Box::pin(async move {
         sleep(pause).await;
-        match broker.read_log().await {
+        match broker.read_log_from(cursor).await {
             Ok(reader) => read(reader).await,
             Err(error) => LogReadResult::Failed(error),
         }
@@ -47,7 +47,7 @@ fn open(broker: Arc<dyn Broker>, pause: Duration) -> Reading {
 async fn read(mut reader: Box<dyn LogReader>) -> LogReadResult {
     match reader.next().await {
         Ok(Some(bodies)) => LogReadResult::Batch(reader, bodies),
-        Ok(None) => LogReadResult::End,
+        Ok(None) => LogReadResult::End(reader.cursor()),
         Err(error) => LogReadResult::Failed(error),
     }
 }
@@ -99,41 +99,41 @@ impl LogReplayer {
         }
     }
 
-    /// Starts reading from the oldest message: immediately the first time, and with backoff on
-    /// later passes.
-    pub(super) fn start(&mut self) {
+    /// Starts reading at `cursor`: immediately the first time, and with backoff on later passes.
+    pub(super) fn start(&mut self, cursor: LogCursor) {
         let pause = std::mem::take(&mut self.pause);
-        self.reading = Some(open(Arc::clone(&self.broker), pause));
+        self.reading = Some(open(Arc::clone(&self.broker), pause, cursor));
     }
 
-    /// Passes a batch to the driver and starts the next read. After an error, reading restarts from
-    /// the oldest message, because replaying a message twice is harmless but skipping one is not.
+    /// Passes a batch to the driver and starts the next read. After an error, reading restarts
+    /// after the last batch that the component has received.
     pub(super) fn handle(&mut self, component: &mut DrivenInstance, result: LogReadResult) {
         self.reading = None;
         match result {
             LogReadResult::Batch(reader, bodies) => {
                 self.backoff.reset();
-                self.log_read.dropped = reader.dropped();
+                self.log_read.dropped = self.log_read.dropped.max(reader.dropped());
                 self.log_read.bytes +=
                     bodies.iter().map(|body| (body.len() + MESSAGE_OVERHEAD_BYTES) as u64).sum::<u64>();
                 self.counters.replayed(&bodies);
-                component.driver.log(bodies, false);
+                component.driver.log_at(bodies, false, reader.cursor());
                 self.reading = Some(Box::pin(read(reader)));
             }
             // Treat a cluster without a broker log like an empty log.
-            LogReadResult::End | LogReadResult::Failed(BrokerError::Refused(_)) => {
+            LogReadResult::End(_) | LogReadResult::Failed(BrokerError::Refused(_)) => {
+                let cursor = if let LogReadResult::End(cursor) = result { cursor } else { LogCursor::default() };
                 let LogPassStats { dropped, bytes } = std::mem::take(&mut self.log_read);
                 // A full broker log drops only its oldest sixteenth, so it normally stays close to
                 // its size limit. If messages were dropped and the log is below half of that limit,
                 // it was trimmed abnormally. Record its size for the status report.
                 self.log_cut_at = (dropped > 0 && bytes < component.options.config.log_bytes / 2).then_some(bytes);
                 self.pause = self.backoff.pause(self.rng.next_f64());
-                component.driver.log(Vec::new(), true);
+                component.driver.log_at(Vec::new(), true, cursor);
             }
             LogReadResult::Failed(BrokerError::Unreachable(_) | BrokerError::TakenOver) => {
                 self.log_read = LogPassStats::default();
                 self.pause = self.backoff.pause(self.rng.next_f64());
-                self.start();
+                self.start(component.driver.log_cursor());
             }
         }
     }

@@ -1,6 +1,7 @@
 //! Error responses that the host generates without calling the component.
 
 use dayfly_driver::Disclosure;
+use dayfly_host::http::confirm::{ConfirmRejection, TOO_MANY_WAITING};
 use dayfly_host::http::durability;
 
 use crate::contract::{Effects, Response};
@@ -16,18 +17,30 @@ pub(super) fn unconfirmed(replica: &str, cause: &str) -> Response {
 pub(super) fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) -> Response {
     match disclosure {
         Disclosure::Acknowledgement => unconfirmed(replica, &durability::store_cause(reason)),
-        Disclosure::Observation => {
-            let message = durability::unstored_read(reason);
-            let mut response = unavailable(replica, "no_replica", &message);
-            response.headers.push(("retry-after".to_owned(), "1".to_owned()));
-            response
-        }
+        Disclosure::Observation => retryable(replica, "no_replica", &durability::unstored_read(reason)),
     }
 }
 
 /// Builds the response to a read that would exceed the staleness bound.
 pub(super) fn too_stale(replica: &str) -> Response {
-    let mut response = unavailable(replica, "no_replica", dayfly_host::short::TOO_STALE);
+    retryable(replica, "no_replica", dayfly_host::short::TOO_STALE)
+}
+
+/// Builds the response to a write that finds too many others waiting for the broker.
+pub(super) fn too_many_waiting(replica: &str) -> Response {
+    retryable(replica, "busy", TOO_MANY_WAITING)
+}
+
+/// Builds the response to a write that asks for a confirmation that the replica does not offer.
+pub(super) fn confirm_rejected(
+    replica: &str,
+    ConfirmRejection { status, code, message }: ConfirmRejection,
+) -> Response {
+    Response { status, ..unavailable(replica, code, &message) }
+}
+
+fn retryable(replica: &str, code: &str, message: &str) -> Response {
+    let mut response = unavailable(replica, code, message);
     response.headers.push(("retry-after".to_owned(), "1".to_owned()));
     response
 }

@@ -24,6 +24,10 @@ pub const STREAM_HEADERS: [(&str, &str); 3] = [("content-type", TYPE), ("cache-c
 /// How often a host without change notifications repeats a waiting request.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The maximum number of writes that a server holds and repeats after `not_yet`. In a broker outage,
+/// repeating them all would leave no time for reads. Further writes get that error at once.
+pub const HELD_WRITES_MAX: usize = 256;
+
 /// The long-poll and streaming options in a request's headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WaitOptions {
@@ -69,9 +73,7 @@ impl WaitOptions {
 
 /// Parses the first `wait` preference of a `prefer` header, capped at `WAIT_MAX`.
 fn timeout(preferences: &str) -> Option<Duration> {
-    let mut pairs = preferences.split(',').filter_map(|preference| preference.split(';').next()?.split_once('='));
-    let (_, seconds) = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("wait"))?;
-    let seconds: u64 = seconds.trim().trim_matches('"').parse().ok()?;
+    let seconds: u64 = super::preference(preferences, "wait")?.parse().ok()?;
     Some(Duration::from_secs(seconds).min(WAIT_MAX))
 }
 

@@ -1,7 +1,7 @@
 //! The settings that every host passes to the component and the broker, converted to bytes and
 //! milliseconds.
 
-use dayfly_amqp::QueueType;
+use dayfly_amqp::{QueueType, split_urls};
 
 use super::{EMBEDDED, NATIVE, SettingError, SettingValues, table};
 
@@ -29,6 +29,7 @@ pub struct ReplicaSettings {
     pub log_bytes: u64,
     pub inbox_bytes: u64,
     pub queue_type: QueueType,
+    pub strict_confirm: bool,
 }
 
 impl ReplicaSettings {
@@ -56,10 +57,18 @@ impl ReplicaSettings {
             idempotency_bytes: values.number_given(&table::IDEMPOTENCY_MIB).map(|mib| mib << 20),
             log_bytes: log_mib(values) << 20,
             inbox_bytes: values.number(&table::INBOX_MIB) << 20,
-            queue_type: QueueType::of_word(values.text(&table::QUEUE_TYPE))
-                .expect("the settings table only allows valid queue types"),
+            queue_type: queue_type(values),
+            strict_confirm: values.switch(&table::STRICT_CONFIRM),
         })
     }
+}
+
+/// Returns the type of new queues. With classic queues, the loss of any broker node can stop all
+/// writes, so they are the default only for a broker with one address.
+pub fn queue_type(values: &SettingValues) -> QueueType {
+    let has_several_nodes = values.text_given(&table::BROKER).is_some_and(|urls| split_urls(urls).len() > 1);
+    let default = if has_several_nodes { QueueType::Quorum } else { QueueType::Classic };
+    values.text_given(&table::QUEUE_TYPE).and_then(QueueType::of_word).unwrap_or(default)
 }
 
 /// Returns the size of the broker log in MiB, or 0 if the log is disabled.

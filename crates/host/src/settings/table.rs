@@ -56,8 +56,13 @@ settings! {
             on SPIN: BrokerUrl, Described("required");
             on EMBEDDED: BrokerUrl, Described("none, for a database without peers");
             "The RabbitMQ URL: amqp://USER:PASSWORD@HOST:PORT/VHOST, or amqps:// for TLS. \
-             Percent-encode special characters. Prefer the environment variable or the settings \
-             file, since flags are visible in the process list";
+             Percent-encode special characters. For a broker with several nodes, give one URL for \
+             each, separated by commas. Prefer the environment variable or the settings file, since \
+             flags are visible in the process list";
+        RETRY_START: "retry-start", "true|false" [embedded]
+            Switch, Described("true for `new Dayfly()`, false for `connect()`");
+            "Keep trying if the broker is unreachable when the replica starts. A wrong \
+             configuration stops the replica in either case";
         CA_FILE: "ca-file", "FILE" [up node doctor purge lambda embedded]
             Path, Described("the bundled certificate authorities");
             "A PEM file of additional certificate authorities for amqps://";
@@ -94,8 +99,12 @@ settings! {
              `broker` once the broker has confirmed it, `stored` once it is also saved in `data` \
              or Spin's key-value store. Spin also accepts `both`, an alias of `stored`, and \
              `store`, which waits for the save but not for the broker";
+        STRICT_CONFIRM: "strict-confirm", "true|false" [up node lambda spin embedded]
+            Switch, Is("false");
+            "Reject a write that asks for a weaker confirmation than `confirm`, with 403 \
+             confirm_forbidden";
         QUEUE_TYPE: "queue-type", "TYPE" [up node doctor lambda spin embedded]
-            Choice(&QueueType::WORDS), Is("classic");
+            Choice(&QueueType::WORDS), Described("classic; quorum if `broker` has several URLs");
             "The type of new RabbitMQ queues: `classic`, or `quorum` to survive the loss of one of \
              three broker nodes. Existing queues keep their type. Use the same value in the whole \
              cluster";
@@ -134,7 +143,7 @@ settings! {
         QUEUE: "queue" renamed "request-backlog", "N" [up node]
             Number(0, 65_536), Is("1024");
             "How many requests may wait for a free replica (`dayfly up`) or be in progress at \
-             once (`dayfly node`). Additional requests get 503 no_replica";
+             once (`dayfly node`, for reads and writes each). Additional requests get 503 no_replica";
         CONCURRENCY: "concurrency", "N" [up]
             Number(1, 1_000), Is("16");
             "How many requests each replica handles at a time. Use 1 to behave like a Lambda \
@@ -268,8 +277,8 @@ settings! {
             Number(16, 1_048_576), Described("eight times `store-mib`, at least 512");
             on SPIN: Number(0, 1_048_576), Described("eight times `store-mib`, at least 512");
             "The size of the broker log. Setting it also enables the log. Choose at least eight \
-             times `store-mib`, since a full snapshot of the store is added to the log each time \
-             new writes fill a quarter of it. On Spin, 0 counts as unset";
+             times `store-mib`, since a full snapshot of the store is added to the log before \
+             new writes fill more than a quarter of it. On Spin, 0 counts as unset";
         DATA: "data", "DIRECTORY|URL" [up node lambda embedded]
             Path, Described("none: data is only in memory, and in the broker log if there is one");
             "The directory or bucket where state is saved, and loaded from at startup. A \

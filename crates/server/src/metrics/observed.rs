@@ -146,8 +146,10 @@ const FAMILIES: &[Family] = families! {
     "dayfly_connected" Sum, seen => f64::from(seen.report.connected);
         "Whether the replica is connected to its broker (1) or not (0). A frozen replica is not connected.";
     "dayfly_blocked" Sum, seen => f64::from(seen.report.blocked.is_some());
-        "Whether the broker is blocking the replica's messages (1), because it is low on memory or disk or a queue \
-         rejects them.";
+        "Whether the broker is blocking the replica's messages (1), because it is low on memory or disk, a queue \
+         rejects them, or it has confirmed none for 10 s.";
+    "dayfly_confirm_wait_seconds" Greatest, seen => seen.report.confirm_wait_s as f64;
+        "How long published frames have waited without the broker confirming any.";
     "dayfly_entries" Greatest, seen => seen.status.as_ref()?.entries as f64;
         "Live entries in the store.";
     "dayfly_keys" Greatest, seen => seen.status.as_ref()?.keys as f64;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{InvokeError, Phase, Replica, Watched};
+use dayfly_host::http::wait::is_read;
 use dayfly_server::lifecycle;
 use dayfly_server::metrics::{self, Exposition, ObservedReplica, ResponseCounts, StatusMetrics, Type};
 use dayfly_server::{HttpServerError, Readiness, ReplicaBackend, Woken};
@@ -22,8 +23,10 @@ pub struct NodeBackend(Arc<NodeBackendState>);
 struct NodeBackendState {
     replica: RwLock<Replica>,
     restarts: AtomicU64,
-    /// Limits the number of requests in flight.
-    permits: Semaphore,
+    /// Limit the numbers of reads and of writes in flight. Writes that wait for the broker must not
+    /// use up the permits of reads.
+    reads: Semaphore,
+    writes: Semaphore,
     responses: ResponseCounts,
 }
 
@@ -31,11 +34,12 @@ const STATUS_MAX: Duration = Duration::from_secs(2);
 
 impl NodeBackend {
     pub fn new(replica: Replica, requests_max: usize) -> Self {
-        let (permits, replica) = (Semaphore::new(requests_max.max(1)), RwLock::new(replica));
+        let [reads, writes] = [(); 2].map(|()| Semaphore::new(requests_max.max(1)));
         Self(Arc::new(NodeBackendState {
-            replica,
+            replica: RwLock::new(replica),
             restarts: AtomicU64::new(0),
-            permits,
+            reads,
+            writes,
             responses: ResponseCounts::default(),
         }))
     }
@@ -70,7 +74,8 @@ impl ReplicaBackend for NodeBackend {
     async fn invoke(&self, name: Option<&str>, request: Request) -> Result<Response, HttpServerError> {
         let replica = self.replica_named(name)?;
         let busy = || HttpServerError::NoReplica("too many requests are in flight".to_owned());
-        let _permit = self.0.permits.try_acquire().map_err(|_| busy())?;
+        let permits = if is_read(&request.method, &request.path) { &self.0.reads } else { &self.0.writes };
+        let _permit = permits.try_acquire().map_err(|_| busy())?;
         replica.invoke(request).await.map_err(|error| match error {
             InvokeError::NotTaken => {
                 HttpServerError::NoReplica("the replica has stopped or is shutting down".to_owned())

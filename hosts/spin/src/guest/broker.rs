@@ -37,7 +37,7 @@ impl SpinHost {
             return Ok(());
         }
         let connecting = ConnectGuard::new(self);
-        let connected = self.connect().await;
+        let connected = self.connect_to_any_node().await;
         drop(connecting);
         self.state.borrow_mut().connect_failure = connected.as_ref().err().map(describe);
         if let Err(error) = &connected {
@@ -50,9 +50,33 @@ impl SpinHost {
         connected
     }
 
+    /// Tries each of the broker's addresses once, until one accepts.
+    async fn connect_to_any_node(self: &Rc<Self>) -> Result<(), Refusal> {
+        let replica = self.replica();
+        let mut untried = replica.addresses.borrow().count();
+        loop {
+            let Err(error) = self.connect().await else { return Ok(()) };
+            replica.addresses.borrow_mut().advance();
+            untried -= 1;
+            if untried == 0 {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Drops the connection if the broker has confirmed nothing for too long.
+    pub fn check_confirms(&self) {
+        let mut state = self.state.borrow_mut();
+        let has_alarm = state.connection.as_ref().is_some_and(|link| link.session.blocked().is_some());
+        if state.driver.check_confirms(has_alarm, now()) {
+            log_line(Refusal::unconfirmed("the broker").reason());
+            state.drop_connection();
+        }
+    }
+
     async fn connect(self: &Rc<Self>) -> Result<(), Refusal> {
         let replica = self.replica();
-        let (address, settings) = (&replica.address, &replica.settings);
+        let (address, settings) = (&replica.addresses.borrow().current().clone(), &replica.settings);
         let tls = address.is_tls.then(|| Tls::new(&address.host, settings.broker_ca.as_deref()));
         let tls = tls.transpose().map_err(Refusal::Refused)?;
         let (reader, writer) = dial::connect(address, settings).await?;
@@ -187,12 +211,12 @@ impl HostState {
                 self.driver.settled(outcomes, now());
                 return true;
             }
-            Some(SessionEvent::LogBatch(bodies)) => {
-                self.driver.log(bodies, false);
+            Some(SessionEvent::LogBatch(bodies, cursor)) => {
+                self.driver.log_at(bodies, false, cursor);
                 return true;
             }
-            Some(SessionEvent::LogEnd) => {
-                self.driver.log(Vec::new(), true);
+            Some(SessionEvent::LogEnd(cursor)) => {
+                self.driver.log_at(Vec::new(), true, cursor);
                 return true;
             }
             Some(SessionEvent::Closed) => None,
@@ -212,6 +236,7 @@ impl HostState {
     pub fn drop_connection(&mut self) {
         if self.connection.take().is_some_and(|link| link.is_ready) {
             self.had_outage = true;
+            self.replica.iter().for_each(|replica| replica.addresses.borrow_mut().advance());
             self.driver.unlinked(random_fraction(), now());
         }
     }

@@ -98,9 +98,8 @@ impl SpinHost {
                     continue;
                 }
                 Task::ReadLog => {
-                    if let Some(link) = &mut self.state.borrow_mut().connection {
-                        link.session.read_log(random());
-                    }
+                    let HostState { connection, driver, .. } = &mut *self.state.borrow_mut();
+                    connection.iter_mut().for_each(|link| link.session.read_log(driver.log_cursor(), random()));
                     continue;
                 }
                 Task::Save => {
@@ -131,6 +130,9 @@ impl SpinHost {
         }
         let task = state.driver.next(now());
         state.perform_actions();
+        if task.is_none() && !state.driver.is_reading_log() {
+            state.connection.iter_mut().for_each(|link| link.session.stop_reading_log());
+        }
         task
     }
 
@@ -189,6 +191,7 @@ impl HostState {
             match (action, &mut self.connection) {
                 (Action::ServeAnyone(serve), Some(link)) => link.session.serve_anyone(serve),
                 (Action::Publish(frames), Some(link)) => {
+                    link.session.set_replayed(self.driver.replayed());
                     for frame in frames {
                         let route = match &frame.route {
                             types::Route::Everyone => Route::Everyone,

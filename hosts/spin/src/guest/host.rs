@@ -3,25 +3,30 @@
 use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 
-use dayfly_amqp::session::BrokerAddress;
+use dayfly_amqp::session::BrokerAddresses;
 use dayfly_amqp::{Names, Refusal};
-use dayfly_driver::{Disclosure, Driver};
+use dayfly_driver::{BEST_EFFORT_WAIT, Disclosure, Driver};
+use dayfly_host::http::confirm::{self, BrokerWait, Confirmation};
+use dayfly_host::http::wait::is_read;
 use dayfly_host::storage::{Backlog, KeyValueCheckpoints};
 
 use super::bindings::dayfly::replica::outbox::Verdict;
 use super::bindings::dayfly::replica::{api, bursts};
-use super::clock::{Poller, now_ms};
+use super::clock::{Poller, now, now_ms};
 use super::connection::BrokerConnection;
 use super::log::log_line;
 use super::policy::{SpinDriverTypes, driver};
 use super::provider::RemoteJwks;
-use super::response::{SpinResponse, check_cluster_keys, no_replica, not_stored, unconfirmed};
+use super::response::{SpinResponse, check_cluster_keys, error_response, no_replica, not_stored, unconfirmed};
 use super::values::SpinValues;
 use super::writes::{FrameProgress, PendingFrames};
-use crate::settings::{SpinConfirm, SpinSettings};
+use crate::settings::SpinSettings;
 
 /// Time limit for storing a write and getting it confirmed by the broker, in milliseconds.
 pub const CONFIRM_MS: u64 = 10_000;
+/// The maximum number of writes that wait in one instance for a broker that is away. Spin gives an
+/// instance 16 requests at a time, and the rest must stay free for reads.
+const WAITING_MAX: usize = 8;
 
 /// One Spin instance. Its replica is started by the first request.
 #[derive(Default)]
@@ -37,7 +42,7 @@ pub struct SpinHost {
 pub struct ReplicaInfo {
     pub name: String,
     pub settings: SpinSettings,
-    pub address: BrokerAddress,
+    pub addresses: RefCell<BrokerAddresses>,
     pub names: Names,
     pub checkpoints: KeyValueCheckpoints<SpinValues>,
     pub started_ms: u64,
@@ -175,42 +180,67 @@ impl SpinHost {
         if let Err(rejection) = check_cluster_keys() {
             return rejection;
         }
-        let Some((response, write)) = self.invoke(request, replica.settings.confirm.requires_broker()).await else {
+        let confirmation = match self.admit(request) {
+            Ok(confirmation) => confirmation,
+            Err(rejection) => return rejection.with_header("dayfly-replica", &replica.name),
+        };
+        let Some((mut response, write)) = self.invoke(request, confirmation.broker == BrokerWait::Fully).await else {
             return no_replica("the replica abandoned the request while waiting for a counter lease");
         };
         let Some(disclosure) = Disclosure::of(&request.method, &request.path, response.status) else {
             return response.into();
         };
-        match self.await_durability(disclosure, write.as_deref(), replica.settings.confirm).await {
-            Ok(()) => response.into(),
+        match self.await_durability(disclosure, write.as_deref(), confirmation).await {
+            Ok(()) => {
+                let is_unconfirmed = write.is_some_and(|write| write.outcome.get() != Some(Verdict::Confirmed));
+                if is_unconfirmed && confirmation.broker == BrokerWait::Briefly {
+                    confirm::drop_session_token(&mut response.headers);
+                }
+                response.into()
+            }
             Err(error) => error.with_header("dayfly-replica", &replica.name),
         }
     }
 
-    /// Waits until the state that a response depends on is as durable as the `confirm` setting
-    /// requires.
+    /// Returns what the response to a request waits for, or the error that rejects the request.
+    fn admit(&self, request: &api::Request) -> Result<Confirmation, SpinResponse> {
+        let rules = self.replica().settings.confirm_rules();
+        if is_read(&request.method, &request.path) {
+            return Ok(rules.default);
+        }
+        let confirmation = rules.for_write(&request.headers);
+        let confirmation = confirmation.map_err(|it| error_response(it.status, it.code, &it.message))?;
+        let state = self.state.borrow();
+        let is_crowded = || state.driver.is_broker_away(now()) && state.writes.waiting() >= WAITING_MAX;
+        if confirmation.broker == BrokerWait::Fully && is_crowded() {
+            return Err(error_response(503, "busy", confirm::TOO_MANY_WAITING).with_header("retry-after", "1"));
+        }
+        Ok(confirmation)
+    }
+
+    /// Waits until the state that a response depends on is as durable as `confirm` requires.
     async fn await_durability(
         self: &Rc<Self>,
         disclosure: Disclosure,
         write: Option<&FrameProgress>,
-        confirm: SpinConfirm,
+        confirm: Confirmation,
     ) -> Result<(), SpinResponse> {
-        if write.is_none() && !confirm.requires_store() {
+        if write.is_none() && !confirm.is_stored {
             return Ok(());
         }
         let until_ms = now_ms() + CONFIRM_MS;
         self.record_changes();
-        if confirm == SpinConfirm::Local {
+        if confirm == Confirmation::new(false, false) {
             return Ok(());
         }
         self.send_unawaited_writes();
         if let Err(reason) = self.store_backlog().await
-            && confirm.requires_store()
+            && confirm.is_stored
         {
             return Err(not_stored(disclosure, &reason));
         }
         match write {
-            Some(write) => self.await_frame(write, confirm, until_ms).await,
+            Some(write) => self.await_frame(write, confirm.broker, until_ms).await,
             None => Ok(()),
         }
     }
@@ -227,19 +257,28 @@ impl SpinHost {
         }
     }
 
-    /// Waits until the message that carries a write is sent to the broker and, if the `confirm`
-    /// setting requires it, confirmed.
+    /// Waits until the message that carries a write is sent to the broker and, as far as `wait`
+    /// requires, confirmed.
     async fn await_frame(
         self: &Rc<Self>,
         write: &FrameProgress,
-        confirm: SpinConfirm,
+        wait: BrokerWait,
         until_ms: u64,
     ) -> Result<(), SpinResponse> {
-        let poller = Poller::start();
+        let (poller, brief_until) = (Poller::start(), now().steady + BEST_EFFORT_WAIT);
         loop {
             self.tick();
+            let is_optional = match wait {
+                BrokerWait::Never => true,
+                BrokerWait::Briefly => {
+                    let is_away = self.state.borrow().driver.is_broker_away(now());
+                    is_away || write.outcome.get().is_some() || now().steady >= brief_until
+                }
+                BrokerWait::Fully => false,
+            };
             match write.outcome.get() {
-                _ if !confirm.requires_broker() && (write.is_sent.get() || now_ms() >= until_ms) => return Ok(()),
+                _ if is_optional && (wait == BrokerWait::Briefly || write.is_sent.get()) => return Ok(()),
+                _ if wait != BrokerWait::Fully && now_ms() >= until_ms => return Ok(()),
                 Some(Verdict::Confirmed) => return Ok(()),
                 None if now_ms() < until_ms => poller.pause().await,
                 None | Some(Verdict::Failed | Verdict::Unroutable) => {

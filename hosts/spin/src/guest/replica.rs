@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_amqp::session::BrokerAddress;
+use dayfly_amqp::session::{BrokerAddress, BrokerAddresses};
 use dayfly_amqp::{Names, Refusal, Secret};
 use dayfly_driver::Watch;
 use dayfly_host::storage::{KeyValueCheckpoints, LoadedValues, SavedParts};
@@ -99,14 +99,15 @@ impl SpinHost {
         let starting = StartGuard(Rc::clone(self));
         let started_ms = now_ms();
         let settings = self.settings().await?.clone();
-        let address = BrokerAddress::read(&settings.broker).map_err(|reason| no_replica(&reason))?;
+        let addresses = BrokerAddresses::read(&settings.broker, random(), BrokerAddress::read);
+        let addresses = addresses.map_err(|reason| no_replica(&reason))?.into();
         let names = Names::new(&settings.shared.cluster).map_err(|reason| no_replica(&reason))?;
         let name = format!("spin-{:016x}", random());
         let values = SpinValues::open().await.map_err(|reason| no_replica(&reason))?;
         let checkpoints = KeyValueCheckpoints::new(values, &settings.shared.cluster, &name);
         {
             let mut state = self.state.borrow_mut();
-            state.replica = Some(Rc::new(ReplicaInfo { name, settings, address, names, checkpoints, started_ms }));
+            state.replica = Some(Rc::new(ReplicaInfo { name, settings, addresses, names, checkpoints, started_ms }));
             state.driver = driver();
         }
 
@@ -340,6 +341,7 @@ async fn run_timers(guard: TimerTaskGuard) {
         if let Some(link) = &mut host.state.borrow_mut().connection {
             link.session.tick(now_ms());
         }
+        host.check_confirms();
         // Process session events here too: a heartbeat timeout produces no input that would wake
         // the reader task.
         host.process_events();

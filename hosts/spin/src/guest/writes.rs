@@ -40,6 +40,11 @@ impl PendingFrames {
         }
     }
 
+    /// Returns the number of requests that wait for a frame.
+    pub fn waiting(&self) -> usize {
+        self.0.values().map(|write| Rc::strong_count(write) - 1).sum()
+    }
+
     /// Returns whether a request is waiting for a frame that the component has not emitted yet,
     /// because it is still batching writes.
     pub fn is_batch_open(&self) -> bool {

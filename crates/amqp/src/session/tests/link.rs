@@ -12,8 +12,12 @@ const READY: SessionEvent = SessionEvent::Ready { backlog: 3, servers: 0 };
 const NO_QUEUE: &str = "NOT_FOUND - no queue 'q' in vhost '/'";
 
 fn connecting() -> SessionLink {
-    let SessionOptions { address, names, bounds, inbox_expires_ms, .. } = options();
-    let settings = LinkSettings { address, ca: None, names, bounds, name: "NAME".to_owned(), inbox_expires_ms };
+    connecting_to(options().address.into())
+}
+
+fn connecting_to(addresses: BrokerAddresses) -> SessionLink {
+    let SessionOptions { names, bounds, inbox_expires_ms, .. } = options();
+    let settings = LinkSettings { addresses, ca: None, names, bounds, name: "NAME".to_owned(), inbox_expires_ms };
     let mut link = SessionLink::new(settings, LinkTransport::Library);
     link.connect(BIRTH, 0);
     link
@@ -73,7 +77,7 @@ fn reset() -> TransportEvent {
 #[test]
 fn control_messages_are_documented() {
     let mut reader = connected();
-    reader.read_log(0xab);
+    reader.read_log(LogCursor::default(), 0xab);
     for (mut link, id, id_form) in
         [(connecting(), "1000-5", "`TIME-RANDOM`"), (reader, "00000000000000ab", "16 random hexadecimal digits")]
     {
@@ -89,6 +93,32 @@ fn control_messages_are_documented() {
         ));
     }
     assert_documented(&format!("at most {LOG_BATCH_MESSAGES_MAX} messages and {LOG_BATCH_BYTES_MAX} bytes"));
+}
+
+#[test]
+fn each_address_is_tried_before_a_failure_is_reported() {
+    let read = |list| BrokerAddresses::read(list, 4, BrokerAddress::read);
+    assert!(read("amqp://a/v,amqp://b/w").is_err_and(|reason| reason.contains("virtual hosts")));
+    let mut link = connecting_to(read("amqp://a, amqp://b,amqp://c").unwrap());
+    let host = |link: &SessionLink| link.settings().addresses.current().host.clone();
+    assert_eq!((host(&link), link.take_commands()), ("b".to_owned(), vec![Connect]));
+    link.handle([reset()], 0);
+    assert_eq!(
+        (host(&link), link.take_commands(), taken(&mut link)),
+        ("c".to_owned(), vec![Disconnect, Connect], vec![])
+    );
+    // This node accepts the connection, but never responds.
+    link.tick(link.next_tick_ms().unwrap());
+    assert_eq!((host(&link), link.next_tick_ms(), taken(&mut link)), ("a".to_owned(), Some(6_000), vec![]));
+    link.handle([reset()], 3_000);
+    assert!(matches!(taken(&mut link)[..], [SessionEvent::Broken(_)]));
+
+    link.connect(BIRTH, 0);
+    serve(&mut link, 0);
+    assert_eq!((host(&link), taken(&mut link)), ("b".to_owned(), vec![READY]));
+    link.fail_unconfirmed(0);
+    assert!(matches!(&taken(&mut link)[..], [SessionEvent::Broken(it)] if it.contains("b:5672 stopped confirming")));
+    assert_eq!(host(&link), "c");
 }
 
 #[test]
@@ -227,7 +257,7 @@ proptest! {
                 3 => link.retire(0),
                 4 => link.probe(0),
                 5 => link.tick(tag * 1_000),
-                6 => link.read_log(0),
+                6 => link.read_log(LogCursor::default(), 0),
                 7 => link.serve_anyone(number > 1),
                 8 => link.acknowledge(&[tag]),
                 9 => link.publish(frame(tag, Route::Anyone, b"x")),

@@ -1,0 +1,54 @@
+//! Notices that the broker is away, and bounds what waits for it meanwhile.
+
+use std::time::Duration;
+
+use super::Driver;
+use crate::host::{FrameId, Host, Now};
+
+/// A connected broker counts as away once it has reported no publish outcome for this long.
+const AWAY_AFTER: Duration = Duration::from_secs(2);
+/// After this long without a publish outcome, the replica is not ready.
+const STALLED_AFTER: Duration = Duration::from_secs(10);
+/// How long a best-effort write waits for its confirm.
+pub const BEST_EFFORT_WAIT: Duration = Duration::from_millis(250);
+/// The maximum number of responses that wait for a broker that is away.
+const WAITING_MAX: usize = 128;
+
+impl<H: Host> Driver<H> {
+    /// Returns whether the host must drop its broker connection and call [`Driver::unlinked`],
+    /// because the broker has confirmed nothing for too long. Call this at least every 2 s while
+    /// the replica runs. `has_alarm` is whether the broker has announced that it blocks publishers.
+    pub fn check_confirms(&mut self, has_alarm: bool, now: Now) -> bool {
+        self.confirm_watch.check(self.frames.oldest(), has_alarm, now.steady)
+    }
+
+    /// Returns for how long published frames have waited without any outcome, as of the last
+    /// [check](Driver::check_confirms).
+    pub fn confirm_wait(&self) -> Duration {
+        self.confirm_watch.waited()
+    }
+
+    /// Returns why the replica is not ready, if the broker has stopped confirming its frames.
+    pub fn stall(&self) -> Option<&'static str> {
+        (self.confirm_wait() >= STALLED_AFTER).then_some("it has confirmed nothing for at least 10 s")
+    }
+
+    /// Returns whether the broker is disconnected, or has stopped confirming frames.
+    pub fn is_broker_away(&self, now: Now) -> bool {
+        let is_silent = |oldest| self.confirm_watch.silence(oldest, now.steady) >= AWAY_AFTER;
+        !self.is_linked() || self.frames.oldest().is_some_and(is_silent)
+    }
+
+    /// Returns whether the host must reject a write that would wait for the broker.
+    pub fn has_too_many_waiting(&self, now: Now) -> bool {
+        self.is_broker_away(now) && self.responses.len() >= WAITING_MAX
+    }
+
+    /// Like [`Driver::respond_after`], but waits only briefly, and not at all if the broker is
+    /// away. The host treats `Action::Unconfirmed` for this response as a success.
+    pub fn respond_soon(&mut self, id: FrameId, response: H::Answer, now: Now) {
+        let wait = if self.is_broker_away(now) { Duration::ZERO } else { BEST_EFFORT_WAIT };
+        self.responses.add(id, now.steady + wait, response);
+        self.group_commit.note_write();
+    }
+}

@@ -1,0 +1,69 @@
+//! A broker that is away, or that keeps its connection but confirms nothing.
+
+use super::*;
+
+const LONG: Lease = Lease::Standing { lease_ms: 3_600_000 };
+
+/// Checks every second, and returns after how many seconds the connection is given up.
+fn seconds_until_given_up(rig: &mut Rig, has_alarm: bool) -> Option<u64> {
+    (1..=300).find(|_| {
+        rig.advance(1_000);
+        rig.driver.check_confirms(has_alarm, rig.now())
+    })
+}
+
+#[test]
+fn connection_without_confirms_is_given_up_ever_later() {
+    let mut rig = Rig::started(LONG);
+    assert_eq!(seconds_until_given_up(&mut rig, false), None, "nothing is in flight");
+    for (id, seconds) in (1..).zip([15, 30, 60, 120, 120]) {
+        rig.write("write", id);
+        assert_eq!(seconds_until_given_up(&mut rig, false), Some(seconds));
+        rig.driver.unlinked(0.0, rig.now());
+        rig.driver.linked(0, rig.now());
+        rig.turn();
+        assert!(rig.driver.stall().is_some(), "a new connection alone does not make the replica ready");
+    }
+    rig.write("write", 6);
+    rig.settle(6, BrokerOutcome::Confirmed);
+    assert_eq!(rig.driver.stall(), None);
+    rig.write("write", 7);
+    assert_eq!(seconds_until_given_up(&mut rig, false), Some(15));
+}
+
+#[test]
+fn alarms_and_pauses_do_not_count_towards_the_deadline() {
+    let mut rig = Rig::started(LONG);
+    rig.write("write", 1);
+    rig.advance(600_000);
+    assert!(!rig.driver.check_confirms(false, rig.now()));
+    assert_eq!(seconds_until_given_up(&mut rig, true), None);
+    assert!(rig.driver.stall().is_some());
+    assert_eq!(seconds_until_given_up(&mut rig, false), Some(15));
+}
+
+#[test]
+fn waiting_writes_are_bounded_only_while_the_broker_is_away() {
+    let mut rig = Rig::started(LONG);
+    (1..=128).for_each(|id| rig.write("write", id));
+    assert!(!rig.driver.has_too_many_waiting(rig.now()));
+    rig.advance(2_000);
+    assert!(rig.driver.has_too_many_waiting(rig.now()));
+    rig.write("write", 129);
+    rig.settle(1, BrokerOutcome::Confirmed);
+    assert!(!rig.driver.has_too_many_waiting(rig.now()));
+    rig.driver.unlinked(0.0, rig.now());
+    assert!(rig.driver.has_too_many_waiting(rig.now()));
+}
+
+#[test]
+fn best_effort_write_waits_briefly_or_not_at_all() {
+    let mut rig = Rig::started(LONG);
+    rig.write("confirmed", 1);
+    rig.driver.respond_soon(1, "first", rig.now());
+    assert!(rig.advance(249).is_empty());
+    assert_eq!(rig.advance(1), ["unconfirmed first"]);
+    rig.advance(2_000);
+    rig.driver.respond_soon(1, "second", rig.now());
+    assert_eq!(rig.turn(), ["unconfirmed second"]);
+}

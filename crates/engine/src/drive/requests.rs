@@ -1,0 +1,125 @@
+//! Passes clients' requests to the component, and holds each response until its write is as durable
+//! as the request requires.
+
+use std::sync::atomic::Ordering;
+
+use dayfly_driver::{Disclosure, awaits_lease};
+use dayfly_host::http::confirm::{BrokerWait, Confirmation};
+use dayfly_host::http::wait::{is_not_yet, is_read};
+use dayfly_host::short;
+
+use super::component::DrivenInstance;
+use super::native::{ConfirmWaiter, QueuedInvocation, ResponseChannel};
+use super::responses::{confirm_rejected, no_effects, too_many_waiting, too_stale};
+use super::{EventLoop, LoopExit};
+use crate::contract::{Request, Response};
+use crate::options::Confirm;
+
+impl EventLoop {
+    /// Queues a client's request.
+    pub(super) fn ask(&mut self, invocation: QueuedInvocation) {
+        let DrivenInstance { driver, options, clock, .. } = &mut self.component;
+        let Request { method, path, headers, .. } = &invocation.request;
+        // With `Confirm::Stored`, a read may wait for a save, which a frozen replica cannot run.
+        if !driver.is_short() || !is_read(method, path) || options.confirm == Confirm::Stored {
+            return driver.ask(invocation);
+        }
+        let may_be_stale =
+            matches!(invocation.reply, ResponseChannel::Once(_)) && short::may_be_stale(method, path, headers);
+        driver.ask_read(invocation, may_be_stale, clock.now());
+    }
+
+    pub(super) fn invoke(
+        &mut self,
+        QueuedInvocation { mut request, reply, taken }: QueuedInvocation,
+    ) -> Result<(), LoopExit> {
+        let responder = match reply {
+            ResponseChannel::Once(responder) => responder,
+            ResponseChannel::Saved(outcome) => {
+                // The caller may have dropped its receiver.
+                let _ = outcome.send(self.storage.request_save(&self.component));
+                return Ok(());
+            }
+            ResponseChannel::Changes(subscriber) => {
+                let watched = self.watches.watch(&mut self.component, &mut self.storage, request)?;
+                // The caller may have dropped its receiver.
+                let _ = subscriber.send(watched);
+                return Ok(());
+            }
+        };
+        // Skip the request if the client has disconnected, since the response could not be
+        // delivered.
+        if responder.is_closed() {
+            return Ok(());
+        }
+        let confirmation = match self.admit(&request) {
+            Ok(confirmation) => confirmation,
+            Err(rejection) => {
+                drop(responder.send(*rejection));
+                return Ok(());
+            }
+        };
+        if let Some(taken) = &taken {
+            taken.store(true, Ordering::SeqCst);
+        }
+        self.component.driver.describe_broker(&mut request.headers, confirmation.broker == BrokerWait::Fully);
+        let mut response = self.component.instance.invoke(&request)?;
+        self.storage.complete_status(&request, &mut response);
+        let effects = std::mem::replace(&mut response.effects, no_effects());
+        if self.component.driver.is_frozen() && is_not_yet(response.status, &response.body) {
+            // The awaited write may be in the inbox.
+            self.component.take(effects);
+            let invocation = QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken };
+            self.component.driver.ask_read(invocation, false, self.component.clock.now());
+            return Ok(());
+        }
+        if awaits_lease(&response.headers, &mut request.headers) {
+            if let Some(taken) = &taken {
+                taken.store(false, Ordering::SeqCst);
+            }
+            self.component.driver.park(
+                QueuedInvocation { request, reply: ResponseChannel::Once(responder), taken },
+                self.component.clock.now(),
+            );
+            self.component.take(effects);
+            return Ok(());
+        }
+        let wait = if taken.is_some() { confirmation.broker } else { BrokerWait::Never };
+        let disclosure =
+            confirmation.is_stored.then(|| Disclosure::of(&request.method, &request.path, response.status)).flatten();
+        self.component.take_after(effects, |component| {
+            let reply = match disclosure {
+                Some(disclosure) => self.storage.once_stored(component, responder, disclosure),
+                None => responder,
+            };
+            let DrivenInstance { driver, clock, .. } = component;
+            match (response.after, wait) {
+                (None, _) | (_, BrokerWait::Never) => drop(reply.send(response)),
+                (Some(id), BrokerWait::Briefly) => {
+                    driver.respond_soon(id, ConfirmWaiter::BestEffort { reply, response }, clock.now());
+                }
+                (Some(id), BrokerWait::Fully) => {
+                    driver.respond_after(id, ConfirmWaiter::Client { reply, response }, clock.now());
+                }
+            }
+        });
+        Ok(())
+    }
+
+    /// Returns what the response to a client's request waits for, or the error that rejects it.
+    fn admit(&self, request: &Request) -> Result<Confirmation, Box<Response>> {
+        let DrivenInstance { driver, clock, connection, .. } = &self.component;
+        if driver.is_short() && driver.is_too_stale(clock.now()) && short::reads_data(&request.method, &request.path) {
+            return Err(too_stale(connection.name()).into());
+        }
+        if is_read(&request.method, &request.path) {
+            return Ok(self.confirm_rules.default);
+        }
+        let confirmation = self.confirm_rules.for_write(&request.headers);
+        let confirmation = confirmation.map_err(|rejection| confirm_rejected(connection.name(), rejection))?;
+        if confirmation.broker == BrokerWait::Fully && driver.has_too_many_waiting(clock.now()) {
+            return Err(too_many_waiting(connection.name()).into());
+        }
+        Ok(confirmation)
+    }
+}

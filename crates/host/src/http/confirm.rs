@@ -1,0 +1,128 @@
+//! The confirmation that a caller chooses for one write, with `prefer: confirm=LEVEL`.
+
+use super::preference;
+
+/// The values of the preference `confirm`.
+pub const LEVELS: [&str; 4] = ["local", "best-effort", "broker", "stored"];
+
+/// The message of 503 `busy` for a write that finds too many others waiting for the broker.
+pub const TOO_MANY_WAITING: &str = "the broker is not confirming writes, and too many are waiting for it; nothing was \
+    applied: try again later, or send `prefer: confirm=best-effort`";
+
+/// How long a response waits for the broker to confirm its write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BrokerWait {
+    /// Not at all.
+    Never,
+    /// Briefly. The write succeeds without the confirm too.
+    Briefly,
+    /// Until the confirm arrives. The write fails without it.
+    Fully,
+}
+
+/// What a response waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Confirmation {
+    /// The wait for the broker.
+    pub broker: BrokerWait,
+    /// Whether the response waits for the checkpoint store.
+    pub is_stored: bool,
+}
+
+impl Confirmation {
+    /// Creates the confirmation that a server's `confirm` setting stands for.
+    pub fn new(waits_for_broker: bool, is_stored: bool) -> Self {
+        Self { broker: if waits_for_broker { BrokerWait::Fully } else { BrokerWait::Never }, is_stored }
+    }
+}
+
+/// The confirmations that a server offers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConfirmRules {
+    /// The confirmation of reads, and of writes without a preference.
+    pub default: Confirmation,
+    /// Whether the server has a checkpoint store.
+    pub can_store: bool,
+    /// Whether a write may not ask for less than `default`.
+    pub is_strict: bool,
+}
+
+/// The error for a confirmation that the server does not offer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfirmRejection {
+    /// The HTTP status.
+    pub status: u16,
+    /// The error code.
+    pub code: &'static str,
+    /// The error message.
+    pub message: String,
+}
+
+impl ConfirmRules {
+    /// Returns the confirmation of a write with these headers.
+    ///
+    /// # Errors
+    /// Fails if the requested level is unknown, forbidden or not available.
+    pub fn for_write(&self, headers: &[(String, String)]) -> Result<Confirmation, ConfirmRejection> {
+        let mut preferences = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case("prefer"));
+        let Some(level) = preferences.find_map(|(_, value)| preference(value, "confirm")) else {
+            return Ok(self.default);
+        };
+        let reject = |status, code, reason: &str| {
+            let message = format!("the preference `confirm` {reason}; nothing was applied");
+            Err(ConfirmRejection { status, code, message })
+        };
+        let chosen = match level {
+            "local" => Confirmation::new(false, false),
+            "best-effort" => Confirmation { broker: BrokerWait::Briefly, ..self.default },
+            "broker" => Confirmation::new(true, false),
+            "stored" if self.can_store => Confirmation::new(true, true),
+            "stored" => return reject(409, "no_storage", "can be `stored` only on a server with the setting `data`"),
+            _ => return reject(400, "bad_request", &format!("must be one of {}", LEVELS.join(", "))),
+        };
+        let is_weaker = chosen.broker < self.default.broker || (self.default.is_stored && !chosen.is_stored);
+        if is_weaker && self.is_strict {
+            let reason = format!("cannot be `{level}`, because this server has the setting `strict-confirm`");
+            return reject(403, "confirm_forbidden", &reason);
+        }
+        Ok(chosen)
+    }
+}
+
+/// Removes the session token from the response to a best-effort write that the broker has not
+/// confirmed. Other replicas would make the client wait for a write that cannot reach them.
+pub fn drop_session_token(headers: &mut Vec<(String, String)>) {
+    headers.retain(|(name, _)| name != "dayfly-context");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(rules: ConfirmRules, prefer: &str) -> Result<(BrokerWait, bool), (u16, &'static str)> {
+        let headers = [("prefer", "return=minimal"), ("prefer", prefer)].map(|it| (it.0.to_owned(), it.1.to_owned()));
+        rules.for_write(&headers).map(|it| (it.broker, it.is_stored)).map_err(|it| (it.status, it.code))
+    }
+
+    #[test]
+    fn a_write_chooses_among_the_levels_that_the_server_offers() {
+        let plain = ConfirmRules { default: Confirmation::new(true, false), can_store: false, is_strict: false };
+        let stored = ConfirmRules { default: Confirmation::new(true, true), can_store: true, is_strict: false };
+        let strict = ConfirmRules { is_strict: true, can_store: true, ..plain };
+        for (rules, prefer, expected) in [
+            (plain, "wait=5", Ok((BrokerWait::Fully, false))),
+            (plain, "wait=5, Confirm = \"local\"", Ok((BrokerWait::Never, false))),
+            (plain, "confirm=best-effort", Ok((BrokerWait::Briefly, false))),
+            (plain, "confirm=stored", Err((409, "no_storage"))),
+            (plain, "confirm=never", Err((400, "bad_request"))),
+            (stored, "confirm=best-effort", Ok((BrokerWait::Briefly, true))),
+            (stored, "confirm=broker", Ok((BrokerWait::Fully, false))),
+            (strict, "confirm=stored", Ok((BrokerWait::Fully, true))),
+            (strict, "confirm=local", Err((403, "confirm_forbidden"))),
+            (strict, "confirm=best-effort", Err((403, "confirm_forbidden"))),
+            (ConfirmRules { is_strict: true, ..stored }, "confirm=broker", Err((403, "confirm_forbidden"))),
+        ] {
+            assert_eq!(chosen(rules, prefer), expected, "{prefer} with {rules:?}");
+        }
+    }
+}
