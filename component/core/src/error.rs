@@ -1,7 +1,10 @@
 //! The errors of the HTTP API, with their status codes and messages. A rejected request has no
-//! effect, except for [`RequestError::WrittenValueTooLarge`].
+//! effect, except for [`RequestError::WrittenValueTooLarge`] and a deletion in progress.
 
 use std::borrow::Cow;
+
+/// The id in [`RequestError::LeasePending`] for a request whose deletion has begun.
+pub(crate) const DELETING: u64 = 1;
 
 /// The maximum number of characters of client input that an error message quotes.
 const QUOTE_MAX_CHARS: usize = 64;
@@ -99,7 +102,7 @@ pub enum RequestError {
     /// The replica cannot currently reserve enough of a bounded counter's value for the decrement.
     NoRights,
     /// A bounded-counter decrement is still waiting for its lease (an exclusive reservation of the
-    /// amount). Holds the id with which the host retries the request.
+    /// amount), or a large deletion is in progress. Holds the id with which the host retries the request.
     LeasePending(u64),
     /// No view has this name.
     NoSuchView,
@@ -242,6 +245,7 @@ impl RequestError {
             Self::NoRights => "other replicas hold the rights to decrement this counter, or the broker did not \
                 confirm the counter lease; try again"
                 .into(),
+            Self::LeasePending(DELETING) => "the deletion is in progress; send the request again to wait for it".into(),
             Self::LeasePending(_) => {
                 "the counter lease for this decrement is still pending, so nothing was applied; send \
                 the request again"

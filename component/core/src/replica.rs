@@ -2,7 +2,8 @@
 //!
 //! `node` holds the state that all features share. Each feature has a module that owns its state
 //! and borrows the node: `repair`, `combiner`, `expiry`, `idempotency`, `corrections`, `folding`,
-//! `views`, `triggers`, `leases`, `watches`, `tokens`, `sealing`, `resend` and `journal`.
+//! `views`, `triggers`, `leases`, `deletions`, `watches`, `tokens`, `sealing`, `resend` and
+//! `journal`.
 //!
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
@@ -12,6 +13,7 @@
 mod combiner;
 mod corrections;
 mod deadlines;
+mod deletions;
 mod expiry;
 mod folding;
 mod idempotency;
@@ -48,6 +50,7 @@ use crate::wire::frame::FrameBody;
 use combiner::Combiner;
 use corrections::Corrections;
 use deadlines::Deadline;
+use deletions::Deletions;
 use expiry::Collector;
 use folding::FoldScheduler;
 use idempotency::Idempotency;
@@ -113,6 +116,7 @@ pub struct Replica {
     views: ViewRegistry,
     triggers: TriggerRunner,
     claims: LeaseClaims,
+    deletions: Deletions,
     watches: WatchRegistry,
     sealing: Sealing,
     journal: DeltaJournal,
@@ -149,6 +153,7 @@ impl Replica {
             views: ViewRegistry::new(config.store_bytes),
             triggers: TriggerRunner::default(),
             claims: LeaseClaims::default(),
+            deletions: Deletions::default(),
             watches: WatchRegistry::default(),
             sealing: Sealing::default(),
             journal: DeltaJournal::default(),
@@ -214,6 +219,7 @@ impl Replica {
     /// Runs the timers that are due.
     pub fn tick(&mut self, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
+        self.deletions.step(&mut self.node, turn);
         self.work(turn);
         self.corrections.make(&mut self.node, &mut self.idempotency, turn.now, turn);
         self.follow_changes(TICK_ROWS, turn);
@@ -245,6 +251,7 @@ impl Replica {
 
     /// Sends all pending work before a freeze or shutdown, since the replica may never run again.
     fn send_pending(&mut self, turn: &mut Turn<'_>) {
+        self.deletions.finish(&mut self.node, turn);
         // Resend failed frames without waiting for their backoff.
         self.node.resend_failed(Timestamp(u64::MAX), turn);
         // If this replica merges its peers' deltas (as the combiner), broadcast those collected so
@@ -388,6 +395,7 @@ impl Replica {
         self.journal = DeltaJournal::default();
         self.views = ViewRegistry::new(self.node.config.store_bytes);
         self.triggers.restart();
+        self.deletions = Deletions::default();
         // Discard the peers' deltas that were collected for a merged broadcast. They were never
         // acknowledged, so the broker redelivers them to the next replica that does the merging.
         self.combiner = Combiner::default();
@@ -409,6 +417,7 @@ impl Replica {
             && self.corrections.is_idle()
             && !self.collector.is_waiting()
             && self.claims.is_empty()
+            && self.deletions.is_empty()
             && !self.idempotency.holds_requests()
             && self.triggers.is_idle()
             && !(self.node.inbox_check.is_pending() && self.triggers.conditions().has_unchecked())

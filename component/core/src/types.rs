@@ -18,6 +18,7 @@ pub mod operation;
 pub mod paging;
 pub mod ranking;
 pub mod register;
+pub mod removal;
 pub mod restore;
 pub mod retries;
 pub mod rights;

@@ -1,6 +1,6 @@
 //! Holds ("parks") requests that wait for a counter lease (`wit/leases.wit`), which is a replica's
-//! exclusive claim on the amount left in a bounded counter. A parked request has not changed any
-//! state yet, so it can be dropped at any time.
+//! exclusive claim on the amount left in a bounded counter, or for a large deletion. The replica
+//! does not depend on a parked request, so it can be dropped at any time.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,9 +8,9 @@ use std::time::Duration;
 /// In a response, this header means that the request must be retried once the replica holds a lease
 /// (an exclusive claim) on a bounded counter. In the retried request, it identifies that lease.
 const HEADER: &str = "dayfly-lease";
-/// Maximum time that a request waits for exclusive access to a bounded counter. This is twice the
-/// component's own timeout for acquiring that access.
-const PARKED_MAX: Duration = Duration::from_secs(10);
+/// Maximum time that a request stays parked. The component ends a wait for a lease much sooner, but
+/// a deletion takes as long as its key is large.
+const PARKED_MAX: Duration = Duration::from_secs(300);
 /// Interval between retries of a request that waits for exclusive access to a bounded counter. The
 /// component assumes that the request was abandoned after one second without a retry.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

@@ -26,6 +26,12 @@ fn keys<'s>(store: &'s Store, first: &Cell, prefix: &'s str) -> impl Iterator<It
                 Some(key) if (&key.name, key.key_type) == (&cell.name, cell.key_type) => {
                     cells = store.cells_from(&cursor(key).next_cell());
                 }
+                _ if store.expired_key(cell).is_some() => {
+                    cells = store.cells_from(&cursor(cell).next_cell());
+                    if store.has_visible_key(&cell.name, cell.key_type) {
+                        return Some(cell);
+                    }
+                }
                 _ if store.is_visible(found) => {
                     last = Some(cell);
                     return last;

@@ -409,6 +409,7 @@ mod tests {
             awake_until: 5,
             now: 6,
             keys: 7,
+            full: false,
             store_bytes: 8,
             usage: crate::api::UsageView { limit: 64, ..Default::default() },
             unsettled: 9,

@@ -48,6 +48,8 @@ pub struct StatusView<'a> {
     pub keys: u64,
     /// Estimated memory usage of the store, in bytes.
     pub store_bytes: u64,
+    /// Whether the store has almost or entirely run out of room for new items.
+    pub full: bool,
     pub usage: UsageView,
     pub unsettled: u64,
     pub redone: u64,

@@ -41,6 +41,8 @@ pub enum Deadline {
     Expire,
     /// Start removing expired items, or time out a removal that is waiting for the inbox backlog.
     Collect,
+    /// Remove the next slice of a large deletion.
+    Delete,
     /// Make the writes that correct the result of a race, such as an increment applied by two
     /// replicas.
     Correct,
@@ -78,7 +80,8 @@ impl Deadline {
         Self::Fold,
         Self::KeepAlive,
     ];
-    const OF_PROGRAMS: [Self; 6] = [Self::Views, Self::Trigger, Self::Claim, Self::Probe, Self::Expire, Self::Collect];
+    const OF_PROGRAMS: [Self; 7] =
+        [Self::Views, Self::Trigger, Self::Claim, Self::Probe, Self::Expire, Self::Collect, Self::Delete];
 }
 
 impl Replica {
@@ -208,6 +211,7 @@ impl Replica {
             Deadline::Records => self.collector.records_due(&self.node),
             Deadline::Expire => self.collector.expiry_due(&self.node),
             Deadline::Collect => self.collector.collection_due(&self.node, now),
+            Deadline::Delete => (!self.deletions.is_empty()).then_some(now),
             Deadline::Correct => self.corrections.due(&self.node),
             Deadline::Fold => self.folding.due(&self.node, now),
             Deadline::Views => (self.node.is_awake && self.views.are_behind()).then_some(now),

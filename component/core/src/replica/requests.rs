@@ -12,7 +12,7 @@ use crate::api::{
     WriteResponseKind, explain_missing_key, observed, openapi,
 };
 use crate::effect::{FrameId, Route};
-use crate::error::RequestError;
+use crate::error::{DELETING, RequestError};
 use crate::ids::dot::Seq;
 use crate::ids::observed::ObservedContext;
 use crate::member::MemberPresence;
@@ -72,7 +72,7 @@ impl Replica {
                         .map(|it| it.in_scope(&scope, &self.node.store, self.node.has_older_members(turn.now))),
                     None => call.idempotency_key,
                 };
-                if let Some(once) = &once {
+                if let Some(once) = once.as_ref().filter(|_| *claim != Some(DELETING)) {
                     self.idempotency.admit(&mut self.node, once, (call.broker, *claim), turn.now)?;
                 }
                 return self.write(operations, (response, max_bytes), call.context, (call.observed, once, claim), turn);
@@ -200,7 +200,7 @@ impl Replica {
         // write would now be rejected.
         let maybe_used = once.as_ref().filter(|once| !once.is_newest(&self.node.store));
         let earlier = maybe_used.and_then(|once| once.first_record(&self.node.store));
-        if earlier.is_none() && (self.node.outbox.is_busy() || self.node.log.is_full()) {
+        if earlier.is_none() && *claim != Some(DELETING) && (self.node.outbox.is_busy() || self.node.log.is_full()) {
             return Err(RequestError::Busy);
         }
         let writer = self.node.own_writer(turn);
@@ -288,6 +288,9 @@ impl Replica {
         if observed.is_some() {
             folding::expect_sums(&mut self.node, turn.now);
         }
+        if let ([operation], false) = (&operations[..], is_batch) {
+            self.deletions.admit(&self.node, operation, observed.as_ref(), *claim)?;
+        }
         self.node.apply(&operations, observed.as_deref(), once, is_batch, turn)
     }
 
@@ -313,6 +316,7 @@ impl Replica {
             awake_until: self.node.awake_until.0,
             now: turn.now.0,
             store_bytes: self.node.store.bytes() as u64,
+            full: self.node.store.is_full(self.node.config.store_bytes),
             usage: UsageView {
                 store: self.node.store.usage(),
                 views: self.views.total_bytes(),

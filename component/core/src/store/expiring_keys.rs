@@ -6,8 +6,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use super::key_lifetime::{DotBounds, KeyTtl};
-use super::{CellRef, EntryRef, ItemKey, Store};
+use super::key_lifetime::{DotBounds, KeyLifetime, KeyTtl};
+use super::survivors::SurvivorIndex;
+use super::{EntryRef, ItemKey, Store};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{is_key_metadata, target};
@@ -37,6 +38,7 @@ struct ExpiringKey {
     hidden: DotBounds,
     /// Bounds below which the key has no value, so that a void TTL causes only one scan.
     vacant: RefCell<DotBounds>,
+    survivors: SurvivorIndex,
 }
 
 impl ExpiringKeys {
@@ -57,6 +59,11 @@ impl ExpiringKeys {
     /// Returns whether `key` has entries that belong to no lifetime.
     pub(super) fn is_uncovered(&self, key: &Cell) -> bool {
         self.uncovered.contains_key(key)
+    }
+
+    /// Returns the index of survivors for the key that contains `cell`, if it has a TTL.
+    pub(super) fn survivors(&self, cell: &Cell) -> Option<&SurvivorIndex> {
+        self.states.get(&name_and_type(cell)).map(|state| &state.survivors)
     }
 
     pub(super) fn clear_cache(&mut self) {
@@ -106,9 +113,10 @@ impl Store {
 
     /// Schedules a review of an item that gained or lost a value, if its key has a TTL.
     pub(super) fn note_key_change(&mut self, cell: u32, payload: &[u8]) {
-        let cell = self.cell_at(CellRef(cell));
+        let cell = &*self.cells[cell as usize].cell;
         let id = name_and_type(cell);
-        if cell.has_value() && self.expiring_keys.states.contains_key(&id) {
+        if let Some(state) = self.expiring_keys.states.get_mut(&id).filter(|_| cell.has_value()) {
+            state.survivors.note_change(cell);
             let item = (cell.clone(), cell.leaf.element(payload).to_vec());
             self.expiring_keys.clear_cache();
             self.expiring_keys.changed.entry(id).or_default().insert(item);
@@ -122,7 +130,11 @@ impl Store {
             self.check_for_ended_ttl(&key, &[]);
             let ttl = self.key_ttl(&key).expect("only indexed keys are reviewed");
             let born = ttl.deadline().and(ttl.current.as_ref()).map(|it| it.lifetime.span.born);
+            let gone: Vec<&ItemKey> =
+                items.iter().filter(|it| !ttl.ended.is_empty() && self.find(&it.0).is_none()).collect();
             let state = self.expiring_keys.states.get_mut(&id).expect("only indexed keys are reviewed");
+            state.survivors.keep_for(&ttl.hidden);
+            gone.into_iter().for_each(|(cell, _)| state.survivors.note_gone(cell));
             let former = std::mem::replace(&mut state.born, born);
             state.has_expired_items &= former == born;
             if born.is_some() && !state.has_expired_items {
@@ -195,14 +207,36 @@ impl Store {
         }
     }
 
-    /// Returns the entries of `key` within `bounds`, with the metadata of its counter totals.
-    pub(super) fn bounded_entries(&self, key: &Cell, bounds: &DotBounds) -> Vec<EntryRef> {
-        let is_bounded = |entry: EntryRef| bounds.includes(self.dot(entry));
-        let mut entries: Vec<EntryRef> =
-            self.contents(key).filter(|it| !self.cell_of(*it).leaf.is_counter() && is_bounded(*it)).collect();
-        for (cell, found) in self.cells_of_key(&key.name, key.key_type).filter(|(cell, _)| cell.leaf.is_counter()) {
-            entries.extend(self.entries_of_counter(cell, |it| self.entry_of_writer(found, it).is_none_or(is_bounded)));
+    /// Returns about `count` entries of a lifetime of `key`, each counter total with its metadata,
+    /// and whether that is all of them. The witness is among the last, because the lifetime would
+    /// be void without it and its other values would reappear.
+    pub(super) fn entries_of_lifetime(
+        &self,
+        key: &Cell,
+        lifetime: &KeyLifetime,
+        count: usize,
+    ) -> (Vec<EntryRef>, bool) {
+        let is_bounded = |entry: EntryRef| lifetime.bounds.includes(self.dot(entry));
+        let is_witness = |entry: &EntryRef| self.dot(*entry) == lifetime.witness;
+        let (mut entries, mut last) = (Vec::new(), Vec::new());
+        for (cell, found) in self.cells_of_key(&key.name, key.key_type) {
+            if cell.leaf.is_counter() {
+                let totals = self.entries_of_counter(cell, |it| self.entry_of_writer(found, it).is_none_or(is_bounded));
+                let totals: Vec<EntryRef> = totals.into_iter().collect();
+                if totals.iter().any(is_witness) { &mut last } else { &mut entries }.extend(totals);
+            } else if cell.has_value() || cell.leaf == DataType::Expiry {
+                for entry in self.entries(found).filter(|it| is_bounded(*it) && !self.is_key_metadata(*it)) {
+                    if entries.len() >= count {
+                        return (entries, false);
+                    }
+                    if is_witness(&entry) { &mut last } else { &mut entries }.push(entry);
+                }
+            }
+            if entries.len() >= count {
+                return (entries, false);
+            }
         }
-        entries
+        entries.extend(last);
+        (entries, true)
     }
 }

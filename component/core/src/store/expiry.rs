@@ -20,6 +20,9 @@ use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::expiry::{Expiry, is_plain, of_target, target, target_of};
 
+/// How many entries of keys that expired as a whole are removed in one step.
+const KEY_ENTRIES_MAX: usize = 1_000;
+
 /// Identifies the item that a TTL applies to: its cell (generation 0 for a counter) and, for a set,
 /// the element.
 pub type ItemKey = (Cell, Vec<u8>);
@@ -130,10 +133,13 @@ impl Store {
     pub fn collect_expired(&mut self, horizon: Timestamp) -> bool {
         let due = self.deadlines.pending.range(..=(horizon, u32::MAX)).take(COLLECTED_MAX);
         let items: BTreeSet<ItemKey> = due.map(|(_, slot)| self.item_key(EntryRef(*slot))).collect();
-        let (mut removed, mut kept) = (DotSet::default(), Vec::new());
+        let (mut removed, mut kept, mut unfinished) = (DotSet::default(), Vec::new(), BTreeSet::new());
+        let mut budget = KEY_ENTRIES_MAX;
         for (cell, element) in &items {
             if cell.is_whole_collection(element) {
-                self.collect_key(cell, horizon, &mut removed, &mut kept);
+                if !self.collect_key(cell, (horizon, &mut budget), &mut removed, &mut kept) {
+                    unfinished.insert(cell);
+                }
                 continue;
             }
             let item = self.item(cell, element);
@@ -166,7 +172,10 @@ impl Store {
         }
         kept.retain(|(entry, _)| !removed.contains(self.dot(*entry)));
         let has_changed = self.remove(removed).changed() | self.collect_sequenced_keys(horizon);
-        items.iter().for_each(|item| self.mark_outlived(item, horizon));
+        items
+            .iter()
+            .filter(|(cell, element)| !element.is_empty() || !unfinished.contains(cell))
+            .for_each(|item| self.mark_outlived(item, horizon));
         let Deadlines { pending, outlived, emptied, .. } = &mut self.deadlines;
         // The values are gone, but their TTL metadata (`kept`) remains. Put it back into `pending`
         // if `mark_outlived` has just taken it out, so that a later collection removes it.
@@ -179,15 +188,17 @@ impl Store {
 
     /// Adds the entries that expired with a whole key to `removed`, and the key's remaining TTL
     /// metadata to `kept`, with the time at which to check it again. Removing a lifetime's values
-    /// makes its metadata void, and a later collection removes that.
+    /// makes its metadata void, and a later collection removes that. Returns false if the key has
+    /// more such entries than `budget`, which is reduced by those added.
     fn collect_key(
         &mut self,
         key: &Cell,
-        horizon: Timestamp,
+        (horizon, budget): (Timestamp, &mut usize),
         removed: &mut DotSet,
         kept: &mut Vec<(EntryRef, Timestamp)>,
-    ) {
-        let Some(ttl) = self.key_ttl(key) else { return };
+    ) -> bool {
+        let Some(ttl) = self.key_ttl(key) else { return true };
+        let mut is_finished = true;
         let (mut entries, mut void) = (Vec::new(), self.metadata_entries(key, &[]));
         for it in ttl.lifetimes() {
             let Expiry { at, is_lifted, .. } = it.lifetime.expiry;
@@ -195,8 +206,12 @@ impl Store {
             kept.extend(it.metadata().map(|entry| (entry, if at <= horizon { self.now() } else { at })));
             match (at <= horizon, is_lifted) {
                 (true, true) => entries.extend(it.metadata()),
+                // A later lifetime's bounds include the witness of an unfinished one.
+                (true, false) if !is_finished => {}
                 (true, false) => {
-                    entries.extend(self.bounded_entries(key, &it.bounds));
+                    let (expired, is_all) = self.entries_of_lifetime(key, it, *budget);
+                    (*budget, is_finished) = (budget.saturating_sub(expired.len()), is_all);
+                    entries.extend(expired);
                     // Reschedule all metadata for the winning deadline `at`, so that losing TTLs
                     // with later deadlines are collected at the same time.
                     for EntryRef(slot) in it.metadata() {
@@ -216,6 +231,7 @@ impl Store {
         for entry in entries {
             removed.insert(self.dot(entry));
         }
+        is_finished
     }
 
     /// Returns whether an earlier collection kept this TTL metadata, at least a grace period ago.

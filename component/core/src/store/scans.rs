@@ -55,6 +55,11 @@ impl Store {
         self.scans.visits.set(0);
     }
 
+    /// Returns the number of cells and entries that the request has visited.
+    pub fn visits(&self) -> u64 {
+        self.scans.visits.get()
+    }
+
     /// Returns whether the request has done so much work that it should end as soon as it can.
     pub fn has_worked_long(&self) -> bool {
         self.scans.visits.get() > VISITS_MIN

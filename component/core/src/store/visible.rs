@@ -41,7 +41,8 @@ impl Store {
     /// Iterates over the unexpired entries of a set whose element is greater than or equal to
     /// `least`.
     pub fn visible_from<'s>(&'s self, cell: CellRef, least: &[u8]) -> impl Iterator<Item = EntryRef> + use<'s> {
-        self.without_expired(cell, self.entries_from(cell, least))
+        let has_survivors = !self.has_expired_with_key(self.cell_at(cell));
+        self.without_expired(cell, self.entries_from(cell, least).take_while(move |_| has_survivors))
     }
 
     fn without_expired<'s, I: Iterator<Item = EntryRef>>(
@@ -97,13 +98,14 @@ impl Store {
             _ if !cell.has_value() => false,
             _ if !self.may_hide(cell) => true,
             leaf if leaf.is_counter() => self.visible_count(found).is_some(),
+            leaf if leaf.is_set() && self.has_expired_with_key(cell) => false,
             _ => self.visible(found).next().is_some(),
         }
     }
 
     /// Returns whether a key holds any value that has not expired.
     pub fn has_visible_key(&self, name: &str, key_type: DataType) -> bool {
-        self.cells_of_key(name, key_type).any(|(_, found)| self.is_visible(found))
+        self.unexpired_cells(name, key_type).any(|(_, found)| self.is_visible(found))
     }
 
     /// Returns the number of unexpired keys. To bound its running time it examines only the oldest

@@ -8,7 +8,7 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::ids::observed::ObservedContext;
-use crate::store::{EntryRef, Store};
+use crate::store::{EntryRef, Store, import_reserve};
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::request::ItemHash;
@@ -17,12 +17,6 @@ use crate::wire::chunk::{CHUNK_BYTES, INTERVAL_BYTES, PART_BYTES, entry_wire_byt
 
 /// When a cell with more entries than this is removed, its entries are sorted by dot first.
 const SORTED_ABOVE: usize = 1_000;
-
-/// Returns by how much an import may exceed the store's size limit. The exported store may have
-/// been above its limit, or have held its data in a more compact format.
-pub fn import_reserve(limit_bytes: usize) -> usize {
-    limit_bytes / 2
-}
 
 /// A transaction on the store. Its changes are immediately visible through [`Write::store`], and
 /// are rolled back if it is dropped without [`Write::commit`].
@@ -92,7 +86,7 @@ pub struct StoreFull;
 
 impl<'s> Write<'s> {
     /// Starts a transaction for `writer`, all of whose earlier writes must be in the store. New
-    /// entries are rejected once the store reaches `limit_bytes` (see [`Store::bytes`]).
+    /// items are rejected once the store reaches `limit_bytes` (see [`Store::bytes`]).
     pub fn begin(store: &'s mut Store, writer: WriterId, limit_bytes: usize) -> Self {
         let writer_index = store.writers.find(writer);
         let next = writer_index.map_or(0, |writer_index| store.writers.get(writer_index).tail()) + 1;
@@ -194,7 +188,7 @@ impl<'s> Write<'s> {
 
     /// Adds an entry with a new dot to `cell`. Fails if the store is full.
     pub fn put(&mut self, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
-        self.check_room(payload)?;
+        self.check_room(cell, payload)?;
         let index = self.store.cell(cell);
         let (writer_index, dot) = self.next_dot();
         self.store.link(writer_index, index, dot.seq.0, Payload::from(payload));
@@ -213,7 +207,7 @@ impl<'s> Write<'s> {
             return self.put(cell, payload);
         }
         // Common case: the element is new, so insert it at the position that the search found.
-        self.check_room(payload)?;
+        self.check_room(cell, payload)?;
         let (writer_index, dot) = self.next_dot();
         self.store.link_at(place, writer_index, found.0, dot.seq.0, Payload::from(payload));
         self.note_put(found.0, cell, payload, dot);
@@ -224,7 +218,7 @@ impl<'s> Write<'s> {
     /// `put`, because the cell is neither looked up nor recreated.
     pub fn replace_entry(&mut self, former: EntryRef, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
         let dot = self.store.dot(former);
-        if self.has_created(dot) || self.check_room(payload).is_err() {
+        if self.has_created(dot) || self.check_room(cell, payload).is_err() {
             // Remove first and then insert, so that the size accounting includes the space that the
             // removal frees.
             self.drop_entry(former);
@@ -240,9 +234,21 @@ impl<'s> Write<'s> {
         Ok(())
     }
 
-    fn check_room(&self, payload: &[u8]) -> Result<(), StoreFull> {
-        let is_full = self.store.limited_bytes() + payload.len() > self.limit_bytes.saturating_add(self.reserve_bytes);
-        if is_full { Err(StoreFull) } else { Ok(()) }
+    fn check_room(&self, cell: &Cell, payload: &[u8]) -> Result<(), StoreFull> {
+        let excess = (self.store.limited_bytes() + payload.len()).saturating_sub(self.limit_bytes);
+        let reserve =
+            || self.store.reserve_for(cell, payload.len(), self.replaced_bytes(cell, payload), self.limit_bytes);
+        if excess <= self.reserve_bytes || excess <= reserve() { Ok(()) } else { Err(StoreFull) }
+    }
+
+    /// Returns the size of the same item's entry, if this transaction has just removed one.
+    fn replaced_bytes(&self, cell: &Cell, payload: &[u8]) -> Option<usize> {
+        let dropped = self.undo.iter().rev().map_while(|undo| match undo {
+            UndoEntry::Dropped { cell, payload, .. } => Some((&**cell, payload)),
+            UndoEntry::Put(_) => None,
+        });
+        let same = dropped.filter(|it| it.0 == cell && cell.leaf.element(it.1) == cell.leaf.element(payload));
+        same.map(|(_, former)| former.len()).max()
     }
 
     fn note_put(&mut self, index: u32, cell: &Cell, payload: &[u8], dot: Dot) {

@@ -16,7 +16,7 @@ pub fn size(store: &Store, name: &str, key_type: DataType) -> usize {
         return store.find(&Cell::of_key(name, key_type)).map_or(0, |found| set::elements(store, found, &[]).count());
     }
     let (mut count, mut counted) = (0, None);
-    for (cell, found) in store.cells_of_key(name, key_type) {
+    for (cell, found) in store.unexpired_cells(name, key_type) {
         if counted != cell.path.first() && store.is_visible(found) {
             (count, counted) = (count + 1, cell.path.first());
         }
@@ -29,5 +29,5 @@ pub fn contains(store: &Store, name: &str, key_type: DataType, item: &str) -> bo
     if key_type.is_set() {
         return store.find(&Cell::of_key(name, key_type)).is_some_and(|found| set::has(store, found, key_type, item));
     }
-    map::under(store, name, key_type, vec![item.into()]).any(|(_, found)| store.is_visible(found))
+    map::unexpired_from(store, name, key_type, vec![item.into()], None).any(|(_, found)| store.is_visible(found))
 }

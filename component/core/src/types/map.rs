@@ -82,6 +82,19 @@ pub(super) fn under_from<'s>(
     })
 }
 
+/// Like [`under_from`], but for reads: it may skip the cells that have expired with the key.
+pub(super) fn unexpired_from<'s>(
+    store: &'s Store,
+    name: &str,
+    key_type: DataType,
+    path: Vec<Rc<str>>,
+    start: Option<&Cell>,
+) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
+    let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter, generation: 0 };
+    let cells = store.unexpired_cells_from(start.map_or(&from, |start| start.max(&from)).clone());
+    cells.take_while(move |(cell, _)| cell.is_under(&from.path))
+}
+
 /// Filters `cells` to those that hold user values. A counter that has expired and restarted can
 /// have several cells. Only the first is yielded, since a read of that cell includes the others.
 pub(super) fn leaves<'s>(

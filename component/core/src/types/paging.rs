@@ -109,7 +109,7 @@ pub fn read(store: &Store, name: &str, key_type: DataType, window: PageWindow<'_
     let exists = if key_type.has_fields() {
         let fields = window.fields.into_iter().flatten().map(|field| vec![field.as_str().into()]);
         let paths = window.fields.is_none().then(Vec::new).into_iter().chain(fields);
-        writer.push_map(paths.flat_map(|path| map::under_from(store, name, key_type, path, start.as_ref())), 0)
+        writer.push_map(paths.flat_map(|path| map::unexpired_from(store, name, key_type, path, start.as_ref())), 0)
     } else {
         store.find_value(&key).is_some_and(|found| writer.push_leaf(&key, found))
     };
@@ -260,5 +260,5 @@ fn render_ttl(store: &Store, cell: &Cell, element: &[u8]) -> Option<String> {
 
 /// Appends an entire map to `json`. Returns false if it has no visible field.
 pub fn read_map(store: &Store, name: &str, key_type: DataType, json: &mut String) -> bool {
-    render_map(store, store.cells_of_key(name, key_type), 0, json)
+    render_map(store, store.unexpired_cells(name, key_type), 0, json)
 }

@@ -124,7 +124,7 @@ pub fn scored_fields<'s>(
     name: &str,
     only: Option<&str>,
 ) -> impl Iterator<Item = Scored<'s>> + use<'s> {
-    let cells = map::under(store, name, DataType::Map, only.into_iter().map(Into::into).collect());
+    let cells = map::unexpired_from(store, name, DataType::Map, only.into_iter().map(Into::into).collect(), None);
     map::leaves(cells).filter(|(cell, _)| cell.path.len() == 1).filter_map(|(cell, found)| {
         Some(Scored { name: &cell.path[0], data_type: cell.leaf, score: leaf::number(store, found, cell.leaf)? })
     })

@@ -62,6 +62,18 @@ impl LoadCluster {
         response
     }
 
+    /// Like [`Self::send`], but repeats a parked request as a host does. Calls `between` meanwhile.
+    pub fn send_parked(&mut self, index: usize, request: &Request, mut between: impl FnMut(&mut Self)) -> Response {
+        let mut repeated = request.clone();
+        loop {
+            let response = self.send(index, &repeated);
+            let Some(lease) = response.headers.iter().find(|(name, _)| name == "dayfly-lease") else { return response };
+            repeated.headers = request.headers.iter().chain([lease]).cloned().collect();
+            self.advance(1);
+            between(self);
+        }
+    }
+
     /// Sends a request to the first replica, asserts that it succeeds, and returns the JSON body.
     pub fn ok(&mut self, method: &str, target: &str, body: &Value) -> Value {
         let response = self.send(0, &request(method, target, body, &[]));

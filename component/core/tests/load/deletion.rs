@@ -49,7 +49,8 @@ fn large_delete_spans_frames_and_survives_loss() {
             cluster.lost_frame = loses_frame.then_some(1);
             let (method, path) =
                 (if removal.is_null() { "DELETE" } else { "POST" }, format!("/v1/data/{data_type}/large"));
-            let response = cluster.send(0, &request(method, &path, &removal, &[("idempotency-key", "k")]));
+            let response =
+                cluster.send_parked(0, &request(method, &path, &removal, &[("idempotency-key", "k")]), |_| ());
             assert!(response.status < 300, "{data_type}: {}", json_of(&response));
             let sizes = &cluster.frame_bytes;
             assert!(

@@ -5,7 +5,9 @@ mod cluster;
 mod collections;
 mod deletion;
 mod expiry;
+mod full;
 mod keys;
+mod large_keys;
 mod paging;
 #[expect(dead_code, reason = "shared with tests that use all of it")]
 #[path = "../stepped/mod.rs"]

@@ -52,9 +52,9 @@ fn parked_requests_are_retried_in_order_before_new_ones() {
 
 #[test]
 fn parked_requests_time_out() {
-    let mut rig = Rig::started(Lease::Standing { lease_ms: 60_000 });
+    let mut rig = Rig::started(Lease::Standing { lease_ms: 3_600_000 });
     rig.park("one");
-    for _ in 0..9 {
+    for _ in 0..299 {
         assert_eq!(rig.advance(1_000), ["park one"]);
     }
     rig.park("two");

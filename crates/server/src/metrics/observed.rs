@@ -23,6 +23,7 @@ pub struct StatusMetrics {
     pub keys: u64,
     pub writers: u64,
     pub store_bytes: u64,
+    pub full: Option<bool>,
     /// Memory usage, or `None` if the component is too old to report it.
     pub usage: Option<UsageMetrics>,
     pub unsettled: u64,
@@ -167,7 +168,9 @@ const FAMILIES: &[Family] = families! {
     "dayfly_store_bytes" Sum, seen => seen.status.as_ref()?.store_bytes as f64;
         "Estimated memory used by the state.";
     "dayfly_store_limit_bytes" Sum, seen => seen.status.as_ref()?.usage?.limit as f64;
-        "The combined size of data, automatic idempotency keys and writer metadata at which writes are rejected.";
+        "The combined size of data, automatic idempotency keys and writer metadata at which new items are rejected.";
+    "dayfly_store_full" Greatest, seen => f64::from(seen.status.as_ref()?.full?);
+        "1 if the store is within 1 % of its limit or beyond it, and otherwise 0.";
     "dayfly_data_bytes" Sum, seen => seen.status.as_ref()?.usage?.data as f64;
         "Memory used by keys, including their values and TTLs.";
     "dayfly_writer_bytes" Sum, seen => seen.status.as_ref()?.usage?.writers as f64;

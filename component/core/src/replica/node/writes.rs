@@ -16,6 +16,7 @@ use crate::types;
 use crate::types::counter;
 use crate::types::idempotency::{IdempotencyKey, IdempotencyRetention};
 use crate::types::operation::Operation;
+use crate::types::removal::Removal;
 use crate::values::cell::DataType;
 use crate::values::payload::baseline::Baseline;
 use crate::wire::formats::Formats;
@@ -122,6 +123,24 @@ impl Node {
         let (made, changed) = self.transact(writer, observed, run, turn)?;
         let after = made.map(|made| self.outbox.add(PendingWrite { once, ..made }));
         Ok(AppliedWrite { after, changed })
+    }
+
+    /// Removes and sends one slice of a large removal, and returns the rest.
+    pub fn remove_slice(
+        &mut self,
+        removal: &Removal,
+        observed: Option<&ObservedContext>,
+        turn: &mut Turn<'_>,
+    ) -> Result<Removal, RequestError> {
+        self.flush_all(turn);
+        let (writer, piece_bytes) = (self.own_writer(turn), self.frame_max_bytes() - FRAME_SLACK_BYTES as usize);
+        let run = |write: &mut Write<'_>, stamp| {
+            write.split_at(piece_bytes);
+            removal.slice(write, stamp)
+        };
+        let (made, rest) = self.transact(writer, observed, run, turn)?;
+        made.into_iter().for_each(|made| _ = self.outbox.add(made));
+        Ok(rest)
     }
 
     /// Runs a transaction. Returns the write that the caller must add to the outbox, or `None` if
