@@ -10,6 +10,7 @@ mod bindings {
 }
 mod broker;
 mod clock;
+mod credentials;
 mod header_block;
 mod lifecycle;
 mod link;

@@ -11,9 +11,11 @@ use serde_json::Value;
 
 use crate::access::AccessControl;
 use crate::clock::{millis, now, random, steady, steady_ms};
+use crate::credentials::RoleCredentials;
 use crate::lifecycle::{LifecycleProgress, RuntimePhase, new_driver};
 use crate::link::ClusterLink;
 use crate::message::{self, PlainResponse};
+use crate::replica::calls::Call;
 use crate::replica::outbox::{self, Receipt, Verdict};
 use crate::replica::types::{Effects, Frame};
 use crate::replica::{api, bursts, calls, checkpoint, folding, idempotency, inbox, leases, lifecycle, log_check};
@@ -51,6 +53,14 @@ pub enum PendingOperation {
     Store,
     Jwks,
     Webhook(u64),
+    /// A step of obtaining AWS credentials.
+    Credentials,
+}
+
+impl PendingOperation {
+    pub fn is_for_call(&self) -> bool {
+        matches!(self, Self::Webhook(_) | Self::Credentials)
+    }
 }
 
 pub struct HostRuntime {
@@ -67,6 +77,9 @@ pub struct HostRuntime {
     pub storage: CheckpointJobs,
     /// Outcomes of webhook calls, which are kept until the replica is awake.
     pub finished_calls: Vec<(u64, CallOutcome)>,
+    /// Webhook calls that wait for AWS credentials.
+    pub unsigned_calls: Vec<Call>,
+    pub role: RoleCredentials,
     pub operations: BTreeMap<u32, PendingOperation>,
     pub commands: Vec<Command>,
     /// Whether the replica has returned new effects since the last `poll`.
@@ -102,6 +115,8 @@ impl HostRuntime {
             watches: SharedReads::new(),
             storage: CheckpointJobs::new(&settings),
             finished_calls: Vec::new(),
+            unsigned_calls: Vec::new(),
+            role: RoleCredentials::default(),
             operations: BTreeMap::new(),
             commands: Vec::new(),
             has_new_effects: false,
@@ -362,7 +377,8 @@ impl HostRuntime {
         self.fail_unstored_outputs();
         self.end_subscriptions();
         // The replica may reuse the ids of calls.
-        self.operations.retain(|_, operation| !matches!(operation, PendingOperation::Webhook(_)));
+        self.operations.retain(|_, operation| !operation.is_for_call());
+        self.unsigned_calls.clear();
         self.finished_calls.clear();
         self.await_bootstrap();
     }
@@ -385,6 +401,7 @@ impl HostRuntime {
             Some(PendingOperation::Store) => self.storage.client.complete(outcome),
             Some(PendingOperation::Jwks) => self.finish_jwks_fetch(outcome),
             Some(PendingOperation::Webhook(call)) => self.finish_call(call, outcome),
+            Some(PendingOperation::Credentials) => self.sign_calls(Some(outcome)),
             None => {}
         }
     }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use dayfly_host::aws::Credentials;
 use dayfly_host::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_host::settings::{
     EMBEDDED, ProviderSettings, ReplicaSettings, Setting, SettingOrigin, SettingValues, closest, environment_variable,
@@ -10,6 +9,7 @@ use dayfly_host::settings::{
 };
 use dayfly_host::short::ShortSettings;
 
+use crate::credentials::CredentialSource;
 use crate::message::header;
 use crate::replica::lifecycle::Config;
 use crate::wit::{Options, Scheduling};
@@ -24,7 +24,7 @@ pub struct ComponentSettings {
     pub provider: Option<ProviderSettings>,
     /// Present if the replica suspends after each invocation.
     pub short: Option<ShortSettings>,
-    pub credentials: Option<Credentials>,
+    pub credentials: CredentialSource,
     pub awake_period: Duration,
     pub retries_start: bool,
     pub confirm_rules: ConfirmRules,
@@ -59,7 +59,6 @@ impl ComponentSettings {
         })?;
         let shared = ReplicaSettings::new(&values)?;
         check_combinations(&values, &shared, has_invocations)?;
-        let key_pair = variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"));
         let aws_region = variable("AWS_REGION").filter(|_| has_invocations && !values.is_given(&table::REGION));
         let confirm = values.text(&table::CONFIRM);
         let confirm_rules = ConfirmRules {
@@ -71,11 +70,7 @@ impl ComponentSettings {
             shared,
             provider: ProviderSettings::new(&values)?,
             short: ShortSettings::new(&values)?.filter(|_| has_invocations && values.is_given(&table::BROKER)),
-            credentials: key_pair.map(|(access_key_id, secret_access_key)| Credentials {
-                access_key_id,
-                secret_access_key,
-                session_token: variable("AWS_SESSION_TOKEN"),
-            }),
+            credentials: CredentialSource::find(variable),
             awake_period: Duration::from_secs_f64(values.seconds_given(&table::AWAKE_SECONDS).unwrap_or(AWAKE_SECONDS)),
             retries_start: values.is_given(&table::RETRY_START) && values.switch(&table::RETRY_START),
             confirm_rules,

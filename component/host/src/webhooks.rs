@@ -6,6 +6,7 @@ use dayfly_host::settings::table;
 use http::Uri;
 
 use crate::clock::wall_ms;
+use crate::credentials::Lookup;
 use crate::replica::calls::{self, Call, Reply};
 use crate::runtime::{HostRuntime, PendingOperation};
 use crate::storage::HeldOutput;
@@ -28,13 +29,35 @@ impl HostRuntime {
             // A call reveals the write that fired its trigger.
             calls::take().into_iter().for_each(|call| self.emit_once_stored(HeldOutput::Call(call)));
         }
-        self.driver.calling(self.operations.values().any(|it| matches!(it, PendingOperation::Webhook(_))));
+        self.driver.calling(self.operations.values().any(PendingOperation::is_for_call));
     }
 
-    pub fn begin_call(&mut self, mut call: Call) {
-        if let Err(reason) = sign_for_lambda(&mut call, self.settings.credentials.as_ref()) {
-            return self.finish_call(call.id, Outcome::Failed(reason.to_owned()));
+    pub fn begin_call(&mut self, call: Call) {
+        if call.aws_region.is_none() {
+            return self.send_call(call);
         }
+        self.unsigned_calls.push(call);
+        if self.unsigned_calls.len() == 1 {
+            self.sign_calls(None);
+        }
+    }
+
+    /// Looks up the AWS credentials, and then sends the calls that wait for them. `outcome` is that
+    /// of the lookup's previous step.
+    pub fn sign_calls(&mut self, outcome: Option<Outcome>) {
+        let found = match self.role.look_up(&self.settings.credentials, outcome, wall_ms()) {
+            Lookup::Needs(command) => return self.begin_operation(PendingOperation::Credentials, command),
+            Lookup::Done(found) => found,
+        };
+        for mut call in std::mem::take(&mut self.unsigned_calls) {
+            match found.as_ref().map_err(String::as_str).and_then(|found| sign_for_lambda(&mut call, found)) {
+                Ok(()) => self.send_call(call),
+                Err(reason) => self.finish_call(call.id, Outcome::Failed(reason.to_owned())),
+            }
+        }
+    }
+
+    fn send_call(&mut self, call: Call) {
         let (Call { id, url, headers, body, .. }, method) = (call, "POST".to_owned());
         self.begin_operation(PendingOperation::Webhook(id), |id| {
             Command::Fetch(Fetch { id, method, url, headers, body, timeout_ms: CALL_MS, read_bytes: 0 })
@@ -54,10 +77,9 @@ impl HostRuntime {
 }
 
 /// Adds the signature headers if the call invokes a Lambda function.
-fn sign_for_lambda(call: &mut Call, credentials: Option<&Credentials>) -> Result<(), &'static str> {
+fn sign_for_lambda(call: &mut Call, credentials: &Credentials) -> Result<(), &'static str> {
     let Some(region) = &call.aws_region else { return Ok(()) };
-    let Credentials { access_key_id, secret_access_key, session_token } =
-        credentials.ok_or("no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")?;
+    let Credentials { access_key_id, secret_access_key, session_token } = credentials;
     let uri: Uri = call.url.parse().map_err(|_| "the URL is malformed")?;
     let authority = uri.authority().ok_or("the URL has no host")?.as_str();
     // HTTP clients omit the default port from the `host` header.

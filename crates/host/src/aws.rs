@@ -1,6 +1,9 @@
 //! AWS credentials and request signing.
 
+#[cfg(feature = "blocking-credentials")]
+mod blocking;
 mod credentials;
+pub mod role;
 pub mod sigv4;
 
 use http::request::Builder;

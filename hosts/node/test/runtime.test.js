@@ -161,6 +161,26 @@ test("a Lambda invocation is signed, and retried until it succeeds", () => {
   assert.equal(host.send("/v1/triggers/first").json.state, "done");
 });
 
+test("a Lambda invocation is signed with the container's credentials, which are refreshed", () => {
+  const environment = { AWS_CONTAINER_CREDENTIALS_FULL_URI: "http://127.0.0.1:9/credentials" };
+  const host = new VirtualHost({ "trigger-hosts": "127.0.0.1:9" }, new Map(), environment);
+  const invoke = { function: "arn:aws:lambda:eu-west-1:123456789012:function:f", endpoint: "http://127.0.0.1:9" };
+  host.send(COUNTER, INCREMENT);
+  for (const name of ["first", "second"]) {
+    host.send(`/v1/triggers/${name}`, { method: "PUT", body: { when: WHEN, invoke } });
+    host.run(3_000);
+    const [lookup] = host.take("fetch");
+    assert.equal(lookup.url, environment.AWS_CONTAINER_CREDENTIALS_FULL_URI);
+    const keys = { AccessKeyId: name, SecretAccessKey: "s", Token: "t", Expiration: new Date(host.nowMs + 600_000) };
+    host.complete(lookup.id, "fetched", [200, undefined, Buffer.from(JSON.stringify(keys))]);
+    host.run();
+    const [call] = host.take("fetch");
+    assert.match(new Map(call.headers).get("authorization"), new RegExp(`Credential=${name}/`));
+    host.complete(call.id, "fetched", [202, undefined, new Uint8Array()]);
+    host.run(400_000);
+  }
+});
+
 test("HTTP clients share a fetch of the provider's keys, and lose access when their token expires", () => {
   const host = new VirtualHost({ ...PROVIDER, "token-jwks": "https://keys.invalid/jwks" });
   const { publicKey, privateKey } = generateKeyPairSync("ec", { namedCurve: "P-256" });

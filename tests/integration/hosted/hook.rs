@@ -14,6 +14,8 @@ use dayfly_tests::gateway::Gateway;
 /// Response delay of `/slow`. It is longer than any idle host stays awake.
 const SLOW_DELAY: Duration = Duration::from_secs(3);
 
+const CREDENTIALS: &str = r#"{"AccessKeyId":"AKIDTEST","SecretAccessKey":"made/up","Token":"token+/="}"#;
+
 /// A recorded request.
 #[derive(Clone, Debug)]
 pub struct RecordedCall {
@@ -29,7 +31,8 @@ impl RecordedCall {
 }
 
 /// A webhook receiver. `/flaky` fails once with 500, `/slow` responds after a delay, `/never`
-/// hangs, `/to?URL` redirects to the URL, and all other paths return 202.
+/// hangs, `/to?URL` redirects to the URL, `/credentials` acts as a container's credentials
+/// endpoint, and all other paths return 202.
 pub struct Hook {
     gateway: Gateway,
     calls: Arc<Mutex<Vec<RecordedCall>>>,
@@ -39,8 +42,7 @@ impl Hook {
     pub fn start() -> Result<Self> {
         let calls = Arc::default();
         let recorded = Arc::clone(&calls);
-        let router =
-            Router::new().fallback(axum::routing::post(move |head, body| handle_request(recorded, head, body)));
+        let router = Router::new().fallback(axum::routing::any(move |head, body| handle_request(recorded, head, body)));
         Ok(Self { gateway: Gateway::listen(router, "127.0.0.1:0".parse()?)?, calls })
     }
 
@@ -75,6 +77,7 @@ async fn handle_request(
     calls.push(RecordedCall { uri: uri.clone(), headers, body });
     match uri.path() {
         "/flaky" if is_first => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
+        "/credentials" => CREDENTIALS.into_response(),
         "/to" => Redirect::temporary(uri.query().unwrap_or_default()).into_response(),
         _ => StatusCode::ACCEPTED.into_response(),
     }

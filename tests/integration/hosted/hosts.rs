@@ -234,6 +234,24 @@ fn invoke_action_reports_missing_credentials() -> Result<()> {
 }
 
 #[test]
+fn invoke_action_uses_the_credentials_of_a_container() -> Result<()> {
+    let (hook, directory) = (Hook::start()?, SpinStateDirectory::new()?);
+    let mut command = program(&directory)?;
+    command.env("AWS_CONTAINER_CREDENTIALS_FULL_URI", format!("{}/credentials", hook.url()));
+    command.env("AWS_CONTAINER_AUTHORIZATION_TOKEN", "made-up").env("DAYFLY_TRIGGER_HOSTS", hook.host());
+    let cluster = DayflyProcess::listening_in_process_group(command, &UP)?;
+    reach_threshold(cluster.url())?;
+    for name in ["first", "second"] {
+        define(cluster.url(), name, "invoke", json!({"function": FUNCTION, "endpoint": hook.url()}))?;
+        await_done(cluster.url(), name)?;
+        ensure!(is_signed(&hook.calls("/2015-03-31/").pop().context("the function was not invoked")?)?);
+    }
+    let lookups = hook.calls("/credentials");
+    ensure!(matches!(&lookups[..], [only] if only.header("authorization") == "made-up"), "{lookups:?}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn invalid_trigger_host_prevents_startup() -> Result<()> {
     const BAD: &str = "127.0.0.1:99999";

@@ -68,8 +68,9 @@ While it runs:
 Credentials (reloaded for each call):
   The keeper uses AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN. If they are unset, it
   uses the key pair of the profile AWS_PROFILE (or `default`) in ~/.aws/credentials or
-  AWS_SHARED_CREDENTIALS_FILE. Container and instance roles, single sign-on and credential_process are
-  not supported directly; export their credentials first:
+  AWS_SHARED_CREDENTIALS_FILE, and then the role of a container or a web identity. For the role of an EC2
+  instance, set AWS_EC2_METADATA_DISABLED=false. For single sign-on or credential_process, export the
+  credentials first:
     eval \"$(aws configure export-credentials --format env)\"
   No credentials are needed with --endpoint-url.
 

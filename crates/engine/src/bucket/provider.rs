@@ -37,7 +37,7 @@ pub(crate) fn open(scheme: &str, bucket: &str, listing_timeout: ListingTimeout) 
 }
 
 fn s3(bucket: &str, listing_timeout: ListingTimeout) -> Opened {
-    Credentials::find()?;
+    Credentials::check_configured()?;
     let region =
         variable("AWS_REGION").or_else(|| variable("AWS_DEFAULT_REGION")).unwrap_or_else(|| "us-east-1".to_owned());
     if !region.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
@@ -98,8 +98,7 @@ fn endpoint(name: &str) -> Result<Option<String>, String> {
     }
 }
 
-/// Looks up AWS credentials for every request, so that a credentials file can be rotated at run
-/// time.
+/// Looks up AWS credentials for every request, so that they can be rotated at run time.
 #[derive(Debug)]
 struct ReloadingCredentials;
 
@@ -109,8 +108,9 @@ impl CredentialProvider for ReloadingCredentials {
 
     async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
         let invalid = |reason: String| object_store::Error::Generic { store: "S3", source: reason.into() };
+        let found = tokio::task::spawn_blocking(Credentials::find).await.map_err(|error| invalid(error.to_string()))?;
         let Credentials { access_key_id: key_id, secret_access_key: secret_key, session_token: token } =
-            Credentials::find().map_err(invalid)?;
+            found.map_err(invalid)?;
         // The key ID and session token are sent in HTTP headers, so they must be valid header
         // values.
         if token.iter().chain([&key_id]).any(|text| !text.bytes().all(|byte| byte.is_ascii_graphic())) {

@@ -3,11 +3,6 @@
 use std::fmt;
 use std::path::PathBuf;
 
-const NONE: &str = "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-                    set AWS_PROFILE to a profile with \
-     a key pair in ~/.aws/credentials. Container and instance roles, single sign-on and credential_process are not \
-     supported directly; export a key pair from them with eval \"$(aws configure export-credentials --format env)\"";
-
 /// An AWS access key, with an optional session token.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
@@ -32,17 +27,15 @@ impl Credentials {
         Self { access_key_id: "emulator".to_owned(), secret_access_key: "emulator".to_owned(), session_token: None }
     }
 
-    /// Looks up credentials in the same order as the AWS tools.
+    /// Looks up a key pair in the same order as the AWS tools.
     ///
     /// `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY` and `AWS_SESSION_TOKEN` take precedence.
     /// Otherwise the profile `AWS_PROFILE` (or `default`) is read from
-    /// `AWS_SHARED_CREDENTIALS_FILE` (or `~/.aws/credentials`). Fails if the credentials are
-    /// missing or incomplete. Nothing is cached, so they can be rotated while the process runs.
-    pub fn find() -> Result<Self, String> {
-        Self::find_in(|name| std::env::var(name).ok().filter(|value| !value.is_empty()))?.ok_or_else(|| NONE.to_owned())
-    }
-
-    fn find_in(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+    /// `AWS_SHARED_CREDENTIALS_FILE` (or `~/.aws/credentials`).
+    ///
+    /// # Errors
+    /// Fails if the key pair is incomplete, or the named profile has none.
+    pub fn find_in(variable: impl Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
         match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
             (Some(access_key_id), Some(secret_access_key)) => {
                 let session_token = variable("AWS_SESSION_TOKEN");
