@@ -20,7 +20,7 @@ use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_engine::{Limits, Runtime, Target};
 use dayfly_test_support::poll::{TIMEOUT, await_that};
 use lambda_simulator::process::{ManagedProcess, ProcessConfig, ProcessRole};
-use lambda_simulator::{DeliveryPolicy, FreezeMode, InvocationStatus, ShutdownReason, Simulator};
+use lambda_simulator::{DeliveryPolicy, FreezeMode, Invocation, InvocationStatus, ShutdownReason, Simulator};
 use serde_json::{Map, Value, json};
 use tokio::runtime::Runtime as Tokio;
 
@@ -247,6 +247,15 @@ impl SimulatedFunction {
             self.await_frozen()?;
         }
         Ok(tokio().block_on(self.simulator.enqueue_payload(event)))
+    }
+
+    /// Invokes the function again under the request id of an earlier invocation, as Lambda does when
+    /// it retries an asynchronous event.
+    pub fn retry(&self, id: &str, event: Value) -> Result<InvocationResult> {
+        self.await_frozen()?;
+        let fresh = Invocation::new(event, TIMEOUT.as_millis() as u64);
+        let invocation = Invocation { request_id: id.to_owned(), aws_request_id: id.to_owned(), ..fresh };
+        self.outcome(&tokio().block_on(self.simulator.enqueue(invocation)))
     }
 
     /// Waits for the result of the invocation `id`.

@@ -35,8 +35,8 @@ const HANDLER_PACKAGES: [&str; 2] = ["awslambdaric==4.2.2", "httpx==0.29.0"];
 /// one.
 const TOOLS: [&str; 2] = ["cargo-lambda==1.9.2", "ziglang==0.17.1"];
 
-/// The glibc version of Lambda's `provided.al2023` runtime.
-const GLIBC: (u32, u32) = (2, 34);
+/// The glibc version of Amazon Linux 2, on which Lambda's older runtimes run the layer.
+const GLIBC: (u32, u32) = (2, 26);
 
 /// Dayfly's own size budget for the zip. Lambda's limit for a direct upload is 50 MB.
 const ZIP_BYTES_MAX: usize = 15_000_000;
@@ -269,10 +269,10 @@ mod tests {
 
     #[test]
     fn newest_required_glibc_is_detected() {
-        let program = b"\x7fELF\0GLIBC_2.2.5\0GLIBC_2.34\0GLIBC_2.9\0GLIBC_PRIVATE\0GLIBC_9.9";
-        assert_eq!(newest_glibc(program), Some((2, 34)));
+        let program = b"\x7fELF\0GLIBC_2.2.5\0GLIBC_2.26\0GLIBC_2.9\0GLIBC_PRIVATE\0GLIBC_9.9";
+        assert_eq!(newest_glibc(program), Some((2, 26)));
         assert!(check_glibc(program).is_ok());
-        assert!(check_glibc(b"GLIBC_2.35\0").is_err());
+        assert!(check_glibc(b"GLIBC_2.27\0").is_err());
         assert!(check_glibc(b"a static program").is_err());
     }
 }

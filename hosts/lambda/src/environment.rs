@@ -108,6 +108,14 @@ impl LambdaSettings {
             component_dir: values.text_given(&table::COMPONENT_DIR).map(PathBuf::from),
         })
     }
+
+    /// Returns whether the broker log is enabled, and the broker has a host name of Amazon MQ.
+    pub fn has_log_on_amazon_mq(&self) -> bool {
+        let url: &str = self.broker.url.as_ref();
+        self.broker.log_bytes > 0
+            && url.contains(".mq.")
+            && [".amazonaws.com", ".on.aws"].iter().any(|it| url.contains(it))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,6 +217,15 @@ mod tests {
         let linger = |value| read(&[BROKER, ("DAYFLY_LINGER", value), ("LINGER", "1")]).expect("valid settings").linger;
         assert_eq!(linger("quiet:0.5"), Linger::Quiet(Duration::from_millis(500)));
         assert_eq!(linger("0"), Linger::For(Duration::ZERO));
+    }
+
+    #[test]
+    fn the_broker_log_on_amazon_mq_is_detected() {
+        let is_detected = |broker, log| {
+            read(&[("DAYFLY_BROKER", broker), ("DAYFLY_BROKER_LOG", log)]).expect("valid").has_log_on_amazon_mq()
+        };
+        let managed = "amqps://u:p@b-1.mq.eu-north-1.on.aws:5671";
+        assert!(is_detected(managed, "true") && !is_detected(managed, "false") && !is_detected(BROKER.1, "true"));
     }
 
     #[test]

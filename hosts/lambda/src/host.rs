@@ -325,6 +325,8 @@ impl LambdaHost {
             warn!(request_id = invoked.request_id, "the invocation reached its deadline without a response");
             return;
         }
+        // Lambda retries an asynchronous event under the same id.
+        self.completed_ids.send_modify(|completed_ids| completed_ids.retain(|id| *id != invoked.request_id));
         self.finish_invocation(invoked).await;
     }
 

@@ -72,7 +72,8 @@ pub async fn run(platform: RuntimeApi, files: &LayerFiles) -> Result<(), String>
     // Listen before registering, because Lambda then starts the function's own code. An error can
     // only be reported after registering.
     let served = serve(files, shutdown).await;
-    let extension = platform.register_external(&files.name).await?;
+    let registered = platform.register_external(&files.name).await;
+    let extension = registered.map_err(|error| served.as_ref().err().map_or(error, |init| init.reason.clone()))?;
     let backend = match served {
         Ok(backend) => backend,
         Err(InitError { kind, reason }) => {
@@ -87,7 +88,10 @@ pub async fn run(platform: RuntimeApi, files: &LayerFiles) -> Result<(), String>
     });
     loop {
         match (extension.next_event().await?, &telemetry) {
-            (ExtensionEvent::Invoke(invoked), Ok(telemetry)) => follow_invocation(&backend, telemetry, &invoked).await,
+            (ExtensionEvent::Invoke(invoked), Ok(telemetry)) => {
+                follow_invocation(&backend, telemetry, &invoked).await;
+                telemetry.forget(&invoked.request_id);
+            }
             (ExtensionEvent::Invoke(_), Err(_)) => backend.enter(EnvironmentPhase::Untracked),
             (ExtensionEvent::Shutdown { deadline_ms }, _) => {
                 let deadline_ms = absolute_deadline_ms(deadline_ms, now_ms());

@@ -40,6 +40,8 @@ const API_VARIABLE: &str = "AWS_LAMBDA_RUNTIME_API";
 /// The variables besides `API_VARIABLE` that Lambda sets and `lambda_runtime` requires.
 const LAMBDA_VARIABLES: [&str; 3] =
     ["AWS_LAMBDA_FUNCTION_NAME", "AWS_LAMBDA_FUNCTION_MEMORY_SIZE", "AWS_LAMBDA_FUNCTION_VERSION"];
+const MANAGED_INSTANCES: &str = "Lambda Managed Instances are not supported, because they do not report invocations to \
+    extensions: use the default compute type, or connect to a `dayfly node`";
 /// The maximum number of WebAssembly instances: the current replica, a failed replica that has not
 /// been dropped yet, and the instance that checks access tokens.
 const INSTANCES: u32 = 3;
@@ -145,7 +147,13 @@ fn prepare(layer: Option<&LayerFiles>) -> Result<(ReplicaManager, Option<Gate>, 
     if let Some(name) = LAMBDA_VARIABLES.iter().find(|name| variable(name).is_none()) {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));
     }
+    if variable("AWS_LAMBDA_INITIALIZATION_TYPE").as_deref() == Some("lambda-managed-instances") {
+        return Err(bad(MANAGED_INSTANCES.to_owned()));
+    }
     let environment = layer.map_or_else(|| LambdaSettings::read(variable), LayerFiles::settings).map_err(bad)?;
+    if environment.has_log_on_amazon_mq() {
+        warn!("Amazon MQ does not support streams and can lose data: set DAYFLY_BROKER_LOG=false, and use DAYFLY_DATA");
+    }
     let limits = Limits::for_store(INSTANCES, environment.config.store_bytes, environment.key_limits);
     // A full database with its materialized views needs up to four times `store_bytes`, so warn if
     // the Lambda function has less memory. Comparing with the memory limit in `limits` would warn

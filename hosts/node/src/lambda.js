@@ -33,7 +33,7 @@ export function createHost(settings, options) {
  */
 export function wrapHandler(host, handler) {
   if (typeof handler !== "function") throw new TypeError("lambda takes the function's handler");
-  return async (/** @type {any[]} */ ...parameters) => {
+  const wrapped = async (/** @type {any[]} */ ...parameters) => {
     if (handler.length > 2 && typeof parameters[2] === "function") {
       throw new TypeError("the handler must return a promise instead of taking a callback");
     }
@@ -42,6 +42,8 @@ export function wrapHandler(host, handler) {
     const context = parameters.find((it) => typeof it?.getRemainingTimeInMillis === "function");
     return host.runHandler(() => handler(...parameters), context?.getRemainingTimeInMillis() ?? INVOCATION_MAX_MS);
   };
+  // `awslambda.streamifyResponse` marks a handler with symbol properties, which the runtime reads.
+  return Object.assign(wrapped, handler);
 }
 
 /**

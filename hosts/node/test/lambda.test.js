@@ -70,3 +70,13 @@ test("outside Lambda, the wrapper only calls the handler", async (t) => {
   assert.equal(await db.lambda((/** @type {number} */ n) => db.gcounter("n").increment(n))(2), 2);
   await assert.rejects(db.lambda((_event, _context, _callback) => {})({}, {}, assert.fail), /must return a promise/);
 });
+
+test("the wrapper keeps the marks of a streaming handler", async (t) => {
+  const { db, assertSuspended } = await openFunction(t);
+  const streaming = Symbol.for("aws.lambda.runtime.handler.streaming");
+  const handler = async (_event, stream, _context) => stream.push(await db.gcounter("n").increment(1));
+  const [wrapped, stream] = [db.lambda(Object.assign(handler, { [streaming]: "response" })), []];
+  await wrapped({}, stream, { getRemainingTimeInMillis: () => 60_000 });
+  assert.deepEqual([wrapped[streaming], stream], ["response", [1]]);
+  await assertSuspended();
+});

@@ -175,6 +175,25 @@ fn token_keys_apply_to_the_handler() -> Result<()> {
 
 #[test]
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
+fn a_retry_under_the_same_request_id_is_served_like_the_first_attempt() -> Result<()> {
+    let wake = TestRequest { path: "/v1/wake".into(), body: br#"{"seconds":1}"#.to_vec(), ..increment() };
+    for code in [FunctionCode::layer_test_handler()?, FunctionCode::default()] {
+        let cluster = fresh_cluster("retry");
+        let function = SimulatedFunction::start_code(&code, &cluster, &[("DAYFLY_BROKER_LOG", "true")])?;
+        let id = function.begin(url_event(&increment()))?;
+        function.outcome(&id)?.response()?;
+        for request in [&wake, &increment()] {
+            let response = read_response(&function.retry(&id, url_event(request))?.response()?)?;
+            ensure!(response.status == 200, "{response:?}");
+            function.await_frozen()?;
+            ensure!(consumed_queues(&cluster)?.is_empty(), "the replica was frozen while it was awake");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+#[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn invalid_settings_stop_the_extension() -> Result<()> {
     let (code, broker) = (FunctionCode::command(["sleep", "600"]).with_layer(layer_directory()?), broker_url()?);
     let taken = TcpListener::bind("127.0.0.1:0")?;

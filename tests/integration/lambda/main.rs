@@ -289,6 +289,7 @@ fn a_bad_environment_is_reported_before_the_first_event() -> Result<()> {
         (vec![("DAYFLY_BROKER", "")], "DAYFLY_BROKER", "is missing"),
         (vec![("DAYFLY_BROKER", "amqp://h"), ("DAYFLY_STORE_MIB", "0")], "DAYFLY_STORE_MIB", "from 1 to 1024"),
         (vec![("DAYFLY_BROKER", "amqp://h"), ("DAYFLY_COMPONENT_DIR", "no-such")], "no-such", "replica.sha256"),
+        (vec![("AWS_LAMBDA_INITIALIZATION_TYPE", "lambda-managed-instances")], "Managed Instances", "not supported"),
     ] {
         let mut function = SimulatedFunction::spawn(&variables, limit)?;
         let output = function.init_error()?;

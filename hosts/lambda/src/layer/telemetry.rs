@@ -13,11 +13,14 @@ use hyper::service::service_fn;
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
+use crate::lifecycle::now_ms;
 use crate::platform::Extension;
 
 /// The timeout for subscribing. `cargo lambda watch` never responds to the request.
@@ -29,6 +32,9 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How many events are remembered. An event may arrive before the `INVOKE` event of its invocation,
 /// or be delivered late, during a later invocation.
 const EVENTS_MAX: usize = 64;
+/// An event that is this much older than an invocation belongs to an earlier attempt. Lambda waits a
+/// minute before it retries an asynchronous event, under the same request id.
+const EARLIER_ATTEMPT_MS: u64 = 30_000;
 /// The delay before retrying after `accept` fails, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -36,6 +42,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 struct HandlerProgress {
     request_id: String,
     is_done: bool,
+    /// When the event occurred, in Unix milliseconds.
+    at_ms: Option<u64>,
 }
 
 /// The most recent starts and ends of the function's handler.
@@ -70,18 +78,31 @@ impl InvocationTelemetry {
     /// soon as the event for that may never arrive, because waiting is billed.
     pub async fn done(&self, id: &str) -> Result<(), &'static str> {
         let mut losses = self.losses.subscribe();
-        let started = timeout(START_TIMEOUT, self.wait_for(|event| event.request_id == id));
+        let earliest_ms = now_ms().saturating_sub(EARLIER_ATTEMPT_MS);
+        let started = timeout(START_TIMEOUT, self.wait_for(id, earliest_ms, false));
         started.await.map_err(|_| "Lambda sent no telemetry")?;
         tokio::select! {
             biased;
-            () = self.wait_for(|event| event.request_id == id && event.is_done) => Ok(()),
+            () = self.wait_for(id, earliest_ms, true) => Ok(()),
             _ = losses.changed() => Err("Lambda dropped telemetry events"),
         }
     }
 
-    async fn wait_for(&self, matches: impl Fn(&HandlerProgress) -> bool) {
+    /// Forgets the events of an invocation that has ended, because a retry would have the same id.
+    pub fn forget(&self, id: &str) {
+        self.events.send_modify(|events| events.retain(|event| event.request_id != id));
+    }
+
+    /// Waits for the handler's start, and with `is_done` for an end that follows the start.
+    async fn wait_for(&self, id: &str, earliest_ms: u64, is_done: bool) {
+        let is_current =
+            |event: &&HandlerProgress| event.request_id == id && event.at_ms.is_none_or(|at| at >= earliest_ms);
+        let has_occurred = |events: &VecDeque<HandlerProgress>| {
+            let mut since_start = events.iter().rev().filter(is_current).skip_while(|event| event.is_done);
+            since_start.any(|event| event.is_done == is_done)
+        };
         // Waiting cannot fail, because `self` keeps the channel open.
-        let _ = self.events.subscribe().wait_for(|events| events.iter().any(&matches)).await;
+        let _ = self.events.subscribe().wait_for(has_occurred).await;
     }
 
     async fn accept(self, listener: TcpListener) {
@@ -114,10 +135,14 @@ impl InvocationTelemetry {
                 self.losses.send_replace(());
             }
             let is_done = event["type"] == "platform.runtimeDone";
-            if let Some(id) = event["record"]["requestId"].as_str() {
+            let time = event["time"].as_str().and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
+            let at_ms = time.and_then(|time| u64::try_from(time.unix_timestamp() * 1_000).ok());
+            if let Some(id) =
+                event["record"]["requestId"].as_str().filter(|_| is_done || event["type"] == "platform.start")
+            {
                 self.events.send_modify(|events| {
                     events.truncate(EVENTS_MAX - 1);
-                    events.push_front(HandlerProgress { request_id: id.to_owned(), is_done });
+                    events.push_front(HandlerProgress { request_id: id.to_owned(), is_done, at_ms });
                 });
             }
         }
@@ -140,6 +165,27 @@ mod tests {
         assert_eq!(tokio::join!(biased; telemetry.done("a"), deliver).0, Err("Lambda dropped telemetry events"));
     }
 
+    #[tokio::test]
+    async fn events_of_an_earlier_attempt_do_not_end_a_retry() {
+        let telemetry = InvocationTelemetry::default();
+        let deliver = |kind: &str, time: Option<&str>| {
+            let batch = json!([{"type": kind, "time": time, "record": {"requestId": "a"}}]);
+            telemetry.record(batch.to_string().as_bytes()).expect("an array");
+        };
+        let is_done = async || timeout(Duration::ZERO, telemetry.done("a")).await.is_ok();
+        deliver("platform.start", None);
+        deliver("platform.runtimeDone", None);
+        assert!(is_done().await);
+        telemetry.forget("a");
+        deliver("platform.runtimeDone", None);
+        deliver("platform.report", None);
+        deliver("platform.start", None);
+        deliver("platform.runtimeDone", Some("2020-01-01T00:00:00.000Z"));
+        assert!(!is_done().await);
+        deliver("platform.runtimeDone", None);
+        assert!(is_done().await);
+    }
+
     #[test]
     fn only_runtime_done_ends_an_invocation() {
         let telemetry = InvocationTelemetry::default();
@@ -152,7 +198,7 @@ mod tests {
         ]);
         telemetry.record(batch.to_string().as_bytes()).expect("an array");
         assert!(telemetry.record(b"{}").is_err());
-        let event = |id: &str, is_done| HandlerProgress { request_id: id.to_owned(), is_done };
+        let event = |id: &str, is_done| HandlerProgress { request_id: id.to_owned(), is_done, at_ms: None };
         assert_eq!(*telemetry.events.borrow(), [event("b", false), event("a", true)]);
     }
 }

@@ -36,10 +36,22 @@ variable "cluster" {
   default     = "main"
 }
 
+variable "data_bucket" {
+  description = "An existing S3 bucket in this region, in which replicas save the database under dayfly/CLUSTER/. Required with Amazon MQ. If empty, the broker log holds the database."
+  type        = string
+  default     = ""
+}
+
 variable "broker_log" {
-  description = "Whether the broker keeps a log from which new replicas load the database. Use the same value in the whole cluster. Without the log, another replica must always be awake."
+  description = "Whether the broker keeps a log from which new replicas load the database. By default it does if there is no data_bucket. Never enable it on Amazon MQ, where creating a stream results in data loss. Use the same value in the whole cluster."
   type        = bool
-  default     = true
+  default     = null
+}
+
+variable "concurrency" {
+  description = "Reserved concurrency, which caps the number of replicas and broker connections. -1 means no limit, and is required unless the account's concurrency quota leaves 100 unreserved."
+  type        = number
+  default     = -1
 }
 
 variable "architecture" {
@@ -50,6 +62,9 @@ variable "architecture" {
 
 locals {
   zip = "${path.module}/../../../../target/lambda/dayfly-layer-${var.architecture}.zip"
+
+  has_log    = var.broker_log == null ? var.data_bucket == "" : var.broker_log
+  bucket_arn = "arn:${data.aws_partition.current.partition}:s3:::${var.data_bucket}"
 }
 
 # Terraform copies this secret into its state. Restrict access to the state as you do for the secret.
@@ -88,16 +103,40 @@ resource "aws_lambda_function" "visits" {
   # The first invocation of an environment also loads the database.
   timeout = 30
 
-  # Each environment is a replica with its own broker connection and queue.
-  reserved_concurrent_executions = 20
+  reserved_concurrent_executions = var.concurrency
 
   environment {
     variables = {
       DAYFLY_BROKER     = data.aws_secretsmanager_secret_version.broker.secret_string
-      DAYFLY_BROKER_LOG = tostring(var.broker_log)
+      DAYFLY_BROKER_LOG = tostring(local.has_log)
       DAYFLY_CLUSTER    = var.cluster
+      DAYFLY_DATA       = var.data_bucket == "" ? "" : "s3://${var.data_bucket}/dayfly"
     }
   }
+}
+
+resource "aws_iam_role_policy" "data" {
+  count = var.data_bucket == "" ? 0 : 1
+
+  name = "data"
+  role = aws_iam_role.visits.id
+
+  # Without ListBucket on the whole bucket, S3 reports a missing object as access denied.
+  policy = jsonencode({
+    Version = "2012-10-17"
+    Statement = [
+      {
+        Effect   = "Allow"
+        Action   = ["s3:ListBucket"]
+        Resource = local.bucket_arn
+      },
+      {
+        Effect   = "Allow"
+        Action   = ["s3:GetObject", "s3:PutObject", "s3:DeleteObject"]
+        Resource = "${local.bucket_arn}/dayfly/${var.cluster}/*"
+      },
+    ]
+  })
 }
 
 resource "aws_iam_role" "visits" {

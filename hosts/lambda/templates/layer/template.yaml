@@ -20,16 +20,36 @@ Parameters:
     Type: String
     Default: main
     Description: The name of the cluster that the replicas join.
+  DataBucket:
+    Type: String
+    Default: ""
+    AllowedPattern: "([a-z0-9.-]{3,63})?"
+    Description: >-
+      An existing S3 bucket in this region, in which replicas save the database under
+      dayfly/CLUSTER/. Required with Amazon MQ. If empty, the broker log holds the database.
   BrokerLog:
     Type: String
-    Default: "true"
-    AllowedValues: ["true", "false"]
+    Default: auto
+    AllowedValues: [auto, "true", "false"]
     Description: >-
-      Whether the broker keeps a log from which new replicas load the database. Use the same value
-      in the whole cluster. Without the log, another replica must always be awake.
+      Whether the broker keeps a log from which new replicas load the database; auto enables it if
+      there is no DataBucket. Never enable it on Amazon MQ, where creating a stream results in data
+      loss. Use the same value in the whole cluster.
+  Concurrency:
+    Type: Number
+    Default: 0
+    MinValue: 0
+    Description: >-
+      Reserved concurrency, which caps the number of replicas and broker connections. 0 means no
+      limit, and is required unless the account's concurrency quota leaves 100 unreserved.
 
 Conditions:
   HasSecretVersion: !Not [!Equals [!Ref BrokerSecretVersion, ""]]
+  HasBucket: !Not [!Equals [!Ref DataBucket, ""]]
+  HasLog: !Or
+    - !Equals [!Ref BrokerLog, "true"]
+    - !And [!Equals [!Ref BrokerLog, auto], !Not [!Condition HasBucket]]
+  IsBounded: !Not [!Equals [!Ref Concurrency, 0]]
 
 Resources:
   Layer:
@@ -51,15 +71,28 @@ Resources:
       MemorySize: 512
       # The first invocation of an environment also loads the database.
       Timeout: 30
-      # Each environment is a replica with its own broker connection and queue.
-      ReservedConcurrentExecutions: 20
+      ReservedConcurrentExecutions: !If [IsBounded, !Ref Concurrency, !Ref AWS::NoValue]
+      Policies:
+        - !If
+          - HasBucket
+          - Version: "2012-10-17"
+            Statement:
+              # Without ListBucket on the whole bucket, S3 reports a missing object as access denied.
+              - Effect: Allow
+                Action: s3:ListBucket
+                Resource: !Sub "arn:${AWS::Partition}:s3:::${DataBucket}"
+              - Effect: Allow
+                Action: [s3:GetObject, s3:PutObject, s3:DeleteObject]
+                Resource: !Sub "arn:${AWS::Partition}:s3:::${DataBucket}/dayfly/${Cluster}/*"
+          - !Ref AWS::NoValue
       Environment:
         Variables:
           DAYFLY_BROKER: !If
             - HasSecretVersion
             - !Sub "{{resolve:secretsmanager:${BrokerSecret}:SecretString:::${BrokerSecretVersion}}}"
             - !Sub "{{resolve:secretsmanager:${BrokerSecret}:SecretString}}"
-          DAYFLY_BROKER_LOG: !Ref BrokerLog
+          DAYFLY_BROKER_LOG: !If [HasLog, "true", "false"]
+          DAYFLY_DATA: !If [HasBucket, !Sub "s3://${DataBucket}/dayfly", ""]
           DAYFLY_CLUSTER: !Ref Cluster
 
 Outputs:
