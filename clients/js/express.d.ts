@@ -17,6 +17,13 @@ export interface SessionStoreOptions {
   ttlMs?: number;
   /** How long to wait for an unknown session to arrive from another replica. Default: 250. */
   waitMs?: number;
+  /** The deadline of each request to the database. Default: the client's if set, or else 1800. */
+  deadlineMs?: number;
+  /**
+   * What a login or logout does while the broker is away. With "accept", the default, it takes
+   * effect at one replica, and at the others after the outage. With "fail", it fails.
+   */
+  outage?: "accept" | "fail";
 }
 
 /** Returns a store for express-rate-limit. A client's window starts with its first request. */
@@ -25,6 +32,8 @@ export function rateLimitStore(db: Dayfly, options?: RateLimitStoreOptions): Rat
 export interface RateLimitStoreOptions {
   /** The start of the counters' key names. Give each limit its own. Default: "rate-limit/". */
   prefix?: string;
+  /** The deadline of each request to the database. Default: the client's if set, or else 1800. */
+  deadlineMs?: number;
 }
 
 export interface RateLimitStore {

@@ -155,6 +155,11 @@ export interface WriteOptions extends CallOptions {
    * Passing undefined explicitly throws a `TypeError`.
    */
   observed?: string;
+  /**
+   * What the write waits for. Default: the server's setting `confirm`. A "best-effort" write waits
+   * briefly for the broker, and succeeds without it too.
+   */
+  confirm?: "local" | "best-effort" | "broker" | "stored";
 }
 
 export interface Expiry {
@@ -431,6 +436,7 @@ export type ServerErrorCode =
   | "broken_body"
   | "broken_view"
   | "busy"
+  | "confirm_forbidden"
   | "forbidden"
   | "foreign_host"
   | "foreign_origin"

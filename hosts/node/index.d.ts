@@ -10,7 +10,10 @@ export function connect(options?: EmbeddedOptions): Promise<Dayfly>;
 
 /** A client whose calls go to a replica in this process. */
 export class Dayfly extends Client {
-  /** Like `connect`, but returns at once. Calls wait for the start, and reject if it fails. */
+  /**
+   * Like `connect`, but returns at once and keeps trying to reach the broker. Calls wait for the
+   * start until their deadline. Only a wrong configuration stops the replica.
+   */
   constructor(options?: EmbeddedOptions);
   /** Resolves once the replica has copied the database from its peers. */
   ready(): Promise<void>;
@@ -47,14 +50,16 @@ type List = string | readonly string[];
 
 /** The settings of docs/reference/settings.md. Each defaults to its `DAYFLY_*` variable. */
 export interface Settings {
-  /** The RabbitMQ URL. Without one, the replica has no peers. */
-  broker: string | URL;
+  /** The RabbitMQ URL, or one for each broker node. Without one, the replica has no peers. */
+  broker: string | URL | readonly (string | URL)[];
+  retryStart: boolean;
   caFile: string;
   cluster: string;
   name: string;
   region: string;
   zone: string;
   confirm: "local" | "broker" | "stored";
+  strictConfirm: boolean;
   queueType: "classic" | "quorum";
   /** The default address of `listen()`. Nothing is served without that call. */
   listen: string;

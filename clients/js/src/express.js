@@ -1,8 +1,10 @@
 // Stores for express-session and express-rate-limit. They are documented in express.d.ts.
 
 import { checkOptions } from "./error.js";
+import { HoldingWindow, ignoreBusy } from "./held-hits.js";
 import { sleep } from "./time.js";
-import { FixedWindow } from "./windows.js";
+import { bestEffort, urgent } from "./urgent.js";
+import { FixedWindow, total } from "./windows.js";
 
 /**
  * @typedef {import("../index.js").Dayfly} Dayfly
@@ -51,6 +53,8 @@ class StoredSessions {
   #prefix;
   #ttlMs;
   #waitMs;
+  /** The options of reads, of logins and logouts, and of other writes. */
+  #calls;
   /**
    * The ids of session objects that were loaded or saved. Saving one is never a first save, even
    * after the record of its logout has expired.
@@ -61,15 +65,18 @@ class StoredSessions {
   constructor(/** @type {Dayfly} */ db, /** @type {import("../express.js").SessionStoreOptions} */ options) {
     const { waitMs = 250, ...others } = options;
     // `checkOptions` rejects a duration of 0.
-    checkOptions(others, ["prefix", "ttlMs", "waitMs"]);
+    checkOptions(others, ["prefix", "ttlMs", "waitMs", "deadlineMs", "outage"]);
     if (!Number.isFinite(waitMs) || waitMs < 0) throw new TypeError("waitMs must be a finite number, at least 0");
-    const { prefix = "session/", ttlMs = DAY_MS } = others;
+    const { prefix = "session/", ttlMs = DAY_MS, deadlineMs, outage = "accept" } = others;
+    if (outage !== "accept" && outage !== "fail") throw new TypeError('outage must be "accept" or "fail"');
     if (ttlMs === Infinity) throw new TypeError("ttlMs must be finite");
     checkStore(db, prefix);
     this.#db = db;
     this.#prefix = prefix;
     this.#ttlMs = ttlMs;
     this.#waitMs = waitMs;
+    const [read, write] = [urgent({ deadlineMs }), bestEffort({ deadlineMs })];
+    this.#calls = { read, write, login: outage === "accept" ? write : read };
   }
 
   markStored(/** @type {string} */ id, /** @type {object} */ session) {
@@ -81,7 +88,8 @@ class StoredSessions {
     const key = this.#prefix + id;
     for (const end = performance.now() + this.#waitMs; ; await sleep(POLL_MS)) {
       const isLast = performance.now() >= end;
-      const [isValid, text] = (await this.#db.read([this.#db.dwflag(key), this.#db.lwwregister(key)])).values;
+      const handles = [this.#db.dwflag(key), this.#db.lwwregister(key)];
+      const [isValid, text] = (await this.#db.read(handles, this.#calls.read)).values;
       if (isValid && typeof text === "string") return this.markStored(id, JSON.parse(text));
       // Without a flag, the session may be new and still on its way from another replica.
       if (isValid !== undefined || isLast) return null;
@@ -91,34 +99,42 @@ class StoredSessions {
   async set(/** @type {string} */ id, /** @type {SessionData} */ session) {
     const [key, text, expiresIn] = [this.#prefix + id, JSON.stringify(session), this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
-    const flag = await this.#db.dwflag(key).read();
+    const flag = await this.#db.dwflag(key).read(this.#calls.read);
     if (flag.exists && !flag.value) return;
     const isFirst = !flag.exists && this.#stored.get(session) !== id;
-    await this.#db.batch([
-      { type: "lwwregister", key, set: text, expiresIn },
-      isFirst ? { type: "dwflag", key, enable: true, expiresIn } : { type: "dwflag", key, expire: true, expiresIn },
-    ]);
+    await this.#db.batch(
+      [
+        { type: "lwwregister", key, set: text, expiresIn },
+        isFirst ? { type: "dwflag", key, enable: true, expiresIn } : { type: "dwflag", key, expire: true, expiresIn },
+      ],
+      isFirst ? this.#calls.login : this.#calls.write,
+    );
     this.markStored(id, session);
   }
 
   async touch(/** @type {string} */ id, /** @type {SessionData} */ session) {
     const [key, expiresIn] = [this.#prefix + id, this.#seconds(session)];
     if (expiresIn <= 0) return this.destroy(id);
-    await this.#db.batch([
+    const renewal = /** @type {const} */ ([
       { type: "lwwregister", key, expire: true, expiresIn },
       { type: "dwflag", key, expire: true, expiresIn },
     ]);
+    // If the replica has no room for more unconfirmed writes, a later request renews the session.
+    await this.#db.batch([...renewal], this.#calls.write).catch(ignoreBusy);
   }
 
   async destroy(/** @type {string} */ id) {
     const key = this.#prefix + id;
     const data = /** @type {const} */ ({ type: "lwwregister", key, delete: true });
     try {
-      await this.#db.batch([data, { type: "dwflag", key, disable: true, expiresIn: LOGOUT_SECONDS }]);
+      await this.#db.batch(
+        [data, { type: "dwflag", key, disable: true, expiresIn: LOGOUT_SECONDS }],
+        this.#calls.login,
+      );
     } catch (error) {
       if (error.code !== "store_full") throw error;
       // There is no room to record the logout, but a session without a flag is invalid too.
-      await this.#db.batch([data, { type: "dwflag", key, delete: true }]);
+      await this.#db.batch([data, { type: "dwflag", key, delete: true }], this.#calls.login);
     }
   }
 
@@ -162,15 +178,16 @@ class StoredSessions {
  * @returns {import("../express.js").RateLimitStore}
  */
 export function rateLimitStore(db, options = {}) {
-  checkOptions(options, ["prefix"]);
-  const { prefix = "rate-limit/" } = options;
+  checkOptions(options, ["prefix", "deadlineMs"]);
+  const { prefix = "rate-limit/", deadlineMs } = options;
+  const [read, write] = [urgent({ deadlineMs }), bestEffort({ deadlineMs })];
   checkStore(db, prefix);
   let windowMs = 0;
   const windowOf = (/** @type {string} */ id) => {
     if (!(windowMs > 0)) throw new TypeError("pass the store to rateLimit() first, with a windowMs above 0");
-    return new FixedWindow(db, prefix + id, windowMs);
+    return new HoldingWindow(db, new FixedWindow(db, prefix + id, windowMs));
   };
-  const toHits = ({ count, endsAt }) => ({ totalHits: count, resetTime: new Date(endsAt) });
+  const toHits = (slots) => ({ totalHits: total(slots), resetTime: new Date(slots.at(-1).endsAt) });
   return {
     prefix,
     localKeys: false,
@@ -178,18 +195,18 @@ export function rateLimitStore(db, options = {}) {
       windowMs = settings.windowMs;
     },
     async get(id) {
-      const [slot] = await windowOf(id).read();
-      return slot && toHits(slot);
+      const slots = await windowOf(id).read(read);
+      return slots.length > 0 ? toHits(slots) : undefined;
     },
     async increment(id) {
-      return toHits((await windowOf(id).add(1)).slots[0]);
+      return toHits((await windowOf(id).add(1, write)).slots);
     },
     async decrement(id) {
-      const [slot] = await windowOf(id).read();
-      if (slot) await windowOf(id).refund(1, slot.endsAt);
+      const [slot] = await windowOf(id).read(read);
+      if (slot) await windowOf(id).refund(1, slot.endsAt, write);
     },
     async resetKey(id) {
-      await db.pncounter(prefix + id).delete();
+      await new HoldingWindow(db, new FixedWindow(db, prefix + id, windowMs)).delete(write);
     },
     async resetAll() {
       for await (const { key } of db.list({ prefix, type: "pncounter" })) await db.pncounter(key).delete();

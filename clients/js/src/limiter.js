@@ -1,7 +1,9 @@
 import { bindMethods } from "./bind.js";
 import { checkOptions } from "./error.js";
+import { HoldingWindow } from "./held-hits.js";
 import { CALL_OPTIONS } from "./transport.js";
-import { FixedWindow, SlidingWindow } from "./windows.js";
+import { bestEffort, urgent } from "./urgent.js";
+import { FixedWindow, SlidingWindow, total } from "./windows.js";
 
 /**
  * @typedef {import("../index.js").HitOptions} HitOptions
@@ -30,7 +32,7 @@ export class Limiter {
     this.#limit = limit;
     this.#window = (/** @type {string} */ id) => {
       if (typeof id !== "string") throw new TypeError(`the id to limit must be a string, not ${typeof id}`);
-      return new WINDOWS[algorithm](db, `${name}/${id}`, windowMs);
+      return new HoldingWindow(db, new WINDOWS[algorithm](db, `${name}/${id}`, windowMs));
     };
     bindMethods(this);
   }
@@ -41,10 +43,10 @@ export class Limiter {
     if (!before.allowed) return before;
     const { cost = 1, ...call } = options;
     const window = this.#window(id);
-    const { slots, endsAt } = await window.add(cost, call);
+    const { slots, endsAt } = await window.add(cost, bestEffort(call));
     if (total(slots) <= this.#limit) return this.#decide(slots, 0);
     // Concurrent hits have used up the limit since the read.
-    await window.refund(cost, endsAt, call);
+    await window.refund(cost, endsAt, bestEffort(call));
     for (const slot of slots) if (slot.endsAt === endsAt) slot.count -= cost;
     return this.#decide(slots, cost);
   }
@@ -54,12 +56,12 @@ export class Limiter {
     const { cost = 1, ...call } = options;
     checkPositive("cost", cost);
     if (cost > this.#limit) throw new TypeError(`a cost of ${cost} can never fit in the limit of ${this.#limit}`);
-    return this.#decide(await this.#window(id).read(call), cost);
+    return this.#decide(await this.#window(id).read(urgent(call)), cost);
   }
 
   async reset(/** @type {string} */ id, /** @type {import("../index.js").CallOptions} */ options = {}) {
     checkOptions(options, CALL_OPTIONS);
-    await this.#window(id).handle.delete(options);
+    await this.#window(id).delete(bestEffort(options));
   }
 
   /**
@@ -78,10 +80,6 @@ export class Limiter {
     const resetAt = slots.at(-1)?.endsAt ?? now;
     return { allowed: cost <= remaining, limit: this.#limit, remaining, resetAt, retryAfterMs };
   }
-}
-
-function total(/** @type {Slot[]} */ slots) {
-  return slots.reduce((sum, { count }) => sum + count, 0);
 }
 
 function checkPositive(/** @type {string} */ name, /** @type {number} */ value) {

@@ -7,10 +7,14 @@ import { LossDetector, probe } from "./loss.js";
 import { sendNamed } from "./names.js";
 import { Session } from "./session.js";
 import { aborted, sleep, within } from "./time.js";
+import { URGENT, URGENT_DEADLINE_MS } from "./urgent.js";
 
 export const CALL_OPTIONS = ["signal", "deadlineMs", "onRetry"];
-export const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "observed"];
+export const WRITE_OPTIONS = [...CALL_OPTIONS, "idempotencyKey", "observed", "confirm"];
 
+const CONFIRMATIONS = ["local", "best-effort", "broker", "stored"];
+/** With several URLs, the share of its deadline after which an urgent call tries the next one. */
+const URGENT_ATTEMPT_SHARE = 0.7;
 const BACKOFF_FIRST_MS = 100;
 const BACKOFF_MAX_MS = 2000;
 /** How long a replica may wait for the session's writes before the client checks for a loss. */
@@ -56,8 +60,10 @@ export class Transport {
 
   /** Completes the options of a call with the client's. */
   withDefaults(options) {
-    const { deadlineMs = this.#options.deadlineMs ?? 30_000, onRetry = this.#options.onRetry } = options;
-    return { ...options, deadlineMs, onRetry, timeoutMs: this.#options.timeoutMs ?? 10_000 };
+    const defaultMs = this.#options.deadlineMs ?? (options[URGENT] ? URGENT_DEADLINE_MS : 30_000);
+    const { deadlineMs = defaultMs, onRetry = this.#options.onRetry } = options;
+    const shareMs = options[URGENT] && this.#urls.length > 1 ? deadlineMs * URGENT_ATTEMPT_SHARE : Infinity;
+    return { ...options, deadlineMs, onRetry, timeoutMs: Math.min(this.#options.timeoutMs ?? 10_000, shareMs) };
   }
 
   /** Fails over from the URL at `index`. Concurrent failures at the same URL advance only once. */
@@ -80,9 +86,13 @@ export class Transport {
         if (status === 404 && JSON.parse(text).error.code === "no_such_key") return { headers, json: undefined };
       }
     }
+    const confirm = request.write ? options.confirm : undefined;
+    if (confirm !== undefined && !CONFIRMATIONS.includes(confirm)) {
+      throw new TypeError(`confirm must be one of ${CONFIRMATIONS.join(", ")}`);
+    }
     const wantsKey = request.write && (options.idempotencyKey ?? null) === null && this.#options.idempotency !== false;
     const own = wantsKey ? this.#keys.take() : undefined;
-    const call = { ...request, body, headers: this.#headers(request, options, own?.key), inDoubt: false };
+    const call = { ...request, body, confirm, headers: this.#headers(request, options, own?.key), inDoubt: false };
     try {
       const response = await this.#retry(call, options);
       if (!call.headers.has("dayfly-retry")) own?.release();
@@ -140,6 +150,10 @@ export class Transport {
         headers.delete("idempotency-key");
         continue;
       }
+      if (error.code === "confirm_forbidden" && options[URGENT] && request.confirm) {
+        request.confirm = undefined;
+        continue;
+      }
       // A watch reconnects just as its token expires, when the callback may still return the old
       // one.
       const mayRenew = request.isResumed && error.status === 401 && typeof this.#options.token === "function";
@@ -154,9 +168,10 @@ export class Transport {
       index = (index + 1) % this.#urls.length;
       if (inDoubt && !headers.has("idempotency-key")) break;
       if (inDoubt) markRetry(headers);
+      const rounds = tries / this.#urls.length;
+      if (options[URGENT] && error.code === "busy" && rounds >= 1) break;
       const waiting = request.until && error.code === "not_yet";
       if (!waiting) onRetry?.(error);
-      const rounds = tries / this.#urls.length;
       if (Number.isInteger(rounds)) await sleep(Math.max(0, Math.min(left(), backoffMs(waiting ? 1 : rounds))), signal);
       // Timers may fire a little early.
       if (left() < 5) break;
@@ -252,8 +267,8 @@ export class Transport {
     if (closed) return { error: closed, retry: false, inDoubt: false };
     // An embedded engine may lack AbortController.
     const controller = globalThis.AbortController ? new AbortController() : undefined;
-    const wait = `wait=${seconds}`;
-    request.headers.set("prefer", request.prefer ? `${request.prefer}, ${wait}` : wait);
+    const preferences = [request.prefer, request.confirm && `confirm=${request.confirm}`, `wait=${seconds}`];
+    request.headers.set("prefer", preferences.filter(Boolean).join(", "));
     /** @type {(base: object) => import("./names.js").Send} */
     const sender = (base) => (path) => this.#exchange(url, { ...base, path }, controller?.signal);
     try {
@@ -325,8 +340,8 @@ function isPlainRead({ method = "GET", path, stream, until }) {
 
 /** Returns how many seconds a replica may delay its response. */
 function waitSeconds(/** @type {number} */ limitMs, /** @type {unknown} */ isSessionInQuestion) {
-  // Half of the limit, to distinguish a waiting replica from a frozen one.
-  const half = Math.floor(limitMs / 2000);
+  // Half of the limit, to distinguish a waiting replica from a frozen one; but a second if it fits.
+  const half = Math.max(Math.floor(limitMs / 2000), limitMs > 1200 ? 1 : 0);
   return isSessionInQuestion ? Math.min(SESSION_WAIT_SECONDS, half) : Math.min(POLL_SECONDS_MAX, Math.max(1, half));
 }
 

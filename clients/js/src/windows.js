@@ -1,5 +1,7 @@
 // Counts hits per time window. The Python client stores the same data, in `_limiter.py`.
 
+import { bestEffort } from "./urgent.js";
+
 /**
  * @typedef {{count: number, endsAt: number}} Slot Hits that stop counting at the same time.
  * @typedef {{slots: Slot[], endsAt: number}} Addition
@@ -10,13 +12,16 @@
 /** The number of slots in a sliding window. */
 const SLOTS = 10;
 
+/** Returns the number of hits in all slots. */
+export function total(/** @type {Slot[]} */ slots) {
+  return slots.reduce((sum, { count }) => sum + count, 0);
+}
+
 /** One counter, whose TTL starts with the first hit. */
 export class FixedWindow {
-  #windowMs;
-
   constructor(db, /** @type {string} */ key, /** @type {number} */ windowMs) {
     this.handle = db.pncounter(key);
-    this.#windowMs = windowMs;
+    this.windowMs = windowMs;
   }
 
   /** @returns {Promise<Slot[]>} */
@@ -24,8 +29,8 @@ export class FixedWindow {
     const { value, expiresAt } = await this.handle.read(options);
     if (value <= 0) return [];
     // A race with a deletion can remove the TTL, and a full counter would then stay full forever.
-    if (expiresAt === undefined) await this.handle.expire({ ...options, ...this.#ttl() });
-    return [{ count: Number(value), endsAt: expiresAt ?? Date.now() + this.#windowMs }];
+    if (expiresAt === undefined) await this.handle.expire({ ...bestEffort(options), ...this.#ttl() });
+    return [{ count: Number(value), endsAt: expiresAt ?? Date.now() + this.windowMs }];
   }
 
   /** @returns {Promise<Addition>} */
@@ -46,18 +51,17 @@ export class FixedWindow {
   }
 
   #ttl() {
-    return { expiresIn: this.#windowMs / 1000, ttlIfNone: true };
+    return { expiresIn: this.windowMs / 1000, ttlIfNone: true };
   }
 }
 
 /** A map with one counter per slot, named by the slot's `endsAt`. TTLs only remove old slots. */
 export class SlidingWindow {
-  #windowMs;
   #slotMs;
 
   constructor(db, /** @type {string} */ key, /** @type {number} */ windowMs) {
     this.handle = db.map(key);
-    this.#windowMs = windowMs;
+    this.windowMs = windowMs;
     this.#slotMs = Math.ceil(windowMs / SLOTS);
   }
 
@@ -67,7 +71,7 @@ export class SlidingWindow {
 
   /** @returns {Promise<Addition>} */
   async add(/** @type {number} */ cost, /** @type {CallOptions} */ options) {
-    const endsAt = Math.ceil(Date.now() / this.#slotMs) * this.#slotMs + this.#windowMs;
+    const endsAt = Math.ceil(Date.now() / this.#slotMs) * this.#slotMs + this.windowMs;
     return { slots: currentSlots(await this.#update(endsAt, { increment: cost }, options)), endsAt };
   }
 
@@ -76,7 +80,7 @@ export class SlidingWindow {
   }
 
   #update(/** @type {number} */ endsAt, /** @type {object} */ change, /** @type {CallOptions} */ options) {
-    const expiresIn = (this.#windowMs + this.#slotMs) / 1000;
+    const expiresIn = (this.windowMs + this.#slotMs) / 1000;
     return this.handle.update({ [endsAt]: { type: "pncounter", ...change, expiresIn, ttlIfNone: true } }, options);
   }
 }

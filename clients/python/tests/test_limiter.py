@@ -7,7 +7,7 @@ import httpx
 import pytest
 from nodes import TEST_TIMEOUT, wait_for
 
-from dayfly import AsyncClient, Client
+from dayfly import AsyncClient, Client, Refused
 from dayfly._limiter import Algorithm
 
 each_algorithm = pytest.mark.parametrize("algorithm", ["fixed", "sliding"])
@@ -36,7 +36,7 @@ def test_exactly_the_limit_of_concurrent_hits_is_allowed(urls: list[str], algori
             assert sum(hit.allowed for hit in await asyncio.gather(*(limiter.hit("a") for _ in range(40)))) == 5
             with Client(urls[1], timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as other:
                 wider = other.with_session(db.session).limiter("burst", limit=100, window=3600, algorithm=algorithm)
-                assert wider.peek("a").remaining == 95
+                wait_for(lambda: wider.peek("a").remaining == 95)
             await limiter.reset("a")
             assert await limiter.peek("a", cost=5)
 
@@ -109,3 +109,26 @@ def test_the_example_of_the_guide(urls: list[str]) -> None:
     names: dict[str, Any] = {}
     exec(code.replace("http://127.0.0.1:8080", urls[0]), names)
     assert names["decision"].remaining == 99
+
+
+@each_algorithm
+def test_hits_count_in_the_process_while_the_replica_is_busy(urls: list[str], algorithm: Algorithm) -> None:
+    rejections = ["busy"]
+
+    class Rejecting(httpx.HTTPTransport):
+        def handle_request(self, request: httpx.Request) -> httpx.Response:
+            is_best_effort = "confirm=best-effort" in request.headers.get("prefer", "")
+            if not (is_best_effort and rejections):
+                return super().handle_request(request)
+            error = {"error": {"code": rejections[0], "message": "rejected"}}
+            return httpx.Response(503 if rejections == ["busy"] else 403, json=error, headers={"retry-after": "1"})
+
+    with Client(urls[0], http=httpx.Client(transport=Rejecting()), timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as db:
+        limiter = db.limiter("held", limit=3, window=3600, algorithm=algorithm)
+        assert [limiter.hit("a").allowed for _ in range(5)] == [True] * 3 + [False] * 2
+        rejections[0] = "confirm_forbidden"
+        with pytest.raises(Refused):
+            db.gcounter("held").increment(confirm="best-effort")
+        assert db.limiter("held", limit=9, window=3600, algorithm=algorithm).hit("a").remaining == 5
+    with Client(urls[0], timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as other:
+        assert other.limiter("held", limit=9, window=3600, algorithm=algorithm).peek("a").remaining == 5

@@ -15,7 +15,7 @@ import { Dayfly as Client } from "../../../clients/js/src/index.js";
 import { link } from "../../../clients/js/test/link.js";
 import { clusterName, dayfly, eventually, serve, setting, TEST_TIMEOUT_MS } from "../../../clients/js/test/servers.js";
 import { BrokerAdapter } from "../src/broker.js";
-import { connect, INTERNALS } from "../src/database.js";
+import { connect, Dayfly, INTERNALS } from "../src/database.js";
 import { SocketAdapter } from "./socket-adapter.js";
 
 const BROKER = setting("DAYFLY_TEST_BROKER");
@@ -204,6 +204,17 @@ for (const [transport, Adapter] of Object.entries({ library: BrokerAdapter, sock
     });
   });
 }
+
+test("a start during an outage is logged and retried", async (t) => {
+  const [{ cluster }, proxy, logged] = [await newCluster(t), await link(t, BROKER), []];
+  proxy.cut();
+  const db = new Dayfly({ env: {}, broker: proxy.url, cluster, log: (_, text) => logged.push(text), ...TIMEOUTS });
+  await assert.rejects(db.gcounter("n").get({ deadlineMs: 500 }));
+  await eventually(() => assert.match(logged.join(), /127\.0\.0\.1/));
+  proxy.restore();
+  assert.equal(await db.gcounter("n").increment(1), 1);
+  await db.close();
+});
 
 test("sealed frames are exchanged with a node", async (t) => {
   const { cluster, start, channel, queue } = await newCluster(t);

@@ -246,7 +246,7 @@ class Client(_Database[Blocking]):
         http: httpx.Client | Callable[[], httpx.Client] | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        super().__init__(Blocking(http), Cluster(urls, **settings))
+        super().__init__(Blocking(http), Cluster.configured(urls, settings))
 
     def close(self) -> None:
         """Closes the connections of this process, unless `http` was the caller's client."""
@@ -273,7 +273,7 @@ class AsyncClient(_Database[Asyncio]):
         http: httpx.AsyncClient | Callable[[], httpx.AsyncClient] | None = None,
         **settings: Unpack[Settings],
     ) -> None:
-        super().__init__(Asyncio(http), Cluster(urls, **settings))
+        super().__init__(Asyncio(http), Cluster.configured(urls, settings))
 
     async def aclose(self) -> None:
         """Closes the connections of this event loop, unless `http` was the caller's client.

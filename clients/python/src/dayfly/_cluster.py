@@ -11,6 +11,7 @@ from typing import Any, TypedDict
 import httpx
 
 from ._drivers import Acquire, Open, Plan, Receive, Resolve
+from ._held_hits import HeldHits
 from ._keys import KeySource
 from ._names import PROBE_TYPE, UNSAFE_PATH, query_form
 
@@ -47,6 +48,10 @@ class Request:
     hold: int | None = None
     # Whether this request continues a watch that has already had a value.
     is_resumed: bool = False
+    confirm: str | None = None
+    # A page is waiting for this request. It has a short deadline, does not wait for a busy replica,
+    # and drops a confirmation that the server forbids.
+    is_urgent: bool = False
 
     @property
     def is_stream(self) -> bool:
@@ -92,9 +97,12 @@ class Cluster:
     silence: float = 30
     idempotency: bool = True
     loss_timeout: float | None = 20
+    # By default, this leaves time to serve a page within two seconds.
+    urgent_deadline: float = field(default=1.8, init=False)
     # The index of the URL that new calls try first.
     preferred: int = field(default=0, init=False)
     keys: KeySource = field(default_factory=KeySource, init=False, repr=False)
+    held_hits: HeldHits = field(default_factory=HeldHits, init=False, repr=False)
 
     def __post_init__(self) -> None:
         self.urls = [_base_url(url) for url in ([self.urls] if isinstance(self.urls, str) else self.urls)]
@@ -104,6 +112,12 @@ class Cluster:
             check_seconds(name, getattr(self, name))
         if self.loss_timeout is not None:
             check_seconds("loss_timeout", self.loss_timeout)
+
+    @classmethod
+    def configured(cls, urls: Sequence[str], settings: Settings) -> "Cluster":
+        cluster = cls(urls, **settings)
+        cluster.urgent_deadline = settings.get("deadline", cluster.urgent_deadline)
+        return cluster
 
     def leave(self, index: int) -> int:
         """Returns the index of the URL to try after a failure at `index`.

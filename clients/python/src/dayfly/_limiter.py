@@ -2,13 +2,16 @@
 
 import math
 import time
+from abc import ABC, abstractmethod
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from ._cluster import Request, check_seconds
 from ._drivers import Plan
-from ._errors import Refused
+from ._errors import Refused, Unavailable
 from ._handles import segment
+from ._held_hits import Held
+from ._lock import LOCK
 from ._methods import Bound, M, call
 from ._retries import Requester
 from ._values import to_json
@@ -38,21 +41,76 @@ class LimitDecision:
         return self.allowed
 
 
-class _Window:
+class _Window(ABC):
     type: str
 
     def __init__(self, requester: Requester, key: str, window_ms: int) -> None:
         self._requester, self._window_ms = requester, window_ms
         self._path = f"/v1/data/{self.type}/{segment(key)}"
+        self._held = requester.cluster.held_hits
+
+    def read(self) -> Plan[_Slots]:
+        return self._with_held((yield from self._read()))
+
+    def add(self, cost: int) -> Plan[tuple[_Slots, int]]:
+        """Returns the slots after the hit, and the end of the slot that holds it."""
+        with LOCK:
+            held = self._held.get(self._path, _now_ms()) or Held(0)
+            unsent, sent = held.count - held.sending, 0
+            held.sending += unsent
+        try:
+            slots, ends_at = yield from self._add(cost + unsent)
+            sent = unsent
+        except Unavailable as error:
+            if error.code != "busy":
+                raise
+            slots = yield from self._read()
+            now = _now_ms()
+            ends_at = self._held.add(self._path, cost, max(slots, default=now + self._window_ms), now).ends_at
+        finally:
+            with LOCK:
+                held.sending -= unsent
+                held.count -= sent
+        return self._with_held(slots), ends_at
+
+    def refund(self, cost: int, ends_at: int) -> Plan[None]:
+        with LOCK:
+            held = self._held.get(self._path, _now_ms())
+            if held and held.count - held.sending >= cost:
+                held.count -= cost
+                return
+        try:
+            yield from self._refund(cost, ends_at)
+        except Unavailable as error:
+            if error.code != "busy":
+                raise
 
     def delete(self) -> Plan[None]:
-        yield from self._requester.write(Request("DELETE", self._path), {})
+        self._held.forget(self._path)
+        yield from self._write("DELETE", None)
+
+    @abstractmethod
+    def _read(self) -> Plan[_Slots]: ...
+
+    @abstractmethod
+    def _add(self, cost: int) -> Plan[tuple[_Slots, int]]: ...
+
+    @abstractmethod
+    def _refund(self, cost: int, ends_at: int) -> Plan[None]: ...
+
+    def _with_held(self, slots: _Slots) -> _Slots:
+        held = self._held.get(self._path, _now_ms())
+        return slots | {held.ends_at: slots.get(held.ends_at, 0) + held.count} if held else slots
 
     def _get(self) -> Plan[dict[str, Any]]:
-        return (yield from self._requester.send(Request("GET", self._path))).body
+        return (yield from self._requester.send(Request("GET", self._path, is_urgent=True))).body
 
     def _post(self, **operation: object) -> Plan[dict[str, Any]]:
-        return (yield from self._requester.write(Request("POST", self._path, body=to_json(operation)), {})).body
+        return self._write("POST", to_json(operation))
+
+    def _write(self, method: str, body: str | None) -> Plan[dict[str, Any]]:
+        request = Request(method, self._path, body=body, is_urgent=True)
+        return (yield from self._requester.write(request, {"confirm": "best-effort"})).body
 
 
 class _FixedWindow(_Window):
@@ -60,7 +118,7 @@ class _FixedWindow(_Window):
 
     type = "pncounter"
 
-    def read(self) -> Plan[_Slots]:
+    def _read(self) -> Plan[_Slots]:
         body = yield from self._get()
         if body.get("value", 0) <= 0:
             return {}
@@ -69,14 +127,13 @@ class _FixedWindow(_Window):
             yield from self._post(expire=True, expires_in=self._window_ms / 1000, ttl_if_none=True)
         return {body.get("expires_at", _now_ms() + self._window_ms): body["value"]}
 
-    def add(self, cost: int) -> Plan[tuple[_Slots, int]]:
-        """Returns the slots after the hit, and the end of the slot that holds it."""
+    def _add(self, cost: int) -> Plan[tuple[_Slots, int]]:
         body = yield from self._post(increment=cost, expires_in=self._window_ms / 1000, ttl_if_none=True)
         # The response to a retry has no value if the window has ended since the first attempt.
         ends_at = body.get("expires_at", _now_ms())
         return {ends_at: max(cost, body["value"] or 0)}, ends_at
 
-    def refund(self, cost: int, ends_at: int) -> Plan[None]:
+    def _refund(self, cost: int, ends_at: int) -> Plan[None]:
         try:
             yield from self._post(decrement=cost, expires_at=ends_at, ttl_if_none=True)
         except Refused as error:
@@ -94,14 +151,14 @@ class _SlidingWindow(_Window):
     def _slot_ms(self) -> int:
         return math.ceil(self._window_ms / _SLOTS)
 
-    def read(self) -> Plan[_Slots]:
+    def _read(self) -> Plan[_Slots]:
         return _current_slots((yield from self._get()))
 
-    def add(self, cost: int) -> Plan[tuple[_Slots, int]]:
+    def _add(self, cost: int) -> Plan[tuple[_Slots, int]]:
         ends_at = math.ceil(_now_ms() / self._slot_ms) * self._slot_ms + self._window_ms
         return _current_slots((yield from self._update(ends_at, increment=cost))), ends_at
 
-    def refund(self, cost: int, ends_at: int) -> Plan[None]:
+    def _refund(self, cost: int, ends_at: int) -> Plan[None]:
         yield from self._update(ends_at, decrement=cost)
 
     def _update(self, ends_at: int, **change: int) -> Plan[dict[str, Any]]:

@@ -5,7 +5,7 @@ import random
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any, Generic, get_args
 
 from ._cluster import Cluster, Failure, Request, Success
 from ._drivers import Plan, Sleep, T
@@ -13,7 +13,7 @@ from ._errors import DayflyError, NotReached, OutcomeUnknown, Refused, SessionAh
 from ._keys import SEQUENCED
 from ._loss import Finding, LossDetector
 from ._session import Session, decode
-from ._values import Reading, RequestOptions, to_json
+from ._values import Confirmation, Reading, RequestOptions, to_json
 
 if TYPE_CHECKING:
     from ._feeds import Feed
@@ -25,6 +25,8 @@ _RETRY = "dayfly-retry"
 _POLL_SECONDS = 10
 # How long a replica may wait for the session's writes before the client checks for a loss.
 _SESSION_WAIT_SECONDS = 1
+# With several URLs, the share of its deadline after which an urgent request tries the next one.
+_URGENT_ATTEMPT_SHARE = 0.7
 _LOST = "earlier writes of this session appear to be lost, and the session no longer waits for them"
 
 
@@ -40,7 +42,9 @@ class Requester:
     def write(self, request: Request, options: RequestOptions) -> Plan[Success]:
         if unknown := options.keys() - RequestOptions.__annotations__.keys():
             raise TypeError(f"unknown option: {', '.join(sorted(unknown))}")
-        request.is_write = True
+        request.is_write, request.confirm = True, options.get("confirm")
+        if request.confirm not in (None, *get_args(Confirmation)):
+            raise ValueError(f"confirm must be one of {', '.join(get_args(Confirmation))}, not {request.confirm!r}")
         if "observed" in options:
             observed = options["observed"]
             context = observed.context if isinstance(observed, Reading) else observed
@@ -68,13 +72,16 @@ class Requester:
         return response
 
     def _send_write(self, request: Request, may_drop_key: bool) -> Plan[Success]:
-        try:
-            return (yield from self.send(request))
-        except Refused as rejection:
-            if rejection.code != "needs_upgrade" or _KEY not in request.headers or not may_drop_key:
-                raise
-        del request.headers[_KEY]
-        return (yield from self.send(request))
+        while True:
+            try:
+                return (yield from self.send(request))
+            except Refused as rejection:
+                if rejection.code == "needs_upgrade" and _KEY in request.headers and may_drop_key:
+                    del request.headers[_KEY]
+                elif rejection.code == "confirm_forbidden" and request.is_urgent and request.confirm:
+                    request.confirm = None
+                else:
+                    raise
 
     def until(self, path: str, bound: object, seconds: float) -> Plan[Success]:
         try:
@@ -90,7 +97,8 @@ class Requester:
     def send(self, request: Request, poll_seconds: float | None = None) -> Plan[Success]:
         """Tries the URLs in turn until the deadline. With `poll_seconds`, long-polls for that time."""
         cluster = self.cluster
-        end = time.monotonic() + (cluster.deadline if poll_seconds is None else poll_seconds)
+        deadline = cluster.urgent_deadline if request.is_urgent else cluster.deadline
+        end = time.monotonic() + (deadline if poll_seconds is None else poll_seconds)
         # A long poll may overrun its end by the timeout, and so may its last check.
         check_end = end if poll_seconds is None else end + cluster.timeout
         failures: dict[str, Failure] = {}
@@ -137,6 +145,8 @@ class Requester:
             elif (index, outcome.code) != (applied_at, "not_yet"):
                 index = cluster.leave(index)
             rounds, within_round = divmod(count, len(cluster.urls))
+            if request.is_urgent and outcome.code == "busy" and rounds:
+                break
             if not within_round:
                 yield Sleep(min(backoff(rounds).seconds, max(end - time.monotonic(), 0)))
             # One frozen replica can use up the deadline of a stream or long poll, so try every URL
@@ -168,7 +178,10 @@ class Requester:
             wait = int(min(left, _POLL_SECONDS))
             return wait, wait + self.cluster.timeout
         limit = min(left, self.cluster.timeout)
-        return min(int(limit / 2), _POLL_SECONDS), limit
+        if request.is_urgent and len(self.cluster.urls) > 1:
+            limit = min(limit, self.cluster.urgent_deadline * _URGENT_ATTEMPT_SHARE)
+        # Half of the limit, to distinguish a waiting replica from a frozen one; but a second if it fits.
+        return min(max(int(limit / 2), 1 if limit > 1.2 else 0), _POLL_SECONDS), limit
 
 
 @dataclass
@@ -187,8 +200,9 @@ def _mark_retry(request: Request) -> None:
 
 
 def _waiting(request: Request, after: str, wait: int) -> dict[str, str]:
-    prefer = ", ".join(filter(None, [request.headers.get("prefer"), f"wait={wait}"]))
-    headers = {"prefer": prefer} if wait else {}
+    confirm = request.confirm and f"confirm={request.confirm}"
+    prefer = ", ".join(filter(None, [request.headers.get("prefer"), confirm, f"wait={wait}" if wait else None]))
+    headers = {"prefer": prefer} if prefer else {}
     if after:
         headers["dayfly-after"] = after
         # This client cannot merge a session token in an unknown format, so the replica does it.

@@ -81,11 +81,19 @@ class Member(_Agreement):
     incarnation: int
 
 
+Confirmation = Literal["local", "best-effort", "broker", "stored"]
+
+
 class RequestOptions(TypedDict, total=False):
-    """Options for a write or batch. `idempotency_key=None` sends no key."""
+    """Options for a write or batch. `idempotency_key=None` sends no key.
+
+    `confirm` is what the write waits for, by default the server's setting of that name. A
+    "best-effort" write waits briefly for the broker, and succeeds without it too.
+    """
 
     idempotency_key: str | None
     observed: Reading[Any] | str
+    confirm: Confirmation
 
 
 class WriteOptions(RequestOptions, total=False):

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use dayfly_host::http::confirm::LEVELS;
 
 use super::access::AccessArgs;
 use super::url;
@@ -39,7 +40,7 @@ pub struct RequestArgs {
     pub cluster: ClusterArgs,
 }
 
-/// Options for passing and printing the session token of a write.
+/// Options for the confirmation and the session token of a write.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ContextArgs {
     /// Session token of your earlier writes, to merge into the token of this write
@@ -49,6 +50,11 @@ pub struct ContextArgs {
     /// Print the session token of this write, merged with --context, for use with --after
     #[arg(long)]
     pub show_context: bool,
+
+    /// What the write waits for; best-effort waits briefly for the broker, and succeeds without it
+    /// too [default: the server's setting]
+    #[arg(long, value_name = "WHEN", value_parser = LEVELS)]
+    pub confirm: Option<String>,
 }
 
 pub fn seconds(text: &str) -> Result<Duration, String> {

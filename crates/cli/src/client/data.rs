@@ -240,12 +240,17 @@ impl WriteArgs {
         body: Option<&str>,
     ) -> Result<(ClusterResponse, Option<String>), Failure> {
         let (context, after) = (self.context.context.as_deref(), self.ask.after.as_deref());
+        let confirm = self.context.confirm.as_deref();
         let response = server.execute_with_retries(
-            ClusterRequest { method, path, body, context, after, ..ClusterRequest::default() },
+            ClusterRequest { method, path, body, context, after, confirm, ..ClusterRequest::default() },
             true,
         )?;
         if let (Some(_), Err(reason)) = (body, &response.body) {
             return Err(Failure::ResultUnreadable(reason.clone()));
+        }
+        if confirm == Some("best-effort") && response.context.is_none() {
+            eprintln!("dayfly: note: the write was applied, but the broker has not confirmed it yet");
+            return Ok((response, None));
         }
         let missing = || Failure::ResultUnreadable("the response has no dayfly-context header".to_owned());
         let token = self.context.show_context.then(|| response.context.clone().ok_or_else(missing)).transpose()?;

@@ -50,6 +50,7 @@ pub fn dry_run(prefix: &str, request: &RequestArgs, json: bool) -> anyhow::Resul
 pub fn run(prefix: &str, request: &RequestArgs, session: &ContextArgs, json: bool) -> anyhow::Result<()> {
     let (mut client, mut count) = (JobClient::new(request)?, 0);
     client.context.clone_from(&session.context);
+    client.confirm.clone_from(&session.confirm);
     let progress = ProgressReporter::begin(json, None, "{spinner} {msg}");
     let outcome = for_each_page(&mut client, prefix, |client, keys| {
         delete(client, keys, &mut count)?;

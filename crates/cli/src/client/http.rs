@@ -50,6 +50,8 @@ pub struct ClusterRequest<'a> {
     pub after: Option<&'a str>,
     /// Whether to omit the new value from the response (`prefer: return=minimal`).
     pub minimal: bool,
+    /// What a write waits for (`prefer: confirm`).
+    pub confirm: Option<&'a str>,
     /// How long the server may hold the request as a long poll (`prefer: wait`), in whole seconds.
     pub wait: Option<Duration>,
     /// Value of the `if-none-match` header.
@@ -272,11 +274,13 @@ impl ClusterClient {
     pub fn execute(&self, request: ClusterRequest<'_>) -> Result<ClusterResponse, TransportError> {
         let minimal = request.minimal.then_some("return=minimal");
         let wait = request.wait.map(|wait| format!("wait={}", wait.as_secs()));
+        let confirm = request.confirm.map(|level| format!("confirm={level}"));
         let json = request.body.map(|_| "application/json");
         let headers = [
             ("dayfly-context", request.context),
             ("dayfly-after", request.after),
             ("prefer", minimal),
+            ("prefer", confirm.as_deref()),
             ("prefer", wait.as_deref()),
             ("if-none-match", request.if_none_match),
             ("content-type", json),

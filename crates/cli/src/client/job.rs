@@ -20,13 +20,15 @@ pub struct JobClient {
     after: Option<String>,
     /// The session token of the job's writes.
     pub context: Option<String>,
+    /// What the job's writes wait for, if not the server's default.
+    pub confirm: Option<String>,
     has_connected: bool,
 }
 
 impl JobClient {
     pub fn new(args: &RequestArgs) -> Result<Self, Failure> {
         let (server, timeout) = (ClusterClient::new(&args.cluster)?, args.cluster.timeout);
-        Ok(Self { server, timeout, after: args.after.clone(), context: None, has_connected: false })
+        Ok(Self { server, timeout, after: args.after.clone(), context: None, confirm: None, has_connected: false })
     }
 
     /// Sends a request that changes nothing to a replica that has finished bootstrapping.
@@ -38,8 +40,9 @@ impl JobClient {
     pub fn write(&mut self, method: &'static str, path: &str, body: Option<&str>) -> Result<ClusterResponse, Failure> {
         let token = self.context.clone().or_else(|| self.after.clone());
         let (context, after) = (token.as_deref(), token.as_deref());
-        let response =
-            self.send(ClusterRequest { method, path, body, context, after, ..ClusterRequest::default() }, true)?;
+        let confirm = self.confirm.clone();
+        let request = ClusterRequest { method, path, body, context, after, ..ClusterRequest::default() };
+        let response = self.send(ClusterRequest { confirm: confirm.as_deref(), ..request }, true)?;
         self.context = response.context.clone().or(token);
         Ok(response)
     }

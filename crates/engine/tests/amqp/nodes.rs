@@ -35,6 +35,9 @@ impl MultiNodeCluster {
 #[ignore = "needs RabbitMQ: cargo xtask test"]
 async fn only_quorum_queues_survive_node_failure() {
     let controls: Vec<PathBuf> = std::env::split_paths(&required_env("DAYFLY_TEST_RABBITMQ_NODES")).collect();
+    // Other tests stop these nodes too.
+    let lock = std::fs::File::open(&controls[0]).expect("the control script exists");
+    lock.lock().expect("the file can be locked");
     let (classic, quorum) = (MultiNodeCluster::new(QueueType::Classic), MultiNodeCluster::new(QueueType::Quorum));
     // Declare the queues through node 0, so that it hosts the classic queues and the leaders of the
     // quorum queues.

@@ -74,7 +74,7 @@ impl ConfirmRules {
         };
         let chosen = match level {
             "local" => Confirmation::new(false, false),
-            "best-effort" => Confirmation { broker: BrokerWait::Briefly, ..self.default },
+            "best-effort" => Confirmation { broker: self.default.broker.min(BrokerWait::Briefly), ..self.default },
             "broker" => Confirmation::new(true, false),
             "stored" if self.can_store => Confirmation::new(true, true),
             "stored" => return reject(409, "no_storage", "can be `stored` only on a server with the setting `data`"),
@@ -108,11 +108,13 @@ mod tests {
     fn a_write_chooses_among_the_levels_that_the_server_offers() {
         let plain = ConfirmRules { default: Confirmation::new(true, false), can_store: false, is_strict: false };
         let stored = ConfirmRules { default: Confirmation::new(true, true), can_store: true, is_strict: false };
+        let local = ConfirmRules { default: Confirmation::new(false, false), ..plain };
         let strict = ConfirmRules { is_strict: true, can_store: true, ..plain };
         for (rules, prefer, expected) in [
             (plain, "wait=5", Ok((BrokerWait::Fully, false))),
             (plain, "wait=5, Confirm = \"local\"", Ok((BrokerWait::Never, false))),
             (plain, "confirm=best-effort", Ok((BrokerWait::Briefly, false))),
+            (local, "confirm=best-effort", Ok((BrokerWait::Never, false))),
             (plain, "confirm=stored", Err((409, "no_storage"))),
             (plain, "confirm=never", Err((400, "bad_request"))),
             (stored, "confirm=best-effort", Ok((BrokerWait::Briefly, true))),

@@ -1,0 +1,28 @@
+// Options for the calls of the session and limiter stores, which a page is waiting for.
+
+/**
+ * The key of an internal option. An urgent call has a short deadline, does not wait for a busy
+ * replica, and drops a confirmation that the server forbids. The symbol is registered, because the
+ * embedded package has its own copy of the client.
+ */
+export const URGENT = Symbol.for("dayfly.urgent");
+
+/** The default deadline of an urgent call, which leaves time to respond within two seconds. */
+export const URGENT_DEADLINE_MS = 1800;
+
+/** @returns {import("../index.js").CallOptions} */
+export function urgent(/** @type {import("../index.js").CallOptions} */ options = {}) {
+  return Object.assign({ [URGENT]: true }, options);
+}
+
+/** @returns {import("../index.js").WriteOptions} */
+export function bestEffort(/** @type {import("../index.js").CallOptions} */ options = {}) {
+  return { ...urgent(options), confirm: "best-effort" };
+}
+
+/** Returns the options for a read that belongs to a write with these options. */
+export function forRead(/** @type {import("../index.js").WriteOptions} */ options) {
+  const read = { ...options };
+  delete read.confirm;
+  return read;
+}
