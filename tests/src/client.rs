@@ -76,6 +76,11 @@ impl RawHttpClient {
         self.send("GET", target, &[], b"")
     }
 
+    /// Sends a POST request once, reusing the open connection if there is one.
+    pub fn post(&mut self, target: &str, body: &[u8]) -> Result<TestResponse> {
+        self.exchange("POST", target, &[], body)
+    }
+
     fn exchange(
         &mut self,
         method: &str,

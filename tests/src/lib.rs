@@ -12,6 +12,7 @@ pub mod control;
 pub mod counter;
 pub mod difference;
 pub mod embedded;
+pub mod failover;
 pub mod function;
 pub mod gate;
 pub mod gateway;

@@ -2,28 +2,17 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
-import { cp, mkdtemp, readFile, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Dayfly } from "../../clients/js/src/index.js";
 import { clusterName, dayfly, makeToken, setting, start, TOKEN_KEYS } from "../../clients/js/test/servers.js";
-import { browse, ROOT, shows } from "./browser.js";
+import { browse, shows } from "./browser.js";
+import { installLobby } from "./lobby.js";
 import { freePort, nginx } from "./nginx.js";
 
 const run = promisify(execFile);
 const LIMITED = "You can send three messages in ten minutes.";
-
-async function install(t) {
-  const root = await mkdtemp(`${tmpdir()}/dayfly-lobby-`);
-  t.after(() => rm(root, { recursive: true }));
-  const filter = (path) => !/(node_modules|-lock.json|dist)$/.test(path);
-  for (const path of ["examples/lobby", "clients/js"])
-    await cp(`${ROOT}/${path}`, `${root}/${path}`, { recursive: true, filter });
-  const cwd = `${root}/examples/lobby`;
-  await run("npm", ["install", "--no-audit", "--no-fund"], { cwd });
-  return cwd;
-}
 
 /** Sends a message, and returns the error that the page shows, if any. */
 async function send(page, text) {
@@ -36,7 +25,7 @@ async function send(page, text) {
 }
 
 test("the lobby", async (t) => {
-  const cwd = await install(t);
+  const cwd = await installLobby(t);
   const ports = await Promise.all(Array.from({ length: 4 }, freePort));
   const [app, issuer, ...nodeUrls] = ports.map((port) => `http://127.0.0.1:${port}`);
   const { origin, url } = await nginx(t, nodeUrls, { locations: `location / { proxy_pass ${app}; }` });

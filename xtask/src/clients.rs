@@ -15,12 +15,12 @@ use crate::lambda::{Bootstrap, Packager};
 use crate::local::LocalCluster;
 use crate::program::DayflyBinary;
 use crate::pypi::Virtualenv;
-use crate::rabbitmq::RabbitMq;
+use crate::rabbitmq::{RabbitMq, RabbitMqNodes};
 use crate::spin::SpinPackage;
 use crate::test_counts::TestCounts;
 use crate::toolchain::{Toolchain, ToolchainKind};
 use crate::workspace::Workspace;
-use crate::{command, debian, embedded, program};
+use crate::{command, conda, debian, embedded, program};
 
 /// Hypothesis is pinned because its version determines which test cases a seed generates.
 const HYPOTHESIS: &str = "hypothesis==6.177.3";
@@ -39,6 +39,9 @@ const PYTHON_TOOLS: [&str; 12] = [
     "trustme==1.2.1",
     "types-PyYAML==6.0.12.20261223",
 ];
+
+/// The versions of Node.js that Lambda has runtimes for.
+const LAMBDA_NODES: [&str; 2] = ["nodejs=22", "nodejs=24"];
 
 /// Time limit for installing one suite's npm dependencies.
 const INSTALL_LIMIT: Duration = Duration::from_secs(900);
@@ -65,7 +68,7 @@ impl ClientSuite {
         let label = format!("clients-{self:?}").to_lowercase();
         let mut commands = match self {
             Self::Js => vec![npm_test(workspace, "clients/js")?],
-            Self::Embedded => vec![embedded_test(workspace)?],
+            Self::Embedded => embedded_tests(workspace)?,
             Self::Python => python(workspace)?,
             Self::Web => vec![require_nginx().and_then(|()| npm_test(workspace, "tests/web"))?],
             Self::Schemathesis => return schemathesis(workspace, label, program.to_owned()),
@@ -100,6 +103,8 @@ pub fn test(
     let jobs = suites.iter().map(|suite| suite.job(workspace, program.path())).collect::<Result<_>>()?;
     let needs_broker = suites != [ClientSuite::Schemathesis];
     let rabbitmq = needs_broker.then(|| RabbitMq::start_fresh(workspace, "rabbitmq-clients")).transpose()?;
+    let nodes = suites.contains(&ClientSuite::Web).then(|| RabbitMqNodes::start_for_tests(workspace)).transpose()?;
+    nodes.iter().try_for_each(|nodes| nodes.export_to(&mut common))?;
     let mut lane = Command::new("none");
     rabbitmq.iter().for_each(|rabbitmq| rabbitmq.export_to(&mut lane));
     harness::run_all(workspace, jobs, &common, &[lane], &mut TestCounts::default())
@@ -148,9 +153,20 @@ fn npm_test(workspace: &Workspace, directory: &str) -> Result<Command> {
     Ok(test)
 }
 
-fn embedded_test(workspace: &Workspace) -> Result<Command> {
+/// Runs all tests with the Node.js on the PATH, and the Lambda tests with each of [`LAMBDA_NODES`].
+fn embedded_tests(workspace: &Workspace) -> Result<Vec<Command>> {
     debian::require(&[("openssl", "openssl")])?;
-    Ok(npm(workspace, embedded::DIRECTORY, "test"))
+    let mut commands = vec![npm(workspace, embedded::DIRECTORY, "test")];
+    for package in LAMBDA_NODES {
+        let missing = || format!("installing {package} needs micromamba on the PATH");
+        let mut node =
+            Command::new(conda::find_or_install(workspace, package)?.with_context(missing)?.join("bin/node"));
+        node.current_dir(workspace.root.join(embedded::DIRECTORY));
+        node.args(["--test", "--test-reporter=spec", "--test-timeout=600000"]);
+        node.args(["api", "lambda", "snapstart"].map(|name| format!("test/{name}.test.js")));
+        commands.push(node);
+    }
+    Ok(commands)
 }
 
 fn python(workspace: &Workspace) -> Result<Vec<Command>> {

@@ -7,6 +7,7 @@
 //! virtual machine. The benchmark asserts that every write succeeds and that all environments are
 //! invoked equally often, but asserts nothing about timings.
 
+mod history;
 mod hour;
 mod memory;
 mod short;
@@ -39,6 +40,7 @@ struct LambdaBenchReport {
     hours: Vec<HourlyCost>,
     warm: Vec<short::WarmInvocations>,
     cold: Vec<short::ColdInvocation>,
+    history: Vec<history::StartAfterHistory>,
 }
 
 fn main() -> Result<()> {
@@ -62,6 +64,7 @@ fn main() -> Result<()> {
     }
     let warm = short::warm(&arguments)?;
     let cold = if arguments.is_selected("lambda/short/cold") { short::cold()? } else { Vec::new() };
+    let history = if arguments.is_selected("lambda/history") { history::measure()? } else { Vec::new() };
     let report = LambdaBenchReport {
         cores: std::thread::available_parallelism()?.get(),
         load_average: [before, load_average()],
@@ -71,11 +74,12 @@ fn main() -> Result<()> {
         hours,
         warm,
         cold,
+        history,
     };
     ensure!(
         report.start.is_some()
             || report.memory.is_some()
-            || report.hours.len() + report.warm.len() + report.cold.len() > 0,
+            || report.hours.len() + report.warm.len() + report.cold.len() + report.history.len() > 0,
         "no benchmark matches the filter"
     );
     if arguments.json {
@@ -84,6 +88,7 @@ fn main() -> Result<()> {
         print!("{}", table::table(&report));
         report.warm.iter().for_each(|row| println!("{row}"));
         report.cold.iter().for_each(|row| println!("{row}"));
+        report.history.iter().for_each(|row| println!("{row}"));
     }
     Ok(())
 }

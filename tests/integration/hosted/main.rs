@@ -5,6 +5,7 @@ mod bounded_counter;
 mod hook;
 mod hosts;
 mod idempotency;
+mod outage;
 mod watches;
 
 use anyhow::{Result, ensure};
