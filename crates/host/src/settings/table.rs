@@ -239,7 +239,7 @@ settings! {
              see a write later, but its acknowledgement is not delayed";
         STORE_MIB: "store-mib", "MIB" [up node doctor lambda spin embedded]
             Number(1, 1_024), Is("64");
-            "The size of a replica's in-memory store at which writes are rejected with 507. Views \
+            "The size of a replica's in-memory store at which new items are rejected with 507. Views \
              and idempotency keys may each use the same amount in addition, and requests for very \
              large keys briefly use more. Provision three times this much memory per replica, or \
              four times with views";
