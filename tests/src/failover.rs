@@ -21,6 +21,9 @@ const UNITS: u64 = 10;
 /// The confirmed writes per replica that show that it has recovered.
 const RECOVERED_WRITES: u64 = 5;
 
+/// RabbitMQ takes up to 75 s to give up on a paused node, and declares no queue meanwhile.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(240);
+
 /// A way in which a broker node fails.
 #[derive(Clone, Copy, Debug)]
 pub enum NodeFault {
@@ -34,7 +37,7 @@ pub enum NodeFault {
 
 /// Exclusive use of the three-node RabbitMQ.
 pub struct BrokerNodes {
-    urls: Vec<String>,
+    urls: String,
     controls: Vec<PathBuf>,
     _lock: File,
 }
@@ -43,20 +46,20 @@ impl BrokerNodes {
     /// Waits until no other test uses the nodes.
     pub fn lock() -> Result<Self> {
         let variable = |name| env::var(name).with_context(|| format!("{name} is not set: use `cargo xtask test`"));
-        let urls = variable("DAYFLY_TEST_BROKER_NODES")?.split(',').map(str::to_owned).collect();
+        let urls = variable("DAYFLY_TEST_BROKER_NODES")?;
         let controls: Vec<PathBuf> = env::split_paths(&variable("DAYFLY_TEST_RABBITMQ_NODES")?).collect();
         let lock = File::open(&controls[0])?;
         lock.lock()?;
         Ok(Self { urls, controls, _lock: lock })
     }
 
-    /// Returns the setting `broker` for a replica that prefers the node `first`.
-    pub fn setting(&self, first: usize) -> String {
-        let (before, from) = self.urls.split_at(first % self.urls.len());
-        [from, before].concat().join(",")
+    /// Returns the setting `broker`, which lists all nodes.
+    pub fn setting(&self) -> &str {
+        &self.urls
     }
 
-    /// Applies each fault to the next node, while writing at the replicas with these URLs.
+    /// Applies each fault to the next node, while writing at the replicas with these URLs. Three
+    /// faults reach every replica's connection.
     pub fn check(&self, replicas: &[&str], faults: &[NodeFault]) -> Result<()> {
         let stock = UNITS * replicas.len() as u64;
         ensure!(post(replicas[0], STOCK, &format!(r#"{{"increment":{stock}}}"#))?.status == 200);
@@ -131,9 +134,12 @@ impl WriteCounts {
 
 fn await_progress(loads: &[Load]) -> Result<()> {
     let counts = || loads.iter().map(|load| load.increments.confirmed.load(SeqCst)).collect::<Vec<_>>();
-    let before = counts();
-    let has_progressed = || Ok(counts().iter().zip(&before).all(|(now, before)| *now >= before + RECOVERED_WRITES));
-    await_that("every replica confirms writes", has_progressed).with_context(|| format!("{before:?} to {:?}", counts()))
+    let (before, until) = (counts(), Instant::now() + RECOVERY_TIMEOUT);
+    while counts().iter().zip(&before).any(|(now, before)| *now < before + RECOVERED_WRITES) {
+        ensure!(Instant::now() < until, "the confirmed writes went only from {before:?} to {:?}", counts());
+        thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
 }
 
 fn post(url: &str, path: &str, body: &str) -> Result<TestResponse> {

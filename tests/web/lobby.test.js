@@ -6,7 +6,15 @@ import { readFile } from "node:fs/promises";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Dayfly } from "../../clients/js/src/index.js";
-import { clusterName, dayfly, makeToken, setting, start, TOKEN_KEYS } from "../../clients/js/test/servers.js";
+import {
+  clusterName,
+  dayfly,
+  eventually,
+  makeToken,
+  setting,
+  start,
+  TOKEN_KEYS,
+} from "../../clients/js/test/servers.js";
 import { browse, shows } from "./browser.js";
 import { installLobby } from "./lobby.js";
 import { freePort, nginx } from "./nginx.js";
@@ -99,6 +107,8 @@ test("the lobby", async (t) => {
     await startNodes(cluster);
     await importer.end("SIGTERM");
     await startScript("server.js");
+    // nginx avoids nodes that have failed for a while, which is longer than the stores wait.
+    await eventually(async () => assert.equal((await fetch(`${url}/readyz`)).status, 200));
 
     assert.equal(await send(anna, "6"), LIMITED);
     assert.equal(await send(ben, "c"), "");

@@ -133,7 +133,13 @@ export class Transport {
         result = await this.#attempt(url, request, seconds ? poll.limitMs : limitMs, seconds, signal);
       } else if (!result?.retry) {
         const isInQuestion = after && finding !== "present" && !request.stream;
-        result = await this.#attempt(url, request, limitMs, waitSeconds(limitMs, isInQuestion), signal);
+        result = await this.#attempt(
+          url,
+          request,
+          limitMs,
+          waitSeconds(limitMs, isInQuestion || options[URGENT]),
+          signal,
+        );
       }
       request.inDoubt ||= request.write && (!result.error || result.inDoubt);
       if (!result.error) {
@@ -173,8 +179,8 @@ export class Transport {
       const waiting = request.until && error.code === "not_yet";
       if (!waiting) onRetry?.(error);
       if (Number.isInteger(rounds)) await sleep(Math.max(0, Math.min(left(), backoffMs(waiting ? 1 : rounds))), signal);
-      // Timers may fire a little early.
-      if (left() < 5) break;
+      // Timers may fire a little early. An attempt that the deadline cuts short leaves a write in doubt.
+      if (left() < (options[URGENT] ? 100 : 5)) break;
     }
     throw error;
   }
@@ -339,10 +345,10 @@ function isPlainRead({ method = "GET", path, stream, until }) {
 }
 
 /** Returns how many seconds a replica may delay its response. */
-function waitSeconds(/** @type {number} */ limitMs, /** @type {unknown} */ isSessionInQuestion) {
+function waitSeconds(/** @type {number} */ limitMs, /** @type {unknown} */ isBrief) {
   // Half of the limit, to distinguish a waiting replica from a frozen one; but a second if it fits.
   const half = Math.max(Math.floor(limitMs / 2000), limitMs > 1200 ? 1 : 0);
-  return isSessionInQuestion ? Math.min(SESSION_WAIT_SECONDS, half) : Math.min(POLL_SECONDS_MAX, Math.max(1, half));
+  return isBrief ? Math.min(SESSION_WAIT_SECONDS, half) : Math.min(POLL_SECONDS_MAX, Math.max(1, half));
 }
 
 function explain(error, { headers, inDoubt, until, isSessionAhead }) {

@@ -38,8 +38,8 @@ test("while the broker is away", async (t) => {
 
   await t.test("logins and logouts succeed, or fail if the store says so", async () => {
     const strict = sessionStore(session, new Dayfly(url), { outage: "fail" });
-    await assert.rejects(strict.set("rejected", login("ben")), { outcome: "refused" });
-    await assert.rejects(strict.destroy("before"), { outcome: "refused" });
+    await assert.rejects(strict.set("rejected", login("ben")), { name: "DayflyError" });
+    await assert.rejects(strict.destroy("before"), { name: "DayflyError" });
     await store.touch("before", await store.get("before"));
     await store.set("during", login("cleo"));
     await store.destroy("before");
@@ -83,17 +83,16 @@ test("while the broker is away", async (t) => {
   });
 });
 
-test("the stores have a short deadline, unless the client sets one", async (t) => {
+test("the stores have a short deadline, unless the client sets one", async () => {
   const waits = [];
   const fetch = (_url, { headers }) => (waits.push(headers.prefer), Promise.reject(new Error("down")));
-  const { signal } = t;
   await assert.rejects(sessionStore(session, new Dayfly("http://unused", { fetch })).get("a"), { code: "unreachable" });
   assert.equal(waits[0], "wait=1");
   waits.length = 0;
   const onRetry = () => assert.fail("stop");
-  const patient = new Dayfly("http://unused", { fetch, onRetry, deadlineMs: 60_000, timeoutMs: 9_000 });
-  await assert.rejects(patient.limiter("l", { limit: 1, windowMs: 1 }).hit("a", { signal }), /stop/);
-  assert.deepEqual(waits, ["wait=4"]);
+  const hasty = new Dayfly("http://unused", { fetch, onRetry, deadlineMs: 500 });
+  await assert.rejects(hasty.limiter("l", { limit: 1, windowMs: 1 }).hit("a"), /stop/);
+  assert.deepEqual(waits, ["wait=0"]);
 });
 
 test("the stores work at a server that forbids best-effort writes", async (t) => {

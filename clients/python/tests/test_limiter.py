@@ -123,7 +123,8 @@ def test_hits_count_in_the_process_while_the_replica_is_busy(urls: list[str], al
             error = {"error": {"code": rejections[0], "message": "rejected"}}
             return httpx.Response(503 if rejections == ["busy"] else 403, json=error, headers={"retry-after": "1"})
 
-    with Client(urls[0], http=httpx.Client(transport=Rejecting()), timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT) as db:
+    with httpx.Client(transport=Rejecting()) as http:
+        db = Client(urls[0], http=http, timeout=TEST_TIMEOUT, deadline=TEST_TIMEOUT)
         limiter = db.limiter("held", limit=3, window=3600, algorithm=algorithm)
         assert [limiter.hit("a").allowed for _ in range(5)] == [True] * 3 + [False] * 2
         rejections[0] = "confirm_forbidden"

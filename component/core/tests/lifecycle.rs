@@ -394,6 +394,7 @@ fn writes_retried_during_outage_count_once() {
         }
     }
     for receiver in [0, 1, 0, 1] {
+        sent[1 - receiver].extend(replicas[1 - receiver].call(5_000, |replica, turn| replica.send_burst(turn)).frames);
         let bodies: Vec<_> = sent[1 - receiver].drain(..).map(|frame| frame.body).collect();
         sent[receiver].extend(replicas[receiver].call(5_000, |replica, turn| replica.receive(&bodies, turn)).frames);
     }

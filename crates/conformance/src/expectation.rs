@@ -13,7 +13,7 @@ use crate::text::{Text, Variables};
 pub const CODES: [(u16, &[&str]); 11] = [
     (400, &["bad_json", "bad_request", "bad_key", "unknown_type", "bad_context"]),
     (401, &["no_token", "bad_token"]),
-    (403, &["forbidden", "foreign_origin", "foreign_host"]),
+    (403, &["forbidden", "confirm_forbidden", "foreign_origin", "foreign_host"]),
     (404, &["no_such_key", "no_such_view", "no_such_trigger", "no_such_path"]),
     (405, &["bad_method"]),
     (409, &["overflow", "already_set", "insufficient", "broken_view", "needs_upgrade"]),
@@ -25,8 +25,8 @@ pub const CODES: [(u16, &[&str]); 11] = [
 ];
 
 /// Error codes that a host may return without involving a replica.
-const HOST_ERROR_CODES: [&str; 5] =
-    ["no_replica", "too_many_waits", "body_too_large", "foreign_origin", "foreign_host"];
+const HOST_ERROR_CODES: [&str; 6] =
+    ["no_replica", "confirm_forbidden", "too_many_waits", "body_too_large", "foreign_origin", "foreign_host"];
 
 /// Checks the rules that apply to every response, regardless of the scenario.
 ///

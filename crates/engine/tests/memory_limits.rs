@@ -42,16 +42,26 @@ impl LimitsTestClient {
         let mut headers = vec![("idempotency-key".to_owned(), self.name(255))];
         headers.extend((self.below(20) > 0).then(|| ("prefer".to_owned(), "return=minimal".to_owned())));
         let (method, path, query) = (method.to_owned(), path.to_owned(), query.to_owned());
-        let request = Request { method, path, query, headers, body: body.into_bytes() };
-        let response = self.instance.invoke(&request).unwrap_or_else(|lost| panic!("{target}: {lost}"));
+        let mut request = Request { method, path, query, headers, body: body.into_bytes() };
+        let response = loop {
+            let response = self.instance.invoke(&request).unwrap_or_else(|lost| panic!("{target}: {lost}"));
+            if !dayfly_driver::awaits_lease(&response.headers, &mut request.headers) {
+                break response;
+            }
+            let ticked = self.instance.tick().unwrap_or_else(|lost| panic!("during {target}: {lost}"));
+            self.confirm(&[response.effects.frames, ticked.frames].concat());
+        };
         if response.status >= 400 {
             let error: Value = serde_json::from_slice(&response.body).expect("an error is JSON");
             assert!(error["error"]["message"].is_string(), "{target}: {error}");
         }
-        let confirm = |frame: &dayfly_engine::contract::Frame| Receipt { id: frame.id, verdict: Verdict::Confirmed };
-        let receipts: Vec<Receipt> = response.effects.frames.iter().map(confirm).collect();
-        self.instance.settle(&receipts).unwrap_or_else(|lost| panic!("after {target}: {lost}"));
+        self.confirm(&response.effects.frames);
         response.status
+    }
+
+    fn confirm(&mut self, frames: &[dayfly_engine::contract::Frame]) {
+        let receipts: Vec<_> = frames.iter().map(|it| Receipt { id: it.id, verdict: Verdict::Confirmed }).collect();
+        self.instance.settle(&receipts).unwrap_or_else(|lost| panic!("while settling: {lost}"));
     }
 
     /// Sends a write that grows the store, and returns its status. `shape` selects large set

@@ -91,6 +91,11 @@ class BrokerConnection {
       ca: endpoint.tls && endpoint.ca ? [...tls.rootCertificates, readAuthority(endpoint.ca)] : undefined,
     };
     amqp.connect(address, options, (error, model) => {
+      // amqplib drops the code and text of a rejected `connection.open`, which may be temporary.
+      if (error?.message.startsWith("Expected ConnectionOpenOk")) {
+        const reason = `no access to vhost ${endpoint.vhost}: it is missing, forbidden, down or at its connection limit`;
+        return this.fail(new Error(reason));
+      }
       if (error) return this.fail(error);
       this.#model = model;
       model.on("error", (cause) => this.fail(cause));
@@ -169,10 +174,6 @@ function readAuthority(path) {
 function eventOf(error) {
   const reply = replyOf(error);
   if (reply) return { tag: "rejected", val: reply };
-  // amqplib drops the code and text of a rejected `connection.open`, which may be temporary.
-  if (error.message.startsWith("Expected ConnectionOpenOk")) {
-    return { tag: "ended", val: ["other", "the vhost is missing, forbidden, down or takes no more connections"] };
-  }
   const code = String(error.code);
   const text = error.reason || error.message || code;
   let failure = "other";

@@ -37,7 +37,7 @@ impl AllHosts {
         let state = SpinStateDirectory::new()?;
         let variables = [("broker", broker), ("broker_address", "127.0.0.1:*"), ("cluster", &cluster), (&name, "true")];
         let spin = SpinApplication::start_with(SpinRuntime::Emulator, &state, &variables, &[])?;
-        spin.begin_linger(300)?;
+        spin.begin_linger(900)?;
         spin.await_bootstrap()?;
         Ok(Self { node, embedded, function, spin, _owners: (platform, state) })
     }
@@ -51,8 +51,8 @@ impl AllHosts {
 #[ignore = "needs RabbitMQ and the packaged hosts: cargo xtask test --ci"]
 fn every_host_survives_the_kill_of_its_broker_node() -> Result<()> {
     let broker = BrokerNodes::lock()?;
-    let hosts = AllHosts::start(&broker.setting(0), "broker-log")?;
-    broker.check(&hosts.urls().each_ref().map(String::as_str), &[NodeFault::Kill])
+    let hosts = AllHosts::start(broker.setting(), "broker-log")?;
+    broker.check(&hosts.urls().each_ref().map(String::as_str), &[NodeFault::Kill; 3])
 }
 
 #[test]

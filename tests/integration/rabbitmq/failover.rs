@@ -9,7 +9,7 @@ use dayfly_tests::node::{NodeProcess, fresh_cluster};
 fn nodes_on_quorum_queues_survive_each_failure_of_a_broker_node() -> Result<()> {
     let (broker, cluster) = (BrokerNodes::lock()?, fresh_cluster("failover"));
     let start = |number| {
-        let node = NodeProcess::start_at(&broker.setting(number), &cluster, &format!("n{number}"), &["--broker-log"])?;
+        let node = NodeProcess::start_at(broker.setting(), &cluster, &format!("n{number}"), &["--broker-log"])?;
         node.await_ready().map(|()| node)
     };
     let nodes = (0..3).map(start).collect::<Result<Vec<_>>>()?;

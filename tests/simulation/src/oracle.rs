@@ -637,8 +637,8 @@ impl SimOracle {
             ) | (FrameBody::RepairRequest(_), Route::One(_) | Route::Anyone)
                 | (FrameBody::Probe(_), Route::One(_) | Route::Everyone)
                 | (FrameBody::Share(_) | FrameBody::SnapshotDue, Route::Combiner)
-                | (FrameBody::Delta(_), Route::Everyone | Route::Log)
-                | (FrameBody::Heartbeat | FrameBody::Wake | FrameBody::Combined(..), Route::Everyone)
+                | (FrameBody::Delta(_) | FrameBody::Heartbeat, Route::Everyone | Route::Log)
+                | (FrameBody::Wake | FrameBody::Combined(..), Route::Everyone)
         );
         ensure!(fits, "wrong route for this frame type");
         let node_model = &mut self.nodes[call.node];

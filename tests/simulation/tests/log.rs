@@ -203,7 +203,8 @@ fn successor_rewrites_an_interrupted_snapshot() {
         .filter(|(published, _)| published.route == Route::Log)
         .map(|(published, _)| published.body.to_vec())
         .collect();
-    assert!(bodies.iter().all(|body| is_snapshot_frame(body)));
+    let (end, pieces) = bodies.split_last().expect("a snapshot");
+    assert!(pieces.iter().all(|body| is_snapshot_frame(body)) && !is_snapshot_frame(end));
     [ids[1], ids[2]].iter().for_each(|id| cluster.kill(*id));
     cluster.broker.bounds.log_bytes = 0;
     let mut plan = logging();

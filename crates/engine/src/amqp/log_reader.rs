@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dayfly_amqp::{LOG_MARK, LOG_MARK_BODY, LOG_OFFSET, LOG_PREFETCH, LogMessage, LogPass, LogSeek, LogStep, Refusal};
 use futures_util::{FutureExt, StreamExt};
 use lapin::message::Delivery;
-use lapin::options::{BasicAckOptions, BasicConsumeOptions, BasicPublishOptions};
+use lapin::options::{BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicPublishOptions};
 use lapin::protocol::constants::REPLY_SUCCESS;
 use lapin::types::AMQPValue;
 use lapin::{BasicProperties, Channel, Confirmation, Consumer};
@@ -125,7 +125,9 @@ impl LogConsumer {
     }
 
     async fn seek(&mut self, log: &str, seek: LogSeek) -> Result<(), BrokerError> {
-        // A closed channel delivers nothing either, so an error can be ignored.
+        // Without the cancellation, RabbitMQ 3.10 keeps listing the consumer for a while. A closed
+        // channel delivers nothing either, so errors can be ignored.
+        let _ = self.channel.basic_cancel(self.consumer.tag(), BasicCancelOptions::default()).await;
         let _ = self.channel.close(REPLY_SUCCESS, "read".into()).await;
         self.channel = self.connection.channel().await?;
         self.consumer = consume(&self.channel, log, seek).await?;

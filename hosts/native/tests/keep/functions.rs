@@ -142,7 +142,7 @@ fn permanent_errors_exit_with_advice() {
     let (code, errors) = run_to_exit(&[&format!("{TARGET}=1")], &[]);
     assert_eq!(code, Some(1), "{errors}");
     assert!(errors.contains("no AWS credentials found: set AWS_ACCESS_KEY_ID"), "{errors}");
-    assert!(errors.contains("credential_process are not supported directly"), "{errors}");
+    assert!(errors.contains("credential_process, export a key pair"), "{errors}");
     let (code, errors) = run_to_exit(&["lambda:f=1"], &KEYS);
     assert_eq!(code, Some(2), "{errors}");
     assert!(errors.contains("the region is missing"), "{errors}");

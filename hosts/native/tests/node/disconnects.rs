@@ -34,6 +34,7 @@ fn disconnected_clients_release_their_slots() {
         "POST {VISITS} HTTP/1.1\r\nhost: localhost\r\ncontent-type: application/json\r\ncontent-length: 15\r\n\r\n"
     );
     let request = head.clone() + r#"{"increment":1}"#;
+    let invalid_write = || process.send("POST", VISITS, &json!([]));
     for _ in 0..5 {
         for sent in [head.len() / 2, head.len() + 5, request.len()] {
             let begin = || {
@@ -44,19 +45,20 @@ fn disconnected_clients_release_their_slots() {
             let mut clients: Vec<_> = (0..QUEUE_SLOTS).map(|_| begin()).collect();
             if sent == request.len() {
                 let is_full = || {
-                    // The GET below also counts against the node's request limit, so an earlier
+                    // The invalid write below also counts against the node's request limit, so an earlier
                     // call of this closure may have caused one of the writes to be rejected. Start
                     // another write on each call to keep the node at its limit.
                     if clients.len() + 1 == CONNECTIONS {
                         clients.clear();
                     }
                     clients.push(begin());
-                    process.get(VISITS).code() == "no_replica"
+                    invalid_write().code() == "no_replica"
                 };
                 wait_for(is_full, || "the writes do not wait".to_owned());
+                assert_eq!(process.get(VISITS).status, 200, "reads have a limit of their own");
             }
             drop(clients);
-            wait_for(|| process.get(VISITS).status == 200, || process.get(VISITS).text());
+            wait_for(|| invalid_write().status == 400, || invalid_write().text());
         }
     }
     // If the node had kept waiting for an abandoned write, the log would show a slow request.

@@ -267,7 +267,7 @@ fn metadata_of_a_large_key_stays_small() {
     assert!(race.merge().at(1).expire(1, 60).merge().at(30).collect().entries() < 1_360 + 10);
     assert_eq!(race.value().unwrap().split(',').count(), 1_360);
     assert_eq!(race.at(61).value(), None);
-    assert_eq!(race.collect().entries(), 0);
+    assert_eq!(race.collect().collect().entries(), 0);
 }
 
 /// The expected state of a set or map whose writes are never concurrent.
