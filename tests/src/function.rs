@@ -249,8 +249,8 @@ impl SimulatedFunction {
         Ok(tokio().block_on(self.simulator.enqueue_payload(event)))
     }
 
-    /// Invokes the function again under the request id of an earlier invocation, as Lambda does when
-    /// it retries an asynchronous event.
+    /// Invokes the function again under the request id of an earlier invocation, as Lambda does
+    /// when it retries an asynchronous event.
     pub fn retry(&self, id: &str, event: Value) -> Result<InvocationResult> {
         self.await_frozen()?;
         let fresh = Invocation::new(event, TIMEOUT.as_millis() as u64);

@@ -179,7 +179,8 @@ export class Transport {
       const waiting = request.until && error.code === "not_yet";
       if (!waiting) onRetry?.(error);
       if (Number.isInteger(rounds)) await sleep(Math.max(0, Math.min(left(), backoffMs(waiting ? 1 : rounds))), signal);
-      // Timers may fire a little early. An attempt that the deadline cuts short leaves a write in doubt.
+      // Timers may fire a little early. An attempt that the deadline cuts short leaves a write in
+      // doubt.
       if (left() < (options[URGENT] ? 100 : 5)) break;
     }
     throw error;

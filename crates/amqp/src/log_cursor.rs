@@ -21,7 +21,7 @@ impl LogPosition {
         Self { offset, fingerprint: bytes.fold(0xcbf2_9ce4_8422_2325, hash) }
     }
 
-    /// Returns the AMQP `type` that tells readers to start after this message.
+    /// Returns the AMQP `type` that makes readers start after this message.
     pub(crate) fn to_start_type(self) -> String {
         format!("{START_PREFIX}{}:{:016x}", self.offset, self.fingerprint)
     }

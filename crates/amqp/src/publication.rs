@@ -56,8 +56,8 @@ pub struct Publication {
     /// The message TTL in milliseconds. Frames that carry writes have no TTL, because they must
     /// survive a broker outage of any length; the queues' size limits bound them instead.
     pub expiration_ms: Option<u32>,
-    /// Whether the frame completes a snapshot. The replica marks it with a TTL, which no other frame
-    /// for the log has.
+    /// Whether the frame completes a snapshot. The replica marks it with a TTL, which no other
+    /// frame for the log has.
     ends_snapshot: bool,
 }
 

@@ -320,8 +320,8 @@ impl AmqpSession {
     ///
     /// Emits any number of [`SessionEvent::LogBatch`] events, then [`SessionEvent::LogEnd`]. A
     /// cluster without a log behaves as if the log were empty. To find the end, the session first
-    /// publishes a marker message to the log. `random` distinguishes that marker from those of other
-    /// readers.
+    /// publishes a marker message to the log. `random` distinguishes that marker from those of
+    /// other readers.
     pub fn read_log(&mut self, cursor: LogCursor, random: u64) {
         if matches!(self.phase, SessionPhase::Ready) {
             self.open_log(cursor, random);

@@ -52,7 +52,8 @@ impl ConfirmWatch {
         self.waited
     }
 
-    /// Returns for how long a frame that was published at `oldest` has seen no outcome of any frame.
+    /// Returns for how long a frame that was published at `oldest` has seen no outcome of any
+    /// frame.
     pub(crate) fn silence(&self, oldest: Duration, now: Duration) -> Duration {
         now.saturating_sub(oldest.max(self.progress_at)).max(self.waited)
     }

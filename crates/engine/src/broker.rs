@@ -125,8 +125,8 @@ pub trait Link: Send {
         None
     }
 
-    /// Returns whether the broker has announced that it reads nothing from publishers, so that a new
-    /// connection would not help.
+    /// Returns whether the broker has announced that it reads nothing from publishers, so that a
+    /// new connection would not help.
     fn has_alarm(&self) -> bool {
         self.blocked().is_some()
     }

@@ -27,7 +27,7 @@ export class Dayfly extends Client {
 
   constructor(/** @type {Options} */ options = {}) {
     const { client, settings, environment, log } = splitOptions(options);
-    // Nobody awaits the constructor, so it has no other way to handle an outage.
+    // A constructor cannot reject, so it has no other way to handle an outage.
     if (options.retryStart === undefined) settings.push(["retry-start", "true"]);
     const host = createHost(settings, { environment, log, ...options[INTERNALS] });
     const local = new LocalReplica(host);

@@ -167,8 +167,8 @@ impl Replica {
         }
     }
 
-    /// Tells peers and later readers of the log that a snapshot is complete. Each frame's header
-    /// carries the new snapshot id, which stops them from requesting another.
+    /// Announces to peers and later readers of the log that a snapshot is complete. Each frame's
+    /// header carries the new snapshot id, which stops them from requesting another.
     pub(super) fn announce_snapshot(&mut self, turn: &Turn<'_>) {
         self.node.send(Route::Log, FrameBody::Heartbeat, Some(SNAPSHOT_END_TTL_MS), turn);
         self.node.broadcast.heartbeat_at = Some(turn.now);

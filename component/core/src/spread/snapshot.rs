@@ -9,7 +9,8 @@
 //! have missed frames, so it replays the log first.
 //!
 //! A new replica reads the log from the latest snapshot. Snapshots are therefore also written when
-//! the log has grown by a few times the state's size, so that a cold start costs what the state does.
+//! the log has grown by a few times the state's size, so that a cold start costs what the state
+//! does.
 //!
 //! Replicas may be too short-lived to observe all log growth since the last snapshot, so they
 //! gossip a running estimate. When a snapshot is due, any replica requests it from the combiner.
@@ -236,7 +237,7 @@ impl BrokerLog {
         self.writing.as_ref().is_some_and(|writing| !writing.has_read)
     }
 
-    /// Records that the log has been replayed to its end. The host tells later readers to start
+    /// Records that the log has been replayed to its end. The host makes later readers start
     /// there, so pieces that were sent before are sent again.
     pub fn end_replay(&mut self) {
         if let Some(writing) = &mut self.writing {

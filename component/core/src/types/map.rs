@@ -74,8 +74,7 @@ pub(super) fn under_from<'s>(
     path: Vec<Rc<str>>,
     start: Option<&Cell>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
-    // `GCounter` is the lowest type, so this cell is the lower bound of the subtree.
-    let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter, generation: 0 };
+    let from = subtree_start(name, key_type, path);
     let cells = store.cells_from(start.map_or(&from, |start| start.max(&from)));
     cells.take_while(move |(cell, _)| {
         (&cell.name, cell.key_type) == (&from.name, from.key_type) && cell.is_under(&from.path)
@@ -90,9 +89,14 @@ pub(super) fn unexpired_from<'s>(
     path: Vec<Rc<str>>,
     start: Option<&Cell>,
 ) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
-    let from = Cell { name: name.into(), key_type, path, leaf: DataType::GCounter, generation: 0 };
+    let from = subtree_start(name, key_type, path);
     let cells = store.unexpired_cells_from(start.map_or(&from, |start| start.max(&from)).clone());
     cells.take_while(move |(cell, _)| cell.is_under(&from.path))
+}
+
+fn subtree_start(name: &str, key_type: DataType, path: Vec<Rc<str>>) -> Cell {
+    // `GCounter` is the lowest type.
+    Cell { name: name.into(), key_type, path, leaf: DataType::GCounter, generation: 0 }
 }
 
 /// Filters `cells` to those that hold user values. A counter that has expired and restarted can

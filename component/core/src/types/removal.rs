@@ -15,7 +15,7 @@ const SLICED_ABOVE: usize = 10_000;
 /// The number of entries after which a slice ends.
 const SLICE_ENTRIES: usize = 1_000;
 
-/// What a removal has yet to visit.
+/// The part of a removal that is still to be visited.
 #[derive(Clone, Debug)]
 pub struct Removal {
     key: Cell,
@@ -49,7 +49,7 @@ impl Removal {
         self.paths.is_empty()
     }
 
-    /// Removes the next slice, and returns what is left to visit.
+    /// Removes the next slice, and returns the rest of the removal.
     pub fn slice(&self, write: &mut Write<'_>, stamp: Stamp) -> Result<Self, RequestError> {
         // Without its witness, the key's TTL would be void and expired values would reappear.
         let ttl = write.store().key_ttl(&self.key);

@@ -205,7 +205,8 @@ impl SessionLink {
         }
     }
 
-    /// Gives up a connection on which the broker confirms nothing. [`SessionEvent::Broken`] follows.
+    /// Abandons a connection on which the broker confirms nothing. [`SessionEvent::Broken`]
+    /// follows.
     pub fn fail_unconfirmed(&mut self, now_ms: u64) {
         if let Some(session) = &mut self.session {
             session.fail(Refusal::unconfirmed(&session.options.address.to_string()));

@@ -235,7 +235,7 @@ impl ConnectionManager {
         Ok(())
     }
 
-    /// Gives up the connection if the broker has confirmed nothing for too long.
+    /// Abandons the connection if the broker has confirmed nothing for too long.
     pub(super) fn check_confirms(&mut self, driver: &mut Driver<Native>) -> Result<(), LoopExit> {
         let Some(link) = self.link.take_if(|link| driver.check_confirms(link.has_alarm(), self.clock.now())) else {
             return Ok(());

@@ -24,8 +24,8 @@ pub const STREAM_HEADERS: [(&str, &str); 3] = [("content-type", TYPE), ("cache-c
 /// How often a host without change notifications repeats a waiting request.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The maximum number of writes that a server holds and repeats after `not_yet`. In a broker outage,
-/// repeating them all would leave no time for reads. Further writes get that error at once.
+/// The maximum number of writes that a server holds and repeats after `not_yet`. In a broker
+/// outage, repeating them all would leave no time for reads. Further writes get that error at once.
 pub const HELD_WRITES_MAX: usize = 256;
 
 /// The long-poll and streaming options in a request's headers.

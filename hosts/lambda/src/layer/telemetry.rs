@@ -32,8 +32,8 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 /// How many events are remembered. An event may arrive before the `INVOKE` event of its invocation,
 /// or be delivered late, during a later invocation.
 const EVENTS_MAX: usize = 64;
-/// An event that is this much older than an invocation belongs to an earlier attempt. Lambda waits a
-/// minute before it retries an asynchronous event, under the same request id.
+/// An event that is this much older than an invocation belongs to an earlier attempt. Lambda waits
+/// a minute before it retries an asynchronous event, under the same request id.
 const EARLIER_ATTEMPT_MS: u64 = 30_000;
 /// The delay before retrying after `accept` fails, for example with too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);

@@ -45,9 +45,9 @@ fn disconnected_clients_release_their_slots() {
             let mut clients: Vec<_> = (0..QUEUE_SLOTS).map(|_| begin()).collect();
             if sent == request.len() {
                 let is_full = || {
-                    // The invalid write below also counts against the node's request limit, so an earlier
-                    // call of this closure may have caused one of the writes to be rejected. Start
-                    // another write on each call to keep the node at its limit.
+                    // The invalid write below also counts against the node's request limit, so an
+                    // earlier call of this closure may have caused one of the writes to be
+                    // rejected. Start another write on each call to keep the node at its limit.
                     if clients.len() + 1 == CONNECTIONS {
                         clients.clear();
                     }

@@ -2,7 +2,8 @@
 //!
 //! A checkpoint can hold a write that never reached the broker. If its writer has been retired,
 //! only the write's removals would take effect. If it deleted the anchor of a later sum, the whole
-//! sum would stop counting. A replica that finds either forgets those removals and bootstraps again.
+//! sum would stop counting. A replica that finds either forgets those removals and bootstraps
+//! again.
 
 use super::Node;
 use crate::ids::dot::{Dot, Rank, Seq};
