@@ -205,16 +205,15 @@ fn examine(inspection: &Inspection, limits: &FiniteLimits, config: &AmqpConfig) 
 
 /// Checks that several addresses all belong to one broker.
 fn broker_nodes(nodes: &[BrokerNode]) -> Vec<Check> {
-    let first = nodes.iter().find_map(|node| node.cluster_name.as_ref().ok());
-    let check = |BrokerNode { address, cluster_name }: &BrokerNode| match cluster_name {
-        Ok(name) if Some(name) == first => ok(format!("{address} is a node of the broker {name}")),
-        Ok(name) => fail(
-            format!("{address} is a node of another broker, {name}"),
-            "two brokers split the database: list only nodes of one RabbitMQ cluster, with one cluster_name",
+    let check = |BrokerNode { address, shares_queues }: &BrokerNode| match shares_queues {
+        Ok(true) => ok(format!("{address} is a node of this broker")),
+        Ok(false) => fail(
+            format!("{address} belongs to another broker"),
+            "two brokers split the database: list only the nodes of one RabbitMQ cluster",
         ),
         Err(error) => warn(error.to_string(), "start that node, or remove it from --broker"),
     };
-    if nodes.len() > 1 { nodes.iter().map(check).collect() } else { Vec::new() }
+    nodes.iter().map(check).collect()
 }
 
 fn federation(is_federated: Result<bool, BrokerError>) -> Check {
@@ -380,14 +379,6 @@ mod tests {
         for check in checks {
             assert_eq!(check.advice.is_some(), check.status != Ok, "{check:?}");
         }
-    }
-
-    #[test]
-    fn addresses_of_two_brokers_fail() {
-        let names = [Err(BrokerError::Unreachable(String::new())), Ok("a"), Ok("a"), Ok("b")];
-        let nodes = names.map(|name| BrokerNode { address: "h:1".to_owned(), cluster_name: name.map(str::to_owned) });
-        let statuses = Vec::from_iter(broker_nodes(&nodes).iter().map(|check| check.status));
-        assert_eq!(statuses, [CheckStatus::Warn, CheckStatus::Ok, CheckStatus::Ok, CheckStatus::Fail]);
     }
 
     #[test]

@@ -1,27 +1,72 @@
-//! Checks each of a broker's addresses, for `dayfly doctor`.
+//! Checks that a broker's addresses all reach the same queues, for `dayfly doctor`. The nodes'
+//! `cluster_name` cannot show that, since it differs between nodes unless it is configured.
 
+use std::time::Duration;
+
+use dayfly_amqp::{Argument, split_urls};
+use lapin::Connection;
+
+use super::AmqpConfig;
+use super::doctor::{close, inspect_queue, remove_queue, with_channel, with_timeout};
 use super::endpoint::Endpoint;
-use super::{AmqpConfig, greeting};
+use super::topology::{declare, table};
 use crate::broker::BrokerError;
+
+/// When the broker removes the temporary queue, if the check is interrupted.
+const EXPIRY_MS: u64 = 60_000;
+/// How long a new queue may take to become visible at another node.
+const PROPAGATION: Duration = Duration::from_secs(1);
 
 /// One of the addresses in [`AmqpConfig::url`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerNode {
     /// The node's `host:port`.
     pub address: String,
-    /// The name of the RabbitMQ cluster to which the node belongs, or why it did not respond.
-    pub cluster_name: Result<String, BrokerError>,
+    /// Whether it has the queues of the first node that responded, or why that is unknown.
+    pub shares_queues: Result<bool, BrokerError>,
 }
 
-/// Contacts each address in the configuration, without logging in.
+/// Declares a temporary queue at one address, and looks for it at the others. Returns nothing if
+/// there is only one address.
 ///
 /// # Errors
 /// Fails if the configuration is invalid.
 pub async fn inspect_nodes(config: &AmqpConfig) -> Result<Vec<BrokerNode>, BrokerError> {
-    let (endpoint, mut nodes) = (Endpoint::new(config)?, Vec::new());
-    for node in &endpoint.nodes {
-        let greeting = endpoint.with_node_timeout(node, greeting::handshake(&endpoint, node)).await;
-        nodes.push(BrokerNode { address: node.address.clone(), cluster_name: greeting.map(|it| it.cluster_name) });
+    let urls = split_urls(&config.url);
+    let random = getrandom::u64().map_err(|error| BrokerError::Refused(format!("no random number: {error}")))?;
+    let (mut first, mut nodes) = (None, Vec::new());
+    for url in urls.iter().filter(|_| urls.len() > 1) {
+        let endpoint = Endpoint::new(&AmqpConfig { url: (*url).to_owned(), ..config.clone() })?;
+        let (address, queue) = (endpoint.nodes[0].address.clone(), endpoint.names().doctor(random));
+        let shares_queues = match endpoint.connect().await {
+            Ok(connection) if first.is_some() => {
+                let found = with_timeout(&endpoint, has_queue(&connection, &queue)).await;
+                close(connection).await;
+                found
+            }
+            Ok(connection) => {
+                let arguments = table(&[("x-expires", Argument::Number(EXPIRY_MS))]);
+                let declared = with_channel(&connection, async |channel| declare(channel, &queue, arguments).await);
+                let declared = with_timeout(&endpoint, declared).await.and_then(|declared| declared.map(|_| true));
+                first = declared.is_ok().then_some((endpoint, connection, queue));
+                declared
+            }
+            Err(error) => Err(error),
+        };
+        nodes.push(BrokerNode { address, shares_queues });
+    }
+    if let Some((endpoint, connection, queue)) = first {
+        // After a failure, the queue expires.
+        let _ = with_timeout(&endpoint, remove_queue(&connection, &queue)).await;
+        close(connection).await;
     }
     Ok(nodes)
+}
+
+async fn has_queue(connection: &Connection, queue: &str) -> Result<bool, BrokerError> {
+    if inspect_queue(connection, queue).await?.exists {
+        return Ok(true);
+    }
+    tokio::time::sleep(PROPAGATION).await;
+    Ok(inspect_queue(connection, queue).await?.exists)
 }

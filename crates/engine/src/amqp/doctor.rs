@@ -209,7 +209,7 @@ async fn remove_exchange(connection: &Connection, name: &str) -> Result<Option<F
 }
 
 /// Deletes a queue and returns its previous state, or `None` if it did not exist.
-async fn remove_queue(connection: &Connection, name: &str) -> Result<Option<Found>, BrokerError> {
+pub(super) async fn remove_queue(connection: &Connection, name: &str) -> Result<Option<Found>, BrokerError> {
     let found = inspect_queue(connection, name).await?;
     if !found.exists {
         return Ok(None);

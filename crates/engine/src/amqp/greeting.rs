@@ -21,7 +21,6 @@ const GREETING_BYTES_MAX: usize = 1 << 16;
 pub(super) struct Greeting {
     pub(super) product: String,
     pub(super) version: String,
-    pub(super) cluster_name: String,
 }
 
 impl Greeting {
@@ -35,7 +34,7 @@ pub(super) async fn read(endpoint: &Endpoint) -> Result<Greeting, BrokerError> {
     endpoint.on_any_node(|node| handshake(endpoint, node)).await.map(|(greeting, _)| greeting)
 }
 
-pub(super) async fn handshake(endpoint: &Endpoint, node: &NodeAddress) -> Result<Greeting, BrokerError> {
+async fn handshake(endpoint: &Endpoint, node: &NodeAddress) -> Result<Greeting, BrokerError> {
     let on_socket = |error| error::socket_error(&error, &node.address, node.is_tls());
     let runtime = lapin::runtime::default_runtime()
         .map_err(|error| BrokerError::Refused(format!("no async runtime is available: {}", error::describe(&error))))?;
@@ -60,11 +59,7 @@ pub(super) async fn handshake(endpoint: &Endpoint, node: &NodeAddress) -> Result
         match parse_frame(received.as_slice()) {
             Ok((_, AMQPFrame::Method(0, AMQPClass::Connection(connection::AMQPMethod::Start(start))))) => {
                 let text = |key: &str| text_of(&start.server_properties, key);
-                return Ok(Greeting {
-                    product: text("product"),
-                    version: text("version"),
-                    cluster_name: text("cluster_name"),
-                });
+                return Ok(Greeting { product: text("product"), version: text("version") });
             }
             Err(error) if error.is_incomplete() => {}
             Ok(_) | Err(_) => break,
