@@ -17,6 +17,7 @@ mod expiry;
 mod join;
 mod key_lifetime;
 mod known_cells;
+mod late_ttls;
 mod leases;
 mod lifetime;
 mod live;

@@ -83,7 +83,12 @@ fn retried_expire_yields_only_to_a_ttl_that_applies_to_its_values() {
     assert_seeds_pass(&[1364, 2283]);
 }
 
-/// Reproduces the entry under "Known faults" in the guarantees. Remove both once it is fixed.
+#[test]
+fn rejected_batch_does_not_end_a_ttl() {
+    assert_seeds_pass(&[5157, 5711, 5756]);
+}
+
+/// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {
     let report = replay_without_renewals(173_489);

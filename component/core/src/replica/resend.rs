@@ -136,8 +136,9 @@ impl UnsentWrites {
     /// Joins and sends the writes. `rescue` writes again those whose writer has been folded.
     pub fn resend(&mut self, node: &mut Node, rescue: &mut Rescue, turn: &mut Turn<'_>) {
         node.outbox.drop_withheld();
-        let mut writes = Vec::new();
+        let (mut writes, mut late) = (Vec::new(), DotSet::default());
         for UnsentWrite { kind, write, mut delta } in self.writes.drain(..) {
+            late.extend(&write.dots);
             spare_folded_totals(&node.store, &mut delta);
             if kind != Kind::Withheld {
                 node.counts.redone += 1;
@@ -155,6 +156,7 @@ impl UnsentWrites {
                 writes.push(write);
             }
         }
+        node.store.end_late_ttls(&late, &late, node.outage.cut_off_at().unwrap_or(turn.now));
         // A rewritten value goes first, so that no peer has only the removal of its predecessor.
         node.outage.note_caught_up(turn.now);
         rescue.rewrite(node, turn);

@@ -3,7 +3,7 @@
 //! A write that is concurrent with a deletion carries the item's TTL, which then returns after the
 //! deletion. The state does not distinguish it from a TTL that has only just arrived. Each replica
 //! therefore remembers the TTLs that it has recently seen deleted, and removes such a TTL again if
-//! it meets newer data.
+//! it meets newer data. `late_ttls.rs` covers writes that arrive after those replicas have gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,6 +62,8 @@ pub(super) struct EndedTtls {
     ended: Recent<u64, Ending>,
     /// The changed items whose TTL has been deleted before.
     to_check: BTreeSet<ItemKey>,
+    /// Whether a transaction is being rolled back. Its removals are no deletions.
+    pub is_undoing: bool,
 }
 
 impl Default for EndedTtls {
@@ -71,6 +73,7 @@ impl Default for EndedTtls {
             replaced: Recent::with_weight(REMEMBERED as u64),
             ended: Recent::with_weight(REMEMBERED as u64),
             to_check: BTreeSet::new(),
+            is_undoing: false,
         }
     }
 }
@@ -94,6 +97,9 @@ impl Store {
 
     /// Notes that TTL metadata is about to be removed.
     pub(super) fn note_ttl_removal(&mut self, entry: EntryRef) {
+        if self.ended_ttls.is_undoing {
+            return;
+        }
         // A peer's deletion may be read after the deadline. Garbage collection comes later still.
         let deadline = self.deadline_of(entry.0);
         let Some(born) = self.born_of(entry).filter(|_| deadline.plus_ms(GRACE_MS) > self.now()) else { return };
@@ -152,8 +158,18 @@ impl Store {
         }
     }
 
+    /// Notes that the lifetime of `entry` must have been deleted, and schedules a check.
+    pub(super) fn note_unseen_deletion(&mut self, cell: &Cell, element: &[u8], entry: &ExpiryEntry) {
+        let ttl = Ttl { born: entry.span.born, set_at: entry.expiry.set_at() };
+        self.end_ttl(item_hash(&cell.expiry(), &target(cell.leaf, element)), ttl);
+        self.check_for_ended_ttl(cell, element);
+    }
+
     /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
     pub(super) fn note_ttl_addition(&mut self, entry: EntryRef) {
+        if self.ended_ttls.is_undoing {
+            self.ended_ttls.replaced.remove(&self.dot(entry));
+        }
         if let Some(born) = self.born_of(entry).filter(|_| !self.ended_ttls.removed.is_empty()) {
             let item = self.hash_of(entry);
             if self.ended_ttls.removed.get(&item).is_some_and(|removed| born <= removed.born) {
@@ -225,7 +241,7 @@ impl Store {
         dots
     }
 
-    fn has_uncovered_entries(&self, cell: &Cell, element: &[u8]) -> bool {
+    pub(super) fn has_uncovered_entries(&self, cell: &Cell, element: &[u8]) -> bool {
         match cell.is_whole_collection(element) {
             true => self.expiring_keys.is_uncovered(cell),
             false => !self.item(cell, element).uncovered().is_empty(),

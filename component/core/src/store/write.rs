@@ -522,6 +522,7 @@ impl<'s> Write<'s> {
 
 impl Drop for Write<'_> {
     fn drop(&mut self) {
+        self.store.ended_ttls.is_undoing = true;
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             match undo {
                 UndoEntry::Put(dot) => {
@@ -539,6 +540,7 @@ impl Drop for Write<'_> {
                 }
             }
         }
+        self.store.ended_ttls.is_undoing = false;
         self.store.writers.remove_if_unused(self.writer);
     }
 }

@@ -45,6 +45,14 @@ impl Pair {
         assert_eq!(self.send(node, data_type, operations, &[]), Value::Null);
     }
 
+    /// Starts a replica from the parts of a checkpoint.
+    fn restart(&mut self, saved: &[Vec<u8>]) -> SimNodeId {
+        let node = self.cluster.start(crate::config(&self.cluster.plan, "restarted", false), 0).expect("a start");
+        saved.iter().for_each(|part| self.cluster.load(node, part).map(drop).expect("a load"));
+        self.cluster.wake(node, AWAKE_MS).expect("a wake");
+        node
+    }
+
     fn run(&mut self, ms: u64) {
         self.cluster.run_for(ms).expect("a run");
     }
@@ -218,27 +226,29 @@ fn deleted_ttl_does_not_meet_the_ttl_of_a_slower_clock() {
     }
 }
 
-#[test]
-fn deleted_ttl_does_not_return_with_a_concurrent_write() {
+/// Returns writes that create an item with a TTL of `seconds`, a write that is concurrent with its
+/// deletion, and the write of 500 that follows the deletion.
+fn writes_around_a_deletion(seconds: u64) -> [(&'static str, Vec<Value>, Value, Value); 5] {
     let field = |by: u64| json!({"update": {"f": {"type": "gcounter", "increment": by}}});
     let with = |mut write: Value, seconds: u64, if_none: bool| {
         (write["expires_in"], write["ttl_if_none"]) = (seconds.into(), if_none.into());
         write
     };
-    let count = |by: u64| json!({"increment": by});
+    let (count, expire) = (|by: u64| json!({"increment": by}), || with(json!({"expire": true}), seconds, false));
+    let limit = |by: u64, seconds: u64| with(count(by), seconds, true);
+    [
+        ("pncounter", vec![with(count(1), seconds, false)], count(2), count(500)),
+        ("gcounter", vec![limit(1, seconds)], limit(2, seconds), limit(500, 5 * seconds)),
+        ("map", vec![with(field(1), seconds, false)], field(2), field(500)),
+        ("map", vec![field(1), expire()], field(2), field(500)),
+        ("orset", vec![json!({"add": [1]}), expire()], json!({"add": [2]}), json!({"add": [500]})),
+    ]
+}
+
+#[test]
+fn deleted_ttl_does_not_return_with_a_concurrent_write() {
     for is_retried in [true, false] {
-        for (data_type, first, concurrent, new) in [
-            ("pncounter", vec![with(count(1), 20, false)], count(2), count(500)),
-            ("gcounter", vec![with(count(1), 20, true)], with(count(2), 20, true), with(count(500), 100, true)),
-            ("map", vec![with(field(1), 20, false)], field(2), field(500)),
-            ("map", vec![field(1), with(json!({"expire": true}), 20, false)], field(2), field(500)),
-            (
-                "orset",
-                vec![json!({"add": [1]}), with(json!({"expire": true}), 20, false)],
-                json!({"add": [2]}),
-                json!({"add": [500]}),
-            ),
-        ] {
+        for (data_type, first, concurrent, new) in writes_around_a_deletion(20) {
             let mut pair = Pair::new();
             let (active, other, key) = (pair.active, pair.other, [("idempotency-key", "retried")]);
             pair.write(active, data_type, &first);
@@ -255,6 +265,43 @@ fn deleted_ttl_does_not_return_with_a_concurrent_write() {
             }
         }
     }
+}
+
+#[test]
+fn deleted_ttl_does_not_return_after_all_replicas_that_saw_the_deletion_have_gone() {
+    let mut lost = Vec::new();
+    for absence in ["freeze", "outage", "restart"] {
+        for (data_type, first, concurrent, new) in writes_around_a_deletion(400) {
+            let mut pair = Pair::new();
+            let (active, mut other) = (pair.active, pair.other);
+            pair.write(active, data_type, &first);
+            pair.cluster.disconnect(other);
+            pair.write(other, data_type, &[concurrent]);
+            let saved = pair.cluster.save_whole(other).expect("a save");
+            match absence {
+                "freeze" => pair.cluster.freeze(other),
+                "restart" => pair.cluster.kill(other),
+                _ => {}
+            }
+            pair.run(RETENTION_MS + 1_000);
+            pair.write(active, data_type, &[json!({"delete": true})]);
+            pair.write(active, data_type, &[new]);
+            let successor = join(&mut pair.cluster, "successor", false);
+            pair.run(3_000);
+            pair.cluster.kill(active);
+
+            if absence == "restart" {
+                other = pair.restart(&saved);
+            } else {
+                pair.cluster.reconnect(other);
+                pair.cluster.wake(other, AWAKE_MS).expect("a wake");
+            }
+            pair.run(300_000);
+            let values = [successor, other].map(|it| pair.read(it, data_type).to_string());
+            lost.extend(values.into_iter().filter(|it| !it.contains("50")).map(|_| format!("{absence}: {}", first[0])));
+        }
+    }
+    assert!(lost.is_empty(), "{lost:#?}");
 }
 
 #[test]
@@ -364,10 +411,7 @@ fn unacknowledged_write_in_an_old_checkpoint_removes_nothing() {
             pair.write(active, "pncounter", &[json!({"increment": 500})]);
             pair.run(retentions * RETENTION_MS);
 
-            let config = crate::config(&pair.cluster.plan, "restarted", false);
-            let restarted = pair.cluster.start(config, 0).expect("a start");
-            saved.iter().for_each(|part| pair.cluster.load(restarted, part).map(drop).expect("a load"));
-            pair.cluster.wake(restarted, AWAKE_MS).expect("a wake");
+            let restarted = pair.restart(&saved);
             pair.run(20_000);
             let [first, second] = [active, restarted].map(|it| pair.read(it, data_type).as_u64());
             let least = Some(if is_counter { 500 } else { 1 });
