@@ -29,7 +29,7 @@ jobs:
       - run: >
           DAYFLY_FIRST_SEED=$((1000000 + GITHUB_RUN_NUMBER * 10000)) DAYFLY_SEEDS=10000
           cargo test -p dayfly-simulation features:: -- --nocapture
-      - run: PROPTEST_RNG_SEED="$GITHUB_RUN_ID" PROPTEST_CASES=5000 cargo test -p dayfly-core -p dayfly-host
+      - run: PROPTEST_RNG_SEED="$GITHUB_RUN_ID" PROPTEST_CASES=5000 cargo test -p dayfly-core -p dayfly-common
       - if: failure()
         uses: actions/upload-artifact@v4
         with:

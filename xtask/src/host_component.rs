@@ -1,4 +1,4 @@
-//! Builds the host component (`wit/host`), which imports the replica and exports the host logic.
+//! Builds the host component (`wit/runtime`), which imports the replica and exports the host logic.
 
 use anyhow::Result;
 
@@ -6,7 +6,7 @@ use crate::component::{self, BuiltComponent};
 use crate::toolchain::Toolchain;
 use crate::workspace::Workspace;
 
-pub const PACKAGE: &str = "dayfly-host-component";
+pub const PACKAGE: &str = "dayfly-runtime-component";
 
 /// Path of the golden file with the component's WIT, relative to the workspace root.
 pub const GOLDEN: &str = "tests/fixtures/golden/host.wit";

@@ -136,7 +136,7 @@ struct MutationWorkspace {
 
 /// The members of the scratch workspace.
 const MEMBERS: [&str; 6] =
-    ["component/core", "component/crypto", "crates/amqp", "crates/host", "crates/test-support", "tests/simulation"];
+    ["component/core", "component/crypto", "crates/amqp", "crates/common", "crates/test-support", "tests/simulation"];
 
 impl MutationWorkspace {
     fn prepare(workspace: &Workspace) -> Result<Self> {

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use dayfly_host::settings::render;
+use dayfly_common::settings::render;
 use sha2::{Digest, Sha256};
 
 use crate::component::{self, BuiltComponent};

@@ -12,12 +12,12 @@ mod stepped;
 use std::collections::BTreeSet;
 
 use cluster::{LoadCluster, config, json_of, request};
+use dayfly_common::Rng;
 use dayfly_core::api::AuthGate;
 use dayfly_core::cell::DataType;
 use dayfly_core::http::Request;
 use dayfly_core::time::Timestamp;
 use dayfly_crypto::{AccessClaims, TokenKeys};
-use dayfly_host::Rng;
 use serde_json::{Value, json};
 
 const SEEDS: u64 = 16;

@@ -9,6 +9,7 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell as Slot;
 
+use dayfly_common::Rng;
 use dayfly_core::api::SessionToken;
 use dayfly_core::cell::DataType;
 use dayfly_core::chunk::Chunk;
@@ -21,7 +22,6 @@ use dayfly_core::member::{MemberRecord, Members, name_from};
 use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::{Timestamp, Turn};
-use dayfly_host::Rng;
 use proptest::prelude::*;
 use proptest::sample::Index;
 

@@ -7,6 +7,7 @@ mod stepped;
 
 use std::collections::VecDeque;
 
+use dayfly_common::Rng;
 use dayfly_core::chunk::Chunk;
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Effects, Part, PublishOutcome, Receipt, Route};
@@ -14,7 +15,6 @@ use dayfly_core::http::Request;
 use dayfly_core::replica::Replica;
 use dayfly_core::store::Store;
 use dayfly_core::time::Timestamp;
-use dayfly_host::Rng;
 use serde_json::{Value, json};
 use stepped::{BEGIN, CLUSTER, SteppedReplica};
 

@@ -364,7 +364,7 @@ fn cloned_instances_use_distinct_nonces() {
     let mut nonces = std::collections::BTreeSet::new();
     for host in 0..10 {
         let mut clone = sealed(SteppedReplica::start("a", 32, 1), 'k');
-        clone.rng = dayfly_host::Rng::new(host);
+        clone.rng = dayfly_common::Rng::new(host);
         for at in 0..100 {
             let frame =
                 clone.request(at, "POST", "/v1/data/gcounter/k", r#"{"increment":1}"#).effects.frames.remove(0).body;

@@ -5,10 +5,10 @@ mod stepped;
 
 use std::collections::BTreeMap;
 
+use dayfly_common::Rng;
 use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_core::time::Timestamp;
-use dayfly_host::Rng;
 use serde_json::{Value, json};
 use stepped::{BEGIN, CLUSTER, SteppedReplica, bodies};
 

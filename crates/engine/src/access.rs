@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use dayfly_host::jwks::{JwksCache, JwksStep, WAIT_MS, load_error};
-use dayfly_host::settings::{JwksSource, ProviderSettings};
+use dayfly_common::jwks::{JwksCache, JwksStep, WAIT_MS, load_error};
+use dayfly_common::settings::{JwksSource, ProviderSettings};
 
 use crate::contract::{Request, Response};
 use crate::instance::{Instance, not_started};

@@ -1,6 +1,6 @@
 //! Checkpoints in an object store that all replicas share without locks.
 //!
-//! Each save is one object, so it is atomic. [`dayfly_host::storage::compaction`] decides when
+//! Each save is one object, so it is atomic. [`dayfly_common::storage::compaction`] decides when
 //! objects are replaced. Together, the objects always contain every state that a replica has saved.
 //!
 //! Replicas append their changes, as deltas if those are much smaller than the changed parts.
@@ -16,8 +16,8 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use dayfly_host::storage::BundlePart;
-use dayfly_host::storage::compaction::{Compaction, writers_of};
+use dayfly_common::storage::BundlePart;
+use dayfly_common::storage::compaction::{Compaction, writers_of};
 use futures_util::future::try_join_all;
 
 use self::catalog::{ObjectCatalog, ObjectListing};

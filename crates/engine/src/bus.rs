@@ -20,7 +20,7 @@ use crate::broker::{
 use crate::contract::Frame;
 use crate::world::VirtualClock;
 
-pub use dayfly_host::memory_broker::MemoryBrokerLimits as BusConfig;
+pub use dayfly_common::memory_broker::MemoryBrokerLimits as BusConfig;
 use state::{BusClock, BusState, LinkId, Queues};
 
 /// Fault injection settings for the in-process broker. Probabilities range from 0 to 1 and default

@@ -28,10 +28,10 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
+use dayfly_common::short::{self, ShortSettings};
+use dayfly_common::watches::{PollQueue, is_poll};
 use dayfly_driver::{Driver, PeerStatus, Policy, ShortPolicy, Task};
-use dayfly_host::http::confirm::{ConfirmRules, Confirmation};
-use dayfly_host::short::{self, ShortSettings};
-use dayfly_host::watches::{PollQueue, is_poll};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 

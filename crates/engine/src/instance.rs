@@ -4,7 +4,7 @@
 use std::fmt;
 
 use dayfly_amqp::Secret;
-use dayfly_host::settings::ProviderSettings;
+use dayfly_common::settings::ProviderSettings;
 use wasmtime::component::{self, Func, TypedFunc};
 use wasmtime::{Engine, Store};
 

@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io::Read;
 use std::time::Duration;
 
-use dayfly_host::jwks::{FETCH_TIMEOUT_MS, JWKS_BYTES_MAX, check_status, decode_body, load_error};
-use dayfly_host::settings::JwksSource;
+use dayfly_common::jwks::{FETCH_TIMEOUT_MS, JWKS_BYTES_MAX, check_status, decode_body, load_error};
+use dayfly_common::settings::JwksSource;
 
 use crate::access::JwksLoader;
 use crate::webhook::agent;

@@ -88,7 +88,7 @@ pub use checkpoint::{
 #[allow(deprecated, reason = "these are the deprecated aliases")]
 pub use compat::{Chance, DirectoryVault, FolderLock, LEAVE_PATIENCE, MemoryVault, Vault, VaultError, usual_config};
 pub use dayfly_amqp::Secret;
-pub use dayfly_host::short::ShortSettings;
+pub use dayfly_common::short::ShortSettings;
 pub use drive::{Latency, Received, Sent, Traffic, Volume, Watched};
 pub use instance::{Instance, default_config};
 pub use limits::{KeyLimits, Limits};

@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_common::short::ShortSettings;
 use dayfly_driver::forget_lease;
-use dayfly_host::short::ShortSettings;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 

@@ -1,6 +1,6 @@
 //! Converts the shared settings to the engine's types.
 
-use dayfly_host::settings::ReplicaSettings;
+use dayfly_common::settings::ReplicaSettings;
 
 use crate::contract::Config;
 use crate::{KeyLimits, default_config};
@@ -29,7 +29,7 @@ impl From<&ReplicaSettings> for KeyLimits {
 
 #[cfg(test)]
 mod tests {
-    use dayfly_host::settings::{NATIVE, SettingKind, SettingValues, table};
+    use dayfly_common::settings::{NATIVE, SettingKind, SettingValues, table};
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use crate::{Call, CallReply, Calls};
-use dayfly_host::aws::{Credentials, sign_for_lambda};
+use dayfly_common::aws::{Credentials, sign_for_lambda};
 use ureq::Agent;
 use ureq::http::Uri;
 use ureq::http::request::Builder;

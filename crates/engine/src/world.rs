@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub use dayfly_host::Rng;
-pub(crate) use dayfly_host::clock::system_now;
-pub use dayfly_host::clock::system_now_ms;
+pub use dayfly_common::Rng;
+pub(crate) use dayfly_common::clock::system_now;
+pub use dayfly_common::clock::system_now_ms;
 
 /// The source of time and randomness for one instance. Instances must not share an RNG sequence, or
 /// they would generate the same names and writer ids.

@@ -411,7 +411,7 @@ async fn checkpoint_parts_of_folded_writers_are_deleted() {
     let in_store = || {
         let header = "dayfly-object-1\n".len() + 32;
         let bundles = store.state().content.clone().into_values();
-        let parts = bundles.filter_map(|body| dayfly_host::storage::bundle::decode(body.get(header..)?)).flatten();
+        let parts = bundles.filter_map(|body| dayfly_common::storage::bundle::decode(body.get(header..)?)).flatten();
         parts.map(|part| part.key).collect()
     };
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("folded");

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use dayfly_common::settings::{JwksSource, ProviderSettings};
 use dayfly_engine::access::{Gate, JwksLoader};
 use dayfly_engine::contract::{Config, Frame, Part, Receipt, Request, Verdict};
 use dayfly_engine::{
     CallError, Cause, Instance, Limits, Lost, Runtime, RuntimeError, SystemWorld, Target, VirtualClock, VirtualWorld,
 };
-use dayfly_host::settings::{JwksSource, ProviderSettings};
 
 const MEMORY_BYTES: u64 = 16 << 20;
 

@@ -9,9 +9,9 @@ mod stats;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use dayfly_common::memory_broker::{MemoryBrokerLimits, MemoryDelivery, Route, Source};
 use dayfly_engine::Rng;
 use dayfly_engine::contract::{Receipt, Verdict};
-use dayfly_host::memory_broker::{MemoryBrokerLimits, MemoryDelivery, Route, Source};
 
 pub use self::stats::{Flow, ModelBrokerStats};
 use super::message::{
@@ -42,7 +42,7 @@ struct ConnectedPeer {
 }
 
 pub struct ModelBroker {
-    queues: dayfly_host::memory_broker::MemoryBroker<ModelNodeId, ModelMessage>,
+    queues: dayfly_common::memory_broker::MemoryBroker<ModelNodeId, ModelMessage>,
     /// The scenario's `[broker]` settings, including fault rates and processing times.
     settings: BrokerPart,
     retention: VirtualMicros,
@@ -74,7 +74,7 @@ impl ModelBroker {
             anyone_prefetch: settings.anyone_prefetch as usize,
         };
         Self {
-            queues: dayfly_host::memory_broker::MemoryBroker::new(bounds),
+            queues: dayfly_common::memory_broker::MemoryBroker::new(bounds),
             settings,
             retention: VirtualMicros::from_s(scenario.replica.retention_s),
             broker_mbit: scenario.network.broker_mbit,
@@ -166,7 +166,7 @@ impl ModelBroker {
             let route = Route::from(&route).map(|name| self.by_name.get(name).copied().unwrap_or(UNKNOWN_NODE));
             let expires = ttl_ms.map(|ms| (now + VirtualMicros(u64::from(ms) * 1_000)).into());
             let message =
-                dayfly_host::memory_broker::QueuedMessage::new(ModelMessage { body, from, route_kind: way }, expires);
+                dayfly_common::memory_broker::QueuedMessage::new(ModelMessage { body, from, route_kind: way }, expires);
             // The queue of the combiner (the replica that merges all deltas into one broadcast)
             // never loses a confirmed message, so simulate duplication but no loss on that route.
             let loss = if way == ModelRouteKind::Combiner { 0.0 } else { self.settings.loss };

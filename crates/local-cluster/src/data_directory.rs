@@ -13,10 +13,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use dayfly_common::settings::is_name;
 use dayfly_engine::broker::BoxFuture;
 use dayfly_engine::contract::Part;
 use dayfly_engine::{CheckpointError, CheckpointStore, DirectoryLock, DirectoryStore, Loaded, first_name};
-use dayfly_host::settings::is_name;
 use tracing::{info, warn};
 
 /// Separates the replica name from a unique suffix when a stopped replica's directory is renamed

@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use dayfly_host::http::wait::HELD_WRITES_MAX;
-use dayfly_host::settings::SettingValues;
-use dayfly_host::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
+use dayfly_common::http::wait::HELD_WRITES_MAX;
+use dayfly_common::settings::SettingValues;
+use dayfly_common::settings::table::{BUFFER_MIB, CONNECTIONS, WATCHES};
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;

@@ -1,6 +1,6 @@
-//! Applies the origin policy and CORS headers of `dayfly_host::http::origin` to hyper requests.
+//! Applies the origin policy and CORS headers of `dayfly_common::http::origin` to hyper requests.
 
-use dayfly_host::http::origin::{Headers, OriginPolicy, OriginRejection};
+use dayfly_common::http::origin::{Headers, OriginPolicy, OriginRejection};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
@@ -27,7 +27,7 @@ pub fn admit(policy: &OriginPolicy, parts: &Parts) -> Result<AllowedOrigin, Http
 pub fn preflight(parts: &Parts, allowed_origin: &AllowedOrigin) -> Option<Response<ServerBody>> {
     allowed_origin.as_ref()?;
     let header = |name: &str| parts.headers.get(name)?.to_str().ok();
-    let preflight = dayfly_host::http::origin::preflight_headers(parts.method.as_str(), header)?;
+    let preflight = dayfly_common::http::origin::preflight_headers(parts.method.as_str(), header)?;
     let mut response = Response::new(ServerBody::default());
     *response.status_mut() = StatusCode::NO_CONTENT;
     add(preflight, response.headers_mut());
@@ -36,7 +36,7 @@ pub fn preflight(parts: &Parts, allowed_origin: &AllowedOrigin) -> Option<Respon
 
 /// Adds the CORS headers that let the requesting page read the response.
 pub fn add_cors_headers(allowed_origin: AllowedOrigin, headers: &mut HeaderMap) {
-    add(allowed_origin.map(|origin| dayfly_host::http::origin::cors_headers(&origin)).unwrap_or_default(), headers);
+    add(allowed_origin.map(|origin| dayfly_common::http::origin::cors_headers(&origin)).unwrap_or_default(), headers);
 }
 
 fn add(more: Headers, headers: &mut HeaderMap) {

@@ -134,7 +134,7 @@ impl HttpServerError {
     /// Converts the error to an HTTP response with a JSON body.
     pub fn into_response(self) -> Response<ServerBody> {
         let (status, code, message) = self.parts();
-        let body = dayfly_host::http::error_body(code, &message).to_string();
+        let body = dayfly_common::http::error_body(code, &message).to_string();
         let mut response = Response::new(ServerBody::from(body));
         *response.status_mut() = status;
         let headers = response.headers_mut();

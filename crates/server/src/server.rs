@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
+use dayfly_common::http::is_api_header;
+use dayfly_common::http::origin::OriginPolicy;
+use dayfly_common::http::wait::{WaitOptions, is_read};
 use dayfly_engine::{Gate, Replica, SystemWorld, Watched, World, contract};
-use dayfly_host::http::is_api_header;
-use dayfly_host::http::origin::OriginPolicy;
-use dayfly_host::http::wait::{WaitOptions, is_read};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
 use hyper::http::request::Parts;

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use dayfly_common::http::wake::{self, WakeStatus};
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{Phase, Replica};
-use dayfly_host::http::wake::{self, WakeStatus};
 use hyper::http::{HeaderValue, Response, header};
 use serde_json::Value;
 use tokio::time::timeout;

@@ -1,14 +1,14 @@
-//! Serves long polls and event streams, using the protocol in `dayfly_host::http::wait`.
+//! Serves long polls and event streams, using the protocol in `dayfly_common::http::wait`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_engine::Watched;
-use dayfly_engine::contract::{self, Request};
-use dayfly_host::http::wait::{
+use dayfly_common::http::wait::{
     COMMENT, COMMENT_EVERY, EVENT_END, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_prefix_if_changed,
     is_not_yet,
 };
+use dayfly_engine::Watched;
+use dayfly_engine::contract::{self, Request};
 use hyper::body::Bytes;
 use hyper::http::{HeaderName, HeaderValue, Response};
 use tokio::sync::mpsc;

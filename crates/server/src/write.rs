@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_common::http::wait::is_not_yet;
 use dayfly_engine::contract::{Request, Response};
-use dayfly_host::http::wait::is_not_yet;
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::ConnectionSlot;

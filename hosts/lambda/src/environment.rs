@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_common::settings::{
+    LAMBDA, ProviderSettings, ReplicaSettings, SettingError, SettingOrigin, SettingValues, environment_variable, table,
+};
+use dayfly_common::short::{LINGER_CONFIRMED, ShortSettings};
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{AmqpConfig, Confirm, KeyLimits, Keys};
-use dayfly_host::settings::{
-    LAMBDA, ProviderSettings, ReplicaSettings, SettingError, SettingOrigin, SettingValues, environment_variable, table,
-};
-use dayfly_host::short::{LINGER_CONFIRMED, ShortSettings};
 
 /// Allowed range, in seconds, of how long the replica stays awake after a response. A Lambda
 /// invocation lasts 900 s at most.

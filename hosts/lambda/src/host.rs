@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_engine::contract::{Request, Response};
-use dayfly_engine::{Gate, Grant, LEAVE_TIMEOUT};
-use dayfly_host::http::wait::{
+use dayfly_common::http::wait::{
     COMMENT, POLL_INTERVAL, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_if_changed, is_not_yet,
 };
-use dayfly_host::http::wake::{self, WakeStatus};
+use dayfly_common::http::wake::{self, WakeStatus};
+use dayfly_engine::contract::{Request, Response};
+use dayfly_engine::{Gate, Grant, LEAVE_TIMEOUT};
 use lambda_runtime::{Diagnostic, LambdaEvent};
 use serde_json::{Value, json};
 use tokio::sync::watch;

@@ -10,8 +10,8 @@ mod telemetry;
 use std::env;
 use std::path::{Path, PathBuf};
 
-use dayfly_host::http::origin::OriginPolicy;
-use dayfly_host::settings::table;
+use dayfly_common::http::origin::OriginPolicy;
+use dayfly_common::settings::table;
 use dayfly_server::{ConnectionLimits, HttpServer, connection};
 use tokio::net::TcpListener;
 use tokio::sync::watch;

@@ -142,7 +142,7 @@ fn prepare(layer: Option<&LayerFiles>) -> Result<(ReplicaManager, Option<Gate>, 
     let logging = Logging::read(variable);
     logging::start(logging.as_ref().unwrap_or(&Logging::default()));
     let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
-    dayfly_host::settings::unknown_variables(names).iter().for_each(|warning| warn!("{warning}"));
+    dayfly_common::settings::unknown_variables(names).iter().for_each(|warning| warn!("{warning}"));
     logging.map_err(bad)?;
     if let Some(name) = LAMBDA_VARIABLES.iter().find(|name| variable(name).is_none()) {
         return Err(bad(format!("{name} is missing: Lambda and its emulators set it")));

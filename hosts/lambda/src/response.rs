@@ -2,8 +2,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dayfly_common::http::wait::{RETRY, STREAM_HEADERS};
 use dayfly_engine::contract::Response;
-use dayfly_host::http::wait::{RETRY, STREAM_HEADERS};
 use serde_json::{Map, Value, json};
 
 /// Lambda's 6 MiB limit on a response payload, less a safety margin.
@@ -58,7 +58,7 @@ pub fn empty_stream() -> Value {
 /// Returns an error response in the format of the HTTP API (docs/reference/http-api.md), with an
 /// optional extra header.
 pub fn error(status: u16, code: &str, message: &str, header: Option<(&str, &str)>) -> Value {
-    let mut payload = json(status, &dayfly_host::http::error_body(code, message));
+    let mut payload = json(status, &dayfly_common::http::error_body(code, message));
     if let Some((name, value)) = header {
         payload["headers"][name] = value.into();
     }

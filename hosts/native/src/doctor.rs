@@ -6,9 +6,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use dayfly_cli::{TextTable, text};
+use dayfly_common::settings::ProviderSettings;
 use dayfly_engine::amqp::{self, BrokerNode, DeliveryLimit, FiniteLimits, Flaw, Found, Inspection, Permission};
 use dayfly_engine::{AmqpConfig, BrokerError};
-use dayfly_host::settings::ProviderSettings;
 use serde_json::json;
 
 use crate::replica;

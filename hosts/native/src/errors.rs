@@ -4,8 +4,8 @@ use std::process::ExitCode;
 use std::{env, io};
 
 use dayfly_cli::{Failure, text};
+use dayfly_common::http::error_body;
 use dayfly_experiments::InvalidExperimentInput;
-use dayfly_host::http::error_body;
 
 use crate::settings::SettingError;
 

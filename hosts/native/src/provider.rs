@@ -1,9 +1,9 @@
 //! Applies the identity provider's settings in the commands of the `dayfly` binary.
 
+use dayfly_common::jwks::load_error;
+use dayfly_common::settings::{ProviderSettings, SettingError, SettingValues};
 use dayfly_crypto::{IdentityProvider, JsonWebKeySet};
 use dayfly_engine::{Gate, Runtime, jwks};
-use dayfly_host::jwks::load_error;
-use dayfly_host::settings::{ProviderSettings, SettingError, SettingValues};
 
 /// Creates a server's access token checker, or returns `None` if requests need no token.
 pub fn gate(values: &SettingValues, runtime: &Runtime) -> Result<Option<Gate>, SettingError> {

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dayfly_cli::Failure;
+use dayfly_common::http::origin::OriginPolicy;
+use dayfly_common::settings::{ReplicaSettings, log_mib, queue_type};
 use dayfly_engine::bucket::Bucket;
 use dayfly_engine::contract::Config;
 use dayfly_engine::{
     AmqpBroker, AmqpConfig, Broker, BrokerError, Bus, BusConfig, Confirm, KeyLimits, Keys, Limits, Objects,
     ReplicaOptions, Runtime, StartError, archive,
 };
-use dayfly_host::http::origin::OriginPolicy;
-use dayfly_host::settings::{ReplicaSettings, log_mib, queue_type};
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 

@@ -7,12 +7,12 @@ use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand, ValueEnum};
 use dayfly_cli::text::printable;
 use dayfly_cli::{Failure, duration};
+use dayfly_common::settings::ProviderSettings;
 use dayfly_crypto::{
     AccessClaims, AccessGrant, ProviderTokenError, Right, TokenKeys, UnverifiedJwt, new_ed25519_keys, new_secret,
     read_unverified,
 };
 use dayfly_engine::{Secret, SystemWorld, World};
-use dayfly_host::settings::ProviderSettings;
 
 use crate::settings::table::TOKEN_KEYS;
 use crate::settings::{SettingsArgs, Token};

@@ -1,4 +1,4 @@
-// Maps the channel methods and events of wit/host/broker.wit to an amqplib channel.
+// Maps the channel methods and events of wit/runtime/broker.wit to an amqplib channel.
 
 /**
  * @typedef {{ tag: string, val?: any }} Variant A WIT variant, as jco represents it.

@@ -1,4 +1,4 @@
-// Performs the commands of wit/host/broker.wit with amqplib. The component makes every decision.
+// Performs the commands of wit/runtime/broker.wit with amqplib. The component makes every decision.
 //
 // This uses amqplib's callback API, because promises would reorder replies and deliveries.
 

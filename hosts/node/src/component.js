@@ -8,7 +8,7 @@ import { instantiate as instantiateHost } from "../generated/host.js";
 import { instantiate as instantiateReplica } from "../generated/replica.js";
 import { randomU64 } from "./snapstart.js";
 
-/** @typedef {Record<string, (...all: any[]) => any>} Runtime The functions of wit/host/runtime.wit. */
+/** @typedef {Record<string, (...all: any[]) => any>} Runtime The functions of wit/runtime/runtime.wit. */
 
 const WASI = {
   "wasi:clocks/wall-clock": {

@@ -1,4 +1,4 @@
-// The event loop around the host component, which makes all decisions (wit/host/runtime.wit).
+// The event loop around the host component, which makes all decisions (wit/runtime/runtime.wit).
 
 import { EventEmitter } from "node:events";
 import { resolve } from "node:path";

@@ -5,7 +5,7 @@ import { lstat, mkdir, open, readdir, readFile, rename, rm, writeFile } from "no
 import { join } from "node:path";
 import { isUnsupported, lockDirectory } from "./directory-lock.js";
 
-/** @typedef {{tag: string, val?: unknown}} Outcome `outcome` in wit/host/runtime.wit. */
+/** @typedef {{tag: string, val?: unknown}} Outcome `outcome` in wit/runtime/runtime.wit. */
 
 const DONE = { tag: "done" };
 const PARTIAL = ".partial";

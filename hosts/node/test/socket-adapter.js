@@ -1,4 +1,4 @@
-// All that a host without an AMQP library needs for wit/host/broker.wit, apart from TLS.
+// All that a host without an AMQP library needs for wit/runtime/broker.wit, apart from TLS.
 
 import { connect } from "node:net";
 

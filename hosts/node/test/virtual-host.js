@@ -1,4 +1,4 @@
-// A host for wit/host/runtime.wit in virtual time, with a Map as storage and without a broker.
+// A host for wit/runtime/runtime.wit in virtual time, with a Map as storage and without a broker.
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";

@@ -30,7 +30,7 @@ mod writes;
 
 use std::rc::Rc;
 
-use dayfly_host::http::wait::WaitOptions;
+use dayfly_common::http::wait::WaitOptions;
 use spin_sdk::http::body::IncomingBodyExt;
 use spin_sdk::http::{Error, IntoResponse, Request};
 use spin_sdk::http_service;
@@ -139,7 +139,7 @@ async fn handle(request: Request) -> Result<Response, Error> {
     if let Err(rejection) = host.ensure_awake().await {
         return cors::add_cors_headers(cors_origin, rejection).into_response().map_err(Error::from);
     }
-    if [dayfly_host::http::wake::PATH, "/v1/linger"].contains(&&*request.path) {
+    if [dayfly_common::http::wake::PATH, "/v1/linger"].contains(&&*request.path) {
         return linger::handle_wake(&host, &request).await.into_response().map_err(Error::from);
     }
     let headers = request.headers.iter().map(|(name, value)| (&**name, &**value));

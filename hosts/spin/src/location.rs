@@ -25,7 +25,7 @@ fn ip_address(host: &str) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use dayfly_host::settings::table::BROKER_ADDRESS;
+    use dayfly_common::settings::table::BROKER_ADDRESS;
 
     use super::*;
 

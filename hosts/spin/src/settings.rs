@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use dayfly_amqp::Secret;
-use dayfly_host::http::confirm::{ConfirmRules, Confirmation};
-use dayfly_host::http::origin::{OriginPolicy, host_of, is_loopback};
-use dayfly_host::settings::{
+use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
+use dayfly_common::http::origin::{OriginPolicy, host_of, is_loopback};
+use dayfly_common::settings::{
     ProviderSettings, ReplicaSettings, SPIN, SettingOrigin, SettingValues, spin_variable, table,
 };
 

@@ -1,6 +1,6 @@
 //! Checks that the `spin.toml` template declares the same variables and defaults as the guest.
 
-use dayfly_host::settings::render;
+use dayfly_common::settings::render;
 use dayfly_spin::settings::SpinSettings;
 
 /// Renders the manifest template. Placeholders that these tests do not need are left in.

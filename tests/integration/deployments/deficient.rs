@@ -8,12 +8,12 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
+use dayfly_common::http::wait::{self, POLL_INTERVAL, WaitOptions};
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Effects, PublishOutcome, Receipt};
 use dayfly_core::replica::Replica;
 use dayfly_core::time::{Timestamp, Turn};
-use dayfly_host::http::wait::{self, POLL_INTERVAL, WaitOptions};
 use dayfly_tests::stepped::to_core;
 use serde_json::Value;
 

@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_host::aws::sigv4::{KeyPair, SignableRequest, sign};
+use dayfly_common::aws::sigv4::{KeyPair, SignableRequest, sign};
 use dayfly_test_support::poll::await_that;
 use dayfly_tests::application::{self, SpinApplication, SpinStateDirectory};
 use dayfly_tests::node::{NodeProcess, broker_url, fresh_cluster};

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
+use dayfly_common::clock::system_now;
 use dayfly_conformance::http::TestResponse;
-use dayfly_host::clock::system_now;
 use dayfly_test_support::ScratchPath;
 use dayfly_test_support::poll::await_that;
 use serde_json::{Value, json};

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result};
-use dayfly_host::settings::{environment_variable, spin_variable};
+use dayfly_common::settings::{environment_variable, spin_variable};
 use dayfly_tests::application::{SpinApplication, SpinRuntime, SpinStateDirectory};
 use dayfly_tests::node::{NodeProcess, fresh_cluster};
 use dayfly_tests::platform::{LambdaPlatform, LambdaPlatformServer, LambdaPlatformSettings};

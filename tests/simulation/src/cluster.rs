@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::Result;
+use dayfly_common::memory_broker::{MemoryBroker, MemoryBrokerLimits, Source};
 use dayfly_core::effect::{Frame, FrameId, Receipt, Route};
 use dayfly_core::snapshot::LogGrowth;
-use dayfly_host::memory_broker::{MemoryBroker, MemoryBrokerLimits, Source};
 
 use super::client::SimClients;
 use super::node::{SimNode, SimNodeId, SimNodePhase};
@@ -18,14 +18,14 @@ use crate::instance::InstanceFactory;
 use crate::rng::SimRng;
 
 /// A message in the simulated broker.
-pub type SimMessage = dayfly_host::memory_broker::QueuedMessage<Rc<[u8]>>;
+pub type SimMessage = dayfly_common::memory_broker::QueuedMessage<Rc<[u8]>>;
 
 /// An event in the simulation's queue, scheduled for a point in virtual time.
 #[derive(Debug)]
 pub enum SimEvent {
     /// A message arrives in a replica's inbox, or in the shared `anyone` queue, from which any one
     /// replica consumes it.
-    Arrive(dayfly_host::memory_broker::Route<String>, SimMessage),
+    Arrive(dayfly_common::memory_broker::Route<String>, SimMessage),
     /// The host consumes messages from the node's queues.
     Poll(SimNodeId),
     /// The host delivers the next batch of the broker log to the node.
@@ -281,7 +281,7 @@ impl<'m> SimCluster<'m> {
     pub fn pending_frames(&self, id: SimNodeId) -> Vec<Rc<[u8]>> {
         let name = &self.node(id).name;
         let in_transit = self.events.values().filter_map(|event| match event {
-            SimEvent::Arrive(dayfly_host::memory_broker::Route::One(to), message) if to == name => Some(message),
+            SimEvent::Arrive(dayfly_common::memory_broker::Route::One(to), message) if to == name => Some(message),
             _ => None,
         });
         let waiting = self.broker.inbox(name).into_iter().flatten();

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use dayfly_common::memory_broker::Source;
 use dayfly_core::effect::{Effects, Frame, PublishOutcome, Receipt, Route};
 use dayfly_core::frame::Frame as Decoded;
-use dayfly_host::memory_broker::Source;
 
 use super::cluster::{FrameInTransit, PublishedFrame, SimCluster, SimEvent, SimMessage};
 use super::node::{SimNodeId, SimNodePhase};
@@ -292,11 +292,11 @@ impl SimCluster<'_> {
             let expires = frame.ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms.into()));
             let message = SimMessage::new(self.track_log_mark(&frame.route, body), expires);
             let route = match &frame.route {
-                Route::Everyone => dayfly_host::memory_broker::Route::Everyone,
-                Route::One(name) => dayfly_host::memory_broker::Route::One(name.clone()),
-                Route::Anyone => dayfly_host::memory_broker::Route::Anyone,
-                Route::Combiner => dayfly_host::memory_broker::Route::Combiner,
-                Route::Log => dayfly_host::memory_broker::Route::Log,
+                Route::Everyone => dayfly_common::memory_broker::Route::Everyone,
+                Route::One(name) => dayfly_common::memory_broker::Route::One(name.clone()),
+                Route::Anyone => dayfly_common::memory_broker::Route::Anyone,
+                Route::Combiner => dayfly_common::memory_broker::Route::Combiner,
+                Route::Log => dayfly_common::memory_broker::Route::Log,
             };
             // Deltas sent for merging (shares) enter the `combiner` queue immediately and are never
             // lost, though they may be duplicated. Messages for other queues go through `transmit`,
@@ -312,9 +312,9 @@ impl SimCluster<'_> {
             self.schedule_polls();
             if !fails {
                 outcome = match arrived {
-                    dayfly_host::memory_broker::BrokerOutcome::Confirmed => PublishOutcome::Confirmed,
-                    dayfly_host::memory_broker::BrokerOutcome::Unroutable => PublishOutcome::Unroutable,
-                    dayfly_host::memory_broker::BrokerOutcome::Failed => PublishOutcome::Failed,
+                    dayfly_common::memory_broker::BrokerOutcome::Confirmed => PublishOutcome::Confirmed,
+                    dayfly_common::memory_broker::BrokerOutcome::Unroutable => PublishOutcome::Unroutable,
+                    dayfly_common::memory_broker::BrokerOutcome::Failed => PublishOutcome::Failed,
                 };
             }
         }
@@ -379,8 +379,9 @@ impl SimCluster<'_> {
                 *last = (*last).max(self.now + after_ms);
                 after_ms = *last - self.now;
             }
-            let to =
-                to.clone().map_or(dayfly_host::memory_broker::Route::Anyone, dayfly_host::memory_broker::Route::One);
+            let to = to
+                .clone()
+                .map_or(dayfly_common::memory_broker::Route::Anyone, dayfly_common::memory_broker::Route::One);
             self.schedule(after_ms, SimEvent::Arrive(to, message.clone()));
             first_ms.get_or_insert(after_ms);
         }

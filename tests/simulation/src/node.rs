@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
+use dayfly_common::memory_broker::MemoryDelivery;
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Frame, FrameId, Receipt};
 use dayfly_core::time::Timestamp;
-use dayfly_host::memory_broker::MemoryDelivery;
 
 use crate::instance::SimInstance;
 

@@ -1,6 +1,6 @@
 //! Deterministic random number streams, each derived from a seed and a name.
 
-use dayfly_host::Rng;
+use dayfly_common::Rng;
 
 /// A seeded RNG. Keep the arithmetic in `new` and `below` unchanged, or the seeds in regression
 /// tests will no longer reproduce their bugs.

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dayfly_common::memory_broker::Source;
 use dayfly_core::cell::DataType;
 use dayfly_core::dot::Dot;
 use dayfly_core::effect::Route;
 use dayfly_core::frame::{Frame, FrameBody};
-use dayfly_host::memory_broker::Source;
 use dayfly_simulation::bulk::BulkSet;
 use dayfly_simulation::client::write_request;
 use dayfly_simulation::cluster::SimCluster;
@@ -297,7 +297,7 @@ fn combiner_forwards_a_share_it_already_has() {
     cluster.filter = None;
     assert!(value(&mut cluster, ids[1], "all", DataType::GCounter).is_null());
     cluster.start_capture();
-    cluster.broker.publish(&dayfly_host::memory_broker::Route::Combiner, &share, cluster.time(), |_| 1);
+    cluster.broker.publish(&dayfly_common::memory_broker::Route::Combiner, &share, cluster.time(), |_| 1);
     operate(&mut cluster, ids[0], "other", DataType::GSet, KeyAction::Add(vec!["1".into()]));
     cluster.run_for(100).expect("a run");
     assert_eq!(value(&mut cluster, ids[1], "all", DataType::GCounter), 1);

@@ -218,7 +218,7 @@ fn successor_rewrites_an_interrupted_snapshot() {
 /// Replaces the broker with an empty one. Call this while all replicas are suspended.
 fn lose_disk(cluster: &mut SimCluster<'_>) {
     cluster.run_for(1_000).expect("a run");
-    cluster.broker = dayfly_host::memory_broker::MemoryBroker::new(cluster.broker.bounds.clone());
+    cluster.broker = dayfly_common::memory_broker::MemoryBroker::new(cluster.broker.bounds.clone());
 }
 
 /// Resumes a replica and makes it check whether the broker log has lost data. A real host does this

@@ -1,8 +1,8 @@
 //! Properties of export and import over random databases. The oracle is the source cluster, read
 //! through the ordinary routes.
 
+use dayfly_common::Rng;
 use dayfly_core::cell::DataType;
-use dayfly_host::Rng;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::json;

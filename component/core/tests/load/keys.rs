@@ -1,8 +1,8 @@
 //! Tests that the memory for idempotency records depends on the number of active clients, not on
 //! the number of writes. `DAYFLY_WRITES` sets the number of writes per run.
 
+use dayfly_common::Rng;
 use dayfly_core::config::{Config, KeyLimits};
-use dayfly_host::Rng;
 use serde_json::json;
 
 use crate::cluster::{LoadCluster, config, json_of, request};

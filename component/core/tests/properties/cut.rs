@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
+use dayfly_common::Rng;
 use dayfly_core::chunk::Chunk;
 use dayfly_core::dot::{Dot, Seq, WriterId};
 use dayfly_core::intervals::DotSet;
 use dayfly_core::store::{DotRange, StatePiece, Store};
-use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::{Contents, whole};

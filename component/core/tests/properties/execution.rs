@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use dayfly_common::Rng;
 use dayfly_core::chunk::Chunk;
 use dayfly_core::clock::Stamp;
 use dayfly_core::dot::{Era, WriterId};
@@ -10,7 +11,6 @@ use dayfly_core::error::RequestError;
 use dayfly_core::intervals::DotSet;
 use dayfly_core::store::{DotRange, Store, Write};
 use dayfly_core::types;
-use dayfly_host::Rng;
 
 use crate::contents::{Contents, whole};
 use crate::history::{HistoryStep, KeyedOperation, PartialTransfer, REPLICAS, SyncMethod};

@@ -1,12 +1,12 @@
 //! Property tests that the join is commutative, associative and idempotent, and that state digests
 //! identify states.
 
+use dayfly_common::Rng;
 use dayfly_core::cell::DataType;
 use dayfly_core::chunk::Chunk;
 use dayfly_core::intervals::DotSet;
 use dayfly_core::store::Store;
 use dayfly_core::types::operation::Operation;
-use dayfly_host::Rng;
 use proptest::prelude::*;
 use proptest::sample::Index;
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use dayfly_common::Rng;
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::Chunk;
 use dayfly_core::codec::{ByteReader, ByteWriter};
@@ -12,7 +13,6 @@ use dayfly_core::intervals::DotSet;
 use dayfly_core::packed::{COUNT_BYTES, PackedCounters};
 use dayfly_core::store::{Store, Write};
 use dayfly_core::types::counter;
-use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::{Contents, store_of};

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use dayfly_common::Rng;
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::chunk::{Chunk, ChunkEntries, ChunkEntry, ChunkPart};
 use dayfly_core::dot::WriterId;
 use dayfly_core::intervals::Intervals;
 use dayfly_core::payload::Payload;
 use dayfly_core::store::{SAVE_BLOCK, Store};
-use dayfly_host::Rng;
 use proptest::prelude::*;
 
 use crate::contents::Contents;

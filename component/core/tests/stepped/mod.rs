@@ -1,11 +1,11 @@
 //! Test helper: a replica that is driven call by call, with a virtual clock and a seeded RNG.
 
+use dayfly_common::Rng;
 use dayfly_core::config::Config;
 use dayfly_core::effect::Effects;
 use dayfly_core::http::{Request, Response};
 use dayfly_core::replica::Replica;
 use dayfly_core::time::{Timestamp, Turn};
-use dayfly_host::Rng;
 
 pub const CLUSTER: &str = "lives";
 /// Start of the virtual clock, in Unix milliseconds. Tests give times as offsets from it.

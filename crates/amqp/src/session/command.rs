@@ -1,7 +1,7 @@
 //! The commands and events that a [`SessionLink`](super::SessionLink) exchanges with the host's
-//! socket or AMQP library. They mirror `wit/host/broker.wit`, which documents each of them.
+//! socket or AMQP library. They mirror `wit/runtime/broker.wit`, which documents each of them.
 
-#![allow(missing_docs, reason = "the variants and fields are documented in wit/host/broker.wit")]
+#![allow(missing_docs, reason = "the variants and fields are documented in wit/runtime/broker.wit")]
 
 use crate::Ack;
 

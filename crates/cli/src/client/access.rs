@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use dayfly_amqp::Secret;
-use dayfly_host::aws::Credentials;
-use dayfly_host::aws::sign_for_lambda;
+use dayfly_common::aws::Credentials;
+use dayfly_common::aws::sign_for_lambda;
 use ureq::http::request::Builder;
 use ureq::http::{HeaderName, HeaderValue, Request, Uri};
 use ureq::tls::{PemItem, RootCerts, TlsConfig, TlsProvider, parse_pem};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use dayfly_host::http::confirm::LEVELS;
+use dayfly_common::http::confirm::LEVELS;
 
 use super::access::AccessArgs;
 use super::url;

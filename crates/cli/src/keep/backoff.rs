@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dayfly_host::Rng;
+use dayfly_common::Rng;
 
 /// Maximum delay after the first failure. It doubles with each further failure.
 const FIRST: Duration = Duration::from_millis(500);

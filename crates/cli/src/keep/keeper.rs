@@ -10,7 +10,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::pricing::{LambdaBill, MONTH_S, Prices};
-use dayfly_host::clock::system_now_ms;
+use dayfly_common::clock::system_now_ms;
 use serde_json::json;
 
 use super::call::WakeClient;

@@ -1,7 +1,7 @@
 //! Wakes a replica through the AWS Lambda Invoke API, and classifies the errors that AWS returns.
 
-use dayfly_host::aws::Credentials;
-use dayfly_host::aws::sign_for_lambda;
+use dayfly_common::aws::Credentials;
+use dayfly_common::aws::sign_for_lambda;
 use serde_json::{Value, json};
 use ureq::Agent;
 use ureq::http::Request;

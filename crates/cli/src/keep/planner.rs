@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dayfly_host::Rng;
+use dayfly_common::Rng;
 
 use super::backoff::WakeBackoff;
 

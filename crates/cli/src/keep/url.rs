@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use dayfly_host::http::wake::STREAM_TYPE;
+use dayfly_common::http::wake::STREAM_TYPE;
 use serde_json::{Value, json};
 use ureq::http::request::Builder;
 use ureq::http::{self, Request, Response};

@@ -131,7 +131,7 @@ impl<R: Read> CsvReader<R> {
 
 #[cfg(test)]
 mod tests {
-    use dayfly_host::Rng;
+    use dayfly_common::Rng;
 
     use super::*;
     use crate::client::text::grouped;

@@ -70,7 +70,7 @@ fn quoting_error(row: &[u8], separator: u8) -> Option<&'static str> {
 
 #[cfg(test)]
 mod tests {
-    use dayfly_host::Rng;
+    use dayfly_common::Rng;
 
     use super::*;
 

@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use dayfly_host::http::error_body;
+use dayfly_common::http::error_body;
 
 use crate::ProgressReporter;
 

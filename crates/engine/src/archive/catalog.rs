@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dayfly_host::storage::BundlePart;
-use dayfly_host::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers};
+use dayfly_common::storage::BundlePart;
+use dayfly_common::storage::compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers};
 
 use super::object::{self, ObjectName};
 use crate::checkpoint::CheckpointError;

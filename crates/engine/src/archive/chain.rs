@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use dayfly_host::storage::BundlePart;
+use dayfly_common::storage::BundlePart;
 
 use super::object::ObjectName;
 

@@ -8,7 +8,7 @@
 use std::fmt;
 
 use bytes::Bytes;
-use dayfly_host::storage::{BundlePart, bundle};
+use dayfly_common::storage::{BundlePart, bundle};
 use sha2::{Digest, Sha256};
 
 use crate::world::{SystemWorld, World, system_now_ms};

@@ -9,7 +9,7 @@ use object_store::{CredentialProvider, ObjectStore, RetryConfig};
 use ureq::http::Uri;
 
 use crate::bucket::transport::{ListingTimeout, Transport};
-use dayfly_host::aws::Credentials;
+use dayfly_common::aws::Credentials;
 
 pub(crate) const FORMS: &str = match cfg!(feature = "all-clouds") {
     true => "must name a bucket as s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX",

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dayfly_host::memory_broker::{QueuedMessage, Route, Source};
+use dayfly_common::memory_broker::{QueuedMessage, Route, Source};
 use tokio::sync::Notify;
 
 use super::{BusConfig, BusStats, Faults};
@@ -16,7 +16,7 @@ use crate::world::{Rng, VirtualClock};
 
 type Name = Arc<str>;
 /// The in-memory broker's queues, keyed by replica name.
-pub(super) type Queues = dayfly_host::memory_broker::MemoryBroker<Name, Bytes>;
+pub(super) type Queues = dayfly_common::memory_broker::MemoryBroker<Name, Bytes>;
 
 /// Identifies a connection. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -261,7 +261,7 @@ impl BusState {
             // The first message of a batch is exempt from the size limit.
             let bytes_max = if deliveries.is_empty() { usize::MAX } else { BATCH_BYTES_MAX.saturating_sub(bytes) };
             let Some(delivery) = self.broker.take(name, bytes_max, now) else { break };
-            let dayfly_host::memory_broker::MemoryDelivery { tag, source, message } = delivery;
+            let dayfly_common::memory_broker::MemoryDelivery { tag, source, message } = delivery;
             bytes += message.body.len();
             deliveries.push(Delivery { tag, source, body: message.body, redelivered: message.redelivered });
         }

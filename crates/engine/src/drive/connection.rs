@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_common::http::{confirm, durability};
 use dayfly_driver::{Action, Driver, Watch};
-use dayfly_host::http::{confirm, durability};
 use tokio::time::timeout;
 
 use super::LoopExit;

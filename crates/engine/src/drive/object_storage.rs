@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dayfly_host::storage::BundlePart;
+use dayfly_common::storage::BundlePart;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 

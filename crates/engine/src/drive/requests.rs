@@ -3,10 +3,10 @@
 
 use std::sync::atomic::Ordering;
 
+use dayfly_common::http::confirm::{BrokerWait, Confirmation};
+use dayfly_common::http::wait::{is_not_yet, is_read};
+use dayfly_common::short;
 use dayfly_driver::{Disclosure, awaits_lease};
-use dayfly_host::http::confirm::{BrokerWait, Confirmation};
-use dayfly_host::http::wait::{is_not_yet, is_read};
-use dayfly_host::short;
 
 use super::component::DrivenInstance;
 use super::native::{ConfirmWaiter, QueuedInvocation, ResponseChannel};

@@ -1,8 +1,8 @@
 //! Error responses that the host generates without calling the component.
 
+use dayfly_common::http::confirm::{ConfirmRejection, TOO_MANY_WAITING};
+use dayfly_common::http::durability;
 use dayfly_driver::Disclosure;
-use dayfly_host::http::confirm::{ConfirmRejection, TOO_MANY_WAITING};
-use dayfly_host::http::durability;
 
 use crate::contract::{Effects, Response};
 
@@ -23,7 +23,7 @@ pub(super) fn not_stored(replica: &str, disclosure: Disclosure, reason: &str) ->
 
 /// Builds the response to a read that would exceed the staleness bound.
 pub(super) fn too_stale(replica: &str) -> Response {
-    retryable(replica, "no_replica", dayfly_host::short::TOO_STALE)
+    retryable(replica, "no_replica", dayfly_common::short::TOO_STALE)
 }
 
 /// Builds the response to a write that finds too many others waiting for the broker.
@@ -47,7 +47,7 @@ fn retryable(replica: &str, code: &str, message: &str) -> Response {
 
 /// Builds a 503 response in the format of the HTTP API.
 fn unavailable(replica: &str, code: &str, message: &str) -> Response {
-    let body = dayfly_host::http::error_body(code, message);
+    let body = dayfly_common::http::error_body(code, message);
     Response {
         status: 503,
         headers: vec![

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use dayfly_host::http::wait::tag_of;
-use dayfly_host::watches::ReadId;
+use dayfly_common::http::wait::tag_of;
+use dayfly_common::watches::ReadId;
 use tokio::sync::{mpsc, watch};
 
 use crate::contract::Response;

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dayfly_common::http::wait::WaitOptions;
+use dayfly_common::watches::{ReadId, SharedReadRegistry};
 use dayfly_driver::Disclosure;
-use dayfly_host::http::wait::WaitOptions;
-use dayfly_host::watches::{ReadId, SharedReadRegistry};
 use tokio::sync::mpsc;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::time::Instant;

@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
+use dayfly_common::memory_broker::{BrokerOutcome, MemoryBroker, MemoryBrokerLimits, QueuedMessage, Route, Source};
 use dayfly_engine::contract::{self, Config, Effects, Frame, Receipt, Request, Response};
 use dayfly_engine::{Instance, Lost, Rng, Runtime, VirtualClock, VirtualWorld, default_config};
-use dayfly_host::memory_broker::{BrokerOutcome, MemoryBroker, MemoryBrokerLimits, QueuedMessage, Route, Source};
 use serde_json::Value;
 
 use crate::virtual_time::VirtualMicros;

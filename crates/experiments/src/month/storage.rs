@@ -5,8 +5,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use dayfly_common::storage::{BundlePart, KeyValueBackend, KeyValueCheckpoints, SavedParts};
 use dayfly_engine::{Instance, contract};
-use dayfly_host::storage::{BundlePart, KeyValueBackend, KeyValueCheckpoints, SavedParts};
 use futures_util::FutureExt;
 
 use super::cluster::{MonthCluster, MonthSlot};

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
+use dayfly_common::http::wait::is_read;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{InvokeError, Phase, Replica, Watched};
-use dayfly_host::http::wait::is_read;
 use dayfly_server::lifecycle;
 use dayfly_server::metrics::{self, Exposition, ObservedReplica, ResponseCounts, StatusMetrics, Type};
 use dayfly_server::{HttpServerError, Readiness, ReplicaBackend, Woken};

@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use dayfly_host::settings::{NATIVE, Setting, SettingKind, SettingOrigin, environment_variable, table};
+use dayfly_common::settings::{NATIVE, Setting, SettingKind, SettingOrigin, environment_variable, table};
 
 use super::file::Entries;
 

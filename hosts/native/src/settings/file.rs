@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dayfly_host::settings::{NATIVE, SettingError, SettingKind, SettingOrigin, closest, table};
+use dayfly_common::settings::{NATIVE, SettingError, SettingKind, SettingOrigin, closest, table};
 use toml::de::{DeTable, DeValue};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;

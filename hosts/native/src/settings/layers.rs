@@ -2,10 +2,10 @@
 
 use std::path::Path;
 
-use dayfly_crypto::{ClusterKeys, TokenKeys};
-use dayfly_host::settings::{
+use dayfly_common::settings::{
     NATIVE, ProviderSettings, SettingError, SettingOrigin, SettingValues, table, unknown_variables,
 };
+use dayfly_crypto::{ClusterKeys, TokenKeys};
 
 use super::args::{SettingsArgs, SettingsScope};
 use super::file;

@@ -1,5 +1,5 @@
 //! The sources of the native host's settings: flags, then the environment, then a file.
-//! [`dayfly_host::settings`] declares and parses the settings.
+//! [`dayfly_common::settings`] declares and parses the settings.
 
 mod args;
 mod file;
@@ -7,8 +7,8 @@ mod layers;
 mod show;
 
 pub use args::{Doctor, Node, Purge, SettingsArgs, Token, Up};
+pub use dayfly_common::settings::{SettingError, SettingValues, table};
 pub use dayfly_engine::amqp::masked;
-pub use dayfly_host::settings::{SettingError, SettingValues, table};
 #[cfg(test)]
 pub use layers::tests;
 pub use layers::{load, warnings};

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::Args;
 use dayfly_cli::{TextTable, text};
-use dayfly_host::settings::{NATIVE, SettingDefault, environment_variable, table};
+use dayfly_common::settings::{NATIVE, SettingDefault, environment_variable, table};
 use serde_json::json;
 
 use super::args::{Any, SettingsArgs};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use dayfly_amqp::session::{AmqpSession, SessionDelivery, SessionEvent, SessionOptions};
 use dayfly_amqp::{Birth, Bounds, Refusal};
-use dayfly_host::http::durability;
+use dayfly_common::http::durability;
 use spin_sdk::wit_bindgen::{StreamResult, StreamWriter, spawn};
 
 use super::HOST;

@@ -1,7 +1,7 @@
-//! Applies the origin policy of `dayfly_host::http::origin` (CORS and `Host` checks) to Spin
+//! Applies the origin policy of `dayfly_common::http::origin` (CORS and `Host` checks) to Spin
 //! requests.
 
-use dayfly_host::http::origin::{Headers, OriginRejection, cors_headers, preflight_headers};
+use dayfly_common::http::origin::{Headers, OriginRejection, cors_headers, preflight_headers};
 use spin_sdk::http::{HeaderMap, Method, Uri};
 
 use super::response::{SpinResponse, error_response};

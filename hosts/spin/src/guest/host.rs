@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use dayfly_amqp::session::BrokerAddresses;
 use dayfly_amqp::{Names, Refusal};
+use dayfly_common::http::confirm::{self, BrokerWait, Confirmation};
+use dayfly_common::http::wait::is_read;
+use dayfly_common::storage::{Backlog, KeyValueCheckpoints};
 use dayfly_driver::{BEST_EFFORT_WAIT, Disclosure, Driver};
-use dayfly_host::http::confirm::{self, BrokerWait, Confirmation};
-use dayfly_host::http::wait::is_read;
-use dayfly_host::storage::{Backlog, KeyValueCheckpoints};
 
 use super::bindings::dayfly::replica::outbox::Verdict;
 use super::bindings::dayfly::replica::{api, bursts};

@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use dayfly_host::http::wake::{self, WakeStatus};
+use dayfly_common::http::wake::{self, WakeStatus};
 use serde_json::Value;
 use spin_sdk::http::{IntoResponse, Response, StatusCode, body};
 use spin_sdk::wasip3::http::types;
@@ -94,7 +94,7 @@ pub async fn handle_wake(host: &Rc<SpinHost>, request: &api::Request) -> WakeRes
     *response.status_mut() = StatusCode::OK;
     let (name, complete) = (host.replica().name.clone(), host.state.borrow().driver.is_complete());
     let headers = [
-        dayfly_host::http::wait::UNBUFFERED,
+        dayfly_common::http::wait::UNBUFFERED,
         ("content-type", wake::STREAM_TYPE),
         ("dayfly-replica", name.as_str()),
         ("dayfly-complete", if complete { "true" } else { "false" }),

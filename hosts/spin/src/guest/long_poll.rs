@@ -1,4 +1,4 @@
-//! Long polls and server-sent event streams (see `dayfly_host::http::wait`). On Spin, one task
+//! Long polls and server-sent event streams (see `dayfly_common::http::wait`). On Spin, one task
 //! cannot notify another of a change, so both are implemented by repeating the request at an
 //! interval.
 
@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dayfly_host::http::wait::{
+use dayfly_common::http::wait::{
     COMMENT, COMMENT_EVERY, POLL_INTERVAL, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_if_changed,
     is_not_yet,
 };

@@ -7,12 +7,12 @@
 use std::cell::RefCell;
 
 use bytes::Bytes;
-use dayfly_host::jwks::{
+use dayfly_common::jwks::{
     FETCH_TIMEOUT_MS, JWKS_BYTES_MAX, JwksCache, JwksStep, JwksStoreEntry, WAIT_MS, check_status, decode_body,
     load_error,
 };
-use dayfly_host::settings::JwksSource;
-use dayfly_host::storage::KeyValueBackend;
+use dayfly_common::settings::JwksSource;
+use dayfly_common::storage::KeyValueBackend;
 use futures_util::StreamExt;
 use spin_sdk::http::body::IncomingBodyExt;
 use spin_sdk::http::{FullBody, Request, Uri, send};

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use dayfly_amqp::session::{BrokerAddress, BrokerAddresses};
 use dayfly_amqp::{Names, Refusal, Secret};
+use dayfly_common::storage::{KeyValueCheckpoints, LoadedValues, SavedParts};
 use dayfly_driver::Watch;
-use dayfly_host::storage::{KeyValueCheckpoints, LoadedValues, SavedParts};
 use spin_sdk::wit_bindgen::spawn;
 
 use super::bindings::dayfly::replica::lifecycle::{self, Config};

@@ -1,7 +1,7 @@
 //! The host's HTTP response type, and the error responses that the host generates itself.
 
+use dayfly_common::http::durability;
 use dayfly_driver::Disclosure;
-use dayfly_host::http::durability;
 use spin_sdk::http::{FullBody, HeaderValue, IntoResponse, StatusCode};
 use spin_sdk::wasip3::http::types::{ErrorCode, Response};
 
@@ -32,7 +32,7 @@ impl From<api::Response> for SpinResponse {
 
 /// Returns an error response in the format of the HTTP API.
 pub fn error_response(status: u16, code: &str, message: &str) -> SpinResponse {
-    let body = dayfly_host::http::error_body(code, message);
+    let body = dayfly_common::http::error_body(code, message);
     SpinResponse { status, headers: Vec::new(), body: body.to_string().into_bytes() }
         .with_header("content-type", "application/json")
 }

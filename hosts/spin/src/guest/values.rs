@@ -7,7 +7,7 @@
 
 use std::future::Future;
 
-use dayfly_host::storage::{BundlePart, KeyValueBackend};
+use dayfly_common::storage::{BundlePart, KeyValueBackend};
 use spin_sdk::key_value::{Error, Store};
 
 use super::bindings::dayfly::replica::checkpoint;

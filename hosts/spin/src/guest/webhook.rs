@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use dayfly_amqp::Secret;
-use dayfly_host::aws::sigv4::{KeyPair, sign};
+use dayfly_common::aws::sigv4::{KeyPair, sign};
 use spin_sdk::http::{FullBody, Request, Uri, send};
 use spin_sdk::wasip3::http::types::ErrorCode;
 use spin_sdk::wit_bindgen::spawn;
@@ -89,7 +89,7 @@ async fn post(call: Call, settings: &SpinSettings) -> Result<Reply, String> {
         let (path, query, now_s) = (uri.path(), uri.query().unwrap_or_default(), now_ms() / 1_000);
         let (method, body, service) = ("POST", &call.body, "lambda");
         let signed =
-            dayfly_host::aws::sigv4::SignableRequest { method, host, path, query, body, region, service, now_s };
+            dayfly_common::aws::sigv4::SignableRequest { method, host, path, query, body, region, service, now_s };
         for (name, value) in sign(signed, key_pair(settings)?) {
             request = request.header(name, value);
         }

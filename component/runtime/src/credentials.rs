@@ -1,7 +1,7 @@
 //! Obtains the AWS credentials with which triggers invoke Lambda functions.
 
-use dayfly_host::aws::Credentials;
-use dayfly_host::aws::role::{REQUEST_MS, RESPONSE_BYTES_MAX, RoleCache, RoleSource, RoleStep, check_status};
+use dayfly_common::aws::Credentials;
+use dayfly_common::aws::role::{REQUEST_MS, RESPONSE_BYTES_MAX, RoleCache, RoleSource, RoleStep, check_status};
 
 use crate::wit::{Command, Fetch, Outcome};
 

@@ -18,7 +18,7 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use dayfly_host::memory_broker::{MemoryBroker, MemoryBrokerLimits, QueuedMessage, Route};
+//! use dayfly_common::memory_broker::{MemoryBroker, MemoryBrokerLimits, QueuedMessage, Route};
 //!
 //! let now = Duration::ZERO;
 //! let mut broker = MemoryBroker::new(MemoryBrokerLimits::default());

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use dayfly_host::http::confirm::{ConfirmRules, Confirmation};
-use dayfly_host::settings::{
+use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
+use dayfly_common::settings::{
     EMBEDDED, ProviderSettings, ReplicaSettings, Setting, SettingOrigin, SettingValues, closest, environment_variable,
     table,
 };
-use dayfly_host::short::ShortSettings;
+use dayfly_common::short::ShortSettings;
 
 use crate::credentials::CredentialSource;
 use crate::message::header;

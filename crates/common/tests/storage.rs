@@ -11,8 +11,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use dayfly_host::Rng;
-use dayfly_host::storage::{
+use dayfly_common::Rng;
+use dayfly_common::storage::{
     BUNDLE_BYTES_MAX, BundlePart, KeyValueBackend, KeyValueCheckpoints, LoadedValues, SavedParts, WRITES_MAX,
 };
 use proptest::prelude::*;

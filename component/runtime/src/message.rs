@@ -1,6 +1,6 @@
-//! Converts HTTP messages between the types of `wit/host` and those of the replica.
+//! Converts HTTP messages between the types of `wit/runtime` and those of the replica.
 
-use dayfly_host::http::error_body;
+use dayfly_common::http::error_body;
 use serde_json::Value;
 
 use crate::header_block::format_headers;

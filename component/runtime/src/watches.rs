@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_driver::forget_lease;
-use dayfly_host::http::wait::{
+use dayfly_common::http::wait::{
     COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
 };
-use dayfly_host::settings::table;
-use dayfly_host::watches::{ReadId, SharedReadRegistry};
+use dayfly_common::settings::table;
+use dayfly_common::watches::{ReadId, SharedReadRegistry};
+use dayfly_driver::forget_lease;
 
 use crate::clock::steady;
 use crate::message::{PlainResponse, pairs, text};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dayfly_amqp::session::SessionEvent;
+use dayfly_common::Rng;
+use dayfly_common::settings::{table, unknown_variables};
 use dayfly_driver::{Action, BrokerOutcome, Driver, FrameId, Host, PeerStatus, Task, Watch};
-use dayfly_host::Rng;
-use dayfly_host::settings::{table, unknown_variables};
 use serde_json::Value;
 
 use crate::access::AccessControl;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use dayfly_common::settings::table;
+use dayfly_common::short::{ShortSettings, has_due_triggers};
 use dayfly_driver::{Backoff, Driver, Grant, Lease, Policy, SERVED_MS, ShortPolicy};
-use dayfly_host::settings::table;
-use dayfly_host::short::{ShortSettings, has_due_triggers};
 
 use crate::clock::{millis, now, steady, steady_ms, wall_ms};
 use crate::link::ClusterLink;

@@ -1,12 +1,12 @@
-//! The host component (`wit/host`). It imports the replica, and runs `dayfly-driver`,
-//! `dayfly-amqp` and `dayfly-host` around it. Events go in and commands come out.
+//! The host component (`wit/runtime`). It imports the replica, and runs `dayfly-driver`,
+//! `dayfly-amqp` and `dayfly-common` around it. Events go in and commands come out.
 
 // Native linkers reject the WIT export names. Native builds serve only lints and unit tests.
 #![cfg_attr(not(target_family = "wasm"), allow(dead_code))]
 
 mod access;
 mod bindings {
-    wit_bindgen::generate!({ path: ["../../wit", "../../wit/host"], world: "dayfly:host/host", generate_all });
+    wit_bindgen::generate!({ path: ["../../wit", "../../wit/runtime"], world: "dayfly:host/host", generate_all });
 }
 mod broker;
 mod clock;

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
 
-use dayfly_host::storage::KeyValueBackend;
+use dayfly_common::storage::KeyValueBackend;
 
 use crate::wit::{Command, Outcome};
 

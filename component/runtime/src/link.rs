@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use dayfly_amqp::session::{BrokerAddress, BrokerAddresses, LinkSettings, SessionDelivery, SessionEvent, SessionFrame};
 use dayfly_amqp::{Birth, Bounds, Names, Route, Source};
-use dayfly_host::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
-use dayfly_host::settings::table;
+use dayfly_common::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
+use dayfly_common::settings::table;
 
 use crate::broker::BrokerLink;
 use crate::clock::{random, steady, steady_ms, wall_ms};

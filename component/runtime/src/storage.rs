@@ -1,5 +1,5 @@
 //! Loads and saves checkpoints, and holds output until the state that it shows is stored.
-//! `dayfly_host::storage` defines the layout and its compaction.
+//! `dayfly_common::storage` defines the layout and its compaction.
 
 use std::mem::take;
 use std::pin::Pin;
@@ -7,10 +7,10 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use dayfly_common::http::durability;
+use dayfly_common::settings::table;
+use dayfly_common::storage::{BundlePart, KeyValueCheckpoints, LoadedValues, SavedParts};
 use dayfly_driver::Disclosure;
-use dayfly_host::http::durability;
-use dayfly_host::settings::table;
-use dayfly_host::storage::{BundlePart, KeyValueCheckpoints, LoadedValues, SavedParts};
 use serde_json::json;
 
 use crate::clock::{now, random, steady};

@@ -2,8 +2,8 @@
 
 use std::ops::RangeInclusive;
 
+use dayfly_common::http::wake::{self, WakeStatus};
 use dayfly_driver::Grant;
-use dayfly_host::http::wake::{self, WakeStatus};
 
 use crate::clock::{millis, now, wall_ms};
 use crate::lifecycle::RuntimePhase;

@@ -2,14 +2,14 @@
 //! that looks up values by name.
 //!
 //! ```
-//! use dayfly_host::settings::{LAMBDA, SettingOrigin, SettingValues, environment_variable, table};
+//! use dayfly_common::settings::{LAMBDA, SettingOrigin, SettingValues, environment_variable, table};
 //!
 //! let values = SettingValues::read(LAMBDA, |name| {
 //!     let variable = environment_variable(name);
 //!     (variable == "DAYFLY_STORE_MIB").then(|| ("128".to_owned(), SettingOrigin::Variable(variable)))
 //! })?;
 //! assert_eq!(values.number(&table::STORE_MIB), 128);
-//! # Ok::<(), dayfly_host::settings::SettingError>(())
+//! # Ok::<(), dayfly_common::settings::SettingError>(())
 //! ```
 
 mod kind;

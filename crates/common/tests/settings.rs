@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dayfly_host::settings::{
+use dayfly_common::settings::{
     EMBEDDED, LAMBDA, NATIVE, ReplicaSettings, SPIN, SettingOrigin, SettingValues, render, table, unknown_variables,
 };
 use proptest::prelude::*;

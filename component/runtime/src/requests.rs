@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
+use dayfly_common::http::confirm::{self, BrokerWait, ConfirmRejection, Confirmation};
+use dayfly_common::http::origin::cors_headers;
+use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
+use dayfly_common::http::{durability, is_api_header};
+use dayfly_common::short::{TOO_STALE, may_be_stale, reads_data};
+use dayfly_common::watches::{PollQueue, ReadId, is_poll};
 use dayfly_driver::{Disclosure, awaits_lease, forget_lease};
-use dayfly_host::http::confirm::{self, BrokerWait, ConfirmRejection, Confirmation};
-use dayfly_host::http::origin::cors_headers;
-use dayfly_host::http::wait::{WaitOptions, is_not_yet, is_read};
-use dayfly_host::http::{durability, is_api_header};
-use dayfly_host::short::{TOO_STALE, may_be_stale, reads_data};
-use dayfly_host::watches::{PollQueue, ReadId, is_poll};
 
 use crate::clock::{now, steady};
 use crate::header_block::parse_headers;

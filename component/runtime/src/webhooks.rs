@@ -1,8 +1,8 @@
 //! Turns the webhook calls of triggers (`wit/calls.wit`) into `fetch` commands.
 
-use dayfly_host::aws::Credentials;
-use dayfly_host::aws::sigv4::{KeyPair, SignableRequest, sign};
-use dayfly_host::settings::table;
+use dayfly_common::aws::Credentials;
+use dayfly_common::aws::sigv4::{KeyPair, SignableRequest, sign};
+use dayfly_common::settings::table;
 use http::Uri;
 
 use crate::clock::wall_ms;

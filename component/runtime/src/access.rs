@@ -3,9 +3,11 @@
 use std::rc::Rc;
 
 use dayfly_amqp::Secret;
-use dayfly_host::http::origin::{OriginPolicy, OriginRejection, cors_headers, preflight_headers};
-use dayfly_host::jwks::{FETCH_TIMEOUT_MS, JWKS_BYTES_MAX, JwksCache, JwksStep, check_status, decode_body, load_error};
-use dayfly_host::settings::{JwksSource, table};
+use dayfly_common::http::origin::{OriginPolicy, OriginRejection, cors_headers, preflight_headers};
+use dayfly_common::jwks::{
+    FETCH_TIMEOUT_MS, JWKS_BYTES_MAX, JwksCache, JwksStep, check_status, decode_body, load_error,
+};
+use dayfly_common::settings::{JwksSource, table};
 
 use crate::clock::{steady, wall_ms};
 use crate::message::{PlainResponse, header};
