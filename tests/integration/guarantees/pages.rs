@@ -15,8 +15,7 @@ const UNCHECKED_PREFIXES: [&str; 5] = ["target/", "~/", "/", "$", ".spin/"];
 
 /// Returns a description of each broken link or missing path in the pages under `root`.
 pub fn missing(root: &Path) -> Result<Vec<String>> {
-    let (mut files, mut missing) = (BTreeSet::new(), Vec::new());
-    collect(root, Path::new(""), &mut files)?;
+    let (files, mut missing) = (files(root)?, Vec::new());
     for page in files.iter().filter(|file| file.ends_with(".md")) {
         let text = fs::read_to_string(root.join(page)).with_context(|| page.clone())?;
         let directory = Path::new(page).parent().unwrap_or(Path::new(""));
@@ -33,8 +32,14 @@ pub fn missing(root: &Path) -> Result<Vec<String>> {
     Ok(missing)
 }
 
-/// Recursively adds all paths under `below` to `files`, relative to `root`. Directories end with
-/// `/`.
+/// Returns all paths under `root`, relative to it. Directories end with `/`.
+pub fn files(root: &Path) -> Result<BTreeSet<String>> {
+    let mut files = BTreeSet::new();
+    collect(root, Path::new(""), &mut files)?;
+    Ok(files)
+}
+
+/// Recursively adds all paths under `below` to `files`.
 fn collect(root: &Path, below: &Path, files: &mut BTreeSet<String>) -> Result<()> {
     for entry in fs::read_dir(root.join(below))? {
         let entry = entry?;
