@@ -15,7 +15,7 @@
 //! - `triggers`: actions that run when a value reaches a threshold.
 //! - `api`: HTTP request parsing and response encoding.
 //! - `member`: cluster membership.
-//! - `spread`: dissemination of new writes to all replicas.
+//! - `dissemination`: delivery of new writes to all replicas.
 //! - `repair`: anti-entropy and bootstrap.
 //! - `replica`: the state machine that combines these layers.
 //!
@@ -25,6 +25,7 @@
 pub mod api;
 mod compat;
 pub mod config;
+mod dissemination;
 pub mod effect;
 pub mod error;
 pub mod http;
@@ -32,7 +33,6 @@ mod ids;
 pub mod member;
 mod repair;
 pub mod replica;
-mod spread;
 pub mod store;
 mod structures;
 pub mod time;
@@ -44,8 +44,8 @@ mod wire;
 
 pub use dayfly_crypto as keys;
 // Modules of private layers, re-exported for tests and benchmarks.
+pub use dissemination::snapshot;
 pub use ids::{clock, digest, dot, intervals};
-pub use spread::snapshot;
 pub use structures::{codec, sketch};
 pub use values::{catalog, cell, json, number, payload};
 pub use wire::{chunk, compact, frame, packed, short_dots};

@@ -15,7 +15,6 @@
 
 pub mod divergence;
 pub mod holdback;
-mod pace;
 pub mod recent_roots;
 pub mod requests;
 pub mod responses;
@@ -24,6 +23,7 @@ pub mod serve;
 mod session;
 #[cfg(test)]
 mod tests;
+mod transfer_time;
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -33,10 +33,10 @@ use crate::repair::holdback::Holdback;
 use crate::store::{DotRange, DotRanges, Store};
 use crate::time::{Timestamp, Turn};
 
-use pace::TransferPace;
 use search::BootstrapSearch;
 pub use search::{LOADING_ANNOUNCE_MS, LOADING_MS};
 use session::{RepairKind, RepairRequestForm, RepairSession};
+use transfer_time::TransferPace;
 
 /// The maximum number of concurrent sessions. Further ranges wait in the backlog.
 pub const SESSIONS_MAX: usize = 8;

@@ -4,7 +4,7 @@
 use super::node::Node;
 use super::node::broadcast::CLOSING_HEARTBEAT_MS;
 use super::node::members::FrameSender;
-use crate::spread::combining::{ReceivedShare, ShareBatch};
+use crate::dissemination::combining::{ReceivedShare, ShareBatch};
 use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::FrameBody;

@@ -5,7 +5,7 @@
 
 use super::triggers::ATTEMPTS_MAX;
 use super::{Replica, repair};
-use crate::spread::overlay::OverlayState;
+use crate::dissemination::overlay::OverlayState;
 use crate::time::{Timestamp, Turn};
 use crate::values::catalog::SystemCatalog;
 use crate::views::TURN_ROWS;

@@ -1,10 +1,10 @@
 //! Folding: garbage collection of dead writers. `docs/internals/folding.md` describes the protocol.
 //!
-//! This module schedules folding and makes its writes. `round` computes the next step, and `rescue`
+//! This module schedules folding and makes its writes. `round` computes the next step, and `lost_writes`
 //! restores writes that were folded away during an outage. The results are ordinary entries
 //! (`values/payload/fold.rs`), which the store indexes in `store/sums.rs` and `store/retired.rs`.
 
-mod rescue;
+mod lost_writes;
 mod round;
 
 use super::node::barrier::PROBE_MS;
@@ -19,7 +19,7 @@ use crate::time::{Timestamp, Turn};
 use crate::types::counter;
 use crate::values::payload::fold;
 use crate::values::payload::fold::Fold;
-pub use rescue::Rescue;
+pub use lost_writes::Rescue;
 use round::FoldRound;
 
 /// The maximum number of garbage collection transactions per call. The rest run in a later call, so

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 
 use super::folding::Rescue;
 use super::node::Node;
+use crate::dissemination::outbox::PendingWrite;
 use crate::ids::dot::{Dot, Rank, WriterId, time_of_rank};
 use crate::ids::intervals::{DotSet, Intervals};
 use crate::repair::recent_roots::RecentRoots;
-use crate::spread::outbox::PendingWrite;
 use crate::store::{EntryRef, Store};
 use crate::time::{Timestamp, Turn};
 use crate::types::counter;

@@ -3,7 +3,7 @@
 //! The attempts are treated as copies of one write, so removing one copy removes all of them. The
 //! exception is a copy that has replaced a newer value, since nothing could restore that value.
 //! Non-counter values need nothing more, because equal entries read as one value. For an increment,
-//! all copies but one are cancelled by a *repeat* entry (`store/repeats.rs`). Every decision
+//! all copies but one are cancelled by a *repeat* entry (`store/duplicate_increments.rs`). Every decision
 //! depends only on the replicated state, so replicas that decide concurrently agree.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -37,7 +37,7 @@ pub enum DataType {
     /// `store/baselines.rs`).
     Baseline = 15,
     /// Internal type that cancels a duplicate counter increment caused by a retried request (see
-    /// `store/repeats.rs`).
+    /// `store/duplicate_increments.rs`).
     Repeat = 16,
     /// Internal type for records about the garbage collection of dead writers (see
     /// `values/payload/fold.rs`).

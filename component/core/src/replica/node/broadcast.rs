@@ -3,11 +3,11 @@
 use super::Node;
 use super::barrier::PROBE_MS;
 use super::inbox_check::CheckStep;
+use crate::dissemination::share_watch::ShareWatch;
 use crate::effect::{Frame as Outgoing, FrameId, Route};
 use crate::ids::digest::Digest;
 use crate::ids::dot::Era;
 use crate::ids::intervals::DotSet;
-use crate::spread::share_watch::ShareWatch;
 use crate::time::{Timestamp, Turn};
 use crate::wire::chunk::Chunk;
 use crate::wire::frame::{Frame, FrameBody};

@@ -1,11 +1,11 @@
 //! Sends and forwards writes along an overlay, a spanning tree of replicas that replaces
-//! broadcasting. Connects the algorithm in `spread::overlay` to the store and the outbox.
+//! broadcasting. Connects the algorithm in `dissemination::overlay` to the store and the outbox.
 
 use super::Node;
+use crate::dissemination::overlay;
+use crate::dissemination::overlay::{LinkBatch, OverlayState};
 use crate::effect::Route;
 use crate::member::MemberPresence;
-use crate::spread::overlay;
-use crate::spread::overlay::{LinkBatch, OverlayState};
 use crate::store::{DotRange, Store};
 use crate::time::Turn;
 use crate::wire::chunk::Chunk;

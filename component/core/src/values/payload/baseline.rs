@@ -7,7 +7,7 @@ use crate::values::cell::DataType;
 
 /// The deleted part of a writer's counter total. Reads subtract it from that writer's later totals.
 ///
-/// The entries that cancel duplicate increments (`store/repeats.rs`) reuse this struct, with the
+/// The entries that cancel duplicate increments (`store/duplicate_increments.rs`) reuse this struct, with the
 /// duplicate's dot in `up_to` and its amount in `total`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Baseline {

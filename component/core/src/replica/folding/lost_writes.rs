@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
+use crate::dissemination::outbox::PendingWrite;
 use crate::error::RequestError;
 use crate::ids::dot::Dot;
 use crate::replica::node::Node;
-use crate::spread::outbox::PendingWrite;
 use crate::store::{LateWrites, Store, Write};
 use crate::time::Turn;
 use crate::types::counter;
