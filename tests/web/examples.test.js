@@ -35,7 +35,7 @@ test("the scoreboard follows the best three", async (t) => {
 
 test("the feature flag reaches a running service", async (t) => {
   const env = { ...process.env, DAYFLY_URL: (await up(t)).url };
-  const [python, script] = [setting("DAYFLY_TEST_PYTHON"), "feature-flag/flag.py"];
+  const [python, script] = [setting("DAYFLY_TEST_PYTHON"), "watch-flag/flag.py"];
   const service = await start(t, python, [script, "follow"], { cwd, env, ready: /is off/ });
   for (const state of ["on", "off"]) {
     await run(python, [script, state], env);
