@@ -16,6 +16,7 @@ mod leaf;
 pub mod map;
 pub mod operation;
 pub mod paging;
+mod piece;
 pub mod ranking;
 pub mod register;
 pub mod removal;
@@ -23,6 +24,7 @@ pub mod restore;
 pub mod retries;
 pub mod rights;
 pub mod set;
+mod subtree;
 #[cfg(test)]
 pub mod test_replica;
 pub mod threshold;

@@ -1,6 +1,6 @@
 //! Size and membership of sets, maps and pairs, computed without rendering their values.
 
-use super::{map, set};
+use super::{set, subtree};
 use crate::store::Store;
 use crate::values::cell::{Cell, DataType};
 
@@ -29,5 +29,5 @@ pub fn contains(store: &Store, name: &str, key_type: DataType, item: &str) -> bo
     if key_type.is_set() {
         return store.find(&Cell::of_key(name, key_type)).is_some_and(|found| set::has(store, found, key_type, item));
     }
-    map::unexpired_from(store, name, key_type, vec![item.into()], None).any(|(_, found)| store.is_visible(found))
+    subtree::unexpired_from(store, name, key_type, vec![item.into()], None).any(|(_, found)| store.is_visible(found))
 }

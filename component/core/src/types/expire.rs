@@ -11,7 +11,7 @@ use crate::ids::clock::Stamp;
 use crate::ids::dot::Dot;
 use crate::store::Write;
 use crate::types::expiry::{self, TtlSpec};
-use crate::types::{check_work, map, set};
+use crate::types::{check_work, set, subtree};
 use crate::values::cell::Cell;
 use crate::values::payload::as_text;
 use crate::values::payload::expiry::{COVER_DOTS_MAX, Cover};
@@ -29,7 +29,7 @@ pub fn fields(
         names.map_or_else(|| vec![at.path.clone()], |names| names.iter().map(path_of).collect());
     for path in paths {
         check_work(write.store())?;
-        let cells = map::leaves(map::under(write.store(), &at.name, at.key_type, path));
+        let cells = subtree::leaves(subtree::under(write.store(), &at.name, at.key_type, path));
         // A field of another type with the same name as the nested map is not a part of it.
         let cells: Vec<Cell> = cells.filter(|(it, _)| it.path.len() > at.path.len()).map(|(it, _)| it.base()).collect();
         cells.iter().try_for_each(|cell| leaf(write, cell, None, ttl, stamp))?;

@@ -6,7 +6,7 @@
 use std::hash::{DefaultHasher, Hasher};
 use std::rc::Rc;
 
-use super::{expiry, leaf, map, set};
+use super::{expiry, leaf, set, subtree};
 use crate::error::RequestError;
 use crate::store::{CellRef, Store};
 use crate::values::cell::{Cell, DataType};
@@ -109,7 +109,7 @@ pub fn read(store: &Store, name: &str, key_type: DataType, window: PageWindow<'_
     let exists = if key_type.has_fields() {
         let fields = window.fields.into_iter().flatten().map(|field| vec![field.as_str().into()]);
         let paths = window.fields.is_none().then(Vec::new).into_iter().chain(fields);
-        writer.push_map(paths.flat_map(|path| map::unexpired_from(store, name, key_type, path, start.as_ref())), 0)
+        writer.push_map(paths.flat_map(|path| subtree::unexpired_from(store, name, key_type, path, start.as_ref())), 0)
     } else {
         store.find_value(&key).is_some_and(|found| writer.push_leaf(&key, found))
     };
@@ -164,7 +164,7 @@ impl<'a> PageWriter<'a> {
     /// comparing each path with the previous one determines the nesting.
     fn push_map<'c>(&mut self, cells: impl Iterator<Item = (&'c Cell, CellRef)>, depth: usize) -> bool {
         let mut open: &[Rc<str>] = &[];
-        for (cell, found) in map::leaves(cells) {
+        for (cell, found) in subtree::leaves(cells) {
             let (path, length) = (&cell.path[depth..], self.json.len());
             self.open_field(open, path);
             self.json.extend(["\"", cell.leaf.name(), "\":"]);

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use super::{leaf, map};
+use super::{leaf, subtree};
 use crate::error::{RequestError, quoted};
 use crate::store::{RankedItem, Store};
 use crate::values::cell::DataType;
@@ -124,8 +124,8 @@ pub fn scored_fields<'s>(
     name: &str,
     only: Option<&str>,
 ) -> impl Iterator<Item = Scored<'s>> + use<'s> {
-    let cells = map::unexpired_from(store, name, DataType::Map, only.into_iter().map(Into::into).collect(), None);
-    map::leaves(cells).filter(|(cell, _)| cell.path.len() == 1).filter_map(|(cell, found)| {
+    let cells = subtree::unexpired_from(store, name, DataType::Map, only.into_iter().map(Into::into).collect(), None);
+    subtree::leaves(cells).filter(|(cell, _)| cell.path.len() == 1).filter_map(|(cell, found)| {
         Some(Scored { name: &cell.path[0], data_type: cell.leaf, score: leaf::number(store, found, cell.leaf)? })
     })
 }

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use super::operation::Operation;
-use super::{collection, expiry, key_expiry, leaf, map};
+use super::{collection, expiry, key_expiry, leaf, subtree};
 use crate::error::RequestError;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::Dot;
@@ -35,7 +35,7 @@ impl Removal {
             _ => return None,
         };
         let mut count = 0;
-        let mut cells = paths.iter().flat_map(|path| map::under(store, name, key_type, path.clone()));
+        let mut cells = paths.iter().flat_map(|path| subtree::under(store, name, key_type, path.clone()));
         let is_large = cells.any(|(_, found)| {
             count += store.entry_count_of(found);
             count > SLICED_ABOVE
@@ -71,7 +71,7 @@ impl Removal {
         let (start, least) = self.next.take().unzip();
         let field_start = start.as_ref().map(|cell| Cell { leaf: DataType::ALL[0], generation: 0, ..cell.clone() });
         let path = self.paths.last().cloned().unwrap_or_default();
-        let mut cells = map::under_from(store, &key.name, key.key_type, path, field_start.as_ref()).peekable();
+        let mut cells = subtree::under_from(store, &key.name, key.key_type, path, field_start.as_ref()).peekable();
         let mut field: Vec<(&Cell, CellRef)> = Vec::new();
         while let Some(found) = cells.next_if(|(cell, _)| field.first().is_none_or(|it| it.0.path == cell.path)) {
             field.push(found);

@@ -4,6 +4,7 @@
 use super::expiry::{self, TtlSpec};
 use super::export::{self, ExportPiece, ExportValue};
 use super::operation::Operation;
+pub use super::operation::Restoration;
 use super::{catalog, counter, key_expiry, leaf, rights, set};
 use crate::error::RequestError;
 use crate::ids::clock::Stamp;
@@ -11,28 +12,8 @@ use crate::store::{Store, Write};
 use crate::values::catalog::SystemCatalog;
 use crate::values::cell::{Cell, DataType};
 use crate::values::payload::total;
-use crate::wire::formats::Formats;
-
-/// A write that an import makes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Restoration {
-    /// Sets the items of a piece. A counter gets only the first of its [`totals`].
-    Piece(ExportPiece),
-    /// Adds one of a counter's further [`totals`], under a writer that has none in that counter.
-    Total(ExportPiece, i128),
-    /// Sets the TTL of set elements that were just restored without it.
-    ElementTtls(ExportPiece),
-    /// Defines a view or trigger, even if the views that it uses have not been imported yet.
-    Definition(SystemCatalog, String),
-    /// Defines a trigger under its exported id. Holds the id and the definition.
-    Trigger(u64, String),
-}
 
 impl Restoration {
-    pub(super) fn has_key_ttl(&self) -> bool {
-        matches!(self, Self::Piece(piece) if piece.key_expires_at.is_some())
-    }
-
     /// Restores the exported TTL of a whole set, map or pair, once the piece has been written.
     pub(super) fn apply_key_ttl(&self, write: &mut Write<'_>, stamp: Stamp) -> Result<(), RequestError> {
         let Self::Piece(piece @ ExportPiece { cell, key_expires_at, .. }) = self else { return Ok(()) };
@@ -41,14 +22,6 @@ impl Restoration {
         }
         let ttl = key_expires_at.map_or(TtlSpec::Never, TtlSpec::At);
         key_expiry::expire(write, &Cell::of_key(&cell.name, cell.key_type), ttl, stamp)
-    }
-
-    pub(super) fn formats(&self) -> Formats {
-        let (Self::Piece(piece) | Self::Total(piece, _) | Self::ElementTtls(piece)) = self else {
-            return Formats::WITH_PROGRAMS;
-        };
-        let of_ttl = if piece.expires_at.is_some() { Formats::WITH_EXPIRY } else { Formats::default() };
-        Operation::Delete.formats(piece.cell.leaf).max(of_ttl)
     }
 
     pub(super) fn apply(&self, write: &mut Write<'_>, name: &str, stamp: Stamp) -> Result<(), RequestError> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::{leaf, map, paging};
+use super::{leaf, paging, subtree};
 use crate::store::{CellRef, Store};
 use crate::values::cell::{Cell, DataType};
 
@@ -41,7 +41,7 @@ impl ValueRef {
         let of_field = |field: &String| path.iter().cloned().chain([field.as_str().into()]).collect();
         let paths =
             fields.is_none().then(|| path.clone()).into_iter().chain(fields.into_iter().flatten().map(of_field));
-        let cells = paths.flat_map(|path| map::under(store, name, *key_type, path));
+        let cells = paths.flat_map(|path| subtree::under(store, name, *key_type, path));
         cells.filter(|(cell, _)| cell.path.len() > path.len())
     }
 
