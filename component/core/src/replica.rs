@@ -7,9 +7,10 @@
 //!
 //! [`Replica`] only routes events to the features, in the right order. Its methods are grouped by
 //! the kind of event: the lifecycle here, frames in `incoming`, timers in `deadlines`, HTTP in
-//! `requests`, checkpoints and the log in `stored`, instance recycling in `recycling`, and the
-//! remaining WIT interfaces in `interfaces`.
+//! `requests`, `client_writes` and `status`, checkpoints and the log in `stored`, instance
+//! recycling in `recycling`, and the remaining WIT interfaces in `interfaces`.
 
+mod client_writes;
 mod combiner;
 mod corrections;
 mod deadlines;
@@ -29,6 +30,7 @@ mod requests;
 mod resend;
 mod sealing;
 mod shared_watch;
+mod status;
 mod stored;
 mod tokens;
 mod triggers;

@@ -153,6 +153,14 @@ impl Idempotency {
     }
 }
 
+/// Returns the key under which a write is recorded, given the subject of its access token.
+pub fn scoped(node: &Node, key: IdempotencyKey, scope: Option<&str>, now: Timestamp) -> IdempotencyKey {
+    match scope {
+        Some(scope) => key.in_scope(scope, &node.store, node.has_older_members(now)),
+        None => key,
+    }
+}
+
 /// Handles the retry of an attempt with the given record. Extends the record if it is about to
 /// expire, and broadcasts the attempt again if the broker may lack it.
 ///

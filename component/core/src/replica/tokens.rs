@@ -1,4 +1,4 @@
-//! Checks that the writes in a session token have arrived, and keeps session tokens short.
+//! Issues session tokens, checks that their writes have arrived, and keeps them short.
 //!
 //! A token lists one dot per writer. When a replica responds to a write, it shortens a long token:
 //! the dots that it has seen move into the store as *dependency* entries, and the `ABRIDGED` marker
@@ -7,7 +7,7 @@
 //! only one per writer.
 
 use super::node::Node;
-use crate::api::{SessionToken, TOKEN_MAX_WRITERS};
+use crate::api::{ApiResponse, SessionToken, TOKEN_MAX_WRITERS, observed};
 use crate::config::{FoldTiming, WRITER_MAX_MS};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
@@ -16,6 +16,7 @@ use crate::time::{Timestamp, Turn};
 use crate::values::cell::DataType;
 use crate::values::payload::dependency;
 use crate::values::payload::expiry::Expiry;
+use crate::wire::formats::Formats;
 
 /// A reserved writer id that marks a session token as shortened. The writes omitted from such a
 /// token are listed in the store instead.
@@ -44,6 +45,24 @@ pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Se
 fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
     let span_ms = WRITER_MAX_MS + node.config.retention_ms + node.config.skew_ms;
     node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now
+}
+
+/// Adds the `dayfly-context` header to a read response, unless some member's version cannot
+/// parse it.
+pub fn attach<'k>(
+    node: &Node,
+    mut response: ApiResponse,
+    (mut context, after): (SessionToken, Option<SessionToken>),
+    keys: impl IntoIterator<Item = (&'k str, DataType)>,
+    now: Timestamp,
+) -> ApiResponse {
+    if node.members.member_lacking(Formats::WITH_OBSERVED, now).is_none()
+        && after.is_none_or(|after| context.join(&after).is_ok())
+        && let Some(token) = observed::token(&node.store, &context, keys)
+    {
+        response.headers.push(("dayfly-context".into(), token));
+    }
+    response
 }
 
 /// Shortens a long session token, and returns the dots removed from it. The caller must write them

@@ -1,0 +1,154 @@
+//! Validates and applies a client's write, unless it is a retry, and builds the response.
+
+use std::rc::Rc;
+
+use super::node::writes::AppliedWrite;
+use super::{Replica, folding, idempotency, tokens, views};
+use crate::api::{ApiResponse, SessionToken, WriteResponseKind};
+use crate::effect::FrameId;
+use crate::error::{DELETING, RequestError};
+use crate::ids::dot::Seq;
+use crate::ids::observed::ObservedContext;
+use crate::time::{Timestamp, Turn};
+use crate::triggers::TRIGGERS_MAX;
+use crate::types::catalog;
+use crate::types::idempotency::IdempotencyKey;
+use crate::types::operation::Operation;
+use crate::values::catalog::SystemCatalog;
+use crate::values::cell::DataType;
+use crate::values::payload::request::IdempotencyKeyKind;
+use crate::views::VIEWS_MAX;
+use crate::wire::formats::Formats;
+
+impl Replica {
+    pub(super) fn write(
+        &mut self,
+        operations: Vec<(String, DataType, Operation)>,
+        (kind, max_bytes): (WriteResponseKind, usize),
+        mut context: SessionToken,
+        (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
+        turn: &mut Turn<'_>,
+    ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
+        // Look up the idempotency key first: a retry of an applied write must succeed even if a new
+        // write would now be rejected.
+        let maybe_used = once.as_ref().filter(|once| !once.is_newest(&self.node.store));
+        let earlier = maybe_used.and_then(|once| once.first_record(&self.node.store));
+        if earlier.is_none() && *claim != Some(DELETING) && (self.node.outbox.is_busy() || self.node.log.is_full()) {
+            return Err(RequestError::Busy);
+        }
+        let writer = self.node.own_writer(turn);
+        let dependencies = tokens::abridge(&self.node, &mut context, turn.now);
+        // If the session token has no room for this writer, reject the request before anything is
+        // applied.
+        let can_abridge_later = || !self.node.repair.is_complete() && self.node.is_folding_supported(turn.now);
+        context.check_room(writer).map_err(|full| if can_abridge_later() { RequestError::NotYet } else { full })?;
+        let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
+        let (count, key) = (operations.len(), once.as_ref().map(|once| once.key.clone()));
+        let is_batch = matches!(kind, WriteResponseKind::Batch { .. });
+        let has_expire = operations.first().is_some_and(|(.., operation)| operation.has_expire());
+        let (mut after, changed) = match earlier {
+            Some((_, false)) => return Err(RequestError::KeyReused),
+            None if maybe_used.is_some_and(|once| once.is_outdated(&self.node.store)) => {
+                return Err(RequestError::KeyOutdated);
+            }
+            Some((first, true)) => {
+                once.iter().for_each(|once| idempotency::repeat_attempt(&mut self.node, once, first, turn));
+                context.check_room(first.writer)?;
+                context.insert(first.writer, first.seq);
+                context.check_room(writer)?;
+                (None, vec![false; count])
+            }
+            None => {
+                let applied = self.check_and_apply(operations, (observed, once, claim), is_batch, turn);
+                let AppliedWrite { after, changed } = applied.map_err(|error| match key.clone() {
+                    Some(key) => self.idempotency.reject(&mut self.node, key, error, *claim, turn),
+                    None => error,
+                })?;
+                (after, changed)
+            }
+        };
+        key.iter().for_each(|key| self.idempotency.release(key));
+        if !dependencies.is_empty() {
+            tokens::add_dependencies(&mut self.node, writer, &dependencies, turn);
+            after = after.or(self.node.outbox.last_with_writes());
+        }
+        // A write may be a no-op only because an earlier write had the same effect, and that one
+        // can still be lost. Respond only once the broker has confirmed earlier writes.
+        let after = after.or_else(|| self.node.last_unconfirmed(turn));
+        // A later frame can be confirmed although the one with the first attempt fails.
+        let after = earlier.and_then(|(first, _)| self.node.outbox.sent_write(first)).map(|(id, _)| id).or(after);
+        let (name, data_type) = first.expect("a parsed write has an operation");
+        let mut response = match kind {
+            WriteResponseKind::Value => {
+                // The client libraries that send sequenced keys also read the remaining pages.
+                let reads_pages = key.is_some_and(|key| IdempotencyKeyKind::of(&key) == IdempotencyKeyKind::Sequenced);
+                ApiResponse::written(
+                    &self.node.store,
+                    &name,
+                    data_type,
+                    has_expire,
+                    (!reads_pages).then_some(max_bytes),
+                )
+            }
+            WriteResponseKind::Minimal => ApiResponse::no_content(),
+            WriteResponseKind::Batch { changes } => ApiResponse::applied(count, changes.then_some(&changed)),
+        };
+        if let Some(seen) = self.node.store.seen(writer) {
+            context.insert(writer, Seq(seen.max()));
+        }
+        response.headers.push(("dayfly-context".into(), context.to_text()));
+        Ok((response, after))
+    }
+
+    /// Validates and applies a client write that is not a known retry.
+    fn check_and_apply(
+        &mut self,
+        mut operations: Vec<(String, DataType, Operation)>,
+        (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
+        is_batch: bool,
+        turn: &mut Turn<'_>,
+    ) -> Result<AppliedWrite, RequestError> {
+        let header_formats = match (&once, &observed) {
+            (Some(_), _) => Formats::WITH_IDEMPOTENCY,
+            (None, Some(_)) => Formats::WITH_OBSERVED,
+            (None, None) => Formats::default(),
+        };
+        self.node.check_formats(&mut operations, header_formats, turn.now)?;
+        if let [(name, _, Operation::Record(within, Some(definition)))] = &operations[..] {
+            self.check_definition(*within, name, definition, turn.now)?;
+        }
+        self.claims.acquire(&mut self.node, &self.corrections, &mut operations, claim, turn)?;
+        if observed.is_some() {
+            folding::expect_sums(&mut self.node, turn.now);
+        }
+        if let ([operation], false) = (&operations[..], is_batch) {
+            self.deletions.admit(&self.node, operation, observed.as_ref(), *claim)?;
+        }
+        self.node.apply(&operations, observed.as_deref(), once, is_batch, turn)
+    }
+
+    /// Validates a view or trigger definition against the local state, which request parsing cannot
+    /// do.
+    fn check_definition(
+        &self,
+        within: SystemCatalog,
+        name: &str,
+        text: &str,
+        now: Timestamp,
+    ) -> Result<(), RequestError> {
+        let (most, what) =
+            if within == SystemCatalog::Views { (VIEWS_MAX, "views") } else { (TRIGGERS_MAX, "triggers") };
+        if catalog::read(&self.node.store, within, name).is_none()
+            && catalog::names_after(&self.node.store, within, "").count() >= most
+        {
+            return Err(RequestError::BadRequest(format!(
+                "the limit of {most} {what} has been reached; delete one first"
+            )));
+        }
+        if within == SystemCatalog::Views {
+            views::check(&self.node, name, text, now)
+        } else {
+            self.triggers.check(&self.node, text)
+        }
+    }
+}
