@@ -25,8 +25,8 @@ pub fn document(report: &ConformanceReport) -> std::io::Result<Vec<u8>> {
                     .with_attribute(("name", file))
                     .with_attribute(("tests", cases.len().to_string().as_str()))
                     .with_attribute(("failures", count(&cases, "failed").as_str()))
-                    .with_attribute(("errors", count(&cases, "no answer").as_str()))
-                    .with_attribute(("skipped", count(&cases, "not playable").as_str()))
+                    .with_attribute(("errors", count(&cases, "no reply").as_str()))
+                    .with_attribute(("skipped", count(&cases, "skipped").as_str()))
                     .with_attribute(("hostname", printable(&report.url).as_str()))
                     .with_attribute(("time", format!("{seconds:.3}").as_str()))
                     .write_inner_content(|writer| cases.iter().try_for_each(|case| write_case(writer, case)))?;

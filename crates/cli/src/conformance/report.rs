@@ -34,6 +34,15 @@ impl ScenarioOutcome {
         match self {
             Self::Passed => "passed",
             Self::Failed(_) => "failed",
+            Self::NoResponse(_) => "no reply",
+            Self::Skipped(_) => "skipped",
+        }
+    }
+
+    /// Returns the `outcome` of the JSON report, whose values scripts depend on.
+    fn json_label(&self) -> &'static str {
+        match self {
+            Self::Passed | Self::Failed(_) => self.label(),
             Self::NoResponse(_) => "no answer",
             Self::Skipped(_) => "not playable",
         }
@@ -106,9 +115,7 @@ impl ConformanceReport {
     }
 
     pub fn is_success(&self) -> bool {
-        self.cleanup_warning.is_none()
-            && self.count("passed") > 0
-            && self.count("failed") + self.count("no answer") == 0
+        self.cleanup_warning.is_none() && self.count("passed") > 0 && self.count("failed") + self.count("no reply") == 0
     }
 
     pub fn tail(&self) -> String {
@@ -118,13 +125,13 @@ impl ConformanceReport {
     fn json(&self) -> Value {
         let case = |case: &ScenarioResult| {
             json!({
-                "name": case.name, "file": case.file, "checks": case.checks, "outcome": case.outcome.label(),
+                "name": case.name, "file": case.file, "checks": case.checks, "outcome": case.outcome.json_label(),
                 "reason": case.outcome.reason(), "seconds": case.took.as_secs_f64(),
             })
         };
         json!({
             "url": self.url, "component": self.component, "passed": self.count("passed"), "failed": self.count("failed"),
-            "no_answer": self.count("no answer"), "not_playable": self.count("not playable"),
+            "no_answer": self.count("no reply"), "not_playable": self.count("skipped"),
             "interrupted": self.interrupted, "left": self.cleanup_warning, "scenarios": self.cases.iter().map(case).collect::<Vec<_>>(),
         })
     }
@@ -137,9 +144,9 @@ impl ConformanceReport {
             }
         }
         let mut text = String::new();
-        let [passed, failed, silent, rest] =
-            ["passed", "failed", "no answer", "not playable"].map(|label| self.count(label));
-        writeln!(text, "{passed} passed, {failed} failed, {silent} without a response, {rest} skipped")
+        let [passed, failed, no_response, skipped] =
+            ["passed", "failed", "no reply", "skipped"].map(|label| self.count(label));
+        writeln!(text, "{passed} passed, {failed} failed, {no_response} without a response, {skipped} skipped")
             .unwrap_or_default();
         for (reason, count) in reasons {
             writeln!(text, "  {count:3} skipped: {reason}").unwrap_or_default();

@@ -39,7 +39,7 @@ impl KeeperStatus {
             "WANTED",
             "AWAKE",
             "WAKING",
-            "HANDED ON",
+            "HANDOVERS",
             "INVOKED",
             "THROTTLED",
             "FAILED",
@@ -69,14 +69,14 @@ impl KeeperStatus {
     pub fn to_lines(&self) -> String {
         let mut text = String::new();
         for row in &self.rows {
-            let TargetCounts { wanted, awake, waking, handed_over: handed_on, .. } = row.view;
+            let TargetCounts { wanted, awake, waking, handed_over, .. } = row.view;
             let cost = self.cost(row, row.used).map_or(String::new(), |cost| format!(", USD {}", decimals(cost, 6)));
             text += &format!(
-                "{:>5}s  {}  {awake} awake of {wanted}, {waking} waking, {} handed on; {} invocations, {} throttled, \
+                "{:>5}s  {}  {awake} awake of {wanted}, {waking} waking, {} handovers; {} invocations, {} throttled, \
                  {} failed; {} GB-s{cost}\n",
                 self.second,
                 row.target,
-                grouped(handed_on),
+                grouped(handed_over),
                 grouped(row.invocations),
                 grouped(row.throttled),
                 grouped(row.failed),
@@ -211,7 +211,7 @@ mod tests {
         assert_eq!(
             status(true).to_table(),
             "\
-TARGET              WANTED  AWAKE  WAKING  HANDED ON  INVOKED  THROTTLED  FAILED  GB-S  USD       USD A MONTH
+TARGET              WANTED  AWAKE  WAKING  HANDOVERS  INVOKED  THROTTLED  FAILED  GB-S  USD       USD A MONTH
 lambda:f@eu-west-1  2       3      1       1,234      18       1          0       60.5  0.001012  10.84
 http://127.0.0.1:1  2       3      1       1,234      18       1          0       60.5  -         -
 successors overlap for 2.0 s; USD 0.001012 so far; a month at this rate: 648,000 GB-s (400,000 free), 185,000 requests \
