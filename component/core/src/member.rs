@@ -451,7 +451,7 @@ mod tests {
     fn older_member_is_reported_until_gone() {
         let mut members = Members::new(7_200_000, 2_000);
         let reported = |name: &str, host: &str| MemberRecord { host: host.into(), ..record(name, 1, false, NOW) };
-        members.observe(&reported("a", "native+1"), NOW);
+        members.observe(&reported("a", "native+2"), NOW);
         assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), None);
         members.observe(&reported("b", "lambda"), NOW);
         assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), Some("b"));

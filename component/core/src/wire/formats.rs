@@ -7,6 +7,9 @@
 
 /// The version of the features that a replica can decode. Each version includes the features of all
 /// earlier ones.
+///
+/// Releases announce 0, 5 or 7, and stored data also has members of versions 2 and 6. A feature
+/// that first appeared between two of these requires the later one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Formats(u8);
 
@@ -19,17 +22,15 @@ const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
     /// Adds TTLs and write-once registers.
-    pub const WITH_EXPIRY: Self = Self(1);
-    /// Adds removals limited to the writes that a client has read (the `dayfly-observed` header,
-    /// which earlier versions ignore), and records of the amounts deleted from counters.
-    pub const WITH_OBSERVED: Self = Self(2);
-    /// Adds the `idempotency-key` header and the entries that cancel a retried increment.
-    pub const WITH_IDEMPOTENCY: Self = Self(3);
-    /// Adds garbage collection of dead writers, transfers of writer ids and shortened session
-    /// tokens.
-    pub const WITH_FOLDING: Self = Self(4);
+    pub const WITH_EXPIRY: Self = Self(2);
+    /// The same version adds baselines and the `dayfly-observed` header.
+    pub const WITH_OBSERVED: Self = Self::WITH_EXPIRY;
     /// Adds views, triggers, and the types `bcounter`, `lexcounter`, `twopset` and `pair`.
     pub const WITH_PROGRAMS: Self = Self(5);
+    /// The same version adds the `idempotency-key` header and repeat entries.
+    pub const WITH_IDEMPOTENCY: Self = Self::WITH_PROGRAMS;
+    /// The same version adds folding, transfers of writer ids and shortened session tokens.
+    pub const WITH_FOLDING: Self = Self::WITH_PROGRAMS;
     /// Adds a TTL encoding that distinguishes an expired item from its later re-creation, and
     /// separate idempotency keys for each access token subject.
     pub const WITH_GENERATIONS: Self = Self(6);
@@ -76,7 +77,7 @@ mod tests {
         let holding = Formats::OWN.tag_host("native", true);
         assert_eq!(Formats::of_host(&holding), ("native", Formats::OWN));
         assert_eq!(
-            [&*holding, "native+3", "native+4", "native+5"].map(Formats::allows_folding),
+            [&*holding, "native+3", "native+5", "native+7"].map(Formats::allows_folding),
             [false, false, true, true]
         );
         for host in ["", "native", "a+b", &"x".repeat(30)] {
