@@ -128,7 +128,8 @@ impl Config {
         }
     }
 
-    /// Returns the default configuration from `wit/lifecycle.wit` for the given cluster name.
+    /// Returns the default configuration for the given cluster name. Hosts take their defaults from
+    /// the settings table instead, and a test checks that the two agree.
     pub fn with_defaults(cluster: &str) -> Self {
         Self {
             cluster: cluster.to_owned(),
@@ -180,5 +181,31 @@ impl FoldTiming {
         let age_ms = writer_ms + wait_ms / 8 + config.skew_ms;
         let idle_ms = config.retention_ms.saturating_sub(config.skew_ms).max(wait_ms / 2);
         Self { wait_ms, round_ms: wait_ms.div_ceil(4), writer_ms, age_ms, idle_ms }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dayfly_common::settings::{NATIVE, ReplicaSettings, SettingValues};
+
+    use super::*;
+
+    #[test]
+    fn defaults_match_the_settings_table() {
+        let table = ReplicaSettings::new(&SettingValues::read(NATIVE, |_| None).unwrap()).unwrap();
+        let expected = Config {
+            frame_bytes: table.frame_bytes,
+            retention_ms: table.retention_ms,
+            burst_ms: table.burst_ms,
+            repair_bytes: table.repair_bytes,
+            store_bytes: table.store_bytes,
+            combine_above: table.combine_above,
+            combine_ms: table.combine_ms,
+            log_bytes: table.log_bytes,
+            ..Config::with_defaults("test")
+        };
+        assert_eq!(Config::with_defaults("test"), expected);
+        let key_limits = KeyLimits { window_ms: table.idempotency_ms, budget_bytes: table.idempotency_bytes };
+        assert_eq!(KeyLimits::default(), key_limits);
     }
 }

@@ -4,7 +4,7 @@
 use std::fmt;
 
 use dayfly_amqp::Secret;
-use dayfly_common::settings::ProviderSettings;
+use dayfly_common::settings::{NATIVE, ProviderSettings, ReplicaSettings, SettingValues};
 use wasmtime::component::{self, Func, TypedFunc};
 use wasmtime::{Engine, Store};
 
@@ -512,9 +512,11 @@ fn begin_call(store: &mut Store<InstanceData>) {
     store.set_epoch_deadline(1);
 }
 
-/// Returns the default configuration from `wit/lifecycle.wit` for a native replica of `cluster`.
-/// The replica gets a random name.
+/// Returns the configuration of a native replica of `cluster`, with the defaults of the settings
+/// table. The replica gets a random name.
 pub fn default_config(cluster: &str) -> Config {
+    let defaults = SettingValues::read(NATIVE, |_| None).and_then(|values| ReplicaSettings::new(&values));
+    let defaults = defaults.expect("the defaults of the settings table are valid");
     Config {
         cluster: cluster.to_owned(),
         name: None,
@@ -522,15 +524,15 @@ pub fn default_config(cluster: &str) -> Config {
         region: String::new(),
         zone: String::new(),
         component_hash: String::new(),
-        frame_bytes: 64 * 1024,
-        retention_ms: 2 * 3600 * 1000,
+        frame_bytes: defaults.frame_bytes,
+        retention_ms: defaults.retention_ms,
         skew_ms: 2000,
-        burst_ms: 5,
-        repair_bytes: 256 * 1024,
+        burst_ms: defaults.burst_ms,
+        repair_bytes: defaults.repair_bytes,
         bootstrap_ms: 1000,
-        store_bytes: 64 << 20,
-        combine_above: 32,
-        combine_ms: 100,
-        log_bytes: 0,
+        store_bytes: defaults.store_bytes,
+        combine_above: defaults.combine_above,
+        combine_ms: defaults.combine_ms,
+        log_bytes: defaults.log_bytes,
     }
 }
