@@ -1,4 +1,4 @@
-//! The requesting side of anti-entropy repair and of bootstrap, which share one protocol.
+//! The requesting side of repair and of bootstrap, which share one protocol.
 //!
 //! A session requests the differences in some ranges of dots and tracks the ranges that are still
 //! *pending*. Each piece of a response names the range that it covers, which is then removed from
@@ -36,7 +36,7 @@ use crate::time::{Timestamp, Turn};
 use search::BootstrapSearch;
 pub use search::{LOADING_ANNOUNCE_MS, LOADING_MS};
 use session::{RepairKind, RepairRequestForm, RepairSession};
-use transfer_time::TransferPace;
+use transfer_time::TransferTime;
 
 /// The maximum number of concurrent sessions. Further ranges wait in the backlog.
 pub const SESSIONS_MAX: usize = 8;
@@ -80,18 +80,17 @@ pub struct Repair {
     /// peer).
     backlog: VecDeque<(RepairKind, DotRange, Option<String>)>,
     held: Holdback,
-    pace: TransferPace,
+    transfer_time: TransferTime,
     divergence: DivergenceTracker,
     /// The peers whose requests timed out since the last call of `take_unresponsive`.
     unresponsive: Vec<String>,
     /// The peers that responded only to the full form of a request, because their version lacks
     /// fast-path repair. Holds at most [`LEGACY_PEERS_MAX`].
     legacy_peers: BTreeSet<String>,
-    /// Whether to prompt the combiner (the replica that broadcasts for all) to send its digest. Set
-    /// when digests differ but there is no single peer to repair from.
+    /// Whether to prompt the combiner to send its digest. Set when digests differ but there is no
+    /// single peer to repair from.
     wants_combiner_root: bool,
-    /// Whether the combiner (the replica that broadcasts for all) was already prompted to send its
-    /// digest for the latest mismatch.
+    /// Whether the combiner was already prompted to send its digest for the latest mismatch.
     has_prompted_combiner: bool,
     /// The search for a peer that has the whole database, to bootstrap from.
     search: BootstrapSearch,
@@ -208,8 +207,8 @@ impl Repair {
         self.joined_at.get_or_insert(turn.now);
         if self.complete || self.wants_replay || !self.is_idle() {
             // Delay retries, since responses to earlier requests may be waiting in the inbox.
-            self.pace.pause();
-            let drained_at = self.pace.timeout(DRAIN_MS, turn.now);
+            self.transfer_time.pause();
+            let drained_at = self.transfer_time.timeout(DRAIN_MS, turn.now);
             self.sessions.iter_mut().for_each(|session| session.retry_at = drained_at);
             return;
         }
@@ -223,7 +222,7 @@ impl Repair {
     /// Postpones all timeouts after the process was paused, since responses may be waiting in the
     /// inbox.
     pub fn resume_after_pause(&mut self, now: Timestamp) {
-        let drained_at = self.pace.timeout(DRAIN_MS, now);
+        let drained_at = self.transfer_time.timeout(DRAIN_MS, now);
         self.sessions.iter_mut().for_each(|session| session.retry_at = session.retry_at.max(drained_at));
         self.accept_digest_at = self.accept_digest_at.and(Some(drained_at));
         self.search.resume_after_pause(now);
@@ -311,9 +310,8 @@ impl Repair {
         std::mem::take(&mut self.unresponsive)
     }
 
-    /// Returns and clears the flag for requesting a digest broadcast from the combiner, the replica
-    /// that relays all deltas. Peers whose state differs from that digest then identify themselves
-    /// by requesting a repair.
+    /// Returns and clears the flag for requesting a digest broadcast from the combiner. Peers whose
+    /// state differs from that digest then identify themselves by requesting a repair.
     pub fn take_wants_combiner_root(&mut self) -> bool {
         std::mem::take(&mut self.wants_combiner_root)
     }
@@ -324,7 +322,7 @@ impl Repair {
 
     fn open(&mut self, kind: RepairKind, pending: DotRanges, peer: Option<String>, turn: &mut Turn<'_>) {
         if self.is_idle() {
-            self.pace = TransferPace::default();
+            self.transfer_time = TransferTime::default();
         }
         self.sessions.push(RepairSession {
             id: (turn.chance)(),

@@ -256,8 +256,7 @@ impl Replica {
         self.deletions.finish(&mut self.node, turn);
         // Resend failed frames without waiting for their backoff.
         self.node.resend_failed(Timestamp(u64::MAX), turn);
-        // If this replica merges its peers' deltas (as the combiner), broadcast those collected so
-        // far.
+        // If this replica is the combiner, broadcast the shares collected so far.
         self.combiner.send_combined(&mut self.node, turn);
         // Release the reservations on bounded counters, so that other replicas can decrement them.
         self.claims.end_claims(&mut self.node, true, turn);
@@ -281,7 +280,7 @@ impl Replica {
         self.node.has_left = true;
         // Stale writes cannot wait any longer.
         if self.is_due(Deadline::Unsent, turn.now) {
-            self.unsent.resend(&mut self.node, &mut self.folding.rescue, turn);
+            self.unsent.resend(&mut self.node, &mut self.folding.lost_writes, turn);
             self.node.flush_all(turn);
         }
         self.node.resend_failed(Timestamp(u64::MAX), turn);
@@ -469,14 +468,14 @@ impl Replica {
         match self.node.outage.recover(self.node.fold_timing(), now) {
             Recovery::AfterLongOutage => self.node.inbox_check.require(),
             Recovery::CatchingUp => {}
-            Recovery::Complete => self.folding.rescue.forget_unconfirmed(&mut self.node),
+            Recovery::Complete => self.folding.lost_writes.forget_unconfirmed(&mut self.node),
         }
     }
 
     fn begin_outage(&mut self, at: Timestamp) {
         if !self.node.outage.is_active() {
             self.node.outage.begin(at);
-            self.folding.rescue.track_unconfirmed(&mut self.node);
+            self.folding.lost_writes.track_unconfirmed(&mut self.node);
         }
     }
 }

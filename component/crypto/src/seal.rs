@@ -97,30 +97,32 @@ impl ClusterKeys {
         if keys.is_empty() { Err("has no key".to_owned()) } else { Ok(Self(keys)) }
     }
 
-    /// Encrypts `plain` with the first key, bound to `place` and to `address` (cluster and replica
-    /// name). `nonce` must return fresh random bytes.
+    /// Encrypts `plain` with the first key, bound to `destination` and to `address` (cluster and
+    /// replica name). `nonce` must return fresh random bytes.
     pub fn seal(
         &self,
         plain: Vec<u8>,
-        place: SealDestination,
+        destination: SealDestination,
         address: [&str; 2],
         nonce: impl FnOnce() -> [u8; NONCE_BYTES],
     ) -> Vec<u8> {
         let Some((id, cipher)) = &self.0[0] else { return plain };
         let (nonce, mut sealed) = (nonce(), Vec::with_capacity(plain.len() + OVERHEAD_BYTES));
-        [&[MARK, place as u8][..], id, &nonce, &plain].into_iter().for_each(|part| sealed.extend_from_slice(part));
-        let associated = associated(&sealed[..HEAD_BYTES], place, address);
+        [&[MARK, destination as u8][..], id, &nonce, &plain]
+            .into_iter()
+            .for_each(|part| sealed.extend_from_slice(part));
+        let associated = associated(&sealed[..HEAD_BYTES], destination, address);
         let tag = cipher.encrypt_in_place_detached(&nonce.into(), &associated, &mut sealed[HEAD_BYTES + NONCE_BYTES..]);
         sealed.extend_from_slice(&tag.expect("encryption fails only above 256 GiB"));
         sealed
     }
 
-    /// Decrypts `bytes`, which must have been sealed for one of `places` and for `address` (cluster
-    /// and replica name).
+    /// Decrypts `bytes`, which must have been sealed for one of `destinations` and for `address`
+    /// (cluster and replica name).
     pub fn open<'b>(
         &self,
         bytes: &'b [u8],
-        places: &[SealDestination],
+        destinations: &[SealDestination],
         address: [&str; 2],
     ) -> Result<Opened<'b>, UnsealError> {
         if bytes.len() < OVERHEAD_BYTES || bytes[0] != MARK {
@@ -129,16 +131,19 @@ impl ClusterKeys {
         }
         let (head, rest) = bytes.split_at(HEAD_BYTES);
         let (nonce, msg) = rest.split_at(NONCE_BYTES);
-        let place = *places.iter().find(|place| **place as u8 == head[1]).ok_or(UnsealError::Forged)?;
+        let destination =
+            *destinations.iter().find(|destination| **destination as u8 == head[1]).ok_or(UnsealError::Forged)?;
         let mut keys = self.0.iter().enumerate().filter_map(|(index, key)| Some((index, key.as_ref()?)));
-        let (index, (_, cipher)) = keys.find(|(_, (id, _))| *id == head[2..]).ok_or(UnsealError::OtherKey(place))?;
-        let plain = cipher.decrypt(XNonce::from_slice(nonce), Payload { msg, aad: &associated(head, place, address) });
+        let (index, (_, cipher)) =
+            keys.find(|(_, (id, _))| *id == head[2..]).ok_or(UnsealError::OtherKey(destination))?;
+        let plain =
+            cipher.decrypt(XNonce::from_slice(nonce), Payload { msg, aad: &associated(head, destination, address) });
         Ok(Opened { bytes: plain.map_err(|_| UnsealError::Forged)?.into(), is_outdated: index > 0 })
     }
 }
 
-fn associated(head: &[u8], place: SealDestination, [cluster, replica]: [&str; 2]) -> Vec<u8> {
-    match place {
+fn associated(head: &[u8], destination: SealDestination, [cluster, replica]: [&str; 2]) -> Vec<u8> {
+    match destination {
         // Checkpoints are not bound to the cluster name, so that they can be restored into another
         // cluster.
         SealDestination::Storage => head.to_vec(),
@@ -174,17 +179,19 @@ mod tests {
         #[test]
         fn modified_or_misaddressed_data_is_rejected(plain: Vec<u8>, nonce: [u8; 24], at: prop::sample::Index, bit in 0..8) {
             let keys = ClusterKeys::parse(KEY).unwrap();
-            let places = [SealDestination::Inbox, SealDestination::Everyone, SealDestination::Combiner, SealDestination::Storage];
+            let destinations =
+                [SealDestination::Inbox, SealDestination::Everyone, SealDestination::Combiner, SealDestination::Storage];
             let mut sealed = keys.seal(plain.clone(), SealDestination::Inbox, ["c", "r"], || nonce);
             prop_assert_eq!(sealed.len(), plain.len() + 46);
-            prop_assert_eq!(keys.open(&sealed, &places, ["c", "r"]).unwrap().bytes, plain);
-            for (places, address) in [(&places[1..], ["c", "r"]), (&places, ["d", "r"]), (&places, ["c", "s"])] {
-                prop_assert_eq!(keys.open(&sealed, places, address), Err(UnsealError::Forged));
+            prop_assert_eq!(keys.open(&sealed, &destinations, ["c", "r"]).unwrap().bytes, plain);
+            let wrong = [(&destinations[1..], ["c", "r"]), (&destinations, ["d", "r"]), (&destinations, ["c", "s"])];
+            for (destinations, address) in wrong {
+                prop_assert_eq!(keys.open(&sealed, destinations, address), Err(UnsealError::Forged));
             }
             let at = at.index(sealed.len());
-            prop_assert!(keys.open(&sealed[..at], &places, ["c", "r"]).is_err());
+            prop_assert!(keys.open(&sealed[..at], &destinations, ["c", "r"]).is_err());
             sealed[at] ^= 1_u8 << bit;
-            prop_assert!(keys.open(&sealed, &places, ["c", "r"]).is_err());
+            prop_assert!(keys.open(&sealed, &destinations, ["c", "r"]).is_err());
         }
     }
 }

@@ -33,7 +33,7 @@ struct ClusterStatusLine {
 struct DigestSummary {
     /// The number of replicas that reported their status.
     #[serde(skip)]
-    asked: usize,
+    queried: usize,
     /// The number of distinct state digests.
     #[serde(rename = "roots")]
     different: usize,
@@ -45,7 +45,7 @@ struct DigestSummary {
 impl DigestSummary {
     fn of(statuses: &[StatusMetrics]) -> Self {
         Self {
-            asked: statuses.len(),
+            queried: statuses.len(),
             different: statuses.iter().map(|status| &status.root).collect::<BTreeSet<_>>().len(),
             incomplete: statuses.iter().filter(|status| !status.complete).count(),
             entries: statuses.iter().map(|status| status.entries).max().unwrap_or(0),
@@ -54,7 +54,7 @@ impl DigestSummary {
 
     /// Returns whether all state digests are equal, or `None` if no replica is awake.
     fn agree(self) -> Option<bool> {
-        (self.asked > 0).then_some(self.different == 1)
+        (self.queried > 0).then_some(self.different == 1)
     }
 }
 

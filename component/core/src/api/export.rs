@@ -75,8 +75,8 @@ impl ExportQuery {
             Some(ExportCursor::View(name)) => (Some(&**name), Some("")),
             Some(ExportCursor::Trigger(name)) => (None, Some(&**name)),
         };
-        let names = move |within, first: Option<&'a str>| {
-            let names = catalog::names_after(store, within, "").map(|name| &**name);
+        let names = move |catalog_kind, first: Option<&'a str>| {
+            let names = catalog::names_after(store, catalog_kind, "").map(|name| &**name);
             names.filter(move |name| first.is_some_and(|first| *name >= first) && name.starts_with(&self.prefix))
         };
         let views = names(SystemCatalog::Views, first_view).filter_map(move |name| {

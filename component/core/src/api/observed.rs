@@ -103,9 +103,9 @@ mod tests {
 
     const SET: DataType = DataType::OrSet;
 
-    fn observed(site: &TestReplica) -> ObservedContext {
+    fn observed(replica: &TestReplica) -> ObservedContext {
         let text =
-            token(&site.store, &SessionToken::default(), DataType::ALL.map(|data_type| ("key", data_type))).unwrap();
+            token(&replica.store, &SessionToken::default(), DataType::ALL.map(|data_type| ("key", data_type))).unwrap();
         parse(&text).unwrap().1.unwrap()
     }
 
@@ -126,13 +126,13 @@ mod tests {
 
     #[test]
     fn write_after_the_read_survives_observed_delete() {
-        let mut site = TestReplica::new(1);
-        site.run(SET, r#"{"add":["a"]}"#).unwrap();
-        let read = observed(&site);
-        site.run_observing(SET, r#"{"add":["b"]}"#, Some(&read)).unwrap();
-        assert_eq!(site.read(SET).as_deref(), Some(r#"["a","b"]"#));
-        site.run_observing(SET, r#"{"delete":true}"#, Some(&read)).unwrap();
-        assert_eq!(site.read(SET).as_deref(), Some(r#"["b"]"#));
+        let mut replica = TestReplica::new(1);
+        replica.run(SET, r#"{"add":["a"]}"#).unwrap();
+        let read = observed(&replica);
+        replica.run_observing(SET, r#"{"add":["b"]}"#, Some(&read)).unwrap();
+        assert_eq!(replica.read(SET).as_deref(), Some(r#"["a","b"]"#));
+        replica.run_observing(SET, r#"{"delete":true}"#, Some(&read)).unwrap();
+        assert_eq!(replica.read(SET).as_deref(), Some(r#"["b"]"#));
     }
 
     #[test]
@@ -154,9 +154,9 @@ mod tests {
     fn oversized_token_is_omitted() {
         let mut all = TestReplica::new(0);
         for writer in 1..=100 {
-            let mut site = TestReplica::new(writer);
-            site.run(SET, &format!(r#"{{"add":[{writer}]}}"#)).unwrap();
-            all.merge_from(&site);
+            let mut replica = TestReplica::new(writer);
+            replica.run(SET, &format!(r#"{{"add":[{writer}]}}"#)).unwrap();
+            all.merge_from(&replica);
             let token = token(&all.store, &SessionToken::default(), [("key", SET)]);
             assert_eq!(token.is_some(), writer <= 88, "{writer} writers");
             assert!(token.is_none_or(|token| token.len() <= CHARS_MAX && parse(&token).is_some()));
@@ -178,9 +178,9 @@ mod tests {
         assert!(all.store.entry_count() > WRITERS_MAX);
         assert!(token(&all.store, &SessionToken::default(), [("key", counter)]).is_some());
         for writer in 2..=100 {
-            let mut site = TestReplica::new(writer);
-            site.run(counter, r#"{"increment":1}"#).unwrap();
-            all.merge_from(&site);
+            let mut replica = TestReplica::new(writer);
+            replica.run(counter, r#"{"increment":1}"#).unwrap();
+            all.merge_from(&replica);
         }
         assert!(token(&all.store, &SessionToken::default(), [("key", counter)]).is_none());
     }
@@ -194,9 +194,9 @@ mod tests {
         laptop.run(counter, r#"{"increment":10}"#).unwrap();
         let twelve = observed(&laptop);
         laptop.run(counter, r#"{"increment":100,"expires_in":1}"#).unwrap();
-        for (site, read) in [(&mut phone, &twelve), (&mut tablet, &two)] {
-            site.merge_from(&laptop);
-            site.run_observing(counter, r#"{"delete":true}"#, Some(read)).unwrap();
+        for (replica, read) in [(&mut phone, &twelve), (&mut tablet, &two)] {
+            replica.merge_from(&laptop);
+            replica.run_observing(counter, r#"{"delete":true}"#, Some(read)).unwrap();
         }
         assert_eq!(TestReplica::converge(&mut phone, &mut tablet, counter).as_deref(), Some("100"));
         phone.set_time(crate::time::Timestamp(5_000));
@@ -212,30 +212,30 @@ mod tests {
             steps in prop::collection::vec((0..3_usize, 0..8, 1..4_i64, any::<prop::sample::Index>()), 0..60),
         ) {
             let counter = if can_decrement { DataType::PnCounter } else { DataType::GCounter };
-            let (mut sites, mut all) = ([1, 2, 3].map(TestReplica::new), TestReplica::new(0));
+            let (mut replicas, mut all) = ([1, 2, 3].map(TestReplica::new), TestReplica::new(0));
             let (mut increments, mut deleted) = (Vec::new(), 0);
             let mut reads = vec![(ObservedContext::default(), 0)];
-            for (site, kind, by, pick) in steps {
-                let site = &mut sites[site];
-                site.merge_from(&all);
+            for (replica, kind, by, pick) in steps {
+                let replica = &mut replicas[replica];
+                replica.merge_from(&all);
                 match kind {
                     0..=3 => {
                         let (name, sign) = if can_decrement && kind < 2 { ("decrement", -1) } else { ("increment", 1) };
-                        site.run(counter, &format!(r#"{{"{name}":{by}}}"#)).unwrap();
+                        replica.run(counter, &format!(r#"{{"{name}":{by}}}"#)).unwrap();
                         increments.push(sign * by);
-                        reads.push((observed(site), increments.len()));
+                        reads.push((observed(replica), increments.len()));
                     }
                     4..=6 => {
                         let (read, count) = pick.get(&reads);
-                        site.run_observing(counter, r#"{"delete":true}"#, Some(read)).unwrap();
+                        replica.run_observing(counter, r#"{"delete":true}"#, Some(read)).unwrap();
                         deleted = deleted.max(*count);
                     }
                     _ => {
-                        site.run(counter, r#"{"delete":true}"#).unwrap();
+                        replica.run(counter, r#"{"delete":true}"#).unwrap();
                         deleted = increments.len();
                     }
                 }
-                all.merge_from(site);
+                all.merge_from(replica);
                 let left = &increments[deleted..];
                 prop_assert_eq!(all.read(counter), (!left.is_empty()).then(|| left.iter().sum::<i64>().to_string()));
                 prop_assert_eq!(all.store.entry_count() == 0, left.is_empty());

@@ -34,7 +34,7 @@ pub struct PendingWrite {
     /// Whether the write may delete counter totals, rather than only replace its own.
     pub deletes_totals: bool,
     /// The idempotency key of the request, if it had one.
-    pub once: Option<IdempotencyKey>,
+    pub idempotency_key: Option<IdempotencyKey>,
     /// An upper bound on the encoded size of the write's delta.
     pub wire_bytes: usize,
 }
@@ -43,7 +43,15 @@ impl PendingWrite {
     /// Creates a pending write for one piece of a transaction that is split across frames. `first`
     /// is the first dot of the whole transaction.
     pub fn of_piece(WritePiece { dots, wire_bytes }: WritePiece, first: Dot) -> Self {
-        Self { dots, first, counts: Vec::new(), included: Vec::new(), deletes_totals: true, once: None, wire_bytes }
+        Self {
+            dots,
+            first,
+            counts: Vec::new(),
+            included: Vec::new(),
+            deletes_totals: true,
+            idempotency_key: None,
+            wire_bytes,
+        }
     }
 
     /// Iterates over the dots that the write created.
@@ -201,8 +209,8 @@ impl Outbox {
         self.send(id, route, body, Vec::new(), None)
     }
 
-    /// Handles the loss of the broker queue of replica `from`. Unconfirmed frames addressed to it
-    /// are redirected to replica `to` if they carry local writes, and are dropped otherwise.
+    /// Handles the loss of the inbox of replica `from`. Unconfirmed frames addressed to it are
+    /// redirected to replica `to` if they carry local writes, and are dropped otherwise.
     pub fn redirect(&mut self, from: &str, to: &str, now: Timestamp) {
         let is_affected = |unsettled: &UnconfirmedFrame| matches!(&unsettled.route, Route::One(name) if name == from);
         let affected: Vec<FrameId> =

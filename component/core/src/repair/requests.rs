@@ -35,8 +35,7 @@ pub struct RepairPeers<'a> {
     /// Whether peers that are still bootstrapping may be queried too.
     pub include_incomplete: bool,
     pub now: Timestamp,
-    /// Whether writes currently go through the combiner, the replica that merges all deltas into
-    /// one broadcast.
+    /// Whether writes currently go through the combiner.
     pub are_combining: bool,
 }
 
@@ -82,8 +81,8 @@ impl Repair {
             let nth = (turn.chance)().checked_rem(count as u64);
             let peer = nth.and_then(|nth| divergent_peers().nth(nth as usize)).map(|(name, _)| name.to_owned());
             // Repairing with each peer would be slow, and most differ only by writes in flight. So
-            // first prompt the combiner (the replica that broadcasts for all) to send its digest.
-            // Peers that really differ then send repair requests, which identifies them.
+            // first prompt the combiner to send its digest. Peers that really differ then send
+            // repair requests, which identifies them.
             self.has_prompted_combiner = peers.are_combining && count > 1 && !self.has_prompted_combiner;
             if self.has_prompted_combiner {
                 self.wants_combiner_root = true;
@@ -128,7 +127,7 @@ impl Repair {
             if session.tries > 0 || session.peer.as_ref().is_some_and(is_away) {
                 if !(complete && session.kind == RepairKind::Sketch && session.peer.is_some()) {
                     // Most members known during bootstrap may be dead, so every other retry goes to
-                    // a shared broker queue that only live replicas consume.
+                    // the `anyone` queue, which only live replicas consume.
                     let is_for_anyone = !complete && session.tries % 2 == 1;
                     session.peer = if is_for_anyone { None } else { peers.pick(turn) };
                 }
@@ -146,7 +145,7 @@ impl Repair {
                 }
                 _ => session.timeout_ms,
             };
-            session.retry_at = self.pace.timeout(timeout_ms, now);
+            session.retry_at = self.transfer_time.timeout(timeout_ms, now);
             let want = session.next_query(store);
             let request = RepairRequest {
                 session: session.request_id(),

@@ -82,10 +82,10 @@ impl Repair {
         self.received_bytes += info.bytes as u64;
         self.expected_entries = self.expected_entries.max(response.entries);
         self.search.note_response(info.complete, turn.now);
-        self.pace.note(turn.now);
+        self.transfer_time.note(turn.now);
         // Extend all timeouts. On a slow connection other responses may be queued behind this one,
         // and retries would lengthen the queue.
-        let deadline = self.pace.timeout(INITIAL_TIMEOUT_MS, turn.now);
+        let deadline = self.transfer_time.timeout(INITIAL_TIMEOUT_MS, turn.now);
         for waiting in self.sessions.iter_mut().filter(|session| session.retry_at > turn.now) {
             waiting.retry_at = waiting.retry_at.max(deadline);
         }

@@ -9,7 +9,7 @@ use crate::time::Timestamp;
 const GAP_MAX_MS: u64 = 4_000;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TransferPace {
+pub(super) struct TransferTime {
     /// When the last piece of a repair response arrived, or `None` after `pause`.
     last_at: Option<Timestamp>,
     last_gap_ms: u64,
@@ -18,7 +18,7 @@ pub(super) struct TransferPace {
     piece_ms: u64,
 }
 
-impl TransferPace {
+impl TransferTime {
     /// Updates the estimated transfer time when a piece of a repair response arrives.
     pub fn note(&mut self, now: Timestamp) {
         if let Some(last_at) = self.last_at.replace(now) {

@@ -26,13 +26,13 @@ impl Replica {
         operations: Vec<(String, DataType, Operation)>,
         (kind, max_bytes): (WriteResponseKind, usize),
         mut context: SessionToken,
-        (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
+        (observed, idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         turn: &mut Turn<'_>,
     ) -> Result<(ApiResponse, Option<FrameId>), RequestError> {
         // Look up the idempotency key first: a retry of an applied write must succeed even if a new
         // write would now be rejected.
-        let maybe_used = once.as_ref().filter(|once| !once.is_newest(&self.node.store));
-        let earlier = maybe_used.and_then(|once| once.first_record(&self.node.store));
+        let maybe_used = idempotency_key.as_ref().filter(|it| !it.is_newest(&self.node.store));
+        let earlier = maybe_used.and_then(|it| it.first_record(&self.node.store));
         if earlier.is_none() && *claim != Some(DELETING) && (self.node.outbox.is_busy() || self.node.log.is_full()) {
             return Err(RequestError::Busy);
         }
@@ -43,23 +43,23 @@ impl Replica {
         let can_abridge_later = || !self.node.repair.is_complete() && self.node.is_folding_supported(turn.now);
         context.check_room(writer).map_err(|full| if can_abridge_later() { RequestError::NotYet } else { full })?;
         let first = operations.first().map(|(name, data_type, _)| (name.clone(), *data_type));
-        let (count, key) = (operations.len(), once.as_ref().map(|once| once.key.clone()));
+        let (count, key) = (operations.len(), idempotency_key.as_ref().map(|it| it.key.clone()));
         let is_batch = matches!(kind, WriteResponseKind::Batch { .. });
         let has_expire = operations.first().is_some_and(|(.., operation)| operation.has_expire());
         let (mut after, changed) = match earlier {
             Some((_, false)) => return Err(RequestError::KeyReused),
-            None if maybe_used.is_some_and(|once| once.is_outdated(&self.node.store)) => {
+            None if maybe_used.is_some_and(|it| it.is_outdated(&self.node.store)) => {
                 return Err(RequestError::KeyOutdated);
             }
             Some((first, true)) => {
-                once.iter().for_each(|once| idempotency::repeat_attempt(&mut self.node, once, first, turn));
+                idempotency_key.iter().for_each(|it| idempotency::repeat_attempt(&mut self.node, it, first, turn));
                 context.check_room(first.writer)?;
                 context.insert(first.writer, first.seq);
                 context.check_room(writer)?;
                 (None, vec![false; count])
             }
             None => {
-                let applied = self.check_and_apply(operations, (observed, once, claim), is_batch, turn);
+                let applied = self.check_and_apply(operations, (observed, idempotency_key, claim), is_batch, turn);
                 let AppliedWrite { after, changed } = applied.map_err(|error| match key.clone() {
                     Some(key) => self.idempotency.reject(&mut self.node, key, error, *claim, turn),
                     None => error,
@@ -104,18 +104,18 @@ impl Replica {
     fn check_and_apply(
         &mut self,
         mut operations: Vec<(String, DataType, Operation)>,
-        (observed, once, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
+        (observed, idempotency_key, claim): (Option<Rc<ObservedContext>>, Option<IdempotencyKey>, &mut Option<u64>),
         is_batch: bool,
         turn: &mut Turn<'_>,
     ) -> Result<AppliedWrite, RequestError> {
-        let header_formats = match (&once, &observed) {
+        let header_formats = match (&idempotency_key, &observed) {
             (Some(_), _) => Formats::WITH_IDEMPOTENCY,
             (None, Some(_)) => Formats::WITH_OBSERVED,
             (None, None) => Formats::default(),
         };
         self.node.check_formats(&mut operations, header_formats, turn.now)?;
-        if let [(name, _, Operation::Record(within, Some(definition)))] = &operations[..] {
-            self.check_definition(*within, name, definition, turn.now)?;
+        if let [(name, _, Operation::Record(catalog_kind, Some(definition)))] = &operations[..] {
+            self.check_definition(*catalog_kind, name, definition, turn.now)?;
         }
         self.claims.acquire(&mut self.node, &self.corrections, &mut operations, claim, turn)?;
         if observed.is_some() {
@@ -124,28 +124,28 @@ impl Replica {
         if let ([operation], false) = (&operations[..], is_batch) {
             self.deletions.admit(&self.node, operation, observed.as_ref(), *claim)?;
         }
-        self.node.apply(&operations, observed.as_deref(), once, is_batch, turn)
+        self.node.apply(&operations, observed.as_deref(), idempotency_key, is_batch, turn)
     }
 
     /// Validates a view or trigger definition against the local state, which request parsing cannot
     /// do.
     fn check_definition(
         &self,
-        within: SystemCatalog,
+        catalog_kind: SystemCatalog,
         name: &str,
         text: &str,
         now: Timestamp,
     ) -> Result<(), RequestError> {
         let (most, what) =
-            if within == SystemCatalog::Views { (VIEWS_MAX, "views") } else { (TRIGGERS_MAX, "triggers") };
-        if catalog::read(&self.node.store, within, name).is_none()
-            && catalog::names_after(&self.node.store, within, "").count() >= most
+            if catalog_kind == SystemCatalog::Views { (VIEWS_MAX, "views") } else { (TRIGGERS_MAX, "triggers") };
+        if catalog::read(&self.node.store, catalog_kind, name).is_none()
+            && catalog::names_after(&self.node.store, catalog_kind, "").count() >= most
         {
             return Err(RequestError::BadRequest(format!(
                 "the limit of {most} {what} has been reached; delete one first"
             )));
         }
-        if within == SystemCatalog::Views {
+        if catalog_kind == SystemCatalog::Views {
             views::check(&self.node, name, text, now)
         } else {
             self.triggers.check(&self.node, text)

@@ -21,8 +21,7 @@ pub enum Deadline {
     Resend,
     /// Send the writes that were unconfirmed during a long freeze or a long outage.
     Unsent,
-    /// Broadcast directly, because the combiner (the replica that merges and relays deltas) has
-    /// been silent for too long.
+    /// Broadcast directly, because the combiner has been silent for too long.
     CombinerSilent,
     /// Send or retry repair requests, or stop waiting for a peer to bootstrap from.
     Repair,
@@ -46,7 +45,7 @@ pub enum Deadline {
     /// Make the writes that correct the result of a race, such as an increment applied by two
     /// replicas.
     Correct,
-    /// Check whether a step in the garbage collection of dead writers (folding) is due.
+    /// Check whether a folding step is due.
     Fold,
     /// Continue evaluating views that lag behind the store.
     Views,
@@ -55,8 +54,7 @@ pub enum Deadline {
     /// Time out a client request that is on hold (for a bounded-counter reservation, or because its
     /// rejection is delayed), or retry the check for missed frames.
     Claim,
-    /// Resend a probe, a message to this replica's own inbox that shows when earlier frames have
-    /// been read.
+    /// Resend a probe.
     Probe,
     /// Have the host call the replica although there is no work. Otherwise an idle replica would
     /// mistake the long gap between calls for a freeze.
@@ -113,7 +111,7 @@ impl Replica {
             }
         }
         if self.is_due(Deadline::Unsent, turn.now) {
-            self.unsent.resend(&mut self.node, &mut self.folding.rescue, turn);
+            self.unsent.resend(&mut self.node, &mut self.folding.lost_writes, turn);
         }
         if self.node.is_awake && self.node.is_consistent() && self.unsent.is_empty() {
             self.claims.release_orphans(&mut self.node, turn);
@@ -123,7 +121,7 @@ impl Replica {
             // Watched responses have therefore changed.
             self.watches.invalidate(&mut self.node.store);
         }
-        self.folding.rescue.rewrite(&mut self.node, turn);
+        self.folding.lost_writes.rewrite(&mut self.node, turn);
         if self.is_due(Deadline::Fold, turn.now) {
             self.folding.tick(&mut self.node, turn);
         }

@@ -1,8 +1,9 @@
 //! Folding: garbage collection of dead writers. `docs/internals/folding.md` describes the protocol.
 //!
-//! This module schedules folding and makes its writes. `round` computes the next step, and `lost_writes`
-//! restores writes that were folded away during an outage. The results are ordinary entries
-//! (`values/payload/fold.rs`), which the store indexes in `store/sums.rs` and `store/retired.rs`.
+//! This module schedules folding and makes its writes. `round` computes the next step, and
+//! `lost_writes` restores writes that were folded away during an outage. The results are ordinary
+//! entries (`values/payload/fold.rs`), which the store indexes in `store/sums.rs` and
+//! `store/retired.rs`.
 
 mod lost_writes;
 mod round;
@@ -19,34 +20,32 @@ use crate::time::{Timestamp, Turn};
 use crate::types::counter;
 use crate::values::payload::fold;
 use crate::values::payload::fold::Fold;
-pub use lost_writes::Rescue;
+pub use lost_writes::LostWrites;
 use round::FoldRound;
 
-/// The maximum number of garbage collection transactions per call. The rest run in a later call, so
-/// that clients are served in between.
+/// The maximum number of folding transactions per call. The rest run in a later call, so that
+/// clients are served in between.
 const STEPS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct FoldScheduler {
-    pub rescue: Rescue,
-    /// When to next check whether a garbage collection step is due.
+    pub lost_writes: LostWrites,
+    /// When to next check whether a folding step is due.
     check_at: Timestamp,
-    /// The number and send time of the pending probe, a message to this replica's own inbox that
-    /// shows when earlier frames have been read.
+    /// The number and send time of the pending probe.
     probe: Option<(u64, Timestamp)>,
     has_lost_probe: bool,
-    /// When this replica last vetoed proposals to garbage-collect dead writers.
+    /// When this replica last vetoed folding proposals.
     withdrew_at: Option<Timestamp>,
-    /// The value of the garbage collection change counter (`Node::fold_generation`) when `check_at`
-    /// was set.
+    /// The value of the folding change counter (`Node::fold_generation`) when `check_at` was set.
     generation: u64,
 }
 
 impl FoldScheduler {
-    /// Returns when to next check whether a garbage collection step is due.
+    /// Returns when to next check whether a folding step is due.
     pub fn due(&self, node: &Node, now: Timestamp) -> Option<Timestamp> {
-        // If the garbage collection state has changed, check immediately. A peer may have proposed
-        // a collection that this replica must veto, and the replica could be frozen before a later
+        // If the folding state has changed, check immediately. A peer may have proposed a
+        // collection that this replica must veto, and the replica could be frozen before a later
         // check.
         let at = if self.generation == node.fold_generation { self.check_at } else { Timestamp(0) };
         // A clock that jumps back must not postpone the check.
@@ -63,17 +62,16 @@ impl FoldScheduler {
     }
 
     fn has_work(&self, node: &Node, now: Timestamp) -> bool {
-        // After vetoing a garbage collection proposal, pause before the next step. Two replicas
-        // that keep disagreeing then take turns at proposing.
+        // After vetoing a folding proposal, pause before the next step. Two replicas that keep
+        // disagreeing then take turns at proposing.
         let pauses = self.withdrew_at.is_some_and(|at| now.0.abs_diff(at.0) < node.fold_timing().round_ms / 8);
         let round = round(node, now);
         let has_room = !node.outbox.is_busy() && !node.log.is_full();
         has_room && !pauses && if blocker(node, now).is_some() { round.disagrees() } else { round.is_due() }
     }
 
-    /// If a garbage collection step is due, sends a probe message to this replica's own inbox. The
-    /// step runs when the probe returns, which proves that the broker is reachable and no veto is
-    /// left unread.
+    /// If a folding step is due, sends a probe. The step runs when the probe returns, which proves
+    /// that the broker is reachable and no veto is left unread.
     pub fn tick(&mut self, node: &mut Node, turn: &mut Turn<'_>) {
         let FoldTiming { round_ms, age_ms, .. } = node.fold_timing();
         if let Some((_, sent)) = self.probe
@@ -82,8 +80,8 @@ impl FoldScheduler {
             self.schedule(node, sent.plus_ms(PROBE_MS.into()));
             return;
         }
-        // Offset the next garbage collection check by a hash of the replica's name, so that
-        // replicas rarely perform the same step at once.
+        // Offset the next folding check by a hash of the replica's name, so that replicas rarely
+        // perform the same step at once.
         let pause_ms = if node.store.is_empty() { age_ms } else { round_ms / 8 };
         self.schedule(node, turn.now.plus_ms(pause_ms + hash([node.name.as_bytes()]) % (round_ms / 8)));
         if self.probe.take().is_some() {
@@ -97,8 +95,7 @@ impl FoldScheduler {
         }
     }
 
-    /// Runs the due garbage collection step if `number` identifies the probe message that `tick`
-    /// sent to this replica's inbox.
+    /// Runs the due folding step if `number` identifies the probe that `tick` sent.
     pub fn take_probe(&mut self, node: &mut Node, number: u64, turn: &mut Turn<'_>) {
         if !barrier::take_if_awaited(&mut self.probe, number, turn.now) {
             return;
@@ -106,7 +103,7 @@ impl FoldScheduler {
         self.has_lost_probe = false;
         node.apply_folds();
         // Do not act until the replica has caught up after an outage. Its inbox may have expired,
-        // so it may lack writes that peers have already garbage-collected.
+        // so it may lack writes that peers have already folded.
         let is_current = !node.outage.is_active() && !node.inbox_check.is_pending();
         if is_current && node.can_decide() && self.has_work(node, turn.now) {
             self.fold(node, turn);
@@ -160,11 +157,10 @@ impl FoldScheduler {
 
 fn round(node: &Node, now: Timestamp) -> FoldRound<'_> {
     let since = Timestamp(node.incarnation).max(node.outage.rejoined_at);
-    FoldRound { store: &node.store, pace: node.fold_timing(), since, now }
+    FoldRound { store: &node.store, timing: node.fold_timing(), since, now }
 }
 
-/// Returns the reason and the name of a member that blocks the garbage collection of dead writers,
-/// if there is one.
+/// Returns the reason and the name of a member that blocks folding, if there is one.
 fn blocker(node: &Node, now: Timestamp) -> Option<(&'static str, &str)> {
     let own = node.holds_folding.then_some(&*node.name);
     let member = own.or_else(|| node.members.member_blocking_folding(now)).map(|name| ("member", name));

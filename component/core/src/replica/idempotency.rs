@@ -69,16 +69,16 @@ impl Idempotency {
     pub fn admit(
         &mut self,
         node: &mut Node,
-        once: &IdempotencyKey,
+        idempotency_key: &IdempotencyKey,
         (broker, claim): (BrokerNeed, Option<u64>),
         now: Timestamp,
     ) -> Result<(), RequestError> {
         let is_unfit = broker == BrokerNeed::Down || !node.repair.is_complete();
         let is_ready = broker == BrokerNeed::Optional || (!is_unfit && !node.outage.is_active());
-        if is_ready || once.first_record(&node.store).is_some() {
+        if is_ready || idempotency_key.first_record(&node.store).is_some() {
             return Ok(());
         }
-        let key = &once.key;
+        let key = &idempotency_key.key;
         if is_unfit || node.outage.silent_since(now).is_some() {
             self.release(key);
             return Err(RequestError::CutOff);
@@ -166,14 +166,15 @@ pub fn scoped(node: &Node, key: IdempotencyKey, scope: Option<&str>, now: Timest
 ///
 /// That is so if this replica may have the attempt only from a repair. It is also so if its frame
 /// is unconfirmed: a peer that got only the extension would acknowledge a write that it lacks.
-pub fn repeat_attempt(node: &mut Node, once: &IdempotencyKey, record: Dot, turn: &mut Turn<'_>) {
+pub fn repeat_attempt(node: &mut Node, idempotency_key: &IdempotencyKey, record: Dot, turn: &mut Turn<'_>) {
     let retention = node.writer.key_retention;
-    let needs_extension = once.needs_extension(&node.store, retention);
+    let needs_extension = idempotency_key.needs_extension(&node.store, retention);
     let unconfirmed = needs_extension.then(|| node.outbox.sent_write(record)).flatten().map(|(_, write)| write);
-    let is_fetched = node.fetched_at.is_some_and(|at| at.plus_ms(node.config.skew_ms) >= once.recorded_at(&node.store));
+    let is_fetched =
+        node.fetched_at.is_some_and(|at| at.plus_ms(node.config.skew_ms) >= idempotency_key.recorded_at(&node.store));
     let is_repeated = is_fetched || unconfirmed.is_some();
     if is_repeated {
-        let mut dots = retries::remains_of_attempt(&node.store, &once.key, record);
+        let mut dots = retries::remains_of_attempt(&node.store, &idempotency_key.key, record);
         // Removals must not travel without the entries that replace them.
         let intact = unconfirmed.filter(|write| write.created().all(|dot| node.store.is_live(dot)));
         dots.extend(intact.iter().flat_map(|write| write.dots.dots()));
@@ -187,7 +188,7 @@ pub fn repeat_attempt(node: &mut Node, once: &IdempotencyKey, record: Dot, turn:
     }
     if needs_extension {
         let stamp = node.writer.clock.tick(turn.now);
-        node.correct(|write| once.extend(write, stamp, retention), turn);
+        node.correct(|write| idempotency_key.extend(write, stamp, retention), turn);
     }
     if is_repeated {
         node.flush_all(turn);

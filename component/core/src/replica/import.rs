@@ -73,10 +73,10 @@ impl Replica {
             if index > 0 && changes_counter {
                 self.node.writer.id = None;
             }
-            let once = round.map(|round| idempotency_key(batch, round, index));
+            let idempotency_key = round.map(|round| idempotency_key(batch, round, index));
             let written;
             (written, after) =
-                self.write(operations, (WriteResponseKind::Minimal, 0), context, (None, once, claim), turn)?;
+                self.write(operations, (WriteResponseKind::Minimal, 0), context, (None, idempotency_key, claim), turn)?;
             let token = written.headers.iter().find(|(name, _)| name == "dayfly-context");
             context = token.and_then(|(_, text)| SessionToken::from_text(text)).expect("a write returns a token");
         }
@@ -128,7 +128,7 @@ impl Replica {
         let (store, mut views, mut triggers) = (&self.node.store, None, None);
         for (index, line) in batch.lines.iter().enumerate() {
             let in_line = |error| RequestError::InBatch(index, Box::new(error));
-            let (name, within, count, most, what) = match line {
+            let (name, catalog_kind, count, most, what) = match line {
                 ExportLine::Header | ExportLine::Piece(_) | ExportLine::End => continue,
                 ExportLine::View { name, .. } => (name, SystemCatalog::Views, &mut views, VIEWS_MAX, "views"),
                 ExportLine::Trigger { name, definition, run, .. } => {
@@ -138,8 +138,8 @@ impl Replica {
                     (name, SystemCatalog::Triggers, &mut triggers, TRIGGERS_MAX, "triggers")
                 }
             };
-            if catalog::read(store, within, name).is_none() {
-                let count = count.get_or_insert_with(|| catalog::names_after(store, within, "").count());
+            if catalog::read(store, catalog_kind, name).is_none() {
+                let count = count.get_or_insert_with(|| catalog::names_after(store, catalog_kind, "").count());
                 *count += 1;
                 if *count > most {
                     let reason = format!("the limit of {most} {what} has been reached; delete some first");

@@ -51,32 +51,29 @@ impl Replica {
         let max_bytes = call.response_max_bytes.map_or(store_bytes, |it| it.min(store_bytes));
         let response = match call.kind {
             CallKind::Write { operations, response } => {
-                let once = call
+                let key = call
                     .idempotency_key
                     .map(|key| idempotency::scoped(&self.node, key, call.scope.as_deref(), turn.now));
-                if let Some(once) = once.as_ref().filter(|_| *claim != Some(DELETING)) {
-                    self.idempotency.admit(&mut self.node, once, (call.broker, *claim), turn.now)?;
+                if let Some(key) = key.as_ref().filter(|_| *claim != Some(DELETING)) {
+                    self.idempotency.admit(&mut self.node, key, (call.broker, *claim), turn.now)?;
                 }
-                return self.write(operations, (response, max_bytes), call.context, (call.observed, once, claim), turn);
+                return self.write(operations, (response, max_bytes), call.context, (call.observed, key, claim), turn);
             }
-            CallKind::Read { name, data_type, options: look } => {
-                let response = match self.read(&name, data_type, &look, max_bytes, turn.now) {
-                    Err(RequestError::NoSuchKey) if call.scope.is_none() && !look.or_empty => {
+            CallKind::Read { name, data_type, options } => {
+                let response = match self.read(&name, data_type, &options, max_bytes, turn.now) {
+                    Err(RequestError::NoSuchKey) if call.scope.is_none() && !options.or_empty => {
                         return Err(explain_missing_key(&self.node.store, &name, data_type));
                     }
                     result => result?.with_etag(),
                 };
-                match look.part {
+                match options.part {
                     // Omit the session token after the first page. A token issued now would also
                     // cover writes made to earlier pages since the client read them.
-                    ReadSelection::All if matches!(look.extent, ReadExtent::PageFrom(_)) => response,
-                    ReadSelection::All if look.limit.is_none() => tokens::attach(
-                        &self.node,
-                        response,
-                        (call.context, call.after),
-                        [(&*name, data_type)],
-                        turn.now,
-                    ),
+                    ReadSelection::All if matches!(options.extent, ReadExtent::PageFrom(_)) => response,
+                    ReadSelection::All if options.limit.is_none() => {
+                        let keys = [(&*name, data_type)];
+                        tokens::attach(&self.node, response, (call.context, call.after), keys, turn.now)
+                    }
                     // Omit the session token, which cannot describe only a part of a value.
                     ReadSelection::All | ReadSelection::Fields(_) | ReadSelection::Summary(_) => response,
                 }
@@ -129,14 +126,14 @@ impl Replica {
         &self,
         name: &str,
         data_type: DataType,
-        look: &ReadOptions,
+        options: &ReadOptions,
         max_bytes: usize,
         now: Timestamp,
     ) -> Result<ApiResponse, RequestError> {
-        if look.until.as_ref().is_some_and(|bound| !bound.is_reached(&self.node.store, name, data_type)) {
+        if options.until.as_ref().is_some_and(|bound| !bound.is_reached(&self.node.store, name, data_type)) {
             return Err(RequestError::NotYet);
         }
         let locked = if data_type == DataType::BCounter { rights::locked(&self.node.store, name, now) } else { 0 };
-        Ok(ApiResponse::read(&self.node.store, name, data_type, look, max_bytes)?.with_locked(locked))
+        Ok(ApiResponse::read(&self.node.store, name, data_type, options, max_bytes)?.with_locked(locked))
     }
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::folding::Rescue;
+use super::folding::LostWrites;
 use super::node::Node;
 use crate::dissemination::outbox::PendingWrite;
 use crate::ids::dot::{Dot, Rank, WriterId, time_of_rank};
@@ -133,8 +133,8 @@ impl UnsentWrites {
         (is_ready && !node.outage.is_active()).then(|| node.caught_up_at().unwrap_or_default())
     }
 
-    /// Joins and sends the writes. `rescue` writes again those whose writer has been folded.
-    pub fn resend(&mut self, node: &mut Node, rescue: &mut Rescue, turn: &mut Turn<'_>) {
+    /// Joins and sends the writes. `lost_writes` writes again those whose writer has been folded.
+    pub fn resend(&mut self, node: &mut Node, lost_writes: &mut LostWrites, turn: &mut Turn<'_>) {
         node.outbox.drop_withheld();
         let (mut writes, mut late) = (Vec::new(), DotSet::default());
         for UnsentWrite { kind, write, mut delta } in self.writes.drain(..) {
@@ -142,7 +142,7 @@ impl UnsentWrites {
             spare_folded_totals(&node.store, &mut delta);
             if kind != Kind::Withheld {
                 node.counts.redone += 1;
-                rescue.track(&mut node.store, &write);
+                lost_writes.track(&mut node.store, &write);
                 node.store.keep_late_entries(&delta);
             }
             if is_superseded(&write, &node.store) {
@@ -159,7 +159,7 @@ impl UnsentWrites {
         node.store.end_late_ttls(&late, &late, node.outage.cut_off_at().unwrap_or(turn.now));
         // A rewritten value goes first, so that no peer has only the removal of its predecessor.
         node.outage.note_caught_up(turn.now);
-        rescue.rewrite(node, turn);
+        lost_writes.rewrite(node, turn);
         for mut write in writes {
             // A frame that shows a replaced total without the current one looks like a deletion.
             for count in &write.counts {
@@ -179,7 +179,7 @@ impl UnsentWrites {
 /// its values are not written again because another replica has applied the request too.
 fn is_superseded(write: &PendingWrite, store: &Store) -> bool {
     let writer = write.first.writer;
-    store.is_retired(writer) && write.once.as_ref().is_some_and(|once| once.is_applied_by_another(store, writer))
+    store.is_retired(writer) && write.idempotency_key.as_ref().is_some_and(|it| it.is_applied_by_another(store, writer))
 }
 
 /// Returns the last confirmed dot of `writer` that `earlier` has and `current` lacks, or 0.

@@ -58,14 +58,14 @@ enum LogCoverage {
 
 impl Sealing {
     pub fn seal_frame(&self, node: &Node, frame: Frame, turn: &mut Turn<'_>) -> Frame {
-        let (place, receiver) = match &frame.route {
+        let (destination, receiver) = match &frame.route {
             Route::Everyone => (SealDestination::Everyone, ""),
             Route::One(name) => (SealDestination::Inbox, &**name),
             Route::Anyone => (SealDestination::Anyone, ""),
             Route::Combiner => (SealDestination::Combiner, ""),
             Route::Log => (SealDestination::Log, ""),
         };
-        let body = self.keys.seal(frame.body, place, [&node.config.cluster, receiver], || nonce(turn));
+        let body = self.keys.seal(frame.body, destination, [&node.config.cluster, receiver], || nonce(turn));
         Frame { body, ..frame }
     }
 
@@ -73,9 +73,9 @@ impl Sealing {
         &mut self,
         node: &mut Node,
         bytes: &'b [u8],
-        places: &[SealDestination],
+        destinations: &[SealDestination],
     ) -> Result<Opened<'b>, UnsealError> {
-        let opened = self.keys.open(bytes, places, [&node.config.cluster, &node.name]);
+        let opened = self.keys.open(bytes, destinations, [&node.config.cluster, &node.name]);
         opened.inspect_err(|unopened| match unopened {
             UnsealError::Unsealed | UnsealError::OtherKey(_) => node.counts.dropped.other_key += 1,
             UnsealError::Forged => node.counts.dropped.forged += 1,
@@ -118,9 +118,9 @@ impl Sealing {
         &mut self,
         node: &mut Node,
         bytes: &'b [u8],
-        places: &[SealDestination],
+        destinations: &[SealDestination],
     ) -> Option<Cow<'b, [u8]>> {
-        let opened = self.unseal(node, bytes, places);
+        let opened = self.unseal(node, bytes, destinations);
         match &opened {
             Ok(opened) if opened.is_outdated && self.state == KeyState::Current => {
                 self.state = KeyState::Outdated;
@@ -133,11 +133,11 @@ impl Sealing {
 
     /// Decrypts a message from the broker log, or a frame that the host has stored.
     pub fn unseal_replayed<'b>(&mut self, node: &mut Node, body: &'b [u8]) -> Option<Cow<'b, [u8]>> {
-        let places = [SealDestination::Everyone, SealDestination::Combiner, SealDestination::Log];
+        let destinations = [SealDestination::Everyone, SealDestination::Combiner, SealDestination::Log];
         if !node.is_awake {
-            return self.unseal_stored(node, body, &places);
+            return self.unseal_stored(node, body, &destinations);
         }
-        let opened = self.unseal(node, body, &places);
+        let opened = self.unseal(node, body, &destinations);
         match (&opened, self.log) {
             (Ok(_) | Err(UnsealError::Forged), _) | (_, LogCoverage::Covered) => {}
             (Err(unopened), _) => self.log = LogCoverage::Lacking(*unopened, None),

@@ -327,9 +327,9 @@ fn write_once(
     mut operations: Vec<(String, DataType, Operation)>,
     turn: &mut Turn<'_>,
 ) -> Result<(), RequestError> {
-    let once = write_key(run.id);
+    let idempotency_key = write_key(run.id);
     let done = TriggerRun { is_done: true, ..run.clone() };
-    if once.first_record(&node.store).is_some() {
+    if idempotency_key.first_record(&node.store).is_some() {
         // An earlier attempt already applied the trigger's write. Only record the run, and skip the
         // validation below, which might reject the write now.
         record_run(node, name, &done, turn);
@@ -339,7 +339,7 @@ fn write_once(
     // Add the record of this firing last. Writing it disables the store's size limit for the rest
     // of the transaction, and the trigger's own writes must respect that limit.
     operations.push(record(name, &done));
-    node.apply(&operations, None, Some(once), true, turn)?;
+    node.apply(&operations, None, Some(idempotency_key), true, turn)?;
     node.counts.fired += 1;
     node.flush_all(turn);
     Ok(())
@@ -370,8 +370,8 @@ pub fn show(node: &Node, views: &ViewRegistry, name: &str) -> Option<String> {
         Some(run) => (run.state(), run.attempts, run.error),
         None => {
             let when = TriggerDefinition::parse(definition).ok()?.when;
-            let refusal = when.is_reached(&node.store, views).err();
-            ("waiting", 0, refusal.map(|refusal| format!("{}: {}", quoted(when.subject()), refusal.message())))
+            let rejection = when.is_reached(&node.store, views).err();
+            ("waiting", 0, rejection.map(|rejection| format!("{}: {}", quoted(when.subject()), rejection.message())))
         }
     };
     let error = error.map(|error| format!(r#","error":{}"#, json::text(&error))).unwrap_or_default();

@@ -38,14 +38,14 @@ mod tests {
     fn removing_fields_before_their_ttls_is_not_quadratic() {
         const FIELDS: usize = 1_024;
         for stride in [1, FIELDS - 1, 397] {
-            let mut site = TestReplica::new(1);
+            let mut replica = TestReplica::new(1);
             for field in 0..FIELDS {
                 let update = format!(r#"{{"update":{{"{field}":{{"type":"ewflag","enable":true}}}},"expires_in":9}}"#);
-                site.run(DataType::Map, &update).unwrap();
+                replica.run(DataType::Map, &update).unwrap();
             }
-            let cells = site.store.cells_of_key("key", DataType::Map).map(|(cell, _)| cell.clone());
+            let cells = replica.store.cells_of_key("key", DataType::Map).map(|(cell, _)| cell.clone());
             let (fields, mut steps) = (cells.filter(Cell::has_value).collect::<Vec<_>>(), 0);
-            let mut write = Write::begin(&mut site.store, site.writer, usize::MAX);
+            let mut write = Write::begin(&mut replica.store, replica.writer, usize::MAX);
             for field in (0..FIELDS).map(|index| &fields[index * stride % FIELDS]) {
                 assert_eq!(write.store().key_count(), 1);
                 write.drop_cell(field);

@@ -80,9 +80,9 @@ pub fn delete(write: &mut Write<'_>, cell: &Cell, observed: Option<&ObservedCont
     Ok(())
 }
 
-/// Returns whether a deletion must keep the totals of dead writers that garbage collection has
-/// summed or is about to sum. These totals can only be deleted together, so the function fails if
-/// the client has read only some of them.
+/// Returns whether a deletion must keep the totals of dead writers that folding has summed or is
+/// about to sum. These totals can only be deleted together, so the function fails if the client has
+/// read only some of them.
 fn keeps_folded(
     store: &Store,
     cell: &Cell,
@@ -214,8 +214,8 @@ mod tests {
     use crate::store::DotRange;
     use crate::types::test_replica::TestReplica;
 
-    fn run(site: &mut TestReplica, leaf: DataType, operations: &[&str]) -> Result<(), RequestError> {
-        operations.iter().try_for_each(|operation| site.run(leaf, operation).map(|_| ()))
+    fn run(replica: &mut TestReplica, leaf: DataType, operations: &[&str]) -> Result<(), RequestError> {
+        operations.iter().try_for_each(|operation| replica.run(leaf, operation).map(|_| ()))
     }
 
     #[test]
@@ -251,46 +251,46 @@ mod tests {
 
     #[test]
     fn zero_writes_nothing() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         for (leaf, operation) in [
             (DataType::GCounter, r#"{"increment":0}"#),
             (DataType::PnCounter, r#"{"increment":0}"#),
             (DataType::PnCounter, r#"{"decrement":0}"#),
         ] {
-            assert!(site.run(leaf, operation).unwrap().is_empty());
-            assert_eq!(site.read(leaf), None);
+            assert!(replica.run(leaf, operation).unwrap().is_empty());
+            assert_eq!(replica.read(leaf), None);
         }
-        assert!(site.store.is_empty());
+        assert!(replica.store.is_empty());
     }
 
     #[test]
     fn gcounter_overflows_above_u64_max() {
-        let mut site = TestReplica::new(1);
-        run(&mut site, DataType::GCounter, &[r#"{"increment":18446744073709551615}"#]).unwrap();
-        assert_eq!(run(&mut site, DataType::GCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
-        assert_eq!(site.read(DataType::GCounter).as_deref(), Some("18446744073709551615"));
+        let mut replica = TestReplica::new(1);
+        run(&mut replica, DataType::GCounter, &[r#"{"increment":18446744073709551615}"#]).unwrap();
+        assert_eq!(run(&mut replica, DataType::GCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
+        assert_eq!(replica.read(DataType::GCounter).as_deref(), Some("18446744073709551615"));
     }
 
     #[test]
     fn pncounter_has_the_range_of_i64() {
-        let mut site = TestReplica::new(1);
-        run(&mut site, DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]).unwrap();
-        assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
+        let mut replica = TestReplica::new(1);
+        run(&mut replica, DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]).unwrap();
+        assert_eq!(run(&mut replica, DataType::PnCounter, &[r#"{"increment":1}"#]), Err(RequestError::Overflow));
         // The largest possible decrement takes the value from `i64::MAX` to `i64::MIN`.
-        run(&mut site, DataType::PnCounter, &[r#"{"decrement":18446744073709551615}"#]).unwrap();
-        assert_eq!(site.read(DataType::PnCounter).as_deref(), Some("-9223372036854775808"));
-        assert_eq!(run(&mut site, DataType::PnCounter, &[r#"{"decrement":1}"#]), Err(RequestError::Overflow));
-        assert_eq!(site.read(DataType::PnCounter).as_deref(), Some("-9223372036854775808"));
+        run(&mut replica, DataType::PnCounter, &[r#"{"decrement":18446744073709551615}"#]).unwrap();
+        assert_eq!(replica.read(DataType::PnCounter).as_deref(), Some("-9223372036854775808"));
+        assert_eq!(run(&mut replica, DataType::PnCounter, &[r#"{"decrement":1}"#]), Err(RequestError::Overflow));
+        assert_eq!(replica.read(DataType::PnCounter).as_deref(), Some("-9223372036854775808"));
     }
 
     #[test]
     fn cancelling_updates_do_not_overflow() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         for _ in 0..3 {
-            run(&mut site, DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]).unwrap();
-            run(&mut site, DataType::PnCounter, &[r#"{"decrement":9223372036854775807}"#]).unwrap();
+            run(&mut replica, DataType::PnCounter, &[r#"{"increment":9223372036854775807}"#]).unwrap();
+            run(&mut replica, DataType::PnCounter, &[r#"{"decrement":9223372036854775807}"#]).unwrap();
         }
-        assert_eq!(site.read(DataType::PnCounter).as_deref(), Some("0"));
+        assert_eq!(replica.read(DataType::PnCounter).as_deref(), Some("0"));
     }
 
     #[test]
@@ -351,14 +351,14 @@ mod tests {
     proptest! {
         #[test]
         fn a_pncounter_is_a_sum(steps in prop::collection::vec((0..3_usize, any::<bool>(), 0..1000_u64), 0..40)) {
-            let mut sites = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)];
+            let mut replicas = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)];
             let mut sum = 0_i64;
             for (at, up, by) in steps {
                 let (name, signed) = if up { ("increment", by as i64) } else { ("decrement", -(by as i64)) };
-                sites[at].run(DataType::PnCounter, &format!(r#"{{"{name}":{by}}}"#)).unwrap();
+                replicas[at].run(DataType::PnCounter, &format!(r#"{{"{name}":{by}}}"#)).unwrap();
                 sum += signed;
             }
-            let [mut first, second, third] = sites;
+            let [mut first, second, third] = replicas;
             first.merge_from(&second);
             first.merge_from(&third);
             let value = first.read(DataType::PnCounter).map_or(0, |json| json.parse().unwrap());

@@ -64,12 +64,12 @@ mod tests {
 
     /// Returns the register's value after setting each of `numbers` in order.
     fn after(leaf: DataType, numbers: &[&str]) -> String {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         for number in numbers {
-            site.run(leaf, &format!(r#"{{"set":{number}}}"#)).unwrap();
+            replica.run(leaf, &format!(r#"{{"set":{number}}}"#)).unwrap();
         }
-        assert_eq!(site.store.entry_count(), 1);
-        site.read(leaf).unwrap()
+        assert_eq!(replica.store.entry_count(), 1);
+        replica.read(leaf).unwrap()
     }
 
     #[test]
@@ -82,12 +82,12 @@ mod tests {
     #[test]
     fn losing_number_writes_nothing() {
         for (leaf, beaten) in [(DataType::MaxRegister, "2"), (DataType::MinRegister, "4")] {
-            let mut site = TestReplica::new(1);
-            site.run(leaf, r#"{"set":3}"#).unwrap();
+            let mut replica = TestReplica::new(1);
+            replica.run(leaf, r#"{"set":3}"#).unwrap();
             for number in [beaten, "3"] {
-                assert!(site.run(leaf, &format!(r#"{{"set":{number}}}"#)).unwrap().is_empty(), "{leaf:?} {number}");
+                assert!(replica.run(leaf, &format!(r#"{{"set":{number}}}"#)).unwrap().is_empty(), "{leaf:?} {number}");
             }
-            assert_eq!(site.read(leaf).as_deref(), Some("3"));
+            assert_eq!(replica.read(leaf).as_deref(), Some("3"));
         }
     }
 
@@ -103,12 +103,12 @@ mod tests {
 
     #[test]
     fn deletion_forgets_the_extreme() {
-        let mut site = TestReplica::new(1);
-        site.run(DataType::MaxRegister, r#"{"set":5}"#).unwrap();
-        site.run(DataType::MaxRegister, r#"{"delete":true}"#).unwrap();
-        assert_eq!(site.read(DataType::MaxRegister), None);
-        site.run(DataType::MaxRegister, r#"{"set":1}"#).unwrap();
-        assert_eq!(site.read(DataType::MaxRegister).as_deref(), Some("1"));
+        let mut replica = TestReplica::new(1);
+        replica.run(DataType::MaxRegister, r#"{"set":5}"#).unwrap();
+        replica.run(DataType::MaxRegister, r#"{"delete":true}"#).unwrap();
+        assert_eq!(replica.read(DataType::MaxRegister), None);
+        replica.run(DataType::MaxRegister, r#"{"set":1}"#).unwrap();
+        assert_eq!(replica.read(DataType::MaxRegister).as_deref(), Some("1"));
     }
 
     #[test]

@@ -29,15 +29,15 @@ mod tests {
     #[test]
     fn flag_exists_after_first_write() {
         for leaf in [DataType::EwFlag, DataType::DwFlag] {
-            let mut site = TestReplica::new(1);
-            assert_eq!(site.read(leaf), None, "{leaf:?}");
-            site.run(leaf, DISABLE).unwrap();
-            assert_eq!(site.read(leaf).as_deref(), Some("false"), "{leaf:?}");
-            site.run(leaf, ENABLE).unwrap();
-            assert_eq!(site.read(leaf).as_deref(), Some("true"), "{leaf:?}");
-            assert_eq!(site.store.entry_count(), 1, "{leaf:?}");
-            site.run(leaf, r#"{"delete":true}"#).unwrap();
-            assert_eq!(site.read(leaf), None, "{leaf:?}");
+            let mut replica = TestReplica::new(1);
+            assert_eq!(replica.read(leaf), None, "{leaf:?}");
+            replica.run(leaf, DISABLE).unwrap();
+            assert_eq!(replica.read(leaf).as_deref(), Some("false"), "{leaf:?}");
+            replica.run(leaf, ENABLE).unwrap();
+            assert_eq!(replica.read(leaf).as_deref(), Some("true"), "{leaf:?}");
+            assert_eq!(replica.store.entry_count(), 1, "{leaf:?}");
+            replica.run(leaf, r#"{"delete":true}"#).unwrap();
+            assert_eq!(replica.read(leaf), None, "{leaf:?}");
         }
     }
 

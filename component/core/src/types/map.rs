@@ -75,32 +75,32 @@ mod tests {
     use super::*;
     use crate::types::test_replica::TestReplica;
 
-    fn update(site: &mut TestReplica, fields: &str) -> Result<bool, RequestError> {
-        let dots = site.run(DataType::Map, &format!(r#"{{"update":{{{fields}}}}}"#))?;
+    fn update(replica: &mut TestReplica, fields: &str) -> Result<bool, RequestError> {
+        let dots = replica.run(DataType::Map, &format!(r#"{{"update":{{{fields}}}}}"#))?;
         Ok(!dots.is_empty())
     }
 
-    fn read_map(site: &TestReplica) -> Option<String> {
-        site.read(DataType::Map)
+    fn read_map(replica: &TestReplica) -> Option<String> {
+        replica.read(DataType::Map)
     }
 
     #[test]
     fn map_renders_fields_by_type() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         update(
-            &mut site,
+            &mut replica,
             r#""visits":{"type":"gcounter","increment":3},
                "tags":{"type":"orset","add":["a"]},
                "by-day":{"type":"map","update":{"mon":{"type":"gcounter","increment":1}}}"#,
         )
         .unwrap();
         let expected = r#"{"by-day":{"map":{"mon":{"gcounter":1}}},"tags":{"orset":["a"]},"visits":{"gcounter":3}}"#;
-        assert_eq!(read_map(&site).as_deref(), Some(expected));
+        assert_eq!(read_map(&replica).as_deref(), Some(expected));
     }
 
     #[test]
     fn all_field_types_are_supported() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         for (data_type, operation, value) in [
             (DataType::GCounter, r#""increment":1"#, "1"),
             (DataType::PnCounter, r#""decrement":1"#, "-1"),
@@ -119,14 +119,14 @@ mod tests {
             (DataType::Map, r#""update":{"in":{"type":"gcounter","increment":1}}"#, r#"{"in":{"gcounter":1}}"#),
         ] {
             let name = data_type.name();
-            update(&mut site, &format!(r#""f":{{"type":"{name}",{operation}}}"#)).unwrap();
-            let read = read_map(&site).unwrap();
+            update(&mut replica, &format!(r#""f":{{"type":"{name}",{operation}}}"#)).unwrap();
+            let read = read_map(&replica).unwrap();
             assert!(read.contains(&format!(r#""{name}":{value}"#)), "{name}: {read}");
         }
         let leaves =
             DataType::ALL.into_iter().filter(|data_type| data_type.can_be_field() && *data_type != DataType::Map);
         let types = leaves.chain([DataType::Map]).map(|data_type| format!("\"{}\":", data_type.name()));
-        let read = read_map(&site).unwrap();
+        let read = read_map(&replica).unwrap();
         let places: Vec<usize> = types.map(|name| read.find(&name).unwrap()).collect();
         assert_eq!(read.matches("\"f\":").count(), 1, "types under one name share its object");
         // `gcounter` appears twice in the JSON. `find` returns the occurrence in the outer map,
@@ -136,19 +136,19 @@ mod tests {
 
     #[test]
     fn names_of_fields_are_escaped() {
-        let mut site = TestReplica::new(1);
-        update(&mut site, r#""a\"\\\n\u0000é{":{"type":"ewflag","enable":true}"#).unwrap();
-        let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
+        let mut replica = TestReplica::new(1);
+        update(&mut replica, r#""a\"\\\n\u0000é{":{"type":"ewflag","enable":true}"#).unwrap();
+        let value: serde_json::Value = serde_json::from_str(&read_map(&replica).unwrap()).unwrap();
         assert_eq!(value["a\"\\\n\0é{"]["ewflag"], true);
         // A value that ends in `{` must not suppress the comma before the next field.
-        update(&mut site, r#""b":{"type":"lwwregister","set":"{"},"c":{"type":"ewflag","enable":true}"#).unwrap();
-        let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
+        update(&mut replica, r#""b":{"type":"lwwregister","set":"{"},"c":{"type":"ewflag","enable":true}"#).unwrap();
+        let value: serde_json::Value = serde_json::from_str(&read_map(&replica).unwrap()).unwrap();
         assert_eq!(value.as_object().unwrap().len(), 3);
     }
 
     #[test]
     fn no_op_update_writes_nothing() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         for fields in [
             "",
             r#""f":{"type":"map","update":{}}"#,
@@ -156,35 +156,35 @@ mod tests {
             r#""f":{"type":"orset","add":[]}"#,
             r#""f":{"type":"map","remove":["x"]}"#,
         ] {
-            assert!(!update(&mut site, fields).unwrap(), "{fields}");
+            assert!(!update(&mut replica, fields).unwrap(), "{fields}");
         }
-        assert!(site.run(DataType::Map, r#"{"remove":["f"]}"#).unwrap().is_empty());
-        assert!(site.run(DataType::Map, r#"{"remove":[]}"#).unwrap().is_empty());
-        assert_eq!(read_map(&site), None);
-        assert!(site.store.is_empty());
+        assert!(replica.run(DataType::Map, r#"{"remove":["f"]}"#).unwrap().is_empty());
+        assert!(replica.run(DataType::Map, r#"{"remove":[]}"#).unwrap().is_empty());
+        assert_eq!(read_map(&replica), None);
+        assert!(replica.store.is_empty());
     }
 
     #[test]
     fn remove_drops_only_the_named_subtree() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         for name in ["f", "f\u{0}", "fa", "e"] {
             let name = serde_json::Value::from(name);
-            update(&mut site, &format!(r#"{name}:{{"type":"gcounter","increment":1}}"#)).unwrap();
-            update(&mut site, &format!(r#"{name}:{{"type":"orset","add":[1,2]}}"#)).unwrap();
+            update(&mut replica, &format!(r#"{name}:{{"type":"gcounter","increment":1}}"#)).unwrap();
+            update(&mut replica, &format!(r#"{name}:{{"type":"orset","add":[1,2]}}"#)).unwrap();
             let inner = r#"{"x":{"type":"map","update":{"f":{"type":"ewflag","enable":true}}}}"#;
-            update(&mut site, &format!(r#"{name}:{{"type":"map","update":{inner}}}"#)).unwrap();
+            update(&mut replica, &format!(r#"{name}:{{"type":"map","update":{inner}}}"#)).unwrap();
         }
-        site.run(DataType::Map, r#"{"remove":["f"]}"#).unwrap();
-        let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
+        replica.run(DataType::Map, r#"{"remove":["f"]}"#).unwrap();
+        let value: serde_json::Value = serde_json::from_str(&read_map(&replica).unwrap()).unwrap();
         let names: Vec<&String> = value.as_object().unwrap().keys().collect();
         assert_eq!(names, ["e", "f\u{0}", "fa"]);
         assert_eq!(value["fa"]["map"]["x"]["map"]["f"]["ewflag"], true);
         // Remove a field of a nested map.
-        update(&mut site, r#""fa":{"type":"map","remove":["x"]}"#).unwrap();
-        let value: serde_json::Value = serde_json::from_str(&read_map(&site).unwrap()).unwrap();
+        update(&mut replica, r#""fa":{"type":"map","remove":["x"]}"#).unwrap();
+        let value: serde_json::Value = serde_json::from_str(&read_map(&replica).unwrap()).unwrap();
         assert_eq!(value["fa"].as_object().unwrap().len(), 2, "the map is gone, counter and set are left");
-        site.run(DataType::Map, r#"{"remove":["e","f\u0000","fa"]}"#).unwrap();
-        assert_eq!(read_map(&site), None, "without leaves it does not exist");
+        replica.run(DataType::Map, r#"{"remove":["e","f\u0000","fa"]}"#).unwrap();
+        assert_eq!(read_map(&replica), None, "without leaves it does not exist");
     }
 
     #[test]
@@ -232,27 +232,27 @@ mod tests {
             (names(2, PATH_MAX_BYTES / 2), true),
             ([names(2, PATH_MAX_BYTES / 2 - 1), names(1, 3)].concat(), false),
         ] {
-            let mut site = TestReplica::new(1);
-            let written = site.run(DataType::Map, &nested(&path));
+            let mut replica = TestReplica::new(1);
+            let written = replica.run(DataType::Map, &nested(&path));
             let bytes: usize = path.iter().map(String::len).sum();
             match written {
                 Ok(_) => assert!(fits, "{} fields, {bytes} bytes", path.len()),
                 Err(RequestError::BadValue(_)) => assert!(!fits, "{} fields, {bytes} bytes", path.len()),
                 Err(other) => panic!("{other:?}"),
             }
-            assert_eq!(read_map(&site).is_some(), fits);
+            assert_eq!(read_map(&replica).is_some(), fits);
         }
     }
 
     #[test]
     fn one_bad_field_fails_the_whole_update() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         let good = r#""a":{"type":"gcounter","increment":18446744073709551615}"#;
-        update(&mut site, good).unwrap();
-        let before = (site.store.root(), read_map(&site));
+        update(&mut replica, good).unwrap();
+        let before = (replica.store.root(), read_map(&replica));
         let mixed = r#""0":{"type":"orset","add":["x"]},"a":{"type":"gcounter","increment":1}"#;
-        assert_eq!(update(&mut site, mixed), Err(RequestError::Overflow));
-        assert_eq!((site.store.root(), read_map(&site)), before);
-        site.store.assert_invariants();
+        assert_eq!(update(&mut replica, mixed), Err(RequestError::Overflow));
+        assert_eq!((replica.store.root(), read_map(&replica)), before);
+        replica.store.assert_invariants();
     }
 }

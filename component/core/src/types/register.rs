@@ -91,9 +91,9 @@ mod tests {
                 (r#""\u00e9\n\"""#, r#""é\n\"""#),
                 (r#"{"b": [1, {}], "a": ""}"#, r#"{"a":"","b":[1,{}]}"#),
             ] {
-                let mut site = TestReplica::new(1);
-                site.run(leaf, &format!(r#"{{"set":{sent}}}"#)).unwrap();
-                assert_eq!(site.read(leaf), Some(format!("{open}{read}{close}")), "{leaf:?}");
+                let mut replica = TestReplica::new(1);
+                replica.run(leaf, &format!(r#"{{"set":{sent}}}"#)).unwrap();
+                assert_eq!(replica.read(leaf), Some(format!("{open}{read}{close}")), "{leaf:?}");
             }
         }
     }

@@ -41,7 +41,9 @@ impl Restoration {
                     Ok(write.put(cell, &total::running(cell.leaf, *amount))?)
                 })
             }
-            Self::Definition(within, definition) => catalog::write(write, *within, name, Some(definition), stamp),
+            Self::Definition(catalog_kind, definition) => {
+                catalog::write(write, *catalog_kind, name, Some(definition), stamp)
+            }
             Self::Trigger(id, definition) => {
                 catalog::write(write, SystemCatalog::Triggers, name, None, stamp)?;
                 catalog::put(write, &SystemCatalog::Triggers.cell(name), *id, definition, stamp)

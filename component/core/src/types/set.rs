@@ -119,35 +119,37 @@ mod tests {
     #[test]
     fn elements_are_any_json_in_canonical_form_and_order() {
         for leaf in SETS {
-            let mut site = TestReplica::new(1);
-            site.run(leaf, r#"{"add":["b", 1, 1.0, null, {"z": [ ], "a": true}, [2, "é"], "a", "\u0061"]}"#).unwrap();
+            let mut replica = TestReplica::new(1);
+            replica
+                .run(leaf, r#"{"add":["b", 1, 1.0, null, {"z": [ ], "a": true}, [2, "é"], "a", "\u0061"]}"#)
+                .unwrap();
             let expected = r#"["a","b",1,1.0,[2,"é"],null,{"a":true,"z":[]}]"#;
-            assert_eq!(site.read(leaf).as_deref(), Some(expected), "{leaf:?}");
+            assert_eq!(replica.read(leaf).as_deref(), Some(expected), "{leaf:?}");
         }
     }
 
     #[test]
     fn duplicate_elements_are_stored_once() {
         for leaf in SETS {
-            let mut site = TestReplica::new(1);
-            site.run(leaf, r#"{"add":[{"a":1,"b":2},"x",{"b":2,"a":1},"x"]}"#).unwrap();
-            assert_eq!(site.store.entry_count(), 2, "{leaf:?}");
+            let mut replica = TestReplica::new(1);
+            replica.run(leaf, r#"{"add":[{"a":1,"b":2},"x",{"b":2,"a":1},"x"]}"#).unwrap();
+            assert_eq!(replica.store.entry_count(), 2, "{leaf:?}");
         }
     }
 
     #[test]
     fn no_op_writes_nothing() {
-        let mut site = TestReplica::new(1);
+        let mut replica = TestReplica::new(1);
         for leaf in SETS {
-            assert!(site.run(leaf, r#"{"add":[]}"#).unwrap().is_empty(), "{leaf:?}");
-            assert_eq!(site.read(leaf), None, "{leaf:?}");
+            assert!(replica.run(leaf, r#"{"add":[]}"#).unwrap().is_empty(), "{leaf:?}");
+            assert_eq!(replica.read(leaf), None, "{leaf:?}");
         }
-        assert!(site.run(DataType::OrSet, r#"{"remove":["absent"]}"#).unwrap().is_empty());
-        assert!(site.run(DataType::OrSet, r#"{"remove":[]}"#).unwrap().is_empty());
-        assert!(site.run(DataType::RwSet, r#"{"remove":[]}"#).unwrap().is_empty());
-        assert!(site.store.is_empty());
-        site.run(DataType::GSet, r#"{"add":["x"]}"#).unwrap();
-        assert!(site.run(DataType::GSet, r#"{"add":["x"]}"#).unwrap().is_empty(), "a gset has it already");
+        assert!(replica.run(DataType::OrSet, r#"{"remove":["absent"]}"#).unwrap().is_empty());
+        assert!(replica.run(DataType::OrSet, r#"{"remove":[]}"#).unwrap().is_empty());
+        assert!(replica.run(DataType::RwSet, r#"{"remove":[]}"#).unwrap().is_empty());
+        assert!(replica.store.is_empty());
+        replica.run(DataType::GSet, r#"{"add":["x"]}"#).unwrap();
+        assert!(replica.run(DataType::GSet, r#"{"add":["x"]}"#).unwrap().is_empty(), "a gset has it already");
     }
 
     #[test]
@@ -195,11 +197,11 @@ mod tests {
     fn large_numbers_stay_distinct() {
         let ids = ["10769150350006150715113082367", "10769150350006150715113082368", "10769150350006150715113082369"];
         for leaf in [DataType::OrSet, DataType::RwSet] {
-            let mut site = TestReplica::new(1);
-            site.run(leaf, &format!(r#"{{"add":[{}]}}"#, ids.join(","))).unwrap();
-            assert_eq!(site.read(leaf), Some(format!("[{}]", ids.join(","))));
-            site.run(leaf, &format!(r#"{{"remove":[{}]}}"#, ids[1])).unwrap();
-            assert_eq!(site.read(leaf), Some(format!("[{},{}]", ids[0], ids[2])));
+            let mut replica = TestReplica::new(1);
+            replica.run(leaf, &format!(r#"{{"add":[{}]}}"#, ids.join(","))).unwrap();
+            assert_eq!(replica.read(leaf), Some(format!("[{}]", ids.join(","))));
+            replica.run(leaf, &format!(r#"{{"remove":[{}]}}"#, ids[1])).unwrap();
+            assert_eq!(replica.read(leaf), Some(format!("[{},{}]", ids[0], ids[2])));
         }
     }
 
@@ -214,11 +216,11 @@ mod tests {
             (r#"[{"id":10769150350006150715113082367}]"#, r#"[{"id":1.076915035000615e+28}]"#),
         ] {
             for leaf in [DataType::OrSet, DataType::RwSet] {
-                let mut site = TestReplica::new(1);
-                site.run(leaf, &format!(r#"{{"add":[{stored},"x"]}}"#)).unwrap();
-                assert!(site.read(leaf).is_some_and(|value| value.contains(stored)), "{stored} has that form still");
-                site.run(leaf, &format!(r#"{{"remove":[{sent}]}}"#)).unwrap();
-                assert_eq!(site.read(leaf).as_deref(), Some(r#"["x"]"#), "{leaf:?} {sent}");
+                let mut replica = TestReplica::new(1);
+                replica.run(leaf, &format!(r#"{{"add":[{stored},"x"]}}"#)).unwrap();
+                assert!(replica.read(leaf).is_some_and(|value| value.contains(stored)), "{stored} has that form still");
+                replica.run(leaf, &format!(r#"{{"remove":[{sent}]}}"#)).unwrap();
+                assert_eq!(replica.read(leaf).as_deref(), Some(r#"["x"]"#), "{leaf:?} {sent}");
             }
         }
     }
@@ -226,10 +228,10 @@ mod tests {
     #[test]
     fn exact_match_does_not_remove_rounded_form() {
         for leaf in [DataType::OrSet, DataType::RwSet] {
-            let mut site = TestReplica::new(1);
-            site.run(leaf, r#"{"add":[0.1,0.10000000000000001]}"#).unwrap();
-            site.run(leaf, r#"{"remove":[0.10000000000000001]}"#).unwrap();
-            assert_eq!(site.read(leaf).as_deref(), Some("[0.1]"), "{leaf:?}");
+            let mut replica = TestReplica::new(1);
+            replica.run(leaf, r#"{"add":[0.1,0.10000000000000001]}"#).unwrap();
+            replica.run(leaf, r#"{"remove":[0.10000000000000001]}"#).unwrap();
+            assert_eq!(replica.read(leaf).as_deref(), Some("[0.1]"), "{leaf:?}");
         }
     }
 
@@ -265,14 +267,14 @@ mod tests {
         #[test]
         fn each_set_follows_its_plain_model(steps in prop::collection::vec((0..3_usize, any::<bool>()), 1..12)) {
             for leaf in [DataType::OrSet, DataType::RwSet] {
-                let mut sites = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)];
+                let mut replicas = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)];
                 let mut last = [None; 3];
                 for (at, add) in &steps {
                     let name = if *add { "add" } else { "remove" };
-                    sites[*at].run(leaf, &format!(r#"{{"{name}":["x"]}}"#)).unwrap();
+                    replicas[*at].run(leaf, &format!(r#"{{"{name}":["x"]}}"#)).unwrap();
                     last[*at] = Some(*add);
                 }
-                let [mut first, second, third] = sites;
+                let [mut first, second, third] = replicas;
                 first.merge_from(&second);
                 first.merge_from(&third);
                 let last_operations: BTreeSet<bool> = last.into_iter().flatten().collect();

@@ -122,15 +122,15 @@ mod tests {
             (DataType::MvRegister, r#"{"set":"x"}"#, vec![r#""x""#], vec![r#"["x"]"#]),
             (DataType::IVar, r#"{"set":"x"}"#, vec![r#""x""#], vec![r#""y""#]),
         ] {
-            let mut site = TestReplica::new(1);
-            let is_reached = |site: &TestReplica, text: &str| {
+            let mut replica = TestReplica::new(1);
+            let is_reached = |replica: &TestReplica, text: &str| {
                 let bound = Threshold::parse(data_type, text).unwrap_or_else(|error| panic!("{}", error.message()));
-                bound.is_reached(&site.store, "key", data_type)
+                bound.is_reached(&replica.store, "key", data_type)
             };
-            assert!(!is_reached(&site, reached[0]), "a key that does not exist has reached nothing");
-            site.run(data_type, operation).unwrap();
-            assert!(reached.iter().all(|text| is_reached(&site, text)), "{data_type:?}");
-            assert!(!beyond.iter().any(|text| is_reached(&site, text)), "{data_type:?}");
+            assert!(!is_reached(&replica, reached[0]), "a key that does not exist has reached nothing");
+            replica.run(data_type, operation).unwrap();
+            assert!(reached.iter().all(|text| is_reached(&replica, text)), "{data_type:?}");
+            assert!(!beyond.iter().any(|text| is_reached(&replica, text)), "{data_type:?}");
         }
     }
 

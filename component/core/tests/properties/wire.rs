@@ -83,7 +83,7 @@ fn short_dots() -> impl Strategy<Value = ShortDots> {
 
 fn overlay_delta() -> impl Strategy<Value = OverlayDelta> {
     let claim = ("[a-z0-9_.-]{1,64}", number(), any::<u32>(), any::<bool>())
-        .prop_map(|(root, beat, distance, is_child)| TreePosition { root, heartbeat: beat, distance, is_child });
+        .prop_map(|(root, heartbeat, distance, is_child)| TreePosition { root, heartbeat, distance, is_child });
     (number(), prop::option::of(claim), chunk(), any::<u64>()).prop_map(|(number, claim, chunk, known)| {
         let mut nth = 0;
         let chunk = CompactDelta::of(chunk, |_| {

@@ -31,8 +31,7 @@ use crate::render;
 use crate::vectors::to_hex;
 
 const CLUSTER: &str = "a-cluster";
-/// Fixed writer ids: two from the same era (the time period encoded in an id), and one from the
-/// next.
+/// Fixed writer ids: two from the same era, and one from the next.
 const FIRST: WriterId = WriterId(0x0000_ec38_0123_4567_89ab_cdef_0011_2233);
 const SECOND: WriterId = WriterId(0x0000_ec38_fedc_ba98_7654_3210_ffee_ddcc);
 const THIRD: WriterId = WriterId(0x0000_ec39_0000_0000_0000_0000_0000_0007);
@@ -306,12 +305,12 @@ fn ranges() -> DotRanges {
         .collect()
 }
 
-fn repair_request(want: RepairQuery) -> FrameBody {
+fn repair_request(query: RepairQuery) -> FrameBody {
     FrameBody::RepairRequest(RepairRequest {
         session: 0xfedc_ba98_7654_3210,
         budget_bytes: 262_144,
         until_ms: 1_795_000_002_000,
-        query: want,
+        query,
     })
 }
 
@@ -431,8 +430,7 @@ fn frames() -> Vec<(&'static str, Frame)> {
     ]
 }
 
-/// Returns a chunk with every kind of entry that garbage collection of dead writers (folding)
-/// creates.
+/// Returns a chunk with every kind of entry that folding creates.
 fn folding() -> Chunk {
     let (until, seen, leaf) = (SECOND.rank(), Digest([1, u64::MAX]), DataType::PnCounter);
     let ranks = || [(1, 7), (9, FIRST.rank())].into_iter().collect();

@@ -277,7 +277,7 @@ pub fn read(path: &str, args: &ReadArgs, has_ttls: bool) -> anyhow::Result<()> {
             match server.execute_with_retries(ClusterRequest { if_none_match: Some(ABSENT), ..request }, false) {
                 // The long poll ended with 304 Not Modified, so the key still does not exist.
                 // Report the 404 from the first request.
-                Err(Failure::Rejected(refusal)) if refusal.status == 304 => {
+                Err(Failure::Rejected(rejection)) if rejection.status == 304 => {
                     return Err(Failure::Rejected(absent).into());
                 }
                 outcome => outcome,
@@ -286,7 +286,7 @@ pub fn read(path: &str, args: &ReadArgs, has_ttls: bool) -> anyhow::Result<()> {
         outcome => outcome,
     };
     let response = match outcome {
-        Err(Failure::Rejected(refusal)) if refusal.status == 413 && path.starts_with("/v1/data/") => {
+        Err(Failure::Rejected(rejection)) if rejection.status == 413 && path.starts_with("/v1/data/") => {
             server.read(&path::with_query(path, &[("after", Some(String::new()))]), after)?
         }
         outcome => outcome?,

@@ -262,7 +262,7 @@ mod tests {
             (&["{\"increment\":1,\"decrement\":1}"], "this has 2"),
         ];
         for (words, part) in cases {
-            let error = parsed("orset", words, false).expect_err("refused");
+            let error = parsed("orset", words, false).expect_err("rejected");
             assert!(error.contains(part), "{words:?}: {error}");
         }
     }

@@ -192,7 +192,7 @@ fn is_transient(failure: &Failure) -> bool {
     match failure {
         Failure::Unreachable { .. } | Failure::NoResponse { .. } => true,
         // A proxy responds with 502 or 504 while it cannot reach a replica.
-        Failure::Rejected(refusal) => matches!(refusal.status, 502..=504),
+        Failure::Rejected(rejection) => matches!(rejection.status, 502..=504),
         _ => false,
     }
 }

@@ -136,7 +136,7 @@ mod tests {
             (&long_key, "this key has 1025"),
         ];
         for (line, part) in cases {
-            let error = parsed(line).expect_err("refused");
+            let error = parsed(line).expect_err("rejected");
             assert!(error.contains(part) && !error.contains("line 1"), "{line}: {error}");
         }
         assert_eq!(parse(1, b"{\xff}".to_vec()), Err("invalid UTF-8 after 1 bytes".to_owned()));

@@ -109,7 +109,7 @@ mod tests {
             (b"\x1f\x8b\x08", "compressed"),
             (b" [{\"type\":", "jq -c"),
         ] {
-            let error = LineReader::new(input).next().expect_err("it is refused");
+            let error = LineReader::new(input).next().expect_err("it is rejected");
             assert!(error.to_string().contains(part), "{input:?}: {error}");
         }
     }

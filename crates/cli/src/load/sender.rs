@@ -99,7 +99,7 @@ impl LoadState {
                 Ok(response) => match response.error_response() {
                     None if !response.incomplete => return None,
                     None => ("the responding replica is still bootstrapping".to_owned(), false),
-                    Some(refusal) => (refusal.reason(), refusal.outcome() == FailedWriteOutcome::Rejected),
+                    Some(rejection) => (rejection.reason(), rejection.outcome() == FailedWriteOutcome::Rejected),
                 },
                 Err(error) => (error.to_string(), false),
             };

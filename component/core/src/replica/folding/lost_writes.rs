@@ -1,10 +1,10 @@
-//! Rewrites local writes that were lost because peers garbage-collected their writer id while this
-//! replica could not reach the broker.
+//! Rewrites local writes that were lost because peers folded their writer id while this replica
+//! could not reach the broker.
 //!
-//! Writes accepted during an outage use an *offline* writer id, which is collected a week later
-//! than others. Writes that were in flight when the outage began have an ordinary id. When that id
-//! is collected, its last dot known to the peers is recorded, and the writes after that dot are
-//! made again.
+//! Writes accepted during an outage use an *offline* writer id, which is folded a week later than
+//! others. Writes that were in flight when the outage began have an ordinary id. When that id is
+//! folded, its last dot known to the peers is recorded, and the writes after that dot are made
+//! again.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ use crate::values::payload::{request, total};
 
 /// The writes that were unconfirmed when an outage began.
 #[derive(Debug, Default)]
-pub struct Rescue {
+pub struct LostWrites {
     /// The increments that the broker has not confirmed, by counter and by the first dot of the
     /// write. Each maps to the writer's total before the increment, or `None` if there was no
     /// total.
@@ -33,7 +33,7 @@ pub struct Rescue {
     keys: BTreeMap<Dot, Option<IdempotencyKey>>,
 }
 
-impl Rescue {
+impl LostWrites {
     /// Records the writes that are unconfirmed as an outage begins.
     pub fn track_unconfirmed(&mut self, node: &mut Node) {
         node.outbox.unconfirmed().for_each(|written| self.track(&mut node.store, written));
@@ -43,7 +43,7 @@ impl Rescue {
     pub fn track(&mut self, store: &mut Store, written: &PendingWrite) {
         let Dot { writer, seq } = written.first;
         store.late_writes.dots.insert_span(writer, seq.0, written.dots.of(writer).map_or(seq.0, |own| own.max()));
-        self.keys.insert(written.first, written.once.clone());
+        self.keys.insert(written.first, written.idempotency_key.clone());
         for count in &written.counts {
             let former = count.former.map(|(_, total)| total);
             self.increments.entry(count.cell.clone()).or_default().insert(written.first, former);
@@ -51,13 +51,13 @@ impl Rescue {
     }
 
     /// Stops tracking the writes from an outage. Called once peers have received them, so that
-    /// garbage collection can no longer drop them.
+    /// folding can no longer drop them.
     pub fn forget_unconfirmed(&mut self, node: &mut Node) {
         (*self, node.store.late_writes) = (Self::default(), LateWrites::default());
     }
 
-    /// Writes again the local entries that were dropped because peers garbage-collected their
-    /// writer before the entries arrived.
+    /// Writes again the local entries that were dropped because peers folded their writer before
+    /// the entries arrived.
     ///
     /// It may be unknown whether a write arrived in time. A value is then rewritten anyway: peers
     /// drop a late value but still remove the one that it overwrote, so doing nothing could lose
@@ -108,12 +108,12 @@ impl Rescue {
     fn was_retried_elsewhere(&self, node: &Node, dot: Dot) -> bool {
         let write = self.keys.range(..=dot).next_back().filter(|(first, _)| first.writer == dot.writer);
         write
-            .and_then(|(_, once)| once.as_ref())
-            .is_some_and(|once| once.is_applied_by_another(&node.store, dot.writer))
+            .and_then(|(_, idempotency_key)| idempotency_key.as_ref())
+            .is_some_and(|it| it.is_applied_by_another(&node.store, dot.writer))
     }
 
-    /// Returns the amount that a counter lost when its writer was garbage-collected: the increments
-    /// that peers had not received and that no client retried elsewhere.
+    /// Returns the amount that a counter lost when its writer was folded: the increments that peers
+    /// had not received and that no client retried elsewhere.
     fn missing_amount(&self, node: &Node, last: Dot, counter: &Cell, mut total: i128) -> i128 {
         let newest_first = self.increments.get(counter).into_iter().flat_map(|all| all.range(..=last).rev());
         let is_missing = |dot: Dot| dot.writer == last.writer && node.was_folded_without(dot) == Some(true);

@@ -1,5 +1,5 @@
-//! Computes the next step in garbage-collecting dead writers (folding) from the store and the time.
-//! `docs/internals/folding.md` explains the protocol.
+//! Computes the next folding step from the store and the time. `docs/internals/folding.md` explains
+//! the protocol.
 //!
 //! A replica *proposes* to collect all writers above some age, with a digest of their causal
 //! context. Any replica that has seen different dots from those writers withdraws the proposal. A
@@ -15,34 +15,32 @@ use crate::store::Store;
 use crate::time::Timestamp;
 use crate::values::payload::fold::{CutoffProposal, Fold, GcProgress, Tails};
 
-/// How long garbage collection of dead writers waits after the whole cluster may have been down, in
-/// multiples of `FoldTiming::wait_ms`. A replica with a newer checkpoint may still start in that
-/// time.
+/// How long folding waits after the whole cluster may have been down, in multiples of
+/// `FoldTiming::wait_ms`. A replica with a newer checkpoint may still start in that time.
 const RETURN_RETENTIONS: u64 = 12;
 
-/// The maximum number of intervals of writers in one garbage collection record, so that the record
-/// fits in the smallest frame.
+/// The maximum number of intervals of writers in one folding record, so that the record fits in the
+/// smallest frame.
 const INTERVALS_MAX: usize = 200;
 
-/// The number of garbage-collected writers whose last dot is remembered, at about 7 bytes each.
-/// That dot shows a returning replica which of its writes had arrived.
+/// The number of folded writers whose last dot is remembered, at about 7 bytes each. That dot shows
+/// a returning replica which of its writes had arrived.
 const TAILS_MAX: usize = 256;
 
-/// The inputs for deciding on the next step in garbage-collecting dead writers.
+/// The inputs for deciding on the next folding step.
 #[derive(Clone, Copy)]
 pub struct FoldRound<'s> {
     pub store: &'s Store,
-    pub pace: FoldTiming,
+    pub timing: FoldTiming,
     /// When this replica last started, reset itself or returned from a long outage.
     pub since: Timestamp,
     pub now: Timestamp,
 }
 
 impl FoldRound<'_> {
-    /// Returns whether a proposal to garbage-collect dead writers must be withdrawn, executed or
-    /// made.
+    /// Returns whether a folding proposal must be withdrawn, executed or made.
     pub fn is_due(self) -> bool {
-        self.disagrees() || self.proposed_for(self.pace.wait_ms).next().is_some() || self.is_proposal_due()
+        self.disagrees() || self.proposed_for(self.timing.wait_ms).next().is_some() || self.is_proposal_due()
     }
 
     /// Returns whether a proposal must be withdrawn, because it disagrees with the local state or
@@ -55,12 +53,12 @@ impl FoldRound<'_> {
         open.any(|(_, it)| it.seen != self.seen_below(it.until))
             || fold_state.proposals.iter().any(|(_, it)| {
                 let mut listed_empty = self.store.writer_ids().filter(|writer| it.empty.contains(writer.rank()));
-                listed_empty.any(|writer| !self.is_empty(writer)) || it.at.since_ms(self.now) > self.pace.wait_ms / 2
+                listed_empty.any(|writer| !self.is_empty(writer)) || it.at.since_ms(self.now) > self.timing.wait_ms / 2
             })
     }
 
     /// Returns the digest of the causal context of all writers ranked below `until`. Writers
-    /// already garbage-collected are included, so collecting more does not change the digest.
+    /// already folded are included, so folding more does not change the digest.
     fn seen_below(self, until: Rank) -> Digest {
         let mut seen = self.store.seen_digest(|writer| writer.rank() < until);
         seen.add(self.store.fold_state().progress.seen);
@@ -71,21 +69,21 @@ impl FoldRound<'_> {
         self.store.live(writer).next().is_none()
     }
 
-    /// Returns the proposals to garbage-collect dead writers that are at least `ms` old.
+    /// Returns the folding proposals that are at least `ms` old.
     pub fn proposed_for(self, ms: u64) -> impl Iterator<Item = (Dot, CutoffProposal)> {
         self.store.fold_state().proposals.iter().filter(move |(_, it)| self.now.since_ms(it.at) >= ms).cloned()
     }
 
-    /// Returns the garbage collection cutoff that results from executing all proposals at least
-    /// `ms` old. The counter totals of writers older than the cutoff are merged into one sum.
+    /// Returns the folding cutoff that results from executing all proposals at least `ms` old. The
+    /// counter totals of writers older than the cutoff are merged into one sum.
     pub fn until(self, ms: u64) -> Rank {
         self.proposed_for(ms).map(|(_, it)| it.until).fold(self.store.fold_state().progress.until, Rank::max)
     }
 
-    /// Returns whether to propose garbage-collecting dead writers: some writers that made client
-    /// writes are not collected yet, and the last proposal is at least `round_ms` old.
+    /// Returns whether to propose folding: some writers that made client writes are not folded yet,
+    /// and the last proposal is at least `round_ms` old.
     pub fn is_proposal_due(self) -> bool {
-        let (fold_state, FoldTiming { round_ms, age_ms, .. }) = (self.store.fold_state(), self.pace);
+        let (fold_state, FoldTiming { round_ms, age_ms, .. }) = (self.store.fold_state(), self.timing);
         let mut writers =
             self.store.writer_ids().filter(|it| !it.is_for_folding() && time_of_rank(it.rank()) <= self.now);
         if fold_state.closed > 0 {
@@ -93,8 +91,8 @@ impl FoldRound<'_> {
             return is_time
                 && writers.any(|writer| writer.rank() >= fold_state.progress.until || self.is_empty(writer));
         }
-        // Older versions cannot decode garbage collection records, so delay the first proposal
-        // until this version has run for at least `age_ms`.
+        // Older versions cannot decode folding records, so delay the first proposal until this
+        // version has run for at least `age_ms`.
         let is_old = |at| self.now.since_ms(at) >= age_ms;
         let has_run = is_old(self.since) || self.store.writer_ids().any(|it| it.is_dated() && is_old(it.created_at()));
         has_run && writers.map(WriterId::rank).min().is_some_and(|oldest| oldest < self.horizon())
@@ -108,19 +106,18 @@ impl FoldRound<'_> {
         let open = self.store.writer_ids().map(WriterId::rank).filter(|rank| *rank >= until).map(time_of_rank);
         let mut activity: Vec<Timestamp> = open.filter(|at| *at < self.since).chain([self.since]).collect();
         activity.sort_unstable();
-        let is_recent = |at| self.now.since_ms(at) < RETURN_RETENTIONS * self.pace.wait_ms;
+        let is_recent = |at| self.now.since_ms(at) < RETURN_RETENTIONS * self.timing.wait_ms;
         let mut pairs = activity.windows(2);
-        pairs.find(|pair| pair[1].since_ms(pair[0]) > self.pace.idle_ms && is_recent(pair[1])).map(|pair| pair[0])
+        pairs.find(|pair| pair[1].since_ms(pair[0]) > self.timing.idle_ms && is_recent(pair[1])).map(|pair| pair[0])
     }
 
-    /// Returns the rank (an age order) below which writers are old enough to be proposed for
-    /// garbage collection.
+    /// Returns the rank below which writers are old enough to be proposed for folding.
     fn horizon(self) -> Rank {
         let known_until = self.recent_idle_period().unwrap_or(self.now);
-        first_rank(Timestamp(known_until.0.saturating_sub(self.pace.age_ms))).max(self.store.fold_state().closed)
+        first_rank(Timestamp(known_until.0.saturating_sub(self.timing.age_ms))).max(self.store.fold_state().closed)
     }
 
-    /// Builds the records of a new proposal to garbage-collect dead writers.
+    /// Builds the records of a new folding proposal.
     pub fn proposal(self) -> Vec<Fold> {
         let fold_state = self.store.fold_state();
         let summed = || self.store.writer_ids().filter(|writer| writer.rank() < fold_state.progress.until);
@@ -137,17 +134,17 @@ impl FoldRound<'_> {
         split(&empty).map(|empty| Fold::CutoffProposal(CutoffProposal { at, until, seen, empty })).collect()
     }
 
-    /// Builds the records that execute all garbage collection proposals that have gone unopposed
-    /// for long enough.
+    /// Builds the records that execute all folding proposals that have gone unopposed for long
+    /// enough.
     pub fn results(self) -> Vec<Fold> {
         let fold_state = self.store.fold_state();
         let mut ranks = fold_state.retired.clone();
-        self.proposed_for(self.pace.wait_ms).for_each(|(_, it)| ranks.extend(&it.empty));
+        self.proposed_for(self.timing.wait_ms).for_each(|(_, it)| ranks.extend(&it.empty));
         let is_retiring = |writer: WriterId| ranks.contains(writer.rank());
         let GcProgress { retired, mut seen, until: _ } = fold_state.progress;
         seen.add(self.store.seen_digest(is_retiring));
         let retired = retired.saturating_add(self.store.writer_ids().filter(|it| is_retiring(*it)).count() as u64);
-        let progress = GcProgress { until: self.until(self.pace.wait_ms), retired, seen };
+        let progress = GcProgress { until: self.until(self.timing.wait_ms), retired, seen };
         let origin = fold_state.origin.or_else(|| self.store.writer_ids().map(WriterId::rank).min()).unwrap_or(1);
         let retired = split(&ranks).map(|ranks| Fold::Retired { origin, ranks });
         [Fold::Tails(self.tails(progress.until))]

@@ -8,8 +8,8 @@ use crate::time::Timestamp;
 const SILENCE_MS: u64 = 3_000;
 
 /// How long a replica waits after a long broker outage before it rewrites lost writes or makes
-/// other corrective writes. The wait lets it learn which writers were garbage-collected and which
-/// requests were retried elsewhere.
+/// other corrective writes. The wait lets it learn which writers were folded and which requests
+/// were retried elsewhere.
 const CATCH_UP_MS: u64 = 5_000;
 
 #[derive(Debug, Default)]
@@ -21,8 +21,7 @@ pub struct BrokerOutage {
     began: Option<Timestamp>,
     /// When the last long outage began, until the writes that it delayed have been sent.
     long_began: Option<Timestamp>,
-    /// The end of the last outage that was long enough for peers to garbage-collect this replica's
-    /// writer id.
+    /// The end of the last outage that was long enough for peers to fold this replica's writer id.
     long_ended: Option<Timestamp>,
     /// The same time, which is kept after the replica has recovered.
     pub rejoined_at: Timestamp,
@@ -32,11 +31,10 @@ pub struct BrokerOutage {
 
 /// How far the replica has recovered from broker outages, determined when a publish succeeds.
 pub enum Recovery {
-    /// An outage has just ended that was long enough for peers to garbage-collect this replica's
-    /// writer id.
+    /// An outage has just ended that was long enough for peers to fold this replica's writer id.
     AfterLongOutage,
-    /// A long outage ended recently. Peers may have garbage-collected this replica's writer id
-    /// meanwhile, so its delayed writes may still be dropped.
+    /// A long outage ended recently. Peers may have folded this replica's writer id meanwhile, so
+    /// its delayed writes may still be dropped.
     CatchingUp,
     Complete,
 }
@@ -66,20 +64,20 @@ impl BrokerOutage {
 
     /// Returns whether the current outage has lasted long enough for peers to fold this replica's
     /// writer.
-    pub fn is_long(&self, pace: FoldTiming, now: Timestamp) -> bool {
-        self.began.is_some_and(|at| now.since_ms(at) > pace.wait_ms / 2)
+    pub fn is_long(&self, timing: FoldTiming, now: Timestamp) -> bool {
+        self.began.is_some_and(|at| now.since_ms(at) > timing.wait_ms / 2)
     }
 
     /// Records a successful publish, which ends any current outage.
-    pub fn recover(&mut self, pace: FoldTiming, now: Timestamp) -> Recovery {
-        let was_long = self.is_long(pace, now);
+    pub fn recover(&mut self, timing: FoldTiming, now: Timestamp) -> Recovery {
+        let was_long = self.is_long(timing, now);
         let began = self.began.take();
         if was_long {
             self.long_began = self.long_began.or(began);
             (self.long_ended, self.rejoined_at) = (Some(now), now);
             return Recovery::AfterLongOutage;
         }
-        if self.long_ended.take_if(|at| now.since_ms(*at) > 2 * pace.wait_ms).is_some() {
+        if self.long_ended.take_if(|at| now.since_ms(*at) > 2 * timing.wait_ms).is_some() {
             self.long_began = None;
         }
         if self.long_ended.is_some() { Recovery::CatchingUp } else { Recovery::Complete }
@@ -97,7 +95,7 @@ impl BrokerOutage {
     }
 
     /// Returns when the replica is assumed to have caught up after a long outage.
-    pub fn caught_up_at(&self, pace: FoldTiming) -> Option<Timestamp> {
-        self.long_ended.map(|at| at.plus_ms(CATCH_UP_MS.min(pace.wait_ms / 2)))
+    pub fn caught_up_at(&self, timing: FoldTiming) -> Option<Timestamp> {
+        self.long_ended.map(|at| at.plus_ms(CATCH_UP_MS.min(timing.wait_ms / 2)))
     }
 }

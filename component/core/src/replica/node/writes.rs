@@ -82,7 +82,7 @@ impl Node {
         &mut self,
         operations: &[(String, DataType, Operation)],
         observed: Option<&ObservedContext>,
-        once: Option<IdempotencyKey>,
+        idempotency_key: Option<IdempotencyKey>,
         is_batch: bool,
         turn: &mut Turn<'_>,
     ) -> Result<AppliedWrite, RequestError> {
@@ -105,13 +105,16 @@ impl Node {
                 }
                 changed.push(write.changes() > changes);
             }
-            if is_partial && once.is_some() && write.dropped_values().any(|(dot, ..)| dot.writer != write.writer()) {
+            if is_partial
+                && idempotency_key.is_some()
+                && write.dropped_values().any(|(dot, ..)| dot.writer != write.writer())
+            {
                 // Reject the write while a repair is half applied. It may be a retry whose
                 // idempotency record has not arrived yet, and would then overwrite a value written
                 // after the first attempt.
                 return Err(RequestError::NotYet);
             }
-            once.as_ref().map_or(Ok(()), |once| once.write_record(write, stamp, retention))?;
+            idempotency_key.as_ref().map_or(Ok(()), |it| it.write_record(write, stamp, retention))?;
             if is_too_large(write) { Err(RequestError::BatchTooLarge(BatchLimit::Frame(bound))) } else { Ok(changed) }
         };
         if may_cut && operations.iter().any(|(name, data_type, _)| self.store.is_large(name, *data_type)) {
@@ -121,7 +124,7 @@ impl Node {
         }
         let writer = self.own_writer(turn);
         let (made, changed) = self.transact(writer, observed, run, turn)?;
-        let after = made.map(|made| self.outbox.add(PendingWrite { once, ..made }));
+        let after = made.map(|made| self.outbox.add(PendingWrite { idempotency_key, ..made }));
         Ok(AppliedWrite { after, changed })
     }
 
@@ -243,9 +246,8 @@ impl Node {
                 self.writer.former_totals.subtract(&cell, total);
                 self.correct(|write| counter::subtract_deleted(write, &cell, (seq, total)), turn);
             } else if self.store.lacks_baseline(&cell, baseline) {
-                // Write the same record of the deleted amount (a baseline) that the deleting
-                // replica would write. If both replicas write it, the amount is still subtracted
-                // only once.
+                // Write the same baseline that the deleting replica would write. If both replicas
+                // write it, the amount is still subtracted only once.
                 self.correct(|write| Ok(write.put(&cell.baselines(), &baseline.payload())?), turn);
             }
         }

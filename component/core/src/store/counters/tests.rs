@@ -16,7 +16,7 @@ use crate::wire::packed::PackedCounters;
 
 const COUNTERS: [(&str, DataType); 3] =
     [("a", DataType::GCounter), ("b", DataType::GCounter), ("c", DataType::PnCounter)];
-const SITES: usize = 4;
+const REPLICAS: usize = 4;
 
 /// Joins a chunk without the fast path, keeping every entry in the table.
 fn join_without_fast_path(store: &mut Store, chunk: &Chunk) -> JoinStats {
@@ -33,14 +33,14 @@ fn join_without_fast_path(store: &mut Store, chunk: &Chunk) -> JoinStats {
 }
 
 /// A simulated replica that updates counters.
-struct CounterSite {
+struct CounterReplica {
     writer: WriterId,
     store: Store,
     /// The dots covered by each of this replica's writes, oldest first.
     deltas: Vec<DotSet>,
 }
 
-impl CounterSite {
+impl CounterReplica {
     fn apply(&mut self, (name, data_type): (&str, DataType), operation: &Operation) {
         let mut write = Write::begin(&mut self.store, self.writer, usize::MAX);
         types::apply(&mut write, name, data_type, operation, Stamp::default()).expect("there is room");
@@ -67,13 +67,13 @@ impl CounterSite {
 #[derive(Clone, Debug)]
 enum CounterStep {
     /// A replica increments a counter and sends its last `sent` writes.
-    Count { site: usize, counter: usize, by: u64, sent: usize },
+    Count { replica: usize, counter: usize, by: u64, sent: usize },
     /// A replica sends one or two of its recent dots.
-    Part { site: usize, back: [u64; 2] },
+    Part { replica: usize, back: [u64; 2] },
     /// A replica deletes a counter and sends the deletion.
-    Delete { site: usize, counter: usize },
+    Delete { replica: usize, counter: usize },
     /// A replica joins the full state of `other`.
-    Sync { site: usize, other: usize },
+    Sync { replica: usize, other: usize },
     /// The chunk sent this many chunks ago is delivered again.
     Redeliver(usize),
     /// The recent writes of all replicas are merged into one delta, in which the ids of known
@@ -82,14 +82,14 @@ enum CounterStep {
 }
 
 fn step() -> impl Strategy<Value = CounterStep> {
-    let (site, counter) = (0..SITES, 0..COUNTERS.len());
+    let (replica, counter) = (0..REPLICAS, 0..COUNTERS.len());
     let by = prop_oneof![9 => 1..300_u64, 1 => Just(1 << 33)];
     prop_oneof![
-        12 => (site.clone(), prop_oneof![6 => Just(0), 1 => counter.clone()], by, 0..4_usize)
-            .prop_map(|(site, counter, by, sent)| CounterStep::Count { site, counter, by, sent }),
-        6 => (site.clone(), [0..4_u64, 0..4_u64]).prop_map(|(site, back)| CounterStep::Part { site, back }),
-        1 => (site.clone(), counter).prop_map(|(site, counter)| CounterStep::Delete { site, counter }),
-        1 => (site.clone(), site).prop_map(|(site, other)| CounterStep::Sync { site, other }),
+        12 => (replica.clone(), prop_oneof![6 => Just(0), 1 => counter.clone()], by, 0..4_usize)
+            .prop_map(|(replica, counter, by, sent)| CounterStep::Count { replica, counter, by, sent }),
+        6 => (replica.clone(), [0..4_u64, 0..4_u64]).prop_map(|(replica, back)| CounterStep::Part { replica, back }),
+        1 => (replica.clone(), counter).prop_map(|(replica, counter)| CounterStep::Delete { replica, counter }),
+        1 => (replica.clone(), replica).prop_map(|(replica, other)| CounterStep::Sync { replica, other }),
         2 => (0..20_usize).prop_map(CounterStep::Redeliver),
         4 => (1..4_usize).prop_map(CounterStep::Combined),
     ]
@@ -100,24 +100,25 @@ proptest! {
 
     #[test]
     fn fast_path_matches_general_join(steps in prop::collection::vec(step(), 1..60)) {
-        let site = |nth| CounterSite { writer: WriterId(nth << 90 | nth), store: Store::new(), deltas: Vec::new() };
-        let mut sites: Vec<CounterSite> = (1..=SITES as u128).map(site).collect();
+        let replica =
+            |nth| CounterReplica { writer: WriterId(nth << 90 | nth), store: Store::new(), deltas: Vec::new() };
+        let mut replicas: Vec<CounterReplica> = (1..=REPLICAS as u128).map(replica).collect();
         let (mut fast, mut plain) = (Store::new(), Store::new());
         let mut sent: Vec<Chunk> = Vec::new();
         for step in steps {
             match step {
-                CounterStep::Count { site, counter, by, sent: writes } => {
-                    sites[site].apply(COUNTERS[counter], &Operation::Increment(by));
-                    sent.push(sites[site].last(writes));
+                CounterStep::Count { replica, counter, by, sent: writes } => {
+                    replicas[replica].apply(COUNTERS[counter], &Operation::Increment(by));
+                    sent.push(replicas[replica].last(writes));
                 }
-                CounterStep::Part { site, back } => sent.push(sites[site].partial_delta(back)),
-                CounterStep::Delete { site, counter } => {
-                    sites[site].apply(COUNTERS[counter], &Operation::Delete);
-                    sent.push(sites[site].last(1));
+                CounterStep::Part { replica, back } => sent.push(replicas[replica].partial_delta(back)),
+                CounterStep::Delete { replica, counter } => {
+                    replicas[replica].apply(COUNTERS[counter], &Operation::Delete);
+                    sent.push(replicas[replica].last(1));
                 }
-                CounterStep::Sync { site, other } => {
-                    let all = sites[other].store.chunk(DotRange::ALL, None);
-                    sites[site].store.join(&all);
+                CounterStep::Sync { replica, other } => {
+                    let all = replicas[other].store.chunk(DotRange::ALL, None);
+                    replicas[replica].store.join(&all);
                     continue;
                 }
                 CounterStep::Redeliver(ago) => match sent.iter().rev().nth(ago) {
@@ -126,8 +127,8 @@ proptest! {
                 },
                 CounterStep::Combined(writes) => {
                     let mut combined = Store::new();
-                    for site in &sites {
-                        combined.join(&site.last(writes));
+                    for replica in &replicas {
+                        combined.join(&replica.last(writes));
                     }
                     let all = combined.chunk(DotRange::ALL, None);
                     let mut rest = all.clone();

@@ -13,19 +13,19 @@ use crate::wire::chunk::Chunk;
 const START: u64 = 1_800_000_000_000;
 
 /// Sets the replica's clock to `ms` milliseconds after `START`.
-fn at(mut site: TestReplica, ms: u64) -> TestReplica {
-    site.set_time(Timestamp(START + ms));
-    site
+fn at(mut replica: TestReplica, ms: u64) -> TestReplica {
+    replica.set_time(Timestamp(START + ms));
+    replica
 }
 
-fn run(site: &mut TestReplica, data_type: DataType, operation: &str) {
-    site.run(data_type, operation).unwrap_or_else(|error| panic!("{operation}: {}", error.message()));
+fn run(replica: &mut TestReplica, data_type: DataType, operation: &str) {
+    replica.run(data_type, operation).unwrap_or_else(|error| panic!("{operation}: {}", error.message()));
 }
 
 /// Extracts the part of a replica's state that belongs to one writer.
-fn writer_chunk(site: &TestReplica, writer: u128) -> Chunk {
+fn writer_chunk(replica: &TestReplica, writer: u128) -> Chunk {
     let writer = WriterId(writer);
-    site.store.extract(&DotSet::from_iter([(writer, site.store.seen(writer).unwrap().into_owned())]))
+    replica.store.extract(&DotSet::from_iter([(writer, replica.store.seen(writer).unwrap().into_owned())]))
 }
 
 #[test]
@@ -37,14 +37,14 @@ fn key_expires_with_all_of_its_writes() {
         (DataType::EwFlag, r#"{"enable":true"#),
         (DataType::IVar, r#"{"set":2"#),
     ] {
-        let mut site = at(TestReplica::new(1), 0);
-        run(&mut site, data_type, &format!(r#"{operation},"expires_in":10}}"#));
-        site.set_time(Timestamp(START + 9_999));
-        run(&mut site, data_type, &format!("{operation}}}"));
-        assert!(site.read(data_type).is_some(), "{data_type:?}");
-        site.set_time(Timestamp(START + 10_000));
-        assert_eq!(site.read(data_type), None, "a write without a TTL keeps the deadline: {data_type:?}");
-        assert_eq!((site.store.entry_count(), site.store.oldest_deadline()), (0, None), "{data_type:?}");
+        let mut replica = at(TestReplica::new(1), 0);
+        run(&mut replica, data_type, &format!(r#"{operation},"expires_in":10}}"#));
+        replica.set_time(Timestamp(START + 9_999));
+        run(&mut replica, data_type, &format!("{operation}}}"));
+        assert!(replica.read(data_type).is_some(), "{data_type:?}");
+        replica.set_time(Timestamp(START + 10_000));
+        assert_eq!(replica.read(data_type), None, "a write without a TTL keeps the deadline: {data_type:?}");
+        assert_eq!((replica.store.entry_count(), replica.store.oldest_deadline()), (0, None), "{data_type:?}");
     }
 }
 
@@ -147,40 +147,40 @@ fn slow_peer_does_not_apply_old_ttl_to_new_write() {
 
 #[test]
 fn repeatedly_expiring_register_stays_small_without_gc() {
-    let mut site = TestReplica::new(1);
+    let mut replica = TestReplica::new(1);
     for second in 0..200 {
-        site.set_clock(Timestamp(START + 1_000 * second));
-        run(&mut site, DataType::LwwRegister, r#"{"set":1,"expires_in":0.5}"#);
+        replica.set_clock(Timestamp(START + 1_000 * second));
+        run(&mut replica, DataType::LwwRegister, r#"{"set":1,"expires_in":0.5}"#);
     }
-    assert_eq!(site.store.entry_count(), 2 * KEPT_LIFETIMES + 2);
+    assert_eq!(replica.store.entry_count(), 2 * KEPT_LIFETIMES + 2);
 }
 
 #[test]
 fn set_elements_expire_individually() {
     for data_type in [DataType::GSet, DataType::OrSet, DataType::RwSet] {
-        let mut site = at(TestReplica::new(1), 0);
-        run(&mut site, data_type, r#"{"add":["a","b"],"expires_in":1}"#);
-        run(&mut site, data_type, r#"{"add":["b","c"],"expires_in":2}"#);
-        run(&mut site, data_type, r#"{"add":["d"]}"#);
-        site.set_time(Timestamp(START + 1_500));
-        assert_eq!(site.read(data_type).as_deref(), Some(r#"["b","c","d"]"#));
-        site.set_time(Timestamp(START + 2_500));
-        assert_eq!(site.read(data_type).as_deref(), Some(r#"["d"]"#));
-        assert_eq!(site.store.entry_count(), 1);
+        let mut replica = at(TestReplica::new(1), 0);
+        run(&mut replica, data_type, r#"{"add":["a","b"],"expires_in":1}"#);
+        run(&mut replica, data_type, r#"{"add":["b","c"],"expires_in":2}"#);
+        run(&mut replica, data_type, r#"{"add":["d"]}"#);
+        replica.set_time(Timestamp(START + 1_500));
+        assert_eq!(replica.read(data_type).as_deref(), Some(r#"["b","c","d"]"#));
+        replica.set_time(Timestamp(START + 2_500));
+        assert_eq!(replica.read(data_type).as_deref(), Some(r#"["d"]"#));
+        assert_eq!(replica.store.entry_count(), 1);
     }
 }
 
 #[test]
 fn removal_leaves_no_expiry_entry() {
-    let mut site = at(TestReplica::new(1), 0);
-    run(&mut site, DataType::OrSet, r#"{"add":["a"],"expires_in":1}"#);
-    run(&mut site, DataType::OrSet, r#"{"remove":["a"]}"#);
-    assert_eq!(site.store.entry_count(), 0);
-    run(&mut site, DataType::GCounter, r#"{"increment":0,"expires_in":1}"#);
-    assert_eq!(site.store.entry_count(), 0, "a no-op creates no expiry entry");
-    run(&mut site, DataType::GCounter, r#"{"increment":1,"expires_in":1}"#);
-    run(&mut site, DataType::GCounter, r#"{"delete":true}"#);
-    assert_eq!(site.store.entry_count(), 0);
+    let mut replica = at(TestReplica::new(1), 0);
+    run(&mut replica, DataType::OrSet, r#"{"add":["a"],"expires_in":1}"#);
+    run(&mut replica, DataType::OrSet, r#"{"remove":["a"]}"#);
+    assert_eq!(replica.store.entry_count(), 0);
+    run(&mut replica, DataType::GCounter, r#"{"increment":0,"expires_in":1}"#);
+    assert_eq!(replica.store.entry_count(), 0, "a no-op creates no expiry entry");
+    run(&mut replica, DataType::GCounter, r#"{"increment":1,"expires_in":1}"#);
+    run(&mut replica, DataType::GCounter, r#"{"delete":true}"#);
+    assert_eq!(replica.store.entry_count(), 0);
 }
 
 #[test]
@@ -236,8 +236,8 @@ fn no_op_renewal_survives_gc_at_stale_peer() {
 }
 
 /// Sets the replicas' clocks without running garbage collection.
-fn set_clocks<const N: usize>(sites: [&mut TestReplica; N], ms: u64) {
-    sites.into_iter().for_each(|site| site.set_clock(Timestamp(START + ms)));
+fn set_clocks<const N: usize>(replicas: [&mut TestReplica; N], ms: u64) {
+    replicas.into_iter().for_each(|replica| replica.set_clock(Timestamp(START + ms)));
 }
 
 /// Returns two replicas that have both seen `operations`, applied at `START`.
@@ -365,13 +365,13 @@ fn a_deadline_before_a_later_write_is_ignored() {
 
 #[test]
 fn expired_generations_are_bounded() {
-    let mut site = at(TestReplica::new(1), 0);
+    let mut replica = at(TestReplica::new(1), 0);
     for ms in 0..200 {
-        set_clocks([&mut site], ms);
-        run(&mut site, DataType::GCounter, r#"{"increment":1,"expires_in":0.001}"#);
-        assert_eq!(site.read(DataType::GCounter).as_deref(), Some("1"));
+        set_clocks([&mut replica], ms);
+        run(&mut replica, DataType::GCounter, r#"{"increment":1,"expires_in":0.001}"#);
+        assert_eq!(replica.read(DataType::GCounter).as_deref(), Some("1"));
     }
-    assert_eq!(site.store.entry_count(), 2 * (2 * KEPT_LIFETIMES + 1));
+    assert_eq!(replica.store.entry_count(), 2 * (2 * KEPT_LIFETIMES + 1));
 }
 
 #[test]
@@ -416,17 +416,17 @@ fn renewal_concurrent_with_expiry_survives() {
 
 #[test]
 fn map_fields_expire_individually() {
-    let mut site = at(TestReplica::new(1), 0);
+    let mut replica = at(TestReplica::new(1), 0);
     let update = r#"{"update":{"a":{"type":"lwwregister","set":1},
         "b":{"type":"gcounter","increment":1,"expires_in":5},
         "c":{"type":"map","update":{"d":{"type":"orset","add":["x"]}}}},"expires_in":1}"#;
-    run(&mut site, DataType::Map, update);
-    run(&mut site, DataType::Map, r#"{"update":{"e":{"type":"gset","add":[1]}}}"#);
-    site.set_time(Timestamp(START + 2_000));
+    run(&mut replica, DataType::Map, update);
+    run(&mut replica, DataType::Map, r#"{"update":{"e":{"type":"gset","add":[1]}}}"#);
+    replica.set_time(Timestamp(START + 2_000));
     let left = r#"{"b":{"gcounter":1},"e":{"gset":[1]}}"#;
-    assert_eq!(site.read(DataType::Map).as_deref(), Some(left));
-    run(&mut site, DataType::Map, r#"{"remove":["b"]}"#);
-    assert_eq!(site.store.entry_count(), 1);
+    assert_eq!(replica.read(DataType::Map).as_deref(), Some(left));
+    run(&mut replica, DataType::Map, r#"{"remove":["b"]}"#);
+    assert_eq!(replica.store.entry_count(), 1);
 }
 
 proptest! {
@@ -434,26 +434,29 @@ proptest! {
     /// deadline.
     #[test]
     fn expired_entries_are_eventually_collected(steps in prop::collection::vec((0..3_usize, 0..4_u8, 1..30_u64), 1..30)) {
-        let mut sites = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)].map(|site| at(site, 0));
+        let mut replicas = [TestReplica::new(1), TestReplica::new(2), TestReplica::new(3)].map(|it| at(it, 0));
         for (at, (which, what, seconds)) in steps.into_iter().enumerate() {
             let now = Timestamp(START + 1_000 * at as u64);
-            sites.iter_mut().for_each(|site| site.set_time(now));
+            replicas.iter_mut().for_each(|replica| replica.set_time(now));
             match what {
-                0 => run(&mut sites[which], DataType::OrSet, &format!(r#"{{"add":["x"],"expires_in":{seconds}}}"#)),
-                1 => run(&mut sites[which], DataType::GCounter, &format!(r#"{{"increment":1,"expires_in":{seconds}}}"#)),
-                2 if sites[which].read(DataType::GCounter).is_some() => {
-                    run(&mut sites[which], DataType::GCounter, r#"{"increment":1}"#);
+                0 => run(&mut replicas[which], DataType::OrSet, &format!(r#"{{"add":["x"],"expires_in":{seconds}}}"#)),
+                1 => {
+                    let operation = format!(r#"{{"increment":1,"expires_in":{seconds}}}"#);
+                    run(&mut replicas[which], DataType::GCounter, &operation)
+                }
+                2 if replicas[which].read(DataType::GCounter).is_some() => {
+                    run(&mut replicas[which], DataType::GCounter, r#"{"increment":1}"#);
                 }
                 _ => {
-                    let [first, second, third] = &mut sites;
+                    let [first, second, third] = &mut replicas;
                     let (one, other) = match which { 0 => (first, second), 1 => (second, third), _ => (third, first) };
                     one.merge_from(other);
                     other.merge_from(one);
                 }
             }
         }
-        sites.iter_mut().for_each(|site| site.set_time(Timestamp(START + 100_000)));
-        let [mut first, second, third] = sites;
+        replicas.iter_mut().for_each(|replica| replica.set_time(Timestamp(START + 100_000)));
+        let [mut first, second, third] = replicas;
         first.merge_from(&second);
         first.merge_from(&third);
         first.set_time(Timestamp(START + 100_000));
@@ -482,9 +485,9 @@ fn a_cover_that_arrives_before_its_total_is_kept() {
 fn undecided_pair() -> [TestReplica; 2] {
     [1, 2].map(|number| {
         let writer = WriterId::generate(Timestamp(START), &mut || number << 32).with_generations();
-        let mut site = at(TestReplica::new(writer.0), 0);
-        site.store.ttl_format = TtlFormat::Undecided;
-        site
+        let mut replica = at(TestReplica::new(writer.0), 0);
+        replica.store.ttl_format = TtlFormat::Undecided;
+        replica
     })
 }
 
@@ -513,13 +516,13 @@ fn extensions_during_bootstrap_keep_other_totals() {
 
 #[test]
 fn expiry_entries_are_bounded_during_bootstrap() {
-    let (counter, [mut site, _]) = (DataType::GCounter, undecided_pair());
+    let (counter, [mut replica, _]) = (DataType::GCounter, undecided_pair());
     let extension = r#"{"increment":1,"expires_in":60}"#;
-    (0..PLAIN_EXPIRY_ENTRIES_MAX).for_each(|_| run(&mut site, counter, extension));
-    assert_eq!(site.run(counter, extension), Err(RequestError::NotYet));
-    site.store.ttl_format = TtlFormat::Generations;
-    run(&mut site, counter, extension);
-    assert_eq!(site.read(counter), Some((PLAIN_EXPIRY_ENTRIES_MAX + 1).to_string()));
+    (0..PLAIN_EXPIRY_ENTRIES_MAX).for_each(|_| run(&mut replica, counter, extension));
+    assert_eq!(replica.run(counter, extension), Err(RequestError::NotYet));
+    replica.store.ttl_format = TtlFormat::Generations;
+    run(&mut replica, counter, extension);
+    assert_eq!(replica.read(counter), Some((PLAIN_EXPIRY_ENTRIES_MAX + 1).to_string()));
 }
 
 #[test]

@@ -13,10 +13,10 @@ const RETENTION: IdempotencyRetention =
     IdempotencyRetention { window_ms: 3_600_000, budget_bytes: 2_000, sequenced_bytes: usize::MAX };
 const START: Timestamp = Timestamp(1_800_000_000_000);
 
-fn site(number: u64) -> TestReplica {
-    let mut site = TestReplica::new(WriterId::generate(START, &mut || number << 32).with_generations().0);
-    site.set_clock(START);
-    site
+fn replica(number: u64) -> TestReplica {
+    let mut replica = TestReplica::new(WriterId::generate(START, &mut || number << 32).with_generations().0);
+    replica.set_clock(START);
+    replica
 }
 
 fn idempotency_key(key: &str) -> IdempotencyKey {
@@ -28,58 +28,58 @@ fn sequenced(number: u64) -> IdempotencyKey {
 }
 
 fn run(
-    site: &mut TestReplica,
+    replica: &mut TestReplica,
     idempotency_key: Option<&IdempotencyKey>,
     operation: &Operation,
     limit: usize,
 ) -> Result<(), RequestError> {
-    let mut write = Write::begin(&mut site.store, site.writer, limit);
-    apply(&mut write, "key", COUNTER, operation, site.stamp)?;
+    let mut write = Write::begin(&mut replica.store, replica.writer, limit);
+    apply(&mut write, "key", COUNTER, operation, replica.stamp)?;
     idempotency_key
-        .map_or(Ok(()), |idempotency_key| idempotency_key.write_record(&mut write, site.stamp, RETENTION))?;
+        .map_or(Ok(()), |idempotency_key| idempotency_key.write_record(&mut write, replica.stamp, RETENTION))?;
     write.commit();
-    site.store.assert_invariants();
+    replica.store.assert_invariants();
     Ok(())
 }
 
-fn increment(site: &mut TestReplica, idempotency_key: &IdempotencyKey) {
-    run(site, Some(idempotency_key), &Operation::Increment(1), usize::MAX).unwrap();
+fn increment(replica: &mut TestReplica, idempotency_key: &IdempotencyKey) {
+    run(replica, Some(idempotency_key), &Operation::Increment(1), usize::MAX).unwrap();
 }
 
 #[test]
 fn full_store_accepts_idempotent_delete() {
     for idempotency_key in [idempotency_key("chosen"), sequenced(1)] {
-        let mut site = site(1);
-        site.run(COUNTER, r#"{"increment":1}"#).unwrap();
-        assert_eq!(run(&mut site, Some(&idempotency_key), &Operation::Delete, 0), Ok(()));
+        let mut replica = replica(1);
+        replica.run(COUNTER, r#"{"increment":1}"#).unwrap();
+        assert_eq!(run(&mut replica, Some(&idempotency_key), &Operation::Delete, 0), Ok(()));
     }
 }
 
 #[test]
 fn sequenced_client_keeps_one_record() {
-    let mut site = site(1);
-    (1..=120).for_each(|number| increment(&mut site, &sequenced(number)));
-    assert_eq!(site.store.entry_count(), 2, "a total and a record");
-    assert_eq!(sequenced(120).first_record(&site.store).map(|(_, is_same)| is_same), Some(true));
-    assert!(sequenced(12).is_outdated(&site.store) && !sequenced(121).is_outdated(&site.store));
+    let mut replica = replica(1);
+    (1..=120).for_each(|number| increment(&mut replica, &sequenced(number)));
+    assert_eq!(replica.store.entry_count(), 2, "a total and a record");
+    assert_eq!(sequenced(120).first_record(&replica.store).map(|(_, is_same)| is_same), Some(true));
+    assert!(sequenced(12).is_outdated(&replica.store) && !sequenced(121).is_outdated(&replica.store));
 }
 
 #[test]
 fn sequenced_key_is_collected_after_its_deadline() {
-    let mut site = site(1);
-    increment(&mut site, &sequenced(1));
-    site.set_clock(START.plus_ms(10 * SEQUENCED_MS));
-    assert!(!site.store.remove_expired_records(), "a retry may still be in the inbox");
-    assert!(!site.store.collect_expired(START.plus_ms(SEQUENCED_MS - 1)));
-    assert!(site.store.collect_expired(START.plus_ms(SEQUENCED_MS)));
-    assert_eq!(site.store.sequenced_key_bytes(), 0);
+    let mut replica = replica(1);
+    increment(&mut replica, &sequenced(1));
+    replica.set_clock(START.plus_ms(10 * SEQUENCED_MS));
+    assert!(!replica.store.remove_expired_records(), "a retry may still be in the inbox");
+    assert!(!replica.store.collect_expired(START.plus_ms(SEQUENCED_MS - 1)));
+    assert!(replica.store.collect_expired(START.plus_ms(SEQUENCED_MS)));
+    assert_eq!(replica.store.sequenced_key_bytes(), 0);
 }
 
 #[test]
 fn retry_extends_record_to_full_window() {
     let retry = IdempotencyKey { is_retry: true, ..sequenced(1) };
     for is_applied_twice in [false, true] {
-        let (mut first, mut second) = (site(1), site(2));
+        let (mut first, mut second) = (replica(1), replica(2));
         increment(&mut first, &sequenced(1));
         if is_applied_twice {
             increment(&mut second, &retry);
@@ -102,17 +102,17 @@ fn retry_extends_record_to_full_window() {
 
 #[test]
 fn caller_keys_use_a_separate_budget() {
-    let (mut site, limit, one) = (site(1), 1_500, Operation::Increment(1));
+    let (mut replica, limit, one) = (replica(1), 1_500, Operation::Increment(1));
     let error =
-        (0..100).find_map(|number| run(&mut site, Some(&idempotency_key(&format!("{number}"))), &one, limit).err());
+        (0..100).find_map(|number| run(&mut replica, Some(&idempotency_key(&format!("{number}"))), &one, limit).err());
     assert_eq!(error, Some(RequestError::KeysFull));
-    assert!(site.store.bytes() > limit);
-    assert_eq!(run(&mut site, None, &one, limit), Ok(()));
-    assert_eq!(run(&mut site, Some(&sequenced(1)), &one, limit), Ok(()));
-    assert_eq!(run(&mut site, Some(&idempotency_key("deletion")), &Operation::Delete, limit), Ok(()));
-    site.set_clock(START.plus_ms(RETENTION.window_ms));
-    assert!(site.store.remove_expired_records());
-    assert_eq!(site.store.caller_key_bytes(), 0);
+    assert!(replica.store.bytes() > limit);
+    assert_eq!(run(&mut replica, None, &one, limit), Ok(()));
+    assert_eq!(run(&mut replica, Some(&sequenced(1)), &one, limit), Ok(()));
+    assert_eq!(run(&mut replica, Some(&idempotency_key("deletion")), &Operation::Delete, limit), Ok(()));
+    replica.set_clock(START.plus_ms(RETENTION.window_ms));
+    assert!(replica.store.remove_expired_records());
+    assert_eq!(replica.store.caller_key_bytes(), 0);
 }
 
 proptest! {

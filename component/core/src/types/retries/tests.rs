@@ -6,13 +6,13 @@ use crate::types::test_replica::TestReplica;
 
 /// Returns two replicas whose clocks differ by a second. Unless `has_generations` is set, their
 /// writer ids mark them as running an older version.
-fn sites(has_generations: bool) -> [TestReplica; 2] {
+fn replicas(has_generations: bool) -> [TestReplica; 2] {
     [1, 2].map(|number| {
         let now = Timestamp(1_800_000_000_000 + number * 1_000);
         let id = WriterId::generate(now, &mut || number << 32);
-        let mut site = TestReplica::new(if has_generations { id.with_generations() } else { id }.0);
-        site.set_clock(now);
-        site
+        let mut replica = TestReplica::new(if has_generations { id.with_generations() } else { id }.0);
+        replica.set_clock(now);
+        replica
     })
 }
 
@@ -20,7 +20,7 @@ fn sites(has_generations: bool) -> [TestReplica; 2] {
 /// both orders.
 fn cases() -> impl Iterator<Item = [TestReplica; 2]> {
     [(false, false), (false, true), (true, false), (true, true)].into_iter().map(|(has_generations, is_swapped)| {
-        let [one, other] = sites(has_generations);
+        let [one, other] = replicas(has_generations);
         if is_swapped { [other, one] } else { [one, other] }
     })
 }
@@ -79,7 +79,7 @@ fn removal_after_deduplication_removes_both() {
 
 #[test]
 fn no_op_first_attempt_does_not_remove_retry() {
-    let [mut first, mut second] = sites(true);
+    let [mut first, mut second] = replicas(true);
     first.run(DataType::GSet, r#"{"add":[1]}"#).unwrap();
     second.merge_from(&first);
     second.run(DataType::GSet, r#"{"delete":true}"#).unwrap();
@@ -90,7 +90,7 @@ fn no_op_first_attempt_does_not_remove_retry() {
 
 #[test]
 fn a_late_retry_does_not_shorten_an_extended_ttl() {
-    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    let (counter, [mut first, mut second]) = (DataType::GCounter, replicas(true));
     first.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
     first.run(counter, r#"{"increment":1,"expires_in":600}"#).unwrap();
     second.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
@@ -101,7 +101,7 @@ fn a_late_retry_does_not_shorten_an_extended_ttl() {
 
 #[test]
 fn retry_replacing_extension_beats_older_ttl() {
-    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    let (counter, [mut first, mut second]) = (DataType::GCounter, replicas(true));
     first.run_idempotent(counter, r#"{"increment":5,"expires_in":600}"#);
     first.run(counter, r#"{"increment":1,"expires_in":10}"#).unwrap();
     second.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
@@ -113,7 +113,7 @@ fn retry_replacing_extension_beats_older_ttl() {
 
 #[test]
 fn retry_replacing_extension_beats_overridden_ttl() {
-    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    let (counter, [mut first, mut second]) = (DataType::GCounter, replicas(true));
     let start = first.stamp.time();
     let mut third = TestReplica::new(WriterId::generate(start, &mut || 3 << 32).with_generations().0);
     first.run_idempotent(counter, r#"{"increment":5,"expires_in":null}"#);
@@ -131,7 +131,7 @@ fn retry_replacing_extension_beats_overridden_ttl() {
 
 #[test]
 fn retry_ignores_ttl_collected_by_peer() {
-    let (counter, [mut first, mut cut_off]) = (DataType::GCounter, sites(true));
+    let (counter, [mut first, mut cut_off]) = (DataType::GCounter, replicas(true));
     let start = first.stamp.time();
     first.run_idempotent(counter, r#"{"increment":5,"expires_in":10}"#);
     first.run(counter, r#"{"increment":1,"expires_in":20}"#).unwrap();
@@ -140,7 +140,7 @@ fn retry_ignores_ttl_collected_by_peer() {
 
     // Merge the writes of `first` into `cut_off` before `first` garbage-collects them. This mimics
     // real delivery, where writes arrive through the broker and removals only later, through
-    // anti-entropy.
+    // repair.
     cut_off.set_clock(start.plus_ms(60_000));
     cut_off.merge_from(&first);
     cut_off.merge_attempts();
@@ -151,7 +151,7 @@ fn retry_ignores_ttl_collected_by_peer() {
 
 #[test]
 fn gc_of_retry_does_not_revive_overridden_ttl() {
-    let (set, [mut first, mut second]) = (DataType::OrSet, sites(true));
+    let (set, [mut first, mut second]) = (DataType::OrSet, replicas(true));
     let start = first.stamp.time();
     let mut third = TestReplica::new(WriterId::generate(start, &mut || 3 << 32).with_generations().0);
     third.set_clock(start);
@@ -171,13 +171,13 @@ fn gc_of_retry_does_not_revive_overridden_ttl() {
 
 #[test]
 fn retried_ttl_survives_concurrent_overwrite() {
-    let (register, [mut first, mut second]) = (DataType::MaxRegister, sites(true));
+    let (register, [mut first, mut second]) = (DataType::MaxRegister, replicas(true));
     let mut third = TestReplica::new(WriterId::generate(first.stamp.time(), &mut || 3 << 32).with_generations().0);
     third.set_clock(first.stamp.time());
     third.run(register, r#"{"set":8}"#).unwrap();
-    for site in [&mut first, &mut second] {
-        site.merge_from(&third);
-        site.run_idempotent(register, r#"{"set":1,"expires_in":60}"#);
+    for replica in [&mut first, &mut second] {
+        replica.merge_from(&third);
+        replica.run_idempotent(register, r#"{"set":1,"expires_in":60}"#);
     }
     third.run(register, r#"{"set":9}"#).unwrap();
     first.merge_from(&third);
@@ -188,7 +188,7 @@ fn retried_ttl_survives_concurrent_overwrite() {
 
 #[test]
 fn a_late_retry_does_not_extend_a_shortened_ttl() {
-    let (counter, [mut first, mut second]) = (DataType::GCounter, sites(true));
+    let (counter, [mut first, mut second]) = (DataType::GCounter, replicas(true));
     first.run(counter, r#"{"increment":2,"expires_in":600}"#).unwrap();
     second.merge_from(&first);
     first.run_idempotent(counter, r#"{"increment":5,"expires_in":600}"#);
@@ -205,7 +205,7 @@ fn reordered_retries_do_not_remove_each_other() {
         (DataType::LwwRegister, [r#"{"set":1}"#, r#"{"set":2}"#], "1"),
         (DataType::OrSet, [r#"{"add":[1]}"#, r#"{"add":[1,2]}"#], "[1,2]"),
     ] {
-        let [mut cut_off, mut active] = sites(true);
+        let [mut cut_off, mut active] = replicas(true);
         cut_off.run_idempotent(data_type, first);
         cut_off.run_idempotent(data_type, second);
         active.run_idempotent(data_type, second);
@@ -216,12 +216,12 @@ fn reordered_retries_do_not_remove_each_other() {
 
 #[test]
 fn simultaneous_reordered_retries_keep_a_value() {
-    let (register, [mut left, mut right]) = (DataType::MvRegister, sites(true));
+    let (register, [mut left, mut right]) = (DataType::MvRegister, replicas(true));
     left.stamp = right.stamp;
-    for (site, operations) in
+    for (replica, operations) in
         [(&mut left, [r#"{"set":1}"#, r#"{"set":2}"#]), (&mut right, [r#"{"set":2}"#, r#"{"set":1}"#])]
     {
-        operations.into_iter().for_each(|operation| site.run_idempotent(register, operation));
+        operations.into_iter().for_each(|operation| replica.run_idempotent(register, operation));
     }
     let value = settle(&mut left, &mut right, register);
     assert!(matches!(value.as_deref(), Some("[1]" | "[2]" | "[1,2]")), "{value:?}");
@@ -229,7 +229,7 @@ fn simultaneous_reordered_retries_keep_a_value() {
 
 #[test]
 fn late_retry_does_not_restore_overwritten_value() {
-    let (register, [mut first, mut second]) = (DataType::MvRegister, sites(true));
+    let (register, [mut first, mut second]) = (DataType::MvRegister, replicas(true));
     first.run_idempotent(register, r#"{"set":1}"#);
     second.run_idempotent(register, r#"{"set":2}"#);
     second.run_idempotent(register, r#"{"set":1}"#);
@@ -248,14 +248,14 @@ fn crossed_retries_keep_the_last_value() {
         (DataType::MvRegister, [r#"{"set":1}"#, r#"{"set":2}"#, r#"{"set":3}"#]),
         (DataType::OrSet, [r#"{"add":[1]}"#, r#"{"add":[1,1]}"#, r#"{"add":[1,1,1]}"#]),
     ] {
-        let [mut cut_off, mut active] = sites(true);
+        let [mut cut_off, mut active] = replicas(true);
         active.run_idempotent(data_type, first);
         cut_off.run_idempotent(data_type, second);
         active.run(data_type, third).unwrap();
         let later = active.stamp.time().plus_ms(3_000);
-        for (site, retry) in [(&mut cut_off, first), (&mut active, second)] {
-            site.set_clock(later);
-            site.run_idempotent(data_type, retry);
+        for (replica, retry) in [(&mut cut_off, first), (&mut active, second)] {
+            replica.set_clock(later);
+            replica.run_idempotent(data_type, retry);
         }
         assert!(settle(&mut active, &mut cut_off, data_type).is_some(), "{data_type:?}");
     }
@@ -263,7 +263,7 @@ fn crossed_retries_keep_the_last_value() {
 
 #[test]
 fn deletion_removes_an_earlier_attempt_whatever_it_overwrote() {
-    let (register, [mut cut_off, mut active]) = (DataType::LwwRegister, sites(true));
+    let (register, [mut cut_off, mut active]) = (DataType::LwwRegister, replicas(true));
     cut_off.run(register, r#"{"set":"stale"}"#).unwrap();
     cut_off.run_idempotent(register, r#"{"set":"session"}"#);
     active.run_idempotent(register, r#"{"set":"session"}"#);
@@ -273,7 +273,7 @@ fn deletion_removes_an_earlier_attempt_whatever_it_overwrote() {
 
 #[test]
 fn skipped_element_does_not_protect_other_elements() {
-    let (set, [mut first, mut second]) = (DataType::GSet, sites(true));
+    let (set, [mut first, mut second]) = (DataType::GSet, replicas(true));
     first.run(set, r#"{"add":[1]}"#).unwrap();
     first.run_idempotent(set, r#"{"add":[1,2]}"#);
     first.run(set, r#"{"delete":true}"#).unwrap();
@@ -283,7 +283,7 @@ fn skipped_element_does_not_protect_other_elements() {
 
 #[test]
 fn no_op_retry_does_not_remove_first_attempt() {
-    let (register, [mut first, mut stale]) = (DataType::MaxRegister, sites(true));
+    let (register, [mut first, mut stale]) = (DataType::MaxRegister, replicas(true));
     first.run(register, r#"{"set":100}"#).unwrap();
     stale.merge_from(&first);
     first.run(register, r#"{"delete":true}"#).unwrap();

@@ -18,13 +18,13 @@ struct SimulatedTargets {
     cut_ms: u64,
     /// One in this many wake requests fails, but never more than two in a row. Zero disables
     /// failures.
-    refused_one_in: u64,
+    rejected_one_in: u64,
 }
 
 #[derive(Default)]
 struct PlannerRunStats {
     wakes: u64,
-    refused: u64,
+    rejected: u64,
     handed_over: u64,
     begun: Vec<Duration>,
 }
@@ -42,7 +42,7 @@ fn run(planner: &mut Planner, world: &mut SimulatedTargets, duration: Duration) 
     let mut events: BTreeMap<(Duration, u64), SimulatedEvent> = BTreeMap::new();
     // The time until which at least one replica with all the data is awake.
     let mut held_until = None;
-    let mut refused_in_a_row = 0;
+    let mut rejected_in_a_row = 0;
     while now < duration {
         while let Some(first) = events.first_entry().filter(|first| first.key().0 <= now) {
             match first.remove() {
@@ -52,7 +52,7 @@ fn run(planner: &mut Planner, world: &mut SimulatedTargets, duration: Duration) 
                     stats.handed_over += u64::from(planner.responded(id, now, awake));
                 }
                 SimulatedEvent::Refused { id } => {
-                    stats.refused += 1;
+                    stats.rejected += 1;
                     let again = planner.failed(id, now, None);
                     assert!(again > now && again <= now + ms(10_000));
                 }
@@ -62,13 +62,13 @@ fn run(planner: &mut Planner, world: &mut SimulatedTargets, duration: Duration) 
         for wake in planner.due(now) {
             stats.wakes += 1;
             stats.begun.push(now);
-            let refuse = world.refused_one_in > 0 && refused_in_a_row < 2 && stats.wakes > 1;
-            if refuse && world.rng.below(world.refused_one_in) == 0 {
-                refused_in_a_row += 1;
+            let may_reject = world.rejected_one_in > 0 && rejected_in_a_row < 2 && stats.wakes > 1;
+            if may_reject && world.rng.below(world.rejected_one_in) == 0 {
+                rejected_in_a_row += 1;
                 events.insert((now + ms(20), wake.id), SimulatedEvent::Refused { id: wake.id });
                 continue;
             }
-            refused_in_a_row = 0;
+            rejected_in_a_row = 0;
             let bootstrap = ms(world.bootstrap_ms / 2 + world.rng.below(world.bootstrap_ms / 2 + 1));
             let until = now + POLICY.awake - ms(world.rng.below(world.cut_ms + 1));
             let awake = AwakeReport { until, complete: true, bootstrap_time: Some(bootstrap / 2) };
@@ -102,7 +102,7 @@ fn a_complete_replica_is_always_awake() {
         let wanted: Vec<usize> = (0..=rng.below(3)).map(|_| 1 + rng.below(4) as usize).collect();
         let bootstrap_ms = 2 + rng.below(5_000);
         let cut_ms = rng.below(7_000);
-        let mut world = SimulatedTargets { rng, bootstrap_ms, cut_ms, refused_one_in: 0 };
+        let mut world = SimulatedTargets { rng, bootstrap_ms, cut_ms, rejected_one_in: 0 };
         let mut planner = planner(&wanted, seed);
         let stats = run(&mut planner, &mut world, ms(600_000));
         let chains: usize = wanted.iter().sum();
@@ -119,12 +119,12 @@ fn a_complete_replica_is_always_awake() {
 
 #[test]
 fn failed_wakes_are_retried_in_time() {
-    let mut refused = 0;
+    let mut rejected = 0;
     for seed in 0..200 {
-        let mut world = SimulatedTargets { rng: Rng::new(seed), bootstrap_ms: 200, cut_ms: 0, refused_one_in: 4 };
-        refused += run(&mut planner(&[1], seed), &mut world, ms(600_000)).refused;
+        let mut world = SimulatedTargets { rng: Rng::new(seed), bootstrap_ms: 200, cut_ms: 0, rejected_one_in: 4 };
+        rejected += run(&mut planner(&[1], seed), &mut world, ms(600_000)).rejected;
     }
-    assert!(refused > 200, "{refused}");
+    assert!(rejected > 200, "{rejected}");
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn the_overlap_follows_the_longest_bootstrap_seen() {
 #[test]
 fn renewals_are_spread_evenly_over_a_round() {
     for wanted in [&[2][..], &[5], &[3, 4], &[1, 1, 1, 1]] {
-        let mut world = SimulatedTargets { rng: Rng::new(3), bootstrap_ms: 400, cut_ms: 0, refused_one_in: 0 };
+        let mut world = SimulatedTargets { rng: Rng::new(3), bootstrap_ms: 400, cut_ms: 0, rejected_one_in: 0 };
         let stats = run(&mut planner(wanted, 1), &mut world, ms(900_000));
         let number: usize = wanted.iter().sum();
         let wanted_gap = 28_000 / number as u128;
