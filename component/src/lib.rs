@@ -38,8 +38,7 @@ thread_local! {
     static REPLICA: RefCell<Option<Box<Replica>>> = const { RefCell::new(None) };
     /// The access token verifier, or `None` if authentication is disabled.
     static GATE: RefCell<Option<AuthGate>> = const { RefCell::new(None) };
-    /// Whether the host has asked this replica to block folding (garbage collection of dead
-    /// writers) across the cluster.
+    /// Whether the host has asked this replica to block folding across the cluster.
     static HOLDS_FOLDING: Cell<bool> = const { Cell::new(false) };
     /// If the host sets `KEY_LIMITS`, `TRIGGER_HOSTS` or `CLUSTER_KEYS` before the replica starts,
     /// the value is kept here and applied at startup.

@@ -37,11 +37,10 @@ pub struct Config {
     pub bootstrap_ms: u32,
     /// The store size at which writes are rejected, from 1 MiB to 2 GiB.
     pub store_bytes: u64,
-    /// The number of awake replicas above which writes go through the combiner, the replica that
-    /// merges all deltas into one broadcast. With 0 they always do.
+    /// The number of awake replicas above which writes go through the combiner. With 0 they always
+    /// do.
     pub combine_above: u32,
-    /// How long the combiner (the replica that merges all deltas into one broadcast) collects
-    /// deltas before it sends them, from 1 ms to 1 min.
+    /// How long the combiner collects deltas before it sends them, from 1 ms to 1 min.
     pub combine_ms: u32,
     /// The capacity of the broker log, from 16 MiB to 1 TiB. 0 disables the log.
     pub log_bytes: u64,
@@ -155,17 +154,17 @@ impl Config {
 /// The maximum time for which a replica writes under one writer id.
 pub(crate) const WRITER_MAX_MS: u64 = 3_600_000;
 
-/// The time intervals of folding (garbage collection of dead writers), in milliseconds.
+/// The time intervals of folding, in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FoldTiming {
-    /// How long a proposal to garbage-collect dead writers must go unopposed before it is executed.
+    /// How long a folding proposal must go unopposed before it is executed.
     pub wait_ms: u64,
-    /// The interval between two proposals to garbage-collect dead writers.
+    /// The interval between two folding proposals.
     pub round_ms: u64,
     /// How long a replica writes under one writer id.
     pub writer_ms: u64,
-    /// The minimum age of a writer id before it may be garbage-collected, so that its last writes
-    /// have replicated.
+    /// The minimum age of a writer id before it may be folded, so that its last writes have
+    /// replicated.
     pub age_ms: u64,
     /// A period without new writer ids that may hide writers. It is shorter than any absence that
     /// costs a replica its inbox, on any clock.

@@ -101,9 +101,8 @@ pub enum RequestError {
     Insufficient(String),
     /// The replica cannot currently reserve enough of a bounded counter's value for the decrement.
     NoRights,
-    /// A bounded-counter decrement is still waiting for its lease (an exclusive reservation of the
-    /// amount), or a large deletion is in progress. Holds the id with which the host retries the
-    /// request.
+    /// A bounded-counter decrement is still waiting for its lease, or a large deletion is in
+    /// progress. Holds the id with which the host retries the request.
     LeasePending(u64),
     /// No view has this name.
     NoSuchView,

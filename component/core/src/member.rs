@@ -51,8 +51,7 @@ struct PeerSyncState {
     reported: Option<Digest>,
     /// The member's latest digest whose state is known to be included in the local state.
     included: Option<Digest>,
-    /// Whether the member sent its latest digest as the combiner, the replica that merges all
-    /// deltas into one broadcast.
+    /// Whether the member sent its latest digest as the combiner.
     is_combiner: bool,
     /// Whether the member failed to respond to a request and has sent nothing since.
     is_unresponsive: bool,
@@ -131,9 +130,9 @@ impl Members {
             Ok(at) => {
                 let known = self.table.at(at);
                 let is_newer = !is_expired && member.order() > known.order();
-                // The `complete` flag (bootstrap finished) in a relayed record is trusted only if
-                // the member has not sent this replica a digest directly. The closure defers that
-                // lookup until the flag would change.
+                // The `complete` flag in a relayed record is trusted only if the member has not
+                // sent this replica a digest directly. The closure defers that lookup until the
+                // flag would change.
                 let has_reported = || self.sync_states.get(name).is_some_and(|source| source.reported.is_some());
                 let is_believed = reports_complete && member.complete != known.complete && !has_reported();
                 let complete = if is_believed { member.complete } else { known.complete };
@@ -192,8 +191,7 @@ impl Members {
         self.update_sync_state(name, |source| PeerSyncState { reported: Some(root), included: Some(root), ..source });
     }
 
-    /// Records that the member sent its latest digest as the combiner, the replica that merges all
-    /// deltas into one broadcast.
+    /// Records that the member sent its latest digest as the combiner.
     ///
     /// The combiner does not compare digests, so it learns that it lacks writes only from repair
     /// requests. It must therefore get a request even if it is merely behind this replica. Clearing
@@ -224,8 +222,7 @@ impl Members {
         }
     }
 
-    /// Returns whether the member sent its latest digest as the combiner, the replica that merges
-    /// all deltas into one broadcast.
+    /// Returns whether the member sent its latest digest as the combiner.
     pub fn is_combiner(&self, name: &str) -> bool {
         self.sync_states.get(name).is_some_and(|source| source.is_combiner)
     }
@@ -312,7 +309,7 @@ impl Members {
         expired(awake_until, now, self.retention_ms, self.skew_ms)
     }
 
-    /// Returns whether the member is running, possibly frozen (dormant), or shut down at `now`.
+    /// Returns whether the member is running, dormant, or shut down at `now`.
     pub fn presence(&self, member: Member<'_>, now: Timestamp) -> MemberPresence {
         if member.left {
             MemberPresence::Gone
@@ -343,8 +340,7 @@ impl Members {
         }
     }
 
-    /// Returns the name of a member, if any, that has disabled the garbage collection of dead
-    /// writers or does not support it.
+    /// Returns the name of a member, if any, that has disabled folding or does not support it.
     pub fn member_blocking_folding(&self, now: Timestamp) -> Option<&str> {
         self.find_by_host(|host| !Formats::allows_folding(host), now)
     }

@@ -104,8 +104,8 @@ pub struct Store {
     expiring_keys: ExpiringKeys,
     records: Records,
     scans: scans::Scans,
-    /// Number of cells that hold a counter's totals for one TTL period (a generation). If it is 0,
-    /// reads skip the search for such cells.
+    /// Number of cells that hold a counter's totals for one generation. If it is 0, reads skip the
+    /// search for such cells.
     generation_count: usize,
     /// The format in which new TTLs are written. The replica sets it according to the versions of
     /// its peers.
@@ -124,8 +124,7 @@ pub struct Store {
     /// Table slots of the dependency entries whose writes may not have arrived yet. A dependency
     /// entry names writes that were left out of a session token to keep the token short.
     unmet_dependencies: BTreeSet<u32>,
-    /// Local writes that may reach peers only after their writer has been garbage-collected. Not
-    /// replicated.
+    /// Local writes that may reach peers only after their writer has been folded. Not replicated.
     pub late_writes: LateWrites,
     /// Counters from which the local writer's total was removed. Not replicated.
     pub removed_totals: RemovedTotals,

@@ -77,9 +77,8 @@ struct DueTrigger {
 pub(crate) struct FireRequest {
     pub name: Rc<str>,
     pub id: u64,
-    /// Whether to route the request to the combiner, the one replica that the broker has elected to
-    /// merge deltas. Every second request goes to any replica instead, in case the combiner is
-    /// stalled or cannot reach the trigger's target.
+    /// Whether to route the request to the combiner. Every second request goes to any replica
+    /// instead, in case the combiner is stalled or cannot reach the trigger's target.
     pub is_for_combiner: bool,
 }
 

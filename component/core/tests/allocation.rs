@@ -358,8 +358,8 @@ fn dense_frames(count: u64) -> Vec<Vec<u8>> {
         members.text("m");
         (0..2).for_each(|_| members.number(0));
     }
-    // Craft the densest possible `Combined` frame (a merged broadcast): no member records, and
-    // counter updates packed into two bits per writer.
+    // Craft the densest possible `Combined` frame: no member records, and counter updates packed
+    // into two bits per writer.
     let mut counts = ByteWriter::new();
     counts.number(0);
     counts.byte(32);
@@ -636,7 +636,7 @@ mod temporary_memory {
         (PEAK.get() - (NOW.get() - returned), effects)
     }
 
-    /// Encodes a merged broadcast (a `Combined` frame) with the same header as `like`.
+    /// Encodes a `Combined` frame with the same header as `like`.
     fn combined(like: &Frame, packed: PackedCounters, chunk: Chunk) -> Vec<Vec<u8>> {
         let body = FrameBody::Combined(Combined { packed, chunk, ..Combined::default() });
         vec![Frame { body, ..like.clone() }.encode(CLUSTER)]

@@ -1,6 +1,6 @@
 //! Checks that joining the deltas in a replica's journal (its record of unsaved changes) reproduces
 //! its state. Covers every source of change: requests, peers, triggers, bounded counter leases and
-//! garbage collection of dead writers.
+//! folding.
 
 #[expect(dead_code, reason = "shared with tests that use all of it")]
 mod stepped;
@@ -87,7 +87,7 @@ struct ReplicaPair {
     /// For each replica, the join of all journal deltas taken so far.
     stored: [Store; 2],
     /// For each replica, a bounded counter decrement that must be resent because the replica is
-    /// still acquiring a lease (an exclusive claim on the amount).
+    /// still acquiring a lease.
     parked: [Option<Request>; 2],
     rng: Rng,
     now: u64,
@@ -115,8 +115,8 @@ impl ReplicaPair {
             self.publish(index, effects);
             let effects = self.replicas[index].call(self.now, Replica::tick);
             self.publish(index, effects);
-            // Send requests in only 3 of every 10 seconds. Garbage collection of dead writers needs
-            // both replicas to have equal states, so it would never run under constant writes.
+            // Send requests in only 3 of every 10 seconds. Folding needs both replicas to have
+            // equal states, so it would never run under constant writes.
             if self.now % 10_000 < 3_000 {
                 self.invoke(index);
             }
@@ -187,7 +187,7 @@ impl ReplicaPair {
     }
 
     /// Asserts that the joined journal deltas have the same dots and entries as the replica, for
-    /// every writer that the replica has not garbage-collected.
+    /// every writer that the replica has not folded.
     fn check(&mut self, index: usize) {
         let (replica, stored) = (&mut self.replicas[index].replica, &mut self.stored[index]);
         join(stored, &replica.take_journal().expect("the journal has not overflowed"));

@@ -121,11 +121,9 @@ pub struct ScenarioSettings {
     pub repair_bytes: Option<u32>,
     pub bootstrap_ms: Option<u32>,
     pub store_bytes: Option<u64>,
-    /// Number of awake replicas above which deltas are sent to one replica (the combiner), which
-    /// merges them into a single broadcast.
+    /// Number of awake replicas above which deltas are sent to the combiner.
     pub combine_above: Option<u32>,
-    /// How long the replica that merges its peers' deltas collects them before broadcasting the
-    /// result, in milliseconds.
+    /// How long the combiner collects shares before broadcasting the result, in milliseconds.
     pub combine_ms: Option<u32>,
     /// Size limit of the broker log, in bytes.
     pub log_bytes: Option<u64>,

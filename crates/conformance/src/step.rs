@@ -116,8 +116,8 @@ pub struct Settle {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CheckMembers {
-    /// The expected state of each replica, by label: `awake`, `dormant` (frozen or dead, but still
-    /// a member) or `gone`. A replica that is missing from the member list counts as `gone`.
+    /// The expected state of each replica, by label: `awake`, `dormant` or `gone`. A replica that
+    /// is missing from the member list counts as `gone`.
     #[serde(rename = "members")]
     pub states: BTreeMap<String, String>,
     /// Label of the replica to query, or `*` for all awake replicas.

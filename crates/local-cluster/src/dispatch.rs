@@ -202,9 +202,9 @@ impl LocalPlatformState {
 
     /// Chooses a replica for a request that may go to any replica, and returns its key in `free`.
     ///
-    /// Prefers the most recently used complete (fully bootstrapped) replica, and an awake one over
-    /// a frozen one. A bootstrapping replica would report existing keys as missing, so it is only
-    /// chosen if no complete replica is alive.
+    /// Prefers the most recently used complete replica, and an awake one over a frozen one. A
+    /// bootstrapping replica would report existing keys as missing, so it is only chosen if no
+    /// complete replica is alive.
     fn choose_replica(&self) -> Option<i64> {
         let (mut frozen, mut bootstrapping, mut bootstrapping_frozen) = (None, None, None);
         for (used, name) in self.free.iter().rev() {

@@ -1,5 +1,5 @@
-//! The keeper, a scheduler that maintains each region's replica count in a local cluster and
-//! ensures that the data passes from old replicas to new ones.
+//! The keeper, which maintains each region's replica count in a local cluster and ensures that the
+//! data passes from old replicas to new ones.
 //!
 //! It uses only information available to a scheduled job on a real serverless platform: which
 //! replicas it started, how long each has been frozen, and the `GET /v1/status` of the awake ones.
@@ -25,7 +25,7 @@ use tracing::warn;
 use super::platform::LocalPlatform;
 use super::stats::RosterEntry;
 
-/// Settings for the keeper, the scheduler that wakes frozen replicas and replaces old ones.
+/// Settings for the keeper.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct LocalKeeperPolicy {
     /// The approximate interval at which each frozen replica is woken.

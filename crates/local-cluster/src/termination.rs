@@ -159,7 +159,7 @@ impl LocalPlatformState {
     /// Kills a replica, unless it has the whole database and no other awake replica does.
     ///
     /// Such a replica is spared until another has copied the database from it. Frozen replicas do
-    /// not count as copies, because their broker queues may have overflowed and dropped writes.
+    /// not count as copies, because their inboxes may have overflowed and dropped writes.
     fn end(&mut self, name: &str, reason: KillReason) {
         let is_complete = |slot: &ReplicaSlot| slot.kill_reason.is_none() && slot.is_complete();
         let is_needed = self.slots.get(name).is_some_and(is_complete)

@@ -21,8 +21,8 @@ use crate::values::cell::DataType;
 
 /// Capacity of the cache of verified tokens, as total token length in bytes (about 1,000 tokens).
 const CACHED_BYTES: u64 = 256 << 10;
-/// Maximum remaining lifetime of a ticket (an access token passed in the URL), in seconds. It is
-/// short because proxies log URLs: ten minutes, plus one for clock skew.
+/// Maximum remaining lifetime of a ticket, in seconds. It is short because proxies log URLs: ten
+/// minutes, plus one for clock skew.
 const TICKET_MAX_S: u64 = 660;
 
 /// Verifies access tokens and authorizes requests for one cluster.

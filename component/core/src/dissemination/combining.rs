@@ -21,8 +21,7 @@ use crate::wire::packed::{self, COUNT_BYTES, PackedCounters};
 /// been added.
 const REMEASURE_DIVISOR: usize = 8;
 
-/// The deltas (shares) that this replica has collected from its peers for the next merged
-/// broadcast.
+/// The shares that this replica has collected from its peers for the next merged broadcast.
 #[derive(Default)]
 pub struct ShareBatch {
     /// The join of the collected deltas. It is kept apart from the replica's own state, which may

@@ -65,8 +65,8 @@ impl DotSummary {
         }
     }
 
-    /// Removes the dots in `read`. Also drops writers that the store has since garbage-collected,
-    /// which no snapshot will contain.
+    /// Removes the dots in `read`. Also drops writers that the store has since folded, which no
+    /// snapshot will contain.
     fn subtract(&mut self, read: &Self, store: &Store) {
         for (own, read) in [(&mut self.context, &read.context), (&mut self.removed, &read.removed)] {
             let kept = std::mem::take(own).into_iter().filter(|(writer, _)| store.seen(*writer).is_some());

@@ -1,5 +1,4 @@
-//! Detects that the combiner, the replica that merges all deltas into one broadcast, has stopped
-//! relaying this replica's deltas (shares).
+//! Detects that the combiner has stopped relaying this replica's shares.
 //!
 //! The broker needs a minute of missed heartbeats to replace a combiner that hangs, for example in
 //! a stopped process. The deltas are safe in the queue meanwhile, but no other replica sees them.
@@ -12,8 +11,8 @@ use crate::ids::dot::Dot;
 use crate::ids::intervals::DotSet;
 use crate::time::Timestamp;
 
-/// How long to wait for a merged broadcast after sending a delta to the combiner (the replica that
-/// merges deltas), in addition to its batching interval.
+/// How long to wait for a merged broadcast after sending a delta to the combiner, in addition to
+/// its batching interval.
 const SILENCE_MAX_MS: u64 = 3_000;
 /// A delta sent less than this long ago may not have reached the combiner yet, so the combiner's
 /// next broadcast may lack it.
@@ -38,8 +37,8 @@ struct SentShare {
 pub struct ShareWatch {
     /// Deltas sent for merging that may not have been broadcast yet, oldest first.
     shares: VecDeque<SentShare>,
-    /// Since when this replica has been waiting for the combiner (the replica that merges and
-    /// relays deltas) to broadcast, or `None` if it is not waiting.
+    /// Since when this replica has been waiting for the combiner to broadcast, or `None` if it is
+    /// not waiting.
     silent_since: Option<Timestamp>,
     direct_until: Option<Timestamp>,
 }
@@ -58,8 +57,8 @@ impl ShareWatch {
         self.shares.push_back(SentShare { sent: now, dots, live, wire_bytes });
     }
 
-    /// Records a broadcast from the replica that merges and relays deltas. `is_equal` is true if
-    /// that replica's digest matches ours, which means that it has relayed all local deltas.
+    /// Records a broadcast from the combiner. `is_equal` is true if that replica's digest matches
+    /// ours, which means that it has relayed all local deltas.
     pub fn note_combined_frame(&mut self, is_equal: bool, now: Timestamp) {
         self.direct_until = None;
         if is_equal {
@@ -80,8 +79,7 @@ impl ShareWatch {
         self.direct_until.is_some_and(|until| now < until)
     }
 
-    /// Returns when the combiner (the replica that merges and relays deltas) will be considered
-    /// hung, given its batching interval `combine_ms`.
+    /// Returns when the combiner will be considered hung, given its batching interval `combine_ms`.
     pub fn due(&self, combine_ms: u32) -> Option<Timestamp> {
         self.silent_since.map(|since| since.plus_ms(SILENCE_MAX_MS + u64::from(combine_ms)))
     }

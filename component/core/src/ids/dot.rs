@@ -33,8 +33,7 @@ impl Era {
 /// versions have random bits in this position.
 const DATED: u16 = 0xda7f;
 
-/// Flag bit of a writer id that only writes the entries of folding (garbage collection of dead
-/// writers).
+/// Flag bit of a writer id that only writes the entries of folding.
 const FOR_FOLDING: u128 = 1 << 44;
 
 /// Flag bit of a writer id that is used while the broker is unreachable.
@@ -44,8 +43,7 @@ const OFFLINE: u128 = 1 << 45;
 /// It is set only while every known replica supports that version.
 const GENERATIONS: u128 = 1 << 46;
 
-/// The extra delay, one week, before a writer id that was used during a broker outage is
-/// garbage-collected.
+/// The extra delay, one week, before a writer id that was used during a broker outage is folded.
 const OFFLINE_MS: u64 = 7 * 24 * ERA_MS;
 
 /// The id under which a replica creates dots. It consists of four 32-bit fields, most significant
@@ -67,8 +65,8 @@ impl WriterId {
         Self(u128::from(high) << 64 | u128::from(low))
     }
 
-    /// Returns this id flagged for the writes made by folding (garbage collection of dead writers).
-    /// The flag keeps such writes from triggering another garbage collection.
+    /// Returns this id flagged for the writes made by folding. The flag keeps such writes from
+    /// triggering more folding.
     pub fn for_folding(self) -> Self {
         Self(self.0 | FOR_FOLDING)
     }
@@ -113,14 +111,14 @@ impl WriterId {
         self.era().start().plus_ms(second * 1000)
     }
 
-    /// Returns this writer's position in the order in which writers are garbage-collected (folded).
-    /// Two writers created in the same second have equal ranks with probability 2^-32.
+    /// Returns this writer's position in the order in which writers are folded. Two writers created
+    /// in the same second have equal ranks with probability 2^-32.
     pub fn rank(self) -> Rank {
         let delay_ms = if self.is_offline() { OFFLINE_MS } else { 0 };
         first_rank(self.created_at().plus_ms(delay_ms)) + u64::from((self.0 >> 64) as u32)
     }
 
-    /// Returns the era (hour) in which this id was created.
+    /// Returns the era in which this id was created.
     pub fn era(self) -> Era {
         Era((self.0 >> 96) as u32)
     }
@@ -133,8 +131,7 @@ pub type Rank = u64;
 /// Exclusive upper bound of writer ranks, which is reached in the year 2156.
 pub const RANK_END: Rank = u64::MAX << 32;
 
-/// Returns the lowest rank (position in the age order of writers) that a writer created in the same
-/// second as `at` can have.
+/// Returns the lowest rank that a writer created in the same second as `at` can have.
 pub fn first_rank(at: Timestamp) -> Rank {
     ((at.0.saturating_sub(ERA_ZERO_MS) / 1000).min((RANK_END >> 32) - 2) << 32) + 1
 }

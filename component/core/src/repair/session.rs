@@ -14,10 +14,10 @@ const SKETCH_SYMBOLS: usize = 46;
 /// The maximum number of gaps in the causal context that one repair request lists. With more gaps,
 /// the replica sends an exact description of its state instead.
 const GAPS_MAX: usize = 2_000;
-/// The number of symbols in the set reconciliation sketch of a compact (fast-path) repair request.
-/// This recovers 20 differences between two states in 91% of cases.
+/// The number of symbols in the set reconciliation sketch of a fast-path repair request. This
+/// recovers 20 differences between two states in 91% of cases.
 const FAST_PATH_SYMBOLS: usize = 40;
-/// The maximum number of missing dots that a compact (fast-path) repair request lists.
+/// The maximum number of missing dots that a fast-path repair request lists.
 const FAST_PATH_DOTS_MAX: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

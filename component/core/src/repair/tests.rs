@@ -296,8 +296,8 @@ fn many_divergent_peers_prompt_the_combiner_first() {
     let due = suspect(&mut repair, Timestamp(0));
     assert!(tick(&mut repair, due.0, peers).is_empty());
     assert!(repair.take_wants_combiner_root() && !repair.take_wants_combiner_root());
-    // Report a second mismatch after the combiner (the replica that broadcasts for all) was
-    // prompted for its digest. This time a repair request must be sent.
+    // Report a second mismatch after the combiner was prompted for its digest. This time a repair
+    // request must be sent.
     let due = suspect(&mut repair, due);
     assert_eq!(tick(&mut repair, due.0, peers).len(), 1);
     assert!(!repair.take_wants_combiner_root());

@@ -1,5 +1,4 @@
-//! The combiner role: joins the deltas (*shares*) of many replicas and broadcasts them as one
-//! frame.
+//! The combiner role: joins the shares of many replicas and broadcasts them as one frame.
 
 use super::node::Node;
 use super::node::broadcast::CLOSING_HEARTBEAT_MS;
@@ -26,8 +25,8 @@ impl Combiner {
         self.batch.first_message()
     }
 
-    /// Adds a replica's delta (a share) to the next merged broadcast and joins it into the local
-    /// store. The sender may be this replica.
+    /// Adds a replica's share to the next merged broadcast and joins it into the local store. The
+    /// sender may be this replica.
     pub fn take_share(
         &mut self,
         node: &mut Node,
@@ -63,8 +62,7 @@ impl Combiner {
         node.counts.shares += 1;
         if node.repair.is_partial() && from.root == node.store.root() {
             // A repair was left unfinished, but the sender's digest equals ours, so nothing is
-            // missing. Record that here, because the replica that merges the cluster's deltas
-            // compares digests nowhere else.
+            // missing. Record that here, because the combiner compares digests nowhere else.
             node.repair.agree(from.name(), from.complete, turn.now);
         }
     }

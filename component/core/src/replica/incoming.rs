@@ -91,8 +91,8 @@ impl Replica {
         }
     }
 
-    /// Handles a frame with reservations (leases) on bounded counters. Such a frame can overtake
-    /// the sender's other writes, so its digest would not match and is not compared.
+    /// Handles a frame with counter leases. Such a frame can overtake the sender's other writes, so
+    /// its digest would not match and is not compared.
     fn handle_lease(&mut self, from: FrameSender<'_>, writes: EncodedWrites<'_>, turn: &mut Turn<'_>) {
         self.node.log.grow(from.bytes);
         if self.node.observe_sender(from, DigestFreshness::Stale, turn) {

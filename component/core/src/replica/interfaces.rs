@@ -27,8 +27,7 @@ impl Replica {
         self.node.inbox_check.invalidate();
     }
 
-    /// Disables the garbage collection of dead writers (folding) in the whole cluster while this
-    /// replica is a member.
+    /// Disables folding in the whole cluster while this replica is a member.
     pub fn hold_folding(&mut self) {
         self.node.holds_folding = true;
     }
@@ -39,8 +38,8 @@ impl Replica {
         self.node.fold_generation
     }
 
-    /// Returns whether the checkpoint part with this key belongs to a garbage-collected writer and
-    /// can be deleted.
+    /// Returns whether the checkpoint part with this key belongs to a folded writer and can be
+    /// deleted.
     pub fn is_part_retired(&self, key: &str) -> bool {
         let writer = key.split('-').next().and_then(|id| u128::from_str_radix(id, 16).ok());
         writer.is_some_and(|writer| self.node.store.is_retired(WriterId(writer)))

@@ -26,8 +26,7 @@ use crate::values::catalog::SystemCatalog;
 use crate::values::cell::DataType;
 use crate::wire::frame::FrameBody;
 
-/// How long a bounded-counter decrement waits for its lease, the exclusive reservation of the
-/// amount.
+/// How long a bounded-counter decrement waits for its lease.
 const TIMEOUT_MS: u64 = 5_000;
 /// How long a request that waits for a bounded-counter reservation may go without a retry before it
 /// counts as abandoned. Hosts normally retry at once. A new request for the same amounts may take
@@ -91,8 +90,8 @@ impl LeaseClaims {
         self.open.values().map(|claim| claim.began.plus_ms(TIMEOUT_MS)).min()
     }
 
-    /// Acquires a lease (an exclusive reservation of the amount) for each bounded-counter decrement
-    /// in `operations`, and attaches it to the operation.
+    /// Acquires a lease for each bounded-counter decrement in `operations`, and attaches it to the
+    /// operation.
     ///
     /// Returns [`RequestError::LeasePending`] while the leases are pending. After any other result,
     /// the caller must end the pending request that `number` identifies, which releases its leases.

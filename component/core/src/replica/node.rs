@@ -43,12 +43,11 @@ pub struct Node {
     pub awake_until: Timestamp,
     pub is_awake: bool,
     pub has_left: bool,
-    /// Whether the host has disabled the garbage collection of dead writers (folding) for the
-    /// cluster.
+    /// Whether the host has disabled folding for the cluster.
     pub holds_folding: bool,
     pub store: Store,
     pub recent_roots: RecentRoots,
-    /// Counts the changes to the set of garbage-collected writers.
+    /// Counts the changes to the set of folded writers.
     pub fold_generation: u64,
     pub loading: Loading,
     /// When a repair last changed the state. It can bring writes that the broker has not received.
@@ -200,9 +199,9 @@ impl Node {
         FoldTiming::of(&self.config)
     }
 
-    /// Removes from the store the writers that the cluster has newly garbage-collected. Does
-    /// nothing while a repair response is only partly applied, since the rest may hold the
-    /// replacements for those writers' entries.
+    /// Removes from the store the writers that the cluster has newly folded. Does nothing while a
+    /// repair response is only partly applied, since the rest may hold the replacements for those
+    /// writers' entries.
     pub fn apply_folds(&mut self) {
         if !self.repair.is_partial() && self.store.apply_fold_state() {
             self.recent_roots.note(self.store.root());
@@ -216,8 +215,8 @@ impl Node {
         self.outage.caught_up_at(self.fold_timing())
     }
 
-    /// Returns whether the dot's writer was garbage-collected before the dot reached the cluster,
-    /// or `None` if that is no longer known.
+    /// Returns whether the dot's writer was folded before the dot reached the cluster, or `None` if
+    /// that is no longer known.
     pub fn was_folded_without(&self, dot: Dot) -> Option<bool> {
         self.store.fold_state().tails.of(dot.writer).map(|last| last < dot.seq.0)
     }

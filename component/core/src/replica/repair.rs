@@ -1,4 +1,4 @@
-//! Repair (anti-entropy): connects the sessions of [`crate::repair`] to the store and the broker.
+//! Repair: connects the sessions of [`crate::repair`] to the store and the broker.
 //!
 //! `compare` finds peers whose state digest differs. This module sends and serves the resulting
 //! requests, and `fast_path` handles states that are nearly equal.
@@ -251,9 +251,9 @@ fn send_due_requests(node: &mut Node, turn: &mut Turn<'_>) {
         node.repair.note_request_sent(node.outbox.last_id(), turn.now);
     }
     if node.repair.take_wants_combiner_root() {
-        // Compare with the combiner (the replica that merges all broadcasts) instead of with each
-        // peer: forget the peers' digests, and send a heartbeat so that the combiner sends its
-        // digest. A peer whose state differs will still be noticed when it sends a repair request.
+        // Compare with the combiner instead of with each peer: forget the peers' digests, and send
+        // a heartbeat so that the combiner sends its digest. A peer whose state differs will still
+        // be noticed when it sends a repair request.
         node.members.forget_roots();
         node.announce(FrameBody::Heartbeat, turn);
     }

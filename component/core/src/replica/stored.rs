@@ -67,9 +67,8 @@ impl Replica {
                     self.log_check.note(&chunk);
                     self.node.join(&chunk, None, turn);
                 }
-                // `Share` frames (deltas sent to one replica for merging) never appear in the
-                // broker log. They can still occur here, because frames that a host saved with its
-                // checkpoint are replayed too.
+                // `Share` frames never appear in the broker log. They can still occur here, because
+                // frames that a host saved with its checkpoint are replayed too.
                 FrameBody::Delta(_) | FrameBody::Share(_) | FrameBody::Lease(_) => self.node.join_writes(writes, turn),
                 FrameBody::Combined(Combined { members: _, packed, chunk: _ }) => {
                     self.node.join_writes(writes, turn);
@@ -110,8 +109,8 @@ impl Replica {
         self.effects(turn)
     }
 
-    /// If a loaded piece changed the state of a running replica, pauses triggers and writer garbage
-    /// collection until the replica has verified that it is up to date.
+    /// If a loaded piece changed the state of a running replica, pauses triggers and folding until
+    /// the replica has verified that it is up to date.
     ///
     /// The state may be inconsistent: one piece of a checkpoint or the log can hold a value whose
     /// deletion or deadline is in another, and a log can end in an unfinished snapshot. A dormant
@@ -148,8 +147,7 @@ impl Replica {
         // serving requests, `awake_until` is later than that and stays unchanged.
         self.node.awake_until = self.node.awake_until.max(turn.now.plus_ms(LOADING_MS));
         // Broadcast directly, because peers learn from this frame's digest that this replica is
-        // loading. The digest would be lost if the frame went through the combiner (the replica
-        // that merges broadcasts).
+        // loading. The digest would be lost if the frame went through the combiner.
         self.node.send(Route::Everyone, FrameBody::Wake, None, turn);
     }
 

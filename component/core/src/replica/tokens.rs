@@ -40,8 +40,8 @@ pub fn has_all_of(node: &mut Node, mut token: impl Iterator<Item = (WriterId, Se
     })
 }
 
-/// Returns whether no more writes can arrive from `writer`: it was garbage-collected, or it is so
-/// old that the broker no longer holds any of its frames.
+/// Returns whether no more writes can arrive from `writer`: it was folded, or it is so old that the
+/// broker no longer holds any of its frames.
 fn is_past(node: &Node, writer: WriterId, now: Timestamp) -> bool {
     let span_ms = WRITER_MAX_MS + node.config.retention_ms + node.config.skew_ms;
     node.store.is_retired(writer) || writer.era().end().plus_ms(span_ms) < now

@@ -24,14 +24,14 @@ use crate::values::payload::total;
 const REMOVED_MAX: usize = 32_768;
 
 /// The counters from which the local writer's total was removed. Its next write to such a counter
-/// must be preceded by a restart marker (a total of 0).
+/// must be preceded by a restart marker.
 #[derive(Debug, Default)]
 pub struct RemovedTotals {
     /// The id under which this replica currently writes.
     pub writer: Option<WriterId>,
     /// Hashes of the counters from which the local writer's total was removed. Also holds the
-    /// hashes of restart markers (zero totals written when a writer counts from zero again) that a
-    /// deletion left behind. A hash collision only causes an unnecessary marker.
+    /// hashes of restart markers that a deletion left behind. A hash collision only causes an
+    /// unnecessary marker.
     pub cells: BTreeSet<u32>,
 }
 
@@ -95,9 +95,8 @@ impl Store {
         std::mem::take(&mut self.deleted_totals.reappeared)
     }
 
-    /// Returns whether `baseline`, a record of how much of a writer's total was deleted, still
-    /// needs to be written. That is the case if it applies to the writer's current total and no
-    /// equally recent or newer baseline does.
+    /// Returns whether `baseline` still needs to be written. That is the case if it applies to the
+    /// writer's current total and no equally recent or newer baseline does.
     pub fn lacks_baseline(&self, counter: &Cell, baseline: Baseline) -> bool {
         let mut others = self.baselines(counter).filter(|(_, other)| other.up_to.writer == baseline.up_to.writer);
         self.applies(counter, baseline)
@@ -137,15 +136,15 @@ impl Store {
         self.marker_hash(entry).is_some_and(|hash| self.removed_totals.cells.contains(&hash))
     }
 
-    /// Returns the hash under which [`RemovedTotals`] lists `entry` as a restart marker (a zero
-    /// total written when a count restarts), or `None` if the entry is an ordinary total.
+    /// Returns the hash under which [`RemovedTotals`] lists `entry` as a restart marker, or `None`
+    /// if the entry is an ordinary total.
     fn marker_hash(&self, entry: EntryRef) -> Option<u32> {
         let hash = || self.cell_of(entry).hash().wrapping_add(self.dot(entry).seq.0 as u32);
         total::is_marker(self.payload(entry)).then(hash)
     }
 
     /// Returns the value of a counter: each writer's running total plus the combined totals of
-    /// garbage-collected writers, minus partial deletions and duplicate increments.
+    /// folded writers, minus partial deletions and duplicate increments.
     pub fn count(&self, counter: CellRef) -> i128 {
         if self.baseline_count == 0 && self.repeats.is_empty() && self.sums.is_unused() {
             return self.total(counter);
@@ -171,7 +170,7 @@ impl Store {
     }
 
     /// Returns all entries of a counter that concern the selected writers: their running totals,
-    /// partial deletions, cancelled duplicate increments and garbage-collection sums.
+    /// partial deletions, cancelled duplicate increments and folded sums.
     pub(super) fn entries_of_counter(&self, counter: &Cell, is_selected: impl Fn(WriterId) -> bool) -> Vec<EntryRef> {
         let totals = self.find(counter).into_iter().flat_map(|found| self.entries(found));
         let totals = totals.map(|entry| (entry, self.dot(entry).writer));
@@ -182,8 +181,8 @@ impl Store {
     }
 
     /// Returns the sequence number up to which a writer's increments have been deleted, either by a
-    /// restart from zero or by a partial deletion (baseline). Returns `u64::MAX` if the writer has
-    /// no total in the counter.
+    /// restart from zero or by a baseline. Returns `u64::MAX` if the writer has no total in the
+    /// counter.
     pub fn deleted_up_to(&self, counter: &Cell, writer: WriterId) -> u64 {
         let mut totals = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, writer));
         if totals.next().is_none() {
@@ -194,8 +193,7 @@ impl Store {
         marker.map(|marker| self.dot(marker)).max(baseline).map_or(0, |dot| dot.seq.0)
     }
 
-    /// Returns, per writer, the amount to subtract from a counter for partial deletions (baselines)
-    /// and duplicate increments (repeats).
+    /// Returns, per writer, the amount to subtract from a counter for baselines and repeat entries.
     pub fn deductions(&self, counter: &Cell) -> BTreeMap<WriterId, i128> {
         let effective = self.effective_baselines(counter);
         let mut all: BTreeMap<_, _> =
@@ -207,16 +205,15 @@ impl Store {
         all
     }
 
-    /// Returns, for each writer, the partial deletion (baseline) that reads subtract from its
-    /// total: the applicable one with the highest dot.
+    /// Returns, for each writer, the baseline that reads subtract from its total: the applicable
+    /// one with the highest dot.
     pub fn effective_baselines(&self, counter: &Cell) -> BTreeMap<WriterId, (EntryRef, Baseline)> {
         let mut valid: Vec<_> = self.baselines(counter).filter(|(_, it)| self.applies(counter, *it)).collect();
         valid.sort_by_key(|(entry, baseline)| (baseline.up_to, self.dot(*entry)));
         valid.into_iter().map(|(entry, baseline)| (baseline.up_to.writer, (entry, baseline))).collect()
     }
 
-    /// Iterates over all baselines (records of partial deletions) of a counter, including those
-    /// that no longer apply.
+    /// Iterates over all baselines of a counter, including those that no longer apply.
     pub fn baselines(&self, counter: &Cell) -> impl Iterator<Item = (EntryRef, Baseline)> + use<'_> {
         let (leaf, found) = (counter.leaf, (self.baseline_count > 0).then(|| self.find(&counter.baselines())));
         let parse = |entry| (entry, Baseline::parse(self.payload(entry)).expect("payloads are checked on decoding"));
@@ -224,9 +221,8 @@ impl Store {
         entries.map(parse).filter(move |(_, baseline)| baseline.leaf == leaf)
     }
 
-    /// Returns whether a baseline (the amount that a deletion observed in one writer's total) must
-    /// be subtracted from that total. It must if the writer stored a newer total after the observed
-    /// one, without restarting from zero.
+    /// Returns whether a baseline must be subtracted from that total. It must if the writer stored
+    /// a newer total after the observed one, without restarting from zero.
     pub fn applies(&self, counter: &Cell, Baseline { leaf, up_to, total }: Baseline) -> bool {
         let entries = self.find(counter).into_iter().flat_map(|found| self.entries_of_writer(found, up_to.writer));
         let later = entries.take_while(|entry| self.dot(*entry) > up_to);

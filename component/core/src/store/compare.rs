@@ -25,8 +25,7 @@ pub struct PeerMissing {
     pub peer_has_more: bool,
 }
 
-/// An index of writers by tag (a short form of the writer id). It stores only writer indices, since
-/// there may be very many.
+/// An index of writers by tag. It stores only writer indices, since there may be very many.
 pub(super) struct Tags<'a> {
     store: &'a Store,
     writers: Vec<(u32, u32)>,
@@ -100,8 +99,8 @@ impl Store {
         let mut their_tails: BTreeMap<u32, u64> = BTreeMap::new();
         for item in difference.theirs.iter().map(|word| layout.item(*word)) {
             if item.is_tail {
-                // Writers can share a tag (short id). Keep the lowest of their last sequence
-                // numbers, which at worst sends the peer dots that it already has.
+                // Writers can share a tag. Keep the lowest of their last sequence numbers, which at
+                // worst sends the peer dots that it already has.
                 their_tails.entry(item.tag).and_modify(|tail| *tail = item.seq.min(*tail)).or_insert(item.seq);
                 missing.peer_has_more |= !of_tag(item.tag).any(|writer| self.tail(writer) >= item.seq);
             } else {

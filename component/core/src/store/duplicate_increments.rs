@@ -12,8 +12,8 @@ use crate::values::cell::Cell;
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::total;
 
-/// An index of the repeat entries (cancelled duplicate increments) by counter and writer. After an
-/// outage a counter may have thousands, too many to scan on each read.
+/// An index of the repeat entries by counter and writer. After an outage a counter may have
+/// thousands, too many to scan on each read.
 #[derive(Debug, Default)]
 pub(super) struct Repeats(BTreeMap<Cell, BTreeMap<WriterId, WriterRepeats>>);
 

@@ -132,8 +132,8 @@ impl Store {
         Some(StateDifference { unseen_there, peer_has_more, ..StateDifference::default() })
     }
 
-    /// Returns a function that maps a tag (a short writer id) to its writer, or to `None` if the
-    /// tag is unknown or ambiguous.
+    /// Returns a function that maps a tag to its writer, or to `None` if the tag is unknown or
+    /// ambiguous.
     pub fn writer_of_tag(&self, layout: ShortDotLayout) -> impl Fn(u32) -> Option<WriterId> {
         let tags = self.tags(layout);
         move |tag| tags.only(tag)

@@ -59,8 +59,7 @@ pub(super) struct ExpiryEntry {
     pub span: LifetimeSpan,
     is_conditional: bool,
     has_span: bool,
-    /// For an `ivar` (a first-writer-wins register), the timestamp of the value that was written
-    /// together with this expiry entry.
+    /// For an `ivar`, the timestamp of the value that was written together with this expiry entry.
     claim: Option<Stamp>,
 }
 
@@ -111,7 +110,7 @@ impl ExpiryEntry {
 }
 
 /// A part of an item that expires as a unit: a single entry, or all totals that a counter received
-/// in one TTL period (a generation).
+/// in one generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ItemPiece {
     /// A single entry outside any counter generation. For a counter, this is the newest total of
@@ -126,7 +125,7 @@ pub enum ItemPiece {
 /// until the store is next modified.
 pub struct TtlItem<'s> {
     store: &'s Store,
-    /// The item's cell. For a counter, which can have a further cell for each TTL period, this is
+    /// The item's cell. For a counter, which can have a further cell for each generation, this is
     /// the original one (generation 0).
     cell: Cell,
     element: &'s [u8],
@@ -137,8 +136,8 @@ pub struct TtlItem<'s> {
     /// The lifetimes of the item's key, if some entries have expired with the key.
     expired_key: Option<Rc<KeyTtl>>,
     covers: Vec<(EntryRef, Cover)>,
-    /// Maps `(is_weak, dot)` to an index in `lifetimes`, for entries that a cover (a metadata
-    /// entry) explicitly assigns to a lifetime. Weak covers are those added without a client write.
+    /// Maps `(is_weak, dot)` to an index in `lifetimes`, for entries that a cover explicitly
+    /// assigns to a lifetime. Weak covers are those added without a client write.
     covered: BTreeMap<(bool, Dot), usize>,
 }
 
@@ -288,7 +287,7 @@ impl Store {
     }
 
     /// Iterates over the cells of a counter, oldest first: its original cell if that exists, then
-    /// one cell with the totals of each TTL period (generation).
+    /// one cell with the totals of each generation.
     pub fn generations<'s>(&'s self, counter: &Cell) -> impl Iterator<Item = (&'s Cell, CellRef)> + use<'s> {
         let base = counter.base();
         self.cells_from(&base).take_while(move |(cell, _)| cell.has_base(&base))
@@ -430,23 +429,22 @@ impl TtlItem<'_> {
         pieces.filter(|piece| self.lifetime_of(*piece).is_none()).map(|piece| self.dot_of(piece)).collect()
     }
 
-    /// Returns whether an entry written without knowledge of the TTL still needs a weak cover, the
-    /// metadata entry that makes it expire with `lifetime`. It does not if it already has one, or
-    /// if it is recorded as written after the deadline.
+    /// Returns whether an entry written without knowledge of the TTL still needs a weak cover to
+    /// expire with `lifetime`. It does not if it already has one, or if it is recorded as written
+    /// after the deadline.
     pub fn needs_weak_cover(&self, dot: Dot, lifetime: &Lifetime) -> bool {
         let mut covers = self.covers.iter().map(|(_, cover)| cover).filter(|cover| cover.dots.contains(&dot));
         !covers.any(|it| if it.is_marker() { it.time >= lifetime.expiry.at } else { lifetime.includes(it.time) })
     }
 
-    /// Returns whether `entry` is a marker (TTL metadata that only records when a value was
-    /// written) for a write after `time`.
+    /// Returns whether `entry` is a marker for a write after `time`.
     pub(super) fn is_marker_after(&self, entry: EntryRef, time: Timestamp) -> bool {
         self.covers.iter().any(|(it, cover)| *it == entry && cover.is_marker() && cover.time > time)
     }
 
-    /// Returns whether an expiry entry (the entry that stores a TTL) can be removed without leaving
-    /// any value of the item with no TTL. That is the case if the entry applies to no values, or if
-    /// another expiry entry that `is_substitute` accepts applies to them too.
+    /// Returns whether an expiry entry can be removed without leaving any value of the item with no
+    /// TTL. That is the case if the entry applies to no values, or if another expiry entry that
+    /// `is_substitute` accepts applies to them too.
     ///
     /// Used to deduplicate a retried request. `sets_ttl` means that the request specified the TTL
     /// instead of inheriting the item's existing one. `was_seen` means that the expiry entry from
@@ -488,8 +486,8 @@ impl TtlItem<'_> {
         is_idle || (sets_ttl && !pieces.iter().any(follows_own) && (is_unused || is_replaceable))
     }
 
-    /// Returns the covers (metadata entries that assign values to a lifetime) that are no longer
-    /// needed, because their lifetime does not exist or all of their values were removed.
+    /// Returns the covers that are no longer needed, because their lifetime does not exist or all
+    /// of their values were removed.
     ///
     /// Unseen dots do not count as removed, since a cover can arrive before its values. Neither do
     /// missing counter generations, which may still be in transit. The covers of an expired
@@ -570,8 +568,8 @@ impl TtlItem<'_> {
             }
         }
         if self.cell.leaf.is_counter() {
-            // Concurrent deletions can leave deduction entries (partial deletions and cancelled
-            // duplicate increments) for a writer that no longer has a total. Remove those too.
+            // Concurrent deletions can leave deduction entries (baselines and repeat entries) for a
+            // writer that no longer has a total. Remove those too.
             entries.extend(store.entries_of_counter(&self.cell, |writer| !store.has_total(&self.cell, writer)));
         }
         if self.cell.leaf == DataType::BCounter {

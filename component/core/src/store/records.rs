@@ -28,7 +28,7 @@ pub(super) struct Records {
     expiring: BTreeSet<(Timestamp, u32)>,
     /// Deadlines and table slots of the records of idempotency keys that client libraries generate.
     /// They are kept past their deadline until garbage collection, since a retry may still be
-    /// waiting in the broker queue.
+    /// waiting in the inbox.
     sequenced: BTreeSet<(Timestamp, u32)>,
     /// The slots of idempotency records that are kept past their own deadline because another
     /// record with the same key expires later. The value is that later deadline.

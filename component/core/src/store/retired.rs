@@ -1,6 +1,6 @@
-//! Retires writers, the last step of folding (garbage collection of dead writers). The replicated
-//! folding state lists retired writers as intervals of ranks. They are removed from the causal
-//! context, and joins ignore any late deltas from them.
+//! Retires writers, the last step of folding. The replicated folding state lists retired writers as
+//! intervals of ranks. They are removed from the causal context, and joins ignore any late deltas
+//! from them.
 
 use std::collections::BTreeMap;
 
@@ -14,24 +14,22 @@ use crate::values::payload::Payload;
 use crate::values::payload::fold::{self, CutoffProposal, Fold, GcProgress, Tails};
 use crate::wire::chunk::{Chunk, ChunkEntry, ChunkPart};
 
-/// The replicated state of folding (garbage collection of dead writers), merged from all live
-/// entries that record its progress.
+/// The replicated state of folding, merged from all live entries that record its progress.
 #[derive(Clone, Debug, Default)]
 pub struct FoldState {
-    /// The pending proposals to garbage-collect old writers, each with the dot of its entry.
+    /// The pending folding proposals, each with the dot of its entry.
     pub proposals: Vec<(Dot, CutoffProposal)>,
-    /// How far garbage collection has advanced. Among concurrent progress entries, the most
-    /// advanced wins.
+    /// How far folding has advanced. Among concurrent progress entries, the most advanced wins.
     pub progress: GcProgress,
-    /// The last sequence numbers of the most recently garbage-collected writers.
+    /// The last sequence numbers of the most recently folded writers.
     pub tails: Tails,
-    /// The rank (position in age order) of the database's first writer, which identifies the
-    /// database. `None` until a writer has been removed from the causal context.
+    /// The rank of the database's first writer, which identifies the database. `None` until a
+    /// writer has been removed from the causal context.
     pub origin: Option<Rank>,
-    /// The writers that have been removed from the causal context, by rank (position in age order).
+    /// The writers that have been removed from the causal context, by rank.
     pub retired: Intervals,
-    /// Writers below this rank (position in age order) must stop writing, because their garbage
-    /// collection is done or proposed. 0 before the first proposal.
+    /// Writers below this rank must stop writing, because their folding is done or proposed. 0
+    /// before the first proposal.
     pub closed: Rank,
     /// The dots of the stored entries that were merged to compute `progress`, `tails` and
     /// `retired`.
@@ -41,54 +39,53 @@ pub struct FoldState {
 #[derive(Debug, Default)]
 pub(super) struct Retired {
     fold_state: FoldState,
-    /// Whether the entries that store the progress of writer garbage collection have changed since
-    /// `fold_state` was computed from them.
+    /// Whether the entries that store the progress of folding have changed since `fold_state` was
+    /// computed from them.
     pub is_outdated: bool,
 }
 
-/// Local writes that may reach peers only after their writer has been garbage-collected, and may
-/// have to be reapplied. Not replicated.
+/// Local writes that may reach peers only after their writer has been folded, and may have to be
+/// reapplied. Not replicated.
 #[derive(Debug, Default)]
 pub struct LateWrites {
-    /// The dots of the local writes that peers may ignore, because their writer may be
-    /// garbage-collected before they arrive.
+    /// The dots of the local writes that peers may ignore, because their writer may be folded
+    /// before they arrive.
     pub dots: DotSet,
-    /// The entries of the writes in `dots` that garbage collection has removed from the local
-    /// store, saved so that they can be reapplied.
+    /// The entries of the writes in `dots` that folding has removed from the local store, saved so
+    /// that they can be reapplied.
     pub dropped: Vec<(Dot, Cell, Payload)>,
 }
 
 impl Store {
-    /// Returns the state of writer garbage collection (folding) as of the last call to
-    /// [`Self::apply_fold_state`].
+    /// Returns the state of folding as of the last call to [`Self::apply_fold_state`].
     pub fn fold_state(&self) -> &FoldState {
         &self.retired.fold_state
     }
 
-    /// Returns whether `writer` has been garbage-collected and removed from the causal context.
+    /// Returns whether `writer` has been folded and removed from the causal context.
     #[inline]
     pub fn is_retired(&self, writer: WriterId) -> bool {
         !self.fold_state().retired.is_empty() && self.fold_state().retired.contains(writer.rank())
     }
 
-    /// Returns whether a join must skip `part` because its writer has been garbage-collected. The
-    /// exception is a part that holds another database's list of garbage-collected writers, which
-    /// can arrive when two databases are merged.
+    /// Returns whether a join must skip `part` because its writer has been folded. The exception is
+    /// a part that holds another database's list of folded writers, which can arrive when two
+    /// databases are merged.
     #[inline]
     pub(super) fn ignores(&self, part: &ChunkPart) -> bool {
         let is_foreign = |entry: &ChunkEntry| matches!(Fold::parse(&entry.payload), Ok(Fold::Retired { origin, .. }) if Some(origin) != self.fold_state().origin);
         self.is_retired(part.writer) && !(part.writer.is_for_folding() && part.entries.iter().any(is_foreign))
     }
 
-    /// Recomputes the state of writer garbage collection (folding), and removes the writers that it
-    /// lists as retired, with their remaining entries. Returns whether that state changed.
+    /// Recomputes the state of folding, and removes the writers that it lists as retired, with
+    /// their remaining entries. Returns whether that state changed.
     ///
     /// This is separate from the join because it removes entries, which must wait until a running
     /// repair has delivered all replacements.
     pub fn apply_fold_state(&mut self) -> bool {
         let has_changed = self.retired.is_outdated;
-        // The garbage collection state is itself stored in entries, and removing a writer may
-        // remove some of those. Repeat until the state is stable.
+        // The folding state is itself stored in entries, and removing a writer may remove some of
+        // those. Repeat until the state is stable.
         while std::mem::take(&mut self.retired.is_outdated) {
             let fold_state = self.read_fold_state();
             let is_kept = |writer: WriterId| !fold_state.retired.contains(writer.rank());
@@ -136,14 +133,14 @@ impl Store {
             fold_state.proposals.iter().map(|(_, it)| it.until).fold(fold_state.progress.until, Rank::max);
         fold_state.origin = by_origin.keys().next().copied();
         // Two databases may have been merged, for example because a node loaded the wrong
-        // directory. One must not garbage-collect the other's writers, so a writer counts as
-        // collected only if every database's list includes it.
+        // directory. One must not fold the other's writers, so a writer counts as folded only if
+        // every database's list includes it.
         fold_state.retired = by_origin.into_values().reduce(|all, other| all.intersect(&other)).unwrap_or_default();
         fold_state
     }
 
-    /// Removes entries of garbage-collected writers and returns how many were removed. Local writes
-    /// that may need to be reapplied are saved in `late_writes`.
+    /// Removes entries of folded writers and returns how many were removed. Local writes that may
+    /// need to be reapplied are saved in `late_writes`.
     pub(super) fn drop_folded(&mut self, entries: &[EntryRef]) -> usize {
         if entries.is_empty() {
             return 0;

@@ -72,8 +72,7 @@ impl Store {
         self.table.len() + self.inline_count
     }
 
-    /// Returns the number of live entries that are internal metadata for writer garbage collection
-    /// or session tokens.
+    /// Returns the number of live entries that are internal metadata for folding or session tokens.
     pub fn bookkeeping_count(&self) -> usize {
         self.fold_count + self.find(&dependency::cell()).map_or(0, |found| self.entry_count_of(found))
     }
@@ -141,7 +140,7 @@ impl Store {
     }
 
     /// Returns whether every dot in `dots` is in the causal context or belongs to a writer that has
-    /// been garbage-collected.
+    /// been folded.
     pub fn has_seen_all(&self, dots: &DotSet) -> bool {
         dots.iter().filter(|(writer, _)| !self.is_retired(*writer)).all(|(writer, wanted)| {
             let seen = self.seen(writer);

@@ -1,4 +1,4 @@
-//! Sums that replace the counter totals of dead writers during folding (garbage collection).
+//! Sums that replace the counter totals of dead writers during folding.
 //!
 //! Each sum has an *anchor*, the newest of the old writers, whose own total stays in the counter.
 //! The sum counts only while that total exists, so a concurrent deletion, which removes the
@@ -13,17 +13,17 @@ use crate::values::cell::{Cell, DataType};
 use crate::values::payload::baseline::Baseline;
 use crate::values::payload::fold::{CounterSum, Fold};
 
-/// Local state for removing a dead writer's counter total once garbage collection has included it
-/// in a sum, so that it does not count twice.
+/// Local state for removing a dead writer's counter total once folding has included it in a sum, so
+/// that it does not count twice.
 ///
 /// Invariant between joins: no counter has a total that one of its effective sums covers.
 #[derive(Debug, Default)]
 pub(super) struct SumIndex {
-    /// The rank (position in age order) of the newest writer seen in any sum of dead writers'
-    /// counter totals, or 0 if there has been no such sum.
+    /// The rank of the newest writer seen in any sum of dead writers' counter totals, or 0 if there
+    /// has been no such sum.
     newest: Rank,
-    /// Another replica may at any moment combine the counter totals of writers below this rank
-    /// (position in age order) into one sum.
+    /// Another replica may at any moment combine the counter totals of writers below this rank into
+    /// one sum.
     imminent: Rank,
     /// Counters in which the current join may have left a total that a sum already includes.
     to_check: BTreeSet<Cell>,
@@ -47,8 +47,8 @@ impl SumIndex {
 }
 
 impl Store {
-    /// Records that an entry used for garbage collection of dead writers was inserted or removed,
-    /// so that the affected counter or the collection's progress is checked again.
+    /// Records that an entry used for folding was inserted or removed, so that the affected counter
+    /// or the progress of folding is checked again.
     pub(super) fn note_fold(&mut self, cell: u32, payload: &[u8]) {
         if let Ok(Fold::CounterSum(sum)) = Fold::parse(payload) {
             self.sums.newest = self.sums.newest.max(sum.anchor.rank());
@@ -59,13 +59,13 @@ impl Store {
     }
 
     /// Records that another replica may at any moment combine the counter totals of writers below
-    /// `until` (in age order) into one sum.
+    /// `until` into one sum.
     pub fn expect_sums(&mut self, until: Rank) {
         self.sums.imminent = until;
     }
 
-    /// Returns whether garbage collection may have replaced the counter totals of `writer` with a
-    /// sum over several dead writers, or is about to.
+    /// Returns whether folding may have replaced the counter totals of `writer` with a sum over
+    /// several dead writers, or is about to.
     pub fn is_being_summed(&self, writer: WriterId) -> bool {
         self.sums.may_cover(writer) || writer.rank() < self.sums.imminent
     }
@@ -82,8 +82,8 @@ impl Store {
     }
 
     /// Returns the sums of dead writers' totals that contribute to a counter. A sum counts only
-    /// while its anchor, the newest of those writers, still has its own total. Of several sums with
-    /// one anchor, the one that covers the most writers counts.
+    /// while its anchor still has its own total. Of several sums with one anchor, the one that
+    /// covers the most writers counts.
     pub fn effective_sums(&self, counter: &Cell) -> Vec<CounterSum> {
         let mut sums: Vec<CounterSum> = self.sums(counter).map(|(_, sum)| sum).collect();
         sums.retain(|sum| self.has_total(counter, sum.anchor));

@@ -1,5 +1,4 @@
-//! Writes to items (single values or set elements) that have a TTL. `store/lifetime.rs` describes
-//! how TTLs are represented.
+//! Writes to items that have a TTL. `store/lifetime.rs` describes how TTLs are represented.
 //!
 //! Every write to such an item also writes an *expiry entry*, which holds the deadline and replaces
 //! the entries that held the item's current deadline. A value therefore never reaches another
@@ -296,8 +295,8 @@ fn write_expiry_entry(
     }
 }
 
-/// Writes `cover`, a metadata entry that makes the values with the listed dots expire with the
-/// item. Does nothing if the list is empty. Dots beyond the size limit are left for a later call.
+/// Writes `cover`, which makes the values with the listed dots expire with the item. Does nothing
+/// if the list is empty. Dots beyond the size limit are left for a later call.
 pub(super) fn put_cover(
     write: &mut Write<'_>,
     (cell, element): (&Cell, &[u8]),

@@ -114,7 +114,7 @@ fn drop_ttls_of_replaced_items(write: &mut Write<'_>, hidden: &DotBounds, key: &
 }
 
 /// Replaces the expiry entries of the key's current lifetime with a single one. Also writes covers,
-/// the metadata entries that make the key's existing values expire with that lifetime.
+/// which make the key's existing values expire with that lifetime.
 fn replace_metadata(write: &mut Write<'_>, key: &Cell, expiry: Expiry, span: LifetimeSpan) -> Result<(), RequestError> {
     let store = write.store();
     let ttl = store.key_ttl(key);

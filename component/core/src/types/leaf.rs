@@ -1,5 +1,4 @@
-//! Dispatches reads and writes of a single cell (a non-map key or a map field) to the module for
-//! its data type.
+//! Dispatches reads and writes of a single cell to the module for its data type.
 
 use crate::error::RequestError;
 use crate::ids::clock::Stamp;
@@ -114,8 +113,8 @@ fn remove(write: &mut Write<'_>, cell: &Cell) -> Result<(), RequestError> {
                 counter::drop_obsolete_deductions(write, &Cell { leaf, ..cell.clone() });
             }
         }
-        // These entries hold the summed totals of garbage-collected writers. `counter::delete`
-        // removes them together with the rest of the counter.
+        // These entries hold the summed totals of folded writers. `counter::delete` removes them
+        // together with the rest of the counter.
         DataType::Fold => {}
         // Internal records (such as view definitions) are stored as maps with reserved names.
         // Deleting a user's map of the same name must not remove them.

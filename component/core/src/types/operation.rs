@@ -24,8 +24,8 @@ pub enum Operation {
     Increment(u64),
     /// Decrements a counter.
     Decrement(u64),
-    /// Decrements a bounded counter using the lease (reserved amount) with this dot. Replaces
-    /// `Decrement` once the amount has been reserved.
+    /// Decrements a bounded counter using the lease with this dot. Replaces `Decrement` once the
+    /// amount has been reserved.
     Spend(u64, Dot),
     /// Releases the amounts of a bounded counter that were reserved for decrements, if the
     /// reservations have expired.

@@ -3,8 +3,8 @@
 //! The attempts are treated as copies of one write, so removing one copy removes all of them. The
 //! exception is a copy that has replaced a newer value, since nothing could restore that value.
 //! Non-counter values need nothing more, because equal entries read as one value. For an increment,
-//! all copies but one are cancelled by a *repeat* entry (`store/duplicate_increments.rs`). Every decision
-//! depends only on the replicated state, so replicas that decide concurrently agree.
+//! all copies but one are cancelled by a *repeat* entry (`store/duplicate_increments.rs`). Every
+//! decision depends only on the replicated state, so replicas that decide concurrently agree.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -54,8 +54,8 @@ pub struct Cancellation {
 enum IncrementState {
     Counting,
     Cancelled,
-    /// Garbage collection has merged the increment into a sum over dead writers, so it can no
-    /// longer be cancelled.
+    /// Folding has merged the increment into a sum over dead writers, so it can no longer be
+    /// cancelled.
     Folded,
     Deleted,
 }
@@ -71,8 +71,8 @@ impl WriteAttempt {
         store.entries_within(record.writer, self.first_seq(), record.seq.0).filter(move |it| store.dot(*it) != record)
     }
 
-    /// Returns whether this attempt is assumed to have created an entry for an item (a cell or set
-    /// element) that `other`, another attempt of the same request, wrote.
+    /// Returns whether this attempt is assumed to have created an entry for an item that `other`,
+    /// another attempt of the same request, wrote.
     ///
     /// Some types, such as `gset`, skip the write if the value is already present. For these types,
     /// the attempt's idempotency record lists the items that it may have skipped. Records from
@@ -108,8 +108,8 @@ impl WriteAttempt {
         entry(self.first_seq())..=entry(self.record.seq.0)
     }
 
-    /// Returns whether the attempt arrived after its writer was garbage-collected, so that the sum
-    /// that replaced the writer's totals does not include it.
+    /// Returns whether the attempt arrived after its writer was folded, so that the sum that
+    /// replaced the writer's totals does not include it.
     fn is_late(&self, store: &Store) -> bool {
         store.fold_state().tails.of(self.record.writer).is_some_and(|last| last < self.record.seq.0)
     }
@@ -294,8 +294,8 @@ impl Retried {
     fn by_precedence(&self, store: &Store) -> Vec<&WriteAttempt> {
         let mut attempts: Vec<&WriteAttempt> = self.0.iter().collect();
         if self.has_generations() {
-            // Keep the oldest writer's increment: that writer is garbage-collected first, and its
-            // increment can no longer be cancelled afterwards.
+            // Keep the oldest writer's increment: that writer is folded first, and its increment
+            // can no longer be cancelled afterwards.
             attempts.sort_by_key(|it| (it.is_late(store), it.record.writer.rank()));
         } else {
             // At least one attempt comes from a replica that runs an older version. Older versions
@@ -343,10 +343,10 @@ impl Retried {
 
     /// Returns the idempotency records to remove once the duplicate increments are cancelled.
     ///
-    /// An attempt that arrived after its writer was garbage-collected has the lowest precedence.
-    /// Replicas eventually forget that it arrived late, and might then count it in place of another
-    /// attempt, so its record is removed. If any attempt comes from an older version, the records
-    /// of all duplicates are removed, as that version expects.
+    /// An attempt that arrived after its writer was folded has the lowest precedence. Replicas
+    /// eventually forget that it arrived late, and might then count it in place of another attempt,
+    /// so its record is removed. If any attempt comes from an older version, the records of all
+    /// duplicates are removed, as that version expects.
     pub fn settled_records(&self, store: &Store) -> Vec<Dot> {
         let others = self.by_precedence(store).into_iter().skip(1);
         others.filter(|it| !self.has_generations() || it.is_late(store)).map(|it| it.record).collect()

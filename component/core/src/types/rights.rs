@@ -20,15 +20,14 @@ use crate::values::cell::{Cell, DataType};
 /// A bounded counter's name and the amount to reserve for one decrement.
 pub type Need = (String, u64);
 
-/// Returns a bounded counter's leases (amounts reserved for pending decrements), excluding those
-/// taken before the counter last expired.
+/// Returns a bounded counter's leases, excluding those taken before the counter last expired.
 fn leases<'s>(store: &'s Store, name: &str) -> impl Iterator<Item = CounterLease> + use<'s> {
     let item = store.item(&Cell::of_key(name, DataType::BCounter), &[]);
     store.leases(name).filter(move |lease| !item.lifetime_at(lease.taken).is_some_and(|it| it.has_expired(store.now())))
 }
 
-/// Returns how far a bounded counter may still be decremented: its value minus the reserved amounts
-/// (leases) selected by `counts`.
+/// Returns how far a bounded counter may still be decremented: its value minus the leases selected
+/// by `counts`.
 fn remaining_rights(store: &Store, name: &str, counts: impl Fn(&CounterLease) -> bool) -> i128 {
     let found = store.find_value(&Cell::of_key(name, DataType::BCounter));
     let all = found.and_then(|found| store.visible_count(found)).unwrap_or(0);
@@ -90,8 +89,7 @@ pub fn are_free(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_iter().all(|(name, needed)| remaining_rights(store, name, |_| true) >= needed)
 }
 
-/// Returns whether each counter's value is at least the sum of its leases (amounts reserved for
-/// pending decrements).
+/// Returns whether each counter's value is at least the sum of its leases.
 pub fn are_covered(store: &Store, needs: &[Need]) -> bool {
     by_counter(needs).into_keys().all(|name| remaining_rights(store, name, |_| true) >= 0)
 }
@@ -136,8 +134,7 @@ pub fn spend(write: &mut Write<'_>, cell: &Cell, amount: u64, lease: Dot) -> Res
     counter::add(write, cell, 0, amount)
 }
 
-/// Removes a bounded counter's expired leases (reservations for decrements), which makes the
-/// reserved amounts available again.
+/// Removes a bounded counter's expired leases, which makes the reserved amounts available again.
 pub fn unlock(write: &mut Write<'_>, name: &str, now: Timestamp) {
     let expired: Vec<_> = leases(write.store(), name).filter(|lease| lease.until < now).collect();
     expired.into_iter().for_each(|lease| write.drop_entry(lease.entry));

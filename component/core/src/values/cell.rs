@@ -127,8 +127,7 @@ impl Cell {
         Self { leaf: DataType::Repeat, ..self.clone() }
     }
 
-    /// Returns the companion cell that stores the summed totals of this counter's garbage-collected
-    /// writers.
+    /// Returns the companion cell that stores the summed totals of this counter's folded writers.
     pub fn sums(&self) -> Self {
         Self { leaf: DataType::Fold, ..self.clone() }
     }

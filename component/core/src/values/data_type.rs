@@ -39,8 +39,7 @@ pub enum DataType {
     /// Internal type that cancels a duplicate counter increment caused by a retried request (see
     /// `store/duplicate_increments.rs`).
     Repeat = 16,
-    /// Internal type for records about the garbage collection of dead writers (see
-    /// `values/payload/fold.rs`).
+    /// Internal type for records about folding (see `values/payload/fold.rs`).
     Fold = 17,
     /// Bounded counter, which never falls below zero.
     BCounter = 18,

@@ -387,7 +387,7 @@ const BASELINE: u8 = 0x40;
 /// Like `EXPIRY`, but for a cell whose entries cancel duplicate increments from retried requests.
 const REPEAT: u8 = EXPIRY | BASELINE;
 
-/// Like `EXPIRY`, but for a cell with records about garbage-collected writers.
+/// Like `EXPIRY`, but for a cell with records about folded writers.
 const FOLD: u8 = 0x20;
 
 /// Tag byte that precedes a cell's `generation` field. Both are omitted if the field is 0. The tag

@@ -23,7 +23,7 @@ const PREFIX_BYTES: usize = PREFIX_BITS as usize / 8;
 /// The size of a full writer id's random part in bytes.
 const FULL_BYTES: usize = 12;
 
-/// A prefix of a writer id: its era (the hour of its creation) and its first 24 random bits.
+/// A prefix of a writer id: its era and its first 24 random bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WriterPrefix(pub u64);
 
@@ -120,8 +120,7 @@ impl CompactDelta {
         (is_verified && is_in_order).then_some(Chunk { cells: self.cells, parts })
     }
 
-    /// Appends the canonical encoding. Writer ids are encoded relative to `era`, the hour in which
-    /// the frame is sent.
+    /// Appends the canonical encoding. Writer ids are encoded relative to the frame's `era`.
     pub fn write(&self, era: Era, out: &mut ByteWriter) {
         let (mut names, mut spans, mut cells) = (ByteWriter::new(), ByteWriter::new(), ByteWriter::new());
         let (mut numbers, mut lengths) = (CellRuns::default(), ByteWriter::new());

@@ -15,9 +15,8 @@ pub struct Formats(u8);
 
 /// The maximum length in bytes of a platform name with its version suffix, such as `native+7`.
 const HOST_MAX_BYTES: usize = 32;
-/// An extra version suffix, as in `native+7+3`, added by a replica that has disabled the garbage
-/// collection of dead writers. Older builds read only the last suffix, so they assume version 3,
-/// which does not support that garbage collection.
+/// An extra version suffix, as in `native+7+3`, added by a replica that has disabled folding. Older
+/// builds read only the last suffix, so they assume version 3, which does not support folding.
 const HOLDS_FOLDING: &str = "+3";
 
 impl Formats {
@@ -48,8 +47,8 @@ impl Formats {
         if tagged.len() <= HOST_MAX_BYTES { tagged } else { host.to_owned() }
     }
 
-    /// Returns whether the replica that announced `tagged` (such as `native+7`) supports the
-    /// garbage collection of dead writers and has not disabled it.
+    /// Returns whether the replica that announced `tagged` (such as `native+7`) supports folding
+    /// and has not disabled it.
     pub fn allows_folding(tagged: &str) -> bool {
         Self::split_suffix(tagged).is_some_and(|(_, formats)| formats >= Self::WITH_FOLDING)
     }

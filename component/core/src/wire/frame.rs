@@ -37,16 +37,14 @@ pub struct Frame {
     pub complete: bool,
     /// The sender's state digest at the time of sending.
     pub root: Digest,
-    /// The sender's estimate of how much the broker's log of broadcast frames has grown since a
-    /// full copy of the state (a snapshot) was last written to it.
+    /// The sender's estimate of how much the broker log has grown since the last snapshot.
     pub log: LogGrowth,
     /// The content of the frame.
     pub body: FrameBody,
 }
 
-/// A gossiped estimate of how much the broker's log of broadcast frames has grown since a full copy
-/// of the state (a snapshot) was last written to it. When two estimates are merged, the one with
-/// the later snapshot wins, then the one with more bytes.
+/// A gossiped estimate of how much the broker log has grown since the last snapshot. When two
+/// estimates are merged, the one with the later snapshot wins, then the one with more bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogGrowth {
     /// When the last snapshot was started, in milliseconds since the Unix epoch, or 0 if there is
@@ -68,29 +66,25 @@ pub enum FrameBody {
     Wake,
     /// A delta with new writes.
     Delta(Chunk),
-    /// A request for missing entries, sent during anti-entropy or bootstrap.
+    /// A request for missing entries, sent during repair or bootstrap.
     RepairRequest(RepairRequest),
     /// One piece of the response to a `RepairRequest`.
     RepairResponse(RepairResponse),
     /// A list of cluster members, sent to a bootstrapping replica or to a configured neighbour.
     Members(Roster),
-    /// A possibly empty delta for the combiner, the replica that merges all deltas into one
-    /// broadcast.
+    /// A possibly empty delta for the combiner.
     Share(Chunk),
-    /// The merged deltas of one time interval, broadcast by the replica that collects them (the
-    /// combiner).
+    /// The merged deltas of one time interval, broadcast by the combiner.
     Combined(Combined),
-    /// Asks the replica that currently merges deltas (the combiner) to write a full copy of the
-    /// state to the broker's log.
+    /// Asks the combiner to write a snapshot to the broker log.
     SnapshotDue,
-    /// A frame for a neighbour, used when replicas forward writes between configured neighbours (an
-    /// overlay) instead of broadcasting them. Versions without overlays drop it as malformed.
+    /// A frame for a neighbour in an overlay. Versions without overlays drop it as malformed.
     Link(OverlayDelta),
-    /// A response in the fast variant of the anti-entropy protocol.
+    /// A response in the fast variant of the repair protocol.
     FastRepair(FastRepair),
-    /// A marker with a random number, which a replica sends to its own queue on the broker. Once
-    /// the marker arrives, the replica has received every frame that the broker confirmed earlier.
-    /// A probe can also be sent to a peer, which replies with another probe.
+    /// A probe, identified by a random number. Once the marker arrives, the replica has received
+    /// every frame that the broker confirmed earlier. A probe can also be sent to a peer, which
+    /// replies with another probe.
     Probe(u64),
     /// Transfers a writer id that the sender no longer needs to the recipient.
     Handover(Handover),
@@ -198,7 +192,7 @@ impl Frame {
         out.into_bytes()
     }
 
-    /// Encodes the frame except for its trailing state delta (chunk), which the caller must append.
+    /// Encodes the frame except for its trailing chunk, which the caller must append.
     pub fn begin(&self, cluster: &str) -> ByteWriter {
         let mut out = ByteWriter::new();
         out.byte(VERSION);
@@ -340,8 +334,7 @@ impl Combined {
         !self.packed.is_empty() || !self.chunk.is_empty()
     }
 
-    /// Appends the whole body. Writer ids are encoded relative to `era`, the hour in which the
-    /// frame is sent.
+    /// Appends the whole body. Writer ids are encoded relative to the frame's `era`.
     pub fn write(&self, era: Era, out: &mut ByteWriter) {
         self.write_head(out);
         self.write_chunk(era, out);

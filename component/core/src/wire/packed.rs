@@ -23,7 +23,7 @@ pub struct PackedCounters {
     /// The location (key, path and type) of each counter in this delta. There are at most
     /// [`CELLS_MAX`].
     pub cells: Vec<Cell>,
-    /// The totals, grouped by the era (creation hour) and prefix length of their writer ids.
+    /// The totals, grouped by the era and prefix length of their writer ids.
     pub groups: Vec<PackedGroup>,
 }
 

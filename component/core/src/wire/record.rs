@@ -28,8 +28,7 @@ pub struct MemberRecord {
 }
 
 impl MemberRecord {
-    /// Appends the encoding of the record. Times are relative to `era`, the hour in which the frame
-    /// is sent.
+    /// Appends the encoding of the record. Times are relative to the frame's `era`.
     pub fn write(&self, era: Era, out: &mut ByteWriter) {
         out.text(&self.name);
         out.number(zigzag_diff(era.start().0, self.incarnation));

@@ -1,5 +1,5 @@
-//! The messages of the repair (anti-entropy) protocol, with which a replica fetches missing entries
-//! from a peer, and their encodings.
+//! The messages of the repair protocol, with which a replica fetches missing entries from a peer,
+//! and their encodings.
 
 use crate::ids::dot::{Dot, Era, Seq, WriterId};
 use crate::ids::intervals::DotSet;
@@ -48,7 +48,7 @@ pub enum RepairQuery {
     },
     /// The entries that the requester lacks according to a sketch of its state.
     Sketched {
-        /// A sketch (compact summary) of the requester's state. It leaves out the dots in `gaps`.
+        /// A sketch of the requester's state. It leaves out the dots in `gaps`.
         sketch: Sketch,
         /// The known gaps in the requester's causal context.
         gaps: DotSet,

@@ -213,8 +213,8 @@ pub fn write(
 }
 
 fn fresh_writer(rng: &mut Rng) -> WriterId {
-    // A writer id starts with its creation hour (era). Pick that at random, so that ids do not sort
-    // in creation order.
+    // A writer id starts with its era. Pick that at random, so that ids do not sort in creation
+    // order.
     let era = Era(rng.index(3) as u32);
     WriterId::generate(era.start(), &mut || rng.next_u64())
 }

@@ -1,5 +1,5 @@
-//! Property tests for the entries that coordinate folding (garbage collection of dead writers):
-//! each must round-trip and have exactly one encoding.
+//! Property tests for the entries that coordinate folding: each must round-trip and have exactly
+//! one encoding.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;

@@ -1,6 +1,6 @@
-//! Tests packed counter deltas, a compact encoding of counter updates that abbreviates writer ids.
-//! For a receiver that knows the writers, the packed delta plus the rest of the chunk is equivalent
-//! to the original chunk. For any other receiver, the packed delta has no effect.
+//! Tests packed counter deltas. For a receiver that knows the writers, the packed delta plus the
+//! rest of the chunk is equivalent to the original chunk. For any other receiver, the packed delta
+//! has no effect.
 
 use std::collections::BTreeSet;
 

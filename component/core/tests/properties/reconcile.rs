@@ -1,5 +1,5 @@
-//! Property tests of anti-entropy: two stores find their difference with sketches or range
-//! descriptions, and transfer only that.
+//! Property tests of repair: two stores find their difference with sketches or range descriptions,
+//! and transfer only that.
 
 use dayfly_core::cell::DataType;
 use dayfly_core::digest::Digest;
@@ -195,9 +195,8 @@ fn difference(here: &Store, there: &Store) -> StateDifference {
     difference
 }
 
-/// If the only difference is a removal that the responder missed, the requester's sketch (a compact
-/// state summary) must show the responder that it is behind. Otherwise the responder would never
-/// request a repair.
+/// If the only difference is a removal that the responder missed, the requester's sketch must show
+/// the responder that it is behind. Otherwise the responder would never request a repair.
 #[test]
 fn sketch_detects_removal_missed_by_responder() {
     let mut execution = Execution::new();

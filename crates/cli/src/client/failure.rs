@@ -41,7 +41,7 @@ pub enum Failure {
     /// The broker rejected the connection, for example because of wrong credentials.
     #[error("{0} (run `dayfly doctor` for details)")]
     BrokerRejected(String),
-    /// Another replica with the same name took over this replica's inbox (its queue on the broker).
+    /// Another replica with the same name took over this replica's inbox.
     #[error("{0}")]
     TakenOver(String),
 }

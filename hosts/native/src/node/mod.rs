@@ -158,7 +158,7 @@ async fn node(
     let cluster = values.text(&CLUSTER);
     let name = replica.name().to_owned();
     // Reuse the replica name after a crash, so that the new instance takes over the crashed one's
-    // broker queue.
+    // inbox.
     options.config.name = Some(name.clone());
     let memory_only = replica::memory_only_notice(values).inspect(|notice| tracing::info!("{notice}")).is_some();
     if json {

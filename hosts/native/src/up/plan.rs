@@ -24,7 +24,7 @@ pub struct UpPlan {
 }
 
 /// The default time for which the cluster remembers a silent replica with `--ephemeral`. It is
-/// short so that the broker queues of killed replicas expire quickly.
+/// short so that the inboxes of killed replicas expire quickly.
 const EPHEMERAL_RETENTION_MS: u64 = 60_000;
 const EPHEMERAL_AWAKE_S: f64 = 3.0;
 /// Extra WebAssembly instances to allow for replicas that have stopped but have not been cleaned up

@@ -1,5 +1,5 @@
 //! Runs the first simulated day of the `month` experiment, which measures how the state grows with
-//! and without folding (garbage collection of dead writers).
+//! and without folding.
 
 use std::fs;
 
@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use super::{file, report, run_experiment, stdout_of};
 
-/// Size metrics, each with the simulated hour by which it must stop growing. `writers` (writer ids)
-/// and `parts` (checkpoint parts) take longer, because one garbage collection merges the counter
-/// contributions of dead writers, and only a later one drops their ids.
+/// Size metrics, each with the simulated hour by which it must stop growing. `writers` and `parts`
+/// take longer, because one round of folding merges the counter contributions of dead writers, and
+/// only a later one drops their ids.
 const SIZES: [(&str, &str); 7] = [
     ("store_bytes", "6"),
     ("entries", "6"),
@@ -36,8 +36,8 @@ fn sizes_level_off_with_folding_and_grow_without() {
         assert!(with < 1.1 && without > 1.5, "{name} grows {with} times with folding, {without} times without");
     }
     assert_eq!(folded["increments"], unfolded["increments"]);
-    // With garbage collection of dead writers off, every replaced replica must leave one writer id
-    // behind: five replacements in each of 148 rounds.
+    // With folding off, every replaced replica must leave one writer id behind: five replacements
+    // in each of 148 rounds.
     assert_eq!(figure(unfolded, "24", "writers"), 740.0);
     assert!(fs::read_to_string(plot).expect("it was written").contains("without folding"));
 }
@@ -46,8 +46,8 @@ fn sizes_level_off_with_folding_and_grow_without() {
 fn graceful_shutdowns_leave_fewer_writers() {
     let text = stdout_of(&["show", "month"]).replace("orderly = false", "orderly = true");
     let report = report(&[&file("orderly.toml", &text), "--seconds", "21600"]);
-    // Compare the runs at simulated hour 2, before any dead writer is garbage collected. Their only
-    // difference is then whether replicas shut down gracefully or are killed.
+    // Compare the runs at simulated hour 2, before any dead writer is folded. Their only difference
+    // is then whether replicas shut down gracefully or are killed.
     let [orderly, killed] = [0, 1].map(|run| figure(&report["runs"][run], "2", "writers"));
     assert!(orderly < killed / 2.0, "{orderly} writers, and {killed} if they are killed");
 }

@@ -46,8 +46,7 @@ fn metrics_of_many_replicas_are_aggregated() {
     let samples = exposition::read(&page);
     assert!(!page.contains("replica=\""), "{page}");
     // When many replicas are awake, a new one does not broadcast its arrival itself. It sends the
-    // message to the combiner (the replica that merges messages into one broadcast), so count that
-    // route too.
+    // message to the combiner, so count that route too.
     let sent = |route: &str| samples[&format!("dayfly_frames_total{{direction=\"sent\",route=\"{route}\"}}")];
     assert!(sent("everyone") + sent("combiner") >= 65.0, "each said that it is awake: {page}");
 }

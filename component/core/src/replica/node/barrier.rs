@@ -3,8 +3,8 @@
 
 use crate::time::Timestamp;
 
-/// How long a probe (a message to this replica's own inbox) may take to come back. A slower one
-/// does not prove that this replica is up to date.
+/// How long a probe may take to come back. A slower one does not prove that this replica is up to
+/// date.
 pub const PROBE_MS: u32 = 2_000;
 
 /// A ticket for waiting until all frames that are now in the inbox have been read. The wait is over
@@ -12,14 +12,14 @@ pub const PROBE_MS: u32 = 2_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BarrierMark(u64);
 
-/// Schedules probes, the messages that a replica sends to its own inbox. Only one is in flight at a
-/// time. When it comes back, every `BarrierMark` issued before it was sent has passed.
+/// Schedules probes. Only one is in flight at a time. When it comes back, every `BarrierMark`
+/// issued before it was sent has passed.
 #[derive(Debug, Default)]
 pub struct Barrier {
     wanted: BarrierMark,
     sent: BarrierMark,
     passed: BarrierMark,
-    /// The number and send time of the probe (a message to this replica's own inbox) in flight.
+    /// The number and send time of the probe in flight.
     probe: Option<(u64, Timestamp)>,
 }
 
@@ -49,8 +49,7 @@ impl Barrier {
         self.probe = Some((number, now));
     }
 
-    /// Handles the arrival of a probe, a message that this replica sent to its own inbox. Returns
-    /// whether it is the latest probe and arrived in time.
+    /// Handles the arrival of a probe. Returns whether it is the latest probe and arrived in time.
     pub fn receive(&mut self, number: u64, now: Timestamp) -> bool {
         let is_awaited = take_if_awaited(&mut self.probe, number, now);
         if is_awaited {

@@ -106,8 +106,8 @@ impl Node {
         if self.overlay.is_some() { self.flush_overlay(turn) } else { self.flush(turn) }
     }
 
-    /// Bypasses an unresponsive combiner (the replica that merges and relays deltas) by
-    /// broadcasting the latest local deltas and a heartbeat directly.
+    /// Bypasses an unresponsive combiner by broadcasting the latest local deltas and a heartbeat
+    /// directly.
     pub fn bypass_combiner(&mut self, turn: &Turn<'_>) {
         let is_live = |dot| self.store.is_live(dot);
         for dots in self.broadcast.share_watch.bypass(self.config.frame_bytes as usize, is_live, turn.now) {
@@ -181,16 +181,14 @@ impl Node {
         }
     }
 
-    /// Sends a probe, a message that carries only a random number by which its echo is recognized.
-    /// Returns that number.
+    /// Sends a probe with a random number that identifies it. Returns that number.
     pub fn send_probe(&mut self, route: Route, turn: &mut Turn<'_>) -> u64 {
         let number = (turn.chance)();
         self.send(route, FrameBody::Probe(number), Some(PROBE_MS), turn);
         number
     }
 
-    /// Sends a probe message to this replica's own inbox if one is due. Its return shows that all
-    /// earlier frames have been read.
+    /// Sends a probe if one is due. Its return shows that all earlier frames have been read.
     pub fn send_probe_if_due(&mut self, turn: &mut Turn<'_>) {
         if self.barrier.is_due(turn.now) {
             let number = self.send_probe(Route::One(self.name.clone()), turn);

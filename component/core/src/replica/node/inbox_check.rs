@@ -39,8 +39,7 @@ pub struct InboxCheck {
     /// Whether this replica has caught up with some peer since the check began, so that it may
     /// proceed if no other peer responds.
     has_compared: bool,
-    /// Whether triggers and the garbage collection of dead writers must wait for the check to
-    /// finish.
+    /// Whether triggers and folding must wait for the check to finish.
     is_required: bool,
 }
 
@@ -96,8 +95,8 @@ impl InboxCheck {
         };
     }
 
-    /// Starts a check that blocks triggers and the garbage collection of dead writers, because the
-    /// local state may be far behind or lack part of a change.
+    /// Starts a check that blocks triggers and folding, because the local state may be far behind
+    /// or lack part of a change.
     pub fn require(&mut self) {
         self.invalidate();
         self.is_required = true;

@@ -1,5 +1,5 @@
-//! Sends and forwards writes along an overlay, a spanning tree of replicas that replaces
-//! broadcasting. Connects the algorithm in `dissemination::overlay` to the store and the outbox.
+//! Sends and forwards writes along the overlay's spanning tree. Connects the algorithm in
+//! `dissemination::overlay` to the store and the outbox.
 
 use super::Node;
 use crate::dissemination::overlay;

@@ -89,8 +89,8 @@ impl Node {
         self.store.removed_totals = RemovedTotals { writer: self.writer.id, cells: Default::default() };
     }
 
-    /// Generates a writer id that is newer than all ids being garbage-collected, even if the local
-    /// clock is behind.
+    /// Generates a writer id that is newer than all ids being folded, even if the local clock is
+    /// behind.
     pub fn fresh_writer(&self, turn: &mut Turn<'_>) -> WriterId {
         let id = WriterId::generate(turn.now.max(time_of_rank(self.store.fold_state().closed)), turn.chance);
         if self.has_older_members(turn.now) { id } else { id.with_generations() }

@@ -6,8 +6,8 @@ use crate::replica::node::Node;
 use crate::replica::node::members::FrameSender;
 use crate::time::{Timestamp, Turn};
 
-/// The time allowed for a write to be relayed by the combiner (the replica that merges all deltas
-/// into one broadcast), in addition to its batching interval.
+/// The time allowed for a write to be relayed by the combiner, in addition to its batching
+/// interval.
 const SHARE_MS: u32 = 5_000;
 
 pub fn with_peer(node: &mut Node, sender: FrameSender<'_>, turn: &mut Turn<'_>) {
@@ -72,8 +72,7 @@ pub fn schedule_repair_with(node: &mut Node, sender: FrameSender<'_>, turn: &mut
 /// Schedules a repair with the next divergent peer after a repair has finished.
 pub fn schedule_next_repair(node: &mut Node, turn: &mut Turn<'_>) {
     if node.overlay.is_some() {
-        // When replicas send only to configured neighbours (an overlay), each link compares digests
-        // itself once writes have stopped.
+        // In an overlay, each link compares digests itself once writes have stopped.
         return node.members.forget_roots();
     }
     dismiss_included_peers(node);

@@ -121,7 +121,7 @@ impl Store {
     }
 
     /// Returns how many random id bits (1 to 33) are needed to distinguish `writer` from all other
-    /// known writers created in the same hour (era).
+    /// known writers created in the same era.
     pub fn head_bits(&self, writer: WriterId) -> u32 {
         let common_bits = |other: WriterId| ((other.0 ^ writer.0) << 32).leading_zeros().min(u32::BITS);
         let neighbours = self.writers.neighbours(writer).into_iter().flatten();

@@ -7,8 +7,8 @@ use crate::values::cell::DataType;
 
 /// The deleted part of a writer's counter total. Reads subtract it from that writer's later totals.
 ///
-/// The entries that cancel duplicate increments (`store/duplicate_increments.rs`) reuse this struct, with the
-/// duplicate's dot in `up_to` and its amount in `total`.
+/// The entries that cancel duplicate increments (`store/duplicate_increments.rs`) reuse this
+/// struct, with the duplicate's dot in `up_to` and its amount in `total`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Baseline {
     /// The type of the counter. It is needed because a map can have counters of different types

@@ -1,5 +1,5 @@
-//! The payloads of TTL metadata. An *expiry entry* sets the deadline of an item (a value or set
-//! element). A *cover* lists other entries that must expire with the item.
+//! The payloads of TTL metadata. An *expiry entry* sets the deadline of an item. A *cover* lists
+//! other entries that must expire with the item.
 //!
 //! | form | bytes |
 //! |---|---|
@@ -130,8 +130,7 @@ impl Expiry {
 }
 
 impl Cover {
-    /// Creates a marker: a metadata entry that only records when the given entries were written,
-    /// without making them expire.
+    /// Creates a marker for the given entries.
     pub fn marker(time: Timestamp, dots: Vec<Dot>) -> Self {
         Self { time, review_at: time, is_weak: false, dots }
     }

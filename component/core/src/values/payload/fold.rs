@@ -1,6 +1,5 @@
-//! The payloads written by folding, the garbage collection of dead writers (see
-//! `replica/folding/round.rs`). Sums are stored in a companion cell of their counter. All other
-//! entries share one reserved cell.
+//! The payloads written by folding (see `replica/folding/round.rs`). Sums are stored in a companion
+//! cell of their counter. All other entries share one reserved cell.
 
 use std::collections::BTreeMap;
 
@@ -11,30 +10,28 @@ use crate::structures::codec::{ByteReader, ByteWriter, CodecError};
 use crate::time::Timestamp;
 use crate::values::cell::{Cell, DataType};
 
-/// Returns the reserved cell that holds the replicated state of folding (garbage collection of dead
-/// writers).
+/// Returns the reserved cell that holds the replicated state of folding.
 pub fn state_cell() -> Cell {
     Cell::of_key("\0folding", DataType::GCounter).sums()
 }
 
-/// A decoded record about the garbage collection of dead writers.
+/// A decoded record about folding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fold {
     /// The combined totals of dead writers in one counter.
     CounterSum(CounterSum),
-    /// A proposal to garbage-collect all writers older than a cutoff.
+    /// A proposal to fold all writers older than a cutoff.
     CutoffProposal(CutoffProposal),
-    /// A record of how far garbage collection has advanced.
+    /// A record of how far folding has advanced.
     GcProgress(GcProgress),
-    /// The last sequence numbers of recently garbage-collected writers.
+    /// The last sequence numbers of recently folded writers.
     Tails(Tails),
     /// Writers that have been removed from the causal context. All of their dots count as seen and
     /// removed.
     Retired {
-        /// The rank (position in age order) of the database's first writer, which distinguishes
-        /// this database from others.
+        /// The rank of the database's first writer, which distinguishes this database from others.
         origin: Rank,
-        /// The removed writers, identified by rank (position in age order).
+        /// The removed writers, identified by rank.
         ranks: Intervals,
     },
 }
@@ -49,8 +46,8 @@ pub struct CounterSum {
     /// The writer whose total must exist for this sum to count. That total is not included in the
     /// sum.
     pub anchor: WriterId,
-    /// The sum replaces the totals of all writers from this rank (position in age order) up to, but
-    /// excluding, the writer `anchor`.
+    /// The sum replaces the totals of all writers from this rank up to, but excluding, the writer
+    /// `anchor`.
     pub from: Rank,
     /// The sum of the replaced totals.
     pub totals: i128,
@@ -59,14 +56,13 @@ pub struct CounterSum {
     pub deducted: i128,
 }
 
-/// A proposal to garbage-collect old writers. It takes effect after the `--retention` period, which
-/// gives absent replicas time to return, unless a replica withdraws it first.
+/// A folding proposal. It takes effect after the `--retention` period, which gives absent replicas
+/// time to return, unless a replica withdraws it first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CutoffProposal {
     /// The time at which the proposal was made.
     pub at: Timestamp,
-    /// The counter totals of writers below this rank (position in age order) will be replaced by
-    /// one sum per counter.
+    /// The counter totals of writers below this rank will be replaced by one sum per counter.
     pub until: Rank,
     /// The proposer's digest of the causal context of the writers below `until`.
     pub seen: Digest,
@@ -75,11 +71,10 @@ pub struct CutoffProposal {
     pub empty: Intervals,
 }
 
-/// Records how far the garbage collection of dead writers has advanced.
+/// Records how far folding has advanced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GcProgress {
-    /// The counter totals of writers below this rank (position in age order) have been replaced by
-    /// one sum per counter.
+    /// The counter totals of writers below this rank have been replaced by one sum per counter.
     pub until: Rank,
     /// The number of writers removed from the causal context so far.
     pub retired: u64,
@@ -87,9 +82,8 @@ pub struct GcProgress {
     pub seen: Digest,
 }
 
-/// The last sequence numbers of the most recently garbage-collected writers. A replica that was
-/// disconnected uses them to find out which of its writes had reached the cluster before the
-/// collection.
+/// The last sequence numbers of the most recently folded writers. A replica that was disconnected
+/// uses them to find out which of its writes had reached the cluster before the collection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tails {
     /// The oldest writer that this record covers, identified by its position in age order.
@@ -97,15 +91,13 @@ pub struct Tails {
     /// The exclusive end of the range of writers that this record covers, as a position in age
     /// order.
     pub until: Rank,
-    /// The last sequence number received from each writer, keyed by the writer's rank (position in
-    /// age order).
+    /// The last sequence number received from each writer, keyed by the writer's rank.
     pub last: BTreeMap<Rank, u64>,
 }
 
 impl Tails {
     /// Returns the last sequence number that the cluster had received from `writer` when it was
-    /// garbage-collected, or 0 if there was none. Returns `None` if this record does not cover the
-    /// writer.
+    /// folded, or 0 if there was none. Returns `None` if this record does not cover the writer.
     pub fn of(&self, writer: WriterId) -> Option<u64> {
         (self.from..self.until).contains(&writer.rank()).then(|| self.last.get(&writer.rank()).copied().unwrap_or(0))
     }
