@@ -1,35 +1,12 @@
-//! The host component (`wit/runtime`). It imports the replica, and runs `dayfly-driver`,
-//! `dayfly-amqp` and `dayfly-common` around it. Events go in and commands come out.
+//! The host component, which exports the host runtime through `wit/runtime`.
 
 // Native linkers reject the WIT export names. Native builds serve only lints and unit tests.
 #![cfg_attr(not(target_family = "wasm"), allow(dead_code))]
 
-mod access;
-mod bindings {
-    wit_bindgen::generate!({ path: ["../../wit", "../../wit/runtime"], world: "dayfly:host/host", generate_all });
-}
-mod broker;
-mod clock;
-mod credentials;
-mod header_block;
-mod lifecycle;
-mod link;
-mod message;
-mod requests;
-mod routes;
-mod runtime;
-mod settings;
-mod storage;
-mod store_client;
-mod watches;
-mod webhooks;
-
 use std::cell::RefCell;
 use std::time::Duration;
 
-use bindings::dayfly::replica;
-use bindings::exports::dayfly::host::runtime as wit;
-use runtime::HostRuntime;
+use dayfly_runtime::{HostRuntime, wit};
 
 thread_local! {
     /// `None` until `start` succeeds. Calls never overlap, so borrows cannot conflict.
@@ -43,7 +20,7 @@ fn with_started_runtime<T>(call: impl FnOnce(&mut HostRuntime) -> T) -> T {
 struct HostComponent;
 
 #[cfg(target_family = "wasm")]
-bindings::export!(HostComponent with_types_in bindings);
+dayfly_runtime::bindings::export!(HostComponent with_types_in dayfly_runtime::bindings);
 
 impl wit::Guest for HostComponent {
     fn start(options: wit::Options) -> Result<String, String> {
@@ -54,7 +31,7 @@ impl wit::Guest for HostComponent {
     }
 
     fn setting(name: String) -> Option<String> {
-        with_started_runtime(|runtime| runtime.settings.shown(&name))
+        with_started_runtime(|runtime| runtime.setting(&name))
     }
 
     fn request(
@@ -65,7 +42,9 @@ impl wit::Guest for HostComponent {
         headers: String,
         body: Vec<u8>,
     ) -> Option<wit::Response> {
-        with_started_runtime(|runtime| runtime.request(id, caller, message::request(method, target, body), &headers))
+        with_started_runtime(|runtime| {
+            runtime.request(id, caller, dayfly_runtime::request(method, target, body), &headers)
+        })
     }
 
     fn cancel(id: u32) {
@@ -81,11 +60,7 @@ impl wit::Guest for HostComponent {
     }
 
     fn report(events: Vec<wit::BrokerEvent>) {
-        with_started_runtime(|runtime| {
-            if let Some(link) = runtime.link.remote() {
-                link.handle(events, clock::steady_ms());
-            }
-        });
+        with_started_runtime(|runtime| runtime.report(events));
     }
 
     fn poll() -> wit::Turn {

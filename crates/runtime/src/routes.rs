@@ -6,10 +6,10 @@ use dayfly_common::http::wake::{self, WakeStatus};
 use dayfly_driver::Grant;
 
 use crate::clock::{millis, now, wall_ms};
-use crate::lifecycle::RuntimePhase;
 use crate::message::{self, PlainResponse};
 use crate::replica::api::Request;
 use crate::runtime::HostRuntime;
+use crate::state::lifecycle::RuntimePhase;
 
 const SAVE_PATH: &str = "/v1/save";
 const WAKE_SECONDS: RangeInclusive<f64> = 1.0..=840.0;
@@ -25,7 +25,7 @@ pub fn is_monitoring(path: &str) -> bool {
 
 impl HostRuntime {
     /// Returns the response to a request that needs neither an access token nor the replica.
-    pub fn route(&self, request: &Request) -> Option<PlainResponse> {
+    pub(crate) fn route(&self, request: &Request) -> Option<PlainResponse> {
         let has_stopped = self.lifecycle.is_leaving || self.lifecycle.phase > RuntimePhase::Running;
         let only = |methods| {
             let text = format!("this path only accepts {methods}");
@@ -47,7 +47,7 @@ impl HostRuntime {
         })
     }
 
-    pub fn stop_message(&self) -> String {
+    pub(crate) fn stop_message(&self) -> String {
         if self.is_retrying_start() {
             return with_reason("the replica is still trying to connect to the broker", self.link_error.as_deref());
         }
@@ -70,7 +70,7 @@ impl HostRuntime {
     }
 
     /// Serves an authorized request for `/v1/wake` or `/v1/save`.
-    pub fn serve_host_route(&mut self, id: u32, request: &Request) {
+    pub(crate) fn serve_host_route(&mut self, id: u32, request: &Request) {
         let response = if request.path == wake::PATH { Some(self.wake(request)) } else { self.reject_save(request) };
         match response {
             Some(response) => self.respond(id, response),

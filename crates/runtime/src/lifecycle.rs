@@ -3,94 +3,22 @@
 use std::time::Duration;
 
 use dayfly_common::settings::table;
-use dayfly_common::short::{ShortSettings, has_due_triggers};
-use dayfly_driver::{Backoff, Driver, Grant, Lease, Policy, SERVED_MS, ShortPolicy};
+use dayfly_common::short::has_due_triggers;
+use dayfly_driver::SERVED_MS;
 
 use crate::clock::{millis, now, steady, steady_ms, wall_ms};
 use crate::link::ClusterLink;
 use crate::replica::lifecycle;
-use crate::runtime::{ComponentDriverTypes, HostRuntime};
-use crate::settings::ComponentSettings;
+use crate::runtime::{HostRuntime, SETTLE_MAX, grant};
+use crate::state::lifecycle::RuntimePhase;
 use crate::wit::Command;
 
 /// How long a new replica waits for a peer to serve its bootstrap, if none is connected yet.
 const BOOTSTRAP_MS: u32 = 1_000;
-/// How long the replica may run for its start, or for a request outside an invocation.
-const IMPLICIT_GRANT_MS: u64 = 10_000;
-/// How long before the end of an invocation the replica starts to suspend.
-const FREEZE_MARGIN_MS: u64 = 250;
-const CONFIRM_MAX: Duration = Duration::from_secs(10);
-const SETTLE_MAX: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum RuntimePhase {
-    /// The first connection to the broker is being opened. The replica has not started yet.
-    #[default]
-    Connecting,
-    /// The replica has started, and loads its checkpoint.
-    Loading,
-    /// The driver is in control.
-    Running,
-    /// The replica has stopped, and the connection is being closed.
-    Closing,
-    Stopped,
-}
-
-#[derive(Default)]
-pub struct LifecycleProgress {
-    pub phase: RuntimePhase,
-    /// Whether the host has called `leave`.
-    pub is_leaving: bool,
-    /// The reason why the replica has stopped, unless it left gracefully.
-    pub error: Option<String>,
-    /// When to try again to open the first connection.
-    pub retry_at: Option<Duration>,
-    backoff: Backoff,
-    /// The deadline of the current invocation, in Unix milliseconds.
-    invocation_until_ms: Option<u64>,
-    /// Whether the driver has yet to learn that the invocation has ended.
-    is_finishing: bool,
-    /// The timeout of a `leave` that waits for earlier requests.
-    leave_timeout: Option<Duration>,
-    /// The timeout of an unfinished `suspend`, which is repeated if a request interrupts it.
-    suspend_timeout: Option<Duration>,
-    /// Whether the host waits for `suspended`.
-    awaits_suspension: bool,
-    /// The time until which `started` waits for the broker to confirm the replica's announcement.
-    start_deadline_ms: Option<u64>,
-    has_reported_ready: bool,
-    has_warned: bool,
-}
-
-pub fn new_driver(settings: &ComponentSettings) -> Driver<ComponentDriverTypes> {
-    let values = &settings.values;
-    let save_seconds = if values.is_given(&table::DATA) { values.seconds(&table::SAVE_SECONDS) } else { 0.0 };
-    let policy = Policy {
-        lease: match settings.short {
-            Some(_) => Lease::Granted { first: grant(None), margin_ms: FREEZE_MARGIN_MS },
-            None => Lease::Standing { lease_ms: millis(settings.awake_period) },
-        },
-        confirm: CONFIRM_MAX,
-        settle: SETTLE_MAX,
-        prompt: !values.is_given(&table::BURST_MS),
-        save_every: Duration::from_secs_f64(save_seconds),
-        log_over_link: true,
-        is_model: false,
-    };
-    let mut driver = Driver::new(policy, now());
-    if let Some(ShortSettings { max_staleness, inbox_bytes, retention, .. }) = settings.short {
-        driver.shorten(ShortPolicy { max_staleness, inbox_bytes, retention }, now());
-    }
-    driver
-}
-
-fn grant(until_ms: Option<u64>) -> Grant {
-    Grant { until_ms: until_ms.unwrap_or_else(|| wall_ms() + IMPLICIT_GRANT_MS), quiet_ms: Some(0) }
-}
 
 impl HostRuntime {
     /// Starts the replica, given the number of peers that can serve its bootstrap.
-    pub fn start_replica(&mut self, servers: u32) {
+    pub(crate) fn start_replica(&mut self, servers: u32) {
         let bootstrap_ms = match self.link {
             ClusterLink::Solo(_) => 0,
             // Go straight to the broker log. With 0, the replica would skip the log too.
@@ -109,15 +37,16 @@ impl HostRuntime {
     }
 
     /// Schedules another attempt at the first connection, and fails the requests that wait for it.
-    pub fn retry_start(&mut self, jitter: f64) {
+    pub(crate) fn retry_start(&mut self, jitter: f64) {
         self.lifecycle.retry_at = Some(steady() + self.lifecycle.backoff.pause(jitter));
         self.fail_open_requests();
     }
 
-    pub fn is_retrying_start(&self) -> bool {
+    pub(crate) fn is_retrying_start(&self) -> bool {
         self.lifecycle.phase == RuntimePhase::Connecting && self.link_error.is_some()
     }
 
+    /// Reports that an invocation has begun, and may run for this long.
     pub fn begin_invocation(&mut self, remaining_ms: u64) {
         self.lifecycle.retry_at = self.lifecycle.retry_at.map(|_| Duration::ZERO);
         self.lifecycle.invocation_until_ms = Some(wall_ms() + remaining_ms);
@@ -127,6 +56,7 @@ impl HostRuntime {
         }
     }
 
+    /// Reports that the invocation's handler has finished.
     pub fn end_invocation(&mut self) {
         self.lifecycle.invocation_until_ms = None;
         if self.driver.is_short() {
@@ -137,21 +67,23 @@ impl HostRuntime {
     }
 
     /// Returns whether the platform may freeze the process at any moment.
-    pub fn is_between_invocations(&self) -> bool {
+    pub(crate) fn is_between_invocations(&self) -> bool {
         self.driver.is_short() && self.lifecycle.invocation_until_ms.is_none() && !self.driver.is_awake()
     }
 
     /// Lets the replica run for a request that arrives outside an invocation.
-    pub fn grant_implicitly(&mut self) {
+    pub(crate) fn grant_implicitly(&mut self) {
         self.driver.grant(grant(None), now());
         self.lifecycle.is_finishing = true;
     }
 
+    /// Flushes the writes and suspends the replica.
     pub fn suspend(&mut self, timeout: Duration) {
         self.lifecycle.awaits_suspension = true;
         self.lifecycle.suspend_timeout = Some(timeout);
     }
 
+    /// Flushes the writes and leaves the cluster.
     pub fn leave(&mut self, timeout: Duration) {
         if self.lifecycle.phase == RuntimePhase::Connecting && self.requests.open.is_empty() {
             self.stop(None);
@@ -162,7 +94,7 @@ impl HostRuntime {
     }
 
     /// Takes the next step of a start, suspension or shutdown. Returns whether there was one.
-    pub fn advance_lifecycle(&mut self) -> bool {
+    pub(crate) fn advance_lifecycle(&mut self) -> bool {
         match self.lifecycle.phase {
             RuntimePhase::Loading if !self.storage.blocks_driver() => {
                 self.lifecycle.phase = RuntimePhase::Running;
@@ -258,7 +190,7 @@ impl HostRuntime {
     }
 
     /// Stops the replica without calling it again, and finishes all requests.
-    pub fn stop(&mut self, error: Option<String>) {
+    pub(crate) fn stop(&mut self, error: Option<String>) {
         if let Some(link) = self.link.remote() {
             if link.is_ready() || self.lifecycle.phase != RuntimePhase::Connecting {
                 link.close(steady_ms());

@@ -1,165 +1,28 @@
 //! Tracks each request from its arrival to its response.
 
-use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_common::http::confirm::{self, BrokerWait, ConfirmRejection, Confirmation};
-use dayfly_common::http::origin::cors_headers;
+use dayfly_common::http::confirm::{self, BrokerWait, ConfirmRejection};
+use dayfly_common::http::durability;
 use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
-use dayfly_common::http::{durability, is_api_header};
 use dayfly_common::short::{TOO_STALE, may_be_stale, reads_data};
-use dayfly_common::watches::{PollQueue, ReadId, is_poll};
+use dayfly_common::watches::is_poll;
 use dayfly_driver::{Disclosure, awaits_lease, forget_lease};
 
 use crate::clock::{now, steady};
 use crate::header_block::parse_headers;
-use crate::lifecycle::RuntimePhase;
-use crate::message::{PlainResponse, header, pairs};
+use crate::message::{PlainResponse, pairs};
 use crate::replica::api::Request;
 use crate::routes::{is_host_route, is_monitoring};
 use crate::runtime::HostRuntime;
-use crate::storage::HeldOutput;
+use crate::state::lifecycle::RuntimePhase;
+use crate::state::requests::{OpenRequest, OpenRequests, RequestProgress};
+use crate::state::storage::HeldOutput;
 use crate::wit::{self, Caller, Command};
 
-/// The minimum interval between attempts of a write that needs data from another replica.
-const WRITE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
-/// Many such writes lengthen the interval to this much for each, to leave time for reads.
-const WRITE_RETRY_SHARE: Duration = Duration::from_millis(1);
-
-pub struct OpenRequest {
-    pub request: Rc<Request>,
-    pub waits: WaitOptions,
-    pub confirmation: Confirmation,
-    pub progress: RequestProgress,
-    /// The origin that may read the response.
-    pub origin: Option<String>,
-    /// The time from which the durations in `waits` count.
-    pub arrived: Duration,
-    /// The shared read that this request is subscribed to.
-    pub read: Option<ReadId>,
-    timer: Option<Duration>,
-}
-
-pub enum RequestProgress {
-    /// The request has changed nothing so far.
-    Queued,
-    /// A long poll, with the response to send if it times out.
-    Polling(PlainResponse),
-    Streaming {
-        is_paused: bool,
-    },
-    /// The request has run, and its response waits for the broker or the checkpoint store.
-    Applied,
-}
-
-/// A request in the driver's queues. The driver abandons a request by dropping its ticket.
-pub struct RequestTicket {
-    id: u32,
-    dropped: Option<Rc<RefCell<Vec<u32>>>>,
-}
-
-impl RequestTicket {
-    pub fn redeem(mut self) -> u32 {
-        self.dropped = None;
-        self.id
-    }
-}
-
-impl Drop for RequestTicket {
-    fn drop(&mut self) {
-        if let Some(dropped) = &self.dropped {
-            dropped.borrow_mut().push(self.id);
-        }
-    }
-}
-
-/// The unfinished requests. The queues may contain the ids of finished ones, which are skipped.
-pub struct OpenRequests {
-    pub open: BTreeMap<u32, OpenRequest>,
-    /// The time until which requests wait for the bootstrap, or `None` once that wait is over.
-    pub bootstrap_deadline: Option<Duration>,
-    /// Whether the driver has released a request since connecting, and so is done with the backlog.
-    pub has_caught_up: bool,
-    /// Authorized requests that have not been passed to the driver.
-    arrived: VecDeque<u32>,
-    /// Watches that arrived between invocations. They must not wake the replica.
-    postponed: BTreeSet<u32>,
-    bootstrapping: Vec<u32>,
-    polls: PollQueue<u32, Duration>,
-    /// Writes that wait for data from another replica, and the time of their next attempt.
-    pub blocked_writes: BTreeSet<u32>,
-    retry_at: Option<Duration>,
-    timers: BTreeSet<(Duration, u32)>,
-    dropped: Rc<RefCell<Vec<u32>>>,
-}
-
-impl OpenRequests {
-    pub fn new() -> Self {
-        Self {
-            open: BTreeMap::new(),
-            bootstrap_deadline: None,
-            has_caught_up: false,
-            arrived: VecDeque::new(),
-            postponed: BTreeSet::new(),
-            bootstrapping: Vec::new(),
-            polls: PollQueue::new(steady()),
-            blocked_writes: BTreeSet::new(),
-            retry_at: None,
-            timers: BTreeSet::new(),
-            dropped: Rc::default(),
-        }
-    }
-
-    /// Queues an authorized request. Its credentials are removed, so that clients can share reads.
-    pub fn enqueue(&mut self, id: u32) {
-        let Some(open) = self.open.get_mut(&id) else { return };
-        Rc::make_mut(&mut open.request).headers.retain(|(name, value)| is_api_header(name, value.as_bytes()));
-        self.arrived.push_back(id);
-    }
-
-    fn ticket(&self, id: u32) -> RequestTicket {
-        RequestTicket { id, dropped: Some(Rc::clone(&self.dropped)) }
-    }
-
-    /// Returns whether a request waits for its turn, the bootstrap or a counter lease.
-    pub fn has_unserved(&self) -> bool {
-        !self.arrived.is_empty() || !self.bootstrapping.is_empty() || Rc::strong_count(&self.dropped) > 1
-    }
-
-    pub fn retry_blocked_writes(&mut self) {
-        if let count @ 1.. = u32::try_from(self.blocked_writes.len()).unwrap_or(u32::MAX) {
-            self.retry_at.get_or_insert_with(|| steady() + WRITE_RETRY_INTERVAL.max(WRITE_RETRY_SHARE * count));
-        }
-    }
-
-    pub fn set_timer(&mut self, id: u32, at: Option<Duration>) {
-        let Some(open) = self.open.get_mut(&id) else { return };
-        if let Some(previous) = std::mem::replace(&mut open.timer, at) {
-            self.timers.remove(&(previous, id));
-        }
-        self.timers.extend(at.zip(Some(id)));
-    }
-
-    pub fn next_timer(&self) -> Option<Duration> {
-        self.timers.first().map(|(at, _)| *at)
-    }
-}
-
-impl OpenRequest {
-    pub fn with_cors(&self, response: PlainResponse) -> PlainResponse {
-        response.with(self.origin.as_deref().map(cors_headers).unwrap_or_default())
-    }
-
-    fn is_watch(&self) -> bool {
-        let Request { path, headers, .. } = &*self.request;
-        self.waits.is_stream(path)
-            || self.waits.timeout.is_some() && (is_poll(path) || header(headers, "if-none-match").is_some())
-    }
-}
-
 impl HostRuntime {
+    /// Handles a request. Returns its response, unless a command will carry it.
     pub fn request(&mut self, id: u32, caller: Caller, mut request: Request, headers: &str) -> Option<wit::Response> {
         let Some(headers) = parse_headers(headers) else {
             return Some(PlainResponse::error(400, "bad_request", "a header line has no colon").into_wit(id));
@@ -208,7 +71,7 @@ impl HostRuntime {
     }
 
     /// Passes the requests that have arrived to the driver. Returns whether there were any.
-    pub fn admit_requests(&mut self) -> bool {
+    pub(crate) fn admit_requests(&mut self) -> bool {
         if self.lifecycle.phase != RuntimePhase::Running {
             return false;
         }
@@ -243,7 +106,7 @@ impl HostRuntime {
     }
 
     /// Runs a request whose turn has come, unless it must wait for the bootstrap or a poll round.
-    pub fn serve(&mut self, id: u32) {
+    pub(crate) fn serve(&mut self, id: u32) {
         self.requests.has_caught_up = self.driver.is_awake();
         let Some(open) = self.requests.open.get(&id) else { return };
         if self.requests.bootstrap_deadline.is_some() && self.driver.is_awake() && !is_monitoring(&open.request.path) {
@@ -255,7 +118,7 @@ impl HostRuntime {
         }
     }
 
-    pub fn serve_deferred_requests(&mut self) {
+    pub(crate) fn serve_deferred_requests(&mut self) {
         // Requeued requests pass through the driver, which then sends their write batch.
         if self.requests.bootstrap_deadline.take_if(|at| self.driver.is_complete() || *at <= steady()).is_some() {
             self.requests.arrived.extend(self.requests.bootstrapping.drain(..));
@@ -270,7 +133,7 @@ impl HostRuntime {
         }
     }
 
-    pub fn deferred_requests_due(&self) -> Option<Duration> {
+    pub(crate) fn deferred_requests_due(&self) -> Option<Duration> {
         let OpenRequests { bootstrap_deadline, retry_at, polls, .. } = &self.requests;
         [*bootstrap_deadline, *retry_at, polls.due()].into_iter().flatten().min()
     }
@@ -325,7 +188,7 @@ impl HostRuntime {
     }
 
     /// Finishes the requests that have timed out, or that the replica has abandoned.
-    pub fn expire_requests(&mut self) {
+    pub(crate) fn expire_requests(&mut self) {
         let mut abandoned = self.requests.dropped.take();
         if !self.driver.is_awake() {
             abandoned.append(&mut self.requests.bootstrapping);
@@ -346,7 +209,7 @@ impl HostRuntime {
     }
 
     /// Sends a response of the replica. With `confirm=stored`, the state is saved first.
-    pub fn respond_once_stored(&mut self, id: u32, response: PlainResponse) {
+    pub(crate) fn respond_once_stored(&mut self, id: u32, response: PlainResponse) {
         let open = self.requests.open.get(&id).filter(|open| open.confirmation.is_stored);
         match open.and_then(|open| Disclosure::of(&open.request.method, &open.request.path, response.status)) {
             Some(disclosure) => {
@@ -358,7 +221,7 @@ impl HostRuntime {
     }
 
     /// Finishes a request whose write the broker did not confirm in time.
-    pub fn respond_unconfirmed(&mut self, id: u32, mut response: PlainResponse) {
+    pub(crate) fn respond_unconfirmed(&mut self, id: u32, mut response: PlainResponse) {
         if self.requests.open.get(&id).is_some_and(|open| open.confirmation.broker == BrokerWait::Briefly) {
             confirm::drop_session_token(&mut response.headers);
             return self.respond_once_stored(id, response);
@@ -367,29 +230,30 @@ impl HostRuntime {
         self.respond(id, self.unconfirmed(&cause));
     }
 
-    pub fn unconfirmed(&self, cause: &str) -> PlainResponse {
+    pub(crate) fn unconfirmed(&self, cause: &str) -> PlainResponse {
         PlainResponse::error(503, "unconfirmed", &durability::unconfirmed(cause)).with([("dayfly-replica", &self.name)])
     }
 
-    pub fn respond(&mut self, id: u32, response: PlainResponse) {
+    pub(crate) fn respond(&mut self, id: u32, response: PlainResponse) {
         if let Some(open) = self.remove_request(id) {
             self.commands.push(Command::Respond(open.with_cors(response).into_wit(id)));
         }
     }
 
+    /// Abandons a request or stream.
     pub fn cancel(&mut self, id: u32) {
         self.remove_request(id);
         self.requests.postponed.remove(&id);
         self.requests.bootstrapping.retain(|other| *other != id);
     }
 
-    pub fn remove_request(&mut self, id: u32) -> Option<OpenRequest> {
+    pub(crate) fn remove_request(&mut self, id: u32) -> Option<OpenRequest> {
         self.stop_waiting(id);
         self.requests.open.remove(&id)
     }
 
     /// Finishes all requests, because the replica has stopped or could not start.
-    pub fn fail_open_requests(&mut self) {
+    pub(crate) fn fail_open_requests(&mut self) {
         while let Some((&id, open)) = self.requests.open.first_key_value() {
             let response = if matches!(open.progress, RequestProgress::Applied) {
                 let text = "the replica stopped while handling the request: a write may or may not have been applied";

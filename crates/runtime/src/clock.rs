@@ -7,7 +7,7 @@ use dayfly_driver::Now;
 use crate::bindings::wasi::clocks::{monotonic_clock, wall_clock};
 pub use crate::bindings::wasi::random::random::get_random_u64 as random;
 
-pub fn now() -> Now {
+pub(crate) fn now() -> Now {
     Now { wall: wall(), steady: steady() }
 }
 
@@ -16,7 +16,7 @@ pub fn steady() -> Duration {
     Duration::from_nanos(monotonic_clock::now()) + Duration::from_secs(1)
 }
 
-pub fn steady_ms() -> u64 {
+pub(crate) fn steady_ms() -> u64 {
     millis(steady())
 }
 
@@ -25,10 +25,12 @@ fn wall() -> Duration {
     Duration::new(time.seconds, time.nanoseconds)
 }
 
+/// Returns the Unix time in milliseconds.
 pub fn wall_ms() -> u64 {
     millis(wall())
 }
 
+/// Converts a duration to milliseconds.
 pub fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

@@ -9,16 +9,14 @@ use crate::clock::wall_ms;
 use crate::credentials::Lookup;
 use crate::replica::calls::{self, Call, Reply};
 use crate::runtime::{HostRuntime, PendingOperation};
-use crate::storage::HeldOutput;
+use crate::state::storage::HeldOutput;
 use crate::wit::{Command, Fetch, Outcome};
 
 const CALL_MS: u32 = 10_000;
 
-pub type CallOutcome = Result<Reply, String>;
-
 impl HostRuntime {
     /// Starts the calls that the replica has queued, and reports those that have finished.
-    pub fn run_webhooks(&mut self) {
+    pub(crate) fn run_webhooks(&mut self) {
         if !self.settings.values.is_given(&table::TRIGGER_HOSTS) {
             return;
         }
@@ -32,7 +30,7 @@ impl HostRuntime {
         self.driver.calling(self.operations.values().any(PendingOperation::is_for_call));
     }
 
-    pub fn begin_call(&mut self, call: Call) {
+    pub(crate) fn begin_call(&mut self, call: Call) {
         if call.aws_region.is_none() {
             return self.send_call(call);
         }
@@ -44,7 +42,7 @@ impl HostRuntime {
 
     /// Looks up the AWS credentials, and then sends the calls that wait for them. `outcome` is that
     /// of the lookup's previous step.
-    pub fn sign_calls(&mut self, outcome: Option<Outcome>) {
+    pub(crate) fn sign_calls(&mut self, outcome: Option<Outcome>) {
         let found = match self.role.look_up(&self.settings.credentials, outcome, wall_ms()) {
             Lookup::Needs(command) => return self.begin_operation(PendingOperation::Credentials, command),
             Lookup::Done(found) => found,
@@ -64,7 +62,7 @@ impl HostRuntime {
         });
     }
 
-    pub fn finish_call(&mut self, id: u64, outcome: Outcome) {
+    pub(crate) fn finish_call(&mut self, id: u64, outcome: Outcome) {
         let outcome = match outcome {
             Outcome::Fetched((status, location, _)) => Ok(Reply { status, location }),
             other => Err(other.into_error()),

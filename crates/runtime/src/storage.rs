@@ -2,126 +2,26 @@
 //! `dayfly_common::storage` defines the layout and its compaction.
 
 use std::mem::take;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use dayfly_common::http::durability;
-use dayfly_common::settings::table;
-use dayfly_common::storage::{BundlePart, KeyValueCheckpoints, LoadedValues, SavedParts};
+use dayfly_common::storage::LoadedValues;
 use dayfly_driver::Disclosure;
 use serde_json::json;
 
-use crate::clock::{now, random, steady};
+use crate::clock::{now, steady};
 use crate::message::PlainResponse;
-use crate::replica::calls::Call;
-use crate::replica::{access, checkpoint, folding, journal};
+use crate::replica::{access, checkpoint, journal};
 use crate::runtime::{HostRuntime, PendingOperation};
-use crate::settings::ComponentSettings;
-use crate::store_client::StoreClient;
+use crate::state::storage::{HeldOutput, SharedCheckpoints, StorageJobResult};
 use crate::wit::{Command, Outcome};
 
-/// How often the replica may announce that it is still loading.
-const ANNOUNCE_EVERY: Duration = Duration::from_millis(200);
 const STATE_DROPPED: &str = "the replica dropped its state after a long freeze";
-
-type SharedCheckpoints = Rc<KeyValueCheckpoints<StoreClient>>;
-type StorageJob = Pin<Box<dyn Future<Output = StorageJobResult>>>;
-
-/// Output that waits for a save. The numbers are request ids.
-pub enum HeldOutput {
-    Response(u32, Disclosure, PlainResponse),
-    Event(u32, String),
-    Call(Call),
-    /// The response to `/v1/save`.
-    Saved(u32),
-}
-
-enum StorageJobResult {
-    Loaded(Result<LoadedValues, String>),
-    Saved { result: Result<(), String>, is_checkpoint: bool, held: Vec<HeldOutput> },
-}
-
-/// Runs one load or save at a time, so that deltas are stored in order.
-#[derive(Default)]
-pub struct CheckpointJobs {
-    pub client: StoreClient,
-    /// The reason why the latest save failed.
-    pub error: Option<String>,
-    /// The time of the next announcement, while a load is pending.
-    pub announce_at: Option<Duration>,
-    /// `None` without the setting `data`.
-    checkpoints: Option<SharedCheckpoints>,
-    job: Option<StorageJob>,
-    /// Output that waits for the next save to begin.
-    held: Vec<HeldOutput>,
-    wants_checkpoint: bool,
-    /// Whether the driver waits for a checkpoint.
-    is_final: bool,
-    /// Whether the replica's state includes the stored state. A save before that could delete data.
-    is_loaded: bool,
-}
-
-impl CheckpointJobs {
-    pub fn new(ComponentSettings { values, shared, .. }: &ComponentSettings) -> Self {
-        let client = StoreClient::new(&shared.cluster);
-        // Keys must never repeat, even if the replica restarts under the same name.
-        let open = || Rc::new(KeyValueCheckpoints::new(client.clone(), &shared.cluster, &format!("{:016x}", random())));
-        Self { checkpoints: values.is_given(&table::DATA).then(open), client, ..Self::default() }
-    }
-
-    pub fn is_enabled(&self) -> bool {
-        self.checkpoints.is_some()
-    }
-
-    pub fn blocks_driver(&self) -> bool {
-        self.announce_at.is_some() || self.is_final
-    }
-
-    pub fn request_load(&mut self) {
-        self.announce_at = self.is_enabled().then(|| steady() + ANNOUNCE_EVERY);
-    }
-
-    pub fn request_checkpoint(&mut self) {
-        self.wants_checkpoint = true;
-    }
-
-    pub fn request_final_checkpoint(&mut self) {
-        (self.wants_checkpoint, self.is_final) = (true, self.is_loaded);
-    }
-
-    pub fn force_save(&mut self, id: u32) {
-        self.wants_checkpoint = true;
-        self.held.push(HeldOutput::Saved(id));
-    }
-
-    /// Returns the next job. It must be polled before the replica is called again.
-    fn next_job(&mut self, checkpoints: SharedCheckpoints, uses_journal: bool) -> Option<StorageJob> {
-        if self.announce_at.is_some() {
-            return Some(Box::pin(async move { StorageJobResult::Loaded(checkpoints.load().await) }));
-        }
-        if !self.is_loaded || !self.wants_checkpoint && self.held.is_empty() {
-            return None;
-        }
-        // After a failure, a delta would lack the changes of the failed save.
-        let allows_delta = !take(&mut self.wants_checkpoint) && self.error.is_none() && !checkpoints.has_many_writes();
-        let delta = uses_journal.then(journal::take).flatten().filter(|_| allows_delta);
-        let (is_checkpoint, held) = (delta.is_none(), take(&mut self.held));
-        Some(Box::pin(async move {
-            let result = match delta {
-                Some(parts) if parts.is_empty() => Ok(()),
-                Some(parts) => checkpoints.store_delta(bundle_parts(parts)).await,
-                None => checkpoints.bundle(changed_parts, folding::retired).await.map(drop),
-            };
-            StorageJobResult::Saved { result, is_checkpoint, held }
-        }))
-    }
-}
 
 impl HostRuntime {
     /// Starts or continues a load or save. Returns whether one has finished.
-    pub fn advance_storage(&mut self) -> bool {
+    pub(crate) fn advance_storage(&mut self) -> bool {
         let Some(checkpoints) = self.storage.checkpoints.clone() else { return false };
         if self.storage.announce_at.is_some_and(|at| at <= steady()) {
             self.storage.request_load();
@@ -200,11 +100,11 @@ impl HostRuntime {
     }
 
     /// Sends output now or, with `confirm=stored`, after the next save.
-    pub fn emit_once_stored(&mut self, output: HeldOutput) {
+    pub(crate) fn emit_once_stored(&mut self, output: HeldOutput) {
         if self.settings.confirms_stored { self.emit_after_save(output) } else { self.emit(output, None) }
     }
 
-    pub fn emit_after_save(&mut self, output: HeldOutput) {
+    pub(crate) fn emit_after_save(&mut self, output: HeldOutput) {
         if self.storage.is_loaded {
             self.storage.held.push(output);
         } else {
@@ -213,7 +113,7 @@ impl HostRuntime {
     }
 
     /// Fails the output that can no longer be saved, because the replica has discarded its state.
-    pub fn fail_unstored_outputs(&mut self) {
+    pub(crate) fn fail_unstored_outputs(&mut self) {
         (self.storage.is_loaded, self.storage.is_final) = (false, false);
         take(&mut self.storage.held).into_iter().for_each(|output| self.emit(output, Some(STATE_DROPPED)));
         let mut unsaved = Vec::new();
@@ -259,13 +159,4 @@ impl HostRuntime {
             }
         }
     }
-}
-
-fn changed_parts(since: u64) -> SavedParts {
-    let checkpoint::Saved { version, parts } = checkpoint::save(since);
-    SavedParts { version, parts: bundle_parts(parts) }
-}
-
-fn bundle_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {
-    parts.into_iter().map(|checkpoint::Part { key, chunk }| BundlePart { key, chunk }).collect()
 }

@@ -4,7 +4,6 @@
 //! Each client gets its first response on its own and subscribes in the same step, so it cannot
 //! miss a change.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,69 +11,20 @@ use dayfly_common::http::wait::{
     COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
 };
 use dayfly_common::settings::table;
-use dayfly_common::watches::{ReadId, SharedReadRegistry};
+use dayfly_common::watches::ReadId;
 use dayfly_driver::forget_lease;
 
 use crate::clock::steady;
 use crate::message::{PlainResponse, pairs, text};
-use crate::replica::api::Request;
 use crate::replica::changes;
-use crate::requests::RequestProgress;
 use crate::runtime::HostRuntime;
-use crate::storage::HeldOutput;
+use crate::state::requests::RequestProgress;
+use crate::state::storage::HeldOutput;
 use crate::wit::Command;
-
-struct SubscribedRead {
-    request: Rc<Request>,
-    subscribers: BTreeSet<u32>,
-}
-
-/// The watched reads, with the ids of the requests that are subscribed to them.
-pub struct SharedReads {
-    reads: SharedReadRegistry<(String, Vec<u8>), SubscribedRead, Duration>,
-    subscribers: usize,
-}
-
-impl SharedReads {
-    pub fn new() -> Self {
-        Self { reads: SharedReadRegistry::new(steady()), subscribers: 0 }
-    }
-
-    pub fn due(&self) -> Option<Duration> {
-        self.reads.due()
-    }
-
-    fn subscribe(&mut self, id: u32, request: &Rc<Request>) -> ReadId {
-        let key = sharing_key(request);
-        let read = self.reads.find(&key).unwrap_or_else(|| {
-            let shared = SubscribedRead { request: Rc::clone(request), subscribers: BTreeSet::new() };
-            self.reads.insert(key, &request.path, Some(changes::watch(request)), shared, steady())
-        });
-        if self.reads.data(read).is_some_and(|shared| shared.subscribers.insert(id)) {
-            self.reads.subscribe(read);
-            self.subscribers += 1;
-        }
-        read
-    }
-
-    fn unsubscribe(&mut self, id: u32, read: ReadId) {
-        if self.reads.data(read).is_some_and(|shared| shared.subscribers.remove(&id)) {
-            self.reads.unsubscribe(read);
-            self.subscribers -= 1;
-        }
-        while let Some(watch) = self.reads.pop_unused() {
-            changes::unwatch(watch);
-        }
-    }
-}
-
-fn sharing_key(Request { method, path, query, headers, body }: &Request) -> (String, Vec<u8>) {
-    (format!("{method} {path}?{query} {headers:?}"), body.clone())
-}
 
 impl HostRuntime {
     /// Makes a request wait for a better result than `response`.
-    pub fn hold_long_poll(&mut self, id: u32, response: PlainResponse, until: Duration) {
+    pub(crate) fn hold_long_poll(&mut self, id: u32, response: PlainResponse, until: Duration) {
         let is_write = self.requests.open.get(&id).is_some_and(|it| !is_read(&it.request.method, &it.request.path));
         if until <= steady() || (is_write && self.requests.blocked_writes.len() >= HELD_WRITES_MAX) {
             return self.respond_once_stored(id, response);
@@ -92,7 +42,7 @@ impl HostRuntime {
         self.requests.set_timer(id, Some(until));
     }
 
-    pub fn open_stream(&mut self, id: u32, first: PlainResponse) {
+    pub(crate) fn open_stream(&mut self, id: u32, first: PlainResponse) {
         if ends_stream(first.status, &first.headers) {
             return self.respond_once_stored(id, first);
         }
@@ -120,7 +70,7 @@ impl HostRuntime {
     }
 
     /// Repeats the reads that may have changed, until their time budget is used up.
-    pub fn notify_watchers(&mut self) {
+    pub(crate) fn notify_watchers(&mut self) {
         if self.watches.reads.is_empty() {
             return;
         }
@@ -158,6 +108,7 @@ impl HostRuntime {
         }
     }
 
+    /// Pauses or resumes a stream whose client reads slowly.
     pub fn pause_stream(&mut self, id: u32, paused: bool) {
         let Some(open) = self.requests.open.get_mut(&id) else { return };
         if let (RequestProgress::Streaming { is_paused }, Some(read)) = (&mut open.progress, open.read)
@@ -168,7 +119,7 @@ impl HostRuntime {
     }
 
     /// Sends a stream's keep-alive comment, or ends a watch whose time is up.
-    pub fn handle_watch_timer(&mut self, id: u32) {
+    pub(crate) fn handle_watch_timer(&mut self, id: u32) {
         let Some(open) = self.requests.open.get(&id) else { return };
         let is_valid = open.waits.valid_for.is_none_or(|time| steady() < open.arrived + time);
         let (RequestProgress::Streaming { is_paused }, true) = (&open.progress, is_valid) else {
@@ -186,7 +137,7 @@ impl HostRuntime {
     }
 
     /// Ends all long polls and streams. Their clients reconnect.
-    pub fn end_subscriptions(&mut self) {
+    pub(crate) fn end_subscriptions(&mut self) {
         Vec::from_iter(self.requests.open.keys().copied()).into_iter().for_each(|id| self.end_watch(id));
     }
 
@@ -198,14 +149,14 @@ impl HostRuntime {
         }
     }
 
-    pub fn close_stream(&mut self, id: u32) {
+    pub(crate) fn close_stream(&mut self, id: u32) {
         if self.remove_request(id).is_some() {
             self.commands.push(Command::CloseStream(id));
         }
     }
 
     /// Releases a request's timer and subscription.
-    pub fn stop_waiting(&mut self, id: u32) {
+    pub(crate) fn stop_waiting(&mut self, id: u32) {
         self.requests.set_timer(id, None);
         self.requests.blocked_writes.remove(&id);
         if let Some(read) = self.requests.open.get_mut(&id).and_then(|open| open.read.take()) {

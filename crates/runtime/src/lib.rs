@@ -1,0 +1,42 @@
+//! The host runtime: every decision of a host, without I/O. Events go in and commands come out.
+//!
+//! It calls the replica through WIT imports, so it runs only as WebAssembly. The Spin guest links
+//! it, and `component/runtime` exports it to other languages. `wit/runtime` describes its commands.
+//!
+//! [`HostRuntime`] owns the parts in `state`. Each of the other modules adds the methods for one
+//! concern, and `turn` runs them.
+
+mod access;
+pub mod bindings {
+    //! The bindings of `wit/runtime`.
+    #![allow(missing_docs, reason = "documented in wit/")]
+    wit_bindgen::generate!({
+        path: ["../../wit", "../../wit/runtime"],
+        world: "dayfly:host/host",
+        pub_export_macro: true,
+        generate_all,
+    });
+}
+mod broker;
+pub mod clock;
+mod credentials;
+mod header_block;
+mod lifecycle;
+mod link;
+mod message;
+mod requests;
+mod routes;
+mod runtime;
+mod settings;
+mod state;
+mod storage;
+mod store_client;
+mod turn;
+mod watches;
+mod webhooks;
+
+use bindings::dayfly::replica;
+pub use bindings::exports::dayfly::host::runtime as wit;
+pub use header_block::parse_headers;
+pub use message::request;
+pub use runtime::HostRuntime;

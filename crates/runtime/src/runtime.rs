@@ -1,0 +1,273 @@
+//! The state of the runtime, and its calls into the replica.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dayfly_common::settings::{table, unknown_variables};
+use dayfly_common::short::ShortSettings;
+use dayfly_driver::{Action, Driver, FrameId, Grant, Host, Lease, Policy, ShortPolicy, Watch};
+use serde_json::Value;
+
+use crate::clock::{millis, now, random, steady, wall_ms};
+use crate::credentials::RoleCredentials;
+use crate::link::ClusterLink;
+use crate::message::{self, PlainResponse};
+use crate::replica::calls::{Call, Reply};
+use crate::replica::types::{Effects, Frame};
+use crate::replica::{api, calls, folding, idempotency};
+use crate::settings::ComponentSettings;
+use crate::state::access::AccessControl;
+use crate::state::lifecycle::LifecycleProgress;
+use crate::state::requests::{OpenRequests, RequestTicket};
+use crate::state::storage::CheckpointJobs;
+use crate::state::watches::SharedReads;
+use crate::wit::{BrokerEvent, Command, Options, Outcome};
+
+/// How long the replica may run for its start, or for a request outside an invocation.
+const IMPLICIT_GRANT_MS: u64 = 10_000;
+/// How long before the end of an invocation the replica starts to suspend.
+const FREEZE_MARGIN_MS: u64 = 250;
+const CONFIRM_MAX: Duration = Duration::from_secs(10);
+pub const SETTLE_MAX: Duration = Duration::from_secs(2);
+
+pub struct ComponentDriverTypes;
+
+impl Host for ComponentDriverTypes {
+    type Frame = Frame;
+    type Body = Vec<u8>;
+    type Request = RequestTicket;
+    type Answer = (u32, PlainResponse);
+
+    fn frame_id(frame: &Frame) -> FrameId {
+        frame.id
+    }
+
+    fn body_bytes(body: &Vec<u8>) -> usize {
+        body.len()
+    }
+}
+
+/// The purpose of a command whose outcome the host has yet to report.
+pub enum PendingOperation {
+    Store,
+    Jwks,
+    Webhook(u64),
+    /// A step of obtaining AWS credentials.
+    Credentials,
+}
+
+impl PendingOperation {
+    pub(crate) fn is_for_call(&self) -> bool {
+        matches!(self, Self::Webhook(_) | Self::Credentials)
+    }
+}
+
+/// Runs one replica. Call [`Self::poll`] after any other method.
+pub struct HostRuntime {
+    /// The replica's name.
+    pub name: String,
+    pub(crate) settings: ComponentSettings,
+    pub(crate) driver: Driver<ComponentDriverTypes>,
+    pub(crate) link: ClusterLink,
+    /// The reason why the last connection failed, until the next one is established.
+    pub(crate) link_error: Option<String>,
+    pub(crate) lifecycle: LifecycleProgress,
+    pub(crate) access: AccessControl,
+    pub(crate) requests: OpenRequests,
+    pub(crate) watches: SharedReads,
+    pub(crate) storage: CheckpointJobs,
+    /// Outcomes of webhook calls, which are kept until the replica is awake.
+    pub(crate) finished_calls: Vec<(u64, Result<Reply, String>)>,
+    /// Webhook calls that wait for AWS credentials.
+    pub(crate) unsigned_calls: Vec<Call>,
+    pub(crate) role: RoleCredentials,
+    pub(crate) operations: BTreeMap<u32, PendingOperation>,
+    pub(crate) commands: Vec<Command>,
+    /// Whether the replica has returned new effects since the last `poll`.
+    pub(crate) has_new_effects: bool,
+    /// `next-tick`, `serve-anyone`, `quiet`, `replay` and `done-with` of the latest effects.
+    last_effects: (Option<u64>, bool, bool, bool, u64),
+    last_operation: u32,
+    /// Whether the broker was blocking publishers at the last check.
+    pub(crate) is_blocked: bool,
+    pub(crate) stall_detector: Watch,
+}
+
+impl HostRuntime {
+    /// Creates the runtime, and starts connecting to the broker.
+    pub fn new(options: Options) -> Result<Self, String> {
+        let settings = ComponentSettings::read(&options)?;
+        let ComponentSettings { values, shared, .. } = &settings;
+        let name = values.text_given(&table::NAME).map_or_else(|| format!("{:016x}", random()), str::to_owned);
+        if let Some(hosts) = values.list_given(&table::TRIGGER_HOSTS) {
+            let invalid = |reason| values.reject(&table::TRIGGER_HOSTS, &format!("is invalid: {reason}"));
+            calls::allow(&hosts.join(",")).map_err(invalid)?;
+        }
+        idempotency::set_limits(shared.idempotency_ms, shared.idempotency_bytes)?;
+        if shared.hold_folding {
+            folding::hold();
+        }
+        let mut runtime = Self {
+            driver: new_driver(&settings),
+            link: ClusterLink::new(&settings, name.clone(), options.transport)?,
+            link_error: None,
+            lifecycle: LifecycleProgress::default(),
+            access: AccessControl::new(&settings)?,
+            requests: OpenRequests::new(),
+            watches: SharedReads::new(),
+            storage: CheckpointJobs::new(&settings),
+            finished_calls: Vec::new(),
+            unsigned_calls: Vec::new(),
+            role: RoleCredentials::default(),
+            operations: BTreeMap::new(),
+            commands: Vec::new(),
+            has_new_effects: false,
+            last_effects: Default::default(),
+            last_operation: 0,
+            is_blocked: false,
+            stall_detector: Watch::new(now()),
+            name,
+            settings,
+        };
+        for warning in unknown_variables(options.environment.into_iter().map(|(name, _)| name)) {
+            runtime.log("warn", warning);
+        }
+        runtime.connect_after_local_keys();
+        Ok(runtime)
+    }
+
+    /// Applies the effects of a call into the replica.
+    pub(crate) fn take(&mut self, effects: Effects) {
+        (self.last_effects, self.has_new_effects) = (lasting_effects(&effects), true);
+        let Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with } = effects;
+        let effects =
+            dayfly_driver::Effects { frames, next_tick, serve_anyone, quiet, started_anew, replay, done_with };
+        self.driver.take(effects, now());
+        self.perform_actions();
+        if started_anew {
+            self.note_reset();
+        }
+    }
+
+    /// Calls `api.invoke`, and returns the response with the frame that it must wait for.
+    pub(crate) fn invoke(&mut self, request: &api::Request) -> (PlainResponse, Option<FrameId>) {
+        let api::Response { status, headers, body, after, effects } = api::invoke(request);
+        // Most reads repeat the previous effects. Skipping those saves reading the clocks.
+        if !effects.frames.is_empty() || effects.started_anew || lasting_effects(&effects) != self.last_effects {
+            self.take(effects);
+        }
+        (PlainResponse { status, headers, body }, after)
+    }
+
+    pub(crate) fn status(&mut self) -> Value {
+        let (response, _) = self.invoke(&message::request("GET".to_owned(), "/v1/status".to_owned(), Vec::new()));
+        serde_json::from_slice(&response.body).unwrap_or_default()
+    }
+
+    pub(crate) fn perform_actions(&mut self) {
+        while let Some(action) = self.driver.next_action() {
+            match action {
+                Action::ServeAnyone(serves) => self.link.serve_anyone(serves),
+                Action::Publish(frames) => {
+                    self.link.remote().into_iter().for_each(|link| link.set_replayed(self.driver.replayed()));
+                    frames.into_iter().for_each(|frame| self.link.publish(frame));
+                }
+                Action::Acknowledge(tags) => self.link.acknowledge(&tags),
+                Action::Answer((id, response)) => self.respond_once_stored(id, response),
+                Action::Unconfirmed((id, response)) => self.respond_unconfirmed(id, response),
+            }
+        }
+    }
+
+    /// Drops the work that depends on the state, which the replica has discarded after a freeze
+    /// longer than `retention`.
+    fn note_reset(&mut self) {
+        self.log("warn", "the replica was frozen for longer than the retention period, and is bootstrapping again");
+        self.fail_unstored_outputs();
+        self.end_subscriptions();
+        // The replica may reuse the ids of calls.
+        self.operations.retain(|_, operation| !operation.is_for_call());
+        self.unsigned_calls.clear();
+        self.finished_calls.clear();
+        self.await_bootstrap();
+    }
+
+    /// Makes requests wait for the bootstrap, for as long as `fill-ms` allows.
+    pub(crate) fn await_bootstrap(&mut self) {
+        let wait = Duration::from_millis(self.settings.values.bootstrap_wait_ms());
+        self.requests.bootstrap_deadline = Some(steady() + wait);
+    }
+
+    /// Queues a command that takes an operation id.
+    pub(crate) fn begin_operation(&mut self, operation: PendingOperation, command: impl FnOnce(u32) -> Command) {
+        self.last_operation = self.last_operation.wrapping_add(1);
+        self.operations.insert(self.last_operation, operation);
+        self.commands.push(command(self.last_operation));
+    }
+
+    /// Reports the result of an operation. Unknown ids are ignored.
+    pub fn complete(&mut self, id: u32, outcome: Outcome) {
+        match self.operations.remove(&id) {
+            Some(PendingOperation::Store) => self.storage.client.complete(outcome),
+            Some(PendingOperation::Jwks) => self.finish_jwks_fetch(outcome),
+            Some(PendingOperation::Webhook(call)) => self.finish_call(call, outcome),
+            Some(PendingOperation::Credentials) => self.sign_calls(Some(outcome)),
+            None => {}
+        }
+    }
+
+    /// Reports events of the broker connection, in order.
+    pub fn report(&mut self, events: Vec<BrokerEvent>) {
+        if let Some(link) = self.link.remote() {
+            link.handle(events, millis(steady()));
+        }
+    }
+
+    /// Returns the value of a setting. Keys are masked.
+    pub fn setting(&self, name: &str) -> Option<String> {
+        self.settings.shown(name)
+    }
+
+    pub(crate) fn log(&mut self, level: &str, message: impl Into<String>) {
+        if self.settings.logs(level) {
+            self.commands.push(Command::Log((level.to_owned(), message.into())));
+        }
+    }
+}
+
+impl Outcome {
+    /// Returns the error for an outcome other than the expected one.
+    pub(crate) fn into_error(self) -> String {
+        if let Self::Failed(reason) = self { reason } else { "the host reported the wrong kind of outcome".to_owned() }
+    }
+}
+
+fn lasting_effects(effects: &Effects) -> (Option<u64>, bool, bool, bool, u64) {
+    (effects.next_tick, effects.serve_anyone, effects.quiet, effects.replay, effects.done_with)
+}
+
+fn new_driver(settings: &ComponentSettings) -> Driver<ComponentDriverTypes> {
+    let values = &settings.values;
+    let save_seconds = if values.is_given(&table::DATA) { values.seconds(&table::SAVE_SECONDS) } else { 0.0 };
+    let policy = Policy {
+        lease: match settings.short {
+            Some(_) => Lease::Granted { first: grant(None), margin_ms: FREEZE_MARGIN_MS },
+            None => Lease::Standing { lease_ms: millis(settings.awake_period) },
+        },
+        confirm: CONFIRM_MAX,
+        settle: SETTLE_MAX,
+        prompt: !values.is_given(&table::BURST_MS),
+        save_every: Duration::from_secs_f64(save_seconds),
+        log_over_link: true,
+        is_model: false,
+    };
+    let mut driver = Driver::new(policy, now());
+    if let Some(ShortSettings { max_staleness, inbox_bytes, retention, .. }) = settings.short {
+        driver.shorten(ShortPolicy { max_staleness, inbox_bytes, retention }, now());
+    }
+    driver
+}
+
+pub fn grant(until_ms: Option<u64>) -> Grant {
+    Grant { until_ms: until_ms.unwrap_or_else(|| wall_ms() + IMPLICIT_GRANT_MS), quiet_ms: Some(0) }
+}
