@@ -3,10 +3,15 @@
 // Native linkers reject the WIT export names. Native builds serve only lints and unit tests.
 #![cfg_attr(not(target_family = "wasm"), allow(dead_code))]
 
+mod options;
+
 use std::cell::RefCell;
 use std::time::Duration;
 
-use dayfly_runtime::{HostRuntime, wit};
+use dayfly_common::http::HostError;
+use dayfly_common::settings::unknown_variables;
+use dayfly_runtime::replica::api::Request;
+use dayfly_runtime::{HostRuntime, parse_headers, wit};
 
 thread_local! {
     /// `None` until `start` succeeds. Calls never overlap, so borrows cannot conflict.
@@ -26,12 +31,18 @@ impl wit::Guest for HostComponent {
     fn start(options: wit::Options) -> Result<String, String> {
         RUNTIME.with_borrow_mut(|runtime| match runtime {
             Some(_) => Err("this instance has already been started".to_owned()),
-            None => Ok(runtime.insert(HostRuntime::new(options)?).name.clone()),
+            None => {
+                let runtime = runtime.insert(HostRuntime::new(options::read(&options)?)?);
+                for warning in unknown_variables(options.environment.into_iter().map(|(name, _)| name)) {
+                    runtime.log("warn", warning);
+                }
+                Ok(runtime.name.clone())
+            }
         })
     }
 
     fn setting(name: String) -> Option<String> {
-        with_started_runtime(|runtime| runtime.setting(&name))
+        with_started_runtime(|runtime| options::shown(&runtime.settings().values, &name))
     }
 
     fn request(
@@ -42,9 +53,14 @@ impl wit::Guest for HostComponent {
         headers: String,
         body: Vec<u8>,
     ) -> Option<wit::Response> {
-        with_started_runtime(|runtime| {
-            runtime.request(id, caller, dayfly_runtime::request(method, target, body), &headers)
-        })
+        let Some(headers) = parse_headers(&headers) else {
+            return Some(dayfly_runtime::error_response(
+                id,
+                HostError::new(400, "bad_request", "a header line has no colon"),
+            ));
+        };
+        let request = Request { headers, ..dayfly_runtime::request(method, target, body) };
+        with_started_runtime(|runtime| runtime.request(id, caller, request))
     }
 
     fn cancel(id: u32) {

@@ -1,10 +1,12 @@
 //! HTTP behavior that is the same on every host. The hosts do the I/O.
 
 pub mod confirm;
-pub mod durability;
+mod error;
 pub mod origin;
 pub mod wait;
 pub mod wake;
+
+pub use error::HostError;
 
 /// Builds the JSON body of an error response, as defined in `docs/reference/http-api.md`.
 pub fn error_body(code: &str, message: &str) -> serde_json::Value {

@@ -2,6 +2,7 @@
 
 pub mod aws;
 pub mod clock;
+pub mod driving;
 pub mod http;
 pub mod jwks;
 pub mod memory_broker;

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use dayfly_driver::ShortPolicy;
 use serde_json::Value;
 
 use crate::http::wait::{WaitOptions, is_read};
@@ -10,10 +11,6 @@ use crate::settings::{ReplicaSettings, SettingError, SettingValues, table};
 
 /// The value of the setting `linger` that selects short invocations.
 pub const LINGER_CONFIRMED: &str = "confirmed";
-
-/// The message of the 503 `no_replica` response to a read that would exceed the staleness bound.
-pub const TOO_STALE: &str = "the replica's data may be older than max-staleness-ms allows, because the broker is \
-                             unreachable or the replica is still catching up: retry the request";
 
 /// The validated settings of short invocations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +51,11 @@ impl ShortSettings {
             retention: Duration::from_millis(replica.retention_ms),
             has_shared_copy: has_bucket || replica.log_bytes > 0,
         }))
+    }
+
+    /// Returns the argument of `Driver::shorten`.
+    pub fn policy(&self) -> ShortPolicy {
+        ShortPolicy { max_staleness: self.max_staleness, inbox_bytes: self.inbox_bytes, retention: self.retention }
     }
 
     /// Returns a warning if the replica's `/v1/status` shows that it had nothing to bootstrap from.

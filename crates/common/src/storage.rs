@@ -1,4 +1,4 @@
-//! Checkpoint storage in a key-value store, for Spin and the host component.
+//! Checkpoint storage in a key-value store, for the host runtime.
 //!
 //! Several instances share the store, and it has no compare-and-set. Values are therefore never
 //! overwritten. Each holds CRDT state, so values can be loaded and joined in any order.
@@ -15,7 +15,6 @@
 //!
 //! [`compaction`] decides which bundles a checkpoint replaces.
 
-mod backlog;
 pub mod bundle;
 pub mod compaction;
 
@@ -23,7 +22,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
 
-pub use backlog::Backlog;
 pub use bundle::{BUNDLE_BYTES_MAX, BundlePart};
 use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_of};
 
@@ -155,11 +153,6 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// part of the value, which may come from a newer version.
     pub fn preserve(&self, key: &str) {
         self.known.borrow_mut().remove(key);
-    }
-
-    /// Prevents compaction from deleting any value that this instance has loaded or stored so far.
-    pub fn preserve_all(&self) {
-        self.known.borrow_mut().clear();
     }
 
     /// Makes the next [`Self::bundle`] rewrite the whole state, for example after a key rotation.

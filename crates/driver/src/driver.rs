@@ -189,6 +189,7 @@ pub struct Driver<H: Host> {
     /// Set while the replica serves bootstrapping peers before it leaves.
     handover: Option<Handover>,
     stranded_peers: u64,
+    waiting_max: usize,
 
     frames: Frames,
     confirm_watch: ConfirmWatch,
@@ -238,6 +239,7 @@ impl<H: Host> Driver<H> {
             short: None,
             handover: None,
             stranded_peers: 0,
+            waiting_max: outage::WAITING_MAX,
             frames: Frames::default(),
             confirm_watch: ConfirmWatch::new(now.steady),
             responses: PendingResponses::default(),

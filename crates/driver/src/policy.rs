@@ -49,12 +49,49 @@ pub struct Grant {
 /// whole database, in milliseconds. That peer may be busy, and a timeout leaves a partial copy.
 pub const SERVED_MS: u32 = 30_000;
 
+/// Where a new replica finds the database if no peer has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BootstrapFallback {
+    /// Nowhere, so it waits for a peer that may be starting too.
+    None,
+    /// In the broker log.
+    Log,
+    /// In a store that all instances share, and that it has loaded.
+    SharedStore,
+}
+
+impl BootstrapFallback {
+    /// Returns `config.bootstrap-ms` for a new replica. `servers` is the number of connected peers
+    /// that have the whole database, if the broker has reported it.
+    pub fn bootstrap_ms(self, servers: Option<u32>, default_ms: u32) -> u32 {
+        match (servers, self) {
+            (Some(1..), _) => default_ms.max(SERVED_MS),
+            // With 0, the replica would skip the log too.
+            (Some(0), Self::Log) => default_ms.min(1),
+            (Some(0), Self::SharedStore) => 0,
+            (Some(0), Self::None) | (None, _) => default_ms,
+        }
+    }
+}
+
+/// The default of [`Policy::confirm`].
+pub const CONFIRM_MAX: Duration = Duration::from_secs(10);
+
+/// The longest time for which a host may sleep while its replica runs. Waking regularly reveals
+/// pauses of the process and jumps of the wall clock.
+pub const SLEEP_MAX: Duration = Duration::from_secs(2);
+
+/// The default `margin_ms` of [`Lease::Granted`]. It lets a broker on another continent confirm the
+/// last frames.
+pub const GRANT_MARGIN_MS: u64 = 250;
+
 /// A replica announces to its peers when it will freeze. By default it starts to suspend this long
 /// before that time, so that it is frozen when they expect it to be.
 const FREEZE_MARGIN: Duration = Duration::from_millis(50);
 
-/// Maximum time that a replica waits for the broker when it freezes on its own schedule.
-const SETTLE_MAX: Duration = Duration::from_secs(2);
+/// The default of [`Policy::settle`]. It also bounds the wait for the broker when a replica freezes
+/// on its own schedule, and the time to close a connection.
+pub const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 impl Lease {
     /// Returns how long the replica stays awake each time it wakes or extends its running time, or

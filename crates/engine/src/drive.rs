@@ -28,10 +28,11 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_common::driving::report_unsent;
 use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_common::short::{self, ShortSettings};
 use dayfly_common::watches::{PollQueue, is_poll};
-use dayfly_driver::{Driver, PeerStatus, Policy, ShortPolicy, Task};
+use dayfly_driver::{Driver, Policy, SETTLE_MAX, SLEEP_MAX, Task};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 
@@ -124,15 +125,8 @@ impl LoopCommand {
     }
 }
 
-/// Timeout for each of two shutdown steps: waiting for the broker to confirm frames that carry no
-/// writes, and closing the connection.
-pub(crate) const SETTLE_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of commands handled before the broker is polled again.
 const COMMANDS_PER_TURN: usize = 32;
-/// Maximum time that the event loop sleeps. Waking regularly lets it notice jumps of the wall
-/// clock, on which the component's timers depend. It also helps to detect process pauses, since a
-/// pause that ends before the sleep does goes unnoticed.
-const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// The reason for exiting the event loop. A broken connection is not one, since the loop
 /// reconnects.
@@ -213,8 +207,8 @@ impl EventLoop {
             is_model: false,
         };
         let mut driver = Driver::new(policy, clock.now());
-        if let Some(ShortSettings { max_staleness, inbox_bytes, retention, .. }) = short {
-            driver.shorten(ShortPolicy { max_staleness, inbox_bytes, retention }, clock.now());
+        if let Some(short) = short {
+            driver.shorten(short.policy(), clock.now());
         }
         driver.linked(0, clock.now());
         if log_may_be_lost {
@@ -300,7 +294,7 @@ impl EventLoop {
             // Check whether the process was paused during the work above, since a pause may have
             // killed the broker connection. The check is repeated after the wait below.
             self.component.connection.check_for_stall(&mut self.component.driver).await;
-            let wait_until = self.component.clock.at(due).min(Instant::now() + WAIT_MAX);
+            let wait_until = self.component.clock.at(due).min(Instant::now() + SLEEP_MAX);
             let wait_until = self.watches.due().map_or(wait_until, |due| due.min(wait_until));
             self.expect_wait(wait_until.saturating_duration_since(Instant::now()));
             let (is_ready, epoch) = (!self.component.driver.is_waking(), self.component.epoch);
@@ -525,13 +519,7 @@ impl EventLoop {
                 }
                 Task::CountUnsent => {
                     let status = self.component.status()?;
-                    let peers =
-                        PeerStatus::from_fields(|at| status.pointer(at)?.as_u64(), |at| status.pointer(at)?.as_bool());
-                    self.component.driver.peers(peers, self.component.clock.now());
-                    let writes = status["unsettled"].as_u64().unwrap_or(0);
-                    self.component
-                        .driver
-                        .unsent(usize::try_from(writes).unwrap_or(usize::MAX), self.component.clock.now());
+                    report_unsent(&mut self.component.driver, &status, self.component.clock.now());
                     self.publish_report();
                 }
                 Task::Connect => self.component.connection.begin_attaching(),

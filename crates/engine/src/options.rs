@@ -88,7 +88,7 @@ impl ReplicaOptions {
         Self {
             config,
             confirm: Confirm::Broker,
-            confirm_ms: 10_000,
+            confirm_ms: dayfly_driver::CONFIRM_MAX.as_millis() as u64,
             prompt: true,
             lease: Lease::Standing { lease_ms: 60_000 },
             vault: None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dayfly_common::short::ShortSettings;
-use dayfly_driver::forget_lease;
+use dayfly_driver::{BootstrapFallback, SETTLE_MAX, forget_lease};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 
@@ -132,13 +132,10 @@ impl Replica {
         }
         options.config.component_hash = runtime.component_hash().to_owned();
         let servers = if options.config.bootstrap_ms > 0 { broker.servers().await } else { None };
-        if servers.is_some_and(|servers| servers > 0) {
-            options.config.bootstrap_ms = options.config.bootstrap_ms.max(SERVED_MS);
-        }
-        if short.is_some() && options.config.log_bytes > 0 && servers == Some(0) {
-            // No peer can respond, so go straight to the broker log. 0 would skip the log too.
-            options.config.bootstrap_ms = options.config.bootstrap_ms.min(1);
-        }
+        // A node that is always awake has time to wait for a peer that is starting too.
+        let skips_peers = short.is_some() && options.config.log_bytes > 0;
+        let fallback = if skips_peers { BootstrapFallback::Log } else { BootstrapFallback::None };
+        options.config.bootstrap_ms = fallback.bootstrap_ms(servers, options.config.bootstrap_ms);
         let mut instance = runtime.instantiate(world).map_err(StartError::Instance)?;
         if !options.stores_each_write() {
             instance.lift_time_limit();
@@ -304,7 +301,7 @@ impl Replica {
     /// An always-awake replica then stays frozen until the next request or [`Replica::wake`]. If
     /// the broker makes no progress for 2 s, the remaining writes are sent after the replica wakes.
     pub async fn suspend(&self) -> bool {
-        self.suspend_within(drive::SETTLE_MAX).await
+        self.suspend_within(SETTLE_MAX).await
     }
 
     /// Like `suspend`, but waits until all writes are confirmed or the broker has made no progress

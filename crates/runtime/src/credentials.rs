@@ -12,10 +12,12 @@ const NONE: &str = "no AWS credentials found: set AWS_ACCESS_KEY_ID and AWS_SECR
 pub enum CredentialSource {
     /// The credentials in the environment, or why there are none.
     Fixed(Result<Credentials, String>),
+    /// A role, whose credentials are fetched and refreshed.
     Role(RoleSource),
 }
 
 impl CredentialSource {
+    /// Selects the source that the environment variables name.
     pub fn find(variable: impl Fn(&str) -> Option<String>) -> Self {
         if let Some((access_key_id, secret_access_key)) =
             variable("AWS_ACCESS_KEY_ID").zip(variable("AWS_SECRET_ACCESS_KEY"))

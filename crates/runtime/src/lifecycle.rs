@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use dayfly_common::settings::table;
 use dayfly_common::short::has_due_triggers;
-use dayfly_driver::SERVED_MS;
+use dayfly_driver::{BootstrapFallback, SETTLE_MAX};
 
 use crate::clock::{millis, now, steady, steady_ms, wall_ms};
 use crate::link::ClusterLink;
 use crate::replica::lifecycle;
-use crate::runtime::{HostRuntime, SETTLE_MAX, grant};
+use crate::runtime::HostRuntime;
+use crate::settings::grant;
 use crate::state::lifecycle::RuntimePhase;
 use crate::wit::Command;
 
@@ -17,23 +18,32 @@ use crate::wit::Command;
 const BOOTSTRAP_MS: u32 = 1_000;
 
 impl HostRuntime {
-    /// Starts the replica, given the number of peers that can serve its bootstrap.
-    pub(crate) fn start_replica(&mut self, servers: u32) {
-        let bootstrap_ms = match self.link {
-            ClusterLink::Solo(_) => 0,
-            // Go straight to the broker log. With 0, the replica would skip the log too.
-            ClusterLink::Remote(_) if servers == 0 && self.settings.shared.log_bytes > 0 => 1,
-            ClusterLink::Remote(_) if servers == 0 => BOOTSTRAP_MS,
-            ClusterLink::Remote(_) => SERVED_MS,
+    /// Begins to load the checkpoint, given the number of peers that can serve the bootstrap.
+    ///
+    /// The inbox exists by now if the broker is reachable, so no write is missed: earlier ones are
+    /// stored, and later ones arrive there.
+    pub(crate) fn begin_loading(&mut self, servers: Option<u32>) {
+        let fallback = match (self.settings.shared.log_bytes > 0, self.settings.is_on_demand()) {
+            (true, _) => BootstrapFallback::Log,
+            (false, true) => BootstrapFallback::SharedStore,
+            (false, false) => BootstrapFallback::None,
         };
-        match lifecycle::start(&self.settings.config(&self.name, bootstrap_ms)) {
-            Ok(started) => {
-                self.lifecycle.phase = RuntimePhase::Loading;
-                self.take(started.effects);
-                self.storage.request_load();
-            }
-            Err(reason) => self.stop(Some(reason)),
+        let is_solo = matches!(self.link, ClusterLink::Solo(_));
+        let bootstrap_ms = if is_solo { 0 } else { fallback.bootstrap_ms(servers, BOOTSTRAP_MS) };
+        self.lifecycle.phase = RuntimePhase::Loading;
+        if self.settings.is_on_demand() {
+            // A replica can start only once, and the next request must be able to try again.
+            self.lifecycle.pending_start = Some(bootstrap_ms);
+        } else if let Err(reason) = self.start_replica(bootstrap_ms) {
+            return self.stop(Some(reason));
         }
+        self.storage.request_load();
+    }
+
+    pub(crate) fn start_replica(&mut self, bootstrap_ms: u32) -> Result<(), String> {
+        let started = lifecycle::start(&self.settings.config(&self.name, bootstrap_ms))?;
+        self.take(started.effects);
+        Ok(())
     }
 
     /// Schedules another attempt at the first connection, and fails the requests that wait for it.
@@ -96,6 +106,11 @@ impl HostRuntime {
     /// Takes the next step of a start, suspension or shutdown. Returns whether there was one.
     pub(crate) fn advance_lifecycle(&mut self) -> bool {
         match self.lifecycle.phase {
+            RuntimePhase::Idle if self.requests.arrived.iter().any(|id| self.requests.open.contains_key(id)) => {
+                (self.lifecycle.phase, self.lifecycle.began) = (RuntimePhase::Connecting, steady());
+                self.link.connect();
+                true
+            }
             RuntimePhase::Loading if !self.storage.blocks_driver() => {
                 self.lifecycle.phase = RuntimePhase::Running;
                 if self.driver.is_short() {
@@ -122,7 +137,7 @@ impl HostRuntime {
                 self.commands.push(Command::Stopped(self.lifecycle.error.clone()));
                 true
             }
-            RuntimePhase::Connecting | RuntimePhase::Loading | RuntimePhase::Closing | RuntimePhase::Stopped => false,
+            _ => false,
         }
     }
 
@@ -133,11 +148,15 @@ impl HostRuntime {
         if self.lifecycle.start_deadline_ms.take_if(is_due).is_some() {
             self.commands.push(Command::Started);
         }
-        if self.driver.is_complete() && !std::mem::replace(&mut self.lifecycle.has_reported_ready, true) {
+        if self.driver.is_complete() && self.lifecycle.bootstrap_time.is_none() {
+            self.lifecycle.bootstrap_time = Some(steady() - self.lifecycle.began);
             self.commands.push(Command::Ready);
         }
         if self.requests.has_unserved() {
             return false;
+        }
+        if self.leave_if_idle() {
+            return true;
         }
         let is_active = !self.driver.is_frozen() && !self.driver.is_draining();
         if let Some(timeout) = self.lifecycle.leave_timeout.take() {

@@ -3,16 +3,21 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use dayfly_amqp::session::{BrokerAddress, BrokerAddresses, LinkSettings, SessionDelivery, SessionEvent, SessionFrame};
-use dayfly_amqp::{Birth, Bounds, Names, Route, Source};
+use dayfly_amqp::session::{
+    BrokerAddress, BrokerAddresses, HINTS, LinkSettings, SessionDelivery, SessionEvent, SessionFrame,
+};
+use dayfly_amqp::{Birth, Bounds, Hints, Names, Route, Source};
 use dayfly_common::memory_broker::{MemoryBroker, MemoryBrokerLimits, MemoryDelivery, QueuedMessage};
 use dayfly_common::settings::table;
 
 use crate::broker::BrokerLink;
 use crate::clock::{random, steady, steady_ms, wall_ms};
 use crate::replica::types::{self, Frame};
-use crate::settings::ComponentSettings;
-use crate::wit::Transport;
+use crate::settings::RuntimeSettings;
+
+/// How long the broker keeps the unused inbox of an instance that runs on demand. Such an instance
+/// is dropped instead of frozen, so its inbox only has to survive a reconnect.
+const ON_DEMAND_INBOX_MS: u64 = 60_000;
 
 pub enum ClusterLink {
     Remote(Box<BrokerLink>),
@@ -27,14 +32,16 @@ pub struct SoloLink {
 }
 
 impl ClusterLink {
-    pub fn new(settings: &ComponentSettings, name: String, transport: Transport) -> Result<Self, String> {
-        let ComponentSettings { values, shared, .. } = settings;
+    pub fn new(settings: &RuntimeSettings, name: String) -> Result<Self, String> {
+        let RuntimeSettings { values, shared, .. } = settings;
         let Some(url) = values.text_given(&table::BROKER) else {
             let broker = MemoryBroker::new(MemoryBrokerLimits::default());
             return Ok(Self::Solo(Box::new(SoloLink { broker, name, events: VecDeque::new() })));
         };
-        let settings = LinkSettings {
-            addresses: BrokerAddresses::read(url, random(), BrokerAddress::read_setting)?,
+        let is_spin = settings.is_on_demand();
+        let read = if is_spin { BrokerAddress::read } else { BrokerAddress::read_setting };
+        let link = LinkSettings {
+            addresses: BrokerAddresses::read(url, random(), read)?,
             ca: values.text_given(&table::CA_FILE).map(str::to_owned),
             names: Names::new(&shared.cluster)?,
             bounds: Bounds {
@@ -44,9 +51,12 @@ impl ClusterLink {
                 ..Bounds::default()
             },
             name,
-            inbox_expires_ms: shared.retention_ms,
+            inbox_expires_ms: if is_spin { shared.retention_ms.min(ON_DEMAND_INBOX_MS) } else { shared.retention_ms },
+            hints: if is_spin { HINTS } else { Hints::GENERAL },
+            // WASI sockets lack the option.
+            has_nodelay: !is_spin,
         };
-        Ok(Self::Remote(Box::new(BrokerLink::new(settings, transport))))
+        Ok(Self::Remote(Box::new(BrokerLink::new(link, settings.platform.transport))))
     }
 
     pub fn remote(&mut self) -> Option<&mut BrokerLink> {

@@ -1,6 +1,6 @@
 //! Converts HTTP messages between the types of `wit/runtime` and those of the replica.
 
-use dayfly_common::http::error_body;
+use dayfly_common::http::HostError;
 use serde_json::Value;
 
 use crate::header_block::format_headers;
@@ -24,19 +24,6 @@ impl PlainResponse {
         Self::new(status, body.to_string()).with([("content-type", "application/json")])
     }
 
-    pub fn error(status: u16, code: &str, message: &str) -> Self {
-        Self::json(status, &error_body(code, message))
-    }
-
-    /// Returns a 503 error after which the client can safely retry.
-    pub fn retryable(code: &str, message: &str) -> Self {
-        Self::error(503, code, message).with([("retry-after", "1")])
-    }
-
-    pub fn no_replica(reason: &str) -> Self {
-        Self::retryable("no_replica", &format!("{reason}; nothing was applied: retry the request"))
-    }
-
     pub fn with(mut self, headers: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>) -> Self {
         self.headers.extend(headers.into_iter().map(|(name, value)| (name.into(), value.into())));
         self
@@ -46,6 +33,17 @@ impl PlainResponse {
         let headers = format_headers(&self.headers);
         wit::Response { id, status: self.status, headers, body: text(self.body) }
     }
+}
+
+impl From<HostError> for PlainResponse {
+    fn from(error: HostError) -> Self {
+        Self::new(error.status, error.body()).with(error.headers())
+    }
+}
+
+/// Converts an error to the response to the request `id`.
+pub fn error_response(id: u32, error: HostError) -> wit::Response {
+    PlainResponse::from(error).into_wit(id)
 }
 
 /// Converts a body of the API, which is always UTF-8, to a string.

@@ -3,15 +3,16 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_common::http::confirm::{self, BrokerWait, ConfirmRejection};
-use dayfly_common::http::durability;
+use dayfly_common::driving::admit;
+use dayfly_common::http::HostError;
+use dayfly_common::http::confirm::{self, BrokerWait};
 use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
-use dayfly_common::short::{TOO_STALE, may_be_stale, reads_data};
+use dayfly_common::settings::table;
+use dayfly_common::short::may_be_stale;
 use dayfly_common::watches::is_poll;
 use dayfly_driver::{Disclosure, awaits_lease, forget_lease};
 
 use crate::clock::{now, steady};
-use crate::header_block::parse_headers;
 use crate::message::{PlainResponse, pairs};
 use crate::replica::api::Request;
 use crate::routes::{is_host_route, is_monitoring};
@@ -23,13 +24,9 @@ use crate::wit::{self, Caller, Command};
 
 impl HostRuntime {
     /// Handles a request. Returns its response, unless a command will carry it.
-    pub fn request(&mut self, id: u32, caller: Caller, mut request: Request, headers: &str) -> Option<wit::Response> {
-        let Some(headers) = parse_headers(headers) else {
-            return Some(PlainResponse::error(400, "bad_request", "a header line has no colon").into_wit(id));
-        };
-        request.headers = headers;
+    pub fn request(&mut self, id: u32, caller: Caller, mut request: Request) -> Option<wit::Response> {
         forget_lease(&mut request.headers);
-        let waits = WaitOptions::of(&request.method, pairs(&request.headers));
+        let mut waits = WaitOptions::of(&request.method, pairs(&request.headers));
         if caller == Caller::Trusted && !waits.stream && self.can_read_now(&request) {
             let (response, after) = self.invoke(&request);
             // Otherwise the read is repeated below, which is harmless.
@@ -37,22 +34,26 @@ impl HostRuntime {
                 return Some(response.into_wit(id));
             }
         }
-        let origin = match self.access.admit_origin(caller, &request) {
+        if let Some(seconds) = self.settings.values.number_given(&table::MAX_WAIT_SECONDS) {
+            waits.timeout = waits.timeout.map(|timeout| timeout.min(Duration::from_secs(seconds)));
+        }
+        let origin = match self.access.admit_origin(caller, &request, &self.settings) {
             Ok(origin) => origin,
             Err(response) => return Some(response.into_wit(id)),
         };
+        let prepared = if self.settings.is_on_demand() { Self::prepare_wake_stream(&mut request) } else { Ok(()) };
         let (request, progress) = (Rc::new(request), RequestProgress::Queued);
         let confirmation = self.settings.confirm_rules.default;
         let open =
             OpenRequest { request, waits, confirmation, progress, origin, arrived: steady(), read: None, timer: None };
-        if let Some(response) = self.route(&open.request) {
+        if let Some(response) = prepared.err().map(PlainResponse::from).or_else(|| self.route(&open.request)) {
             return Some(open.with_cors(response).into_wit(id));
         }
         self.requests.open.insert(id, open);
         if caller == Caller::Trusted {
             self.requests.enqueue(id)
         } else {
-            self.authorize(id)
+            self.authorize(id, false)
         }
         None
     }
@@ -67,7 +68,7 @@ impl HostRuntime {
             (true, false) => self.requests.has_caught_up && self.is_serving() && !self.driver.is_too_stale(now()),
             (true, true) => self.can_run_tasks() && may_be_stale(method, path, headers) && self.driver.is_fresh(now()),
         };
-        is_plain && is_next && !self.settings.confirms_stored && !self.lifecycle.is_leaving && is_current()
+        is_plain && is_next && !self.settings.confirms_stored() && !self.lifecycle.is_leaving && is_current()
     }
 
     /// Passes the requests that have arrived to the driver. Returns whether there were any.
@@ -143,28 +144,19 @@ impl HostRuntime {
         if matches!(open.progress, RequestProgress::Applied) {
             return;
         }
-        if !is_read(&open.request.method, &open.request.path) {
-            open.confirmation = match self.settings.confirm_rules.for_write(&open.request.headers) {
-                Ok(confirmation) => confirmation,
-                Err(ConfirmRejection { status, code, message }) => {
-                    return self.respond(id, PlainResponse::error(status, code, &message));
-                }
-            };
-            let needs_broker = open.confirmation.broker == BrokerWait::Fully;
-            if needs_broker && !is_host_route(&open.request.path) && self.driver.has_too_many_waiting(now()) {
-                return self.respond(id, PlainResponse::retryable("busy", confirm::TOO_MANY_WAITING));
-            }
-            self.driver.describe_broker(&mut Rc::make_mut(&mut open.request).headers, needs_broker);
-        }
-        let request = Rc::clone(&open.request);
-        if self.driver.is_short() && self.driver.is_too_stale(now()) && reads_data(&request.method, &request.path) {
-            return self.respond(id, PlainResponse::retryable("no_replica", TOO_STALE));
-        }
-        if is_host_route(&request.path) {
+        if is_host_route(&open.request.path) {
+            let request = Rc::clone(&open.request);
             return self.serve_host_route(id, &request);
         }
+        let Request { method, path, headers, .. } = Rc::make_mut(&mut open.request);
+        open.confirmation = match admit(&self.driver, &self.settings.confirm_rules, (method, path), headers, now) {
+            Ok(confirmation) => confirmation,
+            Err(error) => return self.respond_as_replica(id, error),
+        };
+        let request = Rc::clone(&open.request);
         let (response, after) = self.invoke(&request);
         drop(request);
+        self.storage.wants_delta |= after.is_some() && self.settings.is_on_demand();
         let Some(open) = self.requests.open.get_mut(&id) else { return };
         if awaits_lease(&response.headers, &mut Rc::make_mut(&mut open.request).headers) {
             self.driver.park(self.requests.ticket(id), now());
@@ -195,7 +187,7 @@ impl HostRuntime {
         }
         for id in abandoned {
             let reason = "the replica was suspended, or could not get a counter lease in time";
-            self.respond(id, PlainResponse::no_replica(reason));
+            self.respond(id, HostError::no_replica(reason));
         }
         while let Some(&(_, id)) = self.requests.timers.first().filter(|(at, _)| *at <= steady()) {
             self.requests.timers.pop_first();
@@ -208,16 +200,20 @@ impl HostRuntime {
         self.requests.open.entry(id).and_modify(|open| open.progress = RequestProgress::Applied);
     }
 
-    /// Sends a response of the replica. With `confirm=stored`, the state is saved first.
+    /// Sends a response of the replica, after saving the state if its confirmation requires that.
     pub(crate) fn respond_once_stored(&mut self, id: u32, response: PlainResponse) {
-        let open = self.requests.open.get(&id).filter(|open| open.confirmation.is_stored);
-        match open.and_then(|open| Disclosure::of(&open.request.method, &open.request.path, response.status)) {
-            Some(disclosure) => {
-                self.mark_applied(id);
-                self.emit_after_save(HeldOutput::Response(id, disclosure, response));
-            }
-            None => self.respond(id, response),
+        let Some(OpenRequest { request, confirmation, .. }) = self.requests.open.get(&id) else { return };
+        let disclosure = Disclosure::of(&request.method, &request.path, response.status);
+        // An instance that runs on demand may get no time to save a write after its response.
+        let tries_to_save = self.settings.is_on_demand()
+            && confirmation.broker != BrokerWait::Never
+            && disclosure == Some(Disclosure::Acknowledgement);
+        let disclosure = disclosure.filter(|_| confirmation.is_stored);
+        if disclosure.is_none() && !tries_to_save {
+            return self.respond(id, response);
         }
+        self.mark_applied(id);
+        self.emit_after_save(HeldOutput::Response(id, disclosure, response));
     }
 
     /// Finishes a request whose write the broker did not confirm in time.
@@ -226,17 +222,26 @@ impl HostRuntime {
             confirm::drop_session_token(&mut response.headers);
             return self.respond_once_stored(id, response);
         }
-        let cause = durability::broker_cause(self.driver.is_linked().then(|| self.link.blocked()));
-        self.respond(id, self.unconfirmed(&cause));
+        let error = match &self.link_error {
+            Some(reason) => HostError::applied(&format!("the broker cannot be reached ({reason})")),
+            None => HostError::unconfirmed(self.driver.is_linked().then(|| self.link.blocked())),
+        };
+        if !self.settings.is_on_demand() {
+            return self.respond_as_replica(id, error);
+        }
+        // Only the store can keep the write until the broker is back.
+        let response = PlainResponse::from(error).with([("dayfly-replica", &self.name)]);
+        self.emit_after_save(HeldOutput::Response(id, None, response));
     }
 
-    pub(crate) fn unconfirmed(&self, cause: &str) -> PlainResponse {
-        PlainResponse::error(503, "unconfirmed", &durability::unconfirmed(cause)).with([("dayfly-replica", &self.name)])
+    /// Responds with an error that names this replica.
+    pub(crate) fn respond_as_replica(&mut self, id: u32, error: HostError) {
+        self.respond(id, PlainResponse::from(error).with([("dayfly-replica", &self.name)]));
     }
 
-    pub(crate) fn respond(&mut self, id: u32, response: PlainResponse) {
+    pub(crate) fn respond(&mut self, id: u32, response: impl Into<PlainResponse>) {
         if let Some(open) = self.remove_request(id) {
-            self.commands.push(Command::Respond(open.with_cors(response).into_wit(id)));
+            self.commands.push(Command::Respond(open.with_cors(response.into()).into_wit(id)));
         }
     }
 
@@ -249,19 +254,18 @@ impl HostRuntime {
 
     pub(crate) fn remove_request(&mut self, id: u32) -> Option<OpenRequest> {
         self.stop_waiting(id);
+        self.note_activity();
         self.requests.open.remove(&id)
     }
 
     /// Finishes all requests, because the replica has stopped or could not start.
     pub(crate) fn fail_open_requests(&mut self) {
         while let Some((&id, open)) = self.requests.open.first_key_value() {
-            let response = if matches!(open.progress, RequestProgress::Applied) {
-                let text = "the replica stopped while handling the request: a write may or may not have been applied";
-                PlainResponse::error(503, "no_replica", text)
-            } else {
-                PlainResponse::no_replica(&self.stop_message())
-            };
-            self.respond(id, response);
+            let is_applied = matches!(open.progress, RequestProgress::Applied);
+            self.respond(
+                id,
+                if is_applied { HostError::in_doubt() } else { HostError::no_replica(&self.stop_message()) },
+            );
         }
     }
 }

@@ -3,36 +3,33 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dayfly_common::settings::{table, unknown_variables};
-use dayfly_common::short::ShortSettings;
-use dayfly_driver::{Action, Driver, FrameId, Grant, Host, Lease, Policy, ShortPolicy, Watch};
+use dayfly_amqp::Refusal;
+use dayfly_common::settings::table;
+use dayfly_driver::{Action, Driver, FrameId, Host, Watch};
 use serde_json::Value;
 
-use crate::clock::{millis, now, random, steady, wall_ms};
+use crate::clock::{millis, now, random, steady};
 use crate::credentials::RoleCredentials;
 use crate::link::ClusterLink;
 use crate::message::{self, PlainResponse};
 use crate::replica::calls::{Call, Reply};
 use crate::replica::types::{Effects, Frame};
 use crate::replica::{api, calls, folding, idempotency};
-use crate::settings::ComponentSettings;
-use crate::state::access::AccessControl;
-use crate::state::lifecycle::LifecycleProgress;
+use crate::settings::RuntimeSettings;
+use crate::state::access::{AccessControl, JwksOperation};
+use crate::state::lifecycle::{LifecycleProgress, RuntimePhase};
 use crate::state::requests::{OpenRequests, RequestTicket};
 use crate::state::storage::CheckpointJobs;
 use crate::state::watches::SharedReads;
-use crate::wit::{BrokerEvent, Command, Options, Outcome};
+use crate::wit::{BrokerEvent, Command, Outcome};
 
-/// How long the replica may run for its start, or for a request outside an invocation.
-const IMPLICIT_GRANT_MS: u64 = 10_000;
-/// How long before the end of an invocation the replica starts to suspend.
-const FREEZE_MARGIN_MS: u64 = 250;
-const CONFIRM_MAX: Duration = Duration::from_secs(10);
-pub const SETTLE_MAX: Duration = Duration::from_secs(2);
+/// How many writes may wait for a broker that is away, in an instance that runs on demand. Spin
+/// passes it 16 requests at a time, and the rest must stay free for reads.
+const ON_DEMAND_WAITING_MAX: usize = 8;
 
-pub struct ComponentDriverTypes;
+pub struct RuntimeDriverTypes;
 
-impl Host for ComponentDriverTypes {
+impl Host for RuntimeDriverTypes {
     type Frame = Frame;
     type Body = Vec<u8>;
     type Request = RequestTicket;
@@ -50,7 +47,7 @@ impl Host for ComponentDriverTypes {
 /// The purpose of a command whose outcome the host has yet to report.
 pub enum PendingOperation {
     Store,
-    Jwks,
+    Jwks(JwksOperation),
     Webhook(u64),
     /// A step of obtaining AWS credentials.
     Credentials,
@@ -66,8 +63,8 @@ impl PendingOperation {
 pub struct HostRuntime {
     /// The replica's name.
     pub name: String,
-    pub(crate) settings: ComponentSettings,
-    pub(crate) driver: Driver<ComponentDriverTypes>,
+    pub(crate) settings: RuntimeSettings,
+    pub(crate) driver: Driver<RuntimeDriverTypes>,
     pub(crate) link: ClusterLink,
     /// The reason why the last connection failed, until the next one is established.
     pub(crate) link_error: Option<String>,
@@ -94,11 +91,11 @@ pub struct HostRuntime {
 }
 
 impl HostRuntime {
-    /// Creates the runtime, and starts connecting to the broker.
-    pub fn new(options: Options) -> Result<Self, String> {
-        let settings = ComponentSettings::read(&options)?;
-        let ComponentSettings { values, shared, .. } = &settings;
-        let name = values.text_given(&table::NAME).map_or_else(|| format!("{:016x}", random()), str::to_owned);
+    /// Creates the runtime, and starts connecting to the broker unless it runs on demand.
+    pub fn new(settings: RuntimeSettings) -> Result<Self, String> {
+        let RuntimeSettings { values, shared, .. } = &settings;
+        let prefix = if settings.is_on_demand() { format!("{}-", settings.platform.host) } else { String::new() };
+        let name = values.text_given(&table::NAME).map_or_else(|| format!("{prefix}{:016x}", random()), str::to_owned);
         if let Some(hosts) = values.list_given(&table::TRIGGER_HOSTS) {
             let invalid = |reason| values.reject(&table::TRIGGER_HOSTS, &format!("is invalid: {reason}"));
             calls::allow(&hosts.join(",")).map_err(invalid)?;
@@ -109,7 +106,7 @@ impl HostRuntime {
         }
         let mut runtime = Self {
             driver: new_driver(&settings),
-            link: ClusterLink::new(&settings, name.clone(), options.transport)?,
+            link: ClusterLink::new(&settings, name.clone())?,
             link_error: None,
             lifecycle: LifecycleProgress::default(),
             access: AccessControl::new(&settings)?,
@@ -129,10 +126,11 @@ impl HostRuntime {
             name,
             settings,
         };
-        for warning in unknown_variables(options.environment.into_iter().map(|(name, _)| name)) {
-            runtime.log("warn", warning);
+        if runtime.settings.is_on_demand() {
+            runtime.lifecycle.phase = RuntimePhase::Idle;
+        } else {
+            runtime.connect_after_local_keys();
         }
-        runtime.connect_after_local_keys();
         Ok(runtime)
     }
 
@@ -209,7 +207,7 @@ impl HostRuntime {
     pub fn complete(&mut self, id: u32, outcome: Outcome) {
         match self.operations.remove(&id) {
             Some(PendingOperation::Store) => self.storage.client.complete(outcome),
-            Some(PendingOperation::Jwks) => self.finish_jwks_fetch(outcome),
+            Some(PendingOperation::Jwks(operation)) => self.continue_jwks(operation, outcome),
             Some(PendingOperation::Webhook(call)) => self.finish_call(call, outcome),
             Some(PendingOperation::Credentials) => self.sign_calls(Some(outcome)),
             None => {}
@@ -223,12 +221,20 @@ impl HostRuntime {
         }
     }
 
-    /// Returns the value of a setting. Keys are masked.
-    pub fn setting(&self, name: &str) -> Option<String> {
-        self.settings.shown(name)
+    /// Ends the broker connection, or the attempt to open it, for a reason that the host explains.
+    pub fn fail_connection(&mut self, reason: Refusal) {
+        if let Some(link) = self.link.remote() {
+            link.fail(reason, millis(steady()));
+        }
     }
 
-    pub(crate) fn log(&mut self, level: &str, message: impl Into<String>) {
+    /// Returns the settings.
+    pub fn settings(&self) -> &RuntimeSettings {
+        &self.settings
+    }
+
+    /// Logs a message, if `log-level` includes its level.
+    pub fn log(&mut self, level: &str, message: impl Into<String>) {
         if self.settings.logs(level) {
             self.commands.push(Command::Log((level.to_owned(), message.into())));
         }
@@ -246,28 +252,13 @@ fn lasting_effects(effects: &Effects) -> (Option<u64>, bool, bool, bool, u64) {
     (effects.next_tick, effects.serve_anyone, effects.quiet, effects.replay, effects.done_with)
 }
 
-fn new_driver(settings: &ComponentSettings) -> Driver<ComponentDriverTypes> {
-    let values = &settings.values;
-    let save_seconds = if values.is_given(&table::DATA) { values.seconds(&table::SAVE_SECONDS) } else { 0.0 };
-    let policy = Policy {
-        lease: match settings.short {
-            Some(_) => Lease::Granted { first: grant(None), margin_ms: FREEZE_MARGIN_MS },
-            None => Lease::Standing { lease_ms: millis(settings.awake_period) },
-        },
-        confirm: CONFIRM_MAX,
-        settle: SETTLE_MAX,
-        prompt: !values.is_given(&table::BURST_MS),
-        save_every: Duration::from_secs_f64(save_seconds),
-        log_over_link: true,
-        is_model: false,
-    };
-    let mut driver = Driver::new(policy, now());
-    if let Some(ShortSettings { max_staleness, inbox_bytes, retention, .. }) = settings.short {
-        driver.shorten(ShortPolicy { max_staleness, inbox_bytes, retention }, now());
+pub fn new_driver(settings: &RuntimeSettings) -> Driver<RuntimeDriverTypes> {
+    let mut driver = Driver::new(settings.policy(), now());
+    if let Some(short) = settings.short {
+        driver.shorten(short.policy(), now());
+    }
+    if settings.is_on_demand() {
+        driver.limit_waiting(ON_DEMAND_WAITING_MAX);
     }
     driver
-}
-
-pub fn grant(until_ms: Option<u64>) -> Grant {
-    Grant { until_ms: until_ms.unwrap_or_else(|| wall_ms() + IMPLICIT_GRANT_MS), quiet_ms: Some(0) }
 }

@@ -5,14 +5,14 @@ use std::mem::take;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
-use dayfly_common::http::durability;
+use dayfly_common::http::HostError;
 use dayfly_common::storage::LoadedValues;
 use dayfly_driver::Disclosure;
 use serde_json::json;
 
 use crate::clock::{now, steady};
 use crate::message::PlainResponse;
-use crate::replica::{access, checkpoint, journal};
+use crate::replica::{access, bursts, checkpoint, journal};
 use crate::runtime::{HostRuntime, PendingOperation};
 use crate::state::storage::{HeldOutput, SharedCheckpoints, StorageJobResult};
 use crate::wit::{Command, Outcome};
@@ -25,10 +25,12 @@ impl HostRuntime {
         let Some(checkpoints) = self.storage.checkpoints.clone() else { return false };
         if self.storage.announce_at.is_some_and(|at| at <= steady()) {
             self.storage.request_load();
-            self.take(checkpoint::replay(&[], false));
+            if self.lifecycle.pending_start.is_none() {
+                self.take(checkpoint::replay(&[], false));
+            }
         }
         if self.storage.job.is_none() {
-            self.storage.job = self.storage.next_job(Rc::clone(&checkpoints), self.settings.confirms_stored);
+            self.begin_storage_job(Rc::clone(&checkpoints));
         }
         let Some(job) = &mut self.storage.job else { return false };
         let Poll::Ready(result) = job.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
@@ -39,33 +41,91 @@ impl HostRuntime {
         };
         self.storage.job = None;
         match result {
-            StorageJobResult::Loaded(loaded) => {
-                if let Err(reason) = loaded.and_then(|loaded| self.merge(&checkpoints, loaded)) {
-                    self.stop(Some(format!("cannot load the state from data: {reason}")));
-                }
-            }
+            StorageJobResult::Loaded(loaded) => self.finish_load(&checkpoints, loaded),
+            StorageJobResult::Reread(Ok(loaded)) => self.merge_reread(loaded),
+            StorageJobResult::Reread(Err(reason)) => self.log("warn", reason),
+            StorageJobResult::Unchanged => {}
             StorageJobResult::Saved { result, is_checkpoint, held } => {
                 if is_checkpoint {
                     self.driver.saved(result.is_ok(), now());
                     self.storage.is_final &= self.storage.wants_checkpoint;
                 }
-                let error = result.err();
-                if let Some(reason) = error.as_ref().filter(|_| self.storage.error.is_none()) {
-                    self.log("error", format!("cannot save the state to data: {reason}"));
-                }
-                held.into_iter().for_each(|output| self.emit(output, error.as_deref()));
-                self.storage.error = error;
+                self.storage.wants_checkpoint |= result.is_ok() && checkpoints.has_many_writes();
+                self.finish_save(result.err(), held);
             }
         }
         true
     }
 
+    fn begin_storage_job(&mut self, checkpoints: SharedCheckpoints) {
+        let has_recovered = self.driver.is_linked() && !self.is_blocked && self.driver.is_complete();
+        if self.storage.announce_at.is_some() {
+            self.storage.job = Some(self.storage.load(checkpoints));
+        } else if has_recovered && self.is_serving() && take(&mut self.storage.wants_reread) {
+            self.storage.job = Some(self.storage.reread(&self.settings.shared.cluster));
+        } else if self.storage.is_save_due() {
+            if self.settings.is_on_demand() && self.driver.is_awake() && self.driver.unanswered() == 0 {
+                // Running peers do not read the store, and this instance may be dropped right after
+                // the response. No response waits for the write batch, so publish it first.
+                self.take(bursts::send());
+            }
+            let (job, released) = self.storage.save(checkpoints, self.settings.uses_journal());
+            self.storage.job = Some(job);
+            released.into_iter().for_each(|output| self.emit(output, None));
+        }
+    }
+
+    fn finish_save(&mut self, error: Option<String>, mut held: Vec<HeldOutput>) {
+        self.storage.is_behind &= error.is_some();
+        if self.storage.is_behind {
+            // Waiting for another attempt would double the wait for a store that does not respond.
+            held.append(&mut self.storage.held);
+        }
+        if let Some(reason) = error.as_ref().filter(|_| self.storage.error.is_none()) {
+            self.log("error", format!("cannot save the state to {}: {reason}", self.store_name()));
+        }
+        held.into_iter().for_each(|output| self.emit(output, error.as_deref()));
+        self.storage.error = error;
+    }
+
+    fn store_name(&self) -> &'static str {
+        if self.settings.is_on_demand() { "the key-value store" } else { "data" }
+    }
+
+    fn finish_load(&mut self, checkpoints: &SharedCheckpoints, loaded: Result<LoadedValues, String>) {
+        let name = self.store_name();
+        let describe = |reason| format!("cannot load the state from {name}: {reason}");
+        let started = match (self.lifecycle.pending_start.take(), &loaded) {
+            (Some(_), Err(reason)) => return self.abandon_start(&describe(reason.clone())),
+            (Some(bootstrap_ms), Ok(_)) => self.start_replica(bootstrap_ms),
+            (None, _) => Ok(()),
+        };
+        let merged = started.and_then(|()| loaded.and_then(|it| self.merge(checkpoints, it)).map_err(describe));
+        if let Err(reason) = merged {
+            self.stop(Some(reason));
+        }
+    }
+
+    /// Joins the writes of instances that exited during a broker outage, which only the store has.
+    fn merge_reread(&mut self, LoadedValues { parts, deltas, writes, .. }: LoadedValues) {
+        // Every instance logs the rejected chunks when it starts.
+        let chunks = parts.iter().chain(&deltas);
+        chunks.filter_map(|(_, chunk)| checkpoint::load(chunk).ok()).for_each(|effects| self.take(effects));
+        self.take(checkpoint::replay(&writes, false));
+        if self.driver.is_awake() {
+            // The heartbeat has the new state digest, which prompts peers to fetch those writes.
+            self.driver.wake(self.driver.awake_until_ms(), now());
+        }
+    }
+
     fn merge(&mut self, checkpoints: &SharedCheckpoints, loaded: LoadedValues) -> Result<(), String> {
-        let LoadedValues { parts, deltas, broken, .. } = loaded;
+        let LoadedValues { parts, deltas, writes, broken } = loaded;
         for key in broken {
             self.log("warn", format!("skipped the stored value {key}, which is corrupt"));
         }
-        if self.settings.shared.log_bytes > 0 && !(parts.is_empty() && deltas.is_empty()) {
+        // Instances that run on demand start too often to check the log each time.
+        let checks_log = self.settings.shared.log_bytes > 0 && !self.settings.is_on_demand();
+        if checks_log && !(parts.is_empty() && deltas.is_empty()) {
             self.driver.doubt_log();
         }
         self.load_chunks(checkpoints, parts)?;
@@ -73,7 +133,10 @@ impl HostRuntime {
         let is_new = self.driver.wakes() == 0;
         checkpoints.note_version(if is_new { checkpoint::save(u64::MAX).version } else { 0 });
         self.load_chunks(checkpoints, deltas)?;
-        if is_new && self.settings.confirms_stored {
+        if !writes.is_empty() {
+            self.take(checkpoint::replay(&writes, false));
+        }
+        if is_new && self.settings.uses_journal() {
             journal::reset();
         }
         if access::needs_resealing()? {
@@ -101,7 +164,7 @@ impl HostRuntime {
 
     /// Sends output now or, with `confirm=stored`, after the next save.
     pub(crate) fn emit_once_stored(&mut self, output: HeldOutput) {
-        if self.settings.confirms_stored { self.emit_after_save(output) } else { self.emit(output, None) }
+        if self.settings.confirms_stored() { self.emit_after_save(output) } else { self.emit(output, None) }
     }
 
     pub(crate) fn emit_after_save(&mut self, output: HeldOutput) {
@@ -123,39 +186,36 @@ impl HostRuntime {
             !needs_save
         });
         for id in unsaved {
-            self.respond(id, self.unconfirmed(&durability::store_cause(STATE_DROPPED)));
+            self.respond_as_replica(id, HostError::not_stored(Disclosure::Acknowledgement, STATE_DROPPED));
         }
     }
 
     /// Sends output, or reports the `error` that kept its state from being saved.
     fn emit(&mut self, output: HeldOutput, error: Option<&str>) {
         match (output, error) {
-            (HeldOutput::Response(id, _, response), None) => self.respond(id, response),
-            (HeldOutput::Response(id, Disclosure::Acknowledgement, _), Some(reason)) => {
-                self.respond(id, self.unconfirmed(&durability::store_cause(reason)));
+            (HeldOutput::Response(id, Some(disclosure), _), Some(reason)) => {
+                self.respond_as_replica(id, HostError::not_stored(disclosure, reason));
             }
-            (HeldOutput::Response(id, Disclosure::Observation, _), Some(reason)) => {
-                self.respond(id, PlainResponse::retryable("no_replica", &durability::unstored_read(reason)));
-            }
+            (HeldOutput::Response(id, _, response), _) => self.respond(id, response),
             (HeldOutput::Event(id, event), None) => {
                 if self.requests.open.contains_key(&id) {
                     self.commands.push(Command::WriteStream((id, event)));
                 }
             }
             (HeldOutput::Event(id, _), Some(_)) => self.close_stream(id),
-            (HeldOutput::Call(call), None) if self.storage.is_loaded || !self.settings.confirms_stored => {
+            (HeldOutput::Call(call), None) if self.storage.is_loaded || !self.settings.confirms_stored() => {
                 self.begin_call(call);
             }
             // The replica dropped its state during the save, and may reuse the call's id.
             (HeldOutput::Call(_), None) => {}
             (HeldOutput::Call(call), Some(reason)) => {
-                self.finish_call(call.id, Outcome::Failed(durability::store_cause(reason)));
+                self.finish_call(call.id, Outcome::Failed(format!("the state could not be saved: {reason}")));
             }
             (HeldOutput::Saved(id), None) => {
                 self.respond(id, PlainResponse::json(200, &json!({ "saved": [self.name] })))
             }
             (HeldOutput::Saved(id), Some(reason)) => {
-                self.respond(id, PlainResponse::retryable("not_stored", &format!("the save failed: {reason}")));
+                self.respond(id, HostError::retryable("not_stored", format!("the save failed: {reason}")));
             }
         }
     }

@@ -15,15 +15,20 @@ type StoreCommand = Box<dyn FnOnce(u32) -> Command>;
 /// Its futures use no waker: poll them again after [`Self::complete`].
 #[derive(Clone, Default)]
 pub struct StoreClient {
-    /// The prefix of the cluster's stored keys.
-    prefix: String,
+    /// The prefix of the cluster's files, if the store is a directory.
+    file_prefix: Option<String>,
     command: Rc<Cell<Option<StoreCommand>>>,
     outcome: Rc<Cell<Option<Outcome>>>,
 }
 
 impl StoreClient {
-    pub fn new(cluster: &str) -> Self {
-        Self { prefix: file_name(&format!("dayfly:{cluster}:")), ..Self::default() }
+    pub fn for_directory(cluster: &str) -> Self {
+        Self { file_prefix: Some(format!("dayfly+{cluster}+")), ..Self::default() }
+    }
+
+    /// Returns the name under which a key is stored. Windows does not allow colons in file names.
+    fn stored_name(&self, key: &str) -> String {
+        if self.file_prefix.is_some() { key.replace(':', "+") } else { key.to_owned() }
     }
 
     pub fn take_command(&self) -> Option<StoreCommand> {
@@ -42,7 +47,7 @@ impl StoreClient {
 
 impl KeyValueBackend for StoreClient {
     async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, String> {
-        let key = file_name(key);
+        let key = self.stored_name(key);
         match self.perform(|id| Command::StoreGet((id, key))).await {
             Outcome::Value(value) => Ok(Some(value)),
             other => expect_done(other).map(|()| None),
@@ -50,12 +55,12 @@ impl KeyValueBackend for StoreClient {
     }
 
     async fn set(&self, key: &str, value: Vec<u8>) -> Result<(), String> {
-        let key = file_name(key);
+        let key = self.stored_name(key);
         expect_done(self.perform(|id| Command::StorePut((id, key, value))).await)
     }
 
     async fn delete(&self, key: &str) -> Result<(), String> {
-        let key = file_name(key);
+        let key = self.stored_name(key);
         expect_done(self.perform(|id| Command::StoreDelete((id, key))).await)
     }
 
@@ -64,20 +69,16 @@ impl KeyValueBackend for StoreClient {
             Outcome::Keys(keys) => keys,
             other => return Err(other.into_error()),
         };
+        let Some(prefix) = &self.file_prefix else { return Ok(keys) };
         // The data of `dayfly node` or of another cluster must not pass for an empty database.
         let foreign = keys.iter().find(|key| !key.starts_with('.') && *key != "lost+found");
-        match foreign.filter(|_| !keys.iter().any(|key| key.starts_with(&self.prefix))) {
+        match foreign.filter(|_| !keys.iter().any(|key| key.starts_with(prefix))) {
             Some(key) => Err(format!(
                 "it contains {key:?}, but no checkpoint of an embedded replica of this cluster: use an empty directory"
             )),
             None => Ok(keys.iter().map(|key| key.replace('+', ":")).collect()),
         }
     }
-}
-
-/// Replaces the separator of a key, because Windows does not allow colons in file names.
-fn file_name(key: &str) -> String {
-    key.replace(':', "+")
 }
 
 fn expect_done(outcome: Outcome) -> Result<(), String> {

@@ -4,19 +4,19 @@ use std::time::Duration;
 
 use dayfly_amqp::session::SessionEvent;
 use dayfly_common::Rng;
-use dayfly_driver::{BrokerOutcome, PeerStatus, Task};
+use dayfly_common::driving::report_unsent;
+use dayfly_common::settings::table;
+use dayfly_driver::{BrokerOutcome, SLEEP_MAX, Task};
 
-use crate::clock::{millis, now, random, steady_ms};
+use crate::clock::{millis, now, random, steady, steady_ms};
 use crate::replica::outbox::{self, Receipt, Verdict};
 use crate::replica::{bursts, checkpoint, inbox, leases, lifecycle, log_check};
-use crate::runtime::{ComponentDriverTypes, HostRuntime};
+use crate::runtime::{HostRuntime, RuntimeDriverTypes};
 use crate::state::lifecycle::RuntimePhase;
 use crate::wit::{Command, Turn};
 
 /// Maximum number of passes per `poll`, so that the host can do its I/O in between.
 const PASSES_MAX: usize = 16;
-/// The longest timer while the replica runs. Waking regularly reveals pauses and clock jumps.
-const WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl HostRuntime {
     /// Does the work that is due, and returns the commands to perform.
@@ -60,19 +60,24 @@ impl HostRuntime {
             self.run_webhooks();
         }
         self.expire_requests();
+        if self.access.reread_at.take_if(|at| *at <= steady()).is_some() {
+            self.read_stored_jwks();
+        }
         self.advance_storage() | self.advance_lifecycle() | self.handle_link_events() | self.admit_requests()
     }
 
     fn timeout(&mut self) -> Option<Duration> {
         let (now, is_serving) = (now(), self.is_serving());
         let times = [
-            self.driver.due(now).filter(|_| self.can_run_tasks()).map(|due| due.min(now.steady + WAIT_MAX)),
+            self.driver.due(now).filter(|_| self.can_run_tasks()).map(|due| due.min(now.steady + SLEEP_MAX)),
             self.link.remote().and_then(|link| link.next_tick_ms()).map(Duration::from_millis),
             self.requests.next_timer(),
             self.deferred_requests_due().filter(|_| is_serving),
             self.watches.due().filter(|_| is_serving),
             self.storage.announce_at,
             self.lifecycle.retry_at,
+            self.access.reread_at,
+            self.idle_at(),
         ];
         let due = times.into_iter().flatten().min().filter(|_| self.lifecycle.phase != RuntimePhase::Stopped)?;
         let timeout = due.saturating_sub(now.steady);
@@ -106,7 +111,7 @@ impl HostRuntime {
         }
     }
 
-    fn run_task(&mut self, task: Task<ComponentDriverTypes>) {
+    fn run_task(&mut self, task: Task<RuntimeDriverTypes>) {
         match task {
             Task::Tick => self.take(lifecycle::tick()),
             Task::Wake(until_ms) => self.take(lifecycle::wake(until_ms)),
@@ -127,15 +132,18 @@ impl HostRuntime {
             Task::SendBurst => self.take(bursts::send()),
             Task::CountUnsent => {
                 let status = self.status();
-                let peers =
-                    PeerStatus::from_fields(|at| status.pointer(at)?.as_u64(), |at| status.pointer(at)?.as_bool());
-                self.driver.peers(peers, now());
-                let writes = status["unsettled"].as_u64().unwrap_or(0);
-                self.driver.unsent(usize::try_from(writes).unwrap_or(usize::MAX), now());
+                report_unsent(&mut self.driver, &status, now());
             }
             Task::Connect => self.link.connect(),
             Task::Disconnect => self.link.disconnect(),
-            Task::Retire => self.link.remote().into_iter().for_each(|link| link.retire(steady_ms())),
+            Task::Retire => {
+                if let unsent @ 1.. = self.driver.unsent_writes()
+                    && self.settings.is_on_demand()
+                {
+                    self.log("warn", format!("{unsent} writes are saved but have not been sent to the broker"));
+                }
+                self.link.remote().into_iter().for_each(|link| link.retire(steady_ms()));
+            }
             Task::ReadLog => {
                 self.link.remote().into_iter().for_each(|link| link.read_log(self.driver.log_cursor(), random()));
             }
@@ -179,6 +187,10 @@ impl HostRuntime {
             self.log("warn", warning);
         }
         let was_blocked = std::mem::replace(&mut self.is_blocked, self.link.blocked().is_some());
+        self.storage.wants_reread |= self.is_blocked && self.settings.is_on_demand();
+        if was_blocked && !self.is_blocked && self.driver.is_linked() {
+            self.log("info", "the broker is accepting messages again");
+        }
         if let Some(reason) = self.link.blocked().filter(|_| !was_blocked) {
             self.log("warn", format!("the broker is not accepting messages, so writes cannot be confirmed: {reason}"));
         }
@@ -196,21 +208,31 @@ impl HostRuntime {
         let catches_up = !self.driver.is_awake() || self.driver.is_waking() || self.driver.is_short();
         self.driver.linked(if catches_up { backlog as usize } else { 0 }, now());
         if self.lifecycle.phase == RuntimePhase::Connecting {
-            self.start_replica(servers);
+            self.begin_loading(Some(servers));
         }
     }
 
     fn note_unlinked(&mut self, reason: String, is_transient: bool) {
-        let is_starting = self.lifecycle.phase == RuntimePhase::Connecting;
-        if is_starting && !(is_transient && self.settings.retries_start && !self.lifecycle.is_leaving) {
-            return self.stop(Some(format!("cannot connect to the broker: {reason}")));
+        let (is_starting, is_on_demand) =
+            (self.lifecycle.phase == RuntimePhase::Connecting, self.settings.is_on_demand());
+        let retries_start = is_on_demand || self.settings.values.switch(&table::RETRY_START);
+        if is_starting && !(is_transient && retries_start && !self.lifecycle.is_leaving) {
+            let reason = format!("cannot connect to the broker: {reason}");
+            return if is_on_demand { self.abandon_start(&reason) } else { self.stop(Some(reason)) };
         }
         if self.link_error.as_ref() != Some(&reason) {
             self.log("warn", format!("not connected to the broker, retrying: {reason}"));
         }
         self.link_error = Some(reason);
         let jitter = Rng::new(random()).next_f64();
-        if is_starting { self.retry_start(jitter) } else { self.driver.unlinked(jitter, now()) }
+        if is_starting && !is_on_demand {
+            return self.retry_start(jitter);
+        }
+        self.storage.wants_reread = is_on_demand;
+        self.driver.unlinked(jitter, now());
+        if is_starting {
+            self.begin_loading(None);
+        }
     }
 }
 

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use dayfly_common::http::HostError;
 use dayfly_common::http::wait::{
     COMMENT, COMMENT_EVERY, HELD_WRITES_MAX, RETRY, STREAM_HEADERS, ends_stream, event_if_changed, is_not_yet, is_read,
 };
@@ -63,9 +64,8 @@ impl HostRuntime {
 
     fn reject_excess_watch(&mut self, id: u32) {
         let waiting = self.watches.subscribers + self.requests.blocked_writes.len();
-        if waiting as u64 >= self.settings.values.number(&table::WATCHES) {
-            let text = "too many clients are waiting for changes: read without waiting, or raise the setting watches";
-            self.respond(id, PlainResponse::retryable("too_many_waits", text));
+        if self.settings.values.number_given(&table::WATCHES).is_some_and(|limit| waiting as u64 >= limit) {
+            self.respond(id, HostError::too_many_watches("the setting watches"));
         }
     }
 
@@ -104,7 +104,7 @@ impl HostRuntime {
                     self.emit_once_stored(HeldOutput::Event(id, text(event)));
                 }
             }
-            RequestProgress::Streaming { is_paused: true } | RequestProgress::Queued | RequestProgress::Applied => {}
+            _ => {}
         }
     }
 
@@ -121,6 +121,9 @@ impl HostRuntime {
     /// Sends a stream's keep-alive comment, or ends a watch whose time is up.
     pub(crate) fn handle_watch_timer(&mut self, id: u32) {
         let Some(open) = self.requests.open.get(&id) else { return };
+        if let RequestProgress::Waking { until } = open.progress {
+            return self.continue_wake_stream(id, until);
+        }
         let is_valid = open.waits.valid_for.is_none_or(|time| steady() < open.arrived + time);
         let (RequestProgress::Streaming { is_paused }, true) = (&open.progress, is_valid) else {
             return self.end_watch(id);
@@ -144,7 +147,7 @@ impl HostRuntime {
     fn end_watch(&mut self, id: u32) {
         match self.requests.open.get(&id).map(|open| &open.progress) {
             Some(RequestProgress::Polling(latest)) => self.respond_once_stored(id, latest.clone()),
-            Some(RequestProgress::Streaming { .. }) => self.close_stream(id),
+            Some(RequestProgress::Streaming { .. } | RequestProgress::Waking { .. }) => self.close_stream(id),
             Some(RequestProgress::Queued | RequestProgress::Applied) | None => {}
         }
     }

@@ -43,7 +43,7 @@ impl HostRuntime {
     /// Looks up the AWS credentials, and then sends the calls that wait for them. `outcome` is that
     /// of the lookup's previous step.
     pub(crate) fn sign_calls(&mut self, outcome: Option<Outcome>) {
-        let found = match self.role.look_up(&self.settings.credentials, outcome, wall_ms()) {
+        let found = match self.role.look_up(&self.settings.platform.credentials, outcome, wall_ms()) {
             Lookup::Needs(command) => return self.begin_operation(PendingOperation::Credentials, command),
             Lookup::Done(found) => found,
         };

@@ -1,6 +1,6 @@
 //! Applies the origin policy and CORS headers of `dayfly_common::http::origin` to hyper requests.
 
-use dayfly_common::http::origin::{Headers, OriginPolicy, OriginRejection};
+use dayfly_common::http::origin::{Headers, OriginPolicy};
 use hyper::http::request::Parts;
 use hyper::http::uri::Authority;
 use hyper::http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
@@ -16,10 +16,7 @@ pub fn admit(policy: &OriginPolicy, parts: &Parts) -> Result<AllowedOrigin, Http
     let host = parts.uri.authority().map(Authority::as_str).or(asked);
     let origin =
         parts.headers.get(header::ORIGIN).map(|origin| String::from_utf8_lossy(origin.as_bytes()).into_owned());
-    policy.admit(host, origin.as_deref()).map_err(|rejection| match rejection {
-        OriginRejection::Origin(origin) => HttpServerError::ForeignOrigin(origin),
-        OriginRejection::Host(host) => HttpServerError::ForeignHost(host),
-    })?;
+    policy.admit(host, origin.as_deref()).map_err(HttpServerError::Foreign)?;
     Ok(origin)
 }
 

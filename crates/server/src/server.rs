@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use dayfly_common::http::is_api_header;
 use dayfly_common::http::origin::OriginPolicy;
 use dayfly_common::http::wait::{WaitOptions, is_read};
+use dayfly_common::http::wake::{SECONDS, period};
+use dayfly_common::http::{HostError, is_api_header};
 use dayfly_engine::{Gate, Replica, SystemWorld, Watched, World, contract};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Incoming};
@@ -221,8 +222,7 @@ async fn authorize(
         let values = parts.headers.get_all(name).iter();
         request.headers.extend(values.map(|value| (name.to_owned(), String::from_utf8_lossy(value.as_bytes()).into())));
     }
-    let unchecked =
-        |reason| HttpServerError::NoReplica(format!("the token could not be checked: {reason}")).into_response();
+    let unchecked = |reason: String| HttpServerError::Other(HostError::unchecked_token(&reason)).into_response();
     let pass = gate.authorize(request).await.map_err(unchecked)?.map_err(response_of)?;
     request.headers.truncate(api_header_count);
     request.query = pass.query;
@@ -250,7 +250,7 @@ async fn wake_one<H: ReplicaBackend>(
     name: Option<&str>,
     body: &[u8],
 ) -> Result<Response<ServerBody>, HttpServerError> {
-    let period = wake::period(body)?;
+    let period = period(body, SECONDS).map_err(HttpServerError::Other)?;
     wake::respond(backend.wake(name, period).await?, period).await
 }
 

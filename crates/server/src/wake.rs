@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use dayfly_common::http::wake::{self, WakeStatus};
+use dayfly_common::http::wake::WakeStatus;
 use dayfly_engine::world::system_now_ms;
 use dayfly_engine::{Phase, Replica};
 use hyper::http::{HeaderValue, Response, header};
@@ -13,8 +13,6 @@ use tokio::time::timeout;
 use super::{HttpServerError, ServerBody};
 use crate::metrics;
 
-/// The allowed range of a wake request's `seconds`, the time for which the replica stays awake.
-const SECONDS: std::ops::RangeInclusive<f64> = 1.0..=840.0;
 /// The timeout for querying the replica's state digest.
 const STATUS_MAX: Duration = Duration::from_millis(500);
 
@@ -27,12 +25,6 @@ pub struct Woken {
     pub started: Option<Instant>,
     /// Whether the replica is permanently awake, regardless of the requested period.
     pub always_awake: bool,
-}
-
-/// Parses the body of a wake request, and returns how long the replica should stay awake.
-pub fn period(body: &[u8]) -> Result<Duration, HttpServerError> {
-    let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
-    wake::period(&parsed, SECONDS).ok_or(HttpServerError::BadWake)
 }
 
 /// Builds the response to `/v1/wake`, after waiting up to half of `period` for the replica to
@@ -74,18 +66,4 @@ async fn root(replica: &Replica) -> Option<String> {
     let response = timeout(STATUS_MAX, replica.peek(metrics::peek_request("/v1/status", ""))).await.ok()??;
     let status: Value = serde_json::from_slice(&response.body).ok()?;
     status["root"].as_str().map(str::to_owned)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn period_is_parsed_and_validated() {
-        assert_eq!(period(br#"{"seconds":30}"#), Ok(Duration::from_secs(30)));
-        assert_eq!(period(br#"{"seconds":1.5,"more":1}"#), Ok(Duration::from_millis(1_500)));
-        for wrong in [&b""[..], b"30", b"{}", br#"{"seconds":"30"}"#, br#"{"seconds":0}"#, br#"{"seconds":841}"#] {
-            assert_eq!(period(wrong), Err(HttpServerError::BadWake), "{wrong:?}");
-        }
-    }
 }

@@ -3,16 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_common::http::wait::is_not_yet;
+use dayfly_common::http::wait::{is_not_yet, write_retry_pauses};
 use dayfly_engine::contract::{Request, Response};
 use tokio::time::{Instant, sleep_until};
 
 use super::connection::ConnectionSlot;
 use super::{HttpServerError, ReplicaBackend};
-
-/// The range of the interval between attempts. A write waits for data from another replica, for the
-/// bootstrap or for the broker, and not all of these cause a change notification.
-const RETRY_INTERVAL: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(200));
 
 /// Sends a write, and repeats it after `not_yet` until `timeout` has passed.
 pub async fn send<H: ReplicaBackend>(
@@ -31,10 +27,9 @@ pub async fn send<H: ReplicaBackend>(
         return Ok(response);
     }
     let Ok(_held) = slot.held_writes.try_acquire() else { return Ok(response) };
-    let (_permit, mut interval) = (slot.wait()?, RETRY_INTERVAL.0);
+    let (_permit, mut pauses) = (slot.wait()?, write_retry_pauses());
     while is_not_yet(response.status, &response.body) && Instant::now() < until && !slot.is_shutting_down() {
-        sleep_until(until.min(Instant::now() + interval)).await;
-        interval = (interval * 3 / 2).min(RETRY_INTERVAL.1);
+        sleep_until(until.min(Instant::now() + pauses.next().unwrap_or_default())).await;
         response = Box::pin(backend.invoke(name, request.clone())).await?;
     }
     Ok(response)

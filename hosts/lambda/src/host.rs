@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dayfly_common::http::HostError;
 use dayfly_common::http::wait::{
-    COMMENT, POLL_INTERVAL, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_if_changed, is_not_yet,
+    COMMENT, RETRY, STREAM_HEADERS, WaitOptions, ends_stream, event_if_changed, is_not_yet, is_read, write_retry_pauses,
 };
 use dayfly_common::http::wake::{self, WakeStatus};
 use dayfly_engine::contract::{Request, Response};
@@ -15,12 +16,14 @@ use dayfly_engine::{Gate, Grant, LEAVE_TIMEOUT};
 use lambda_runtime::{Diagnostic, LambdaEvent};
 use serde_json::{Value, json};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use crate::environment::Linger;
 use crate::event::{self, InvocationEvent, MessageBatch};
-use crate::lifecycle::{DEADLINE_MARGIN_MS, ReplicaManager, ReplicaUnavailable, RunningReplica, instant, now_ms};
+use crate::lifecycle::{
+    DEADLINE_MARGIN_MS, ReplicaManager, ReplicaUnavailable, RunningReplica, instant, now_ms, with_response_limit,
+};
 use crate::platform::{Extension, InvokeEvent};
 use crate::response;
 
@@ -55,11 +58,6 @@ pub struct LambdaHost {
     /// Unix time in milliseconds before which the Lambda extension must not freeze the replica.
     lingers_until_ms: AtomicU64,
     completed_ids: watch::Sender<VecDeque<String>>,
-}
-
-enum WakeError {
-    Malformed(String),
-    Unavailable(ReplicaUnavailable),
 }
 
 impl LambdaHost {
@@ -125,10 +123,7 @@ impl LambdaHost {
             match gate.authorize(&request).await {
                 Ok(Ok(pass)) => (request.query, expiry_ms) = (pass.query, pass.until),
                 Ok(Err(rejection)) => return response::from_replica(rejection),
-                Err(reason) => {
-                    let reason = format!("the token could not be checked: {reason}");
-                    return unavailable_response(&ReplicaUnavailable::NoReplica(reason));
-                }
+                Err(reason) => return response::error(&HostError::unchecked_token(&reason)),
             }
         }
         let request = &request;
@@ -155,8 +150,8 @@ impl LambdaHost {
         }
     }
 
-    /// Runs a long poll: repeats the request until its condition is met, the timeout expires, or
-    /// the invocation's deadline is near.
+    /// Runs a request, and again whenever its result may have changed, until its condition is met,
+    /// the timeout expires, or the invocation's deadline is near.
     async fn long_poll(
         &self,
         request: &Request,
@@ -165,12 +160,36 @@ impl LambdaHost {
     ) -> Result<Response, ReplicaUnavailable> {
         let deadline = instant(deadline_ms);
         let until = (Instant::now() + max_wait).min(deadline.checked_sub(RESPONSE_MARGIN).unwrap_or(deadline));
+        let mut pauses = write_retry_pauses();
         loop {
             let response = self.manager.invoke(request, self.grant(deadline_ms), deadline).await?;
             if !is_not_yet(response.status, &response.body) || Instant::now() >= until {
                 return Ok(response);
             }
-            sleep_until(until.min(Instant::now() + POLL_INTERVAL)).await;
+            let waiting = async {
+                if !is_read(&request.method, &request.path) || self.await_change(request, deadline_ms).await.is_none() {
+                    sleep(pauses.next().unwrap_or_default()).await;
+                }
+            };
+            let _ = timeout_at(until, waiting).await;
+        }
+    }
+
+    /// Waits until a read has a result. Returns `None` if the replica freezes or stops first.
+    async fn await_change(&self, request: &Request, deadline_ms: u64) -> Option<()> {
+        let replica = self.manager.running().await?.replica;
+        let mut watched = replica.watch_read(with_response_limit(request)).await.ok()?;
+        // A watch does not keep the replica awake, so the grant is renewed before it runs out.
+        let renewal = match self.linger {
+            Linger::Quiet(quiet) => quiet / 2,
+            Linger::Confirmed | Linger::For(_) => Duration::from_millis(MIN_AWAKE_MS / 2),
+        };
+        loop {
+            match timeout(renewal, watched.next()).await {
+                Ok(Some(response)) if is_not_yet(response.status, &response.body) => {}
+                Ok(response) => return response.map(drop),
+                Err(_) => replica.grant(self.grant(deadline_ms)).await.then_some(())?,
+            }
         }
     }
 
@@ -203,21 +222,16 @@ impl LambdaHost {
 
     async fn wake_over_http(&self, request: &Request, deadline_ms: u64) -> Value {
         if request.method != "POST" {
-            let message = "this path only accepts POST, with a body such as {\"seconds\":30}";
-            return response::error(405, "bad_method", message, Some(("allow", "POST")));
+            return response::error(&HostError::bad_method("POST"));
         }
-        let seconds = match serde_json::from_slice::<Value>(&request.body) {
-            Ok(body) => event::wake_seconds(&body).map_err(WakeError::Malformed),
-            Err(error) => Err(WakeError::Malformed(format!("the body is not JSON: {error}"))),
+        let body = serde_json::from_slice(&request.body).map_err(|error| format!("the body is not JSON: {error}"));
+        let seconds = match body.and_then(|body| event::wake_seconds(&body)) {
+            Ok(seconds) => seconds,
+            Err(message) => return response::error(&HostError::new(400, "bad_request", message)),
         };
-        let outcome = match seconds {
-            Ok(seconds) => self.wake(seconds, deadline_ms).await.map_err(WakeError::Unavailable),
-            Err(error) => Err(error),
-        };
-        match outcome {
+        match self.wake(seconds, deadline_ms).await {
             Ok(woken) => response::json(200, &woken),
-            Err(WakeError::Malformed(message)) => response::error(400, "bad_request", &message, None),
-            Err(WakeError::Unavailable(error)) => unavailable_response(&error),
+            Err(error) => unavailable_response(&error),
         }
     }
 
@@ -373,12 +387,10 @@ fn failure(kind: &str, error: &impl ToString) -> Diagnostic {
 }
 
 fn unavailable_response(error: &ReplicaUnavailable) -> Value {
-    let header = match error {
-        ReplicaUnavailable::NoReplica(_) => Some(("retry-after", "1")),
-        // The write may have been applied, so do not invite an automatic retry.
-        ReplicaUnavailable::InDoubt => None,
-    };
-    response::error(503, "no_replica", &error.to_string(), header)
+    response::error(&match error {
+        ReplicaUnavailable::NoReplica(reason) => HostError::no_replica(reason),
+        ReplicaUnavailable::InDoubt => HostError::in_doubt(),
+    })
 }
 
 #[cfg(test)]

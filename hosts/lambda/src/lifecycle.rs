@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dayfly_common::short::has_due_triggers;
+use dayfly_driver::GRANT_MARGIN_MS;
 use dayfly_engine::contract::{Request, Response};
 use dayfly_engine::{
     AmqpBroker, Broker, BrokerError, Ended, Grant, InvokeError, Lease, Objects, Phase, Replica, ReplicaOptions, Report,
@@ -24,11 +25,8 @@ use crate::environment::LambdaSettings;
 /// How long before Lambda's deadline the replica must be frozen, to leave time for detaching from
 /// the broker and reporting to Lambda.
 pub const DEADLINE_MARGIN_MS: u64 = 500;
-/// How long before its announced freeze time the replica starts to suspend. This is enough for a
-/// broker on another continent to confirm the last messages.
-const FREEZE_MARGIN_MS: u64 = 250;
 /// Time allowed for detaching from the broker at the end of a freeze.
-const DETACH_MAX: Duration = Duration::from_millis(FREEZE_MARGIN_MS);
+const DETACH_MAX: Duration = Duration::from_millis(GRANT_MARGIN_MS);
 /// How long to wait for an unresponsive broker before freezing the replica, if a client's response
 /// is held back until the replica is frozen.
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -37,7 +35,6 @@ const FREEZE_TIMEOUT: Duration = Duration::from_secs(2);
 const TRIGGERS_MAX: Duration = Duration::from_secs(15);
 /// Interval for polling whether pending triggers have finished.
 const TRIGGERS_POLL_INTERVAL: Duration = Duration::from_millis(50);
-const CONFIRM_MS: u64 = 10_000;
 
 pub struct ReplicaManager {
     runtime: Runtime,
@@ -210,13 +207,12 @@ impl ReplicaManager {
     async fn start(&self, grant: Grant) -> Result<RunningReplica, ReplicaUnavailable> {
         let options = ReplicaOptions {
             confirm: self.environment.confirm,
-            confirm_ms: CONFIRM_MS,
             objects: self.environment.bucket.clone().map(|bucket| bucket as Arc<dyn Objects>),
             save_every_ms: self.environment.save_every.as_millis() as u64,
             hold_folding: self.environment.hold_folding,
             calls: self.environment.trigger_hosts.clone().map(dayfly_engine::webhook::calls),
             prompt: self.environment.adaptive_batching,
-            lease: Lease::Granted { first: grant, margin_ms: FREEZE_MARGIN_MS },
+            lease: Lease::Granted { first: grant, margin_ms: GRANT_MARGIN_MS },
             ..ReplicaOptions::standing(self.environment.config.clone())
         };
         let started = Instant::now();
@@ -253,9 +249,7 @@ impl ReplicaManager {
         grant: Grant,
         deadline: Instant,
     ) -> Result<Response, ReplicaUnavailable> {
-        // Rendering a value that Lambda cannot return could exhaust the function's memory.
-        let mut request = request.clone();
-        request.headers.push(("dayfly-response-max".to_owned(), crate::response::RESPONSE_BYTES_MAX.to_string()));
+        let request = with_response_limit(request);
         // The replica may stop or freeze between being woken and receiving the request, so retry
         // once.
         for _ in 0..2 {
@@ -272,7 +266,7 @@ impl ReplicaManager {
                 // The request was not applied: the replica had to freeze while the request waited
                 // for the right to decrement a bounded counter. Do not retry, because the deadline
                 // would interrupt the retry and leave its outcome unknown.
-                Ok(Err(InvokeError::NotTaken)) if now_ms() + 2 * FREEZE_MARGIN_MS >= grant.until_ms => break,
+                Ok(Err(InvokeError::NotTaken)) if now_ms() + 2 * GRANT_MARGIN_MS >= grant.until_ms => break,
                 Ok(Err(InvokeError::NotTaken)) => {}
                 Ok(Err(InvokeError::InDoubt)) | Err(_) => return Err(ReplicaUnavailable::InDoubt),
             }
@@ -354,6 +348,14 @@ impl fmt::Debug for RunningReplica {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RunningReplica").field("replica", &self.replica).field("started", &self.started).finish()
     }
+}
+
+/// Copies a request, and limits its response to what Lambda can return. Rendering a larger value
+/// could exhaust the function's memory.
+pub fn with_response_limit(request: &Request) -> Request {
+    let mut request = request.clone();
+    request.headers.push(("dayfly-response-max".to_owned(), crate::response::RESPONSE_BYTES_MAX.to_string()));
+    request
 }
 
 pub fn now_ms() -> u64 {

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use dayfly_common::http::HostError;
 use dayfly_common::http::wait::{RETRY, STREAM_HEADERS};
 use dayfly_engine::contract::Response;
 use serde_json::{Map, Value, json};
@@ -32,12 +33,8 @@ pub fn from_replica(response: Response) -> Value {
     // JSON escaping grows a body by a factor of six at most, so small responses need not be
     // serialised to check their size.
     if body.len() > RESPONSE_BYTES_MAX / 6 && payload.to_string().len() > RESPONSE_BYTES_MAX {
-        return error(
-            507,
-            "answer_too_large",
-            "the response exceeds Lambda's limit of 6 MiB: request less data at once",
-            None,
-        );
+        let message = "the response exceeds Lambda's limit of 6 MiB: request less data at once";
+        return error(&HostError::new(507, "answer_too_large", message));
     }
     payload
 }
@@ -55,14 +52,9 @@ pub fn empty_stream() -> Value {
     json!({ "statusCode": 200, "headers": headers, "body": body, "isBase64Encoded": false })
 }
 
-/// Returns an error response in the format of the HTTP API (docs/reference/http-api.md), with an
-/// optional extra header.
-pub fn error(status: u16, code: &str, message: &str, header: Option<(&str, &str)>) -> Value {
-    let mut payload = json(status, &dayfly_common::http::error_body(code, message));
-    if let Some((name, value)) = header {
-        payload["headers"][name] = value.into();
-    }
-    payload
+pub fn error(error: &HostError) -> Value {
+    let headers = Value::from_iter(error.headers());
+    json!({ "statusCode": error.status, "headers": headers, "body": error.body(), "isBase64Encoded": false })
 }
 
 #[cfg(test)]

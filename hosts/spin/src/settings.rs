@@ -1,87 +1,34 @@
 //! Reads the application's settings from Spin variables, which `spin.toml` declares.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
-use dayfly_amqp::Secret;
-use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
-use dayfly_common::http::origin::{OriginPolicy, host_of, is_loopback};
-use dayfly_common::settings::{
-    ProviderSettings, ReplicaSettings, SPIN, SettingOrigin, SettingValues, spin_variable, table,
-};
-
-/// The point at which a write is acknowledged. With `Both` and `Store`, reads also do not reveal a
-/// write until it is in the key-value store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SpinConfirm {
-    /// Acknowledge once the write is in the key-value store and confirmed by the broker.
-    Both,
-    /// Acknowledge once the write is in the key-value store. The write survives the loss of all
-    /// Spin instances, but reaches other replicas only while an instance is running.
-    Store,
-    /// Acknowledge once the broker has confirmed the write. The write is saved to the key-value
-    /// store shortly afterwards.
-    Broker,
-    /// Acknowledge once this replica has applied the write. It is lost if the instance dies within
-    /// the next few milliseconds.
-    Local,
-}
-
-impl SpinConfirm {
-    /// Returns whether a write must be in the key-value store before it is acknowledged.
-    pub fn requires_store(self) -> bool {
-        matches!(self, Self::Both | Self::Store)
-    }
-
-    /// Returns whether the broker must confirm a write before it is acknowledged.
-    pub fn requires_broker(self) -> bool {
-        matches!(self, Self::Both | Self::Broker)
-    }
-}
-
-/// The settings of the Spin host. Times are in milliseconds and sizes in bytes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the other fields are documented in wit/lifecycle.wit")]
-pub struct SpinSettings {
-    pub shared: ReplicaSettings,
-    /// The broker URL, `amqp://USER:PASSWORD@HOST:PORT/VHOST`, or a list of them.
-    pub broker: String,
-    /// The addresses at which Spin allows connections to the broker, in the syntax of
-    /// `allowed_outbound_hosts`.
-    pub broker_address: String,
-    /// The DNS server that resolves the broker's host name.
-    pub dns_address: Option<SocketAddr>,
-    /// PEM certificates of CAs to trust for `amqps://`, in addition to the public roots.
-    pub broker_ca: Option<String>,
-    pub token_keys: Option<Secret>,
-    pub provider: Option<ProviderSettings>,
-    pub cluster_keys: Option<Secret>,
-    pub region: String,
-    pub zone: String,
-    pub component_hash: String,
-    pub confirm: SpinConfirm,
-    /// How long a new Spin instance waits to bootstrap from its peers before it serves requests
-    /// from partial state.
-    pub bootstrap_wait_ms: u64,
-    /// Time without a request after which an instance disconnects from the broker, because Spin is
-    /// about to drop the idle instance.
-    pub idle_ms: u64,
-    /// The longest time for which a long poll is held.
-    pub max_wait: Duration,
-    /// Origins that may make cross-origin requests.
-    pub allow_origin: Vec<String>,
-    /// Accepted values of the `Host` header. An empty list accepts any value.
-    pub allow_host: Vec<String>,
-    /// Comma-separated hosts that triggers may call. The component enforces the list.
-    pub trigger_hosts: Option<String>,
-    /// Key id of the AWS credentials with which triggers sign their Lambda invocations.
-    pub aws_access_key_id: Option<String>,
-    pub aws_secret_access_key: Option<Secret>,
-    pub aws_session_token: Option<Secret>,
-}
+use dayfly_common::aws::Credentials;
+use dayfly_common::settings::{JwksSource, SPIN, SettingOrigin, SettingValues, spin_variable, table};
+use dayfly_runtime::wit::Transport;
+use dayfly_runtime::{CredentialSource, HostPlatform, ProcessModel, RuntimeSettings};
 
 /// Name of the Spin variable that holds the replica component's hash. Packaging sets its value.
 const COMPONENT_HASH: &str = "component_hash";
+
+/// The settings of the Spin host.
+pub struct SpinSettings {
+    /// The settings that the runtime acts on.
+    pub runtime: RuntimeSettings,
+    /// The settings of the broker's socket.
+    pub broker: BrokerAccess,
+}
+
+/// What Spin needs, beyond the URL, to reach the broker.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BrokerAccess {
+    /// The addresses at which Spin allows connections to the broker, in the syntax of
+    /// `allowed_outbound_hosts`.
+    pub allowed: String,
+    /// The DNS server that resolves the broker's host name.
+    pub dns_server: Option<SocketAddr>,
+    /// PEM certificates of CAs to trust for `amqps://`, in addition to the public roots.
+    pub ca: Option<String>,
+}
 
 /// Returns the names of all variables that [`SpinSettings::read`] may look up.
 pub fn variables() -> impl Iterator<Item = String> {
@@ -104,76 +51,48 @@ impl SpinSettings {
             }
             Some((value, SettingOrigin::Variable(name)))
         })?;
-        let text = |setting| values.text_given(setting).map(str::to_owned);
-        let secret = |setting| values.secret_given(setting).cloned();
-        let list = |setting| values.list_given(setting).unwrap_or_default().to_vec();
+        values.required_text(&table::BROKER)?;
         // The default is a placeholder, because Spin rejects a rule without an address.
-        let dns_address = Some(values.text(&table::DNS_ADDRESS)).filter(|it| *it != table::DNS_ADDRESS.default.text());
-        let dns_address = dns_address.map(|address| {
+        let dns_server = Some(values.text(&table::DNS_ADDRESS)).filter(|it| *it != table::DNS_ADDRESS.default.text());
+        let dns_server = dns_server.map(|address| {
             address.parse().map_err(|_| values.reject(&table::DNS_ADDRESS, "must be IP:PORT, such as 10.96.0.10:53"))
         });
-        Ok(Self {
-            shared: ReplicaSettings::new(&values)?,
-            broker: values.required_text(&table::BROKER)?.to_owned(),
-            broker_address: values.text(&table::BROKER_ADDRESS).to_owned(),
-            dns_address: dns_address.transpose()?,
-            broker_ca: text(&table::BROKER_CA),
-            token_keys: secret(&table::TOKEN_KEYS),
-            provider: ProviderSettings::new(&values)?,
-            cluster_keys: secret(&table::CLUSTER_KEYS),
-            region: values.text(&table::REGION).to_owned(),
-            zone: values.text(&table::ZONE).to_owned(),
+        let broker = BrokerAccess {
+            allowed: values.text(&table::BROKER_ADDRESS).to_owned(),
+            dns_server: dns_server.transpose()?,
+            ca: values.text_given(&table::BROKER_CA).map(str::to_owned),
+        };
+        let platform = HostPlatform {
+            host: "spin".to_owned(),
             component_hash: variable(COMPONENT_HASH).unwrap_or_default(),
-            confirm: match values.text(&table::CONFIRM) {
-                "stored" | "both" => SpinConfirm::Both,
-                "store" => SpinConfirm::Store,
-                "broker" => SpinConfirm::Broker,
-                "local" => SpinConfirm::Local,
-                other => unreachable!("{other} is not one of the choices in the settings table"),
-            },
-            bootstrap_wait_ms: values.bootstrap_wait_ms(),
-            idle_ms: values.number(&table::IDLE_MS),
-            max_wait: Duration::from_secs(values.number(&table::MAX_WAIT_SECONDS)),
-            allow_origin: list(&table::ALLOW_ORIGIN),
-            allow_host: list(&table::ALLOW_HOST),
-            trigger_hosts: values.list_given(&table::TRIGGER_HOSTS).map(|hosts| hosts.join(",")),
-            aws_access_key_id: text(&table::AWS_ACCESS_KEY_ID),
-            aws_secret_access_key: secret(&table::AWS_SECRET_ACCESS_KEY),
-            aws_session_token: secret(&table::AWS_SESSION_TOKEN),
-        })
-    }
-
-    /// Returns the confirmations that a write may ask for.
-    pub fn confirm_rules(&self) -> ConfirmRules {
-        let default = Confirmation::new(self.confirm.requires_broker(), self.confirm.requires_store());
-        ConfirmRules { default, can_store: true, is_strict: self.shared.strict_confirm }
-    }
-
-    /// Returns the origin policy for a request to the given host, or `None` if all origins are
-    /// allowed.
-    ///
-    /// An application on `localhost` is private and must be protected from arbitrary web pages. A
-    /// deployed application relies on its operator's access control, unless `allow_origin` or
-    /// `allow_host` is set.
-    pub fn origin_policy(&self, request_host: Option<&str>) -> Option<OriginPolicy> {
-        let (origins, hosts) = (self.allow_origin.clone(), self.allow_host.clone());
-        let only_by_own_names = !hosts.is_empty();
-        if origins.is_empty() && !only_by_own_names && !request_host.is_some_and(is_loopback) {
-            return None;
+            process: ProcessModel::OnDemand,
+            transport: Transport::Socket,
+            region: None,
+            credentials: CredentialSource::Fixed(credentials(&values)),
+        };
+        let runtime = RuntimeSettings::new(values, platform)?;
+        if runtime.provider.as_ref().is_some_and(|provider| matches!(provider.jwks, JwksSource::File(_))) {
+            return Err("token_jwks must be a URL or JSON text: a Spin guest cannot read files".to_owned());
         }
-        // If `allow_host` is empty, assume that the request's `Host` header names this application.
-        let request_host =
-            request_host.filter(|_| !only_by_own_names).map(|request_host| host_of(request_host).to_owned());
-        Some(OriginPolicy {
-            origins,
-            hosts: hosts.into_iter().chain(request_host).collect(),
-            check_host: only_by_own_names,
-        })
+        Ok(Self { runtime, broker })
     }
+}
+
+fn credentials(values: &SettingValues) -> Result<Credentials, String> {
+    let secret = |setting| values.secret_given(setting).map(|secret| secret.expose().to_owned());
+    let access_key_id = values.text_given(&table::AWS_ACCESS_KEY_ID).map(str::to_owned);
+    let Some((access_key_id, secret_access_key)) = access_key_id.zip(secret(&table::AWS_SECRET_ACCESS_KEY)) else {
+        return Err(
+            "no AWS credentials found: set the variables aws_access_key_id and aws_secret_access_key".to_owned()
+        );
+    };
+    Ok(Credentials { access_key_id, secret_access_key, session_token: secret(&table::AWS_SESSION_TOKEN) })
 }
 
 #[cfg(test)]
 mod tests {
+    use dayfly_common::http::confirm::Confirmation;
+
     use super::*;
 
     fn read(given: &[(&str, &str)]) -> Result<SpinSettings, String> {
@@ -182,40 +101,13 @@ mod tests {
 
     #[test]
     fn only_the_broker_is_required() {
-        let settings = read(&[("broker", "amqp://h")]).expect("default settings");
-        assert_eq!((settings.shared.cluster.as_str(), settings.confirm), ("local", SpinConfirm::Both));
-        assert_eq!(
-            (settings.shared.frame_bytes, settings.shared.retention_ms, settings.shared.log_bytes),
-            (65_536, 7_200_000, 0)
-        );
+        let RuntimeSettings { shared, confirm_rules, .. } = read(&[("broker", "amqp://h")]).expect("defaults").runtime;
+        assert_eq!((shared.cluster.as_str(), confirm_rules.default), ("local", Confirmation::new(true, true)));
+        assert_eq!((shared.frame_bytes, shared.retention_ms, shared.log_bytes), (65_536, 7_200_000, 0));
         let given = [("broker", " AMQP://h "), ("confirm", "store"), ("repair_kib", "16384"), ("zone", "")];
-        let settings = read(&given).expect("settings");
-        assert_eq!((settings.broker.as_str(), settings.shared.repair_bytes), ("amqp://h", 16 << 20));
-    }
-
-    #[test]
-    fn origins_are_restricted_on_localhost_or_by_settings() {
-        let is_allowed = |given: &[(&str, &str)], request_host: &str, origin: &str| {
-            let settings = read(&[&[("broker", "amqp://h")], given].concat()).expect("settings");
-            settings
-                .origin_policy(Some(request_host))
-                .is_none_or(|policy| policy.admit(Some(request_host), Some(origin)).is_ok())
-        };
-        let shop = &[("allow_origin", "https://a.example, https://shop.example")][..];
-        let named = &[("allow_host", "db.example")][..];
-        for (given, request_host, origin, expected) in [
-            (&[][..], "127.0.0.1:3000", "https://evil.example", false),
-            (&[], "localhost:3000", "http://localhost:5173", true),
-            (&[], "db.example", "https://shop.example", true),
-            (shop, "localhost:3000", "https://shop.example", true),
-            (shop, "db.example", "https://shop.example", true),
-            (shop, "db.example", "https://db.example", true),
-            (shop, "db.example", "https://evil.example", false),
-            (named, "db.example", "https://db.example", true),
-            (named, "evil.example:3000", "http://evil.example:3000", false),
-        ] {
-            assert_eq!(is_allowed(given, request_host, origin), expected, "{given:?} {request_host} {origin}");
-        }
+        let RuntimeSettings { values, shared, confirm_rules, .. } = read(&given).expect("settings").runtime;
+        assert_eq!((values.text(&table::BROKER), shared.repair_bytes), ("amqp://h", 16 << 20));
+        assert_eq!(confirm_rules.default, Confirmation::new(false, true));
     }
 
     #[test]
@@ -231,7 +123,7 @@ mod tests {
             (&[("broker", "amqp://h"), ("log_mib", "many")], "log_mib must be a number"),
         ];
         for (given, part) in cases {
-            let error = read(given).expect_err(part);
+            let error = read(given).err().expect(part);
             assert!(error.contains(part), "{error}");
         }
     }

@@ -1,6 +1,6 @@
 //! Checks that the `spin.toml` template declares the same variables and defaults as the guest.
 
-use dayfly_common::settings::render;
+use dayfly_common::settings::{SPIN, render, table};
 use dayfly_spin::settings::SpinSettings;
 
 /// Renders the manifest template. Placeholders that these tests do not need are left in.
@@ -14,13 +14,17 @@ fn manifest_defaults_match_guest_defaults() {
     let manifest = manifest();
     let variables = manifest["variables"].as_table().expect("a table");
     let broker = |name: &str| (name == "broker").then(|| "amqp://broker".to_owned());
-    let defaults = SpinSettings::read(broker).expect("only the broker is required");
+    let effective = |SpinSettings { runtime, broker }| {
+        let values = table::used_by(SPIN).map(|setting| runtime.values.get(setting).map(|it| it.0.to_string()));
+        (values.collect::<Vec<_>>(), runtime.values.bootstrap_wait_ms(), runtime.shared, runtime.provider, broker)
+    };
+    let defaults = SpinSettings::read(broker).map(effective).expect("only the broker is required");
     for name in variables.keys() {
         let default = |requested: &str| {
             let default = variables.get(requested).and_then(|variable| variable.get("default"));
             broker(requested).or_else(|| Some(default.filter(|_| requested == name)?.as_str()?.to_owned()))
         };
-        assert_eq!(SpinSettings::read(default), Ok(defaults.clone()), "{name}");
+        assert_eq!(SpinSettings::read(default).map(effective), Ok(defaults.clone()), "{name}");
     }
 }
 

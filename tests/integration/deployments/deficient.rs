@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
-use dayfly_common::http::wait::{self, POLL_INTERVAL, WaitOptions};
+use dayfly_common::http::wait::{self, WaitOptions};
 use dayfly_conformance::http::{TestRequest, TestResponse};
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Effects, PublishOutcome, Receipt};
@@ -19,6 +19,7 @@ use serde_json::Value;
 
 use crate::{HOST_SCENARIOS, report, serve};
 
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LEASE: &str = "dayfly-lease";
 /// The request headers that a host sets itself instead of forwarding them.
 const SET_BY_HOST: [&str; 3] = [LEASE, "dayfly-broker", "dayfly-response-max"];

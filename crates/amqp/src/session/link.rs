@@ -33,6 +33,10 @@ pub struct LinkSettings {
     pub name: String,
     /// The time without a consumer after which the broker deletes the inbox.
     pub inbox_expires_ms: u64,
+    /// The advice in error messages.
+    pub hints: Hints,
+    /// Whether the socket has `TCP_NODELAY`. Otherwise acknowledgements wait for the next write.
+    pub has_nodelay: bool,
 }
 
 impl LinkSettings {
@@ -142,8 +146,9 @@ impl SessionLink {
     /// Takes the commands that the host must perform next.
     pub fn take_commands(&mut self) -> Vec<TransportCommand> {
         if let Some(session) = &mut self.session {
-            // These hosts set `TCP_NODELAY`, so acknowledgements need not be deferred.
-            session.writer.release();
+            if self.settings.has_nodelay {
+                session.writer.release();
+            }
             let bytes = session.outgoing();
             self.commands.extend((!bytes.is_empty()).then_some(TransportCommand::Write(bytes)));
             self.commands.extend(session.writer.take_commands());
@@ -208,8 +213,13 @@ impl SessionLink {
     /// Abandons a connection on which the broker confirms nothing. [`SessionEvent::Broken`]
     /// follows.
     pub fn fail_unconfirmed(&mut self, now_ms: u64) {
+        self.fail(Refusal::unconfirmed(&self.settings.addresses.current().to_string()), now_ms);
+    }
+
+    /// Ends the connection or the attempt to open one, for a reason that only the host can explain.
+    pub fn fail(&mut self, reason: Refusal, now_ms: u64) {
         if let Some(session) = &mut self.session {
-            session.fail(Refusal::unconfirmed(&session.options.address.to_string()));
+            session.fail(reason);
             self.advance(now_ms);
         }
     }
@@ -332,11 +342,11 @@ impl SessionLink {
 
     fn open(&mut self, birth: Birth, now_ms: u64) {
         self.abort();
-        let LinkSettings { addresses, names, bounds, name, inbox_expires_ms, ca: _ } = self.settings.clone();
+        let LinkSettings { addresses, names, bounds, name, inbox_expires_ms, hints, .. } = self.settings.clone();
         let (address, heartbeat_s, connect_ms) = (addresses.current().clone(), HEARTBEAT_S, CONNECT_MS);
         let options = SessionOptions { address, names, bounds, name, inbox_expires_ms, heartbeat_s, connect_ms, birth };
         let mut session = AmqpSession::new(options, now_ms);
-        (session.hints, session.expects_inbox) = (Hints::GENERAL, self.has_inbox);
+        (session.hints, session.expects_inbox) = (hints, self.has_inbox);
         if self.transport == LinkTransport::Library {
             session.writer = AmqpFrameWriter::for_library();
         }

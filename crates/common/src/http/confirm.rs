@@ -1,13 +1,9 @@
 //! The confirmation that a caller chooses for one write, with `prefer: confirm=LEVEL`.
 
-use super::preference;
+use super::{HostError, preference};
 
 /// The values of the preference `confirm`.
 pub const LEVELS: [&str; 4] = ["local", "best-effort", "broker", "stored"];
-
-/// The message of 503 `busy` for a write that finds too many others waiting for the broker.
-pub const TOO_MANY_WAITING: &str = "the broker is not confirming writes, and too many are waiting for it; nothing was \
-    applied: try again later, or send `prefer: confirm=best-effort`";
 
 /// How long a response waits for the broker to confirm its write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,30 +43,18 @@ pub struct ConfirmRules {
     pub is_strict: bool,
 }
 
-/// The error for a confirmation that the server does not offer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ConfirmRejection {
-    /// The HTTP status.
-    pub status: u16,
-    /// The error code.
-    pub code: &'static str,
-    /// The error message.
-    pub message: String,
-}
-
 impl ConfirmRules {
     /// Returns the confirmation of a write with these headers.
     ///
     /// # Errors
     /// Fails if the requested level is unknown, forbidden or not available.
-    pub fn for_write(&self, headers: &[(String, String)]) -> Result<Confirmation, ConfirmRejection> {
+    pub fn for_write(&self, headers: &[(String, String)]) -> Result<Confirmation, HostError> {
         let mut preferences = headers.iter().filter(|(name, _)| name.eq_ignore_ascii_case("prefer"));
         let Some(level) = preferences.find_map(|(_, value)| preference(value, "confirm")) else {
             return Ok(self.default);
         };
         let reject = |status, code, reason: &str| {
-            let message = format!("the preference `confirm` {reason}; nothing was applied");
-            Err(ConfirmRejection { status, code, message })
+            Err(HostError::new(status, code, format!("the preference `confirm` {reason}; nothing was applied")))
         };
         let chosen = match level {
             "local" => Confirmation::new(false, false),

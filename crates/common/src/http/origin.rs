@@ -50,6 +50,21 @@ impl OriginPolicy {
         if is_allowed { Ok(()) } else { Err(OriginRejection::Origin(origin.to_owned())) }
     }
 
+    /// Returns the policy for a request to `host_header`, on a platform that does not reveal where
+    /// it listens, or `None` if all origins are allowed.
+    ///
+    /// An application on `localhost` is private and must be protected from arbitrary web pages. A
+    /// deployed one relies on its operator's access control, unless origins or hosts are listed.
+    pub fn for_application(&self, host_header: Option<&str>) -> Option<Self> {
+        let check_host = !self.hosts.is_empty();
+        if self.origins.is_empty() && !check_host && !host_header.is_some_and(is_loopback) {
+            return None;
+        }
+        // Without a list of hosts, assume that the request names this application.
+        let own = host_header.filter(|_| !check_host).map(|host| host_of(host).to_owned());
+        Some(Self { origins: self.origins.clone(), hosts: self.hosts.iter().cloned().chain(own).collect(), check_host })
+    }
+
     /// Returns whether `authority` is an IP address, which cannot be rebound, or a known name of
     /// this server.
     fn is_own(&self, authority: &str) -> bool {
@@ -150,6 +165,28 @@ mod tests {
             let rejected = policy(true).admit(Some(host), None);
             assert_eq!(rejected, Err(OriginRejection::Host(host_of(host).to_owned())));
             assert_eq!(policy(false).admit(Some(host), None), Ok(()), "nodes are reached by their names");
+        }
+    }
+
+    #[test]
+    fn an_application_restricts_origins_on_localhost_or_by_its_settings() {
+        let open = OriginPolicy::default();
+        let shop = OriginPolicy { hosts: Vec::new(), ..policy(false) };
+        let named = OriginPolicy { hosts: vec!["db.example".to_owned()], ..OriginPolicy::default() };
+        for (settings, host, origin, expected) in [
+            (&open, "127.0.0.1:3000", "https://evil.example", false),
+            (&open, "localhost:3000", "http://localhost:5173", true),
+            (&open, "db.example", "https://shop.example", true),
+            (&shop, "localhost:3000", "https://shop.example", true),
+            (&shop, "db.example", "https://shop.example", true),
+            (&shop, "db.example", "https://db.example", true),
+            (&shop, "db.example", "https://evil.example", false),
+            (&named, "db.example", "https://db.example", true),
+            (&named, "evil.example:3000", "http://evil.example:3000", false),
+        ] {
+            let policy = settings.for_application(Some(host));
+            let is_allowed = policy.is_none_or(|policy| policy.admit(Some(host), Some(origin)).is_ok());
+            assert_eq!(is_allowed, expected, "{settings:?} {host} {origin}");
         }
     }
 

@@ -21,12 +21,17 @@ pub const TYPE: &str = "text/event-stream";
 pub const UNBUFFERED: (&str, &str) = ("x-accel-buffering", "no");
 /// The response headers of an event stream.
 pub const STREAM_HEADERS: [(&str, &str); 3] = [("content-type", TYPE), ("cache-control", "no-store"), UNBUFFERED];
-/// How often a host without change notifications repeats a waiting request.
-pub const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The maximum number of writes that a server holds and repeats after `not_yet`. In a broker
 /// outage, repeating them all would leave no time for reads. Further writes get that error at once.
 pub const HELD_WRITES_MAX: usize = 256;
+
+/// Returns the pauses between the attempts of a write that gets `not_yet`. It waits for a peer's
+/// data, the bootstrap or the broker, and not all of these cause a change notification.
+pub fn write_retry_pauses() -> impl Iterator<Item = Duration> {
+    let longer = |pause: &Duration| Some((*pause * 3 / 2).min(Duration::from_millis(200)));
+    std::iter::successors(Some(Duration::from_millis(2)), longer)
+}
 
 /// The long-poll and streaming options in a request's headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -182,10 +182,15 @@ impl SettingValues {
 
     /// Returns the name of a setting as users write it on this host.
     pub fn name(&self, setting: &Setting) -> String {
+        self.spelling(setting.key)
+    }
+
+    /// Like [`Self::name`], given the setting's key.
+    pub fn spelling(&self, key: &str) -> String {
         match self.host {
-            LAMBDA => environment_variable(setting.key),
-            SPIN => spin_variable(setting.key),
-            _ => setting.key.to_owned(),
+            LAMBDA => environment_variable(key),
+            SPIN => spin_variable(key),
+            _ => key.to_owned(),
         }
     }
 

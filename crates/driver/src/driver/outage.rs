@@ -11,8 +11,8 @@ const AWAY_AFTER: Duration = Duration::from_secs(2);
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// How long a best-effort write waits for its confirm.
 pub const BEST_EFFORT_WAIT: Duration = Duration::from_millis(250);
-/// The maximum number of responses that wait for a broker that is away.
-const WAITING_MAX: usize = 128;
+/// The default maximum number of responses that wait for a broker that is away.
+pub(super) const WAITING_MAX: usize = 128;
 
 impl<H: Host> Driver<H> {
     /// Returns whether the host must drop its broker connection and call [`Driver::unlinked`],
@@ -41,7 +41,12 @@ impl<H: Host> Driver<H> {
 
     /// Returns whether the host must reject a write that would wait for the broker.
     pub fn has_too_many_waiting(&self, now: Now) -> bool {
-        self.is_broker_away(now) && self.responses.len() >= WAITING_MAX
+        self.is_broker_away(now) && self.responses.len() >= self.waiting_max
+    }
+
+    /// Sets how many responses may wait for a broker that is away.
+    pub fn limit_waiting(&mut self, count: usize) {
+        self.waiting_max = count;
     }
 
     /// Like [`Driver::respond_after`], but waits only briefly, and not at all if the broker is

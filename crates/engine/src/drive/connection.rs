@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_common::http::{confirm, durability};
+use dayfly_common::http::{HostError, confirm};
 use dayfly_driver::{Action, Driver, Watch};
 use tokio::time::timeout;
 
 use super::LoopExit;
 use super::counters::Counters;
 use super::native::{ConfirmWaiter, DriverClock, Native};
-use super::responses::unconfirmed;
+use super::responses::error_response;
 use crate::broker::{Attachment, BoxFuture, Broker, BrokerError, Link, LinkEvent, PROBE_MAX};
 use crate::contract::Response;
 use crate::report::{Ended, Report};
@@ -156,8 +156,7 @@ impl ConnectionManager {
 
     /// Builds the 503 response for a write that the broker did not confirm.
     fn unconfirmed(&self) -> Response {
-        let cause = durability::broker_cause(self.link.as_ref().map(|link| link.blocked()));
-        unconfirmed(&self.attachment.name, &cause)
+        error_response(&self.attachment.name, &HostError::unconfirmed(self.link.as_ref().map(|link| link.blocked())))
     }
 
     pub(super) fn begin_attaching(&mut self) {

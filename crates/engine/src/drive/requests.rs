@@ -3,16 +3,17 @@
 
 use std::sync::atomic::Ordering;
 
-use dayfly_common::http::confirm::{BrokerWait, Confirmation};
+use dayfly_common::driving::admit;
+use dayfly_common::http::confirm::BrokerWait;
 use dayfly_common::http::wait::{is_not_yet, is_read};
 use dayfly_common::short;
 use dayfly_driver::{Disclosure, awaits_lease};
 
 use super::component::DrivenInstance;
 use super::native::{ConfirmWaiter, QueuedInvocation, ResponseChannel};
-use super::responses::{confirm_rejected, no_effects, too_many_waiting, too_stale};
+use super::responses::{error_response, no_effects};
 use super::{EventLoop, LoopExit};
-use crate::contract::{Request, Response};
+use crate::contract::Request;
 use crate::options::Confirm;
 
 impl EventLoop {
@@ -52,17 +53,18 @@ impl EventLoop {
         if responder.is_closed() {
             return Ok(());
         }
-        let confirmation = match self.admit(&request) {
+        let DrivenInstance { driver, clock, connection, .. } = &self.component;
+        let route = (&*request.method, &*request.path);
+        let confirmation = match admit(driver, &self.confirm_rules, route, &mut request.headers, || clock.now()) {
             Ok(confirmation) => confirmation,
-            Err(rejection) => {
-                drop(responder.send(*rejection));
+            Err(error) => {
+                drop(responder.send(error_response(connection.name(), &error)));
                 return Ok(());
             }
         };
         if let Some(taken) = &taken {
             taken.store(true, Ordering::SeqCst);
         }
-        self.component.driver.describe_broker(&mut request.headers, confirmation.broker == BrokerWait::Fully);
         let mut response = self.component.instance.invoke(&request)?;
         self.storage.complete_status(&request, &mut response);
         let effects = std::mem::replace(&mut response.effects, no_effects());
@@ -104,22 +106,5 @@ impl EventLoop {
             }
         });
         Ok(())
-    }
-
-    /// Returns what the response to a client's request waits for, or the error that rejects it.
-    fn admit(&self, request: &Request) -> Result<Confirmation, Box<Response>> {
-        let DrivenInstance { driver, clock, connection, .. } = &self.component;
-        if driver.is_short() && driver.is_too_stale(clock.now()) && short::reads_data(&request.method, &request.path) {
-            return Err(too_stale(connection.name()).into());
-        }
-        if is_read(&request.method, &request.path) {
-            return Ok(self.confirm_rules.default);
-        }
-        let confirmation = self.confirm_rules.for_write(&request.headers);
-        let confirmation = confirmation.map_err(|rejection| confirm_rejected(connection.name(), rejection))?;
-        if confirmation.broker == BrokerWait::Fully && driver.has_too_many_waiting(clock.now()) {
-            return Err(too_many_waiting(connection.name()).into());
-        }
-        Ok(confirmation)
     }
 }

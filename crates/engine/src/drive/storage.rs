@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_common::http::HostError;
 use dayfly_driver::Disclosure;
 use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
@@ -13,7 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::LoopExit;
 use super::component::{DrivenInstance, PerEpoch};
 use super::object_storage::{ObjectStoreSession, SaveFuture, StorageTaskEvent};
-use super::responses::not_stored;
+use super::responses::error_response;
 use crate::archive::Objects;
 use crate::broker::BoxFuture;
 use crate::checkpoint::{CheckpointError, CheckpointStore};
@@ -236,7 +237,7 @@ impl Checkpointer {
         let (name, objects) = (component.connection.name().to_owned(), component.options.objects.clone());
         tokio::spawn(async move {
             let Ok(response) = receiver.await else { return };
-            let error = |reason: &str| not_stored(&name, disclosure, reason);
+            let error = |reason: &str| error_response(&name, &HostError::not_stored(disclosure, reason));
             let response = match (timeout_at(until, stored).await, disclosure) {
                 (Ok(Ok(Ok(()))), _) => response,
                 (Ok(Ok(Err(CheckpointError(reason)))), _) => error(&reason),

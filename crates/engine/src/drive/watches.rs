@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use dayfly_common::http::HostError;
 use dayfly_common::http::wait::WaitOptions;
 use dayfly_common::watches::{ReadId, SharedReadRegistry};
 use dayfly_driver::Disclosure;
@@ -16,7 +17,7 @@ use tokio::time::Instant;
 
 use super::LoopExit;
 use super::component::DrivenInstance;
-use super::responses::not_stored;
+use super::responses::error_response;
 use super::storage::{Checkpointer, SaveOutcome};
 use super::subscription::{WatchPublisher, Watched};
 use crate::checkpoint::CheckpointError;
@@ -96,7 +97,7 @@ impl WatchedReads {
             let Some((mut held, read)) = self.held.remove(&id).zip(self.reads.data(id)) else { continue };
             let retry_at = outcome.is_err().then(|| Instant::now() + RETRY_AFTER);
             if let Err(CheckpointError(reason)) = outcome {
-                held.response = not_stored(replica, Disclosure::Observation, &reason);
+                held.response = error_response(replica, &HostError::not_stored(Disclosure::Observation, &reason));
             }
             read.publisher.publish(read.evaluations, held.response);
             self.reads.release(id, retry_at);

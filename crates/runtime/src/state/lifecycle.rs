@@ -6,10 +6,12 @@ use dayfly_driver::Backoff;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RuntimePhase {
+    /// The replica will start with the next request.
+    Idle,
     /// The first connection to the broker is being opened. The replica has not started yet.
     #[default]
     Connecting,
-    /// The replica has started, and loads its checkpoint.
+    /// The checkpoint is being loaded.
     Loading,
     /// The driver is in control.
     Running,
@@ -40,6 +42,13 @@ pub struct LifecycleProgress {
     pub awaits_suspension: bool,
     /// The time until which `started` waits for the broker to confirm the replica's announcement.
     pub start_deadline_ms: Option<u64>,
-    pub has_reported_ready: bool,
+    /// The bootstrap timeout of a replica that starts once the checkpoint has been read.
+    pub pending_start: Option<u32>,
+    /// When the start began.
+    pub began: Duration,
+    /// How long the replica took to start and bootstrap, once it has.
+    pub bootstrap_time: Option<Duration>,
+    /// When a replica that runs on demand is to leave, and when it leaves despite its triggers.
+    pub idle: Option<(Duration, Duration)>,
     pub has_warned: bool,
 }

@@ -42,6 +42,10 @@ pub enum RequestProgress {
     Streaming {
         is_paused: bool,
     },
+    /// A stream of status lines that keeps the instance alive.
+    Waking {
+        until: Duration,
+    },
     /// The request has run, and its response waits for the broker or the checkpoint store.
     Applied,
 }

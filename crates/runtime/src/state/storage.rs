@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
 
-use dayfly_common::settings::table;
 use dayfly_common::storage::{BundlePart, KeyValueCheckpoints, LoadedValues, SavedParts};
 use dayfly_driver::Disclosure;
 
@@ -13,7 +12,7 @@ use crate::clock::{random, steady};
 use crate::message::PlainResponse;
 use crate::replica::calls::Call;
 use crate::replica::{checkpoint, folding, journal};
-use crate::settings::ComponentSettings;
+use crate::settings::RuntimeSettings;
 use crate::store_client::StoreClient;
 
 /// How often the replica may announce that it is still loading.
@@ -24,7 +23,8 @@ type StorageJob = Pin<Box<dyn Future<Output = StorageJobResult>>>;
 
 /// Output that waits for a save. The numbers are request ids.
 pub enum HeldOutput {
-    Response(u32, Disclosure, PlainResponse),
+    /// Without a disclosure, the response is sent even if the save fails.
+    Response(u32, Option<Disclosure>, PlainResponse),
     Event(u32, String),
     Call(Call),
     /// The response to `/v1/save`.
@@ -33,6 +33,8 @@ pub enum HeldOutput {
 
 pub enum StorageJobResult {
     Loaded(Result<LoadedValues, String>),
+    Reread(Result<LoadedValues, String>),
+    Unchanged,
     Saved { result: Result<(), String>, is_checkpoint: bool, held: Vec<HeldOutput> },
 }
 
@@ -44,12 +46,18 @@ pub struct CheckpointJobs {
     pub error: Option<String>,
     /// The time of the next announcement, while a load is pending.
     pub announce_at: Option<Duration>,
-    /// `None` without the setting `data`.
+    /// `None` if the replica has no store.
     pub checkpoints: Option<SharedCheckpoints>,
     pub job: Option<StorageJob>,
     /// Output that waits for the next save to begin.
     pub held: Vec<HeldOutput>,
     pub wants_checkpoint: bool,
+    /// Whether to store the latest changes although no output waits for them.
+    pub wants_delta: bool,
+    /// Whether other instances may have stored writes that they could not publish.
+    pub wants_reread: bool,
+    /// Whether the store may lack changes that the journal no longer has.
+    pub is_behind: bool,
     /// Whether the driver waits for a checkpoint.
     pub is_final: bool,
     /// Whether the replica's state includes the stored state. A save before that could delete data.
@@ -57,11 +65,12 @@ pub struct CheckpointJobs {
 }
 
 impl CheckpointJobs {
-    pub fn new(ComponentSettings { values, shared, .. }: &ComponentSettings) -> Self {
-        let client = StoreClient::new(&shared.cluster);
+    pub fn new(settings: &RuntimeSettings) -> Self {
+        let cluster = &settings.shared.cluster;
+        let client = if settings.is_on_demand() { StoreClient::default() } else { StoreClient::for_directory(cluster) };
         // Keys must never repeat, even if the replica restarts under the same name.
-        let open = || Rc::new(KeyValueCheckpoints::new(client.clone(), &shared.cluster, &format!("{:016x}", random())));
-        Self { checkpoints: values.is_given(&table::DATA).then(open), client, ..Self::default() }
+        let open = || Rc::new(KeyValueCheckpoints::new(client.clone(), cluster, &format!("{:016x}", random())));
+        Self { checkpoints: settings.confirm_rules.can_store.then(open), client, ..Self::default() }
     }
 
     pub fn is_enabled(&self) -> bool {
@@ -89,26 +98,44 @@ impl CheckpointJobs {
         self.held.push(HeldOutput::Saved(id));
     }
 
-    /// Returns the next job. It must be polled before the replica is called again.
-    pub fn next_job(&mut self, checkpoints: SharedCheckpoints, uses_journal: bool) -> Option<StorageJob> {
-        if self.announce_at.is_some() {
-            return Some(Box::pin(async move { StorageJobResult::Loaded(checkpoints.load().await) }));
-        }
-        if !self.is_loaded || !self.wants_checkpoint && self.held.is_empty() {
-            return None;
-        }
+    /// Returns whether a save would begin now.
+    pub fn is_save_due(&self) -> bool {
+        self.job.is_none() && self.is_loaded && (self.wants_checkpoint || self.wants_delta || !self.held.is_empty())
+    }
+
+    /// Returns a job that reads the whole store.
+    pub fn load(&self, checkpoints: SharedCheckpoints) -> StorageJob {
+        Box::pin(async move { StorageJobResult::Loaded(checkpoints.load().await) })
+    }
+
+    /// Returns a job that reads what other instances have stored. It uses its own handle, because
+    /// compaction may delete whatever was loaded through the shared one.
+    pub fn reread(&self, cluster: &str) -> StorageJob {
+        let checkpoints = KeyValueCheckpoints::new(self.client.clone(), cluster, "");
+        Box::pin(async move { StorageJobResult::Reread(checkpoints.load().await) })
+    }
+
+    /// Returns a job that stores the changes. It must be polled before the replica is called again.
+    /// Also returns the held output that shows only stored state.
+    pub fn save(&mut self, checkpoints: SharedCheckpoints, uses_journal: bool) -> (StorageJob, Vec<HeldOutput>) {
         // After a failure, a delta would lack the changes of the failed save.
-        let allows_delta = !take(&mut self.wants_checkpoint) && self.error.is_none() && !checkpoints.has_many_writes();
-        let delta = uses_journal.then(journal::take).flatten().filter(|_| allows_delta);
-        let (is_checkpoint, held) = (delta.is_none(), take(&mut self.held));
-        Some(Box::pin(async move {
+        let delta = uses_journal.then(journal::take).flatten().filter(|_| !self.is_behind);
+        (self.is_behind, self.wants_delta) = (delta.as_ref().is_none_or(|parts| !parts.is_empty()), false);
+        let is_stored = |output: &mut HeldOutput| !self.is_behind && !matches!(output, HeldOutput::Saved(_));
+        let mut held = take(&mut self.held);
+        let released = held.extract_if(.., is_stored).collect();
+        let wants_checkpoint = take(&mut self.wants_checkpoint);
+        let delta = delta.filter(|_| !wants_checkpoint);
+        let job = Box::pin(async move {
+            let is_checkpoint = delta.is_none();
             let result = match delta {
-                Some(parts) if parts.is_empty() => Ok(()),
+                Some(parts) if parts.is_empty() => return StorageJobResult::Unchanged,
                 Some(parts) => checkpoints.store_delta(bundle_parts(parts)).await,
                 None => checkpoints.bundle(changed_parts, folding::retired).await.map(drop),
             };
             StorageJobResult::Saved { result, is_checkpoint, held }
-        }))
+        });
+        (job, released)
     }
 }
 

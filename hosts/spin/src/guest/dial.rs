@@ -4,18 +4,19 @@
 use std::net::{IpAddr, SocketAddr};
 
 use dayfly_amqp::Refusal;
-use dayfly_amqp::session::{BrokerAddress, outbound_denied};
+use dayfly_amqp::session::outbound_denied;
+use dayfly_runtime::clock::random;
 use spin_sdk::wasip3::sockets::types::ErrorCode;
 use spin_sdk::wit_bindgen::{StreamResult, StreamWriter};
 
-use super::clock::{random, timeout_ms};
+use super::clock::timeout_ms;
 use super::socket::{self, SocketReader};
 use crate::dns::{self, DnsFamily};
 use crate::location::known_addresses;
-use crate::settings::SpinSettings;
+use crate::settings::BrokerAccess;
 
 /// Timeout in milliseconds for each DNS query, for the TCP connection to each address, and for the
-/// AMQP handshake.
+/// broker's first bytes.
 pub const CONNECT_MS: u64 = 2_000;
 /// Size of the read buffer for a DNS response.
 const DNS_READ_BYTES: usize = 512;
@@ -26,14 +27,15 @@ const DNS_READ_BYTES: usize = 512;
 /// Fails with advice on the variable to change. The failure is permanent only if Spin denies every
 /// address, or if the name cannot be resolved because no DNS server is configured or allowed.
 pub async fn connect(
-    broker: &BrokerAddress,
-    settings: &SpinSettings,
+    host: &str,
+    port: u16,
+    access: &BrokerAccess,
 ) -> Result<(SocketReader, StreamWriter<u8>), Refusal> {
-    let addresses = match known_addresses(&broker.host, broker.port, &settings.broker_address) {
+    let addresses = match known_addresses(host, port, &access.allowed) {
         Some(known) => known,
         None => {
-            let found = resolve(&broker.host, settings.dns_address).await?;
-            found.into_iter().map(|ip| SocketAddr::new(ip, broker.port)).collect()
+            let found = resolve(host, access.dns_server).await?;
+            found.into_iter().map(|ip| SocketAddr::new(ip, port)).collect()
         }
     };
     let (mut denied, mut unreachable) = (None, None);
@@ -51,7 +53,7 @@ pub async fn connect(
         };
         unreachable.get_or_insert(error);
     }
-    Err(unreachable.or(denied).unwrap_or_else(|| Refusal::Unreachable(unresolved(&broker.host, "it has no address"))))
+    Err(unreachable.or(denied).unwrap_or_else(|| Refusal::Unreachable(unresolved(host, "it has no address"))))
 }
 
 async fn resolve(name: &str, server: Option<SocketAddr>) -> Result<Vec<IpAddr>, Refusal> {

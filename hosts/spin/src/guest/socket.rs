@@ -11,6 +11,8 @@ use spin_sdk::wit_bindgen::{FutureReader, StreamReader, StreamWriter};
 /// The read half of a connection, which also keeps the socket open.
 pub struct SocketReader {
     pub bytes: StreamReader<u8>,
+    /// Whether a read has reached the end of `bytes`.
+    pub has_ended: bool,
     _ended: FutureReader<Result<(), ErrorCode>>,
     _sent: FutureReader<Result<(), ErrorCode>>,
     _socket: TcpSocket,
@@ -34,14 +36,14 @@ pub async fn connect(address: SocketAddr) -> Result<(SocketReader, StreamWriter<
         }
     };
     let socket = TcpSocket::create(family)?;
-    // TCP keepalive ends a pending read if the broker disappears, so that the reader task cannot
+    // TCP keepalive ends a pending read if the broker disappears, so that the event loop cannot
     // keep the instance alive. If the platform lacks it, AMQP heartbeats detect the failure.
     let _ = keep_alive(&socket);
     socket.connect(address).await?;
     let (writer, outgoing) = wit_stream::new();
     let sent = socket.send(outgoing);
     let (bytes, ended) = socket.receive();
-    Ok((SocketReader { bytes, _ended: ended, _sent: sent, _socket: socket }, writer))
+    Ok((SocketReader { bytes, has_ended: false, _ended: ended, _sent: sent, _socket: socket }, writer))
 }
 
 fn keep_alive(socket: &TcpSocket) -> Result<(), ErrorCode> {

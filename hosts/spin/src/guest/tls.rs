@@ -4,14 +4,13 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dayfly_runtime::clock::{random, wall_ms};
 use rustls::client::UnbufferedClientConnection;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::time_provider::TimeProvider;
 use rustls::unbuffered::{ConnectionState, UnbufferedStatus};
 use rustls::{CertificateError, ClientConfig, RootCertStore};
-
-use super::clock::{now_ms, random};
 
 /// Maximum plaintext size of a TLS record (RFC 8446, section 5.1). `RECORD_BYTES` adds room for the
 /// overhead that rustls writes.
@@ -30,7 +29,7 @@ struct WasiClock;
 
 impl TimeProvider for WasiClock {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(Duration::from_millis(now_ms())))
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(wall_ms())))
     }
 }
 

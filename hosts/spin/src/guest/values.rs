@@ -1,65 +1,84 @@
-//! Adapts Spin's key-value store as the backend for checkpoints.
+//! Performs the runtime's `store-*` commands on Spin's key-value store.
 //!
 //! Keys are listed through Spin's older, synchronous interface. In the current one, the SQLite
 //! store holds its process-wide lock until the guest has read the whole listing. Any other store
 //! call blocks its instance until it gets that lock, so a write in the listing instance would
 //! deadlock, and a listing instance that is merely busy would stall all others.
 
-use std::future::Future;
+use std::cell::OnceCell;
+use std::rc::Rc;
 
-use dayfly_common::storage::{BundlePart, KeyValueBackend};
+use dayfly_runtime::wit::Outcome;
 use spin_sdk::key_value::{Error, Store};
 
-use super::bindings::dayfly::replica::checkpoint;
-use super::bindings::fermyon::spin::key_value as synchronous;
+use self::bindings::fermyon::spin::key_value as synchronous;
 use super::clock::timeout_ms;
+
+mod bindings {
+    #![allow(missing_docs, reason = "Spin documents the interface")]
+    spin_sdk::wit_bindgen::generate!({
+        inline: "
+            package dayfly:spin;
+            world host {
+                import fermyon:spin/key-value@2.0.0;
+            }
+            package fermyon:spin@2.0.0 {
+                interface key-value {
+                    resource store {
+                        open: static func(label: string) -> result<store, error>;
+                        get-keys: func() -> result<list<string>, error>;
+                    }
+                    variant error { store-table-full, no-such-store, access-denied, other(string) }
+                }
+            }
+        ",
+        runtime_path: "spin_sdk::wit_bindgen::rt",
+        generate_all,
+    });
+}
 
 /// Label of the key-value store. `spin.toml` must grant access to it.
 const LABEL: &str = "default";
 /// Timeout of a store call, in milliseconds. Spin has none for a remote store.
 const RESPONSE_MS: u64 = 10_000;
-/// The key that [`SpinValues::ping`] looks up. It is never written.
+/// The key that [`ping`] looks up. It is never written.
 const PING_KEY: &str = "dayfly:ping";
 
-/// The application's key-value store.
-pub struct SpinValues(Store);
-
-impl SpinValues {
-    /// Opens the default key-value store.
-    ///
-    /// # Errors
-    /// Fails if the store is unavailable, or if the application has no access to it. The message
-    /// then explains how to grant access.
-    pub async fn open() -> Result<Self, String> {
-        call(Store::open(LABEL)).await.map(Self)
-    }
-
-    /// Checks that the store responds.
-    pub async fn ping(&self) -> Result<(), String> {
-        call(self.0.exists(PING_KEY)).await.map(drop)
-    }
+thread_local! {
+    static STORE: OnceCell<Rc<Store>> = const { OnceCell::new() };
 }
 
-impl KeyValueBackend for SpinValues {
-    async fn get(&self, key: &str) -> Result<Option<Vec<u8>>, String> {
-        call(self.0.get(key)).await
-    }
+/// Checks that the store responds.
+pub async fn ping() -> Result<(), String> {
+    call(store().await?.exists(PING_KEY)).await.map(drop)
+}
 
-    async fn set(&self, key: &str, value: Vec<u8>) -> Result<(), String> {
-        call(self.0.set(key, value)).await
-    }
+pub async fn get(key: String) -> Result<Outcome, String> {
+    call(store().await?.get(key)).await.map(|value| value.map_or(Outcome::Done, Outcome::Value))
+}
 
-    async fn delete(&self, key: &str) -> Result<(), String> {
-        call(self.0.delete(key)).await
-    }
+pub async fn set(key: String, value: Vec<u8>) -> Result<Outcome, String> {
+    call(store().await?.set(key, value)).await.map(|()| Outcome::Done)
+}
 
-    async fn keys(&self) -> Result<Vec<String>, String> {
-        // A synchronous call blocks the instance and cannot time out, so do not make it while a
-        // remote store is unresponsive.
-        self.ping().await?;
-        let keys = synchronous::Store::open(LABEL).and_then(|store| store.get_keys());
-        keys.map_err(|error| format!("the key-value store {LABEL} failed to list its keys: {error:?}"))
+pub async fn delete(key: String) -> Result<Outcome, String> {
+    call(store().await?.delete(key)).await.map(|()| Outcome::Done)
+}
+
+pub async fn keys() -> Result<Outcome, String> {
+    // A synchronous call blocks the instance and cannot time out, so do not make it while a remote
+    // store is unresponsive.
+    ping().await?;
+    let keys = synchronous::Store::open(LABEL).and_then(|store| store.get_keys());
+    keys.map(Outcome::Keys).map_err(|error| format!("the key-value store {LABEL} failed to list its keys: {error:?}"))
+}
+
+async fn store() -> Result<Rc<Store>, String> {
+    if let Some(store) = STORE.with(|store| store.get().cloned()) {
+        return Ok(store);
     }
+    let opened = call(Store::open(LABEL)).await?;
+    Ok(STORE.with(|store| Rc::clone(store.get_or_init(|| Rc::new(opened)))))
 }
 
 async fn call<T>(request: impl Future<Output = Result<T, Error>>) -> Result<T, String> {
@@ -75,9 +94,4 @@ fn describe_error(error: Error) -> String {
         Error::StoreTableFull | Error::Other(_) => String::new(),
     };
     format!("the key-value store {LABEL} failed: {error:?}{advice}")
-}
-
-/// Converts checkpoint parts from the component's WIT type to the storage layer's type.
-pub fn to_storage_parts(parts: Vec<checkpoint::Part>) -> Vec<BundlePart> {
-    parts.into_iter().map(|checkpoint::Part { key, chunk }| BundlePart { key, chunk }).collect()
 }

@@ -17,7 +17,9 @@ fn connecting() -> SessionLink {
 
 fn connecting_to(addresses: BrokerAddresses) -> SessionLink {
     let SessionOptions { names, bounds, inbox_expires_ms, .. } = options();
-    let settings = LinkSettings { addresses, ca: None, names, bounds, name: "NAME".to_owned(), inbox_expires_ms };
+    let (name, hints) = ("NAME".to_owned(), crate::Hints::GENERAL);
+    let settings =
+        LinkSettings { addresses, ca: None, names, bounds, name, inbox_expires_ms, hints, has_nodelay: true };
     let mut link = SessionLink::new(settings, LinkTransport::Library);
     link.connect(BIRTH, 0);
     link

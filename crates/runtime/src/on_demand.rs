@@ -1,0 +1,64 @@
+//! Starts the replica of an instance that runs on demand, and makes it leave when it is idle.
+
+use std::time::Duration;
+
+use dayfly_common::http::HostError;
+use dayfly_common::settings::table;
+use dayfly_common::short::has_due_triggers;
+
+use crate::clock::{now, steady};
+use crate::runtime::{HostRuntime, PendingOperation, new_driver};
+use crate::state::lifecycle::RuntimePhase;
+
+/// How long an idle replica keeps trying to send its writes. They are in the store already.
+const SEND_MAX: Duration = Duration::from_secs(5);
+/// How long triggers can keep an idle replica awake: enough for a webhook call and one retry.
+const TRIGGERS_MAX: Duration = Duration::from_secs(30);
+/// How often an idle replica checks whether its triggers have finished.
+const TRIGGERS_CHECK: Duration = Duration::from_millis(50);
+
+impl HostRuntime {
+    /// Abandons a start before the replica exists. The next request tries again.
+    pub(crate) fn abandon_start(&mut self, reason: &str) {
+        self.log("error", reason);
+        self.link.remote().into_iter().for_each(|link| link.abort());
+        (self.lifecycle.phase, self.link_error, self.storage.announce_at) = (RuntimePhase::Idle, None, None);
+        self.driver = new_driver(&self.settings);
+        while let Some((&id, _)) = self.requests.open.first_key_value() {
+            self.respond(id, HostError::no_replica(reason));
+        }
+    }
+
+    /// Restarts the idle timer, because a request has finished.
+    pub(crate) fn note_activity(&mut self) {
+        if let Some(idle_ms) = self.settings.values.number_given(&table::IDLE_MS) {
+            let idle_at = steady() + Duration::from_millis(idle_ms);
+            self.lifecycle.idle = Some((idle_at, idle_at + TRIGGERS_MAX));
+        }
+    }
+
+    /// Returns when the replica counts as idle.
+    pub(crate) fn idle_at(&self) -> Option<Duration> {
+        let (idle_at, _) = self.lifecycle.idle?;
+        (self.requests.open.is_empty() && self.is_serving()).then_some(idle_at)
+    }
+
+    /// Begins to leave the cluster if the replica is idle, and returns whether it has.
+    pub(crate) fn leave_if_idle(&mut self) -> bool {
+        let is_idle = self.idle_at().is_some_and(|at| at <= steady());
+        let Some((_, at_latest)) = self.lifecycle.idle.take_if(|_| is_idle) else { return false };
+        let is_calling = self.operations.values().any(PendingOperation::is_for_call);
+        if steady() < at_latest && (is_calling || !self.driver.is_quiet() && has_due_triggers(&self.status())) {
+            self.lifecycle.idle = Some((steady() + TRIGGERS_CHECK, at_latest));
+            return false;
+        }
+        self.driver.leave(SEND_MAX, now());
+        true
+    }
+
+    /// Returns whether requests would wait for the store or fail. Waits for the broker do not
+    /// count, because they have their own timeouts.
+    pub fn is_stalled(&self) -> bool {
+        self.storage.announce_at.is_some() || self.lifecycle.phase > RuntimePhase::Running
+    }
+}

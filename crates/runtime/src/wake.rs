@@ -1,0 +1,100 @@
+//! Serves `POST /v1/wake`.
+//!
+//! An instance that runs on demand lives only while a response is open, so it streams a status line
+//! every second. It also has the older route `GET /v1/linger?seconds=N`.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use dayfly_common::http::HostError;
+use dayfly_common::http::wait::UNBUFFERED;
+use dayfly_common::http::wake::{self, STREAM_TYPE, WakeStatus};
+use dayfly_driver::Grant;
+use serde_json::{Value, json};
+
+use crate::clock::{millis, now, steady, wall_ms};
+use crate::message::{PlainResponse, pairs};
+use crate::replica::api::Request;
+use crate::runtime::HostRuntime;
+use crate::state::requests::RequestProgress;
+use crate::wit::Command;
+
+const LINGER_PATH: &str = "/v1/linger";
+const STREAM_SECONDS: RangeInclusive<f64> = 1.0..=3_600.0;
+const LINE_EVERY: Duration = Duration::from_secs(1);
+/// How far beyond the end of a stream the replica announces that it stays awake.
+const ANNOUNCED_MARGIN_MS: u64 = 5_000;
+
+impl HostRuntime {
+    /// Converts a request for `/v1/linger` to one for `/v1/wake`, and rejects a client that cannot
+    /// read a stream.
+    pub(crate) fn prepare_wake_stream(request: &mut Request) -> Result<(), HostError> {
+        if request.path == LINGER_PATH {
+            if request.method != "GET" {
+                let mut error = HostError::bad_method("GET");
+                error.code = "method_not_allowed";
+                return Err(error);
+            }
+            let seconds = request.query.split('&').find_map(|pair| pair.strip_prefix("seconds=")?.parse::<u64>().ok());
+            request.body = json!({ "seconds": seconds }).to_string().into_bytes();
+            (request.method, request.path) = ("POST".to_owned(), wake::PATH.to_owned());
+        } else if request.path == wake::PATH
+            && request.method == "POST"
+            && !pairs(&request.headers).any(|(name, value)| name == "accept" && value.contains(STREAM_TYPE))
+        {
+            // A released `dayfly keep` that cannot read the stream needs a 404 to try `/v1/linger`.
+            let text = format!("on Spin this route responds with a stream: send `accept: {STREAM_TYPE}`");
+            return Err(HostError::new(404, "no_such_path", text));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn serve_wake(&mut self, id: u32, request: &Request) {
+        let seconds = if self.settings.is_on_demand() { STREAM_SECONDS } else { wake::SECONDS };
+        let period = match wake::period(&request.body, seconds) {
+            Ok(period) => period,
+            Err(error) => return self.respond(id, error),
+        };
+        let mut until_ms = wall_ms() + millis(period);
+        if self.settings.is_on_demand() {
+            if self.driver.awake_until_ms() < Some(until_ms) {
+                self.driver.wake(Some(until_ms + ANNOUNCED_MARGIN_MS), now());
+            }
+            return self.open_wake_stream(id, steady() + period);
+        }
+        if self.driver.is_short() {
+            // The replica cannot run beyond the invocation's deadline.
+            until_ms = until_ms.min(self.driver.awake_until_ms().unwrap_or_default());
+            self.driver.grant(Grant { until_ms, quiet_ms: None }, now());
+        }
+        let status = self.wake_status(Some(until_ms), None);
+        self.respond(id, PlainResponse::json(200, &status).with([("dayfly-replica", &self.name)]));
+    }
+
+    fn open_wake_stream(&mut self, id: u32, until: Duration) {
+        let Some(open) = self.requests.open.get_mut(&id) else { return };
+        open.progress = RequestProgress::Waking { until };
+        let complete = if self.driver.is_complete() { "true" } else { "false" };
+        let headers = [("content-type", STREAM_TYPE), ("dayfly-replica", &self.name), ("dayfly-complete", complete)];
+        let head = PlainResponse::new(200, "").with([UNBUFFERED]).with(headers);
+        self.commands.push(Command::OpenStream(open.with_cors(head).into_wit(id)));
+        // The first line follows the announcement.
+        self.requests.set_timer(id, Some(steady() + Duration::from_millis(1)));
+    }
+
+    /// Sends a status line, and ends the stream at `until`.
+    pub(crate) fn continue_wake_stream(&mut self, id: u32, until: Duration) {
+        let mut status = self.wake_status(self.driver.awake_until_ms(), self.lifecycle.bootstrap_time.map(millis));
+        status["connected"] = self.driver.is_linked().into();
+        self.commands.push(Command::WriteStream((id, format!("{status}\n"))));
+        match until.checked_sub(steady()) {
+            Some(left) => self.requests.set_timer(id, Some(steady() + left.min(LINE_EVERY))),
+            None => self.close_stream(id),
+        }
+    }
+
+    fn wake_status(&mut self, awake_until: Option<u64>, filled_ms: Option<u64>) -> Value {
+        let (status, complete) = (self.status(), self.driver.is_complete());
+        WakeStatus { replica: &self.name, complete, awake_until, filled_ms, root: status["root"].as_str() }.to_json()
+    }
+}

@@ -1,0 +1,124 @@
+//! Performs the runtime's commands and reports their results. The loop runs in the task of the
+//! request that started it, and ends when nothing is pending, so that Spin can drop the instance.
+
+use std::future::poll_fn;
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+
+use dayfly_runtime::clock::steady;
+use dayfly_runtime::wit::{Command, Outcome, Turn};
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use spin_sdk::wit_bindgen::yield_async;
+
+use super::clock::sleep_ms;
+use super::connection::{BrokerConnection, SocketEvent};
+use super::instance::SpinInstance;
+use super::{fetch, log, values};
+
+/// The result of something that the loop waited for.
+enum Event {
+    /// A request's task has called the runtime.
+    Called,
+    Completed(u32, Outcome),
+    Socket(SocketEvent),
+    Logged,
+}
+
+struct EventLoop {
+    instance: Rc<SpinInstance>,
+    connection: BrokerConnection,
+    /// The operations in progress, and always one wait for [`Event::Called`].
+    pending: FuturesUnordered<LocalBoxFuture<'static, Event>>,
+    timer: Option<(Duration, LocalBoxFuture<'static, ()>)>,
+}
+
+/// Runs until the runtime has no timer and no operation in progress.
+pub async fn run(instance: Rc<SpinInstance>) {
+    let connection = BrokerConnection::new(instance.broker.clone());
+    let mut this = EventLoop { instance, connection, pending: FuturesUnordered::new(), timer: None };
+    this.handle(Event::Called);
+    loop {
+        let Turn { commands, timeout_ms } = this.instance.runtime.borrow_mut().poll();
+        this.perform(commands);
+        match timeout_ms {
+            None if this.pending.len() == 1 => break,
+            Some(0) => yield_async().await,
+            _ => this.set_timer(timeout_ms),
+        }
+        for event in this.next_events(timeout_ms != Some(0)).await {
+            this.handle(event);
+        }
+    }
+    this.instance.release_event_loop();
+    this.pending.next().await;
+}
+
+impl EventLoop {
+    fn perform(&mut self, commands: Vec<Command>) {
+        let mut lines = Vec::new();
+        for command in commands {
+            match command {
+                Command::Broker(command) => self.connection.perform(command),
+                Command::Respond(response) => self.instance.respond(response, false),
+                Command::OpenStream(response) => self.instance.respond(response, true),
+                Command::WriteStream((id, text)) => self.instance.write_stream(id, &text),
+                Command::CloseStream(id) => self.instance.close_stream(id),
+                Command::Fetch(request) => self.begin(request.id, fetch::send(request)),
+                Command::ReadFile((id, _)) => self.begin(id, async { Err("a Spin guest has no files".to_owned()) }),
+                Command::StoreList(id) => self.begin(id, values::keys()),
+                Command::StoreGet((id, key)) => self.begin(id, values::get(key)),
+                Command::StorePut((id, key, value)) => self.begin(id, values::set(key, value)),
+                Command::StoreDelete((id, key)) => self.begin(id, values::delete(key)),
+                Command::Log((_, line)) | Command::Stopped(Some(line)) => lines.push(line),
+                Command::Started | Command::Ready | Command::Suspended(_) | Command::Stopped(None) => {}
+            }
+        }
+        self.pending.extend(self.connection.take_operations().map(|it| it.map(Event::Socket).boxed_local()));
+        if !lines.is_empty() {
+            self.pending.push(log::write(lines).map(|()| Event::Logged).boxed_local());
+        }
+    }
+
+    fn begin(&self, id: u32, operation: impl Future<Output = Result<Outcome, String>> + 'static) {
+        let completed = move |result: Result<_, _>| Event::Completed(id, result.unwrap_or_else(Outcome::Failed));
+        self.pending.push(operation.map(completed).boxed_local());
+    }
+
+    /// Keeps a timer that expires earlier, because an early `poll` is cheaper than a new timer.
+    fn set_timer(&mut self, timeout_ms: Option<u32>) {
+        let Some(ms) = timeout_ms.map(u64::from) else { return };
+        let due = steady() + Duration::from_millis(ms);
+        if self.timer.as_ref().is_none_or(|(current, _)| due + Duration::from_millis(1) < *current) {
+            self.timer = Some((due, sleep_ms(ms).boxed_local()));
+        }
+    }
+
+    /// Returns the events that are ready. With `waits`, waits for one of them or for the timer.
+    async fn next_events(&mut self, waits: bool) -> Vec<Event> {
+        poll_fn(|context| {
+            let mut events = Vec::new();
+            while let Poll::Ready(Some(event)) = self.pending.poll_next_unpin(context) {
+                events.push(event);
+            }
+            let has_expired = self.timer.take_if(|(_, timer)| timer.poll_unpin(context).is_ready()).is_some();
+            if waits && !has_expired && events.is_empty() { Poll::Pending } else { Poll::Ready(events) }
+        })
+        .await
+    }
+
+    fn handle(&mut self, event: Event) {
+        let mut runtime = self.instance.runtime.borrow_mut();
+        match event {
+            Event::Called => self.pending.push(self.instance.called.wait().map(|()| Event::Called).boxed_local()),
+            Event::Completed(id, outcome) => runtime.complete(id, outcome),
+            Event::Socket(event) => match self.connection.handle(event) {
+                Ok(event) => runtime.report(event.into_iter().collect()),
+                Err(reason) => runtime.fail_connection(reason),
+            },
+            Event::Logged => {}
+        }
+    }
+}
