@@ -1,5 +1,4 @@
-//! An exhaustive model check of folding, the garbage collection of dead writers
-//! (docs/internals/folding.md).
+//! An exhaustive model check of folding (docs/internals/folding.md).
 //!
 //! Three dead writers each have a total in one counter. There are three replicas, and only the
 //! third has received the second writer's total. The first two replicas may each fold, even
@@ -45,11 +44,11 @@ struct ModelSum {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct ModelProposal {
     writers: Set,
-    /// The dead writers' dots that the proposing replica had seen when it proposed to
-    /// garbage-collect `writers`.
+    /// The dead writers' dots that the proposing replica had seen when it proposed to fold
+    /// `writers`.
     seen: Set,
-    /// The replicas that have checked and accepted this proposal to garbage-collect `writers`, and
-    /// have not withdrawn their agreement.
+    /// The replicas that have checked and accepted this proposal to fold `writers`, and have not
+    /// withdrawn their agreement.
     agreed: Set,
 }
 
@@ -64,8 +63,7 @@ enum ModelConnectivity {
 struct FoldingModelState {
     replicas: [ModelChunk; 3],
     third: ModelConnectivity,
-    /// The proposal to garbage-collect the two oldest writers, and the proposal to garbage-collect
-    /// all three.
+    /// The proposal to fold the two oldest writers, and the proposal to fold all three.
     proposals: [Option<ModelProposal>; 2],
     sums: [ModelSum; 2],
     /// Frames in the network, indexed by the constants below. An empty frame has not been sent yet.
@@ -85,8 +83,7 @@ enum FoldingModelAction {
         at: usize,
         frame: usize,
     },
-    /// The replica proposes to garbage-collect some writers, agrees with such a proposal, or
-    /// withdraws it.
+    /// The replica proposes to fold some writers, agrees with such a proposal, or withdraws it.
     CheckProposal {
         at: usize,
         proposal: usize,
@@ -147,8 +144,8 @@ impl ProtocolVariant {
     }
 }
 
-/// Returns the dots of `writers` that the replica has seen. The dot of a garbage-collected writer
-/// counts as seen, although it has left the causal context.
+/// Returns the dots of `writers` that the replica has seen. The dot of a folded writer counts as
+/// seen, although it has left the causal context.
 fn seen_of(replica: ModelChunk, writers: Set) -> Set {
     (replica.seen | Set::from(replica.live & RETIREMENT != 0)) & writers
 }

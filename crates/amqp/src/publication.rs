@@ -14,7 +14,7 @@ pub enum Route<N> {
     Anyone,
     /// The combiner: the replica that currently merges its peers' deltas into one broadcast.
     Combiner,
-    /// The broker log, a stream that retains frames for later replay.
+    /// The broker log.
     Log,
 }
 

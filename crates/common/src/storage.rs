@@ -186,13 +186,13 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         self.known.borrow().values().filter(|value| value.writers.is_none()).count() >= WRITES_MAX
     }
 
-    /// Returns whether a stored checkpoint value contains data of a retired (garbage-collected)
-    /// writer, and so needs rewriting. `retired` calls the component's `folding.retired`.
+    /// Returns whether a stored checkpoint value contains data of a folded writer, and so needs
+    /// rewriting. `retired` calls the component's `folding.retired`.
     pub fn has_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> bool {
         !self.retired_writers(retired).is_empty()
     }
 
-    /// Returns the garbage-collected writers that still appear in the known checkpoint values.
+    /// Returns the folded writers that still appear in the known checkpoint values.
     fn retired_writers(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Writers {
         let named: Writers = self.known.borrow().values().filter_map(|value| value.writers.clone()).flatten().collect();
         retired(&Vec::from_iter(named)).into_iter().collect()
@@ -201,8 +201,8 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
     /// Writes a checkpoint, and returns the number of bytes stored.
     ///
     /// Stores the changes since the last checkpoint, and compacts stored values that are small or
-    /// contain data of a garbage-collected writer. `save` and `retired` call the component's
-    /// `checkpoint.save` and `folding.retired`.
+    /// contain data of a folded writer. `save` and `retired` call the component's `checkpoint.save`
+    /// and `folding.retired`.
     pub async fn bundle(
         &self,
         mut save: impl FnMut(u64) -> SavedParts,

@@ -380,9 +380,9 @@ impl<H: Host> Driver<H> {
         self.has_lost_link = true;
     }
 
-    /// Reports that the broker log (the stream of past broadcasts) may lack data that the replica
-    /// has. This is the case if the log or the replica's previous inbox was missing on connect, or
-    /// if the state was loaded from a checkpoint directory.
+    /// Reports that the broker log may lack data that the replica has. This is the case if the log
+    /// or the replica's previous inbox was missing on connect, or if the state was loaded from a
+    /// checkpoint directory.
     pub fn doubt_log(&mut self) {
         self.log_may_be_lost = true;
         if let Some(short) = &mut self.short {

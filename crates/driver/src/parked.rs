@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 /// In a response, this header means that the request must be retried once the replica holds a lease
-/// (an exclusive claim) on a bounded counter. In the retried request, it identifies that lease.
+/// on a bounded counter. In the retried request, it identifies that lease.
 const HEADER: &str = "dayfly-lease";
 /// Maximum time that a request stays parked. The component ends a wait for a lease much sooner, but
 /// a deletion takes as long as its key is large.
@@ -16,7 +16,7 @@ const PARKED_MAX: Duration = Duration::from_secs(300);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns whether a response with these headers must be withheld, because the request has to wait
-/// for a lease (an exclusive claim) on a bounded counter.
+/// for a lease on a bounded counter.
 ///
 /// If so, the lease header is copied into `request`, which the host then passes to
 /// [`crate::Driver::park`].

@@ -73,7 +73,7 @@ pub async fn probe(objects: &dyn Objects) -> Result<(), CheckpointError> {
 pub(crate) trait ReplicaAccess {
     /// Joins checkpoint parts into the state. Returns the reason if the replica rejected one.
     async fn join(&self, parts: Vec<BundlePart>) -> Result<Option<String>, CheckpointError>;
-    /// Returns the subset of `writers` that have been garbage-collected as dead.
+    /// Returns the subset of `writers` that have been folded.
     async fn retired(&self, writers: Vec<String>) -> Result<Vec<String>, CheckpointError>;
     /// Returns all parts of the state, and the keys of those changed since the last successful
     /// save.

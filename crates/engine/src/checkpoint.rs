@@ -32,8 +32,8 @@ pub trait CheckpointStore: Send + Sync {
         Vec::new()
     }
 
-    /// Removes the parts of dead writers that have been garbage-collected. Parts left behind by an
-    /// error are harmless.
+    /// Removes the parts of dead writers that have been folded. Parts left behind by an error are
+    /// harmless.
     fn remove(&self, _keys: Vec<String>) -> BoxFuture<'_, Result<(), CheckpointError>> {
         Box::pin(async { Ok(()) })
     }

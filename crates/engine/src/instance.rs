@@ -213,23 +213,22 @@ impl Instance {
         self.store.data_mut().has_time_limit = false;
     }
 
-    /// Calls `folding.hold` to prevent the garbage collection of dead writers. Must precede
-    /// [`Self::start`] or [`Self::unpack`]. Does nothing for an older component, which never
-    /// collects them.
+    /// Calls `folding.hold` to prevent folding. Must precede [`Self::start`] or [`Self::unpack`].
+    /// Does nothing for an older component, which never collects them.
     pub fn hold_folding(&mut self) -> Result<(), Lost> {
         let Some(hold) = self.folding_export("hold") else { return Ok(()) };
         self.call(|store, _| hold.typed::<(), ()>(&*store)?.call(store, ()))
     }
 
-    /// Calls `folding.generation`, whose result changes when dead writers are garbage-collected.
-    /// Returns 0 for a component without that feature.
+    /// Calls `folding.generation`, whose result changes when dead writers are folded. Returns 0 for
+    /// a component without that feature.
     pub fn folding_generation(&mut self) -> Result<u64, Lost> {
         let Some(generation) = self.folding_export("generation") else { return Ok(0) };
         self.call(|store, _| Ok(generation.typed::<(), (u64,)>(&*store)?.call(store, ())?.0))
     }
 
     /// Calls `folding.retired`, which returns the checkpoint part keys in `keys` that belong to
-    /// garbage-collected writers.
+    /// folded writers.
     pub fn retired(&mut self, keys: &[String]) -> Result<Vec<String>, Lost> {
         let Some(export) = self.folding_export("retired") else { return Ok(Vec::new()) };
         self.call(|store, _| {

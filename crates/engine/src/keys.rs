@@ -18,8 +18,7 @@ pub struct Keys {
 #[derive(Clone, Debug, ComponentType, Lift)]
 #[component(record)]
 pub struct Pass {
-    /// The request's query string, without the access ticket (a credential passed in the URL) if it
-    /// had one.
+    /// The request's query string, without the access ticket if it had one.
     pub query: String,
     /// Expiry of the access token in milliseconds since the Unix epoch, if it has one.
     pub until: Option<u64>,

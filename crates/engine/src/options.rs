@@ -64,8 +64,7 @@ pub struct ReplicaOptions {
     /// Interval between checkpoints in milliseconds, which bounds the data lost in a crash if no
     /// peer has it. 0 saves only when the replica freezes or leaves.
     pub save_every_ms: u64,
-    /// Whether to stop the cluster from garbage-collecting dead writers while this replica is a
-    /// member.
+    /// Whether to stop the cluster from folding while this replica is a member.
     pub hold_folding: bool,
     /// Webhook configuration for triggers, or `None` to disable webhooks.
     pub calls: Option<Calls>,

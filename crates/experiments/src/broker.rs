@@ -167,8 +167,8 @@ impl ModelBroker {
             let expires = ttl_ms.map(|ms| (now + VirtualMicros(u64::from(ms) * 1_000)).into());
             let message =
                 dayfly_common::memory_broker::QueuedMessage::new(ModelMessage { body, from, route_kind: way }, expires);
-            // The queue of the combiner (the replica that merges all deltas into one broadcast)
-            // never loses a confirmed message, so simulate duplication but no loss on that route.
+            // The queue of the combiner never loses a confirmed message, so simulate duplication
+            // but no loss on that route.
             let loss = if way == ModelRouteKind::Combiner { 0.0 } else { self.settings.loss };
             let arrived = self.queues.publish(&route, &message, now.into(), |_| {
                 let is_lost = self.rng.happens(loss);

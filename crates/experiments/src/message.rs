@@ -27,7 +27,7 @@ pub enum ModelRouteKind {
     One,
     /// To any one replica: repair requests.
     Anyone,
-    /// To the combiner, the replica that merges the deltas of all others into one broadcast.
+    /// To the combiner.
     Combiner,
     /// To the broker log only. This route carries full snapshots of the state.
     Log,

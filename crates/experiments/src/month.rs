@@ -1,5 +1,5 @@
 //! The `month` experiment, which measures state size over weeks of short-lived replicas, with and
-//! without folding (garbage collection of dead writers).
+//! without folding.
 //!
 //! It needs checkpoints and the broker log but no network or platform, so it uses a separate,
 //! smaller model.
@@ -38,7 +38,7 @@ const METRICS: [(&str, &str); 9] = [
 ];
 
 /// The simulated hour against which the last hour's metrics are compared. With default settings,
-/// garbage collection of dead writers has begun by this hour.
+/// folding has begun by this hour.
 const SETTLED_HOUR: u64 = 6;
 
 /// A scenario with a `[month]` table. `scenarios/month.toml` documents the fields.
@@ -70,7 +70,7 @@ struct MonthReport {
     runs: Vec<MonthHistory>,
 }
 
-/// The measurements of one run, with or without folding (garbage collection of dead writers).
+/// The measurements of one run, with or without folding.
 #[derive(Serialize)]
 struct MonthHistory {
     name: &'static str,

@@ -144,8 +144,7 @@ part! {
         /// When more than this many replicas are awake, they send their deltas to one replica (the
         /// combiner), which merges them into one broadcast.
         combine_above: u32 = 32, 0.0..=100_000.0;
-        /// How long the combiner (the replica that merges all deltas into one broadcast) collects
-        /// deltas before sending them, in milliseconds.
+        /// How long the combiner collects deltas before sending them, in milliseconds.
         combine_ms: u32 = 100, 1.0..=60_000.0;
         /// Size limit of the log in which the broker retains broadcasts for replay, in MiB. 0
         /// disables the log.

@@ -237,8 +237,8 @@ fn unicast_to_missing_inbox_is_unroutable() {
         [BrokerOutcome::Confirmed, BrokerOutcome::Unroutable, BrokerOutcome::Confirmed, BrokerOutcome::Unroutable]
     );
     assert_eq!(b.bodies(2), [b"1", b"3"]);
-    // This cluster has no broker log (a stream of all broadcasts), so a frame addressed to the log
-    // is unroutable. The results must still be reported in publishing order.
+    // This cluster has no broker log, so a frame addressed to the log is unroutable. The results
+    // must still be reported in publishing order.
     let outcomes = a.publish_all(vec![(Route::Log, vec![1]), (Route::One("b"), vec![2])]);
     assert_eq!(outcomes, [BrokerOutcome::Unroutable, BrokerOutcome::Confirmed]);
     b.bodies(1);

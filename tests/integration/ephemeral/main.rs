@@ -41,8 +41,8 @@ fn load_and_verify() -> Result<()> {
     let mean_life = MEAN_LIFE_SECONDS.to_string();
     let arguments = ["--replicas", "8", "--regions", "eu,us", "--ephemeral", "--awake", "0.6", "--idle", "2"];
     let lives = ["--mean-life", &mean_life, "--renew", "2", "--seed", "7"];
-    // Hold off garbage collection of dead writers (folding). It would begin after about 25 s, and
-    // change the state digest between two of the final reads.
+    // Hold off folding. It would begin after about 25 s, and change the state digest between two
+    // of the final reads.
     let program = UpProcess::up(&[&arguments[..], &lives[..], &["--hold-folding"]].concat())?;
     let first: BTreeSet<String> = program.all_members(8)?.into_iter().collect();
 

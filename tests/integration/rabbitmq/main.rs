@@ -271,8 +271,8 @@ fn killing_the_combiner_loses_no_writes() {
             let youngest = nodes.len() - 1 - number % 2;
             write(&nodes[youngest], "/v1/data/gcounter/k", r#"{"increment":1}"#)?;
             if number == 100 || number == 200 {
-                // Kill the combiner, the replica that merges all deltas into one broadcast. It is
-                // the oldest node, because the broker delivers the deltas to the first subscriber.
+                // Kill the combiner. It is the oldest node, because the broker delivers the deltas
+                // to the first subscriber.
                 nodes.remove(0).kill()?;
             }
         }

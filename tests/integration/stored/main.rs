@@ -86,8 +86,7 @@ fn open_trials(fixture: &Fixture) -> Vec<Trial> {
         trials.push(trial("export_is_imported", &OpenTime::ALL, open::export));
     }
     if !fixture.is_sealed {
-        // The test of folding (garbage collection of dead writers) waits for about a minute, so
-        // schedule it first.
+        // The test of folding waits for about a minute, so schedule it first.
         trials.insert(0, trial("the_directory_is_folded_and_reopened", &[OpenTime::SameDay], open::folded));
     }
     trials

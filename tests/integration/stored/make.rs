@@ -45,7 +45,7 @@ pub const STORES: [(&str, Make); 6] = [
 /// The smallest allowed size of the broker log.
 const LOG_MIB: u32 = 16;
 /// Seconds for which the cluster waits for a silent replica, short enough that dead writers are
-/// garbage collected within a minute.
+/// folded within a minute.
 const RETENTION: &str = "8";
 /// Long enough for a replica to switch to a new writer id, which it does after a quarter of
 /// `RETENTION`.

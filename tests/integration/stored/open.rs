@@ -113,9 +113,9 @@ pub fn folded(fixture: &Fixture, moment: OpenTime) -> Result<()> {
         ensure!(response.status == 200, "{response:?}");
     }
     let entries = |program: &UpProcess| status(program.url()).map(|status| status.entries - status.folding.entries);
-    // Allow a long wait. After loading old state, a replica postpones garbage collection of dead
-    // writers, in case a peer returns with newer state. The delay is twelve times the timeout for
-    // silent replicas (`--retention`).
+    // Allow a long wait. After loading old state, a replica postpones folding, in case a peer
+    // returns with newer state. The delay is twelve times the timeout for silent replicas
+    // (`--retention`).
     let (before, until) = (entries(&program)?, Instant::now() + 4 * TIMEOUT);
     while entries(&program)? >= before {
         ensure!(Instant::now() < until, "nothing is folded: {:?}", status(program.url())?);

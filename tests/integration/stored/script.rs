@@ -34,8 +34,8 @@ pub enum FixtureStep {
 pub enum FixtureEvent {
     /// Enough time passes for the next write to use a new writer id.
     NextWriter,
-    /// Enough time passes for old writer ids to be garbage collected, and their counter totals
-    /// replaced by one sum.
+    /// Enough time passes for old writer ids to be folded, and their counter totals replaced by one
+    /// sum.
     Fold,
     /// The server shuts down gracefully and starts again.
     Restart,

@@ -82,8 +82,7 @@ impl EarlierComponent {
         Ok(pins.earlier.into_iter().find(|pin| pin.commit == self.commit))
     }
 
-    /// Returns whether the component supports TTLs, idempotency keys, garbage collection of dead
-    /// writers, views and triggers.
+    /// Returns whether the component supports TTLs, idempotency keys, folding, views and triggers.
     ///
     /// Triggers are the newest of these features, so the first call starts a replica and tries to
     /// list its triggers. That call must be made outside a Tokio runtime.

@@ -188,9 +188,9 @@ pub fn stale_replica(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Checks that garbage collection of dead writers in a mixed-version cluster loses no increment of
-/// a counter whose TTL keeps being extended. Also checks that a retry is not counted again after
-/// its original writer was collected.
+/// Checks that folding in a mixed-version cluster loses no increment of a counter whose TTL keeps
+/// being extended. Also checks that a retry is not counted again after its original writer was
+/// collected.
 pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, Config { retention_ms: 6_000, ..config() });

@@ -20,8 +20,7 @@ use crate::load::{CONTENDED, Targets, WorkloadProgress};
 /// A value of `combine_above` (the cluster size above which one replica merges all deltas) that is
 /// high enough for each test replica to broadcast its own deltas.
 pub const DIRECT: u32 = 32;
-/// A `combine_above` value that sends all deltas through the combiner, the replica that merges them
-/// into one broadcast.
+/// A `combine_above` value that sends all deltas through the combiner.
 pub const COMBINED: u32 = 0;
 
 /// Numbers of batches per client. `FEW` makes replicas differ only slightly. `MANY` creates more
@@ -155,8 +154,8 @@ pub fn expire(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Checks that no dead writer is garbage collected (folded) while a replica of an earlier version
-/// is a member, whether awake or frozen.
+/// Checks that no dead writer is folded while a replica of an earlier version is a member, whether
+/// awake or frozen.
 pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     const RETENTION: Duration = Duration::from_secs(6);
     block_on(async {
@@ -287,8 +286,7 @@ pub fn freezes(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Makes each version in turn the combiner, the replica that merges all deltas into one broadcast,
-/// and kills the combiner while clients are writing.
+/// Makes each version in turn the combiner, and kills it while clients are writing.
 pub fn combiners(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, Config { combine_above: COMBINED, ..config() });

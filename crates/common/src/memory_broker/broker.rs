@@ -224,8 +224,7 @@ impl<N: Clone + Ord, B: AsRef<[u8]> + Clone> MemoryBroker<N, B> {
         BrokerOutcome::Confirmed
     }
 
-    /// Enqueues copies of a message in the inbox (private queue) of each replica whose name is
-    /// within `names`.
+    /// Enqueues copies of a message in the inbox of each replica whose name is within `names`.
     fn fan_out(
         &mut self,
         names: impl RangeBounds<N>,

@@ -12,8 +12,8 @@ pub struct MemoryBrokerLimits {
     /// The capacity in bytes of the `anyone` queue, which delivers each message to one arbitrary
     /// replica. When the queue is full, a publish fails, or is unroutable if there is no consumer.
     pub anyone_bytes: usize,
-    /// The capacity in bytes of the queue for the combiner, the replica that merges all deltas into
-    /// one broadcast. Publishing fails while the queue is full.
+    /// The capacity in bytes of the queue for the combiner. Publishing fails while the queue is
+    /// full.
     pub combiner_bytes: usize,
     /// The maximum number of unacknowledged messages per consumer of the shared `anyone` queue,
     /// whose requests any one replica may serve. It is small so that a busy replica does not hold

@@ -76,7 +76,7 @@ settings! {
              Stored data belongs to one cluster";
         NAME: "name", "NAME" [node embedded]
             Name(64), Described("a random name");
-            "The name of the replica and of its inbox (its queue on the broker). If two replicas \
+            "The name of the replica and of its inbox. If two replicas \
              have the same name, the one that starts later takes over the inbox and the other one \
              exits";
         REGION: "region", "NAME" [node lambda spin embedded]
@@ -214,8 +214,8 @@ settings! {
              later";
         FRAME_KIB: "frame-kib", "KIB" [up node lambda spin embedded]
             Number(4, 1_024), Is("64");
-            "The target size of a frame (one message between replicas). An interrupted repair \
-             (anti-entropy transfer) loses at most one frame of progress";
+            "The target size of a frame. An interrupted repair \
+             loses at most one frame of progress";
         REPAIR_KIB: "repair-kib", "KIB" [up node lambda spin embedded]
             Number(4, 16_384), Is("256");
             "How much data one repair (anti-entropy) request may transfer; must be at least \
@@ -234,7 +234,7 @@ settings! {
              instead of N². 0 means always use a combiner";
         COMBINE_MS: "combine-ms", "MS" [up node lambda spin embedded]
             Number(1, 60_000), Is("100");
-            "How long the combiner (the replica that merges writes; see `combine-above`) collects \
+            "How long the combiner collects \
              writes before it broadcasts them. A longer time saves messages. Other replicas then \
              see a write later, but its acknowledgement is not delayed";
         STORE_MIB: "store-mib", "MIB" [up node doctor lambda spin embedded]
@@ -253,7 +253,7 @@ settings! {
              exhausted, writes with such a key get 507. Use the same value in the whole cluster";
         INBOX_MIB: "inbox-mib", "MIB" [up node lambda spin embedded]
             Number(1, 1_024), Is("16");
-            "The size of a replica's inbox (its queue on the broker). A full inbox drops its \
+            "The size of a replica's inbox. A full inbox drops its \
              oldest messages, and the replica later fetches the missing writes from its peers. \
              Use the same value in the whole cluster";
     }
@@ -266,7 +266,7 @@ settings! {
              again. Use the same value in the whole cluster";
         HOLD_FOLDING: "hold-folding", "true|false" [up node lambda spin embedded]
             Switch, Is("false");
-            "Suspend folding (garbage collection of dead writers) in the whole cluster while this \
+            "Suspend folding in the whole cluster while this \
              replica is a member. This allows a rollback to a version without folding, but the \
              state grows with each writer";
         LOG: "log" renamed "broker-log", "true|false" [up node doctor lambda spin embedded]
@@ -325,12 +325,10 @@ settings! {
              until another replica holds it too";
         RENEW needs EPHEMERAL: "renew", "SECONDS" [up]
             Seconds(1.0, 86_400.0), Is("15");
-            "The age at which a replica is no longer woken by the keeper (the scheduler that \
-             keeps replicas alive)";
+            "The age at which a replica is no longer woken by the keeper";
         WAKE_WITHIN needs EPHEMERAL: "wake-within", "SECONDS" [up]
             Seconds(0.1, 86_400.0), Described("half of --idle");
-            "The approximate interval at which each frozen replica is woken by the keeper (the \
-             scheduler that keeps replicas alive)";
+            "The approximate interval at which each frozen replica is woken by the keeper";
         MAX_REPLICAS needs EPHEMERAL: "max-replicas", "N" [up]
             Number(1, 20_000), Described("twice --replicas");
             "The maximum number of replicas to scale up to when all are busy";

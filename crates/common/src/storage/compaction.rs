@@ -67,8 +67,7 @@ pub struct LiveState<'a> {
     /// The size of the unsaved changes, which the caller is about to store whether or not it
     /// compacts.
     pub unsaved_bytes: usize,
-    /// The ids of dead writers that have been garbage collected. Blobs that contain their data are
-    /// outdated.
+    /// The ids of dead writers that have been folded. Blobs that contain their data are outdated.
     pub retired: &'a Writers,
 }
 
@@ -96,7 +95,7 @@ impl<K: Clone + Ord> Compaction<K> {
     pub const FULL: Self = Self { rewrite: Rewrite::All, concatenate: None };
 
     /// Returns a compaction plan if the store holds too many outdated bytes, small blobs that
-    /// should be merged, or data of a garbage-collected writer.
+    /// should be merged, or data of a folded writer.
     pub fn due(tuning: Tuning, blobs: &[Blob<'_, K>], state: &LiveState<'_>) -> Option<Self> {
         let live: usize = state.part_bytes.values().sum();
         let stored: usize = blobs.iter().map(|blob| blob.bytes).sum();

@@ -161,8 +161,7 @@ impl ObjectCatalog {
     pub(super) fn due(&self, listing: &ObjectListing, retired: &Writers) -> Option<Compaction<ObjectName>> {
         let stored = listing.bytes(|name| !self.unread.contains_key(name));
         // Rewrite everything if the store holds less than half of the state's estimated size. In
-        // that case either objects were deleted externally, or the estimate predates a garbage
-        // collection of dead writers.
+        // that case either objects were deleted externally, or the estimate predates a fold.
         let is_short = stored < self.lengths.values().sum::<usize>() / 2;
         if self.replaces_all || is_short {
             return Some(Compaction::FULL);

@@ -42,9 +42,9 @@ pub(super) struct ObjectStoreSession {
     /// Number of cleanups since the store's objects were last listed, not counting those that ran
     /// before the first save after that listing.
     unlisted_rounds: u32,
-    /// The component's garbage collection counter (`folding.generation`) when the store's objects
-    /// were last listed. A change means that dead writers were collected, so the objects must be
-    /// listed again.
+    /// The component's folding counter (`folding.generation`) when the store's objects were last
+    /// listed. A change means that dead writers were collected, so the objects must be listed
+    /// again.
     generation: u64,
 }
 

@@ -48,8 +48,8 @@ pub(super) struct Checkpointer {
     saved_version: u64,
     /// The result of the last save, or `None` before the first.
     outcome: Option<Result<(), CheckpointError>>,
-    /// The component's garbage collection counter (`folding.generation`) when obsolete parts were
-    /// last removed from the store. The counter changes whenever dead writers are collected.
+    /// The component's folding counter (`folding.generation`) when obsolete parts were last removed
+    /// from the store. The counter changes whenever dead writers are collected.
     generation: Option<u64>,
     /// The stored parts that could not be loaded.
     unread: Arc<[CheckpointError]>,
@@ -287,8 +287,8 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Returns a future that stores the changed parts and then removes those of garbage-collected
-    /// writers, or `None` if there is nothing to do.
+    /// Returns a future that stores the changed parts and then removes those of folded writers, or
+    /// `None` if there is nothing to do.
     fn store_parts(
         &mut self,
         component: &mut DrivenInstance,

@@ -204,8 +204,8 @@ async fn bus_log_keeps_newest_messages_within_limit() {
     assert!(matches!(without.read_log().await, Err(BrokerError::Refused(_))));
 }
 
-/// Starts replicas `a` and `b`, and lets `a` receive a write from `b` as the combiner, the replica
-/// that merges all deltas into one broadcast. Only `a` is affected by broker faults.
+/// Starts replicas `a` and `b`, and lets `a` receive a write from `b` as the combiner. Only `a` is
+/// affected by broker faults.
 async fn combine(cluster: &mut OutageCluster) -> (Replica, Replica) {
     cluster.options.config.combine_above = 0;
     cluster.options.config.combine_ms = 100;

@@ -51,9 +51,8 @@ impl<'a> MonthRun<'a> {
     }
 
     /// Simulates one hour, in which every replica is replaced several times, and returns the
-    /// samples. With folding (garbage collection of dead writers), sizes follow a sawtooth, so a
-    /// sample is taken after every round of replacements. Otherwise one is taken in the middle of
-    /// the hour.
+    /// samples. With folding, sizes follow a sawtooth, so a sample is taken after every round of
+    /// replacements. Otherwise one is taken in the middle of the hour.
     pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<MonthSample>> {
         // Bootstrapping dominates the run time, so most new replicas reuse their predecessor's
         // state instead. This matters most without garbage collection: the state then keeps

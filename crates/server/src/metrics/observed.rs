@@ -31,8 +31,7 @@ pub struct StatusMetrics {
     pub dropped: BTreeMap<String, u64>,
     /// The peers whose clock skew from this replica exceeds the tolerance.
     pub clocks_off: Vec<SkewedPeer>,
-    /// Statistics on folding (garbage collection of dead writers), or `None` if the component is
-    /// too old to report them.
+    /// Statistics on folding, or `None` if the component is too old to report them.
     pub folding: Option<FoldingMetrics>,
     /// Statistics on materialized views. `views`, `triggers` and `leases` are `None` if the
     /// component is too old to report them.
@@ -84,8 +83,8 @@ pub struct FoldingMetrics {
     inherited: u64,
 }
 
-/// The reasons for which folding (garbage collection of dead writers) can be blocked. Every reason
-/// is always exported, as 0 or 1, so that an alert can check how long it has applied.
+/// The reasons for which folding can be blocked. Every reason is always exported, as 0 or 1, so
+/// that an alert can check how long it has applied.
 const FOLDING_WAITS: [&str; 6] = ["member", "clock", "repair", "broker", "agreement", "stored_state"];
 
 /// A peer whose clock differs by more than the allowed skew.
