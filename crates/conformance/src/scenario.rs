@@ -25,8 +25,6 @@ pub struct ConformanceScenario {
     pub formerly: Option<String>,
     /// One-line description of the behavior that the scenario checks.
     pub checks: String,
-    /// Ids of the documented guarantees that the scenario covers (see `tests/README.md`).
-    pub proves: Vec<String>,
     /// Name of the file that defines the scenario, without its directory.
     pub file: String,
     /// Default settings for all replicas. A `start` step can override them.
@@ -73,8 +71,6 @@ struct ScenarioTable {
     name: String,
     formerly: Option<String>,
     checks: String,
-    #[serde(default)]
-    proves: Vec<String>,
     #[serde(default)]
     config: ScenarioSettings,
     #[serde(default)]
@@ -150,8 +146,8 @@ fn resolve(mut table: ScenarioTable, file: &str) -> Result<ConformanceScenario> 
         steps.iter().any(|line| line.step.is_assertion()),
         "{name}: no step checks anything, so the scenario cannot fail"
     );
-    let ScenarioTable { formerly, checks, proves, config, one_writer, seeds, .. } = table;
-    Ok(ConformanceScenario { name, formerly, checks, proves, file: file.to_owned(), config, one_writer, seeds, steps })
+    let ScenarioTable { formerly, checks, config, one_writer, seeds, .. } = table;
+    Ok(ConformanceScenario { name, formerly, checks, file: file.to_owned(), config, one_writer, seeds, steps })
 }
 
 fn outline(table: &toml::Table) -> String {
