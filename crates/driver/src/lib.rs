@@ -44,7 +44,8 @@ pub use host::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt, Timestamp};
 pub use messages::{BATCH_BYTES_MAX, BATCH_MESSAGES_MAX};
 pub use parked::{awaits_lease, forget_lease};
 pub use policy::{
-    BootstrapFallback, CONFIRM_MAX, GRANT_MARGIN_MS, Grant, Lease, Policy, SERVED_MS, SETTLE_MAX, SLEEP_MAX,
+    BOOTSTRAP_MS, BootstrapFallback, CONFIRM_MAX, GRANT_MARGIN_MS, Grant, Lease, Policy, SERVED_MS, SETTLE_MAX,
+    SKEW_MS, SLEEP_MAX,
 };
 pub use stall::Watch;
 pub use task::{Action, Task};

@@ -49,6 +49,12 @@ pub struct Grant {
 /// whole database, in milliseconds. That peer may be busy, and a timeout leaves a partial copy.
 pub const SERVED_MS: u32 = 30_000;
 
+/// How long a new replica waits for a peer that is not connected yet, in milliseconds.
+pub const BOOTSTRAP_MS: u32 = 1_000;
+
+/// The clock skew between replicas that hosts assume, in milliseconds.
+pub const SKEW_MS: u64 = 2_000;
+
 /// Where a new replica finds the database if no peer has it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapFallback {

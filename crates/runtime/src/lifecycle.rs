@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dayfly_common::settings::table;
 use dayfly_common::short::has_due_triggers;
-use dayfly_driver::{BootstrapFallback, SETTLE_MAX};
+use dayfly_driver::{BOOTSTRAP_MS, BootstrapFallback, SETTLE_MAX};
 
 use crate::clock::{millis, now, steady, steady_ms, wall_ms};
 use crate::link::ClusterLink;
@@ -13,9 +13,6 @@ use crate::runtime::HostRuntime;
 use crate::settings::grant;
 use crate::state::lifecycle::RuntimePhase;
 use crate::wit::Command;
-
-/// How long a new replica waits for a peer to serve its bootstrap, if none is connected yet.
-const BOOTSTRAP_MS: u32 = 1_000;
 
 impl HostRuntime {
     /// Begins to load the checkpoint, given the number of peers that can serve the bootstrap.

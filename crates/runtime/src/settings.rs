@@ -5,15 +5,13 @@ use std::time::Duration;
 use dayfly_common::http::confirm::{ConfirmRules, Confirmation};
 use dayfly_common::settings::{ProviderSettings, ReplicaSettings, SettingValues, table};
 use dayfly_common::short::ShortSettings;
-use dayfly_driver::{CONFIRM_MAX, GRANT_MARGIN_MS, Grant, Lease, Policy, SETTLE_MAX};
+use dayfly_driver::{CONFIRM_MAX, GRANT_MARGIN_MS, Grant, Lease, Policy, SETTLE_MAX, SKEW_MS};
 
 use crate::clock::{millis, wall_ms};
 use crate::credentials::CredentialSource;
 use crate::replica::lifecycle::Config;
 use crate::wit::Transport;
 
-/// Assumed maximum clock skew between replicas.
-const SKEW_MS: u64 = 2_000;
 /// How long the replica may run for its start, or for a request outside an invocation.
 const IMPLICIT_GRANT_MS: u64 = 10_000;
 
