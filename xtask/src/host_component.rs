@@ -1,4 +1,4 @@
-//! Builds the host component (`wit/runtime`), which imports the replica and exports the host logic.
+//! Builds the runtime component (`wit/runtime`), which exports the logic of a host.
 
 use anyhow::Result;
 

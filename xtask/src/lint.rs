@@ -80,7 +80,7 @@ fn outside_the_test_build(workspace: &Workspace, toolchain: &Toolchain) -> Resul
     guests(workspace, toolchain)
 }
 
-/// Runs clippy on the Spin guest and the host component. It reuses their dependencies, which
+/// Runs clippy on the Spin guest and the runtime component. It reuses their dependencies, which
 /// `cargo clippy` would check again. Skipped with Debian's toolchain, which lacks clippy.
 fn guests(workspace: &Workspace, toolchain: &Toolchain) -> Result<()> {
     if !matches!(toolchain, Toolchain::Rustup { .. }) {

@@ -1,4 +1,4 @@
-//! The host component, which exports the host runtime through `wit/runtime`.
+//! The runtime component, which exports the host runtime through `wit/runtime`.
 
 // Native linkers reject the WIT export names. Native builds serve only lints and unit tests.
 #![cfg_attr(not(target_family = "wasm"), allow(dead_code))]

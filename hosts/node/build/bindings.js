@@ -27,7 +27,7 @@ const REWRITES = [
 const SPAN_METHODS = { readString: "span", readBytes: "span", writeString: "writeSpan", writeBytes: "copySpan" };
 const useSpans = (/** @type {string} */ code) => code.replace(/(?<=guest\.)\w+/g, (name) => SPAN_METHODS[name] ?? name);
 
-/** The link consists of the host component's imports (trampolines) and the replica's exports. */
+/** The link consists of the runtime component's imports (trampolines) and the replica's exports. */
 const LINK_REWRITES = {
   host: [[/^ {4}function trampoline.*?^ {4}}/gms, useSpans]],
   replica: [

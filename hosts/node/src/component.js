@@ -1,4 +1,4 @@
-// Instantiates the replica and the host component, and links them in JavaScript. Composing them
+// Instantiates the replica and the runtime component, and links them in JavaScript. Composing them
 // ahead of time would need WebAssembly's multiple memories, which Node 20 lacks.
 
 import { readFileSync } from "node:fs";

@@ -13,7 +13,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout } from "node:timers/promises";
 
-/** The name of a holder's socket. The host component ignores names that start with a dot. */
+/** The name of a holder's socket. The runtime component ignores names that start with a dot. */
 const SOCKET = /^\.dayfly-(shared|sole)-(\d+)-[0-9a-f]{8}$/;
 /** Leaves room for a socket's name. A longer path than 103 bytes could be silently truncated. */
 const DIRECTORY_BYTES_MAX = 68;

@@ -1,4 +1,4 @@
-// The event loop around the host component, which makes all decisions (wit/runtime/runtime.wit).
+// The event loop around the runtime component, which makes all decisions (wit/runtime/runtime.wit).
 
 import { EventEmitter } from "node:events";
 import { resolve } from "node:path";
@@ -232,7 +232,7 @@ export class Host extends EventEmitter {
       case "stopped":
         return this.#stop(val);
       default:
-        return this.#stop(`the host component sent the unknown command ${tag}`);
+        return this.#stop(`the runtime component sent the unknown command ${tag}`);
     }
   }
 

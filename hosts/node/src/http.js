@@ -1,4 +1,4 @@
-// Serves the HTTP API with node:http. The host component checks tokens, origins and host names.
+// Serves the HTTP API with node:http. The runtime component checks tokens, origins and host names.
 
 import { once } from "node:events";
 import { createServer, STATUS_CODES } from "node:http";

@@ -1,4 +1,4 @@
-// Reports invocations to the host component on AWS Lambda, which freezes the process as soon as the
+// Reports invocations to the runtime on AWS Lambda, which freezes the process as soon as the
 // handler's promise resolves. The component decides when the replica wakes and suspends.
 
 import { setImmediate } from "node:timers/promises";

@@ -1,4 +1,4 @@
-// The file and HTTP operations that the host component requests.
+// The file and HTTP operations that the runtime component requests.
 
 import { randomUUID } from "node:crypto";
 import { lstat, mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";

@@ -1,4 +1,4 @@
-// Splits the options of `connect` between the client and the host component, which validate them.
+// Splits the options of `connect` between the client and the runtime, which validate them.
 
 import { checkOptions } from "../generated/client/src/error.js";
 

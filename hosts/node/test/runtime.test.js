@@ -1,4 +1,4 @@
-// Tests the host component through wit/runtime/runtime.wit, with the real replica in virtual time.
+// Tests the runtime component through its WIT interface, with the real replica in virtual time.
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, sign } from "node:crypto";

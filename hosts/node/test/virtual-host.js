@@ -23,7 +23,7 @@ const compile = (/** @type {string} */ file) =>
 
 export class VirtualHost {
   nowMs = 1_800_000_000_000;
-  /** The names of the imports that the host component has called. @type {string[]} */
+  /** The names of the imports that the runtime component has called. @type {string[]} */
   calls = [];
   /** The commands that this host leaves to the test. @type {{tag: string, val: any}[]} */
   commands = [];

@@ -1,7 +1,9 @@
 //! Tests host support for event streams, long polls, retried writes, triggers and bounded counters,
 //! using the real binaries, RabbitMQ and loopback webhook servers.
 
+mod all_hosts;
 mod bounded_counter;
+mod errors;
 mod hook;
 mod hosts;
 mod idempotency;

@@ -81,7 +81,7 @@ impl<'a> OtherHosts<'a> {
         Ok(())
     }
 
-    /// Builds and checks the Spin applications and the host component, and builds the Node.js host.
+    /// Builds and checks the Spin applications and the runtime component, and builds the Node host.
     pub(super) fn build_guests(
         &mut self,
         toolchain: &Toolchain,

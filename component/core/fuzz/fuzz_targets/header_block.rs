@@ -1,9 +1,9 @@
-//! Fuzzes the header parser of the host component. Parsed headers must survive a round trip.
+//! Fuzzes the header parser of the host runtime. Parsed headers must survive a round trip.
 
 #![no_main]
 
-// The module is included by path, because the host component is not a Rust library.
-#[path = "../../../host/src/header_block.rs"]
+// The module is included by path, because the runtime does not export the formatter.
+#[path = "../../../../crates/runtime/src/header_block.rs"]
 mod header_block;
 
 use header_block::{format_headers, parse_headers};

@@ -6,7 +6,7 @@ use super::SettingKind;
 pub const LAMBDA: &str = "lambda";
 /// The name that identifies the Spin host in [`Setting::users`].
 pub const SPIN: &str = "spin";
-/// The name that identifies the host component, which `dayfly-embedded` runs, in
+/// The name that identifies the runtime component, which `dayfly-embedded` runs, in
 /// [`Setting::users`].
 pub const EMBEDDED: &str = "embedded";
 /// The name that stands for all subcommands of the `dayfly` binary when settings are selected by
