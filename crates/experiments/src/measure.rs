@@ -181,7 +181,7 @@ pub struct Interval {
     pub published: Flow,
     pub delivered: Flow,
     /// The part of `delivered` that was not broadcast but sent to a single replica, named or
-    /// arbitrary. This is anti-entropy and bootstrap traffic.
+    /// arbitrary. This is repair and bootstrap traffic.
     pub repair: Flow,
     #[serde(default)]
     pub delivered_bytes: BTreeMap<String, u64>,

@@ -18,8 +18,7 @@ impl ModelNodeId {
 }
 
 /// The kind of destination of a frame. Hosts cannot decode frames, so the metrics classify them by
-/// destination: every frame for a single replica (`One` or `Anyone`) counts as anti-entropy
-/// traffic.
+/// destination: every frame for a single replica (`One` or `Anyone`) counts as repair traffic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ModelRouteKind {
     Everyone,

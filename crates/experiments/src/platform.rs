@@ -1,5 +1,4 @@
-//! The simulated platform, which starts, invokes and kills replicas. It includes the keeper, which
-//! wakes frozen replicas and replaces dead ones.
+//! The simulated platform, which starts, invokes and kills replicas. It includes the keeper.
 
 mod bill;
 mod frozen_time;

@@ -183,8 +183,8 @@ pub fn report(run: &mut CompletedRun, note: Option<&str>) -> anyhow::Result<Expe
         ("delivered_to_others", others),
     ];
     if run.scenario.active_overlay().is_none() {
-        // This metric counts every message addressed to a single replica as anti-entropy traffic.
-        // In a gossip topology, ordinary deltas are also addressed to single replicas and would be
+        // This metric counts every message addressed to a single replica as repair traffic. In a
+        // gossip topology, ordinary deltas are also addressed to single replicas and would be
         // miscounted, so the metric is omitted there.
         flows.push((
             "repair_delivered",

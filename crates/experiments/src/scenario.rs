@@ -134,23 +134,22 @@ part! {
         skew_ms: u64 = 2_000, 0.0..=60_000.0;
         /// How long writes are collected before they are sent as one message, in milliseconds.
         burst_ms: u32 = 5, 0.0..=1_000.0;
-        /// Maximum amount of data fetched by one anti-entropy request, in KiB.
+        /// Maximum amount of data fetched by one repair request, in KiB.
         repair_kib: u32 = 256;
         /// How long a new replica waits for a bootstrap response, in milliseconds. The cluster's
         /// first replica does not bootstrap.
         bootstrap_ms: u32 = 1_000, 1.0..=60_000.0;
         /// Size limit of each replica's in-memory data, in MiB.
         store_mib: u64 = 64, 1.0..=1_024.0;
-        /// When more than this many replicas are awake, they send their deltas to one replica (the
-        /// combiner), which merges them into one broadcast.
+        /// When more than this many replicas are awake, they send their deltas to the combiner.
         combine_above: u32 = 32, 0.0..=100_000.0;
         /// How long the combiner collects deltas before sending them, in milliseconds.
         combine_ms: u32 = 100, 1.0..=60_000.0;
         /// Size limit of the log in which the broker retains broadcasts for replay, in MiB. 0
         /// disables the log.
         log_mib: u64 = 0;
-        /// How long a long-running replica promises its peers to stay awake, in seconds. It renews
-        /// the promise after half this time.
+        /// The awake period of a long-running replica, in seconds. It is renewed after half this
+        /// time.
         lease_s: f64 = 60.0, 1.0..=3_600.0;
         /// Memory limit per instance, in MiB. Defaults to four times `store_mib`.
         memory_mib: Option<u64> = None;
@@ -206,8 +205,7 @@ part! {
         /// Capacity of the shared queue for requests that any one replica may serve, in KiB.
         /// Publishing to a full queue fails.
         anyone_kib: u64 = 4 << 10, 1.0..=16_777_216.0;
-        /// Capacity of the queue of deltas waiting to be merged into one broadcast by the combiner
-        /// replica, in KiB. Publishing to a full queue fails.
+        /// Capacity of the `combiner` queue, in KiB. Publishing to a full queue fails.
         combiner_kib: u64 = 64 << 10, 1.0..=16_777_216.0;
         /// Maximum number of unacknowledged messages per consumer.
         prefetch: u32 = 4_096, 1.0..=65_535.0;

@@ -7,8 +7,7 @@ use std::time::Duration;
 pub enum DisseminationMode {
     /// Each replica publishes its frames to all others.
     Direct,
-    /// Each replica sends its deltas to one replica, the combiner, which joins and broadcasts them
-    /// periodically.
+    /// Each replica sends its deltas to the combiner.
     Combined {
         /// The interval between broadcasts of the joined deltas, in milliseconds
         /// (`config.combine-ms`).

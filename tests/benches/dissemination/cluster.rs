@@ -22,8 +22,8 @@ use crate::observer::{DeliveryObserver, ObservedBroker};
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum time for a cluster to become ready.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a replica announces that it will keep running. This is long enough that it never
-/// repeats the announcement during a measurement, which would count as write traffic.
+/// The awake period. It is long enough that no replica renews it during a measurement, which would
+/// count as write traffic.
 const AWAKE_PERIOD_MS: u64 = 3_600_000;
 
 /// A running cluster.

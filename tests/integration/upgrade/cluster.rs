@@ -22,9 +22,8 @@ use crate::earlier::EarlierComponent;
 const POLL: Duration = Duration::from_millis(20);
 const CLUSTER: &str = "upgrade";
 const INBOX_BYTES: usize = 64 << 20;
-/// How long a replica promises its peers to keep running. The time is short for two reasons:
-/// heartbeats, which reveal lost frames, are sent at half this interval, and a killed replica
-/// appears to be running until the time is up.
+/// The awake period. It is short for two reasons: heartbeats, which reveal lost frames, are sent at
+/// half this interval, and a killed replica appears to be running until the time is up.
 const AWAKE_PERIOD_MS: u64 = 6_000;
 
 /// The version of the component that a replica runs.
@@ -61,7 +60,7 @@ impl Side {
 pub struct CommonStatus {
     /// Whether the replica has finished bootstrapping.
     pub complete: bool,
-    /// Statistics on the replica's work as combiner, which merges all deltas into one broadcast.
+    /// Statistics on the replica's work as combiner.
     pub combining: CombiningStatusFields,
     /// The broker log's status, as this replica reports it.
     pub log: LogStatusFields,
@@ -87,8 +86,8 @@ impl CommonStatus {
 /// Maps each key, as (type, name), to its value.
 pub type Contents = BTreeMap<(String, String), Value>;
 
-/// Returns the default configuration of these tests. The frame size limit is low, so that
-/// anti-entropy responses span many frames.
+/// Returns the default configuration of these tests. The frame size limit is low, so that repair
+/// responses span many frames.
 pub fn config() -> Config {
     Config { frame_bytes: 8 << 10, repair_bytes: 32 << 10, burst_ms: 2, combine_ms: 20, ..default_config(CLUSTER) }
 }
@@ -217,9 +216,9 @@ impl<'e> MixedCluster<'e> {
         serde_json::from_value(body).context("the status does not match docs/reference/http-api.md")
     }
 
-    /// Returns the number of anti-entropy requests sent in the compact format. A replica of the
-    /// earlier version drops these because it cannot decode them, and the sender then repeats the
-    /// request in the full format.
+    /// Returns the number of repair requests sent in the compact format. A replica of the earlier
+    /// version drops these because it cannot decode them, and the sender then repeats the request
+    /// in the full format.
     fn count_fast_path_requests(&self) -> u64 {
         let present = self.running.values().filter(|running| running.side == Side::Current);
         let from_running: usize = present.map(|running| self.count(&running.replica, "fast-path request")).sum();

@@ -24,8 +24,7 @@ pub const DIRECT: u32 = 32;
 pub const COMBINED: u32 = 0;
 
 /// Numbers of batches per client. `FEW` makes replicas differ only slightly. `MANY` creates more
-/// dots than fit in one frame, or in the compact summary from which anti-entropy computes
-/// differences.
+/// dots than fit in one frame, or in a sketch.
 const FEW: u64 = 3;
 const MANY: u64 = 60;
 /// How long clients write between two steps of an upgrade.
@@ -154,8 +153,8 @@ pub fn expire(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Checks that no dead writer is folded while a replica of an earlier version is a member, whether
-/// awake or frozen.
+/// Checks that no dead writer is garbage collected (folded) while a replica of an earlier version
+/// is a member, whether awake or frozen.
 pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     const RETENTION: Duration = Duration::from_secs(6);
     block_on(async {
@@ -286,7 +285,7 @@ pub fn freezes(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Makes each version in turn the combiner, and kills it while clients are writing.
+/// Makes each version in turn the combiner, and kills the combiner while clients are writing.
 pub fn combiners(earlier: &EarlierComponent) -> Result<()> {
     block_on(async {
         let mut cluster = MixedCluster::new(earlier, Config { combine_above: COMBINED, ..config() });

@@ -111,8 +111,8 @@ pub enum DivergenceKind {
 /// Runs repair between two replicas whose copies of `set` differ in `differences` scattered
 /// entries. Returns the repair traffic.
 pub fn reconcile(set: BulkSet, kind: DivergenceKind, differences: u64) -> Result<RepairTraffic> {
-    // Keep garbage collection of dead writers (`folds`) enabled, as by default. Disabling it would
-    // add a flag to every frame and distort the byte counts.
+    // Keep folding enabled, as by default. Disabling it would add a flag to every frame and distort
+    // the byte counts.
     let mut cluster = SimCluster::new(1, SimPlan { folds: true, ..SimPlan::fault_free() }, &CoreFactory);
     let none = BTreeSet::new();
     let half = differences / 2;

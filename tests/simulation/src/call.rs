@@ -121,8 +121,8 @@ impl SimCluster<'_> {
         Ok(effects)
     }
 
-    /// Notifies a node that it is about to be frozen. The node also stops consuming the queue of
-    /// deltas to merge into one broadcast, so that another replica takes over the merging.
+    /// Notifies a node that it is about to be frozen. The node also stops consuming the `combiner`
+    /// queue, so that another replica takes over.
     pub fn suspend(&mut self, id: SimNodeId) -> Result<()> {
         self.log(|| format!("{} is suspended", self.node(id).name));
         let effects = self.call(id, "suspend", |instance, now| instance.suspend(now))?;

@@ -88,8 +88,8 @@ impl SimCluster<'_> {
         self.captured().into_iter().filter(is_other).count()
     }
 
-    /// Measures the anti-entropy traffic since [`Self::start_capture`]. If `of` names a node,
-    /// counts only the exchanges that this node started.
+    /// Measures the repair traffic since [`Self::start_capture`]. If `of` names a node, counts only
+    /// the exchanges that this node started.
     pub fn repairs(&self, of: Option<SimNodeId>) -> RepairTraffic {
         let mut count = RepairTraffic::default();
         let mut sessions = BTreeSet::new();

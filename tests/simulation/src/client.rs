@@ -235,8 +235,8 @@ impl SimCluster<'_> {
 
     /// Returns whether a replica always learns of a write's removals together with the write's dot.
     /// This holds if the run has no lost or reordered frames, kills, checkpoints or merging of
-    /// deltas. Otherwise the dot can arrive first, in an anti-entropy response or in a later write
-    /// that removed it.
+    /// deltas. Otherwise the dot can arrive first, in a repair response or in a later write that
+    /// removed it.
     fn has_causal_delivery(&self) -> bool {
         let plan = &self.plan;
         let is_orderly = plan.loss == 0 && plan.lateness == 0 && plan.failure == 0 && self.broker.counts().dropped == 0;

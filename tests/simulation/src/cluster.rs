@@ -94,7 +94,7 @@ pub struct SimCluster<'m> {
     /// The simulated clients and their sessions.
     pub client: SimClients,
     /// Checks each call against the reference model. `None` if the model cannot follow the run,
-    /// because dead writers are garbage-collected or the replicas' stores are not accessible.
+    /// because writers are folded or the replicas' stores are not accessible.
     pub oracle: Option<SimOracle>,
     /// A hash of all calls so far, used to check determinism.
     pub trace: RunTrace,
@@ -108,8 +108,7 @@ pub struct SimCluster<'m> {
     pub confirmed: Option<BTreeMap<(SimNodeId, FrameId), u64>>,
     /// Every saved version of each checkpoint part, oldest first, by part key.
     pub checkpoint: BTreeMap<String, Vec<Vec<u8>>>,
-    /// The times until which each replica has promised its peers to keep running, keyed by replica
-    /// name and incarnation (which changes on restart).
+    /// The ends of the awake periods that each replica has announced, by name and incarnation.
     pub announced: BTreeMap<(String, u64), BTreeSet<u64>>,
     /// The broker log's latest snapshot and the number of bytes logged after it, taken from the
     /// most up-to-date report in any published frame.
@@ -289,8 +288,7 @@ impl<'m> SimCluster<'m> {
         without_ttl.map(|message| message.body.clone()).collect()
     }
 
-    /// Returns the deltas queued for the combiner (the replica that merges them into one
-    /// broadcast), including delivered but unacknowledged ones.
+    /// Returns the shares queued for the combiner, including delivered but unacknowledged ones.
     pub fn pending_shares(&self) -> impl Iterator<Item = &Rc<[u8]>> + '_ {
         let (waiting, taken) = (self.broker.waiting(Source::Combiner), self.broker.taken(Source::Combiner));
         waiting.chain(taken).map(|message| &message.body)

@@ -167,8 +167,8 @@ impl SimCluster<'_> {
         Ok(())
     }
 
-    /// Acknowledges to the broker the deltas that this node has consumed for merging into one
-    /// broadcast. Covers only those among the first `done_with` frames that the node received.
+    /// Acknowledges to the broker the shares that this node has consumed. Covers only those among
+    /// the first `done_with` frames that the node received.
     fn acknowledge(&mut self, id: SimNodeId, done_with: u64) -> Result<()> {
         let now = self.time();
         let node = &mut self.nodes[id.0];
@@ -207,8 +207,7 @@ impl SimCluster<'_> {
         self.schedule_polls();
     }
 
-    /// Starts or stops the node's consumer on the `combiner` queue, whose active consumer merges
-    /// all deltas into one broadcast.
+    /// Starts or stops the node's consumer on the `combiner` queue.
     pub(super) fn set_combining(&mut self, id: SimNodeId, combines: bool) {
         self.broker.serve(&self.nodes[id.0].name, Source::Combiner, combines, self.time());
         self.schedule_polls();

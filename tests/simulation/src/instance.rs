@@ -53,7 +53,7 @@ pub trait SimInstance {
         interval_ms: u32,
     ) -> Result<Result<Effects, String>>;
 
-    /// Calls the `folding.hold` export, which disables garbage collection of dead writers.
+    /// Calls the `folding.hold` export, which disables folding.
     fn hold_folding(&mut self) -> Result<()>;
 
     /// Reports a new connection to the broker, if the instance supports that.

@@ -49,9 +49,8 @@ pub struct SimNode {
     pub tick_at: Option<Timestamp>,
     /// Incremented whenever the tick is rescheduled, so that stale tick events can be ignored.
     pub timer_generation: u64,
-    /// Whether the replica wants to consume the queue that all replicas share, which carries new
-    /// replicas' requests for a copy of the database. Tests take this as the sign that the replica
-    /// has its own full copy.
+    /// Whether the replica wants to consume the `anyone` queue. Tests take this as the sign that
+    /// the replica is complete.
     pub serve_anyone: bool,
     /// Whether the replica reported in its latest call that it has no pending work.
     pub quiet: bool,
@@ -67,9 +66,8 @@ pub struct SimNode {
     pub late_receipts: Vec<Receipt>,
     /// Number of frames passed to `receive` since the node started.
     pub received: u64,
-    /// Deltas that this node has consumed from the broker to merge into one broadcast, but not yet
-    /// acknowledged. Each is paired with its position in the sequence of all frames that the node
-    /// has received.
+    /// Shares that this node has consumed but not yet acknowledged. Each is paired with its
+    /// position in the sequence of all frames that the node has received.
     pub unacked_shares: VecDeque<(u64, MemoryDelivery<Rc<[u8]>>)>,
     /// Whether the node has lost its broker connection and not reconnected yet.
     pub is_detached: bool,

@@ -26,8 +26,8 @@ use super::value;
 struct NodeModel {
     view: ExpectedState,
     writer: Option<WriterId>,
-    /// Dots that anti-entropy responses marked as removed. The replica may apply these removals
-    /// later, so the model applies each one only after the replica's store has.
+    /// Dots that repair responses marked as removed. The replica may apply these removals later, so
+    /// the model applies each one only after the replica's store has.
     deferred_removals: BTreeSet<Dot>,
     /// Indexes into the write history of the writes that the node has not yet sent in any frame.
     unsent_writes: Vec<usize>,
@@ -40,15 +40,14 @@ struct NodeModel {
     /// The state that the replica discarded after being frozen for longer than the cluster waits
     /// for a silent replica. The replica restores this state if no peer has a copy of the database.
     before_reset: Option<ExpectedState>,
-    /// The dots that the node sent to the combiner, the replica that merges all deltas into one
-    /// broadcast. The node may broadcast them directly if the combiner does not.
+    /// The dots that the node sent to the combiner. The node may broadcast them directly if the
+    /// combiner does not.
     shared: BTreeSet<Dot>,
     /// For each frame, the writes that are acknowledged once the frame is confirmed.
     awaited: BTreeMap<FrameId, Vec<usize>>,
     /// The ids of all frames that the node has emitted, to check that none is reused.
     emitted: BTreeSet<FrameId>,
-    /// The deltas that this node has received from peers to merge into one broadcast, and its
-    /// broadcasts of them.
+    /// The shares that this node has received, and its broadcasts of them.
     shares: CombinerModel,
     /// The recipient of each frame that was addressed to a single replica.
     addressed: BTreeMap<FrameId, String>,
@@ -57,11 +56,10 @@ struct NodeModel {
     gone: BTreeSet<String>,
     /// Broadcasts that the node could not decode, because they carry only a prefix of each writer
     /// id and the node could not identify the writers. The node merges them later or receives their
-    /// contents through anti-entropy.
+    /// contents through repair.
     unresolved: Vec<Rc<[u8]>>,
-    /// The sender's state for each anti-entropy frame just received in the compact format. The
-    /// oracle cannot decode that format, so it accepts any change that agrees with the sender's
-    /// state.
+    /// The sender's state for each repair frame just received in the compact format. The oracle
+    /// cannot decode that format, so it accepts any change that agrees with the sender's state.
     fast_path_states: Vec<Rc<ExpectedState>>,
     /// Number of calls since the last full comparison with the store.
     unchecked: u32,
@@ -98,9 +96,9 @@ pub struct SimOracle {
     /// The full contents of broadcasts that carry only a prefix of each writer id, keyed by the
     /// encoded frame. Recorded at the sender, because a receiver may not know the full ids.
     expanded: BTreeMap<Vec<u8>, Chunk>,
-    /// The sender's state for each anti-entropy frame in the compact format, keyed by the encoded
-    /// frame. Only the sender and the recipient can decode that format, so the oracle uses the
-    /// sender's state in place of the frame's contents.
+    /// The sender's state for each repair frame in the compact format, keyed by the encoded frame.
+    /// Only the sender and the recipient can decode that format, so the oracle uses the sender's
+    /// state in place of the frame's contents.
     fast_path_states: BTreeMap<Vec<u8>, Rc<ExpectedState>>,
     /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
     /// writes.
@@ -252,9 +250,8 @@ impl SimOracle {
         Ok(())
     }
 
-    /// Checks that a share (a delta queued for merging into one broadcast) is acknowledged only
-    /// after the broker has confirmed a broadcast of all its dots. Otherwise a crash could lose the
-    /// share.
+    /// Checks that a share is acknowledged only after the broker has confirmed a broadcast of all
+    /// its dots. Otherwise a crash could lose the share.
     pub fn acknowledged(&self, body: &[u8], cluster: &str) -> Result<()> {
         let frame = Frame::decode(body, cluster).map_err(|error| anyhow::anyhow!("invalid share: {error:?}"))?;
         let FrameBody::Share(chunk) = &frame.body else { return Ok(()) };
@@ -713,8 +710,8 @@ impl SimOracle {
         };
         let context_dots = context_dots(chunk);
         // Detect a broadcast that merges only peers' deltas. A peer may have fetched this node's
-        // unsent writes through anti-entropy, so the dots of those writes can appear in the peer's
-        // delta. Forwarding that delta does not count as sending the writes.
+        // unsent writes through repair, so the dots of those writes can appear in the peer's delta.
+        // Forwarding that delta does not count as sending the writes.
         let is_others = combines
             && again.is_none()
             && !node_model.awaited.contains_key(&frame.id)

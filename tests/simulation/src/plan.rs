@@ -23,7 +23,7 @@ pub struct SimPlan {
     /// Whether clients delete keys and remove map fields.
     pub deletes: bool,
     /// Whether clients mostly write counters. This exercises the compact encoding that counters get
-    /// when several replicas' deltas are merged into one broadcast.
+    /// in the combiner's broadcasts.
     pub counts: bool,
     /// Mean interval between platform actions, such as starting or freezing a node.
     pub platform_ms: u64,
@@ -59,14 +59,14 @@ pub struct SimPlan {
     pub confirm_ms: u64,
     /// Capacity of each inbox, in bytes.
     pub inbox_bytes: usize,
-    /// The running time that a replica announces to its peers each time it is woken.
+    /// The length of each awake period.
     pub awake_ms: u64,
     /// Maximum number of frames per call to `receive`.
     pub batch: u64,
     /// Maximum delay before a host polls its inbox.
     pub poll_ms: u64,
-    /// Whether the ids of dead writers are garbage-collected. The reference model tracks every dot
-    /// and cannot represent this, so such runs are not checked against it.
+    /// Whether folding is enabled. The reference model tracks every dot and cannot represent this,
+    /// so such runs are not checked against it.
     pub folds: bool,
     /// Whether the broker provides the guarantees that bounded counters need: it keeps each
     /// sender's frames in order, and confirms a frame only once it is in every inbox. Hosts then
@@ -180,8 +180,7 @@ impl SimPlan {
         }
     }
 
-    /// Returns whether the cluster can grow large enough to send its deltas through a combiner, the
-    /// replica that merges them into one broadcast.
+    /// Returns whether the cluster can grow large enough to send its deltas through a combiner.
     pub fn combines(&self) -> bool {
         (self.config.combine_above as usize) < self.nodes_max
     }

@@ -270,7 +270,7 @@ impl SimCluster<'_> {
     }
 
     /// Kills all nodes, and checks that the broker still has every confirmed write, either in its
-    /// log or in the queue of deltas that await merging.
+    /// log or in the `combiner` queue.
     pub fn kill_all(&mut self) -> Result<()> {
         let dying = self.living();
         dying.iter().for_each(|id| self.kill(*id));

@@ -1,6 +1,5 @@
-//! The oracle's model of the combiner, the replica that merges its peers' deltas (shares) into one
-//! broadcast (a combined frame). That frame does not list its shares, so the model checks that it
-//! equals the join of some prefix of the pending shares.
+//! The oracle's model of the combiner. A combined frame does not list its shares, so the model
+//! checks that it equals the join of some prefix of the pending shares.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -11,8 +10,7 @@ use dayfly_core::effect::{Frame, FrameId};
 
 use super::oracle::context_dots;
 
-/// The deltas (shares) that one replica has received for merging, and the merged frames that it has
-/// broadcast.
+/// The shares that one replica has received, and the combined frames that it has broadcast.
 #[derive(Clone, Debug, Default)]
 pub struct CombinerModel {
     /// The received deltas that may not have been forwarded yet, in arrival order. Each is stored

@@ -219,8 +219,8 @@ fn set_all(cluster: &mut SimCluster<'_>, id: SimNodeId, names: &[String], value:
 #[test]
 fn interrupted_repair_never_leaves_a_register_empty() {
     let mut partial_runs = 0;
-    // Anti-entropy sends entries in order of writer id, and the two writer ids are random. Across
-    // these four seeds, each writer comes first at least once.
+    // Repair sends entries in order of writer id, and the two writer ids are random. Across these
+    // four seeds, each writer comes first at least once.
     for (seed, killed_after) in (1..=4).flat_map(|seed| (1..8).map(move |frames| (seed, frames))) {
         let mut cluster = SimCluster::new(seed, small_frames(), &CoreFactory);
         let server = join(&mut cluster, "server", true);

@@ -1,6 +1,5 @@
-//! Tests combining. Replicas send their deltas (shares) to one replica (the combiner), which merges
-//! those of each interval (a round) into a single broadcast (a combined frame). Includes combiners
-//! that die or freeze at any point.
+//! Tests combining. The combiner merges the shares of each interval (a round) into a combined
+//! frame. Includes combiners that die or freeze at any point.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +18,7 @@ use dayfly_simulation::types::{KeyAction, SimOperation};
 
 use crate::{cluster, converge, join, operate, start_preloaded, status, value};
 
-/// Returns a plan in which all deltas go to one replica (the combiner), which broadcasts them
-/// merged every 50 ms.
+/// Returns a plan in which all deltas go to the combiner, which broadcasts them merged every 50 ms.
 fn combining() -> SimPlan {
     let mut plan = SimPlan::fault_free();
     plan.config.combine_above = 0;
@@ -28,8 +26,7 @@ fn combining() -> SimPlan {
     plan
 }
 
-/// Starts a converged cluster of `count` replicas. The replica at index 0 is the combiner, which
-/// merges the others' deltas.
+/// Starts a converged cluster of `count` replicas. The replica at index 0 is the combiner.
 fn members(plan: SimPlan, count: usize) -> (SimCluster<'static>, Vec<SimNodeId>) {
     let mut cluster = cluster(plan);
     let mut ids = Vec::new();
@@ -47,9 +44,8 @@ fn all_write(cluster: &mut SimCluster<'_>, ids: &[SimNodeId]) {
     }
 }
 
-/// Returns three counts of captured frames: non-empty deltas sent to the merging replica, its
-/// broadcasts that carry writes, and anti-entropy requests. Panics if a replica broadcast its delta
-/// directly.
+/// Returns three counts of captured frames: non-empty shares, combined frames that carry writes,
+/// and repair requests. Panics if a replica broadcast its delta directly.
 fn counts(cluster: &SimCluster<'_>) -> (usize, usize, usize) {
     let (mut shares, mut combined, mut requests) = (0, 0, 0);
     for (published, frame) in cluster.captured() {

@@ -18,8 +18,8 @@ const BULK_SET: BulkSet = BulkSet { writers: 100, per_writer: 1_000 };
 /// Returns the bytes sent, and the repair traffic, when two identical replicas compare their
 /// states.
 fn compare_equal() -> (u64, RepairTraffic) {
-    // Keep garbage collection of dead writers (`folds`) enabled, as by default. Disabling it would
-    // add a flag to every frame and distort the byte counts.
+    // Keep folding enabled, as by default. Disabling it would add a flag to every frame and distort
+    // the byte counts.
     let mut cluster = cluster(SimPlan { folds: true, ..SimPlan::fault_free() });
     let none = BTreeSet::new();
     let ids = ["a", "b"].map(|name| cluster.start_preloaded(name, BULK_SET, &none, &none).expect("a start"));

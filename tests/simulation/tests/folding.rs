@@ -1,5 +1,5 @@
-//! Tests folding (garbage collection of dead writers) by checking the values that clients read.
-//! This file holds the shared harness for the edge cases, the writer id tests and the random test.
+//! Tests folding by checking the values that clients read. This file holds the shared harness for
+//! the edge cases, the writer id tests and the random test.
 
 mod cases;
 mod random;

@@ -149,8 +149,8 @@ fn heartbeats_do_not_evict_the_database_from_the_log() {
     converge(&mut cluster);
     add(&mut cluster, ids[0], 0..20);
     let mut elapsed_ms = 0;
-    // Each replica promises its peers to keep running for a limited time. Renew that promise
-    // whenever half of the time has passed, as real hosts do.
+    // Each replica's awake period is limited. Renew it whenever half of it has passed, as real
+    // hosts do.
     while !cluster.broker.log.is_trimmed() {
         ids.iter().for_each(|id| drop(cluster.wake(*id, 2 * HEARTBEAT_MS).expect("a wake")));
         cluster.run_for(HEARTBEAT_MS).expect("a run");

@@ -32,8 +32,7 @@ use dayfly_simulation::plan::SimPlan;
 use dayfly_simulation::types::{KeyAction, SimOperation};
 use serde_json::Value;
 
-/// How long test replicas promise their peers that they will keep running. No test that uses this
-/// value runs that long.
+/// The awake period of test replicas. No test that uses this value runs that long.
 const AWAKE_MS: u64 = 3_000_000;
 
 /// Creates an empty cluster of native replicas, with a fixed seed.

@@ -1,5 +1,4 @@
-//! Tests that replicas track each member's state: awake for as long as the member announced it
-//! would run, then dormant (possibly frozen or dead), and finally gone.
+//! Tests that replicas track each member's state: awake, then dormant, and finally gone.
 
 use dayfly_core::frame::{Frame, FrameBody};
 use dayfly_core::http::Request;

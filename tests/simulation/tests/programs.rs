@@ -42,8 +42,8 @@ fn plan() -> SimPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct RequestTicket(u64);
 
-/// A bounded counter decrement that the host holds until the replica acquires a lease, an exclusive
-/// claim on the amount (see `wit/leases.wit`).
+/// A bounded counter decrement that the host holds until the replica acquires a counter lease (see
+/// `wit/leases.wit`).
 struct LeaseWaiter {
     node: SimNodeId,
     request: Request,
@@ -66,8 +66,8 @@ struct ProgramHarness {
 }
 
 impl ProgramHarness {
-    /// Creates a cluster of `N` replicas. The replica at index 0 is the combiner, which merges
-    /// deltas in large clusters and fires triggers.
+    /// Creates a cluster of `N` replicas. The replica at index 0 is the combiner, which fires
+    /// triggers.
     fn new<const N: usize>(seed: u64, plan: SimPlan) -> (Self, [SimNodeId; N]) {
         let cluster = SimCluster::new(seed, plan, &CoreFactory);
         let mut harness =

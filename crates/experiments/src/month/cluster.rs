@@ -66,8 +66,8 @@ impl MonthCluster {
         if !folds {
             instance.hold_folding()?;
         }
-        // Raise the store's size limit to 1 GiB, because the state may outgrow the default when
-        // dead writers are not garbage collected.
+        // Raise the store's size limit to 1 GiB, because the state may outgrow the default without
+        // folding.
         let config = Config { store_bytes: 1 << 30, log_bytes: LOG_BYTES as u64, ..default_config("month") };
         let started = instance.start(&config)?;
         let name = Rc::from(started.name);

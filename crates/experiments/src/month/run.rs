@@ -55,9 +55,8 @@ impl<'a> MonthRun<'a> {
     /// replacements. Otherwise one is taken in the middle of the hour.
     pub fn hour(&mut self, is_measured: bool) -> anyhow::Result<Vec<MonthSample>> {
         // Bootstrapping dominates the run time, so most new replicas reuse their predecessor's
-        // state instead. This matters most without garbage collection: the state then keeps
-        // growing, so bootstrapping every replica would make the run time quadratic in the
-        // simulated duration.
+        // state instead. This matters most without folding: the state then keeps growing, so
+        // bootstrapping every replica would make the run time quadratic in the simulated duration.
         let all_are_new = self.folds && (is_measured || self.month.all_newcomers || self.month.orderly);
         let mut samples = Vec::new();
         for round in 0..ROUNDS_AN_HOUR {

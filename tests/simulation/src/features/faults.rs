@@ -77,8 +77,8 @@ impl FeatureScenario<'_> {
         let mut text = format!("r{} starts with {version}, clock +{offset_ms}", node.0);
         if let Some(SavedReplica { parts, member: saved, saved_at }) = checkpoint {
             parts.iter().try_for_each(|part| self.cluster.load(node, part))?;
-            // Garbage collection of dead writers may discard parts of an old checkpoint. The new
-            // replica therefore may have the checkpoint's events, but is not required to.
+            // Folding may discard parts of an old checkpoint. The new replica therefore may have
+            // the checkpoint's events, but is not required to.
             member.known.iter_mut().zip(saved.known).for_each(|(known, saved)| known.may = saved.may);
             member.synced_at = saved.synced_at;
             text += &format!(", from a checkpoint saved at {}", self.elapsed(saved_at));
@@ -333,8 +333,8 @@ impl FeatureScenario<'_> {
         }
         let living = self.cluster.living();
         // `is_direct`: once the broker confirms a write, the write is in every inbox. This is false
-        // if the broker loses frames. It is also false if deltas go through the combiner (the
-        // replica that merges and broadcasts them), and that replica may be paused.
+        // if the broker loses frames. It is also false if deltas go through a combiner that may
+        // be paused.
         let has_stall = self.members.iter().any(|member| matches!(member.fault, Some((ReplicaFault::Stall, _))));
         let may_wait = has_stall && self.cluster.plan.config.combine_above < MAX_REPLICAS as u32;
         let is_direct = !self.is_lossy && !may_wait;

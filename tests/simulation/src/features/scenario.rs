@@ -47,8 +47,7 @@ pub struct FeatureScenario<'m> {
     /// Index of the key that currently receives most requests, so that they conflict.
     pub focus: usize,
     pub requests: Vec<ClientRequest>,
-    /// Bounded counter decrements that are on hold until their replica acquires a lease (an
-    /// exclusive claim on the amount).
+    /// Bounded counter decrements that are on hold until their replica acquires a counter lease.
     pub held: Vec<RequestAttempt>,
     /// A recent read of each key, by key index. A removal can cite it in the `dayfly-observed`
     /// header, to remove only what that read saw.
@@ -223,8 +222,8 @@ impl<'m> FeatureScenario<'m> {
         self.converge()?;
         self.raise_level()?;
         self.cluster.plan.disable_faults();
-        // Wait long enough for most items to expire and be deleted, and for more dead writers to be
-        // garbage-collected. Then check that this cleanup changed no value.
+        // Wait long enough for most items to expire and be deleted, and for more writers to be
+        // folded. Then check that this cleanup changed no value.
         for pause_ms in [5_000, 50_000] {
             self.advance(pause_ms)?;
             self.converge()?;

@@ -1,5 +1,4 @@
-//! Edge cases of folding (garbage collection of dead writers): concurrent folds, deletions,
-//! outages, old checkpoints and wrong clocks.
+//! Edge cases of folding: concurrent folds, deletions, outages, old checkpoints and wrong clocks.
 
 use dayfly_core::cell::{Cell, DataType};
 use dayfly_core::effect::{PublishOutcome, Receipt};
@@ -13,8 +12,7 @@ use serde_json::Value;
 use super::{COUNTER, FoldingHarness, RETENTION_MS, plan, token};
 use crate::{operate, value};
 
-/// Time after which dead writers have been garbage-collected: their counter entries are replaced by
-/// one sum, and their ids are forgotten.
+/// Time after which dead writers have been folded and their ids forgotten.
 const FOLDED_MS: u64 = 4 * RETENTION_MS;
 
 /// Starts two replicas, plus three that add 1, 2 and 4 to the counter and are then killed.

@@ -1,6 +1,5 @@
-//! Tests garbage collection of dead writers (folding) under random faults. Each seed runs for
-//! twenty times as long as the cluster waits for a silent replica. Runs a tenth of `DAYFLY_SEEDS`
-//! seeds, starting at `DAYFLY_FIRST_SEED`.
+//! Tests folding under random faults. Each seed runs for twenty times as long as the cluster waits
+//! for a silent replica. Runs a tenth of `DAYFLY_SEEDS` seeds, starting at `DAYFLY_FIRST_SEED`.
 //!
 //! The first replica never stops, and other replicas are only killed or frozen once it has their
 //! writes. Every accepted write must therefore survive.
@@ -113,8 +112,8 @@ impl FoldingFaultRun {
         }
     }
 
-    /// Runs the seed. Returns the number of garbage-collected writers, and the number of writer ids
-    /// that replicas took over from peers that shut down.
+    /// Runs the seed. Returns the number of folded writers, and the number of writer ids that
+    /// replicas took over from peers that shut down.
     fn run(mut self) -> [u64; 2] {
         let end = self.harness.cluster.now + 20 * RETENTION_MS;
         while self.harness.cluster.now < end {

@@ -1,6 +1,5 @@
-//! Edge cases of bounded counters and their leases (a replica's temporary, exclusive claim on the
-//! amount that it wants to subtract). The tests treat the counter as stock, and call a decrement a
-//! sale.
+//! Edge cases of bounded counters and their leases. The tests treat the counter as stock, and call
+//! a decrement a sale.
 
 use dayfly_core::http::Request;
 use dayfly_simulation::node::SimNodeId;
@@ -36,8 +35,7 @@ impl ProgramHarness {
         self.status_of(ticket)
     }
 
-    /// Starts a decrement, and runs until the replica has published its lease, the claim that
-    /// reserves the amount.
+    /// Starts a decrement, and runs until the replica has published its counter lease.
     fn lease(&mut self, node: SimNodeId, amount: i64) {
         self.send(node, by(-amount));
         self.until("the lease is published", |harness| harness.cluster.node(node).outgoing.is_empty());
@@ -269,8 +267,8 @@ fn sales_resume_after_broker_restart_with_dead_member() {
 #[test]
 fn own_expired_lease_does_not_reject_a_decrement() {
     // Before a decrement, a replica reserves the amount. The reservation lasts only as long as the
-    // replica has promised its peers to keep running, so it can expire while the request still
-    // waits. Vary the timing to hit that case, which must not be rejected as `insufficient`.
+    // replica's awake period, so it can expire while the request still waits. Vary the timing to
+    // hit that case, which must not be rejected as `insufficient`.
     for (offset_ms, events) in (0..20).flat_map(|step| (0..8).map(move |events| (step * 500, events))) {
         let (mut harness, [seller, _]) = cluster_with_stock(0, plan(), 4);
         assert_eq!(harness.sell(seller, 1), 200);

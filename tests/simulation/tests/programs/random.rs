@@ -316,8 +316,7 @@ impl ProgramFaultRun {
     }
 
     /// Runs the test for one seed. Returns the total of the bounded counter decrements, the amount
-    /// still reserved, the number of garbage-collected writer ids and the number of frames dropped
-    /// by inboxes.
+    /// still reserved, the number of folded writer ids and the number of frames dropped by inboxes.
     fn run(mut self) -> [u64; 4] {
         self.harness.cluster.is_workload_running = true;
         (0..STEPS).for_each(|number| self.step(number));
