@@ -116,7 +116,7 @@ impl ModelCoordinator {
             visibility: VisibilityTracker::new(begin, VirtualMicros::from_s(scenario.measure.series_s)),
             ..RunMetrics::default()
         };
-        let mut center = Self {
+        let mut coordinator = Self {
             broker: ModelBroker::new(scenario, distances.clone(), seed_for(seed, "broker", 0)),
             distances,
             begin,
@@ -135,8 +135,8 @@ impl ModelCoordinator {
             trace: RunTraceHash::default(),
             scenario: Arc::clone(scenario),
         };
-        center.schedule_initial_events();
-        center
+        coordinator.schedule_initial_events();
+        coordinator
     }
 
     fn schedule_initial_events(&mut self) {
@@ -180,8 +180,8 @@ impl ModelCoordinator {
 
     /// Schedules a host's output to be handled after the appropriate network delay.
     pub fn accept_output(&mut self, from: ModelNodeId, output: ModelHostOutput) {
-        let ModelHostOutput { at, action: what } = output;
-        let handled_at = match &what {
+        let ModelHostOutput { at, action } = output;
+        let handled_at = match &action {
             ModelHostAction::Attach { .. }
             | ModelHostAction::Detach
             | ModelHostAction::Serve(_)
@@ -197,7 +197,7 @@ impl ModelCoordinator {
             // cannot handle an event in its past.
             ModelHostAction::Seen { .. } | ModelHostAction::Gone { .. } => at + self.distances.min_latency(),
         };
-        self.schedule(handled_at, ModelEvent::Done(from, at, what));
+        self.schedule(handled_at, ModelEvent::Done(from, at, action));
     }
 
     /// Returns when a message of `bytes` bytes that a host sends at `at` reaches the broker.

@@ -162,12 +162,12 @@ pub fn run(
                 let index = node.id().index();
                 scheduler.nodes[index] = Some(node);
             }
-            let WindowOutput { started: born, inputs: reach } = coordinator.run_until((until + lookahead).min(end));
-            for node in born {
+            let WindowOutput { started, inputs } = coordinator.run_until((until + lookahead).min(end));
+            for node in started {
                 scheduler.nodes.push(Some(node));
                 scheduler.scheduled.push(VirtualMicros::NEVER);
             }
-            for (at, id, input) in reach {
+            for (at, id, input) in inputs {
                 assert!(
                     at >= until,
                     "{input:?} would reach {id:?} before the end of the time window that was already simulated"
@@ -207,11 +207,11 @@ impl CompletedRun {
     pub fn trace(&self) -> RunTraceHash {
         let mut trace = self.coordinator.trace;
         self.nodes.iter().for_each(|node| trace.add(node.trace.value()));
-        let tally = self.coordinator.broker.stats();
-        for flow in tally.published.iter().chain(&tally.delivered) {
+        let stats = self.coordinator.broker.stats();
+        for flow in stats.published.iter().chain(&stats.delivered) {
             [flow.messages, flow.bytes, flow.elements].into_iter().for_each(|number| trace.add(number));
         }
-        [tally.copies, tally.acknowledged, tally.lost, tally.expired, tally.dropped, tally.vanished]
+        [stats.copies, stats.acknowledged, stats.lost, stats.expired, stats.dropped, stats.vanished]
             .into_iter()
             .for_each(|number| trace.add(number));
         trace

@@ -60,11 +60,6 @@ impl DotModel {
         self.facts.range(Dot { writer, seq: Seq(0) }..).next().is_some_and(|(dot, _)| dot.writer == writer)
     }
 
-    /// Returns whether any write has removed the entry of `dot`.
-    pub fn is_dropped(&self, dot: Dot) -> bool {
-        self.dropped.contains_key(&dot)
-    }
-
     /// Returns the entry that was written under `dot`, if any.
     pub fn fact(&self, dot: Dot) -> Option<&Rc<ModelEntry>> {
         self.facts.get(&dot)?.as_ref()
@@ -151,9 +146,9 @@ impl ExpectedState {
     /// matches. Returns `None` if a prefix matches no writer or the frame's checksum shows a wrong
     /// match.
     pub fn expand_combined(&self, combined: &Combined) -> Option<Chunk> {
-        let Combined { members: _, packed: tally, chunk } = combined;
-        let mut expanded = Chunk { cells: [&chunk.cells[..], &tally.cells].concat(), parts: chunk.parts.clone() };
-        for group in &tally.groups {
+        let Combined { members: _, packed, chunk } = combined;
+        let mut expanded = Chunk { cells: [&chunk.cells[..], &packed.cells].concat(), parts: chunk.parts.clone() };
+        for group in &packed.groups {
             let mut check = 0_u32;
             for (prefix, count) in group.prefixes.iter().zip(&group.counts) {
                 let has_prefix = |writer: &WriterId| {

@@ -37,15 +37,15 @@ pub fn run(seed: u64, factory: &dyn InstanceFactory, use_oracle: bool) -> Result
 /// Runs a seed twice and checks that both runs pass with identical results. Converts a panic to an
 /// error.
 pub fn run_twice(seed: u64, factory: &dyn InstanceFactory) -> Result<SeedResult> {
-    let once = || {
+    let run_once = || {
         catch_unwind(AssertUnwindSafe(|| run(seed, factory, true))).unwrap_or_else(|panic| {
             let text = panic.downcast_ref::<String>().cloned();
             let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
             Err(anyhow!("panicked: {}", text.unwrap_or_default()))
         })
     };
-    let first = once()?;
-    let second = once()?;
+    let first = run_once()?;
+    let second = run_once()?;
     ensure!(first == second, "two runs differ: {first:?}, {second:?}");
     Ok(first)
 }

@@ -34,9 +34,9 @@ pub fn summary(body: &[u8], cluster: &str) -> String {
         }
         FrameBody::Members(members) => format!("{} members", members.iter().count()),
         FrameBody::Share(share) => format!("share ({})", chunk(share)),
-        FrameBody::Combined(Combined { members, packed: tally, chunk: joined }) => {
+        FrameBody::Combined(Combined { members, packed, chunk: joined }) => {
             let members = members.iter().count();
-            format!("combined ({}, {} counts, {members} members)", chunk(joined), tally.entry_count())
+            format!("combined ({}, {} counts, {members} members)", chunk(joined), packed.entry_count())
         }
         FrameBody::Lease(lease) => format!("lease ({})", chunk(lease)),
         FrameBody::Fire(name, id) => format!("fire {name} {id:x}"),

@@ -130,9 +130,9 @@ impl ModelCoordinator {
     fn send_request(&mut self, planned: PlannedRequest, now: VirtualMicros) {
         let PlannedRequest { client, request, then } = planned;
         let is_counted = now >= self.begin;
-        let follow = is_counted && request.method != "GET" && self.should_track_write(now);
+        let track = is_counted && request.method != "GET" && self.should_track_write(now);
         let wants_body = then != ResponseAction::Nothing;
-        let invocation = ModelInvocation { id: 0, request: Some(Box::new(request)), wants_body, track: follow };
+        let invocation = ModelInvocation { id: 0, request: Some(Box::new(request)), wants_body, track };
         let group = self.clients.group(client);
         self.metrics.requests[group].asked += u64::from(is_counted);
         match self.platform.request(self.clients.target(client), invocation, now, &mut self.orders) {

@@ -183,7 +183,7 @@ impl ModelNode {
     }
 
     fn handle_invocation(&mut self, invocation: ModelInvocation, counter: &FrameElementCounter) -> Result<(), Lost> {
-        let ModelInvocation { id, request, wants_body, track: follow } = invocation;
+        let ModelInvocation { id, request, wants_body, track } = invocation;
         let Some(mut request) = request else {
             let reply = ModelResponse { id, status: 0, body: Vec::new(), applied: self.busy_until, token: None };
             self.emit(self.busy_until, ModelHostAction::ModelResponse(Box::new(reply)));
@@ -192,7 +192,7 @@ impl ModelNode {
         self.trace.add(digest(request.path.as_bytes()) ^ digest(&request.body));
         let mut response = self.call(TracedCall::Invoke, id, |instance| instance.invoke(&request))?;
         if awaits_lease(&response.headers, &mut request.headers) {
-            let invocation = ModelInvocation { id, request: Some(request), wants_body, track: follow };
+            let invocation = ModelInvocation { id, request: Some(request), wants_body, track };
             self.driver.park(ModelRequest::Invocation(Box::new(invocation)), self.busy_until.into());
             return self.apply_effects(response.effects, counter);
         }
@@ -201,7 +201,7 @@ impl ModelNode {
             .headers
             .iter()
             .find(is_token)
-            .filter(|_| follow && request.method != "GET" && response.status < 300);
+            .filter(|_| track && request.method != "GET" && response.status < 300);
         let reply = ModelResponse {
             id,
             status: response.status,
