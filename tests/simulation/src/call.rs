@@ -1,7 +1,8 @@
 //! Calls from the simulated host into a replica. Each call is added to the trace and checked by the
 //! oracle, and its effects are scheduled.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::fmt;
 
 use anyhow::{Context, Result};
 use dayfly_core::config::Config;
@@ -15,8 +16,21 @@ use super::cluster::{SimCluster, SimEvent};
 use super::node::{SimNode, SimNodeId, SimNodePhase};
 use super::summary::summary;
 use super::types::SimOperation;
+use crate::contract::ContractChecker;
 use crate::instance::SimInstance;
 use crate::rng::SimRng;
+
+/// The error of [`SimCluster::start`] if the replica rejects its configuration.
+#[derive(Debug)]
+pub struct StartRejected(pub String);
+
+impl fmt::Display for StartRejected {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "the replica failed to start: {}", self.0)
+    }
+}
+
+impl std::error::Error for StartRejected {}
 
 impl SimCluster<'_> {
     /// Starts a node whose clock is `offset_ms` ahead of simulation time. Does not wake it.
@@ -25,9 +39,7 @@ impl SimCluster<'_> {
         let rng = SimRng::new(self.seed, &format!("node {}", id.0));
         let now = Timestamp(self.now.saturating_add_signed(offset_ms));
         self.trace.call(id.0, "start", now.0);
-        let started = self.factory.start(&config, now, rng)?;
-        let (mut instance, effects) =
-            started.map_err(|error| anyhow::anyhow!("the replica failed to start: {error}"))?;
+        let (mut instance, effects) = self.factory.start(&config, now, rng)?.map_err(StartRejected)?;
         if !self.plan.folds {
             instance.hold_folding()?;
         }
@@ -48,7 +60,7 @@ impl SimCluster<'_> {
             outgoing: Default::default(),
             is_publishing: false,
             is_polling: false,
-            outstanding: BTreeMap::new(),
+            outstanding: BTreeSet::new(),
             late_receipts: Vec::new(),
             received: 0,
             unacked_shares: Default::default(),
@@ -57,6 +69,7 @@ impl SimCluster<'_> {
             replaying: None,
             saved: 0,
             neighbours: Vec::new(),
+            contract: ContractChecker::default(),
         });
         self.attach(id);
         if let Some(oracle) = &mut self.oracle {
@@ -67,7 +80,7 @@ impl SimCluster<'_> {
     }
 
     /// Runs `call` on a node at the node's local time, and records it in the trace under `name`.
-    pub(super) fn call<T>(
+    pub fn call<T>(
         &mut self,
         id: SimNodeId,
         name: &'static str,
@@ -87,10 +100,15 @@ impl SimCluster<'_> {
         id: SimNodeId,
         call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> Effects,
     ) -> Result<()> {
+        let effects = self.with_core(id, call)?;
+        self.apply_effects(id, &effects)
+    }
+
+    /// Calls the node's native `Replica` directly, without applying any effects.
+    pub fn with_core<T>(&mut self, id: SimNodeId, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> Result<T> {
         let (node, rng) = (&mut self.nodes[id.0], &mut self.rng);
         let mut turn = Turn { now: node.clock(self.now), chance: &mut || rng.number() };
-        let effects = call(node.instance.replica().context("the instance is not a native replica")?, &mut turn);
-        self.apply_effects(id, &effects)
+        Ok(call(node.instance.replica().context("the instance is not a native replica")?, &mut turn))
     }
 
     /// Lets a node run until `awake_ms` from now, waking it if necessary.
@@ -111,6 +129,14 @@ impl SimCluster<'_> {
         self.set_combining(id, true);
         self.schedule_poll(id);
         self.schedule_publish(id);
+        Ok(effects)
+    }
+
+    /// Like [`Self::wake`], but renews the awake period whenever half of it has passed, as a
+    /// long-running host does.
+    pub fn keep_awake(&mut self, id: SimNodeId, awake_ms: u64) -> Result<Effects> {
+        let effects = self.wake(id, awake_ms)?;
+        self.schedule(awake_ms / 2, SimEvent::Renew(id, self.node(id).period, awake_ms));
         Ok(effects)
     }
 
@@ -171,6 +197,9 @@ impl SimCluster<'_> {
     /// frames to their clients.
     pub fn settle(&mut self, id: SimNodeId, receipts: &[Receipt]) -> Result<()> {
         let effects = self.call(id, "settle", |instance, now| instance.settle(now, receipts))?;
+        if self.plan.checks_contract {
+            self.nodes[id.0].contract.record_receipts(receipts);
+        }
         self.observe_reset(id, &effects);
         if let Some(oracle) = &mut self.oracle {
             oracle.settled(id.0, receipts);
@@ -205,6 +234,9 @@ impl SimCluster<'_> {
     pub fn invoke(&mut self, id: SimNodeId, request: &Request) -> Result<Response> {
         let response = self.call(id, "invoke", |instance, now| instance.invoke(now, request))?;
         self.trace.response(&response);
+        if self.plan.checks_contract {
+            self.nodes[id.0].contract.record_response(response.after);
+        }
         Ok(response)
     }
 

@@ -39,6 +39,9 @@ pub enum SimEvent {
     /// The time for which the node was allowed to run ends. Ignored if the `u64` no longer equals
     /// the node's `period` counter.
     PeriodEnd(SimNodeId, u64),
+    /// The host extends the awake period by the second `u64`, in milliseconds. Ignored if the first
+    /// no longer equals the node's `period` counter.
+    Renew(SimNodeId, u64, u64),
     /// The platform freezes a suspended node, or terminates a node that was shutting down.
     Freeze(SimNodeId, u64),
     /// A frozen node resumes.
@@ -104,6 +107,8 @@ pub struct SimCluster<'m> {
     pub publish_filter: Option<PublishFilter>,
     /// The frames published since capturing began, or `None` if capturing is off.
     pub published: Option<Vec<PublishedFrame>>,
+    /// The frames that nodes have consumed from the broker, or `None` to not record them.
+    pub delivered: Option<Vec<(SimNodeId, Rc<[u8]>)>>,
     /// When each node learned that the broker has confirmed a frame, or `None` to not record this.
     pub confirmed: Option<BTreeMap<(SimNodeId, FrameId), u64>>,
     /// Every saved version of each checkpoint part, oldest first, by part key.
@@ -131,7 +136,8 @@ pub struct SimCluster<'m> {
     pub(super) owners: BTreeMap<String, SimNodeId>,
     /// The latest scheduled arrival time for each sender and queue, used to keep delivery FIFO.
     pub(super) arrivals: BTreeMap<(SimNodeId, Option<String>), u64>,
-    pub(super) events: BTreeMap<(u64, u64), SimEvent>,
+    /// The pending events, by time and scheduling order.
+    pub events: BTreeMap<(u64, u64), SimEvent>,
     order: u64,
     pub(super) seed: u64,
     /// Creates new replicas. Upgrade tests replace the factory during a run to switch versions.
@@ -139,8 +145,6 @@ pub struct SimCluster<'m> {
     is_verbose: bool,
 }
 
-/// Start time of every simulation, in Unix milliseconds (September 2026).
-const START_MS: u64 = 1_790_000_000_000;
 /// The environment variable that makes simulations log every event to stderr.
 const VERBOSE_VAR: &str = "DAYFLY_TEST_TRACE";
 
@@ -150,7 +154,7 @@ impl<'m> SimCluster<'m> {
         let log_bytes = plan.config.log_bytes as usize;
         let bounds = MemoryBrokerLimits { inbox_bytes: plan.inbox_bytes, log_bytes, ..MemoryBrokerLimits::default() };
         Self {
-            now: START_MS,
+            now: plan.start_ms,
             nodes: Vec::new(),
             broker: MemoryBroker::new(bounds),
             rng: SimRng::new(seed, "platform"),
@@ -160,6 +164,7 @@ impl<'m> SimCluster<'m> {
             filter: None,
             publish_filter: None,
             published: None,
+            delivered: None,
             confirmed: None,
             checkpoint: BTreeMap::new(),
             announced: BTreeMap::new(),
@@ -189,7 +194,7 @@ impl<'m> SimCluster<'m> {
     /// Logs a line to stderr with the elapsed virtual time, if `DAYFLY_TEST_TRACE` is set.
     pub fn log(&self, message: impl FnOnce() -> String) {
         if self.is_verbose {
-            eprintln!("{:>8} {}", self.now - START_MS, message());
+            eprintln!("{:>8} {}", self.now - self.plan.start_ms, message());
         }
     }
 
@@ -243,7 +248,8 @@ impl<'m> SimCluster<'m> {
         Ok(())
     }
 
-    fn handle_event(&mut self, event: SimEvent) -> Result<()> {
+    /// Handles an event at the current time.
+    pub fn handle_event(&mut self, event: SimEvent) -> Result<()> {
         match event {
             SimEvent::Arrive(to, message) => {
                 // Ignore the publish outcome: if the queue rejects the message, that simulates one
@@ -262,6 +268,11 @@ impl<'m> SimCluster<'m> {
                 }
             }
             SimEvent::PeriodEnd(id, period) => self.end_period(id, period)?,
+            SimEvent::Renew(id, period, awake_ms) => {
+                if self.node(id).phase == SimNodePhase::Awake && self.node(id).period == period {
+                    self.keep_awake(id, awake_ms)?;
+                }
+            }
             SimEvent::Freeze(id, period) => self.freeze_suspended(id, period),
             SimEvent::Thaw(id, period) => {
                 if self.node(id).phase == SimNodePhase::Frozen && self.node(id).period == period {

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use dayfly_common::memory_broker::Source;
+use dayfly_common::memory_broker::{BrokerOutcome, Route as BrokerRoute, Source};
 use dayfly_core::effect::{Effects, Frame, PublishOutcome, Receipt, Route};
 use dayfly_core::frame::Frame as Decoded;
 
@@ -48,7 +48,8 @@ impl SimCluster<'_> {
         }
     }
 
-    pub(super) fn apply_effects(&mut self, id: SimNodeId, effects: &Effects) -> Result<()> {
+    /// Checks the effects of a call into a replica, and acts on them as a host would.
+    pub fn apply_effects(&mut self, id: SimNodeId, effects: &Effects) -> Result<()> {
         self.observe_reset(id, effects);
         self.apply_observed_effects(id, effects)
     }
@@ -60,6 +61,9 @@ impl SimCluster<'_> {
         self.trace.effects(effects);
         self.with_oracle(id, |oracle, context| oracle.finish_call(context, effects))?;
         let node = &mut self.nodes[id.0];
+        if self.plan.checks_contract {
+            node.contract.check(effects, &node.config).with_context(|| node.name.clone())?;
+        }
         if effects.started_anew {
             // The replica discarded its state after a very long freeze. A real host's broker
             // connection would have closed during the freeze, so drop the frames that the host had
@@ -156,6 +160,9 @@ impl SimCluster<'_> {
         let (mut bodies, mut tags) = (Vec::new(), Vec::new());
         for (number, delivery) in (node.received + 1..).zip(taken) {
             bodies.push(delivery.message.body.to_vec());
+            if let Some(delivered) = &mut self.delivered {
+                delivered.push((id, delivery.message.body.clone()));
+            }
             match delivery.source {
                 Source::Combiner => node.unacked_shares.push_back((number, delivery)),
                 Source::Inbox | Source::Anyone => tags.push(delivery.tag),
@@ -220,7 +227,7 @@ impl SimCluster<'_> {
     }
 
     /// Delivers the next batch of the broker log to a node that is replaying it.
-    pub(super) fn read_log(&mut self, id: SimNodeId) -> Result<()> {
+    pub fn read_log(&mut self, id: SimNodeId) -> Result<()> {
         let node = &mut self.nodes[id.0];
         if node.phase != SimNodePhase::Awake || !node.wants_replay {
             node.replaying = None;
@@ -270,7 +277,8 @@ impl SimCluster<'_> {
         self.schedule_publish(id);
     }
 
-    pub(super) fn publish(&mut self, id: SimNodeId, frame: &Frame) {
+    /// Publishes a frame, and schedules its deliveries and its outcome.
+    pub fn publish(&mut self, id: SimNodeId, frame: &Frame) {
         let body: Rc<[u8]> = frame.body.as_slice().into();
         if let Some(published) = &mut self.published {
             published.push(PublishedFrame { at: self.now, from: id, route: frame.route.clone(), body: body.clone() });
@@ -291,36 +299,38 @@ impl SimCluster<'_> {
             let expires = frame.ttl_ms.map(|ttl_ms| now + Duration::from_millis(ttl_ms.into()));
             let message = SimMessage::new(self.track_log_mark(&frame.route, body), expires);
             let route = match &frame.route {
-                Route::Everyone => dayfly_common::memory_broker::Route::Everyone,
-                Route::One(name) => dayfly_common::memory_broker::Route::One(name.clone()),
-                Route::Anyone => dayfly_common::memory_broker::Route::Anyone,
-                Route::Combiner => dayfly_common::memory_broker::Route::Combiner,
-                Route::Log => dayfly_common::memory_broker::Route::Log,
+                Route::Everyone => BrokerRoute::Everyone,
+                Route::One(name) => BrokerRoute::One(name.clone()),
+                Route::Anyone => BrokerRoute::Anyone,
+                Route::Combiner => BrokerRoute::Combiner,
+                Route::Log => BrokerRoute::Log,
             };
-            // Deltas sent for merging (shares) enter the `combiner` queue immediately and are never
-            // lost, though they may be duplicated. Messages for other queues go through `transmit`,
-            // which may delay or lose them.
-            let is_share = frame.route == Route::Combiner;
-            let shares = usize::from(is_share) + usize::from(is_share && self.happens(self.plan.duplication));
+            // By default, shares enter the `combiner` queue immediately and are never lost, though
+            // they may be duplicated. Other messages go through `transmit`, which may delay or lose
+            // them.
+            let is_immediate = frame.route == Route::Combiner && !self.plan.transmits_shares;
+            let copies = usize::from(is_immediate) + usize::from(is_immediate && self.happens(self.plan.duplication));
             let mut in_transit = Vec::new();
             let arrived = self.broker.publish(&route, &message, now, |inbox| {
-                in_transit.extend((!is_share).then(|| inbox.cloned()));
-                shares
+                in_transit
+                    .extend((!is_immediate).then(|| inbox.cloned().map_or_else(|| route.clone(), BrokerRoute::One)));
+                copies
             });
-            arrived_ms = in_transit.into_iter().map(|to| self.transmit(id, to, &message)).max().unwrap_or(0);
+            arrived_ms = in_transit.into_iter().map(|to| self.transmit(id, &to, &message)).max().unwrap_or(0);
             self.schedule_polls();
             if !fails {
                 outcome = match arrived {
-                    dayfly_common::memory_broker::BrokerOutcome::Confirmed => PublishOutcome::Confirmed,
-                    dayfly_common::memory_broker::BrokerOutcome::Unroutable => PublishOutcome::Unroutable,
-                    dayfly_common::memory_broker::BrokerOutcome::Failed => PublishOutcome::Failed,
+                    BrokerOutcome::Confirmed => PublishOutcome::Confirmed,
+                    BrokerOutcome::Unroutable => PublishOutcome::Unroutable,
+                    BrokerOutcome::Failed => PublishOutcome::Failed,
                 };
             }
         }
         let receipt = Receipt { id: frame.id, verdict: outcome };
-        self.nodes[id.0].outstanding.insert(frame.id, ());
-        let after_ms =
-            1 + self.rng.below(self.plan.confirm_ms) + if self.plan.is_broker_ordered { arrived_ms } else { 0 };
+        self.nodes[id.0].outstanding.insert(frame.id);
+        let after_ms = self.plan.latency_ms.start
+            + self.rng.below(self.plan.confirm_ms)
+            + if self.plan.is_broker_ordered { arrived_ms } else { 0 };
         self.schedule(after_ms, SimEvent::PublishOutcome(id, receipt));
     }
 
@@ -329,7 +339,7 @@ impl SimCluster<'_> {
     /// large dummy message to the log and adds its size to the frame's byte count.
     fn track_log_mark(&mut self, route: &Route, body: Rc<[u8]>) -> Rc<[u8]> {
         let log_bytes = self.broker.bounds.log_bytes;
-        if log_bytes == 0 {
+        if log_bytes == 0 || self.plan.config.log_bytes == 0 {
             return body;
         }
         let mut frame = decoded(&body, &self.plan.config.cluster);
@@ -351,10 +361,10 @@ impl SimCluster<'_> {
         self.should_pad_log |= self.log_mark.bytes < self.plan.config.log_bytes / 4;
     }
 
-    /// Schedules a message's arrival in the inbox `to`, or in the queue that all replicas share if
-    /// `to` is `None`. Applies random loss, delay and duplication. Returns the first copy's delay
-    /// in milliseconds, or 0 if the message is lost.
-    pub(super) fn transmit(&mut self, from: SimNodeId, to: Option<String>, message: &SimMessage) -> u64 {
+    /// Schedules a message's arrival in `queue`, with random loss, delay and duplication. Returns
+    /// the first copy's delay in milliseconds, or 0 if the message is lost.
+    fn transmit(&mut self, from: SimNodeId, queue: &BrokerRoute<String>, message: &SimMessage) -> u64 {
+        let to = if let BrokerRoute::One(name) = queue { Some(name.clone()) } else { None };
         let in_transit = FrameInTransit { from, to: to.as_deref(), body: &message.body };
         if let Some(filter) = &mut self.filter
             && !filter(&in_transit)
@@ -367,7 +377,8 @@ impl SimCluster<'_> {
         let copies = if self.happens(self.plan.duplication) { 2 } else { 1 };
         let mut first_ms = None;
         for _ in 0..copies {
-            let mut after_ms = 1 + self.rng.below(3);
+            let Range { start, end } = self.plan.latency_ms;
+            let mut after_ms = start + self.rng.below(end - start);
             if self.happens(self.plan.lateness) {
                 after_ms += self.rng.below(self.plan.late_ms);
             }
@@ -378,10 +389,7 @@ impl SimCluster<'_> {
                 *last = (*last).max(self.now + after_ms);
                 after_ms = *last - self.now;
             }
-            let to = to
-                .clone()
-                .map_or(dayfly_common::memory_broker::Route::Anyone, dayfly_common::memory_broker::Route::One);
-            self.schedule(after_ms, SimEvent::Arrive(to, message.clone()));
+            self.schedule(after_ms, SimEvent::Arrive(queue.clone(), message.clone()));
             first_ms.get_or_insert(after_ms);
         }
         first_ms.unwrap_or(0)
@@ -396,9 +404,9 @@ impl SimCluster<'_> {
                 Ok(())
             }
             SimNodePhase::Awake | SimNodePhase::Ending => match node.outstanding.remove(&receipt.id) {
-                Some(()) => self.settle(id, &[receipt]),
+                true => self.settle(id, &[receipt]),
                 // The host already reported this publish as failed when its connection broke.
-                None => Ok(()),
+                false => Ok(()),
             },
         }
     }

@@ -7,6 +7,7 @@
 //! - `delivery.rs` carries frames through the broker, and `platform.rs` freezes and kills nodes.
 //! - `client.rs` sends the random operations from `generate.rs`.
 //! - `oracle.rs` compares each replica with the reference model (`model.rs`) after every call.
+//! - `contract.rs` checks each replica's effects against the contract in `wit/`.
 //! - `types.rs` and `value.rs` are the reference semantics of writes and reads.
 //! - `finish.rs` stops the faults and checks the final state.
 //!
@@ -35,10 +36,11 @@
 //! - The final values follow from the history of requests alone.
 
 pub mod bulk;
-mod call;
+pub mod call;
 pub mod capture;
 pub mod client;
 pub mod cluster;
+pub mod contract;
 mod delivery;
 pub mod durability;
 pub mod features;

@@ -1,6 +1,6 @@
 //! A simulated node: one replica and the state that its host keeps for it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -9,6 +9,7 @@ use dayfly_core::config::Config;
 use dayfly_core::effect::{Frame, FrameId, Receipt};
 use dayfly_core::time::Timestamp;
 
+use crate::contract::ContractChecker;
 use crate::instance::SimInstance;
 
 /// Index of a node in the cluster. A restarted replica gets a new id.
@@ -61,7 +62,7 @@ pub struct SimNode {
     /// Whether an event is scheduled to poll the inbox.
     pub is_polling: bool,
     /// Published frames for which the replica has not yet been notified of success or failure.
-    pub outstanding: BTreeMap<FrameId, ()>,
+    pub outstanding: BTreeSet<FrameId>,
     /// Publish confirmations and failures that arrived while the node was frozen.
     pub late_receipts: Vec<Receipt>,
     /// Number of frames passed to `receive` since the node started.
@@ -79,6 +80,8 @@ pub struct SimNode {
     pub saved: u64,
     /// The names of the peers to which this node sends deltas directly instead of broadcasting.
     pub neighbours: Vec<String>,
+    /// Tracks the replica's frames if the plan has `checks_contract`.
+    pub contract: ContractChecker,
 }
 
 impl SimNode {

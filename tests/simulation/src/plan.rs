@@ -1,6 +1,8 @@
 //! The parameters of a run. They are derived from the seed, so that seeds differ in workload and
 //! fault mix as well as in their random choices.
 
+use std::ops::Range;
+
 use dayfly_core::config::Config;
 
 use crate::rng::SimRng;
@@ -12,6 +14,8 @@ const LOG_BYTES: u64 = 16 << 20;
 /// times in milliseconds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SimPlan {
+    /// The time at which the run starts, in Unix milliseconds.
+    pub start_ms: u64,
     /// Number of replicas at the start, including the one that creates the database.
     pub initial_nodes: usize,
     /// Maximum number of replicas alive at once.
@@ -43,6 +47,8 @@ pub struct SimPlan {
     pub jumps: bool,
     /// Whether replicas save checkpoints, and new replicas load them.
     pub checkpoints: bool,
+    /// The time that a frame takes to reach a queue. A publish outcome takes at least its start.
+    pub latency_ms: Range<u64>,
     /// Probability that a frame is lost on the way to one inbox.
     pub loss: u64,
     /// Probability that a frame is delivered twice.
@@ -72,6 +78,10 @@ pub struct SimPlan {
     /// sender's frames in order, and confirms a frame only once it is in every inbox. Hosts then
     /// also report each reconnection.
     pub is_broker_ordered: bool,
+    /// Whether shares can be delayed and lost like other frames, instead of being queued at once.
+    pub transmits_shares: bool,
+    /// Whether each node's effects are checked by its `ContractChecker`.
+    pub checks_contract: bool,
     /// The configuration shared by all replicas.
     pub config: Config,
     /// Interval at which each replica sends its deltas directly to a few peers (its neighbours).
@@ -92,14 +102,11 @@ impl SimPlan {
         config.repair_bytes = config.frame_bytes * pick(&[1, 3, 16]) as u32;
         config.bootstrap_ms = pick(&[200, 600, 1_500]) as u32;
         let mut plan = Self {
-            has_outages: false,
-            pads_log: false,
             initial_nodes: pick(&[1, 2, 3, 5]) as usize,
             nodes_max: pick(&[3, 5, 8]) as usize,
             fault_phase_ms: pick(&[5_000, 15_000, 30_000]),
             request_ms: pick(&[20, 60, 200]),
             deletes: pick(&[0, 1]) == 1,
-            counts: false,
             platform_ms: pick(&[300, 1_000, 3_000]),
             kills: pick(&[0, 1, 1]) == 1,
             freezes: pick(&[0, 1, 1]) == 1,
@@ -116,11 +123,8 @@ impl SimPlan {
             inbox_bytes: pick(&[8_192, 1 << 20, 1 << 20]) as usize,
             awake_ms: pick(&[1_000, 5_000, 60_000]),
             batch: pick(&[1, 4, 300]),
-            poll_ms: 3,
             config,
-            overlay_ms: None,
-            folds: false,
-            is_broker_ordered: false,
+            ..Self::fault_free()
         };
         // Draw the remaining parameters last. Drawing them earlier would change the values that
         // existing seeds produce for the parameters above.
@@ -148,6 +152,8 @@ impl SimPlan {
     /// Returns a plan without faults, in which replicas stay awake.
     pub fn fault_free() -> Self {
         Self {
+            // September 2026.
+            start_ms: 1_790_000_000_000,
             initial_nodes: 1,
             nodes_max: 64,
             fault_phase_ms: 0,
@@ -162,6 +168,7 @@ impl SimPlan {
             long_sleeps: false,
             jumps: false,
             checkpoints: false,
+            latency_ms: 1..4,
             loss: 0,
             duplication: 0,
             lateness: 0,
@@ -177,6 +184,8 @@ impl SimPlan {
             overlay_ms: None,
             folds: false,
             is_broker_ordered: false,
+            transmits_shares: false,
+            checks_contract: false,
         }
     }
 

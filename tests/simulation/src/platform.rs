@@ -250,14 +250,18 @@ impl SimCluster<'_> {
         let late = std::mem::take(&mut self.nodes[id.0].late_receipts);
         if self.happens(500) {
             let known: Vec<Receipt> =
-                late.into_iter().filter(|receipt| self.nodes[id.0].outstanding.remove(&receipt.id).is_some()).collect();
+                late.into_iter().filter(|receipt| self.nodes[id.0].outstanding.remove(&receipt.id)).collect();
             self.settle(id, &known)
         } else {
-            let outstanding = std::mem::take(&mut self.nodes[id.0].outstanding);
-            let failed = |id| Receipt { id, verdict: PublishOutcome::Failed };
-            let failed: Vec<Receipt> = outstanding.into_keys().map(failed).collect();
-            self.settle(id, &failed)
+            self.fail_outstanding(id)
         }
+    }
+
+    /// Reports all of a node's outstanding publishes as failed, as after a broken connection.
+    pub fn fail_outstanding(&mut self, id: SimNodeId) -> Result<()> {
+        let outstanding = std::mem::take(&mut self.nodes[id.0].outstanding);
+        let failed = |id| Receipt { id, verdict: PublishOutcome::Failed };
+        self.settle(id, &outstanding.into_iter().map(failed).collect::<Vec<_>>())
     }
 
     /// Terminates a node immediately, discarding its unpublished frames.

@@ -228,7 +228,7 @@ fn writes_in_flight_at_an_outage_count_once() {
         harness.cluster.reconnect(b);
         harness.wake(b);
         let open =
-            harness.cluster.node(b).outstanding.keys().map(|id| Receipt { id: *id, verdict: PublishOutcome::Failed });
+            harness.cluster.node(b).outstanding.iter().map(|id| Receipt { id: *id, verdict: PublishOutcome::Failed });
         harness.cluster.settle(b, &open.collect::<Vec<_>>()).expect("the host gives them up");
         for ms in [30_000, FOLDED_MS] {
             harness.advance(ms);
