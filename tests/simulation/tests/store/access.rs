@@ -2,16 +2,8 @@
 //! differ only in such data, and get the same random requests for every route of the OpenAPI
 //! document.
 
-#[expect(dead_code, reason = "shared with tests that use all of it")]
-#[path = "load/cluster.rs"]
-mod cluster;
-#[expect(dead_code, reason = "shared with tests that use all of it")]
-#[path = "stepped/mod.rs"]
-mod stepped;
-
 use std::collections::BTreeSet;
 
-use cluster::{LoadCluster, config, json_of, request};
 use dayfly_common::Rng;
 use dayfly_core::api::AuthGate;
 use dayfly_core::cell::DataType;
@@ -19,6 +11,8 @@ use dayfly_core::http::Request;
 use dayfly_core::time::Timestamp;
 use dayfly_crypto::{AccessClaims, TokenKeys};
 use serde_json::{Value, json};
+
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 const SEEDS: u64 = 16;
 const REQUESTS_PER_ROUTE: usize = 20;
@@ -145,7 +139,7 @@ struct Route {
 }
 
 fn routes() -> Vec<Route> {
-    let document = LoadCluster::new(1, &config()).get("/v1/openapi.json");
+    let document = StoreHarness::new(1, &config()).get("/v1/openapi.json");
     let is_of_other_type = |path: &str| {
         DataType::ALL.iter().any(|it| !TYPES.contains(it) && path.starts_with(&format!("/v1/data/{}/", it.name())))
     };
@@ -166,7 +160,7 @@ fn routes() -> Vec<Route> {
 
 /// Returns what the client sees. Session tokens and the cursor of `/v1/watch` are left out: they
 /// count the writes of the whole cluster, but name no key.
-fn observe(cluster: &mut LoadCluster, request: &Request) -> (u16, Option<String>, Value) {
+fn observe(cluster: &mut StoreHarness, request: &Request) -> (u16, Option<String>, Value) {
     let response = cluster.send(0, request);
     let mut body = json_of(&response);
     if let Some(members) = body.as_object_mut() {
@@ -191,9 +185,9 @@ fn responses_do_not_depend_on_data_outside_the_rights_of_the_token() {
         let claims: AccessClaims =
             serde_json::from_value(json!({"exp": 4_000_000_000_u64, "dayfly": [grant]})).unwrap();
         let authorization = format!("Bearer {}", keys().sign(&claims).unwrap());
-        let mut gate = AuthGate::new(stepped::CLUSTER.into(), keys());
+        let mut gate = AuthGate::new(config().cluster, keys());
 
-        let mut clusters = [(); 2].map(|()| LoadCluster::new(2, &config()));
+        let mut clusters = [(); 2].map(|()| StoreHarness::new(2, &config()));
         for _ in 0..30 {
             let (name, data_type) = generator.key();
             let write = request("POST", &data_path(name, data_type), &generator.operation(data_type), &[]);
@@ -207,7 +201,7 @@ fn responses_do_not_depend_on_data_outside_the_rights_of_the_token() {
                 let mut request = generator.request(route);
                 request.headers.push(("authorization".into(), authorization.clone()));
                 // The gate sees no data.
-                let Ok(authorized) = gate.check(request.clone(), Timestamp(stepped::BEGIN)) else { continue };
+                let Ok(authorized) = gate.check(request.clone(), Timestamp(clusters[0].now())) else { continue };
                 request.query = authorized.query;
                 let [with, without] = clusters.each_mut().map(|cluster| observe(cluster, &request));
                 assert_eq!(with, without, "seed {seed}: {} {}?{}", request.method, request.path, request.query);

@@ -1,34 +1,40 @@
-//! Test cluster for the load tests: replicas on a virtual clock, with a broker that delivers and
-//! confirms frames immediately.
+//! Sends requests to a [`SimCluster`] whose broker delivers and confirms frames immediately.
 
-use std::collections::VecDeque;
+use std::cell::RefCell;
+use std::rc::Rc;
 
 use dayfly_core::config::Config;
-use dayfly_core::effect::{Effects, PublishOutcome, Receipt, Route};
+use dayfly_core::effect::Route;
 use dayfly_core::http::{Request, Response};
 use dayfly_core::replica::Replica;
-use dayfly_core::time::Timestamp;
+use dayfly_core::time::Turn;
+use dayfly_simulation::cluster::SimCluster;
+use dayfly_simulation::instance::CoreFactory;
+use dayfly_simulation::node::SimNodeId;
+use dayfly_simulation::plan::SimPlan;
 use serde_json::Value;
-
-use crate::stepped::{BEGIN, CLUSTER, SteppedReplica};
 
 const NAMES: [&str; 2] = ["a", "b"];
 const AWAKE_MS: u64 = 60_000;
 
-pub struct LoadCluster {
-    pub replicas: Vec<SteppedReplica>,
-    pub now: u64,
-    /// Size of each broadcast frame so far, in bytes.
-    pub frame_bytes: Vec<usize>,
-    /// Simulates a lost message: the broker confirms the broadcast with this zero-based number, but
-    /// never delivers it.
-    pub lost_frame: Option<usize>,
-    next_ticks: Vec<Option<Timestamp>>,
-    renew_at: u64,
+/// Replicas that stay awake, and whose calls are expected to succeed.
+pub struct StoreHarness {
+    cluster: SimCluster<'static>,
+    broadcasts: Rc<RefCell<Broadcasts>>,
+}
+
+#[derive(Default)]
+struct Broadcasts {
+    /// The size of each broadcast so far, in bytes.
+    sizes: Vec<usize>,
+    /// The index in `sizes` of a broadcast that is confirmed, but reaches no other replica.
+    lost: Option<usize>,
+    /// Whether the frame that is being published is that broadcast.
+    is_losing: bool,
 }
 
 pub fn config() -> Config {
-    Config { bootstrap_ms: 0, ..Config::with_defaults(CLUSTER) }
+    Config { bootstrap_ms: 0, burst_ms: 0, ..Config::with_defaults("store") }
 }
 
 pub fn request(method: &str, target: &str, body: &Value, headers: &[(&str, &str)]) -> Request {
@@ -46,19 +52,41 @@ pub fn json_of(response: &Response) -> Value {
     serde_json::from_slice(&response.body).unwrap_or_default()
 }
 
-impl LoadCluster {
+impl StoreHarness {
     pub fn new(count: usize, config: &Config) -> Self {
-        let replicas =
-            (0..count).map(|index| SteppedReplica::with(NAMES[index], config.clone(), index as u64 + 1)).collect();
-        let next_ticks = vec![None; count];
-        let mut cluster = Self { replicas, now: 0, frame_bytes: Vec::new(), lost_frame: None, next_ticks, renew_at: 0 };
-        cluster.advance(1_000);
-        cluster
+        let plan = SimPlan { latency_ms: 0..1, confirm_ms: 1, poll_ms: 1, batch: 1, ..SimPlan::fault_free() };
+        let mut cluster = SimCluster::new(1, SimPlan { folds: true, config: config.clone(), ..plan }, &CoreFactory);
+        let broadcasts = Rc::new(RefCell::new(Broadcasts::default()));
+        let (recorded, filtered) = (Rc::clone(&broadcasts), Rc::clone(&broadcasts));
+        cluster.publish_filter = Some(Box::new(move |_, frame| {
+            let Broadcasts { sizes, lost, is_losing } = &mut *recorded.borrow_mut();
+            let is_broadcast = frame.route == Route::Everyone;
+            *is_losing = is_broadcast && *lost == Some(sizes.len());
+            sizes.extend(is_broadcast.then_some(frame.body.len()));
+            true
+        }));
+        cluster.filter =
+            Some(Box::new(move |frame| !filtered.borrow().is_losing || frame.to == Some(NAMES[frame.from.0])));
+        for name in &NAMES[..count] {
+            let id = cluster.start(Config { name: Some((*name).to_owned()), ..config.clone() }, 0).unwrap();
+            cluster.keep_awake(id, AWAKE_MS).unwrap();
+        }
+        cluster.run_for(1_000).unwrap();
+        Self { cluster, broadcasts }
     }
 
+    pub fn now(&self) -> u64 {
+        self.cluster.now
+    }
+
+    pub fn advance(&mut self, ms: u64) {
+        self.cluster.run_for(ms).unwrap();
+    }
+
+    /// Sends a request, and delivers the frames that it causes.
     pub fn send(&mut self, index: usize, request: &Request) -> Response {
-        let mut response = self.replicas[index].call(self.now, |replica, turn| replica.invoke(request, turn));
-        self.apply_effects(index, std::mem::take(&mut response.effects));
+        let response = self.cluster.query(SimNodeId(index), request).unwrap();
+        self.advance(0);
         response
     }
 
@@ -85,60 +113,27 @@ impl LoadCluster {
         self.ok("GET", target, &Value::Null)
     }
 
-    /// Advances the clock by `ms`, running the ticks that the replicas schedule and keeping them
-    /// awake.
-    pub fn advance(&mut self, ms: u64) {
-        let end = self.now + ms;
-        loop {
-            let ticks = self.next_ticks.iter().flatten().map(|at| at.0 - BEGIN);
-            let next = ticks.fold(self.renew_at, u64::min).max(self.now + 1);
-            if next > end {
-                break;
-            }
-            self.now = next;
-            let renews = self.now >= self.renew_at;
-            if renews {
-                self.renew_at = self.now + AWAKE_MS / 2;
-            }
-            for index in 0..self.replicas.len() {
-                let until = Timestamp(BEGIN + self.now + AWAKE_MS);
-                let effects = self.replicas[index].call(self.now, |replica, turn| {
-                    if renews { replica.wake(until, turn) } else { replica.tick(turn) }
-                });
-                self.apply_effects(index, effects);
-            }
-        }
-        self.now = end;
-    }
-
     pub fn replica(&mut self, index: usize) -> &mut Replica {
-        &mut self.replicas[index].replica
+        self.cluster.nodes[index].instance.replica().unwrap()
     }
 
-    fn apply_effects(&mut self, index: usize, effects: Effects) {
-        self.next_ticks[index] = effects.next_tick;
-        let mut frames: VecDeque<_> = effects.frames.into_iter().map(|frame| (index, frame)).collect();
-        while let Some((sender, frame)) = frames.pop_front() {
-            let is_lost = frame.route == Route::Everyone && self.lost_frame == Some(self.frame_bytes.len());
-            self.frame_bytes.extend((frame.route == Route::Everyone).then_some(frame.body.len()));
-            let receipts = [Receipt { id: frame.id, verdict: PublishOutcome::Confirmed }];
-            let mut calls = vec![(sender, self.replicas[sender].call(self.now, |it, turn| it.settle(&receipts, turn)))];
-            for (receiver, stepped) in self.replicas.iter_mut().enumerate() {
-                let is_addressed = match &frame.route {
-                    Route::Everyone => receiver != sender && !is_lost,
-                    Route::One(name) => name == NAMES[receiver],
-                    Route::Anyone | Route::Combiner => receiver == 0,
-                    Route::Log => false,
-                };
-                if is_addressed {
-                    let bodies = std::slice::from_ref(&frame.body);
-                    calls.push((receiver, stepped.call(self.now, |replica, turn| replica.receive(bodies, turn))));
-                }
-            }
-            for (index, effects) in calls {
-                self.next_ticks[index] = effects.next_tick;
-                frames.extend(effects.frames.into_iter().map(|frame| (index, frame)));
-            }
-        }
+    /// Calls a replica directly. Any effects are returned, not applied.
+    pub fn call<T>(&mut self, index: usize, call: impl FnOnce(&mut Replica, &mut Turn<'_>) -> T) -> T {
+        self.cluster.with_core(SimNodeId(index), call).unwrap()
+    }
+
+    pub fn assert_invariants(&self) {
+        self.cluster.nodes.iter().for_each(|node| node.instance.store().unwrap().assert_invariants());
+    }
+
+    /// Loses the broadcast that follows the next `skipped` ones, so that it needs repair.
+    pub fn lose_broadcast(&mut self, skipped: usize) {
+        let mut broadcasts = self.broadcasts.borrow_mut();
+        broadcasts.lost = Some(broadcasts.sizes.len() + skipped);
+    }
+
+    /// Returns the size of each broadcast so far, in bytes.
+    pub fn broadcast_sizes(&self) -> Vec<usize> {
+        self.broadcasts.borrow().sizes.clone()
     }
 }

@@ -2,19 +2,14 @@
 
 mod capacity;
 mod cases;
-#[expect(dead_code, reason = "shared with tests that use all of it")]
-#[path = "../load/cluster.rs"]
-mod cluster;
 mod round_trip;
-#[expect(dead_code, reason = "shared with tests that use all of it")]
-#[path = "../stepped/mod.rs"]
-mod stepped;
 
-use cluster::{LoadCluster, config, json_of, request};
 use dayfly_core::http::{Request, Response};
 use serde_json::{Value, json};
 
-impl LoadCluster {
+use crate::cluster::{StoreHarness, config, json_of, request};
+
+impl StoreHarness {
     fn of_two() -> Self {
         Self::new(2, &config())
     }
@@ -26,11 +21,6 @@ impl LoadCluster {
 
     fn text(&mut self, replica: usize, target: &str) -> String {
         String::from_utf8(self.send(replica, &request("GET", target, &Value::Null, &[])).body).unwrap()
-    }
-
-    /// Makes the next write reach the other replica only through repair.
-    fn lose_next_frame(&mut self) {
-        self.lost_frame = Some(self.frame_bytes.len());
     }
 
     fn converge(&mut self) {

@@ -3,13 +3,13 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of};
+use crate::cluster::{StoreHarness, config, json_of};
 
-fn small_cluster() -> LoadCluster {
-    LoadCluster::new(2, &Config { store_bytes: 1 << 20, ..config() })
+fn small_cluster() -> StoreHarness {
+    StoreHarness::new(2, &Config { store_bytes: 1 << 20, ..config() })
 }
 
-impl LoadCluster {
+impl StoreHarness {
     /// Sends the requests for one key, and returns whether all succeeded.
     fn write_key(&mut self, path: &str, requests: &[Value]) -> bool {
         requests.iter().all(|body| self.post(0, path, &body.to_string()).status == 200)
@@ -54,7 +54,7 @@ fn largest_element_is_imported_with_its_ttls() {
 fn full_store_fits_in_one_of_the_same_size() {
     let mut source = small_cluster();
     // Each replica fills its store before it learns of the other's writes.
-    source.lose_next_frame();
+    source.lose_broadcast(0);
     assert!(source.write_key("/v1/data/lwwregister/first", &[json!({ "set": "x".repeat(60_000) })]));
     source.fill("k");
     let write = json!({ "set": "x".repeat(50_000) }).to_string();

@@ -3,12 +3,11 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of};
-use crate::stepped::SteppedReplica;
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 #[test]
 fn large_values_span_pages_and_batches() {
-    let (mut source, mut target) = (LoadCluster::of_two(), LoadCluster::of_two());
+    let (mut source, mut target) = (StoreHarness::of_two(), StoreHarness::of_two());
     for number in 0..40 {
         // The long elements share more than a cursor holds of them.
         let long = format!("{}{number}", "x".repeat(30_000));
@@ -17,7 +16,7 @@ fn large_values_span_pages_and_batches() {
         source.ok("POST", "/v1/batch", &json!([{"type": "map", "key": "m", "update": fields}]));
     }
     for replica in 0..2 {
-        source.lose_next_frame();
+        source.lose_broadcast(0);
         source.post(replica, "/v1/data/mvregister/r", &json!({"set": replica.to_string().repeat(65_534)}).to_string());
     }
     for number in 0..150 {
@@ -37,7 +36,7 @@ fn large_values_span_pages_and_batches() {
 
 #[test]
 fn export_continues_after_its_next_element_was_removed() {
-    let mut cluster = LoadCluster::of_two();
+    let mut cluster = StoreHarness::of_two();
     let element = |number: usize| format!("{}{number:02}", "x".repeat(60_000));
     for number in 0..10 {
         cluster.ok("POST", "/v1/batch", &json!([{"type": "orset", "key": "s", "add": [element(number)]}]));
@@ -53,7 +52,7 @@ fn export_continues_after_its_next_element_was_removed() {
 
 #[test]
 fn counters_are_set_after_deletion_folding_and_the_idempotency_window() {
-    let mut cluster = LoadCluster::of_two();
+    let mut cluster = StoreHarness::of_two();
     let counters = [("gcounter", 0), ("pncounter", -1_i128 << 68), ("bcounter", 5), ("lexcounter", 1 << 64)];
     let lines = counters.map(|(name, value)| format!(r#"{{"type":"{name}","key":"c","value":{value}}}"#));
     for (round, pause_ms) in [1_000, 1_000, 26 * 3_600_000, 1_000].into_iter().enumerate() {
@@ -67,7 +66,7 @@ fn counters_are_set_after_deletion_folding_and_the_idempotency_window() {
 
 #[test]
 fn only_waiting_triggers_fire_after_an_import() {
-    let (mut source, mut target) = (LoadCluster::of_two(), LoadCluster::of_two());
+    let (mut source, mut target) = (StoreHarness::of_two(), StoreHarness::of_two());
     source.ok("PUT", "/v1/views/z", &json!({"from": {"prefix": "n"}, "steps": []}));
     source.ok("PUT", "/v1/views/a", &json!({"from": {"view": "z"}, "steps": [{"sum": "/value"}]}));
     source.ok("POST", "/v1/data/pncounter/n2", &json!({"decrement": 9}));
@@ -102,7 +101,7 @@ fn only_waiting_triggers_fire_after_an_import() {
 
 #[test]
 fn unfinished_trigger_resumes_but_cannot_call_a_forbidden_host() {
-    let mut cluster = LoadCluster::of_two();
+    let mut cluster = StoreHarness::of_two();
     let line = |action: &str, argument: Value| {
         let definition = json!({"when": {"type": "gcounter", "key": "c", "until": 1}, action: argument});
         [json!({"trigger": "t", "id": "00000000000000ab", "state": "retrying", "attempts": 3, "error": "e", "definition": definition}).to_string()]
@@ -117,8 +116,8 @@ fn unfinished_trigger_resumes_but_cannot_call_a_forbidden_host() {
 
 #[test]
 fn bootstrapping_replica_neither_exports_nor_imports() {
-    let mut replica = SteppedReplica::with("a", Config { bootstrap_ms: 5_000, ..config() }, 1);
-    for (method, path, body) in [("GET", "/v1/export", ""), ("POST", "/v1/import", "[]")] {
-        assert_eq!(json_of(&replica.request(0, method, path, body))["error"]["code"], "not_yet");
+    let mut cluster = StoreHarness::new(1, &Config { bootstrap_ms: 5_000, ..config() });
+    for (method, path, body) in [("GET", "/v1/export", Value::Null), ("POST", "/v1/import", json!([]))] {
+        assert_eq!(json_of(&cluster.send(0, &request(method, path, &body, &[])))["error"]["code"], "not_yet");
     }
 }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use serde_json::json;
 
-use crate::cluster::LoadCluster;
+use crate::cluster::StoreHarness;
 
 const NAMES: [&str; 3] = [r#""a""#, r#""a/\n\"é😀""#, r#""\u0000views""#];
 const NUMBERS: [&str; 5] = ["1", "1.0", "1e2", "1.00000000000000000001", "-123456789012345678901234567890"];
@@ -49,11 +49,11 @@ fn write(rng: &mut Rng) -> String {
     format!(r#"[{{"key":{},{}}}]"#, pick(rng, &NAMES), operation(rng, data_type))
 }
 
-fn random_database(rng: &mut Rng) -> LoadCluster {
-    let mut cluster = LoadCluster::of_two();
+fn random_database(rng: &mut Rng) -> StoreHarness {
+    let mut cluster = StoreHarness::of_two();
     for _ in 0..250 {
         if pick(rng, &[true, false]) {
-            cluster.lose_next_frame();
+            cluster.lose_broadcast(0);
         }
         cluster.post(pick(rng, &[0, 1]), "/v1/batch", &write(rng));
     }
@@ -73,14 +73,14 @@ proptest! {
     #[test]
     fn interrupted_and_repeated_import_reproduces_the_source(seed in any::<u64>(), batch in 1..40_usize) {
         let rng = &mut Rng::new(seed);
-        let (mut source, mut target) = (random_database(rng), LoadCluster::of_two());
+        let (mut source, mut target) = (random_database(rng), StoreHarness::of_two());
         let lines = source.export();
         source.advance(20_000);
-        target.advance(source.now - target.now);
+        target.advance(source.now() - target.now());
         // The first import is interrupted, and the replica that repeats it has missed some of it.
         for part in lines.chunks(batch).take(rng.next_u64() as usize % (lines.len() / batch + 2)) {
             if pick(rng, &[true, false]) {
-                target.lose_next_frame();
+                target.lose_broadcast(0);
             }
             target.import(0, part);
         }
@@ -117,7 +117,7 @@ proptest! {
     #[test]
     fn damaged_lines_are_rejected_or_give_valid_data(seed in any::<u64>()) {
         let rng = &mut Rng::new(seed);
-        let (lines, mut target) = (random_database(rng).export(), LoadCluster::of_two());
+        let (lines, mut target) = (random_database(rng).export(), StoreHarness::of_two());
         let tokens: Vec<&str> = lines.iter().flat_map(|line| line.split_inclusive([':', ','])).collect();
         for line in lines.iter().cycle().take(400) {
             let old = pick(rng, &line.split_inclusive([':', ',']).collect::<Vec<_>>());

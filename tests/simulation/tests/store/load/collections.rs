@@ -2,15 +2,15 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, request};
+use crate::cluster::{StoreHarness, config, request};
 
 fn name(number: usize) -> String {
     format!("{number:04}{}", "x".repeat(1_000))
 }
 
 /// Returns a replica with an `rwset` and a `map` of 4,500 items each. The first 20 expire in 5 s.
-fn large_collections() -> LoadCluster {
-    let mut cluster = LoadCluster::new(1, &config());
+fn large_collections() -> StoreHarness {
+    let mut cluster = StoreHarness::new(1, &config());
     for from in (0..4_500).step_by(20) {
         let fields: Value = (from..from + 20).map(|at| (name(at), json!({"type": "maxregister", "set": at}))).collect();
         let elements: Value = (from..from + 20).map(name).collect();
@@ -34,8 +34,8 @@ fn summaries_of_large_values_follow_expiry_and_removal() {
             .map(|query| format!("{path}?{query}"));
         let watches = [&size, &contains, &page]
             .map(|target| cluster.replica(0).watch(&request("GET", target, &Value::Null, &[])));
-        let changed = |cluster: &mut LoadCluster| cluster.replicas[0].call(cluster.now, |it, turn| it.changed(turn));
-        let check = |cluster: &mut LoadCluster, first: usize| {
+        let changed = |cluster: &mut StoreHarness| cluster.call(0, |it, turn| it.changed(turn));
+        let check = |cluster: &mut StoreHarness, first: usize| {
             assert_eq!(cluster.get(&size)["size"], 4_500 - first);
             assert_eq!(cluster.get(&contains)["contains"], json!([0, 20, 21].map(|at| at >= first)));
             if data_type == "map" {
@@ -62,7 +62,7 @@ fn summaries_of_large_values_follow_expiry_and_removal() {
 
 #[test]
 fn contains_takes_a_limited_number_of_items() {
-    let mut cluster = LoadCluster::new(1, &config());
+    let mut cluster = StoreHarness::new(1, &config());
     for (count, status) in [(1_000, 200), (1_001, 400)] {
         let target = format!("/v1/data/gset/k?contains={}", json!(vec![0; count]));
         assert_eq!(cluster.send(0, &request("GET", &target, &Value::Null, &[])).status, status);

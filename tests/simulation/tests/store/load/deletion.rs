@@ -3,14 +3,14 @@
 use dayfly_core::config::{Config, FRAME_SLACK_BYTES};
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of, request};
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 const FRAME_BYTES: u32 = 4_096;
 
 /// Returns two replicas with one large key. Its writes are interleaved with others, so that its
 /// dots do not compress into ranges.
-fn cluster_with(data_type: &str, operation: fn(u32) -> Value) -> LoadCluster {
-    let mut cluster = LoadCluster::new(2, &Config { frame_bytes: FRAME_BYTES, ..config() });
+fn cluster_with(data_type: &str, operation: fn(u32) -> Value) -> StoreHarness {
+    let mut cluster = StoreHarness::new(2, &Config { frame_bytes: FRAME_BYTES, ..config() });
     for number in 0..5_000 {
         let mut write = operation(number);
         (write["type"], write["key"]) = (data_type.into(), "large".into());
@@ -45,14 +45,16 @@ fn large_delete_spans_frames_and_survives_loss() {
     ] {
         for loses_frame in [false, true] {
             let mut cluster = cluster_with(data_type, operation);
-            cluster.frame_bytes.clear();
-            cluster.lost_frame = loses_frame.then_some(1);
+            let earlier = cluster.broadcast_sizes().len();
+            if loses_frame {
+                cluster.lose_broadcast(1);
+            }
             let (method, path) =
                 (if removal.is_null() { "DELETE" } else { "POST" }, format!("/v1/data/{data_type}/large"));
             let response =
                 cluster.send_parked(0, &request(method, &path, &removal, &[("idempotency-key", "k")]), |_| ());
             assert!(response.status < 300, "{data_type}: {}", json_of(&response));
-            let sizes = &cluster.frame_bytes;
+            let sizes = &cluster.broadcast_sizes()[earlier..];
             assert!(
                 sizes.len() > 2 && sizes.iter().all(|it| *it <= (FRAME_BYTES + FRAME_SLACK_BYTES) as usize),
                 "{sizes:?}"
@@ -64,9 +66,9 @@ fn large_delete_spans_frames_and_survives_loss() {
             cluster.advance(10_000);
             assert_eq!(cluster.send(1, &read).status, 404);
             assert_eq!(cluster.get("/v1/data/gcounter/other")["value"], 5_000);
-            for stepped in &cluster.replicas {
-                stepped.replica.store().assert_invariants();
-                assert_eq!(stepped.replica.store().entry_count(), 3, "two totals and the idempotency record");
+            cluster.assert_invariants();
+            for index in 0..2 {
+                assert_eq!(cluster.replica(index).store().entry_count(), 3, "two totals and the idempotency record");
             }
         }
     }

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config};
+use crate::cluster::{StoreHarness, config};
 
 const KEYS: usize = 5_000;
 
 #[test]
 fn mass_expiry_runs_in_steps_and_keeps_extended_keys() {
-    let mut cluster = LoadCluster::new(2, &config());
+    let mut cluster = StoreHarness::new(2, &config());
     let write = |key: usize, seconds: u64| json!({"type": "gcounter", "key": key.to_string(), "increment": 1, "expires_in": seconds});
     for first in (0..KEYS).step_by(100) {
         cluster.ok("POST", "/v1/batch", &(first..first + 100).map(|key| write(key, 5)).collect());
@@ -29,12 +29,12 @@ fn mass_expiry_runs_in_steps_and_keeps_extended_keys() {
     let values: Vec<&Value> = values.as_array().unwrap().iter().map(|item| &item["value"]).collect();
     assert_eq!(values, [&json!(2); KEYS / 100]);
     assert_eq!(cluster.replica(0).store().root(), cluster.replica(1).store().root());
-    cluster.replicas.iter().for_each(|stepped| stepped.replica.store().assert_invariants());
+    cluster.assert_invariants();
 }
 
 #[test]
 fn status_key_count_catches_up_after_mass_expiry() {
-    let mut cluster = LoadCluster::new(1, &config());
+    let mut cluster = StoreHarness::new(1, &config());
     for key in 0..KEYS {
         cluster.ok("POST", &format!("/v1/data/gcounter/{key}"), &json!({"increment": 1, "expires_in": 5}));
     }

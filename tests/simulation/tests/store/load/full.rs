@@ -3,19 +3,19 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of, request};
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 const STORE_BYTES: u64 = 1 << 20;
 
 /// Writes at the second replica, whose writer has no entries yet, and returns the status.
-fn write(cluster: &mut LoadCluster, key: &str, operation: &Value) -> u16 {
+fn write(cluster: &mut StoreHarness, key: &str, operation: &Value) -> u16 {
     let response = cluster.send_parked(1, &request("POST", &format!("/v1/data/{key}"), operation, &[]), |_| ());
     assert!(response.status < 300 || response.status == 507, "{key}: {}", json_of(&response));
     response.status
 }
 
-fn full_cluster(existing: &[(&str, Value)]) -> LoadCluster {
-    let mut cluster = LoadCluster::new(2, &Config { store_bytes: STORE_BYTES, ..config() });
+fn full_cluster(existing: &[(&str, Value)]) -> StoreHarness {
+    let mut cluster = StoreHarness::new(2, &Config { store_bytes: STORE_BYTES, ..config() });
     existing.iter().for_each(|(key, operation)| _ = cluster.ok("POST", &format!("/v1/data/{key}"), operation));
     assert_eq!(cluster.get("/v1/status")["full"], false);
     let filler = |number: usize| request("POST", &format!("/v1/data/lwwregister/{number}"), &json!({"set": 1}), &[]);

@@ -5,11 +5,11 @@ use dayfly_common::Rng;
 use dayfly_core::config::{Config, KeyLimits};
 use serde_json::json;
 
-use crate::cluster::{LoadCluster, config, json_of, request};
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
-fn increment(cluster: &mut LoadCluster, counter: u64, headers: &[(&str, &str)]) -> (u16, serde_json::Value) {
+fn increment(cluster: &mut StoreHarness, counter: u64, headers: &[(&str, &str)]) -> (u16, serde_json::Value) {
     let path = format!("/v1/data/gcounter/{counter}");
     let response = cluster.send(0, &request("POST", &path, &json!({"increment": 1}), headers));
     (response.status, json_of(&response))
@@ -20,10 +20,10 @@ fn increment(cluster: &mut LoadCluster, counter: u64, headers: &[(&str, &str)]) 
 fn assert_store_does_not_grow(duration_ms: u64, key_of: impl Fn(u64) -> String) {
     let writes: u64 =
         std::env::var("DAYFLY_WRITES").map_or(200_000, |text| text.parse().expect("DAYFLY_WRITES is a number"));
-    let (mut cluster, mut random, mut sizes) = (LoadCluster::new(1, &config()), Rng::new(1), Vec::new());
-    let start = cluster.now;
+    let (mut cluster, mut random, mut sizes) = (StoreHarness::new(1, &config()), Rng::new(1), Vec::new());
+    let start = cluster.now();
     for number in 1..=writes {
-        cluster.advance(start + number * duration_ms / writes - cluster.now);
+        cluster.advance(start + number * duration_ms / writes - cluster.now());
         let (status, body) =
             increment(&mut cluster, random.next_u64() % 1_000, &[("idempotency-key", &key_of(number))]);
         assert_eq!(status, 200, "write {number}: {body}");
@@ -49,9 +49,9 @@ fn store_is_bounded_with_one_shot_clients() {
 
 #[test]
 fn retried_key_lasts_a_day_and_stale_key_is_rejected() {
-    let mut cluster = LoadCluster::new(2, &config());
+    let mut cluster = StoreHarness::new(2, &config());
     let key = |client: u8, number: u8| format!("dayfly-seq:{client:024x}:{number}");
-    let retry = |cluster: &mut LoadCluster| {
+    let retry = |cluster: &mut StoreHarness| {
         increment(cluster, 0, &[("idempotency-key", &key(1, 1)), ("dayfly-retry", "true")]).1["value"].clone()
     };
     for key in [key(1, 1), key(2, 1), key(2, 2)] {
@@ -69,10 +69,10 @@ fn retried_key_lasts_a_day_and_stale_key_is_rejected() {
 
 #[test]
 fn caller_keys_have_separate_budget_and_window() {
-    let mut cluster = LoadCluster::new(1, &Config { store_bytes: 1 << 20, ..config() });
+    let mut cluster = StoreHarness::new(1, &Config { store_bytes: 1 << 20, ..config() });
     cluster.replica(0).limit_keys(KeyLimits { window_ms: 60_000, budget_bytes: None });
     let keyed =
-        |cluster: &mut LoadCluster, number: u64| increment(cluster, 0, &[("idempotency-key", &number.to_string())]);
+        |cluster: &mut StoreHarness, number: u64| increment(cluster, 0, &[("idempotency-key", &number.to_string())]);
     let (_, error) = (0..20_000).map(|number| keyed(&mut cluster, number)).find(|(status, _)| *status == 507).unwrap();
     assert!(error["error"]["message"].as_str().unwrap().contains("idempotency-mib"), "{error}");
     let usage = cluster.get("/v1/status")["usage"].clone();
@@ -86,7 +86,7 @@ fn caller_keys_have_separate_budget_and_window() {
 
 #[test]
 fn usage_lists_the_largest_keys_and_prefixes() {
-    let mut cluster = LoadCluster::new(1, &config());
+    let mut cluster = StoreHarness::new(1, &config());
     for (key, bytes) in [("a%2F1", 3_000), ("a%2Fb:1", 2_000), ("big", 9_000), ("c:1", 4_000), ("d%2F1", 10)] {
         cluster.ok("POST", &format!("/v1/data/lwwregister/{key}"), &json!({"set": "x".repeat(bytes)}));
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of, request};
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 const ITEMS: usize = 15_000;
 /// The most entries that may disappear in one virtual millisecond, which can hold several calls.
@@ -23,8 +23,8 @@ fn fields(numbers: &[usize]) -> Value {
     json!({"update": numbers.iter().map(field).collect::<Map<_, _>>()})
 }
 
-fn cluster_with((data_type, write): Shape) -> (LoadCluster, String) {
-    let (mut cluster, path) = (LoadCluster::new(2, &config()), format!("/v1/data/{data_type}/large"));
+fn cluster_with((data_type, write): Shape) -> (StoreHarness, String) {
+    let (mut cluster, path) = (StoreHarness::new(2, &config()), format!("/v1/data/{data_type}/large"));
     for numbers in (0..ITEMS).collect::<Vec<_>>().chunks(100) {
         let response = cluster.send(0, &request("POST", &path, &write(numbers), &[("prefer", "return=minimal")]));
         assert_eq!(response.status, 204, "{}", json_of(&response));
@@ -33,11 +33,11 @@ fn cluster_with((data_type, write): Shape) -> (LoadCluster, String) {
     (cluster, path)
 }
 
-fn entries(cluster: &mut LoadCluster) -> usize {
+fn entries(cluster: &mut StoreHarness) -> usize {
     cluster.replica(0).store().entry_count()
 }
 
-fn status(cluster: &mut LoadCluster, path: &str) -> u16 {
+fn status(cluster: &mut StoreHarness, path: &str) -> u16 {
     cluster.send(0, &request("GET", path, &Value::Null, &[])).status
 }
 
@@ -45,10 +45,10 @@ fn assert_gradual(counts: &[usize]) {
     assert!(counts.windows(2).all(|pair| pair[0].saturating_sub(pair[1]) <= STEP_MAX), "{counts:?}");
 }
 
-fn assert_converged(cluster: &mut LoadCluster, count: usize) {
+fn assert_converged(cluster: &mut StoreHarness, count: usize) {
     cluster.advance(60_000);
     assert_eq!(cluster.replica(0).store().root(), cluster.replica(1).store().root());
-    cluster.replicas.iter().for_each(|stepped| stepped.replica.store().assert_invariants());
+    cluster.assert_invariants();
     assert_eq!(entries(cluster), count);
 }
 
@@ -122,7 +122,7 @@ fn a_deletion_that_has_begun_finishes_without_its_request() {
         cluster.ok("POST", &path, &fields(&[1]));
         assert_eq!(cluster.send(0, &request("POST", &path, &json!({"remove": ["all"]}), &[])).status, 503);
         match suspends {
-            true => drop(cluster.replicas[0].call(cluster.now, |replica, turn| replica.suspend(turn))),
+            true => drop(cluster.call(0, |replica, turn| replica.suspend(turn))),
             false => cluster.advance(100),
         }
         assert_eq!(cluster.get(&path)["value"], json!({"p1": {"gcounter": 1}}));

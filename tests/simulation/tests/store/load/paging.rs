@@ -3,15 +3,15 @@
 use dayfly_core::http::Response;
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of, request};
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 const LIMIT: usize = 4 << 20;
 
-fn get(cluster: &mut LoadCluster, target: &str) -> Response {
+fn get(cluster: &mut StoreHarness, target: &str) -> Response {
     cluster.send(0, &request("GET", target, &Value::Null, &[]))
 }
 
-fn write(cluster: &mut LoadCluster, path: &str, operation: Value) {
+fn write(cluster: &mut StoreHarness, path: &str, operation: Value) {
     let response = cluster.send(0, &request("POST", path, &operation, &[("prefer", "return=minimal")]));
     assert_eq!(response.status, 204, "{}", json_of(&response));
 }
@@ -36,7 +36,7 @@ fn merge(value: &mut Value, page: Value) {
 }
 
 /// Reads and merges all pages from `cursor` on. `target` must end in `?` or `&`.
-fn read_pages(cluster: &mut LoadCluster, target: &str, cursor: &str) -> Value {
+fn read_pages(cluster: &mut StoreHarness, target: &str, cursor: &str) -> Value {
     let (mut value, mut cursor) = (Value::Null, cursor.to_owned());
     loop {
         let response = get(cluster, &format!("{target}after={cursor}"));
@@ -49,14 +49,14 @@ fn read_pages(cluster: &mut LoadCluster, target: &str, cursor: &str) -> Value {
     }
 }
 
-fn large_set(data_type: &str) -> (LoadCluster, String) {
-    let (mut cluster, path) = (LoadCluster::new(1, &config()), format!("/v1/data/{data_type}/large"));
+fn large_set(data_type: &str) -> (StoreHarness, String) {
+    let (mut cluster, path) = (StoreHarness::new(1, &config()), format!("/v1/data/{data_type}/large"));
     (0..100).for_each(|number| write(&mut cluster, &path, json!({"add": [element(number)]})));
     (cluster, path)
 }
 
 /// Sends a request as the host of a platform that limits its responses to `LIMIT`.
-fn send_limited(cluster: &mut LoadCluster, method: &str, path: &str, body: &Value) -> Response {
+fn send_limited(cluster: &mut StoreHarness, method: &str, path: &str, body: &Value) -> Response {
     cluster.send(0, &request(method, path, body, &[("dayfly-response-max", &LIMIT.to_string())]))
 }
 
@@ -79,7 +79,7 @@ fn large_set_is_read_whole_or_in_pages() {
 
 #[test]
 fn map_pages_split_nested_sets_and_omit_expired_items() {
-    let (mut cluster, path) = (LoadCluster::new(1, &config()), "/v1/data/map/large");
+    let (mut cluster, path) = (StoreHarness::new(1, &config()), "/v1/data/map/large");
     let mut expected = json!({});
     for number in 0..120 {
         let (field, expires) = (format!("field-{}", number % 7), number % 11 == 0);
@@ -149,7 +149,7 @@ fn listing_returns_a_large_value_or_marks_it() {
 fn cursor_survives_element_removal_unless_ambiguous() {
     let distinct = |number: usize| format!("{number:04}{}", "x".repeat(50_000));
     for (element, is_ambiguous) in [(distinct as fn(usize) -> String, false), (element, true)] {
-        let (mut cluster, path) = (LoadCluster::new(1, &config()), "/v1/data/orset/large");
+        let (mut cluster, path) = (StoreHarness::new(1, &config()), "/v1/data/orset/large");
         (0..30).for_each(|number| write(&mut cluster, path, json!({"add": [element(number)]})));
         let first = cluster.get(&format!("{path}?after="));
         let count = first["value"].as_array().unwrap().len();

@@ -4,9 +4,9 @@
 use dayfly_core::triggers::url::TriggerHosts;
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config};
+use crate::cluster::{StoreHarness, config};
 
-fn define(cluster: &mut LoadCluster, name: &str, when: Value, (kind, action): (&str, Value)) {
+fn define(cluster: &mut StoreHarness, name: &str, when: Value, (kind, action): (&str, Value)) {
     cluster.ok("PUT", &format!("/v1/triggers/{name}"), &json!({"when": when, kind: action}));
 }
 
@@ -16,7 +16,7 @@ fn mark(name: &str) -> (&'static str, Value) {
 
 #[test]
 fn a_change_fires_exactly_the_thresholds_that_it_has_passed() {
-    let mut cluster = LoadCluster::new(1, &config());
+    let mut cluster = StoreHarness::new(1, &config());
     for (data_type, sign) in [("maxregister", "max"), ("minregister", "min")] {
         for bound in [9, 10, 11, 100] {
             let name = format!("{sign}{bound}");
@@ -33,7 +33,7 @@ fn a_change_fires_exactly_the_thresholds_that_it_has_passed() {
 
 #[test]
 fn calls_that_hang_do_not_delay_other_triggers() {
-    let mut cluster = LoadCluster::new(1, &config());
+    let mut cluster = StoreHarness::new(1, &config());
     cluster.replica(0).allow_calls(TriggerHosts::parse("slow.example,quick.example").unwrap());
     let when = |key| json!({"type": "gcounter", "key": key, "until": 1});
     let call = |url| ("call", json!({"url": url}));

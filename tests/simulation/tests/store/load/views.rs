@@ -3,12 +3,12 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of, request};
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 /// Returns a cluster with a small key and a large key. Converting the large key's value to JSON
 /// would exceed the memory limit for views.
-fn cluster_with(data_type: &str, operation: fn(Value) -> Value) -> LoadCluster {
-    let mut cluster = LoadCluster::new(1, &Config { store_bytes: 1 << 20, ..config() });
+fn cluster_with(data_type: &str, operation: fn(Value) -> Value) -> StoreHarness {
+    let mut cluster = StoreHarness::new(1, &Config { store_bytes: 1 << 20, ..config() });
     for number in 0..12 {
         let elements = json!([format!("{number}{}", "x".repeat(50_000))]);
         cluster.ok("POST", &format!("/v1/data/{data_type}/k-large"), &operation(elements));
@@ -17,7 +17,7 @@ fn cluster_with(data_type: &str, operation: fn(Value) -> Value) -> LoadCluster {
     cluster
 }
 
-fn view(cluster: &mut LoadCluster, from: &Value, steps: Value) -> Value {
+fn view(cluster: &mut StoreHarness, from: &Value, steps: Value) -> Value {
     cluster.ok("PUT", "/v1/views/v", &json!({"from": from, "steps": steps}));
     let body = json_of(&cluster.send(0, &request("GET", "/v1/views/v", &Value::Null, &[])));
     body.get("value").unwrap_or(&body["error"]["code"]).clone()

@@ -2,15 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, request};
+use crate::cluster::{StoreHarness, config, request};
 
-fn changed(cluster: &mut LoadCluster) -> Vec<u64> {
-    let now = cluster.now;
-    cluster.replicas[1].call(now, |replica, turn| replica.changed(turn))
+fn changed(cluster: &mut StoreHarness) -> Vec<u64> {
+    cluster.call(1, |replica, turn| replica.changed(turn))
 }
 
 /// Increments a counter on the first replica and returns the write's session token.
-fn increment(cluster: &mut LoadCluster, key: &str) -> String {
+fn increment(cluster: &mut StoreHarness, key: &str) -> String {
     let response =
         cluster.send(0, &request("POST", &format!("/v1/data/gcounter/{key}"), &json!({"increment": 1}), &[]));
     response.headers.into_iter().find(|(name, _)| name == "dayfly-context").unwrap().1
@@ -18,8 +17,8 @@ fn increment(cluster: &mut LoadCluster, key: &str) -> String {
 
 #[test]
 fn watch_wakes_for_its_token_then_only_for_its_key() {
-    let mut cluster = LoadCluster::new(2, &config());
-    cluster.lost_frame = Some(cluster.frame_bytes.len());
+    let mut cluster = StoreHarness::new(2, &config());
+    cluster.lose_broadcast(0);
     let token = increment(&mut cluster, "other");
     let read = request("GET", "/v1/data/gcounter/watched", &Value::Null, &[("dayfly-after", &token)]);
     let watch = cluster.replica(1).watch(&read);

@@ -3,12 +3,12 @@
 use dayfly_core::config::Config;
 use serde_json::{Value, json};
 
-use crate::cluster::{LoadCluster, config, json_of, request};
+use crate::cluster::{StoreHarness, config, json_of, request};
 
 const PLAYERS: usize = 5_000;
 
-fn leaderboard() -> LoadCluster {
-    let mut cluster = LoadCluster::new(1, &config());
+fn leaderboard() -> StoreHarness {
+    let mut cluster = StoreHarness::new(1, &config());
     for first in (0..PLAYERS).step_by(500) {
         let score = |n: usize| (format!("p{n}"), json!({"type": "gcounter", "increment": 1 + n}));
         let update = json!({"update": (first..first + 500).map(score).collect::<Value>()});
@@ -19,7 +19,7 @@ fn leaderboard() -> LoadCluster {
 }
 
 /// Polls 1,000 reads of the leaderboard once, and returns the changes.
-fn watch(cluster: &mut LoadCluster, query: impl Fn(usize) -> String) -> Vec<Value> {
+fn watch(cluster: &mut StoreHarness, query: impl Fn(usize) -> String) -> Vec<Value> {
     let watches: Value = (0..1_000).map(|n| json!({"path": format!("/v1/data/map/board?{}", query(n))})).collect();
     cluster.ok("POST", "/v1/watch", &json!({"watches": watches}))["changes"].as_array().unwrap().clone()
 }
@@ -39,7 +39,7 @@ fn watch_leaves_further_scans_to_the_next_request() {
 
 #[test]
 fn batch_that_rescans_a_key_is_rejected() {
-    let (mut cluster, path) = (LoadCluster::new(1, &config()), "/v1/data/rwset/removed");
+    let (mut cluster, path) = (StoreHarness::new(1, &config()), "/v1/data/rwset/removed");
     for first in (0..5_000).step_by(1_000) {
         cluster.ok("POST", path, &json!({"remove": (first..first + 1_000).collect::<Vec<_>>()}));
     }
@@ -50,7 +50,7 @@ fn batch_that_rescans_a_key_is_rejected() {
 
 #[test]
 fn retry_records_leave_room_for_data() {
-    let mut cluster = LoadCluster::new(1, &Config { store_bytes: 1 << 20, ..config() });
+    let mut cluster = StoreHarness::new(1, &Config { store_bytes: 1 << 20, ..config() });
     let mut send = |method, body: Value, client: usize, is_retry: bool| {
         let key = format!("dayfly-seq:{client:024}:1");
         let headers = [("idempotency-key", &*key), ("dayfly-retry", "true")];
