@@ -1,18 +1,19 @@
-//! Runs the real Wasm component in lockstep with the native core, in virtual time.
+//! Runs a real Wasm component in the simulation, alone or in lockstep with the native core.
 //!
-//! Both get the same calls, clock and random numbers, and must return the same effects. Results
-//! that hold for the core therefore also hold for the deployed component.
+//! In lockstep, both get the same calls, clock and random numbers, and must return the same
+//! effects. Results that hold for the core therefore also hold for the deployed component.
 
+use std::fmt::Debug;
 use std::sync::OnceLock;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Result, anyhow, ensure};
 use dayfly_core::config::Config;
 use dayfly_core::effect::{Effects, Frame, FrameId, PublishOutcome, Receipt, Route};
 use dayfly_core::http::{Request, Response};
 use dayfly_core::replica::{Part, Saved};
 use dayfly_core::time::Timestamp;
 use dayfly_engine::contract;
-use dayfly_engine::{CallError, Instance, Limits, Runtime, VirtualClock, World};
+use dayfly_engine::{CallError, Instance, Limits, Lost, Runtime, VirtualClock, World};
 
 use crate::instance::{CoreFactory, InstanceFactory, SimInstance, StartResult};
 use crate::rng::SimRng;
@@ -28,69 +29,49 @@ pub fn runtime() -> Result<Runtime> {
     result.clone().map_err(|error| anyhow!(error))
 }
 
-/// Creates component instances, each paired with a native core to compare against.
-pub struct ComponentFactory {
-    runtime: Runtime,
-}
-
-impl SteppedRunner<ComponentFactory> {
+impl SteppedRunner {
     /// Returns a runner that tests the Wasm component in virtual time.
     pub fn component() -> Self {
-        Self::new("component", || Ok(ComponentFactory { runtime: runtime()? }), 3)
+        Self::new("component", &LockstepFactory, 3)
     }
 }
 
-/// The deterministic clock and RNG of one component instance.
-pub struct SteppedWorld {
-    /// The instance's virtual clock.
-    pub clock: VirtualClock,
-    /// The instance's seeded RNG.
-    pub rng: SimRng,
-}
+/// Creates component instances, each paired with a native core to compare against.
+struct LockstepFactory;
 
-impl World for SteppedWorld {
-    fn now_ms(&mut self) -> u64 {
-        self.clock.now_ms()
-    }
-
-    fn random_u64(&mut self) -> u64 {
-        self.rng.number()
-    }
-}
-
-impl InstanceFactory for ComponentFactory {
+impl InstanceFactory for LockstepFactory {
     fn start(&self, config: &Config, now: Timestamp, rng: SimRng) -> Result<StartResult> {
-        let twin = CoreFactory.start(config, now, rng.clone())?;
-        let clock = VirtualClock::at_ms(now.0);
-        let world = SteppedWorld { clock: clock.clone(), rng };
-        let mut instance = self.runtime.instantiate(world)?;
-        let (started, (twin, twin_effects)) = match (instance.start(&from_config(config)), twin) {
-            (Ok(started), Ok(twin)) => (started, twin),
-            (Err(CallError::Refused(error)), Err(twin)) => {
-                ensure_same("start", &error, &twin)?;
-                return Ok(Err(error));
-            }
-            (Err(CallError::Lost(lost)), _) => bail!("start: {lost}"),
-            (Ok(_), Err(error)) => bail!("the core refuses what the component takes: {error}"),
-            (Err(CallError::Refused(error)), Ok(_)) => bail!("the component refuses what the core takes: {error}"),
-        };
-        let effects = to_effects(started.effects);
-        ensure_same("start", &effects, &twin_effects)?;
-        ensure_same("the name", &started.name, &twin.name())?;
-        ensure_same("the incarnation", &started.incarnation, &twin.incarnation())?;
-        Ok(Ok((Box::new(LockstepInstance { instance, clock, twin, name: started.name }), effects)))
+        let core = CoreFactory.start(config, now, rng.clone())?;
+        let component = ComponentFactory(runtime()?).start(config, now, rng)?;
+        let outcomes = [&component, &core].map(|started| {
+            started.as_ref().map(|(instance, effects)| (instance.name(), instance.incarnation(), effects))
+        });
+        ensure_same("start", &outcomes[0], &outcomes[1])?;
+        Ok(component.and_then(|(component, effects)| {
+            Ok((Box::new(LockstepInstance { component, core: core?.0 }) as Box<dyn SimInstance>, effects))
+        }))
     }
 }
 
 /// A component instance and a native core that get the same calls and must return the same results.
 struct LockstepInstance {
-    instance: Instance,
-    clock: VirtualClock,
-    twin: Box<dyn SimInstance>,
-    name: String,
+    component: Box<dyn SimInstance>,
+    core: Box<dyn SimInstance>,
 }
 
-fn ensure_same<T: PartialEq + std::fmt::Debug>(call: &str, component: &T, core: &T) -> Result<()> {
+impl LockstepInstance {
+    fn both<T: PartialEq + Debug>(
+        &mut self,
+        name: &str,
+        call: impl Fn(&mut dyn SimInstance) -> Result<T>,
+    ) -> Result<T> {
+        let result = call(&mut *self.component)?;
+        ensure_same(name, &result, &call(&mut *self.core)?)?;
+        Ok(result)
+    }
+}
+
+fn ensure_same<T: PartialEq + Debug>(call: &str, component: &T, core: &T) -> Result<()> {
     ensure!(
         component == core,
         "{call}: component and core differ (is the component built from this source?)\ncomponent: {}\ncore:      {}",
@@ -104,94 +85,203 @@ fn shorten(text: &str) -> String {
     text.chars().take(1_000).collect()
 }
 
-impl LockstepInstance {
-    fn effects(
+impl SimInstance for LockstepInstance {
+    fn name(&self) -> String {
+        self.core.name()
+    }
+
+    fn incarnation(&self) -> u64 {
+        self.core.incarnation()
+    }
+
+    fn wake(&mut self, now: Timestamp, awake_until: Timestamp) -> Result<Effects> {
+        self.both("wake", |instance| instance.wake(now, awake_until))
+    }
+
+    fn tick(&mut self, now: Timestamp) -> Result<Effects> {
+        self.both("tick", |instance| instance.tick(now))
+    }
+
+    fn suspend(&mut self, now: Timestamp) -> Result<Effects> {
+        self.both("suspend", |instance| instance.suspend(now))
+    }
+
+    fn leave(&mut self, now: Timestamp) -> Result<Effects> {
+        self.both("leave", |instance| instance.leave(now))
+    }
+
+    fn receive(&mut self, now: Timestamp, bodies: &[Vec<u8>]) -> Result<Effects> {
+        self.both("receive", |instance| instance.receive(now, bodies))
+    }
+
+    fn settle(&mut self, now: Timestamp, receipts: &[Receipt]) -> Result<Effects> {
+        self.both("settle", |instance| instance.settle(now, receipts))
+    }
+
+    fn invoke(&mut self, now: Timestamp, request: &Request) -> Result<Response> {
+        self.both("invoke", |instance| instance.invoke(now, request))
+    }
+
+    fn save(&mut self, now: Timestamp, since: u64) -> Result<Saved> {
+        self.both("save", |instance| instance.save(now, since))
+    }
+
+    fn load(&mut self, now: Timestamp, chunk: &[u8]) -> Result<Result<Effects, String>> {
+        self.both("load", |instance| instance.load(now, chunk))
+    }
+
+    fn replay(&mut self, now: Timestamp, bodies: &[Vec<u8>], end: bool) -> Result<Effects> {
+        self.both("replay", |instance| instance.replay(now, bodies, end))
+    }
+
+    fn set_neighbours(
         &mut self,
-        call: &str,
         now: Timestamp,
-        on_component: impl FnOnce(&mut Instance) -> Result<contract::Effects, dayfly_engine::Lost>,
-        on_core: impl FnOnce(&mut dyn SimInstance) -> Result<Effects>,
-    ) -> Result<Effects> {
-        self.clock.set_ms(now.0);
-        let effects = to_effects(on_component(&mut self.instance).with_context(|| call.to_owned())?);
-        ensure_same(call, &effects, &on_core(&mut *self.twin)?)?;
-        Ok(effects)
+        names: &[String],
+        interval_ms: u32,
+    ) -> Result<Result<Effects, String>> {
+        self.both("set_neighbours", |instance| instance.set_neighbours(now, names, interval_ms))
+    }
+
+    fn hold_folding(&mut self) -> Result<()> {
+        self.both("hold_folding", |instance| instance.hold_folding())
     }
 }
 
-impl SimInstance for LockstepInstance {
-    fn hold_folding(&mut self) -> Result<()> {
-        self.instance.hold_folding()?;
-        self.twin.hold_folding()
+/// Creates instances of a Wasm component, which may be that of an earlier release.
+pub struct ComponentFactory(pub Runtime);
+
+impl InstanceFactory for ComponentFactory {
+    fn start(&self, config: &Config, now: Timestamp, rng: SimRng) -> Result<StartResult> {
+        let clock = VirtualClock::at_ms(now.0);
+        let mut instance = self.0.instantiate(SteppedWorld { clock: clock.clone(), rng })?;
+        Ok(rejection(instance.start(&from_config(config)))?.map(|started| {
+            let instance = ComponentInstance { instance, clock, name: started.name, incarnation: started.incarnation };
+            (Box::new(instance) as Box<dyn SimInstance>, to_effects(started.effects))
+        }))
+    }
+}
+
+/// Separates a trap (the outer error) from a call that the replica rejected (the inner error).
+fn rejection<T>(result: Result<T, CallError>) -> Result<Result<T, String>, Lost> {
+    match result {
+        Ok(value) => Ok(Ok(value)),
+        Err(CallError::Refused(error)) => Ok(Err(error)),
+        Err(CallError::Lost(lost)) => Err(lost),
+    }
+}
+
+/// The deterministic clock and RNG of one component instance.
+struct SteppedWorld {
+    clock: VirtualClock,
+    rng: SimRng,
+}
+
+impl World for SteppedWorld {
+    fn now_ms(&mut self) -> u64 {
+        self.clock.now_ms()
     }
 
+    fn random_u64(&mut self) -> u64 {
+        self.rng.number()
+    }
+}
+
+/// An instance of a component in virtual time.
+struct ComponentInstance {
+    instance: Instance,
+    clock: VirtualClock,
+    name: String,
+    /// The incarnation at the start, plus the number of times that the replica has discarded its
+    /// state. The model only detects changes, so this need not remain the real incarnation.
+    incarnation: u64,
+}
+
+impl ComponentInstance {
+    fn call(
+        &mut self,
+        now: Timestamp,
+        call: impl FnOnce(&mut Instance) -> Result<contract::Effects, Lost>,
+    ) -> Result<Effects> {
+        self.clock.set_ms(now.0);
+        let effects = call(&mut self.instance)?;
+        Ok(self.convert(effects))
+    }
+
+    fn try_call(
+        &mut self,
+        now: Timestamp,
+        call: impl FnOnce(&mut Instance) -> Result<contract::Effects, CallError>,
+    ) -> Result<Result<Effects, String>> {
+        self.clock.set_ms(now.0);
+        Ok(rejection(call(&mut self.instance))?.map(|effects| self.convert(effects)))
+    }
+
+    fn convert(&mut self, effects: contract::Effects) -> Effects {
+        self.incarnation += u64::from(effects.started_anew);
+        to_effects(effects)
+    }
+}
+
+fn slices(bodies: &[Vec<u8>]) -> Vec<&[u8]> {
+    bodies.iter().map(Vec::as_slice).collect()
+}
+
+impl SimInstance for ComponentInstance {
     fn name(&self) -> String {
         self.name.clone()
     }
 
     fn incarnation(&self) -> u64 {
-        self.twin.incarnation()
+        self.incarnation
     }
 
     fn wake(&mut self, now: Timestamp, awake_until: Timestamp) -> Result<Effects> {
-        self.effects("wake", now, |instance| instance.wake(awake_until.0), |twin| twin.wake(now, awake_until))
+        self.call(now, |instance| instance.wake(awake_until.0))
     }
 
     fn tick(&mut self, now: Timestamp) -> Result<Effects> {
-        self.effects("tick", now, Instance::tick, |twin| twin.tick(now))
+        self.call(now, Instance::tick)
     }
 
     fn suspend(&mut self, now: Timestamp) -> Result<Effects> {
-        self.effects("suspend", now, Instance::suspend, |twin| twin.suspend(now))
+        self.call(now, Instance::suspend)
     }
 
     fn leave(&mut self, now: Timestamp) -> Result<Effects> {
-        self.effects("leave", now, Instance::leave, |twin| twin.leave(now))
+        self.call(now, Instance::leave)
     }
 
     fn receive(&mut self, now: Timestamp, bodies: &[Vec<u8>]) -> Result<Effects> {
-        let borrowed: Vec<&[u8]> = bodies.iter().map(Vec::as_slice).collect();
-        self.effects("receive", now, |instance| instance.receive(&borrowed), |twin| twin.receive(now, bodies))
+        self.call(now, |instance| instance.receive(&slices(bodies)))
     }
 
     fn settle(&mut self, now: Timestamp, receipts: &[Receipt]) -> Result<Effects> {
-        let converted: Vec<_> = receipts.iter().map(from_receipt).collect();
-        self.effects("settle", now, |instance| instance.settle(&converted), |twin| twin.settle(now, receipts))
+        let receipts: Vec<contract::Receipt> = receipts.iter().map(from_receipt).collect();
+        self.call(now, |instance| instance.settle(&receipts))
     }
 
     fn invoke(&mut self, now: Timestamp, request: &Request) -> Result<Response> {
         self.clock.set_ms(now.0);
-        let response = self.instance.invoke(&from_request(request)).context("invoke")?;
-        let response = Response {
-            status: response.status,
-            headers: response.headers,
-            body: response.body,
-            after: response.after.map(FrameId),
-            effects: to_effects(response.effects),
-        };
-        ensure_same("invoke", &response, &self.twin.invoke(now, request)?)?;
-        Ok(response)
+        let contract::Response { status, headers, body, after, effects } =
+            self.instance.invoke(&from_request(request))?;
+        Ok(Response { status, headers, body, after: after.map(FrameId), effects: self.convert(effects) })
     }
 
     fn save(&mut self, now: Timestamp, since: u64) -> Result<Saved> {
         self.clock.set_ms(now.0);
-        let saved = self.instance.save(since).context("save")?;
+        let saved = self.instance.save(since)?;
         let parts = saved.parts.into_iter().map(|part| Part { key: part.key, chunk: part.chunk }).collect();
-        let saved = Saved { version: saved.version, parts };
-        ensure_same("save", &saved, &self.twin.save(now, since)?)?;
-        Ok(saved)
+        Ok(Saved { version: saved.version, parts })
     }
 
     fn load(&mut self, now: Timestamp, chunk: &[u8]) -> Result<Result<Effects, String>> {
-        self.clock.set_ms(now.0);
         let part = contract::Part { key: "any".to_owned(), chunk: chunk.to_vec() };
-        let loaded = match self.instance.load(&part) {
-            Ok(effects) => Ok(to_effects(effects)),
-            Err(CallError::Refused(error)) => Err(error),
-            Err(CallError::Lost(lost)) => bail!("load: {lost}"),
-        };
-        ensure_same("load", &loaded, &self.twin.load(now, chunk)?)?;
-        Ok(loaded)
+        self.try_call(now, |instance| instance.load(&part))
+    }
+
+    fn replay(&mut self, now: Timestamp, bodies: &[Vec<u8>], end: bool) -> Result<Effects> {
+        self.call(now, |instance| instance.replay(&slices(bodies), end))
     }
 
     fn set_neighbours(
@@ -200,20 +290,16 @@ impl SimInstance for LockstepInstance {
         neighbours: &[String],
         interval_ms: u32,
     ) -> Result<Result<Effects, String>> {
-        self.clock.set_ms(now.0);
-        let set = match self.instance.set_neighbours(neighbours, interval_ms) {
-            Ok(effects) => Ok(to_effects(effects)),
-            Err(CallError::Refused(error)) => Err(error),
-            Err(CallError::Lost(lost)) => bail!("set-neighbours: {lost}"),
-        };
-        ensure_same("set-neighbours", &set, &self.twin.set_neighbours(now, neighbours, interval_ms)?)?;
-        Ok(set)
+        self.try_call(now, |instance| instance.set_neighbours(neighbours, interval_ms))
     }
 
-    fn replay(&mut self, now: Timestamp, bodies: &[Vec<u8>], end: bool) -> Result<Effects> {
-        let borrowed: Vec<&[u8]> = bodies.iter().map(Vec::as_slice).collect();
-        let on_core = |twin: &mut dyn SimInstance| twin.replay(now, bodies, end);
-        self.effects("replay", now, |instance| instance.replay(&borrowed, end), on_core)
+    fn hold_folding(&mut self) -> Result<()> {
+        Ok(self.instance.hold_folding()?)
+    }
+
+    fn reconnected(&mut self) {
+        // Ignore a trap here: it also fails the next call, which reports it.
+        self.instance.reconnected().ok();
     }
 }
 
@@ -251,7 +337,7 @@ pub fn from_request(request: &Request) -> contract::Request {
 }
 
 /// Converts a core receipt to the engine's type.
-pub fn from_receipt(receipt: &Receipt) -> contract::Receipt {
+fn from_receipt(receipt: &Receipt) -> contract::Receipt {
     let outcome = match receipt.verdict {
         PublishOutcome::Confirmed => contract::Verdict::Confirmed,
         PublishOutcome::Unroutable => contract::Verdict::Unroutable,
@@ -261,7 +347,7 @@ pub fn from_receipt(receipt: &Receipt) -> contract::Receipt {
 }
 
 /// Converts the engine's effects to the core's type.
-pub fn to_effects(effects: contract::Effects) -> Effects {
+fn to_effects(effects: contract::Effects) -> Effects {
     let route = |route| match route {
         contract::Route::Everyone => Route::Everyone,
         contract::Route::One(name) => Route::One(name),

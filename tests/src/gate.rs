@@ -1,5 +1,5 @@
 //! Injects faults between the engine's in-process bus and its replicas, and records published
-//! frames. It applies the rules of [`crate::broker`], so that a scenario's partitions and faults
+//! frames. It applies the rules of [`crate::faults`], so that a scenario's partitions and faults
 //! also work in real time.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -13,7 +13,7 @@ use dayfly_engine::contract::{self, Receipt, Verdict};
 use dayfly_engine::{Attachment, Broker, BrokerError, Bus, BusConfig, Delivery, Link, LinkEvent, LogReader, Source};
 use tokio::sync::Notify;
 
-use crate::broker::{self, ActorId, BrokerQueue, DeliveryEffect, VirtualBrokerMessage};
+use crate::faults::{DeliveryEffect, FaultRules};
 
 /// The record of a frame that a replica has published.
 #[derive(Clone, Debug)]
@@ -42,7 +42,9 @@ struct GateShared {
 
 #[derive(Default)]
 struct GateState {
-    rules: broker::VirtualTimeBroker,
+    rules: FaultRules,
+    /// Deliveries that a partition holds, each with its sender's label and its receiver's name.
+    held: Vec<(String, String, Delivery)>,
     /// Maps each replica's name to its label in the scenario.
     labels: BTreeMap<String, String>,
     published: Vec<RecordedFrame>,
@@ -75,15 +77,12 @@ impl GateState {
         }
     }
 
-    fn release_held(&mut self, held: Vec<VirtualBrokerMessage>) {
-        for message in held {
-            let BrokerQueue::SimulatedInbox(name) = &message.queue else { continue };
-            if self.rules.can_reach(&message.sender, &self.label(name)) {
-                let body = message.body.to_vec().into();
-                let delivery = Delivery { tag: NO_TAG, source: Source::Inbox, body, redelivered: true };
-                self.schedule(name, delivery, Duration::ZERO);
+    fn release_held(&mut self) {
+        for (sender, name, delivery) in std::mem::take(&mut self.held) {
+            if self.rules.can_reach(&sender, &self.label(&name)) {
+                self.schedule(&name, delivery, Duration::ZERO);
             } else {
-                self.rules.hold(message);
+                self.held.push((sender, name, delivery));
             }
         }
     }
@@ -121,22 +120,22 @@ impl FaultInjectingBus {
     }
 
     /// Runs `change` on the fault rules: partitions, delivery faults and the broker's fault mode.
-    pub fn with_rules<T>(&self, change: impl FnOnce(&mut broker::VirtualTimeBroker) -> T) -> T {
+    pub fn with_rules<T>(&self, change: impl FnOnce(&mut FaultRules) -> T) -> T {
         change(&mut self.shared.lock().rules)
     }
 
     /// Removes the partition and all faults, and delivers the held messages.
     pub fn heal(&self) {
         let mut state = self.shared.lock();
-        let held = state.rules.heal();
-        state.release_held(held);
+        state.rules.heal();
+        state.release_held();
     }
 
     /// Replaces the current partition, and delivers the held messages that it no longer blocks.
     pub fn set_partition(&self, partition: &Partition) {
         let mut state = self.shared.lock();
-        let held = state.rules.set_partition(partition.clone());
-        state.release_held(held);
+        state.rules.partition = Some(partition.clone());
+        state.release_held();
     }
 
     /// Delivers arbitrary bytes to a replica as if they were a frame.
@@ -208,16 +207,8 @@ impl GatedLink {
                 passed.push(delivery);
                 continue;
             };
-            let message = VirtualBrokerMessage {
-                from: ActorId(0),
-                sender: state.label(&frame.sender.name),
-                cluster: self.shared.cluster.clone(),
-                queue: BrokerQueue::SimulatedInbox(self.name.clone()),
-                route: route_of(&state.published, &delivery),
-                body: delivery.body.as_ref().into(),
-                expires: None,
-            };
-            match state.rules.delivery_effect(&message, &receiver) {
+            let (sender, route) = (state.label(&frame.sender.name), route_of(&state.published, &delivery));
+            match state.rules.delivery_effect(&sender, &receiver, route) {
                 DeliveryEffect::Arrives => passed.push(delivery),
                 DeliveryEffect::Lost => withheld.push(delivery.tag),
                 DeliveryEffect::Twice(later_ms) => {
@@ -230,7 +221,7 @@ impl GatedLink {
                 }
                 DeliveryEffect::Held => {
                     withheld.push(delivery.tag);
-                    state.rules.hold(message);
+                    state.held.push((sender, self.name.clone(), Delivery { source: Source::Inbox, ..delivery }));
                 }
             }
         }

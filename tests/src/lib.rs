@@ -1,10 +1,8 @@
 //! Shared code for the integration tests and benchmarks: runners that execute conformance scenarios
 //! on the core and on each host, process wrappers, and the soak test.
 
-pub mod actor;
 pub mod application;
 pub mod bench;
-pub mod broker;
 pub mod cargo_lambda;
 pub mod client;
 pub mod component;
@@ -13,6 +11,7 @@ pub mod counter;
 pub mod difference;
 pub mod embedded;
 pub mod failover;
+pub mod faults;
 pub mod function;
 pub mod gate;
 pub mod gateway;
@@ -20,6 +19,7 @@ pub mod host_settings;
 pub mod lambda;
 pub mod matrix;
 pub mod native;
+pub mod network;
 pub mod node;
 pub mod objects;
 pub mod package_index;
@@ -34,7 +34,5 @@ pub mod soak;
 pub mod spin;
 pub mod status;
 pub mod stepped;
-pub mod trace;
-pub mod world;
 
 pub use dayfly_simulation::{self as simulation, instance, rng};

@@ -14,8 +14,8 @@ use dayfly_conformance::step::ScenarioStep;
 use dayfly_engine::{Lease, Phase, Replica, ReplicaOptions, SystemWorld};
 use tokio::runtime::Runtime as Tokio;
 
-use crate::broker::VirtualTimeBroker as Rules;
 use crate::component::{from_config, from_request, runtime};
+use crate::faults::FaultRules;
 use crate::gate::FaultInjectingBus;
 use crate::status::StatusResponse;
 use crate::stepped::{CLUSTER, NO_HTTP_SERVER, bodies, configure, mangled, to_core};
@@ -237,7 +237,7 @@ impl NativeStage {
     }
 
     /// Applies `change` to the fault rules of every cluster.
-    fn update_rules(&self, change: impl Fn(&mut Rules)) {
+    fn update_rules(&self, change: impl Fn(&mut FaultRules)) {
         self.gates.values().for_each(|gate| gate.with_rules(&change));
     }
 

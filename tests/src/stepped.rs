@@ -12,13 +12,13 @@ use dayfly_conformance::text::Variables;
 use dayfly_core::config::Config;
 use dayfly_core::effect::{FrameId, PublishOutcome};
 use dayfly_core::http::Response;
+use dayfly_simulation::call::StartRejected;
+use dayfly_simulation::cluster::SimCluster;
+use dayfly_simulation::node::{SimNodeId, SimNodePhase};
 
-use crate::actor::{Actor, ActorPhase};
-use crate::broker::ActorId;
 use crate::instance::{CoreFactory, InstanceFactory};
-use crate::rng::SimRng;
+use crate::network::{ReplicaId, ScenarioNetwork};
 use crate::status::StatusResponse;
-use crate::world::VirtualCluster;
 
 /// The default inbox capacity in bytes.
 const INBOX_BYTES: usize = 16 << 20;
@@ -36,31 +36,29 @@ pub const CLUSTER: &str = "conformance";
 /// The reason why runners that call a replica directly skip the scenarios that wait.
 pub const NO_HTTP_SERVER: &str = "long polls and event streams need an HTTP server";
 
-/// Runs scenarios in virtual time, on replica instances created by the factory `M`.
-pub struct SteppedRunner<M> {
+/// Runs scenarios in virtual time.
+pub struct SteppedRunner {
     name: &'static str,
-    factory: fn() -> Result<M>,
+    factory: &'static dyn InstanceFactory,
     seeds: u64,
 }
 
-impl SteppedRunner<CoreFactory> {
+impl SteppedRunner {
     /// Returns the reference runner, which tests the native core. It is fast, so it runs each
     /// scenario with many seeds.
     pub fn core() -> Self {
-        Self::new("core", || Ok(CoreFactory), 20)
+        Self::new("core", &CoreFactory, 20)
     }
-}
 
-impl<M: InstanceFactory + 'static> SteppedRunner<M> {
     /// Creates a runner that runs each scenario with `seeds` seeds. A scenario or
     /// `DAYFLY_TEST_SEEDS` can override that number.
-    pub fn new(name: &'static str, factory: fn() -> Result<M>, seeds: u64) -> Self {
+    pub fn new(name: &'static str, factory: &'static dyn InstanceFactory, seeds: u64) -> Self {
         let from_env = std::env::var("DAYFLY_TEST_SEEDS").ok().and_then(|text| text.parse().ok());
         Self { name, factory, seeds: from_env.unwrap_or(seeds) }
     }
 }
 
-impl<M: InstanceFactory + 'static> Runner for SteppedRunner<M> {
+impl Runner for SteppedRunner {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -75,10 +73,9 @@ impl<M: InstanceFactory + 'static> Runner for SteppedRunner<M> {
 
     fn open(&self, scenario: &ConformanceScenario, seed: u64) -> Result<Box<dyn TestBackend>> {
         Ok(Box::new(SteppedStage {
-            world: VirtualCluster::new(seed),
-            factory: Box::new((self.factory)()?),
+            network: ScenarioNetwork::new(seed, self.factory),
             defaults: scenario.config.clone(),
-            seed,
+            awake_periods: BTreeMap::new(),
             stores: BTreeMap::new(),
         }))
     }
@@ -87,102 +84,117 @@ impl<M: InstanceFactory + 'static> Runner for SteppedRunner<M> {
 #[derive(Default)]
 struct ScenarioCheckpoint {
     parts: BTreeMap<String, Vec<u8>>,
-    versions: BTreeMap<ActorId, u64>,
+    versions: BTreeMap<ReplicaId, u64>,
 }
 
 struct SteppedStage {
-    world: VirtualCluster,
-    factory: Box<dyn InstanceFactory>,
+    network: ScenarioNetwork,
     defaults: ScenarioSettings,
-    seed: u64,
+    /// The latest awake period of each replica, or `None` if it is renewed automatically.
+    awake_periods: BTreeMap<ReplicaId, Option<u64>>,
     stores: BTreeMap<String, ScenarioCheckpoint>,
 }
 
 impl SteppedStage {
-    fn find(&self, label: &str, phase: ActorPhase) -> Result<ActorId> {
-        let id = self.world.find(label)?;
-        let found = self.world.actors[id.0].phase;
+    fn find(&self, label: &str, phase: SimNodePhase) -> Result<ReplicaId> {
+        let id = self.network.find(label)?;
+        let found = self.network.node(id).phase;
         ensure!(found == phase, "{label} is {found:?}; the scenario expects {phase:?}");
         Ok(id)
     }
 
     fn start(&mut self, start: &StartReplica) -> Result<()> {
         let cluster = start.cluster.as_deref().unwrap_or(CLUSTER);
-        let first = !self.world.actors.iter().any(|actor| actor.config.cluster == cluster);
-        let (config, inbox_bytes) = configure(start, &self.defaults, cluster, start.founder.unwrap_or(first))?;
-        let number = self.world.actors.len();
-        let rng = SimRng::new(self.seed, &format!("life {number} of {}", start.label));
-        let started = self.factory.start(&config, self.world.clock(start.clock_ms), rng)?;
-        let (instance, effects) = match (started, &start.refused) {
-            (Ok(started), None) => started,
+        let ids = self.network.labels.iter().map(|(id, _)| *id);
+        let peers: Vec<ReplicaId> = ids.filter(|id| self.network.node(*id).config.cluster == cluster).collect();
+        let (config, inbox_bytes) =
+            configure(start, &self.defaults, cluster, start.founder.unwrap_or(peers.is_empty()))?;
+        let id = match (self.network.start(&start.label, config, inbox_bytes, start.clock_ms), &start.refused) {
+            (started, None) => started?,
             (Err(error), Some(field)) => {
+                let StartRejected(error) = error.downcast()?;
                 ensure!(error.contains(field.as_str()), "refused with {error:?}, which does not name {field}");
                 return Ok(());
             }
             (Ok(_), Some(field)) => bail!("started, though {field} is out of bounds"),
-            (Err(error), None) => bail!("refused: {error}"),
         };
-        if let Some(name) = &config.name {
-            ensure!(instance.name() == *name, "the name is {:?} in place of {name:?}", instance.name());
+        let node = self.network.node(id);
+        if let Some(name) = &node.config.name {
+            ensure!(node.name == *name, "the name is {:?} in place of {name:?}", node.name);
         }
-        let has_same_name = |actor: &&Actor| actor.config.cluster == cluster && actor.name == instance.name();
-        let earlier = self.world.actors.iter().rposition(|actor| has_same_name(&actor));
-        if let Some(earlier) = earlier {
-            let earlier = self.world.with_instance(ActorId(earlier), |instance, _| instance.incarnation());
-            ensure!(instance.incarnation() > earlier, "incarnation {} follows {earlier}", instance.incarnation());
+        if let Some(earlier) = peers.iter().map(|id| self.network.node(*id)).rfind(|peer| peer.name == node.name) {
+            let [earlier, incarnation] = [earlier, node].map(|node| node.instance.incarnation());
+            ensure!(incarnation > earlier, "incarnation {incarnation} follows {earlier}");
         }
-        let id = self.world.add_actor(&start.label, instance, config, inbox_bytes);
-        self.world.actors[id.0].clock_ms = start.clock_ms;
-        self.world.apply_effects(id, &effects)?;
         if let Some(store) = &start.load {
             self.load(id, store, start.load_errors)?;
         }
-        self.world.wake(id, start.lease_ms).map(|_| ())
+        self.awake_periods.insert(id, start.lease_ms);
+        self.network.wake(id, start.lease_ms).map(drop)
     }
 
     /// Loads every part of a checkpoint in random order, which must not affect the result. Expects
     /// exactly `errors` parts to be rejected.
-    fn load(&mut self, id: ActorId, store: &str, errors: usize) -> Result<()> {
+    fn load(&mut self, id: ReplicaId, store: &str, errors: usize) -> Result<()> {
         let store = self.stores.get(store).with_context(|| format!("nothing was saved as {store:?}"))?;
         let mut parts: Vec<Vec<u8>> = store.parts.values().cloned().collect();
-        self.world.rng.shuffle(&mut parts);
-        let mut rejected = 0;
-        for part in parts {
-            match self.world.with_instance(id, |instance, now| instance.load(now, &part))? {
-                Ok(effects) => self.world.apply_effects(id, &effects)?,
-                Err(_) => rejected += 1,
+        self.network.act(id, |cluster, node| {
+            cluster.rng.shuffle(&mut parts);
+            let mut rejected = 0;
+            for part in parts {
+                match cluster.call(node, "load", |instance, now| instance.load(now, &part))? {
+                    Ok(effects) => cluster.apply_effects(node, &effects)?,
+                    Err(_) => rejected += 1,
+                }
             }
-        }
-        ensure!(rejected == errors, "{rejected} parts were refused in place of {errors}");
-        Ok(())
+            ensure!(rejected == errors, "{rejected} parts were refused in place of {errors}");
+            Ok(())
+        })
     }
 
     fn thaw(&mut self, thaw: &Thaw) -> Result<()> {
-        let id = self.find(&thaw.label, ActorPhase::Frozen)?;
-        let lease_ms = thaw.lease_ms.or(self.world.actors[id.0].awake_period_ms);
-        let effects = self.world.wake(id, lease_ms)?;
+        let id = self.find(&thaw.label, SimNodePhase::Frozen)?;
+        let awake_ms = self.awake_periods.entry(id).or_default();
+        *awake_ms = thaw.lease_ms.or(*awake_ms);
+        let effects = self.network.wake(id, *awake_ms)?;
         ensure!(effects.started_anew == thaw.anew, "unexpected restart flag: {}", effects.started_anew);
         if let (true, Some(store)) = (effects.started_anew, &thaw.load) {
             self.load(id, store, 0)?;
         }
-        self.world.fail_outstanding(id)
+        if self.network.node(id).outstanding.is_empty() {
+            return Ok(());
+        }
+        self.network.act(id, SimCluster::fail_outstanding)
     }
 
-    /// Suspends an actor, waits briefly for the broker to confirm or reject its last frames, and
-    /// then moves it to `phase`.
-    fn end_awake_period(&mut self, id: ActorId, phase: ActorPhase) -> Result<()> {
-        self.world.deactivate(id, ActorPhase::Suspending);
-        let until = self.world.now.plus_ms(DRAIN_MS);
-        while !self.world.actors[id.0].outstanding.is_empty() && self.world.step(until, false)? {}
-        self.world.deactivate(id, phase);
+    /// Waits briefly for the broker to confirm or reject the last frames of a replica.
+    fn drain(&mut self, id: ReplicaId) -> Result<()> {
+        let until = self.network.now() + DRAIN_MS;
+        while !self.network.node(id).outstanding.is_empty() && self.network.step(until, false)? {}
         Ok(())
     }
 
+    /// Changes the state of a replica's host or broker, without calling the replica.
+    fn change(&mut self, id: ReplicaId, change: impl FnOnce(&mut SimCluster<'static>, SimNodeId)) -> Result<()> {
+        self.network.act(id, |cluster, node| {
+            change(cluster, node);
+            Ok(())
+        })
+    }
+
+    fn delete_inbox(&mut self, id: ReplicaId) -> Result<()> {
+        self.change(id, |cluster, node| cluster.broker.delete(&cluster.nodes[node.0].name, cluster.time()))
+    }
+
+    fn invoke(&mut self, id: ReplicaId, request: &dayfly_core::http::Request) -> Result<Response> {
+        self.network.act(id, |cluster, node| cluster.query(node, request))
+    }
+
     fn save(&mut self, save: &Save) -> Result<()> {
-        let id = self.world.find(&save.label)?;
+        let id = self.network.find(&save.label)?;
         let store = self.stores.entry(save.store.clone()).or_default();
         let since = store.versions.get(&id).copied().unwrap_or(0);
-        let saved = self.world.with_instance(id, |instance, now| instance.save(now, since))?;
+        let saved = self.network.act(id, |cluster, node| cluster.call(node, "save", |it, now| it.save(now, since)))?;
         store.versions.insert(id, saved.version);
         let count = saved.parts.len();
         let bounds = save.parts_at_least.unwrap_or(0)..=save.parts_at_most.unwrap_or(usize::MAX);
@@ -196,100 +208,96 @@ impl SteppedStage {
         Ok(())
     }
 
-    /// Returns the frames that a replica has published, newest first, optionally filtered by route.
     fn published(&self, label: &str, route: Option<RouteKind>) -> Result<Vec<Vec<u8>>> {
-        let id = self.world.find(label)?;
-        let frames = self.world.actors[id.0].published.iter().rev();
-        let frames = frames.filter(|(kind, _)| route.is_none_or(|route| route == *kind));
-        Ok(frames.map(|(_, body)| body.clone()).collect())
+        Ok(self.network.published(self.network.find(label)?, route))
     }
 
     fn inject(&mut self, inject: &Inject) -> Result<()> {
-        let id = self.find(&inject.to, ActorPhase::Awake)?;
+        let id = self.find(&inject.to, SimNodePhase::Awake)?;
         let published = match &inject.from {
             Some(from) => self.published(from, inject.route)?,
             None => Vec::new(),
         };
         for body in bodies(inject, published)? {
             for _ in 0..inject.times {
-                self.world.call(id, |instance, now| instance.receive(now, std::slice::from_ref(&body)))?;
+                self.network.act(id, |cluster, node| cluster.receive(node, std::slice::from_ref(&body)))?;
             }
         }
         Ok(())
     }
 
     fn mangle(&mut self, mangle: &Mangle) -> Result<()> {
-        let id = self.find(&mangle.to, ActorPhase::Awake)?;
+        let id = self.find(&mangle.to, SimNodePhase::Awake)?;
         let bodies = self.published(&mangle.from, mangle.route)?;
         let body = bodies.first().context("it has published nothing of this kind")?;
         for changed in mangled(body) {
-            let call = self.world.call(id, |instance, now| instance.receive(now, std::slice::from_ref(&changed)));
+            let call = self.network.act(id, |cluster, node| cluster.receive(node, std::slice::from_ref(&changed)));
             call.with_context(|| format!("on {changed:02x?}"))?;
         }
         Ok(())
     }
 
     fn deliver(&mut self, frames: u64, to: &str, from: Option<&str>, within_ms: u64) -> Result<()> {
-        let until = self.world.now.plus_ms(within_ms);
-        let count = |world: &VirtualCluster| -> u64 {
-            let matching = world
+        let until = self.network.now() + within_ms;
+        let count = |network: &ScenarioNetwork| -> u64 {
+            let matching = network
                 .delivered_ever
                 .iter()
                 .filter(|((receiver, sender), _)| receiver == to && from.is_none_or(|from| from == sender));
             matching.map(|(_, frames)| frames).sum()
         };
-        let target = count(&self.world) + frames;
-        while count(&self.world) < target {
-            let more = self.world.step(until, true)?;
-            ensure!(more, "{} of {frames} frames are missing", target - count(&self.world));
+        let target = count(&self.network) + frames;
+        while count(&self.network) < target {
+            let more = self.network.step(until, true)?;
+            ensure!(more, "{} of {frames} frames are missing", target - count(&self.network));
         }
         Ok(())
     }
 
-    /// Sends a request, and repeats it while a bounded counter decrement waits for its lease (an
-    /// exclusive claim on part of the counter), as hosts do (`wit/leases.wit`).
-    fn invoke_awaiting_lease(&mut self, id: ActorId, request: &TestRequest) -> Result<Response> {
-        let until = self.world.now.plus_ms(CONFIRM_MS);
+    /// Sends a request, and repeats it while a bounded counter decrement waits for its lease, as
+    /// hosts do (`wit/leases.wit`).
+    fn invoke_awaiting_lease(&mut self, id: ReplicaId, request: &TestRequest) -> Result<Response> {
+        let until = self.network.now() + CONFIRM_MS;
         let mut request = to_core(request);
         request.headers.retain(|(name, _)| !name.eq_ignore_ascii_case("dayfly-lease"));
-        let mut response = self.world.invoke(id, &request)?;
+        let mut response = self.invoke(id, &request)?;
         while let Some(lease) = response.headers.iter().find(|(name, _)| name == "dayfly-lease") {
-            ensure!(self.world.step(until, false)?, "a decrement still waits for its lease after {CONFIRM_MS} ms");
+            ensure!(self.network.step(until, false)?, "a decrement still waits for its lease after {CONFIRM_MS} ms");
             let mut again = request.clone();
             again.headers.push(lease.clone());
-            response = self.world.invoke(id, &again)?;
+            response = self.invoke(id, &again)?;
         }
         Ok(response)
     }
 
     /// Waits for the publish outcome of `frame`. No outcome within [`CONFIRM_MS`] counts as a
     /// failure.
-    fn publish_outcome(&mut self, id: ActorId, frame: FrameId) -> Result<PublishOutcome> {
-        let until = self.world.now.plus_ms(CONFIRM_MS);
+    fn publish_outcome(&mut self, id: ReplicaId, frame: FrameId) -> Result<PublishOutcome> {
+        let until = self.network.now() + CONFIRM_MS;
         loop {
-            if let Some(outcome) = self.world.actors[id.0].outcomes.get(&frame) {
-                return Ok(*outcome);
+            if let Some(outcome) = self.network.node(id).contract.outcome(frame) {
+                return Ok(outcome);
             }
-            if !self.world.step(until, false)? {
+            if !self.network.step(until, false)? {
                 return Ok(PublishOutcome::Failed);
             }
         }
     }
 
     fn status(&mut self, label: &str) -> Result<StatusResponse> {
-        let id = self.find(label, ActorPhase::Awake)?;
+        let id = self.find(label, SimNodePhase::Awake)?;
         let request = TestRequest { method: "GET".into(), path: "/v1/status".into(), ..TestRequest::default() };
-        let response = self.world.invoke(id, &to_core(&request))?;
+        let response = self.invoke(id, &to_core(&request))?;
         serde_json::from_slice(&response.body).context("the status does not match docs/reference/http-api.md")
     }
 
     /// Returns the groups of awake replicas that are in the same cluster and can reach each other.
     fn groups(&self) -> Vec<Vec<String>> {
         let mut clusters: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-        for actor in self.world.actors.iter().filter(|actor| actor.phase == ActorPhase::Awake) {
-            clusters.entry(&actor.config.cluster).or_default().push(actor.label.clone());
+        for (node, label) in self.network.awake() {
+            clusters.entry(&node.config.cluster).or_default().push(label.clone());
         }
-        clusters.values().flat_map(|labels| self.world.broker.groups(labels)).collect()
+        clusters.values().flat_map(|labels| self.network.rules.groups(labels)).collect()
     }
 
     fn converged_groups(&mut self) -> Result<Option<Vec<Vec<String>>>> {
@@ -312,47 +320,41 @@ impl TestBackend for SteppedStage {
         match act {
             ControlStep::StartReplica(start) => self.start(start)?,
             ControlStep::Freeze(freeze) => {
-                let id = self.find(&freeze.label, ActorPhase::Awake)?;
-                if freeze.abruptly {
-                    self.world.deactivate(id, ActorPhase::Frozen);
-                } else {
-                    self.world.call(id, |instance, now| instance.suspend(now))?;
-                    self.end_awake_period(id, ActorPhase::Frozen)?;
+                let id = self.find(&freeze.label, SimNodePhase::Awake)?;
+                if !freeze.abruptly {
+                    self.network.act(id, SimCluster::suspend)?;
+                    self.drain(id)?;
                 }
+                self.change(id, SimCluster::freeze)?;
             }
             ControlStep::Thaw(thaw) => self.thaw(thaw)?,
             ControlStep::Kill(kill) => {
-                let id = self.world.find(&kill.label)?;
-                ensure!(self.world.actors[id.0].phase != ActorPhase::Dead, "{} is dead", kill.label);
-                self.world.deactivate(id, ActorPhase::Dead);
+                let id = self.network.find(&kill.label)?;
+                ensure!(self.network.node(id).is_alive(), "{} is dead", kill.label);
+                self.change(id, SimCluster::kill)?;
             }
             ControlStep::Leave(leave) => {
-                let id = self.find(&leave.label, ActorPhase::Awake)?;
-                self.world.call(id, |instance, now| instance.leave(now))?;
-                self.end_awake_period(id, ActorPhase::Dead)?;
-                let actor = &self.world.actors[id.0];
-                self.world.broker.delete(&actor.config.cluster, &actor.name);
+                let id = self.find(&leave.label, SimNodePhase::Awake)?;
+                self.network.act(id, SimCluster::leave)?;
+                self.drain(id)?;
+                self.change(id, SimCluster::kill)?;
+                self.delete_inbox(id)?;
             }
-            ControlStep::AdvanceTime(advance) => self.world.run_until(self.world.now.plus_ms(advance.ms))?,
+            ControlStep::AdvanceTime(advance) => self.network.run_until(self.network.now() + advance.ms)?,
             ControlStep::Deliver(deliver) => {
                 self.deliver(deliver.frames, &deliver.to, deliver.from.as_deref(), deliver.within_ms)?;
             }
             ControlStep::Partition(partition) => {
-                for message in self.world.broker.set_partition(partition.clone()) {
-                    self.world.send(message, 0);
-                }
+                self.network.rules.partition = Some(partition.clone());
+                self.network.release_held();
             }
             ControlStep::Heal(_) => {
-                for message in self.world.broker.heal() {
-                    self.world.send(message, 0);
-                }
+                self.network.rules.heal();
+                self.network.release_held();
             }
-            ControlStep::DeliveryFault(fault) => self.world.broker.add_fault(fault.clone()),
-            ControlStep::Reorder(reorder) => {
-                let id = self.world.find(&reorder.label)?;
-                self.world.reorder(id);
-            }
-            ControlStep::SetBrokerMode(broker) => self.world.set_fault_mode(broker.mood),
+            ControlStep::DeliveryFault(fault) => self.network.rules.add_fault(fault.clone()),
+            ControlStep::Reorder(reorder) => self.network.reorder(self.network.find(&reorder.label)?),
+            ControlStep::SetBrokerMode(broker) => self.network.set_fault_mode(broker.mood),
             ControlStep::Inject(inject) => self.inject(inject)?,
             ControlStep::Mangle(mangle) => self.mangle(mangle)?,
             ControlStep::Save(save) => self.save(save)?,
@@ -361,41 +363,37 @@ impl TestBackend for SteppedStage {
                 let part = store.parts.values_mut().next().context("the store is empty")?;
                 part.truncate(part.len() / 2);
             }
-            ControlStep::ShiftClock(clock) => {
-                let id = self.world.find(&clock.label)?;
-                self.world.actors[id.0].clock_ms += clock.by_ms;
-            }
-            ControlStep::Unbind(unbind) => {
-                let id = self.world.find(&unbind.label)?;
-                let actor = &self.world.actors[id.0];
-                self.world.broker.delete(&actor.config.cluster, &actor.name);
-            }
-            ControlStep::ResetTraffic(_) => self.world.delivered.clear(),
+            ControlStep::ShiftClock(clock) => self.change(self.network.find(&clock.label)?, |cluster, node| {
+                cluster.nodes[node.0].offset_ms += clock.by_ms;
+                cluster.schedule_tick(node);
+            })?,
+            ControlStep::Unbind(unbind) => self.delete_inbox(self.network.find(&unbind.label)?)?,
+            ControlStep::ResetTraffic(_) => self.network.delivered.clear(),
         }
         Ok(())
     }
 
     fn request(&mut self, label: &str, request: &TestRequest, confirmed: bool) -> Result<TestResponse> {
-        let id = self.find(label, ActorPhase::Awake)?;
+        let id = self.find(label, SimNodePhase::Awake)?;
         let response = self.invoke_awaiting_lease(id, request)?;
         if let (true, Some(frame)) = (confirmed, response.after)
             && self.publish_outcome(id, frame)? != PublishOutcome::Confirmed
         {
-            return Ok(unconfirmed(&self.world.actors[id.0].name));
+            return Ok(unconfirmed(&self.network.node(id).name));
         }
         Ok(TestResponse { status: response.status, headers: response.headers, body: response.body })
     }
 
     fn settle(&mut self, within_ms: u64, quiet: bool) -> Result<Vec<Vec<String>>> {
-        let until = self.world.now.plus_ms(within_ms);
+        let until = self.network.now() + within_ms;
         loop {
-            if self.world.is_idle(quiet)
+            if self.network.is_idle(quiet)
                 && let Some(groups) = self.converged_groups()?
             {
                 return Ok(groups);
             }
-            if !self.world.step(until, false)? {
-                let pending = self.world.describe_pending();
+            if !self.network.step(until, false)? {
+                let pending = self.network.describe_pending();
                 let mut statuses = Vec::new();
                 for label in self.awake() {
                     statuses.push(format!("{label}: {:?}", self.status(&label)?));
@@ -406,16 +404,15 @@ impl TestBackend for SteppedStage {
     }
 
     fn awake(&self) -> Vec<String> {
-        let awake = self.world.actors.iter().filter(|actor| actor.phase == ActorPhase::Awake);
-        awake.map(|actor| actor.label.clone()).collect()
+        self.network.awake().map(|(_, label)| label.clone()).collect()
     }
 
     fn name_of(&self, label: &str) -> Result<Option<String>> {
-        Ok(Some(self.world.actors[self.world.find(label)?.0].name.clone()))
+        Ok(Some(self.network.node(self.network.find(label)?).name.clone()))
     }
 
     fn labels(&self) -> Vec<String> {
-        self.world.actors.iter().map(|actor| actor.label.clone()).collect()
+        self.network.labels.iter().map(|(_, label)| label.clone()).collect()
     }
 
     fn is_paused_between_calls(&self) -> bool {
@@ -423,7 +420,7 @@ impl TestBackend for SteppedStage {
     }
 
     fn traffic(&self, to: Option<&str>) -> Option<(u64, u64)> {
-        let delivered = self.world.delivered.iter().filter(|(label, _)| to.is_none_or(|to| to == label.as_str()));
+        let delivered = self.network.delivered.iter().filter(|(label, _)| to.is_none_or(|to| to == label.as_str()));
         Some(delivered.fold((0, 0), |sum, (_, (frames, bytes))| (sum.0 + frames, sum.1 + bytes)))
     }
 }
