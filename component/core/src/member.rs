@@ -55,6 +55,8 @@ struct PeerSyncState {
     is_combiner: bool,
     /// Whether the member failed to respond to a request and has sent nothing since.
     is_unresponsive: bool,
+    /// Whether any frame with a digest showed that the member had finished bootstrapping.
+    was_complete: bool,
     /// When the member's latest digest was received.
     heard_at: Timestamp,
     /// The end of the last gap longer than `HEARD_MS` in the member's frames, or 0 if there was
@@ -164,6 +166,7 @@ impl Members {
             reported: root.or(source.reported),
             is_combiner: source.is_combiner && root.is_none(),
             is_unresponsive: false,
+            was_complete: source.was_complete || complete && root.is_some(),
             heard_at: if root.is_some() { now } else { source.heard_at },
             steady_since: match source.heard_at {
                 Timestamp(0) => source.steady_since,
@@ -274,7 +277,8 @@ impl Members {
                 MemberPresence::Dormant => now.since_ms(source.heard_at) < HEARD_MS,
                 MemberPresence::Gone => false,
             };
-            is_awake && (include_incomplete || member.complete)
+            // A frame from before the member's bootstrap can arrive last, and clear `complete`.
+            is_awake && (include_incomplete || member.complete || source.was_complete)
         };
         sync_states.filter_map(move |(name, source)| {
             let member = self.get(name).filter(|member| is_eligible(*member, source))?;
@@ -459,6 +463,17 @@ mod tests {
         );
         members.observe(&MemberRecord { left: true, ..reported("b", "lambda") }, NOW);
         assert_eq!(members.member_lacking(Formats::WITH_EXPIRY, NOW), None, "the member has left");
+    }
+
+    #[test]
+    fn a_delayed_frame_from_a_bootstrap_does_not_prevent_repair() {
+        let mut members = Members::new(7_200_000, 2_000);
+        members.observe(&record("b", 1, false, NOW), NOW);
+        let divergent = [false, true, false].map(|complete| {
+            members.record_frame("b", complete, Some(Digest([2, 2])), NOW);
+            members.divergent_peers("a", Digest([1, 1]), false, NOW).count()
+        });
+        assert_eq!(divergent, [0, 1, 1]);
     }
 
     #[test]
