@@ -19,25 +19,23 @@ pub struct StatusResponse {
     pub entries: u64,
     /// The replica's incarnation, which increases with each restart.
     pub incarnation: u64,
-    /// The replica's activity as combiner, the replica that merges all deltas into one broadcast.
+    /// The replica's activity as combiner.
     pub combining: CombiningStatusFields,
     /// The replica's view of the broker log.
     pub log: LogStatusFields,
-    /// Statistics on folding, the garbage collection of dead writers. Older versions omit this
-    /// field.
+    /// Statistics on folding. Older versions omit this field.
     #[serde(default)]
     pub folding: FoldingStatusFields,
 }
 
-/// Statistics on folding, the garbage collection of dead writers.
+/// Statistics on folding.
 #[derive(Clone, Debug, Default, Deserialize)]
 pub struct FoldingStatusFields {
     /// The number of internal store entries that hold metadata for garbage collection and tokens.
     pub entries: u64,
 }
 
-/// Statistics on a replica's work as combiner, the replica that merges all deltas into one
-/// broadcast.
+/// Statistics on a replica's work as combiner.
 #[derive(Clone, Debug, Deserialize)]
 pub struct CombiningStatusFields {
     /// The number of deltas that other replicas have sent to this one, to be merged and broadcast

@@ -16,7 +16,7 @@ mod turn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dayfly_driver::{Driver, Lease, Policy};
+use dayfly_driver::{CONFIRM_MAX, Driver, Lease, Policy, SETTLE_MAX};
 use dayfly_engine::contract::Config;
 use dayfly_engine::{Instance, Runtime, VirtualClock};
 
@@ -49,11 +49,6 @@ pub struct Neighbours {
     pub names: Vec<String>,
     pub interval_ms: u32,
 }
-
-/// How long a write waits for the broker to confirm it. This timeout and `SETTLE_MAX` (the wait for
-/// pending publishes before a freeze) match those in `crates/engine`.
-const CONFIRM_MAX: Duration = Duration::from_secs(10);
-const SETTLE_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ModelNodeState {

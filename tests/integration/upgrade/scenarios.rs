@@ -153,8 +153,8 @@ pub fn expire(earlier: &EarlierComponent) -> Result<()> {
     })
 }
 
-/// Checks that no dead writer is garbage collected (folded) while a replica of an earlier version
-/// is a member, whether awake or frozen.
+/// Checks that no dead writer is folded while a replica of an earlier version is a member, whether
+/// awake or frozen.
 pub fn folding(earlier: &EarlierComponent) -> Result<()> {
     const RETENTION: Duration = Duration::from_secs(6);
     block_on(async {

@@ -55,8 +55,7 @@ pub struct RunStats {
     pub baselines: u64,
     /// Number of times all replicas were killed at once.
     pub outages: u64,
-    /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
-    /// writes.
+    /// Number of combined frames that carried writes.
     pub combined: u64,
     /// Number of times a replica could not decode a broadcast, because the broadcast carried only a
     /// prefix of each writer id and the replica could not identify the writers.

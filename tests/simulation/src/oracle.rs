@@ -100,8 +100,7 @@ pub struct SimOracle {
     /// Only the sender and the recipient can decode that format, so the oracle uses the sender's
     /// state in place of the frame's contents.
     fast_path_states: BTreeMap<Vec<u8>, Rc<ExpectedState>>,
-    /// Number of combined frames (broadcasts that merge several replicas' deltas) that carried
-    /// writes.
+    /// Number of combined frames that carried writes.
     pub combined: u64,
     /// Number of times a replica could not decode a broadcast, because the broadcast carried only a
     /// prefix of each writer id and the replica could not identify the writers.

@@ -46,7 +46,7 @@ pub struct ResourceSample {
     pub entries: u64,
     /// The number of writer ids that one replica tracks.
     pub writers: u64,
-    /// The number of writers that the cluster has folded (garbage-collected).
+    /// The number of writers that the cluster has folded.
     pub folded: u64,
 }
 

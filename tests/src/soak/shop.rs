@@ -24,8 +24,7 @@ use crate::simulation::client::read_request;
 /// The number of bounded counters. There are more than the clients can decrement to zero in one
 /// test round.
 const COUNTERS: u64 = 24;
-/// The time allowed for a dead replica's lease (its exclusive claim on part of a bounded counter)
-/// to expire, even if its clock was ahead.
+/// The time allowed for a dead replica's lease to expire, even if its clock was ahead.
 const LEASE_EXPIRY_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
 

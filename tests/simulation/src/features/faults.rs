@@ -41,8 +41,7 @@ pub struct ReplicaKnowledge {
     pub is_complete: bool,
     /// Whether the broker has confirmed all of the replica's writes.
     pub is_confirmed: bool,
-    /// The replica has garbage-collected (folded) the writer ids that were created before this
-    /// time.
+    /// The replica has folded the writer ids that were created before this time.
     pub folded_until: u64,
     incarnation: u64,
     pub is_earlier_version: bool,

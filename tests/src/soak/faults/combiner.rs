@@ -1,5 +1,5 @@
-//! A fault that freezes the combiner (the replica that merges all deltas into one broadcast) for a
-//! long time without warning, and checks that writes still propagate between the other replicas.
+//! A fault that freezes the combiner for a long time without warning, and checks that writes still
+//! propagate between the other replicas.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -39,8 +39,7 @@ pub(super) const EMBEDDED_LONG: SoakFaultKind = SoakFaultKind {
 
 /// The range of an ordinary freeze's duration in milliseconds.
 const SHORT_MS: (u64, u64) = (500, 12_000);
-/// A long freeze outlasts the retention (how long peers wait for a silent replica), so that the
-/// cluster forgets the replica.
+/// A long freeze outlasts the retention, so that the cluster forgets the replica.
 const LONG_MS: (u64, u64) = (1_000 * SoakSettings::RETENTION_S + 5_000, 1_000 * SoakSettings::RETENTION_S + 20_000);
 
 fn inject(context: &mut FaultContext<'_>, host: SoakHost, ms: (u64, u64)) -> Result<Option<String>> {
