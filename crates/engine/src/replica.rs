@@ -132,6 +132,7 @@ impl Replica {
         }
         options.config.component_hash = runtime.component_hash().to_owned();
         let servers = if options.config.bootstrap_ms > 0 { broker.servers().await } else { None };
+        let servers = servers.map(|count| u32::try_from(count).unwrap_or(u32::MAX));
         // A node that is always awake has time to wait for a peer that is starting too.
         let skips_peers = short.is_some() && options.config.log_bytes > 0;
         let fallback = if skips_peers { BootstrapFallback::Log } else { BootstrapFallback::None };
