@@ -6,9 +6,8 @@
 //! - `client.rs` generates the load, and `write.rs` classifies the outcome of each write.
 //! - `faults.rs` schedules the faults in `faults/`. `recovery.rs` is a second cluster that can
 //!   recover only from its data directories.
-//! - Each workload has an oracle: `lane.rs` (sequential writes), `crowd.rs` (concurrent writes),
-//!   `canary.rs` (keys that always exist), `shop.rs` (bounded counters), `triggers.rs` with
-//!   `webhook.rs`, and `views.rs`.
+//! - Each workload has an oracle: `sequential.rs`, `concurrent.rs`, `canary.rs` (keys that always
+//!   exist), `shop.rs` (bounded counters), `triggers.rs` with `webhook.rs`, and `views.rs`.
 //! - `cases.rs` runs scripts that combine TTLs, retries and deletion. `timeline.rs` records the
 //!   faults that their oracle takes into account.
 //! - `checkpoint.rs` waits for convergence, verifies all data and deletes it. The keys written
@@ -43,18 +42,18 @@ pub mod canary;
 pub mod cases;
 pub mod checkpoint;
 pub mod client;
-pub mod crowd;
+pub mod concurrent;
 pub mod event_log;
 pub mod faults;
 pub mod finding;
 pub mod fleet;
 pub mod functions;
-pub mod lane;
 pub mod outages;
 pub mod recovery;
 pub mod report;
 pub mod run;
 pub mod sample;
+pub mod sequential;
 pub mod settings;
 pub mod shop;
 pub mod timeline;

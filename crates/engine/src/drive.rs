@@ -437,7 +437,8 @@ impl EventLoop {
                 self.finishing.retain(|done| !done.is_closed());
                 self.component.driver.grant(grant, clock.now());
                 if !self.finishing.is_empty() {
-                    // A late request must not reopen the invocation, since no other finish would follow.
+                    // A late request must not reopen the invocation, since no other finish would
+                    // follow.
                     self.component.driver.finish_invocation(false, clock.now());
                 }
                 self.waiting.push(done);

@@ -115,8 +115,8 @@ impl Replica {
     }
 
     /// Like [`Replica::start`], but enables short invocations if `short` is given. Each invocation
-    /// begins with [`Replica::grant`], which leaves the replica frozen if it is within its staleness
-    /// bound, and ends with [`Replica::finish_invocation`].
+    /// begins with [`Replica::grant`], which leaves the replica frozen if it is within its
+    /// staleness bound, and ends with [`Replica::finish_invocation`].
     pub async fn start_with(
         runtime: &Runtime,
         broker: Arc<dyn Broker>,

@@ -29,7 +29,7 @@ use indicatif::HumanCount;
 const RUNS_TABLE: &str = "runs";
 const NO_VALUE: &str = "–";
 /// Column headings for the cells that [`resource_cells`] returns.
-const RESOURCE_HEADINGS: [&str; 2] = ["processor time", "memory"];
+const RESOURCE_HEADINGS: [&str; 2] = ["CPU time", "memory"];
 
 #[derive(Debug, Args)]
 pub struct TablesArgs {
@@ -223,7 +223,7 @@ fn section_of_runs(list: &TableList, reports: &Reports) -> Section {
         "`dayfly experiment run` …",
         "replicas",
         "virtual time",
-        "processor time",
+        "CPU time",
         "threads",
         "memory",
         "of",

@@ -1,4 +1,5 @@
-//! The text form in which HTTP headers cross `wit/runtime`. One string is cheaper to copy than a list.
+//! The text form in which HTTP headers cross `wit/runtime`. One string is cheaper to copy than a
+//! list.
 
 /// Parses `name: value` lines, and converts the names to lower case. Returns `None` if a line has
 /// no colon.

@@ -80,7 +80,8 @@ impl RuntimeSettings {
         self.platform.process == ProcessModel::OnDemand
     }
 
-    /// Returns whether, by default, a response is sent only after the state that it shows is stored.
+    /// Returns whether, by default, a response is sent only after the state that it shows is
+    /// stored.
     pub(crate) fn confirms_stored(&self) -> bool {
         self.confirm_rules.default.is_stored
     }

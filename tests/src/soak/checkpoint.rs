@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 use super::client::SoakClient;
 use super::finding::{Finding, FindingKind, Key, Reading};
 use super::fleet::{Fleet, RequestTarget};
-use super::lane::Lane;
 use super::report::NamedCounts;
+use super::sequential::WriteSequence;
 use super::write::SoakHost;
-use super::{canary, crowd, shop, triggers, views};
+use super::{canary, concurrent, shop, triggers, views};
 use crate::rng::SimRng;
 use crate::sequential_model::list_keys;
 use crate::simulation::client::{get_request, read_request};
@@ -35,7 +35,7 @@ const FREE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How many of the clients' write sequences are verified on Lambda, where every request is slow.
 /// The others need no check there, because Lambda replicas have the same state digest as the
 /// replicas that are checked in full.
-const LANES_CHECKED_ON_LAMBDA: usize = 8;
+const SEQUENCES_CHECKED_ON_LAMBDA: usize = 8;
 /// How long each Lambda replica is kept running to collect its state digest, in seconds.
 const WAKE_SECONDS: u64 = 3;
 /// The number of keys deleted per batch.
@@ -172,8 +172,8 @@ pub fn conclude(fleet: &Fleet, rng: &mut SimRng, counts: &mut NamedCounts) -> Re
 pub struct Compared {
     /// The number of keys read.
     pub keys: usize,
-    /// The number of lanes (sequences of writes by one client) verified.
-    pub lanes: usize,
+    /// The number of write sequences verified.
+    pub sequences: usize,
 }
 
 /// Verifies the data at one replica of each host against the oracles. The replicas must have
@@ -190,15 +190,15 @@ pub fn compare(
 ) -> Result<(Compared, Vec<Finding>)> {
     let mut compared = Compared::default();
     let mut findings = Vec::new();
-    let histories: Vec<_> = sessions.iter().map(|session| &session.crowd).collect();
+    let histories: Vec<_> = sessions.iter().map(|session| &session.concurrent).collect();
     for host in SoakHost::ALL {
         let target = fleet.pick(host, rng).with_context(|| format!("no {} replica is available", host.name()))?;
-        let mut lanes: Vec<&Lane> = sessions.iter().flat_map(|session| &session.lanes).collect();
+        let mut sequences: Vec<&WriteSequence> = sessions.iter().flat_map(|session| &session.sequences).collect();
         if matches!(host, SoakHost::Lambda | SoakHost::Layer) {
-            rng.shuffle(&mut lanes);
-            lanes.truncate(LANES_CHECKED_ON_LAMBDA);
+            rng.shuffle(&mut sequences);
+            sequences.truncate(SEQUENCES_CHECKED_ON_LAMBDA);
         }
-        let mut names: BTreeSet<String> = lanes.iter().map(|lane| lane.name().to_owned()).collect();
+        let mut names: BTreeSet<String> = sequences.iter().map(|sequence| sequence.name().to_owned()).collect();
         names.extend(histories.iter().flat_map(|history| [history.marks_name(), history.common_name()]));
         if host == SoakHost::Native {
             names.extend(feature_key_names(fleet.generation()));
@@ -211,14 +211,14 @@ pub fn compare(
         );
         let reading = read(fleet, &target, listed.into_iter().filter(|(name, _)| names.contains(name)))?;
         let is_alive = |place: &_| fleet.is_alive(place);
-        let found = lanes.iter().flat_map(|lane| lane.check(&reading, &is_alive));
-        let found = found.chain(crowd::check(&histories, &reading, &is_alive));
+        let found = sequences.iter().flat_map(|sequence| sequence.check(&reading, &is_alive));
+        let found = found.chain(concurrent::check(&histories, &reading, &is_alive));
         findings.extend(found.map(|finding| finding.located(&at, second)));
         if host == SoakHost::Native {
             findings.extend(compare_features(fleet, &target, &reading, counts, second)?);
         }
         compared.keys += reading.len();
-        compared.lanes += lanes.len();
+        compared.sequences += sequences.len();
     }
     fleet.cases.verify(fleet)?;
     Ok((compared, merged(findings)))
@@ -269,8 +269,8 @@ fn unexpected_keys(listed: &BTreeSet<Key>, sessions: &[&SoakClient], fleet: &Fle
     let known: BTreeSet<String> = sessions
         .iter()
         .flat_map(|session| {
-            let lanes = session.lanes.iter().map(|lane| lane.name().to_owned());
-            lanes.chain([session.crowd.marks_name(), session.crowd.common_name()])
+            let sequences = session.sequences.iter().map(|sequence| sequence.name().to_owned());
+            sequences.chain([session.concurrent.marks_name(), session.concurrent.common_name()])
         })
         .chain(canary::keys(generation).map(|(name, _)| name))
         .chain(feature_key_names(generation))

@@ -1,6 +1,6 @@
-//! A soak test client. It writes sequentially to private keys (`Lane`), writes concurrently with
-//! other clients to shared keys (`CrowdHistory`), and decrements bounded counters ("purchases"). It
-//! reads its writes back at other replicas and records every outcome.
+//! A soak test client. It writes sequentially to private keys (`WriteSequence`), writes
+//! concurrently with other clients to shared keys (`ConcurrentHistory`), and decrements bounded
+//! counters ("purchases"). It reads its writes back at other replicas and records every outcome.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -14,10 +14,10 @@ use dayfly_core::http::Request;
 use serde_json::Value;
 
 use super::canary;
-use super::crowd::{self, CrowdHistory};
+use super::concurrent::{self, ConcurrentHistory};
 use super::finding::{Finding, FindingKind, Key};
 use super::fleet::{Fleet, REQUEST_TIMEOUT, RequestTarget};
-use super::lane::Lane;
+use super::sequential::WriteSequence;
 use super::write::{SoakHost, SoakWriteAttempt, SoakWriteOutcome};
 use crate::rng::SimRng;
 use crate::simulation::client::read_request;
@@ -26,7 +26,7 @@ use crate::simulation::types::{KeyAction, SimOperation};
 
 /// The data types that the sequential workload writes. `ivar` (write-once register) is excluded,
 /// because whether it accepts a value depends on an earlier write whose outcome may be unknown.
-const LANE_TYPES: [DataType; 12] = {
+const SEQUENCE_TYPES: [DataType; 12] = {
     let mut types = [DataType::Map; 12];
     let mut at = 0;
     while at < types.len() {
@@ -66,9 +66,9 @@ pub struct SoakClient {
     begun: Instant,
     generation: u64,
     /// The client's sequences of causally ordered writes in the current test round.
-    pub lanes: Vec<Lane>,
+    pub sequences: Vec<WriteSequence>,
     /// The client's writes in the current test round to the keys that all clients share.
-    pub crowd: CrowdHistory,
+    pub concurrent: ConcurrentHistory,
     /// Write outcomes by data type. A write with several operations counts as a batch.
     pub writes: OutcomeCounts,
     /// Write outcomes by the host that received the request.
@@ -89,8 +89,8 @@ impl SoakClient {
             rng: SimRng::new(seed, &format!("client {number}")),
             begun,
             generation: FIRST_GENERATION,
-            lanes: Vec::new(),
-            crowd: CrowdHistory::new(FIRST_GENERATION, number),
+            sequences: Vec::new(),
+            concurrent: ConcurrentHistory::new(FIRST_GENERATION, number),
             writes: OutcomeCounts::new(),
             by_host: OutcomeCounts::new(),
             purchases: OutcomeCounts::new(),
@@ -103,8 +103,8 @@ impl SoakClient {
     /// round.
     pub fn begin(&mut self, generation: u64) {
         self.generation = generation;
-        self.lanes.clear();
-        self.crowd = CrowdHistory::new(generation, self.number);
+        self.sequences.clear();
+        self.concurrent = ConcurrentHistory::new(generation, self.number);
     }
 
     /// Returns a random delay before the next request, between 0.5 and 1.5 times `mean`.
@@ -119,9 +119,9 @@ impl SoakClient {
         let Some(target) = self.target(fleet) else { return false };
         match roll {
             0..3 => self.buy(fleet, target),
-            3..48 => self.write_lane(fleet, &target),
-            48..78 => self.write_crowd(fleet, &target),
-            78..86 => self.read_own_lane(fleet, &target),
+            3..48 => self.write_sequence(fleet, &target),
+            48..78 => self.write_concurrent(fleet, &target),
+            78..86 => self.read_own_sequence(fleet, &target),
             86..92 => self.read_own_mark(fleet, &target),
             92..95 => self.read_pair(fleet, &target),
             _ => self.read_canary(fleet, &target),
@@ -165,32 +165,32 @@ impl SoakClient {
         })
     }
 
-    fn write_lane(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
-        if self.lanes.last().is_none_or(|lane| !lane.is_open()) {
-            let name = format!("g{}.c{}.{}", self.generation, self.number, self.lanes.len());
-            self.lanes.push(Lane::new(name));
+    fn write_sequence(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
+        if self.sequences.last().is_none_or(|sequence| !sequence.is_open()) {
+            let name = format!("g{}.c{}.{}", self.generation, self.number, self.sequences.len());
+            self.sequences.push(WriteSequence::new(name));
         }
         let count = if self.rng.below(6) == 0 { 2 + self.rng.below(3) } else { 1 };
-        let name = self.lanes.last().map(|lane| lane.name().to_owned()).unwrap_or_default();
+        let name = self.sequences.last().map(|sequence| sequence.name().to_owned()).unwrap_or_default();
         let operations: Vec<SimOperation> = (0..count).map(|_| self.random_operation(name.clone())).collect();
         let kind = match &operations[..] {
             [SimOperation { action: KeyAction::Delete, .. }] => "delete",
             [SimOperation { data_type, .. }] => data_type.name(),
             _ => "batch",
         };
-        let lane = self.lanes.last().expect("a lane was added above");
-        let mut request = lane.request(&operations);
+        let sequence = self.sequences.last().expect("a sequence was added above");
+        let mut request = sequence.request(&operations);
         if self.rng.below(2) == 0 {
             request.headers.push(("prefer".to_owned(), "return=minimal".to_owned()));
         }
         let attempt = self.write(fleet, target, &request, kind);
         let was_served = matches!(attempt.outcome, SoakWriteOutcome::Confirmed { .. });
-        self.lanes.last_mut().expect("a lane was added above").record(operations, attempt);
+        self.sequences.last_mut().expect("a sequence was added above").record(operations, attempt);
         was_served
     }
 
     fn random_operation(&mut self, name: String) -> SimOperation {
-        let data_type = pick(&mut self.rng, &LANE_TYPES);
+        let data_type = pick(&mut self.rng, &SEQUENCE_TYPES);
         let action = match self.rng.below(30) {
             0 => KeyAction::Delete,
             _ => random_action(&mut self.rng, data_type, true, 0),
@@ -198,16 +198,16 @@ impl SoakClient {
         SimOperation { name, data_type, action }
     }
 
-    fn write_crowd(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
-        let draft = self.crowd.generate(&mut self.rng);
-        let request = self.crowd.request(&draft);
+    fn write_concurrent(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
+        let draft = self.concurrent.generate(&mut self.rng);
+        let request = self.concurrent.request(&draft);
         fleet.webhook.log().ceiling += draft.count();
         let attempt = self.write(fleet, target, &request, "concurrent batch");
         if matches!(attempt.outcome, SoakWriteOutcome::Rejected | SoakWriteOutcome::TokenFull) {
             fleet.webhook.log().ceiling -= draft.count();
         }
         let was_served = matches!(attempt.outcome, SoakWriteOutcome::Confirmed { .. });
-        self.crowd.record(draft, attempt);
+        self.concurrent.record(draft, attempt);
         was_served
     }
 
@@ -269,11 +269,11 @@ impl SoakClient {
 
     /// Reads a key that this client writes sequentially, and checks that it reflects all confirmed
     /// writes.
-    fn read_own_lane(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
-        let data_type = pick(&mut self.rng, &LANE_TYPES);
-        let Some(lane) = self.lanes.last().filter(|lane| lane.is_open()) else { return true };
-        let Some(token) = lane.token().map(str::to_owned) else { return true };
-        let (key, expected) = ((lane.name().to_owned(), data_type), lane.value(data_type));
+    fn read_own_sequence(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
+        let data_type = pick(&mut self.rng, &SEQUENCE_TYPES);
+        let Some(sequence) = self.sequences.last().filter(|sequence| sequence.is_open()) else { return true };
+        let Some(token) = sequence.token().map(str::to_owned) else { return true };
+        let (key, expected) = ((sequence.name().to_owned(), data_type), sequence.value(data_type));
         self.read_own(fleet, target, "own sequential writes", &key, &token, |value| {
             (value == expected.as_ref()).then_some(()).ok_or_else(|| format!("instead of {expected:?}"))
         })
@@ -282,8 +282,10 @@ impl SoakClient {
     /// Checks read-your-writes for this client's last confirmed batch. Each batch adds a unique
     /// marker to a per-client set, so that set must contain the marker of the batch.
     fn read_own_mark(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
-        let Some((mark, token)) = self.crowd.last().map(|(mark, token)| (mark, token.to_owned())) else { return true };
-        let key = (self.crowd.marks_name(), DataType::GSet);
+        let Some((mark, token)) = self.concurrent.last().map(|(mark, token)| (mark, token.to_owned())) else {
+            return true;
+        };
+        let key = (self.concurrent.marks_name(), DataType::GSet);
         self.read_own(fleet, target, "own concurrent writes", &key, &token, |value| {
             let is_there = value.and_then(Value::as_array).is_some_and(|marks| marks.iter().any(|it| *it == *mark));
             is_there.then_some(()).ok_or_else(|| format!("without {mark}"))
@@ -365,12 +367,12 @@ impl SoakClient {
     /// Reads the shared map, and checks that its two fields, which are always written together, are
     /// equal.
     fn read_pair(&mut self, fleet: &Fleet, target: &RequestTarget) -> bool {
-        let name = crowd::common_name(self.generation);
+        let name = concurrent::common_name(self.generation);
         let Ok(response) = fleet.request(target, &read_request(&name, DataType::Map)) else {
             count(&mut self.reads, "atomic field pairs", "no response");
             return false;
         };
-        let torn = response.value().ok().and_then(|value| crowd::torn_pair(&value));
+        let torn = response.value().ok().and_then(|value| concurrent::torn_pair(&value));
         count(&mut self.reads, "atomic field pairs", if torn.is_some() { "torn" } else { "whole" });
         if let Some(message) = torn {
             let finding = Finding::of_key(FindingKind::Torn, &(name, DataType::Map), message);

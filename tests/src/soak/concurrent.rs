@@ -27,7 +27,7 @@ const NUMBER_MAX: u64 = 1_000_000;
 /// The updates that one batch makes to the keys that all clients share. Each batch has a unique
 /// marker string, its *element*, which is the value that it writes to sets and registers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct CrowdUpdates {
+pub struct ConcurrentUpdates {
     /// The amount added to the `gcounter`.
     count: u64,
     /// The amount added to the `pncounter`.
@@ -50,13 +50,13 @@ pub struct CrowdUpdates {
 
 /// A batch that has been generated but not yet sent.
 #[derive(Clone, Debug)]
-pub struct CrowdBatch {
+pub struct ConcurrentBatch {
     number: u64,
-    parts: CrowdUpdates,
+    parts: ConcurrentUpdates,
     after: Option<String>,
 }
 
-impl CrowdBatch {
+impl ConcurrentBatch {
     /// Returns the amount that the batch adds to the `gcounter`.
     pub fn count(&self) -> u64 {
         self.parts.count
@@ -65,19 +65,19 @@ impl CrowdBatch {
 
 /// A batch that was sent, with its outcome.
 #[derive(Clone, Debug)]
-struct CrowdWrite {
+struct ConcurrentWrite {
     number: u64,
-    parts: CrowdUpdates,
+    parts: ConcurrentUpdates,
     attempt: SoakWriteAttempt,
 }
 
 /// The history of one client's writes to the keys that all clients write concurrently.
 #[derive(Clone, Debug)]
-pub struct CrowdHistory {
+pub struct ConcurrentHistory {
     generation: u64,
     client: usize,
     next: u64,
-    writes: Vec<CrowdWrite>,
+    writes: Vec<ConcurrentWrite>,
     /// The number and session token of each confirmed batch whose marker string has not been
     /// removed from the `orset` and the `rwset`.
     removable: Vec<(u64, String)>,
@@ -87,10 +87,10 @@ pub struct CrowdHistory {
 
 /// Returns the key name that all clients write to in test round `generation`.
 pub fn common_name(generation: u64) -> String {
-    format!("g{generation}.crowd")
+    format!("g{generation}.concurrent")
 }
 
-impl CrowdHistory {
+impl ConcurrentHistory {
     /// Creates an empty write history for `client` in test round `generation`.
     pub fn new(generation: u64, client: usize) -> Self {
         Self { generation, client, next: 1, writes: Vec::new(), removable: Vec::new(), last_set: None, last: None }
@@ -113,8 +113,9 @@ impl CrowdHistory {
     }
 
     /// Generates a random batch.
-    pub fn generate(&mut self, rng: &mut SimRng) -> CrowdBatch {
-        let mut parts = CrowdUpdates { pair: rng.below(3) == 0, adds: rng.below(2) == 0, ..CrowdUpdates::default() };
+    pub fn generate(&mut self, rng: &mut SimRng) -> ConcurrentBatch {
+        let mut parts =
+            ConcurrentUpdates { pair: rng.below(3) == 0, adds: rng.below(2) == 0, ..ConcurrentUpdates::default() };
         let mut after = None;
         if rng.below(2) == 0 {
             parts.count = 1 + rng.below(AMOUNT_MAX);
@@ -139,19 +140,19 @@ impl CrowdHistory {
             _ => {}
         }
         self.next += 1;
-        CrowdBatch { number: self.next - 1, parts, after }
+        ConcurrentBatch { number: self.next - 1, parts, after }
     }
 
     /// Builds the request for a batch.
-    pub fn request(&self, draft: &CrowdBatch) -> Request {
+    pub fn request(&self, draft: &ConcurrentBatch) -> Request {
         let mut request = write_request(&self.operations(draft));
         request.headers.extend(draft.after.clone().map(|token| ("dayfly-after".to_owned(), token)));
         request
     }
 
     /// Records the outcome of a batch.
-    pub fn record(&mut self, draft: CrowdBatch, attempt: SoakWriteAttempt) {
-        let CrowdBatch { number, parts, after } = draft;
+    pub fn record(&mut self, draft: ConcurrentBatch, attempt: SoakWriteAttempt) {
+        let ConcurrentBatch { number, parts, after } = draft;
         match &attempt.outcome {
             SoakWriteOutcome::Confirmed { token: Some(token) } => {
                 self.last = Some((number, token.clone()));
@@ -168,15 +169,15 @@ impl CrowdHistory {
             | SoakWriteOutcome::Unconfirmed(_)
             | SoakWriteOutcome::NoResponse => {}
         }
-        self.writes.push(CrowdWrite { number, parts, attempt });
+        self.writes.push(ConcurrentWrite { number, parts, attempt });
     }
 
     fn element(&self, number: u64) -> String {
         format!("c{}-{number}", self.client)
     }
 
-    fn operations(&self, draft: &CrowdBatch) -> Vec<SimOperation> {
-        let CrowdBatch { number, parts, .. } = draft;
+    fn operations(&self, draft: &ConcurrentBatch) -> Vec<SimOperation> {
+        let ConcurrentBatch { number, parts, .. } = draft;
         let element = json!(self.element(*number)).to_string();
         let name = self.common_name();
         let mut operations = vec![SimOperation {
@@ -226,7 +227,7 @@ pub fn torn_pair(value: &Value) -> Option<String> {
 
 /// Checks the values in `reading` against all clients' histories, and returns the violations.
 pub fn check(
-    histories: &[&CrowdHistory],
+    histories: &[&ConcurrentHistory],
     reading: &Reading,
     is_alive: &dyn Fn(&ReplicaIdentity) -> bool,
 ) -> Vec<Finding> {
@@ -236,11 +237,11 @@ pub fn check(
     for history in histories {
         applied.extend(applied_of(history, reading, is_alive, &mut findings));
     }
-    let crowd = CrowdChecker { name: first.common_name(), histories, reading, applied };
-    crowd.check_counters(&mut findings);
-    crowd.check_sets(&mut findings);
-    crowd.check_numbers(&mut findings);
-    crowd.check_registers(&mut findings);
+    let concurrent = ConcurrentChecker { name: first.common_name(), histories, reading, applied };
+    concurrent.check_counters(&mut findings);
+    concurrent.check_sets(&mut findings);
+    concurrent.check_numbers(&mut findings);
+    concurrent.check_registers(&mut findings);
     findings
 }
 
@@ -248,11 +249,11 @@ pub fn check(
 /// a marker that is present identifies an applied write. Reports a violation if the presence or
 /// absence of a marker contradicts the outcome that the client saw.
 fn applied_of<'l>(
-    history: &'l CrowdHistory,
+    history: &'l ConcurrentHistory,
     reading: &Reading,
     is_alive: &dyn Fn(&ReplicaIdentity) -> bool,
     findings: &mut Vec<Finding>,
-) -> Vec<(String, &'l CrowdWrite)> {
+) -> Vec<(String, &'l ConcurrentWrite)> {
     let key: Key = (history.marks_name(), DataType::GSet);
     let mut marks = elements(reading.get(&key).unwrap_or(&Value::Null));
     let mut applied = Vec::new();
@@ -293,14 +294,14 @@ fn elements(value: &Value) -> BTreeSet<String> {
 
 /// Checks the keys that all clients write against the batches that were applied. Each batch adds a
 /// unique marker to a per-client set, so those sets show which batches were applied.
-struct CrowdChecker<'l> {
+struct ConcurrentChecker<'l> {
     name: String,
-    histories: &'l [&'l CrowdHistory],
+    histories: &'l [&'l ConcurrentHistory],
     reading: &'l Reading,
-    applied: BTreeMap<String, &'l CrowdWrite>,
+    applied: BTreeMap<String, &'l ConcurrentWrite>,
 }
 
-impl CrowdChecker<'_> {
+impl ConcurrentChecker<'_> {
     fn key(&self, data_type: DataType) -> Key {
         (self.name.clone(), data_type)
     }
@@ -315,7 +316,7 @@ impl CrowdChecker<'_> {
 
     /// Describes the write that added `element`, for a violation report.
     fn describe_write(&self, element: &str) -> String {
-        let of = |history: &&CrowdHistory| {
+        let of = |history: &&ConcurrentHistory| {
             let write = history.writes.iter().find(|write| history.element(write.number) == element)?;
             Some(write.attempt.to_string())
         };
@@ -342,7 +343,7 @@ impl CrowdChecker<'_> {
     }
 
     fn check_sets(&self, findings: &mut Vec<Finding>) {
-        let with = |has: fn(&CrowdUpdates) -> bool| -> BTreeSet<String> {
+        let with = |has: fn(&ConcurrentUpdates) -> bool| -> BTreeSet<String> {
             let applied = self.applied.iter().filter(|(_, write)| has(&write.parts));
             applied.map(|(element, _)| element.clone()).collect()
         };
@@ -377,7 +378,7 @@ impl CrowdChecker<'_> {
 
     /// Returns the elements that the applied writes removed.
     fn removed(&self) -> BTreeSet<String> {
-        let of = |history: &&CrowdHistory| {
+        let of = |history: &&ConcurrentHistory| {
             let applied =
                 history.writes.iter().filter(|write| self.applied.contains_key(&history.element(write.number)));
             applied.filter_map(|write| Some(history.element(write.parts.removes?))).collect::<Vec<_>>()
@@ -399,9 +400,9 @@ impl CrowdChecker<'_> {
     /// Checks that no register holds a value that its client later overwrote. The remaining writes
     /// are concurrent, so any of them may have won.
     fn check_registers(&self, findings: &mut Vec<Finding>) {
-        let of = |history: &&CrowdHistory| {
-            let applied = |write: &&CrowdWrite| self.applied.contains_key(&history.element(write.number));
-            let sets: Vec<&CrowdWrite> =
+        let of = |history: &&ConcurrentHistory| {
+            let applied = |write: &&ConcurrentWrite| self.applied.contains_key(&history.element(write.number));
+            let sets: Vec<&ConcurrentWrite> =
                 history.writes.iter().filter(applied).filter(|write| write.parts.sets).collect();
             let replaced: BTreeSet<u64> = sets.iter().filter_map(|write| write.parts.replaces).collect();
             let left = sets.iter().filter(|write| !replaced.contains(&write.number));
@@ -432,8 +433,8 @@ mod tests {
         attempt(SoakWriteOutcome::Confirmed { token: Some("token".to_owned()) })
     }
 
-    fn write(history: &mut CrowdHistory, parts: CrowdUpdates, attempt: SoakWriteAttempt) {
-        let draft = CrowdBatch { number: history.next, parts, after: None };
+    fn write(history: &mut ConcurrentHistory, parts: ConcurrentUpdates, attempt: SoakWriteAttempt) {
+        let draft = ConcurrentBatch { number: history.next, parts, after: None };
         history.next += 1;
         history.record(draft, attempt);
     }
@@ -441,37 +442,56 @@ mod tests {
     /// Builds the histories of two clients. Client 0 added elements 1 and 2, removed 1, and got no
     /// response when adding 3. Client 1 has one confirmed batch that updates most types, and one
     /// rejected batch.
-    fn histories() -> [CrowdHistory; 2] {
-        let mut first = CrowdHistory::new(1, 0);
-        write(&mut first, CrowdUpdates { adds: true, count: 1, sets: true, ..CrowdUpdates::default() }, confirmed());
-        let second =
-            CrowdUpdates { adds: true, removes: Some(1), sets: true, replaces: Some(1), ..CrowdUpdates::default() };
+    fn histories() -> [ConcurrentHistory; 2] {
+        let mut first = ConcurrentHistory::new(1, 0);
+        write(
+            &mut first,
+            ConcurrentUpdates { adds: true, count: 1, sets: true, ..ConcurrentUpdates::default() },
+            confirmed(),
+        );
+        let second = ConcurrentUpdates {
+            adds: true,
+            removes: Some(1),
+            sets: true,
+            replaces: Some(1),
+            ..ConcurrentUpdates::default()
+        };
         write(&mut first, second, confirmed());
-        let doubtful = CrowdUpdates { adds: true, count: 7, balance: 3, ..CrowdUpdates::default() };
+        let doubtful = ConcurrentUpdates { adds: true, count: 7, balance: 3, ..ConcurrentUpdates::default() };
         write(&mut first, doubtful, attempt(SoakWriteOutcome::NoResponse));
-        let mut other = CrowdHistory::new(1, 1);
-        let all =
-            CrowdUpdates { adds: true, count: 10, number: Some(5), sets: true, pair: true, ..CrowdUpdates::default() };
+        let mut other = ConcurrentHistory::new(1, 1);
+        let all = ConcurrentUpdates {
+            adds: true,
+            count: 10,
+            number: Some(5),
+            sets: true,
+            pair: true,
+            ..ConcurrentUpdates::default()
+        };
         write(&mut other, all, confirmed());
-        write(&mut other, CrowdUpdates { adds: true, ..CrowdUpdates::default() }, attempt(SoakWriteOutcome::Rejected));
+        write(
+            &mut other,
+            ConcurrentUpdates { adds: true, ..ConcurrentUpdates::default() },
+            attempt(SoakWriteOutcome::Rejected),
+        );
         [first, other]
     }
 
     /// Returns the values expected after the batches in `histories()`, assuming that the batch that
     /// got no response was not applied.
     fn expected_reading() -> Reading {
-        let crowd = |data_type| (common_name(1), data_type);
+        let concurrent = |data_type| (common_name(1), data_type);
         Reading::from([
             (("g1.c0.marks".to_owned(), DataType::GSet), json!(["c0-1", "c0-2"])),
             (("g1.c1.marks".to_owned(), DataType::GSet), json!(["c1-1"])),
-            (crowd(DataType::GCounter), json!(11)),
-            (crowd(DataType::OrSet), json!(["c0-2", "c1-1"])),
-            (crowd(DataType::RwSet), json!(["c0-2", "c1-1"])),
-            (crowd(DataType::MaxRegister), json!(5)),
-            (crowd(DataType::MinRegister), json!(5)),
-            (crowd(DataType::LwwRegister), json!("c1-1")),
-            (crowd(DataType::MvRegister), json!(["c0-2", "c1-1"])),
-            (crowd(DataType::Map), json!({"left": {"gset": ["c1-1"]}, "right": {"gset": ["c1-1"]}})),
+            (concurrent(DataType::GCounter), json!(11)),
+            (concurrent(DataType::OrSet), json!(["c0-2", "c1-1"])),
+            (concurrent(DataType::RwSet), json!(["c0-2", "c1-1"])),
+            (concurrent(DataType::MaxRegister), json!(5)),
+            (concurrent(DataType::MinRegister), json!(5)),
+            (concurrent(DataType::LwwRegister), json!("c1-1")),
+            (concurrent(DataType::MvRegister), json!(["c0-2", "c1-1"])),
+            (concurrent(DataType::Map), json!({"left": {"gset": ["c1-1"]}, "right": {"gset": ["c1-1"]}})),
         ])
     }
 
@@ -560,7 +580,7 @@ mod tests {
 
     #[test]
     fn generated_batches_start_with_their_marker() {
-        let (mut history, mut rng) = (CrowdHistory::new(1, 0), SimRng::new(1, "crowd"));
+        let (mut history, mut rng) = (ConcurrentHistory::new(1, 0), SimRng::new(1, "concurrent"));
         let mut removals = 0;
         for _ in 0..200 {
             let draft = history.generate(&mut rng);

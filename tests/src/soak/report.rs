@@ -74,9 +74,9 @@ pub struct SoakReport {
     pub replicas: u64,
     /// The number of keys read and verified.
     pub keys: u64,
-    /// The number of lanes (sequences of writes by one client) verified. A lane counts once for
+    /// The number of write sequences verified. A sequence counts once for
     /// each host at which it was read.
-    pub lanes: u64,
+    pub sequences: u64,
     /// The events of the run in chronological order.
     pub events: Vec<SoakEvent>,
     /// The violations detected. Empty if the run passed.
@@ -138,8 +138,8 @@ impl fmt::Display for SoakReport {
         writeln!(f, "\nreplicas started: {}", lives.join(", "))?;
         writeln!(
             f,
-            "{} checkpoints; {} replicas converged at the last; {} keys and {} lanes compared",
-            self.checkpoints, self.replicas, self.keys, self.lanes
+            "{} checkpoints; {} replicas converged at the last; {} keys and {} sequences compared",
+            self.checkpoints, self.replicas, self.keys, self.sequences
         )?;
         self.growth(f)?;
         writeln!(f, "\ncomponent")?;

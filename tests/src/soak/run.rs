@@ -226,7 +226,7 @@ impl SoakRun<'_> {
         let (compared, findings) = compare(self.fleet, &sessions, rng, &mut report.programs, second)?;
         report.findings.extend(findings);
         report.keys += compared.keys as u64;
-        report.lanes += compared.lanes as u64;
+        report.sequences += compared.sequences as u64;
         report.replicas = agreed.replicas as u64;
         report.checkpoints += 1;
         if is_last {

@@ -1,11 +1,11 @@
-//! The sequential workload of the soak test. A *lane* is a series of writes by one client to keys
-//! of all types that share a name.
+//! The sequential workload of the soak test. A *sequence* is a series of writes by one client to
+//! keys of all types that share a name.
 //!
 //! Each write uses `dayfly-after` to wait until its replica has seen all earlier ones, so the
 //! result must match a sequential model. Tokens are accumulated through `dayfly-context`, because
 //! the last write's token alone would not cover earlier writes at other replicas.
 //!
-//! A lane ends when its token cannot hold more writers, or at the first write with an unknown
+//! A sequence ends when its token cannot hold more writers, or at the first write with an unknown
 //! outcome. It therefore has at most two valid final states, and a lost, duplicated or partial
 //! write matches neither.
 
@@ -23,8 +23,8 @@ use crate::simulation::client::write_request;
 use crate::simulation::model::ExpectedState;
 use crate::simulation::types::{KeyAction, ModelTransaction, SimOperation};
 
-/// The maximum number of writes in a lane (one client's sequence of writes). The limit keeps the
-/// lane's state small.
+/// The maximum number of writes in a sequence. The limit keeps the
+/// sequence's state small.
 const STEPS_MAX: usize = 120;
 /// The writer id under which the reference model applies all writes, one after another.
 const WRITER: WriterId = WriterId(1);
@@ -41,7 +41,7 @@ struct LaneWrite {
 /// A series of causally ordered writes by one client. The writes go to keys that have the same name
 /// but different data types.
 #[derive(Clone, Debug)]
-pub struct Lane {
+pub struct WriteSequence {
     name: String,
     applied: Vec<LaneWrite>,
     doubtful: Option<LaneWrite>,
@@ -53,7 +53,7 @@ pub struct Lane {
 /// indexed by data type.
 type Values = BTreeMap<DataType, Value>;
 
-impl Lane {
+impl WriteSequence {
     /// Creates an empty sequence of writes to the keys called `name`, which must be unique.
     pub fn new(name: String) -> Self {
         Self { name, applied: Vec::new(), doubtful: None, token: None, is_full: false }
@@ -121,7 +121,8 @@ impl Lane {
         if allowed.len() == 2 && differing(&allowed[0]).iter().all(|of| !differing(&allowed[1]).contains(of)) {
             return vec![self.torn(&allowed, &read)];
         }
-        let nearest = allowed.iter().min_by_key(|values| differing(values).len()).expect("a lane has a valid state");
+        let nearest =
+            allowed.iter().min_by_key(|values| differing(values).len()).expect("a sequence has a valid state");
         differing(nearest).into_iter().map(|of| self.finding(of, nearest.get(&of), read.get(&of))).collect()
     }
 
@@ -235,7 +236,7 @@ mod tests {
     use crate::soak::write::SoakHost;
 
     fn operation(data_type: DataType, action: KeyAction) -> SimOperation {
-        SimOperation { name: "lane".to_owned(), data_type, action }
+        SimOperation { name: "sequence".to_owned(), data_type, action }
     }
 
     fn attempt(outcome: SoakWriteOutcome) -> SoakWriteAttempt {
@@ -252,87 +253,87 @@ mod tests {
 
     /// Returns a series of confirmed writes after which the set contains only `a` (`b` was added
     /// and removed), and the counter and the register are both 2.
-    fn lane() -> Lane {
-        let mut lane = Lane::new("lane".to_owned());
-        lane.record(vec![add("a"), add("b")], confirmed());
-        lane.record(vec![operation(DataType::OrSet, KeyAction::Remove(vec!["\"b\"".to_owned()]))], confirmed());
-        lane.record(vec![operation(DataType::GCounter, KeyAction::Count(2))], confirmed());
-        lane.record(vec![operation(DataType::LwwRegister, KeyAction::Set("1".to_owned()))], confirmed());
-        lane.record(vec![operation(DataType::LwwRegister, KeyAction::Set("2".to_owned()))], confirmed());
-        lane
+    fn sequence() -> WriteSequence {
+        let mut sequence = WriteSequence::new("sequence".to_owned());
+        sequence.record(vec![add("a"), add("b")], confirmed());
+        sequence.record(vec![operation(DataType::OrSet, KeyAction::Remove(vec!["\"b\"".to_owned()]))], confirmed());
+        sequence.record(vec![operation(DataType::GCounter, KeyAction::Count(2))], confirmed());
+        sequence.record(vec![operation(DataType::LwwRegister, KeyAction::Set("1".to_owned()))], confirmed());
+        sequence.record(vec![operation(DataType::LwwRegister, KeyAction::Set("2".to_owned()))], confirmed());
+        sequence
     }
 
     fn reading(values: &[(DataType, Value)]) -> Reading {
-        values.iter().map(|(of, value)| (("lane".to_owned(), *of), value.clone())).collect()
+        values.iter().map(|(of, value)| (("sequence".to_owned(), *of), value.clone())).collect()
     }
 
-    fn found(lane: &Lane, set: Value, count: Value, register: Value) -> Vec<FindingKind> {
+    fn found(sequence: &WriteSequence, set: Value, count: Value, register: Value) -> Vec<FindingKind> {
         let values = [(DataType::OrSet, set), (DataType::GCounter, count), (DataType::LwwRegister, register)];
         let values: Vec<_> = values.into_iter().filter(|(_, value)| !value.is_null()).collect();
-        lane.check(&reading(&values), &|_| false).into_iter().map(|finding| finding.kind).collect()
+        sequence.check(&reading(&values), &|_| false).into_iter().map(|finding| finding.kind).collect()
     }
 
     #[test]
     fn sequential_result_passes() {
-        assert_eq!(found(&lane(), json!(["a"]), json!(2), json!(2)), []);
+        assert_eq!(found(&sequence(), json!(["a"]), json!(2), json!(2)), []);
     }
 
     #[test]
     fn violations_are_found_and_classified() {
-        let lane = lane();
-        assert_eq!(found(&lane, Value::Null, json!(2), json!(2)), [FindingKind::Lost]);
-        assert_eq!(found(&lane, json!(["a", "b"]), json!(2), json!(2)), [FindingKind::Resurrected]);
-        assert_eq!(found(&lane, json!(["a", "x"]), json!(2), json!(2)), [FindingKind::Surplus]);
-        assert_eq!(found(&lane, json!(["a"]), json!(4), json!(2)), [FindingKind::CountedTwice]);
-        assert_eq!(found(&lane, json!(["a"]), json!(1), json!(2)), [FindingKind::Lost]);
-        assert_eq!(found(&lane, json!(["a"]), json!(2), json!(1)), [FindingKind::Wrong]);
-        let findings = lane.check(&reading(&[]), &|_| false);
+        let sequence = sequence();
+        assert_eq!(found(&sequence, Value::Null, json!(2), json!(2)), [FindingKind::Lost]);
+        assert_eq!(found(&sequence, json!(["a", "b"]), json!(2), json!(2)), [FindingKind::Resurrected]);
+        assert_eq!(found(&sequence, json!(["a", "x"]), json!(2), json!(2)), [FindingKind::Surplus]);
+        assert_eq!(found(&sequence, json!(["a"]), json!(4), json!(2)), [FindingKind::CountedTwice]);
+        assert_eq!(found(&sequence, json!(["a"]), json!(1), json!(2)), [FindingKind::Lost]);
+        assert_eq!(found(&sequence, json!(["a"]), json!(2), json!(1)), [FindingKind::Wrong]);
+        let findings = sequence.check(&reading(&[]), &|_| false);
         assert_eq!(findings.len(), 3, "{findings:?}");
         assert!(findings[0].message.contains("confirmed at 1.500 s by spin (s1)"), "{}", findings[0]);
     }
 
     #[test]
     fn write_in_doubt_must_be_atomic() {
-        let mut lane = lane();
+        let mut sequence = sequence();
         let count = operation(DataType::GCounter, KeyAction::Count(5));
-        lane.record(vec![add("c"), count], attempt(SoakWriteOutcome::NoResponse));
-        assert!(!lane.is_open());
-        assert_eq!(found(&lane, json!(["a"]), json!(2), json!(2)), []);
-        assert_eq!(found(&lane, json!(["a", "c"]), json!(7), json!(2)), []);
-        assert_eq!(found(&lane, json!(["a", "c"]), json!(2), json!(2)), [FindingKind::Torn]);
-        assert_eq!(found(&lane, json!(["a"]), json!(7), json!(2)), [FindingKind::Torn]);
-        assert_eq!(found(&lane, json!(["a", "c"]), json!(12), json!(2)), [FindingKind::CountedTwice]);
+        sequence.record(vec![add("c"), count], attempt(SoakWriteOutcome::NoResponse));
+        assert!(!sequence.is_open());
+        assert_eq!(found(&sequence, json!(["a"]), json!(2), json!(2)), []);
+        assert_eq!(found(&sequence, json!(["a", "c"]), json!(7), json!(2)), []);
+        assert_eq!(found(&sequence, json!(["a", "c"]), json!(2), json!(2)), [FindingKind::Torn]);
+        assert_eq!(found(&sequence, json!(["a"]), json!(7), json!(2)), [FindingKind::Torn]);
+        assert_eq!(found(&sequence, json!(["a", "c"]), json!(12), json!(2)), [FindingKind::CountedTwice]);
     }
 
     #[test]
     fn unconfirmed_write_must_survive_with_its_replica() {
-        let mut lane = lane();
-        lane.record(vec![add("c")], attempt(SoakWriteOutcome::Unconfirmed(ReplicaIdentity::Spin { slot: 0 })));
+        let mut sequence = sequence();
+        sequence.record(vec![add("c")], attempt(SoakWriteOutcome::Unconfirmed(ReplicaIdentity::Spin { slot: 0 })));
         let without = reading(&[
             (DataType::OrSet, json!(["a"])),
             (DataType::GCounter, json!(2)),
             (DataType::LwwRegister, json!(2)),
         ]);
-        assert_eq!(lane.check(&without, &|_| false), []);
-        assert_eq!(lane.check(&without, &|_| true)[0].kind, FindingKind::Lost);
+        assert_eq!(sequence.check(&without, &|_| false), []);
+        assert_eq!(sequence.check(&without, &|_| true)[0].kind, FindingKind::Lost);
     }
 
     #[test]
-    fn full_token_closes_the_lane_unchanged() {
-        let mut lane = lane();
-        lane.record(vec![add("c")], attempt(SoakWriteOutcome::TokenFull));
-        assert!(!lane.is_open());
-        assert_eq!(found(&lane, json!(["a"]), json!(2), json!(2)), []);
-        let headers = lane.request(&[add("d")]).headers;
+    fn full_token_closes_the_sequence_unchanged() {
+        let mut sequence = sequence();
+        sequence.record(vec![add("c")], attempt(SoakWriteOutcome::TokenFull));
+        assert!(!sequence.is_open());
+        assert_eq!(found(&sequence, json!(["a"]), json!(2), json!(2)), []);
+        let headers = sequence.request(&[add("d")]).headers;
         let of = |name: &str| headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.as_str());
         assert_eq!((of("dayfly-after"), of("dayfly-context")), (Some("token"), Some("token")));
     }
 
     #[test]
     fn rejected_write_must_be_absent() {
-        let mut lane = lane();
-        lane.record(vec![add("c")], attempt(SoakWriteOutcome::Rejected));
-        assert!(lane.is_open());
-        assert_eq!(found(&lane, json!(["a", "c"]), json!(2), json!(2)), [FindingKind::Surplus]);
+        let mut sequence = sequence();
+        sequence.record(vec![add("c")], attempt(SoakWriteOutcome::Rejected));
+        assert!(sequence.is_open());
+        assert_eq!(found(&sequence, json!(["a", "c"]), json!(2), json!(2)), [FindingKind::Surplus]);
     }
 }

@@ -15,7 +15,7 @@ use super::finding::{Finding, FindingKind, Key, Reading};
 use super::fleet::{Fleet, RequestTarget};
 use super::report::NamedCounts;
 use super::webhook::{WebhookCall, WebhookLog, WebhookServer};
-use super::{canary, cases, crowd, views};
+use super::{canary, cases, concurrent, views};
 use crate::simulation::client::read_request;
 
 /// The number of trigger thresholds. On a busy machine, a test round ends before the watched
@@ -58,7 +58,7 @@ pub fn define(url: &str, generation: u64, webhook: &WebhookServer) -> Result<()>
     *webhook.log() = WebhookLog::default();
     for step in 0..STEPS {
         let when = match step % 2 {
-            0 => json!({"type": "gcounter", "key": crowd::common_name(generation), "until": bound(step)}),
+            0 => json!({"type": "gcounter", "key": concurrent::common_name(generation), "until": bound(step)}),
             _ => json!({"view": views::total_name(generation), "until": bound(step)}),
         };
         let name = writer(generation, step);
@@ -88,7 +88,7 @@ pub fn list(fleet: &Fleet, target: &RequestTarget) -> Result<TriggerListing> {
 /// Fails if the replica does not respond.
 pub fn await_done(fleet: &Fleet, target: &RequestTarget) -> Result<()> {
     let until = Instant::now() + TIMEOUT;
-    let counter = read_request(&crowd::common_name(fleet.generation()), DataType::GCounter);
+    let counter = read_request(&concurrent::common_name(fleet.generation()), DataType::GCounter);
     let count = request_with_retries(fleet, target, &counter)?.json()?["value"].as_u64().unwrap_or(0);
     let is_at_rest = |trigger: &Value| {
         trigger["state"] == "done"
@@ -107,7 +107,7 @@ pub fn await_done(fleet: &Fleet, target: &RequestTarget) -> Result<()> {
 /// is allowed, but not required, to have fired.
 pub fn check(generation: u64, reading: &Reading, listing: &TriggerListing, log: &WebhookLog) -> Vec<Finding> {
     let number = |name: String| reading.get(&(name, DataType::GCounter)).and_then(Value::as_u64).unwrap_or(0);
-    let count = number(crowd::common_name(generation));
+    let count = number(concurrent::common_name(generation));
     let mut unexpected = listing.clone();
     let mut findings = Vec::new();
     let mut found = |name: &str, kind, detail| findings.push(Finding::of(kind, format!("trigger {name}"), detail));
@@ -193,7 +193,7 @@ mod tests {
             listing: listing.collect(),
             log: WebhookLog { ceiling: 50, calls },
         };
-        round.set(crowd::common_name(1), 40);
+        round.set(concurrent::common_name(1), 40);
         round.set(writer(1, 0), 1);
         change(&mut round);
         check(1, &round.reading, &round.listing, &round.log).into_iter().map(|finding| finding.kind).collect()
@@ -212,7 +212,7 @@ mod tests {
     #[test]
     fn repeated_calls_and_lost_increments_are_allowed() {
         assert_eq!(found(|_| {}), []);
-        assert_eq!(found(|round| round.set(crowd::common_name(1), 39)), []);
+        assert_eq!(found(|round| round.set(concurrent::common_name(1), 39)), []);
     }
 
     #[test]
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(found(|round| round.set(writer(1, 0), 2)), [FindingKind::CountedTwice]);
         assert_eq!(found(|round| round.set(writer(1, 0), 0)), [FindingKind::Lost]);
         assert_eq!(found(|round| round.set(writer(1, 1), 1)), [FindingKind::Surplus]);
-        assert_eq!(found(|round| round.set(crowd::common_name(1), bound(1))), [FindingKind::Lost; 2]);
+        assert_eq!(found(|round| round.set(concurrent::common_name(1), bound(1))), [FindingKind::Lost; 2]);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use super::finding::{Finding, FindingKind, Reading};
 use super::fleet::Fleet;
 use super::report::NamedCounts;
 use super::write::SoakHost;
-use super::{canary, crowd, shop};
+use super::{canary, concurrent, shop};
 use crate::simulation::client::get_request;
 
 /// Returns the name of the view whose value is the counter that all clients increment.
@@ -28,7 +28,7 @@ fn views(generation: u64, reading: &Reading) -> [(String, Value, Value); 3] {
     };
     let is_positive = json!({"filter": {"/value": {"gt": 0}}});
     let balances = json!({"prefix": format!("g{generation}."), "type": "pncounter"});
-    let common = crowd::common_name(generation);
+    let common = concurrent::common_name(generation);
     [
         (
             total_name(generation),

@@ -14,7 +14,7 @@ use dayfly_test_support::poll::TIMEOUT;
 use serde_json::Value;
 
 use super::client::{OutcomeCounts, count};
-use super::crowd;
+use super::concurrent;
 use super::fleet::{Fleet, RequestTarget};
 use super::write::SoakHost;
 use crate::client::RawHttpClient;
@@ -130,5 +130,5 @@ impl Watcher {
 }
 
 fn path(generation: u64) -> String {
-    format!("/v1/data/{}/{}", DataType::GCounter.name(), crowd::common_name(generation))
+    format!("/v1/data/{}/{}", DataType::GCounter.name(), concurrent::common_name(generation))
 }
