@@ -1,7 +1,7 @@
 //! One pass over the broker log, from the latest snapshot or the reader's own position to the end.
 //!
 //! The reader first appends a marker, whose offset shows where the log ends. It then searches
-//! backwards, in growing windows, for the frame that completed the latest snapshot. That frame
+//! backwards, in growing windows, for the frame that completed a recent snapshot. That frame
 //! names the last message that the snapshot covers, and reading starts there.
 
 use crate::log_cursor::SnapshotSearch;
@@ -89,7 +89,6 @@ struct SearchWindow {
     high: u64,
     /// Whether the message at `low` has arrived. Otherwise the log begins within the window.
     has_low: bool,
-    found: Option<LogPosition>,
 }
 
 impl LogPass {
@@ -144,20 +143,20 @@ impl LogPass {
             return self.resume_at(self.cursor.read);
         }
         let low = high.saturating_sub((end - high).clamp(WINDOW.0, WINDOW.1)).max(floor);
-        self.phase = PassPhase::Searching(SearchWindow { end, low, high, has_low: false, found: None });
+        self.phase = PassPhase::Searching(SearchWindow { end, low, high, has_low: false });
         LogStep::Seek(LogSeek::Offset(low))
     }
 
     fn scan(&mut self, mut window: SearchWindow, offset: u64, kind: Option<&str>) -> LogStep {
         window.has_low |= offset == window.low;
         let start = kind.and_then(LogPosition::of_start_type).filter(|start| start.offset < offset.min(window.end));
-        window.found = window.found.max(start);
-        if offset + 1 < window.high {
+        // A later snapshot in this window would save fewer messages than the search for it reads.
+        if start.is_none() && offset + 1 < window.high {
             self.phase = PassPhase::Searching(window);
             return LogStep::Skip;
         }
-        if window.found.is_some() || !window.has_low {
-            return self.resume_at(self.cursor.read.max(window.found));
+        if start.is_some() || !window.has_low {
+            return self.resume_at(self.cursor.read.max(start));
         }
         self.cursor.search = SnapshotSearch::Below(window.low);
         self.search(window.end)

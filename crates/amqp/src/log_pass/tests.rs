@@ -71,6 +71,16 @@ fn history_before_the_latest_snapshot_costs_nothing() {
 }
 
 #[test]
+fn the_search_stops_at_a_snapshot() {
+    let mut log = Log::default();
+    log.append(0..1_000);
+    log.snapshot(1_000);
+    log.append(1_002..1_200);
+    assert_eq!(log.read_all(&mut LogCursor::default()), Vec::from_iter(1_000..1_200));
+    assert!(log.deliveries < 270, "{}", log.deliveries);
+}
+
+#[test]
 fn a_second_pass_reads_only_new_messages() {
     let (mut log, mut cursor) = (Log::default(), LogCursor::default());
     log.append(0..1_000);

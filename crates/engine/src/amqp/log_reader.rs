@@ -127,10 +127,15 @@ impl LogConsumer {
     async fn seek(&mut self, log: &str, seek: LogSeek) -> Result<(), BrokerError> {
         // Without the cancellation, RabbitMQ 3.10 keeps listing the consumer for a while. A closed
         // channel delivers nothing either, so errors can be ignored.
-        let _ = self.channel.basic_cancel(self.consumer.tag(), BasicCancelOptions::default()).await;
-        let _ = self.channel.close(REPLY_SUCCESS, "read".into()).await;
-        self.channel = self.connection.channel().await?;
-        self.consumer = consume(&self.channel, log, seek).await?;
+        let close = async {
+            let _ = self.channel.basic_cancel(self.consumer.tag(), BasicCancelOptions::default()).await;
+            let _ = self.channel.close(REPLY_SUCCESS, "read".into()).await;
+        };
+        let open = async {
+            let channel = self.connection.channel().await?;
+            consume(&channel, log, seek).await.map(|consumer| (channel, consumer))
+        };
+        (self.channel, self.consumer) = tokio::join!(close, open).1?;
         Ok(())
     }
 }
