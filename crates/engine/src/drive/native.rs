@@ -11,10 +11,14 @@ use dayfly_driver::{BrokerOutcome, Effects, FrameId, Host, Now, Receipt};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::storage::SaveOutcome;
 use super::subscription::Watched;
+use crate::checkpoint::CheckpointError;
 use crate::contract::{self, Frame, Request, Response};
 use crate::world::system_now;
+
+/// Receives the result of a save. The channel closes if the replica stops or discards its state
+/// first.
+pub(crate) type SaveOutcome = oneshot::Receiver<Result<(), CheckpointError>>;
 
 /// The `Host` implementation for the tokio-based engine.
 pub(super) struct Native;

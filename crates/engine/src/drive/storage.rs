@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::LoopExit;
 use super::component::{DrivenInstance, PerEpoch};
+use super::native::SaveOutcome;
 use super::object_storage::{ObjectStoreSession, SaveFuture, StorageTaskEvent};
 use super::responses::error_response;
 use crate::archive::Objects;
@@ -25,10 +26,6 @@ use crate::report::Report;
 
 /// A save in progress. It resolves to the state version being saved and the result.
 type Saving = BoxFuture<'static, (u64, Result<(), CheckpointError>)>;
-
-/// Receives the result of a save. The channel closes if the replica stops or discards its state
-/// first.
-pub(crate) type SaveOutcome = oneshot::Receiver<Result<(), CheckpointError>>;
 
 /// Interval at which the component is called during a load, so that it can announce to its peers
 /// that it is still loading.

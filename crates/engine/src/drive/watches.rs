@@ -17,8 +17,9 @@ use tokio::time::Instant;
 
 use super::LoopExit;
 use super::component::DrivenInstance;
+use super::native::SaveOutcome;
 use super::responses::error_response;
-use super::storage::{Checkpointer, SaveOutcome};
+use super::storage::Checkpointer;
 use super::subscription::{WatchPublisher, Watched};
 use crate::checkpoint::CheckpointError;
 use crate::contract::{Request, Response};

@@ -4,7 +4,8 @@ use tokio::task::JoinSet;
 
 use super::LoopExit;
 use super::component::{DrivenInstance, PerEpoch};
-use super::storage::{Checkpointer, SaveOutcome};
+use super::native::SaveOutcome;
+use super::storage::Checkpointer;
 use crate::calls::CallReply;
 use crate::checkpoint::CheckpointError;
 use crate::options::Confirm;
