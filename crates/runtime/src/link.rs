@@ -18,6 +18,8 @@ use crate::settings::RuntimeSettings;
 /// How long the broker keeps the unused inbox of an instance that runs on demand. Such an instance
 /// is dropped instead of frozen, so its inbox only has to survive a reconnect.
 const ON_DEMAND_INBOX_MS: u64 = 60_000;
+/// How long the first request of such an instance waits for the login and the queues.
+const ON_DEMAND_SETUP_MS: u64 = 2_000;
 
 pub enum ClusterLink {
     Remote(Box<BrokerLink>),
@@ -55,6 +57,7 @@ impl ClusterLink {
             hints: if is_spin { HINTS } else { Hints::GENERAL },
             // WASI sockets lack the option.
             has_nodelay: !is_spin,
+            setup_ms: is_spin.then_some(ON_DEMAND_SETUP_MS),
         };
         Ok(Self::Remote(Box::new(BrokerLink::new(link, settings.platform.transport))))
     }

@@ -4,9 +4,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dayfly_common::driving::admit;
-use dayfly_common::http::HostError;
 use dayfly_common::http::confirm::{self, BrokerWait};
 use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
+use dayfly_common::http::{HostError, wake};
 use dayfly_common::settings::table;
 use dayfly_common::short::may_be_stale;
 use dayfly_common::watches::is_poll;
@@ -76,13 +76,15 @@ impl HostRuntime {
         if self.lifecycle.phase != RuntimePhase::Running {
             return false;
         }
-        if !self.is_between_invocations() && !self.lifecycle.is_leaving {
+        let holds_writes = self.requests.awaits_reconnect && self.driver.is_awake() && !self.driver.is_draining();
+        if !self.is_between_invocations() && !self.lifecycle.is_leaving && !holds_writes {
             self.requests.arrived.extend(std::mem::take(&mut self.requests.postponed));
         }
         let mut has_admitted = false;
         while let Some(id) = self.requests.arrived.pop_front() {
             let Some(open) = self.requests.open.get(&id) else { continue };
-            if self.is_between_invocations() && open.is_watch() {
+            let is_held = holds_writes && !is_read(&open.request.method, &open.request.path);
+            if is_held || self.is_between_invocations() && open.is_watch() {
                 self.requests.postponed.insert(id);
                 continue;
             }
@@ -110,7 +112,10 @@ impl HostRuntime {
     pub(crate) fn serve(&mut self, id: u32) {
         self.requests.has_caught_up = self.driver.is_awake();
         let Some(open) = self.requests.open.get(&id) else { return };
-        if self.requests.bootstrap_deadline.is_some() && self.driver.is_awake() && !is_monitoring(&open.request.path) {
+        // On demand, a status request may be the only one that its instance gets.
+        let path = &open.request.path;
+        let skips_bootstrap = if self.settings.is_on_demand() { path == wake::PATH } else { is_monitoring(path) };
+        if self.requests.bootstrap_deadline.is_some() && self.driver.is_awake() && !skips_bootstrap {
             self.requests.bootstrapping.push(id);
         } else if is_poll(&open.request.path) {
             self.requests.polls.waiting.push_back(id);

@@ -21,6 +21,7 @@ use crate::state::lifecycle::{LifecycleProgress, RuntimePhase};
 use crate::state::requests::{OpenRequests, RequestTicket};
 use crate::state::storage::CheckpointJobs;
 use crate::state::watches::SharedReads;
+use crate::store_client::OutcomeSlot;
 use crate::wit::{BrokerEvent, Command, Outcome};
 
 /// How many writes may wait for a broker that is away, in an instance that runs on demand. Spin
@@ -46,7 +47,7 @@ impl Host for RuntimeDriverTypes {
 
 /// The purpose of a command whose outcome the host has yet to report.
 pub enum PendingOperation {
-    Store,
+    Store(OutcomeSlot),
     Jwks(JwksOperation),
     Webhook(u64),
     /// A step of obtaining AWS credentials.
@@ -206,7 +207,7 @@ impl HostRuntime {
     /// Reports the result of an operation. Unknown ids are ignored.
     pub fn complete(&mut self, id: u32, outcome: Outcome) {
         match self.operations.remove(&id) {
-            Some(PendingOperation::Store) => self.storage.client.complete(outcome),
+            Some(PendingOperation::Store(slot)) => slot.set(Some(outcome)),
             Some(PendingOperation::Jwks(operation)) => self.continue_jwks(operation, outcome),
             Some(PendingOperation::Webhook(call)) => self.finish_call(call, outcome),
             Some(PendingOperation::Credentials) => self.sign_calls(Some(outcome)),

@@ -3,7 +3,6 @@
 
 use std::mem::take;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 
 use dayfly_common::http::HostError;
 use dayfly_common::storage::LoadedValues;
@@ -14,7 +13,7 @@ use crate::clock::{now, steady};
 use crate::message::PlainResponse;
 use crate::replica::{access, bursts, checkpoint, journal};
 use crate::runtime::{HostRuntime, PendingOperation};
-use crate::state::storage::{HeldOutput, SharedCheckpoints, StorageJobResult};
+use crate::state::storage::{HeldOutput, SaveKind, SharedCheckpoints, StorageJobResult};
 use crate::wit::{Command, Outcome};
 
 const STATE_DROPPED: &str = "the replica dropped its state after a long freeze";
@@ -29,57 +28,64 @@ impl HostRuntime {
                 self.take(checkpoint::replay(&[], false));
             }
         }
-        if self.storage.job.is_none() {
-            self.begin_storage_job(Rc::clone(&checkpoints));
+        self.begin_storage_jobs(&checkpoints);
+        let results = self.storage.poll_jobs();
+        for (command, slot) in self.storage.client.take_commands() {
+            self.begin_operation(PendingOperation::Store(slot), command);
         }
-        let Some(job) = &mut self.storage.job else { return false };
-        let Poll::Ready(result) = job.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
-            if let Some(command) = self.storage.client.take_command() {
-                self.begin_operation(PendingOperation::Store, command);
-            }
-            return false;
-        };
-        self.storage.job = None;
-        match result {
-            StorageJobResult::Loaded(loaded) => self.finish_load(&checkpoints, loaded),
-            StorageJobResult::Reread(Ok(loaded)) => self.merge_reread(loaded),
-            StorageJobResult::Reread(Err(reason)) => self.log("warn", reason),
-            StorageJobResult::Unchanged => {}
-            StorageJobResult::Saved { result, is_checkpoint, held } => {
-                if is_checkpoint {
-                    self.driver.saved(result.is_ok(), now());
-                    self.storage.is_final &= self.storage.wants_checkpoint;
+        let has_finished = !results.is_empty();
+        for result in results {
+            match result {
+                StorageJobResult::Loaded(loaded) => self.finish_load(&checkpoints, loaded),
+                StorageJobResult::Reread(Ok(loaded)) => self.merge_reread(loaded),
+                StorageJobResult::Reread(Err(reason)) => self.log("warn", reason),
+                StorageJobResult::Saved { result, kind, held } => {
+                    let may_compact = result.is_ok() && self.storage.job.is_none();
+                    self.storage.wants_checkpoint |= may_compact && checkpoints.has_many_writes();
+                    self.finish_save(kind, result.err(), held);
                 }
-                self.storage.wants_checkpoint |= result.is_ok() && checkpoints.has_many_writes();
-                self.finish_save(result.err(), held);
             }
         }
-        true
+        has_finished
     }
 
-    fn begin_storage_job(&mut self, checkpoints: SharedCheckpoints) {
-        let has_recovered = self.driver.is_linked() && !self.is_blocked && self.driver.is_complete();
+    fn begin_storage_jobs(&mut self, checkpoints: &SharedCheckpoints) {
         if self.storage.announce_at.is_some() {
-            self.storage.job = Some(self.storage.load(checkpoints));
-        } else if has_recovered && self.is_serving() && take(&mut self.storage.wants_reread) {
-            self.storage.job = Some(self.storage.reread(&self.settings.shared.cluster));
-        } else if self.storage.is_save_due() {
+            // A compaction could delete a delta that is stored after the listing, but not loaded.
+            if self.storage.job.is_none() && self.storage.delta_job.is_none() {
+                self.storage.job = Some(self.storage.load(Rc::clone(checkpoints)));
+            }
+            return;
+        }
+        let uses_journal = self.settings.uses_journal();
+        if uses_journal && self.storage.has_changes_due() {
             if self.settings.is_on_demand() && self.driver.is_awake() && self.driver.unanswered() == 0 {
                 // Running peers do not read the store, and this instance may be dropped right after
                 // the response. No response waits for the write batch, so publish it first.
                 self.take(bursts::send());
             }
-            let (job, released) = self.storage.save(checkpoints, self.settings.uses_journal());
-            self.storage.job = Some(job);
-            released.into_iter().for_each(|output| self.emit(output, None));
+            self.storage.begin_delta(Rc::clone(checkpoints)).into_iter().for_each(|output| self.emit(output, None));
+        }
+        if self.storage.job.is_none() {
+            self.storage.begin_checkpoint(Rc::clone(checkpoints), uses_journal);
+        }
+        let has_recovered = self.driver.is_linked() && !self.is_blocked && self.driver.is_complete();
+        if self.storage.job.is_none() && has_recovered && self.is_serving() && take(&mut self.storage.wants_reread) {
+            self.storage.job = Some(self.storage.reread(&self.settings.shared.cluster));
         }
     }
 
-    fn finish_save(&mut self, error: Option<String>, mut held: Vec<HeldOutput>) {
-        self.storage.is_behind &= error.is_some();
-        if self.storage.is_behind {
-            // Waiting for another attempt would double the wait for a store that does not respond.
-            held.append(&mut self.storage.held);
+    fn finish_save(&mut self, kind: SaveKind, error: Option<String>, mut held: Vec<HeldOutput>) {
+        if kind != SaveKind::Delta {
+            self.driver.saved(error.is_none(), now());
+            self.storage.is_final &= self.storage.wants_checkpoint;
+        }
+        if kind != SaveKind::Compaction {
+            self.storage.is_behind = error.is_some();
+            if error.is_some() {
+                // Another attempt would double the wait for a store that does not respond.
+                held.append(&mut self.storage.held);
+            }
         }
         if let Some(reason) = error.as_ref().filter(|_| self.storage.error.is_none()) {
             self.log("error", format!("cannot save the state to {}: {reason}", self.store_name()));

@@ -1,6 +1,6 @@
-//! A key-value backend whose operations are `store-*` commands, one at a time.
+//! A key-value backend whose operations are `store-*` commands.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::task::Poll;
@@ -12,13 +12,15 @@ use crate::wit::{Command, Outcome};
 /// Builds a command from its operation id.
 type StoreCommand = Box<dyn FnOnce(u32) -> Command>;
 
-/// Its futures use no waker: poll them again after [`Self::complete`].
+/// Receives the outcome of a command.
+pub type OutcomeSlot = Rc<Cell<Option<Outcome>>>;
+
+/// Its futures use no waker: poll them again after filling an [`OutcomeSlot`].
 #[derive(Clone, Default)]
 pub struct StoreClient {
     /// The prefix of the cluster's files, if the store is a directory.
     file_prefix: Option<String>,
-    command: Rc<Cell<Option<StoreCommand>>>,
-    outcome: Rc<Cell<Option<Outcome>>>,
+    commands: Rc<RefCell<Vec<(StoreCommand, OutcomeSlot)>>>,
 }
 
 impl StoreClient {
@@ -31,17 +33,14 @@ impl StoreClient {
         if self.file_prefix.is_some() { key.replace(':', "+") } else { key.to_owned() }
     }
 
-    pub fn take_command(&self) -> Option<StoreCommand> {
-        self.command.take()
-    }
-
-    pub fn complete(&self, outcome: Outcome) {
-        self.outcome.set(Some(outcome));
+    pub fn take_commands(&self) -> Vec<(StoreCommand, OutcomeSlot)> {
+        self.commands.take()
     }
 
     async fn perform(&self, command: impl FnOnce(u32) -> Command + 'static) -> Outcome {
-        self.command.set(Some(Box::new(command)));
-        poll_fn(|_| self.outcome.take().map_or(Poll::Pending, Poll::Ready)).await
+        let outcome = OutcomeSlot::default();
+        self.commands.borrow_mut().push((Box::new(command), Rc::clone(&outcome)));
+        poll_fn(|_| outcome.take().map_or(Poll::Pending, Poll::Ready)).await
     }
 }
 

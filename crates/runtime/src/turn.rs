@@ -203,7 +203,7 @@ impl HostRuntime {
         if self.link_error.take().is_some() {
             self.log("info", "reconnected to the broker");
         }
-        self.requests.has_caught_up = false;
+        (self.requests.has_caught_up, self.requests.awaits_reconnect) = (false, false);
         // A replica that merely reconnected has been serving all along, and need not catch up.
         let catches_up = !self.driver.is_awake() || self.driver.is_waking() || self.driver.is_short();
         self.driver.linked(if catches_up { backlog as usize } else { 0 }, now());
@@ -229,6 +229,7 @@ impl HostRuntime {
             return self.retry_start(jitter);
         }
         self.storage.wants_reread = is_on_demand;
+        self.requests.awaits_reconnect = is_on_demand && self.driver.is_linked();
         self.driver.unlinked(jitter, now());
         if is_starting {
             self.begin_loading(None);

@@ -119,6 +119,19 @@ test("confirm=stored reveals only what survives a kill", () => {
   assert.match(leave(host)[0], /the disk is full/);
 });
 
+test("a compaction that hangs or fails neither delays nor fails requests", () => {
+  const host = new VirtualHost(STORED);
+  host.holdsDeletions = true;
+  for (let round = 0; round < 3; round++) {
+    for (let i = 0; i < 40; i++) assert.equal(host.send(COUNTER, INCREMENT).status, 200);
+    const [[id], ...others] = host.take("store-delete");
+    assert.deepEqual(others, []);
+    host.complete(id, "failed", "access denied");
+    assert.equal(host.send(COUNTER).status, 200);
+  }
+  assert.equal(new VirtualHost(STORED, new Map(host.store)).send(COUNTER).json.value, 120);
+});
+
 test("data of another cluster or key stops the start and stays untouched", () => {
   const keys = (/** @type {string} */ digit) => ({ "cluster-keys": `${digit.repeat(8)}:${digit.repeat(64)}` });
   const host = new VirtualHost({ data: "directory", ...keys("a") });

@@ -29,6 +29,8 @@ export class VirtualHost {
   commands = [];
   /** Makes writes to the store fail. */
   isStoreFull = false;
+  /** Leaves deletions from the store to the test. */
+  holdsDeletions = false;
   /** @type {Exchange[]} */
   exchanges = [];
   #dueMs = Infinity;
@@ -126,6 +128,7 @@ export class VirtualHost {
         this.store.set(val[1], val[2]);
         return this.complete(val[0], "done");
       case "store-delete":
+        if (this.holdsDeletions) return this.commands.push({ tag, val });
         this.store.delete(val[1]);
         return this.complete(val[0], "done");
       default:

@@ -37,6 +37,9 @@ pub struct LinkSettings {
     pub hints: Hints,
     /// Whether the socket has `TCP_NODELAY`. Otherwise acknowledgements wait for the next write.
     pub has_nodelay: bool,
+    /// The time limit from the broker's first response until the queues are declared, if the usual
+    /// 10 s for the whole connection attempt are too long.
+    pub setup_ms: Option<u64>,
 }
 
 impl LinkSettings {
@@ -72,6 +75,8 @@ enum SessionLinkState {
     Down,
     Connecting {
         since_ms: u64,
+        /// When the broker first responded.
+        heard_ms: Option<u64>,
     },
     /// Reusing a suspended session. If that fails, a new one is opened without reporting an error.
     Resuming,
@@ -137,6 +142,9 @@ impl SessionLink {
     pub fn handle(&mut self, events: impl IntoIterator<Item = TransportEvent>, now_ms: u64) {
         let Some(session) = &mut self.session else { return };
         for event in events {
+            if let State::Connecting { heard_ms, .. } = &mut self.state {
+                heard_ms.get_or_insert(now_ms);
+            }
             self.is_abandoned |= session.phase == SessionPhase::Closing && matches!(event, TransportEvent::Ended(..));
             session.on_transport(event, now_ms);
         }
@@ -309,7 +317,10 @@ impl SessionLink {
         let is_late = self.deadline_ms().is_some_and(|deadline_ms| deadline_ms <= now_ms);
         let Some(session) = &mut self.session else { return };
         if is_late {
-            let limit_ms = if matches!(self.state, State::Connecting { .. }) { NODE_CONNECT_MS } else { REPLY_MS };
+            let limit_ms = match self.state {
+                State::Connecting { heard_ms, .. } => heard_ms.and(self.settings.setup_ms).unwrap_or(NODE_CONNECT_MS),
+                _ => REPLY_MS,
+            };
             session.fail(Refusal::too_slow(&session.options.address.to_string(), limit_ms.into()));
         } else if session.next_tick_ms().is_some_and(|due_ms| due_ms <= now_ms) {
             session.tick(now_ms);
@@ -329,10 +340,12 @@ impl SessionLink {
     fn deadline_ms(&self) -> Option<u64> {
         match self.state {
             State::Probing { deadline_ms } | State::Closing { deadline_ms, .. } => Some(deadline_ms),
-            State::Connecting { since_ms } if self.settings.addresses.count() > 1 => {
-                (!self.session.as_ref()?.phase.has_channels()).then_some(since_ms + NODE_CONNECT_MS)
+            State::Connecting { since_ms, heard_ms } => {
+                let can_fail_over = self.settings.addresses.count() > 1 && !self.session.as_ref()?.phase.has_channels();
+                let setup = heard_ms.zip(self.settings.setup_ms).map(|(heard_ms, limit_ms)| heard_ms + limit_ms);
+                setup.or(can_fail_over.then_some(since_ms + NODE_CONNECT_MS))
             }
-            State::Down | State::Connecting { .. } | State::Resuming | State::Up | State::Suspended { .. } => None,
+            State::Down | State::Resuming | State::Up | State::Suspended { .. } => None,
         }
     }
 
@@ -350,7 +363,7 @@ impl SessionLink {
         if self.transport == LinkTransport::Library {
             session.writer = AmqpFrameWriter::for_library();
         }
-        (self.session, self.state) = (Some(session), State::Connecting { since_ms: now_ms });
+        (self.session, self.state) = (Some(session), State::Connecting { since_ms: now_ms, heard_ms: None });
         self.commands.push(TransportCommand::Connect);
     }
 

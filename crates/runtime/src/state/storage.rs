@@ -1,8 +1,8 @@
 //! The queue of loads and saves, and the output that waits for them.
 
-use std::mem::take;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use dayfly_common::storage::{BundlePart, KeyValueCheckpoints, LoadedValues, SavedParts};
@@ -34,11 +34,19 @@ pub enum HeldOutput {
 pub enum StorageJobResult {
     Loaded(Result<LoadedValues, String>),
     Reread(Result<LoadedValues, String>),
-    Unchanged,
-    Saved { result: Result<(), String>, is_checkpoint: bool, held: Vec<HeldOutput> },
+    Saved { result: Result<(), String>, kind: SaveKind, held: Vec<HeldOutput> },
 }
 
-/// Runs one load or save at a time, so that deltas are stored in order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum SaveKind {
+    Delta,
+    /// A checkpoint with changes that no delta has. No delta may be stored before it.
+    Required,
+    /// A checkpoint that only replaces deltas, and runs beside new ones.
+    Compaction,
+}
+
+/// Stores one delta at a time, so that a crash leaves no gap, and runs one other job beside it.
 #[derive(Default)]
 pub struct CheckpointJobs {
     pub client: StoreClient,
@@ -48,6 +56,8 @@ pub struct CheckpointJobs {
     pub announce_at: Option<Duration>,
     /// `None` if the replica has no store.
     pub checkpoints: Option<SharedCheckpoints>,
+    pub delta_job: Option<StorageJob>,
+    /// A load, a reread or a checkpoint.
     pub job: Option<StorageJob>,
     /// Output that waits for the next save to begin.
     pub held: Vec<HeldOutput>,
@@ -98,9 +108,10 @@ impl CheckpointJobs {
         self.held.push(HeldOutput::Saved(id));
     }
 
-    /// Returns whether a save would begin now.
-    pub fn is_save_due(&self) -> bool {
-        self.job.is_none() && self.is_loaded && (self.wants_checkpoint || self.wants_delta || !self.held.is_empty())
+    /// Returns whether the latest changes must be stored, and nothing delays that.
+    pub fn has_changes_due(&self) -> bool {
+        let is_wanted = self.wants_delta || self.held.iter().any(|output| !matches!(output, HeldOutput::Saved(_)));
+        is_wanted && self.is_loaded && self.delta_job.is_none()
     }
 
     /// Returns a job that reads the whole store.
@@ -115,27 +126,56 @@ impl CheckpointJobs {
         Box::pin(async move { StorageJobResult::Reread(checkpoints.load().await) })
     }
 
-    /// Returns a job that stores the changes. It must be polled before the replica is called again.
-    /// Also returns the held output that shows only stored state.
-    pub fn save(&mut self, checkpoints: SharedCheckpoints, uses_journal: bool) -> (StorageJob, Vec<HeldOutput>) {
+    /// Begins to store the changes as a delta, unless they need a checkpoint. Returns the held
+    /// output if there are no changes.
+    pub fn begin_delta(&mut self, checkpoints: SharedCheckpoints) -> Vec<HeldOutput> {
         // After a failure, a delta would lack the changes of the failed save.
-        let delta = uses_journal.then(journal::take).flatten().filter(|_| !self.is_behind);
-        (self.is_behind, self.wants_delta) = (delta.as_ref().is_none_or(|parts| !parts.is_empty()), false);
-        let is_stored = |output: &mut HeldOutput| !self.is_behind && !matches!(output, HeldOutput::Saved(_));
-        let mut held = take(&mut self.held);
-        let released = held.extract_if(.., is_stored).collect();
-        let wants_checkpoint = take(&mut self.wants_checkpoint);
-        let delta = delta.filter(|_| !wants_checkpoint);
-        let job = Box::pin(async move {
-            let is_checkpoint = delta.is_none();
-            let result = match delta {
-                Some(parts) if parts.is_empty() => return StorageJobResult::Unchanged,
-                Some(parts) => checkpoints.store_delta(bundle_parts(parts)).await,
-                None => checkpoints.bundle(changed_parts, folding::retired).await.map(drop),
+        let Some(parts) = (!self.is_behind).then(journal::take).flatten() else {
+            self.is_behind = true;
+            return Vec::new();
+        };
+        self.wants_delta = false;
+        let held = self.held.extract_if(.., |output| !matches!(output, HeldOutput::Saved(_))).collect();
+        if parts.is_empty() {
+            return held;
+        }
+        self.delta_job = Some(Box::pin(async move {
+            let result = checkpoints.store_delta(bundle_parts(parts)).await;
+            StorageJobResult::Saved { result, kind: SaveKind::Delta, held }
+        }));
+        Vec::new()
+    }
+
+    /// Begins a checkpoint if one is due. Poll it before the replica is called again.
+    pub fn begin_checkpoint(&mut self, checkpoints: SharedCheckpoints, uses_journal: bool) {
+        let is_required = self.is_behind || self.is_final || !uses_journal;
+        let is_due = self.wants_checkpoint || is_required && self.has_changes_due();
+        if !is_due || !self.is_loaded || is_required && self.delta_job.is_some() {
+            return;
+        }
+        if is_required {
+            drop(uses_journal.then(journal::take));
+            (self.is_behind, self.wants_delta) = (true, false);
+        }
+        self.wants_checkpoint = false;
+        let held = self.held.extract_if(.., |output| is_required || matches!(output, HeldOutput::Saved(_))).collect();
+        let kind = if is_required { SaveKind::Required } else { SaveKind::Compaction };
+        self.job = Some(Box::pin(async move {
+            let result = checkpoints.bundle(changed_parts, folding::retired).await.map(drop);
+            StorageJobResult::Saved { result, kind, held }
+        }));
+    }
+
+    /// Polls the jobs, and returns the results of those that have finished.
+    pub fn poll_jobs(&mut self) -> Vec<StorageJobResult> {
+        let poll = |job: &mut Option<StorageJob>| {
+            let Poll::Ready(result) = job.as_mut()?.as_mut().poll(&mut Context::from_waker(Waker::noop())) else {
+                return None;
             };
-            StorageJobResult::Saved { result, is_checkpoint, held }
-        });
-        (job, released)
+            *job = None;
+            Some(result)
+        };
+        [&mut self.delta_job, &mut self.job].into_iter().filter_map(poll).collect()
     }
 }
 

@@ -78,7 +78,7 @@ impl BrokerConnection {
         take(&mut self.operations).into_iter()
     }
 
-    /// Returns what the runtime must be told about the result of an operation.
+    /// Handles the result of an operation, and returns the event to report to the runtime.
     pub fn handle(&mut self, SocketEvent(number, progress): SocketEvent) -> Result<Option<BrokerEvent>, Refusal> {
         match progress {
             _ if number != self.number => {}

@@ -56,6 +56,13 @@ pub async fn run(instance: Rc<SpinInstance>) {
     this.pending.next().await;
 }
 
+impl Drop for EventLoop {
+    /// Traps if the host cancels the task, because later requests would wait for the loop forever.
+    fn drop(&mut self) {
+        assert!(self.pending.is_empty(), "the event loop was cancelled");
+    }
+}
+
 impl EventLoop {
     fn perform(&mut self, commands: Vec<Command>) {
         let mut lines = Vec::new();

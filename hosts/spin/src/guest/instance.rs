@@ -21,7 +21,7 @@ thread_local! {
 pub struct SpinInstance {
     pub runtime: RefCell<HostRuntime>,
     pub broker: BrokerAccess,
-    /// Tells the event loop that the runtime was called.
+    /// Notifies the event loop that the runtime was called.
     pub called: Signal,
     has_event_loop: Cell<bool>,
     mailboxes: RefCell<BTreeMap<u32, Mailbox>>,

@@ -16,10 +16,14 @@ fn connecting() -> SessionLink {
 }
 
 fn connecting_to(addresses: BrokerAddresses) -> SessionLink {
+    connecting_with(addresses, None)
+}
+
+fn connecting_with(addresses: BrokerAddresses, setup_ms: Option<u64>) -> SessionLink {
     let SessionOptions { names, bounds, inbox_expires_ms, .. } = options();
     let (name, hints) = ("NAME".to_owned(), crate::Hints::GENERAL);
     let settings =
-        LinkSettings { addresses, ca: None, names, bounds, name, inbox_expires_ms, hints, has_nodelay: true };
+        LinkSettings { addresses, ca: None, names, bounds, name, inbox_expires_ms, hints, has_nodelay: true, setup_ms };
     let mut link = SessionLink::new(settings, LinkTransport::Library);
     link.connect(BIRTH, 0);
     link
@@ -280,4 +284,15 @@ proptest! {
         serve(&mut link, 0);
         prop_assert_eq!(taken(&mut link), [READY]);
     }
+}
+
+#[test]
+fn the_setup_limit_counts_from_the_first_response() {
+    let mut link = connecting_with(options().address.into(), Some(2_000));
+    link.tick(4_000);
+    link.handle([TransportEvent::Opened { product: "RabbitMQ".to_owned(), version: "4.0".to_owned() }], 4_000);
+    link.tick(5_999);
+    assert_eq!(taken(&mut link), []);
+    link.tick(6_000);
+    assert!(matches!(taken(&mut link)[..], [SessionEvent::Broken(_)]));
 }
