@@ -8,6 +8,7 @@ use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
 
 const SAVE_PATH: &str = "/v1/save";
+const PATHS: &str = "/v1/…, /healthz and /readyz";
 
 pub fn is_host_route(path: &str) -> bool {
     !path.starts_with("/v1/") || matches!(path, wake::PATH | SAVE_PATH)
@@ -31,7 +32,7 @@ impl HostRuntime {
                 return Some(self.readiness().map_or_else(Into::into, |()| PlainResponse::new(200, "ready\n")));
             }
             wake::PATH | SAVE_PATH if request.method != "POST" => HostError::bad_method("POST"),
-            path if !path.starts_with("/v1/") => HostError::no_such_path("/v1/…, /healthz and /readyz"),
+            path if !path.starts_with("/v1/") && !self.access.needs_token => HostError::no_such_path(PATHS),
             _ if has_stopped || self.is_retrying_start() => HostError::no_replica(&self.stop_message()),
             _ => return None,
         };
@@ -64,10 +65,13 @@ impl HostRuntime {
         Err(HostError::retryable(code, with_reason(text, reason)))
     }
 
-    /// Serves an authorized request for `/v1/wake` or `/v1/save`.
+    /// Serves an authorized request for `/v1/wake`, `/v1/save` or a path outside the API.
     pub(crate) fn serve_host_route(&mut self, id: u32, request: &Request) {
         if request.path == wake::PATH {
             return self.serve_wake(id, request);
+        }
+        if request.path != SAVE_PATH {
+            return self.respond(id, HostError::no_such_path(PATHS));
         }
         match self.reject_save(request) {
             Some(response) => self.respond(id, response),
