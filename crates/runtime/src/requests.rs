@@ -4,9 +4,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dayfly_common::driving::admit;
+use dayfly_common::http::HostError;
 use dayfly_common::http::confirm::{self, BrokerWait};
 use dayfly_common::http::wait::{WaitOptions, is_not_yet, is_read};
-use dayfly_common::http::{HostError, wake};
 use dayfly_common::settings::table;
 use dayfly_common::short::may_be_stale;
 use dayfly_common::watches::is_poll;
@@ -20,6 +20,7 @@ use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
 use crate::state::requests::{OpenRequest, OpenRequests, RequestProgress};
 use crate::state::storage::HeldOutput;
+use crate::wake::is_wake;
 use crate::wit::{self, Caller, Command};
 
 impl HostRuntime {
@@ -41,12 +42,11 @@ impl HostRuntime {
             Ok(origin) => origin,
             Err(response) => return Some(response.into_wit(id)),
         };
-        let prepared = if self.settings.is_on_demand() { Self::prepare_wake_stream(&mut request) } else { Ok(()) };
         let (request, progress) = (Rc::new(request), RequestProgress::Queued);
         let confirmation = self.settings.confirm_rules.default;
         let open =
             OpenRequest { request, waits, confirmation, progress, origin, arrived: steady(), read: None, timer: None };
-        if let Some(response) = prepared.err().map(PlainResponse::from).or_else(|| self.route(&open.request)) {
+        if let Some(response) = self.route(&open.request) {
             return Some(open.with_cors(response).into_wit(id));
         }
         self.requests.open.insert(id, open);
@@ -114,7 +114,7 @@ impl HostRuntime {
         let Some(open) = self.requests.open.get(&id) else { return };
         // On demand, a status request may be the only one that its instance gets.
         let path = &open.request.path;
-        let skips_bootstrap = if self.settings.is_on_demand() { path == wake::PATH } else { is_monitoring(path) };
+        let skips_bootstrap = if self.settings.is_on_demand() { is_wake(path) } else { is_monitoring(path) };
         if self.requests.bootstrap_deadline.is_some() && self.driver.is_awake() && !skips_bootstrap {
             self.requests.bootstrapping.push(id);
         } else if is_poll(&open.request.path) {

@@ -6,12 +6,13 @@ use crate::message::{self, PlainResponse};
 use crate::replica::api::Request;
 use crate::runtime::HostRuntime;
 use crate::state::lifecycle::RuntimePhase;
+use crate::wake::is_wake;
 
 const SAVE_PATH: &str = "/v1/save";
 const PATHS: &str = "/v1/…, /healthz and /readyz";
 
 pub fn is_host_route(path: &str) -> bool {
-    !path.starts_with("/v1/") || matches!(path, wake::PATH | SAVE_PATH)
+    !path.starts_with("/v1/") || is_wake(path) || path == SAVE_PATH
 }
 
 /// Returns whether requests for this path are served without waiting for the bootstrap.
@@ -67,7 +68,7 @@ impl HostRuntime {
 
     /// Serves an authorized request for `/v1/wake`, `/v1/save` or a path outside the API.
     pub(crate) fn serve_host_route(&mut self, id: u32, request: &Request) {
-        if request.path == wake::PATH {
+        if request.path == wake::PATH || is_wake(&request.path) && self.settings.is_on_demand() {
             return self.serve_wake(id, request);
         }
         if request.path != SAVE_PATH {

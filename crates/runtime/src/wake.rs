@@ -25,33 +25,38 @@ const LINE_EVERY: Duration = Duration::from_secs(1);
 /// How far beyond the end of a stream the replica announces that it stays awake.
 const ANNOUNCED_MARGIN_MS: u64 = 5_000;
 
-impl HostRuntime {
-    /// Converts a request for `/v1/linger` to one for `/v1/wake`, and rejects a client that cannot
-    /// read a stream.
-    pub(crate) fn prepare_wake_stream(request: &mut Request) -> Result<(), HostError> {
-        if request.path == LINGER_PATH {
-            if request.method != "GET" {
-                let mut error = HostError::bad_method("GET");
-                error.code = "method_not_allowed";
-                return Err(error);
-            }
-            let seconds = request.query.split('&').find_map(|pair| pair.strip_prefix("seconds=")?.parse::<u64>().ok());
-            request.body = json!({ "seconds": seconds }).to_string().into_bytes();
-            (request.method, request.path) = ("POST".to_owned(), wake::PATH.to_owned());
-        } else if request.path == wake::PATH
-            && request.method == "POST"
-            && !pairs(&request.headers).any(|(name, value)| name == "accept" && value.contains(STREAM_TYPE))
-        {
-            // A released `dayfly keep` that cannot read the stream needs a 404 to try `/v1/linger`.
-            let text = format!("on Spin this route responds with a stream: send `accept: {STREAM_TYPE}`");
-            return Err(HostError::new(404, "no_such_path", text));
-        }
-        Ok(())
-    }
+/// Returns whether a path is that of a wake request.
+pub fn is_wake(path: &str) -> bool {
+    matches!(path, wake::PATH | LINGER_PATH)
+}
 
+/// Returns how long a stream lasts, and rejects a client that cannot read one.
+fn stream_period(request: &Request) -> Result<Duration, HostError> {
+    if request.path == LINGER_PATH {
+        if request.method != "GET" {
+            let mut error = HostError::bad_method("GET");
+            error.code = "method_not_allowed";
+            return Err(error);
+        }
+        let seconds = request.query.split('&').find_map(|pair| pair.strip_prefix("seconds=")?.parse::<u64>().ok());
+        return wake::period(json!({ "seconds": seconds }).to_string().as_bytes(), STREAM_SECONDS);
+    }
+    if !pairs(&request.headers).any(|(name, value)| name == "accept" && value.contains(STREAM_TYPE)) {
+        // A released `dayfly keep` that cannot read the stream needs a 404 to try `/v1/linger`.
+        let text = format!("on Spin this route responds with a stream: send `accept: {STREAM_TYPE}`");
+        return Err(HostError::new(404, "no_such_path", text));
+    }
+    wake::period(&request.body, STREAM_SECONDS)
+}
+
+impl HostRuntime {
     pub(crate) fn serve_wake(&mut self, id: u32, request: &Request) {
-        let seconds = if self.settings.is_on_demand() { STREAM_SECONDS } else { wake::SECONDS };
-        let period = match wake::period(&request.body, seconds) {
+        let period = if self.settings.is_on_demand() {
+            stream_period(request)
+        } else {
+            wake::period(&request.body, wake::SECONDS)
+        };
+        let period = match period {
             Ok(period) => period,
             Err(error) => return self.respond(id, error),
         };

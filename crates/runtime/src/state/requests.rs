@@ -6,9 +6,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use dayfly_common::http::confirm::Confirmation;
-use dayfly_common::http::is_api_header;
 use dayfly_common::http::origin::cors_headers;
 use dayfly_common::http::wait::WaitOptions;
+use dayfly_common::http::{is_api_header, wake};
 use dayfly_common::watches::{PollQueue, ReadId, is_poll};
 
 use crate::clock::steady;
@@ -114,7 +114,9 @@ impl OpenRequests {
     /// Queues an authorized request. Its credentials are removed, so that clients can share reads.
     pub fn enqueue(&mut self, id: u32) {
         let Some(open) = self.open.get_mut(&id) else { return };
-        Rc::make_mut(&mut open.request).headers.retain(|(name, value)| is_api_header(name, value.as_bytes()));
+        if open.request.path != wake::PATH {
+            Rc::make_mut(&mut open.request).headers.retain(|(name, value)| is_api_header(name, value.as_bytes()));
+        }
         self.arrived.push_back(id);
     }
 
