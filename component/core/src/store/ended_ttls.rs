@@ -20,6 +20,9 @@ use crate::wire::chunk::Chunk;
 
 /// How many deleted TTLs are remembered at least.
 const REMEMBERED: usize = 5_000;
+/// How many TTL changes of local writes are remembered while the replica is cut off or behind. The
+/// outbox rejects writes before it holds that many.
+const REMEMBERED_LOCAL_MAX: u64 = 200_000;
 
 /// How many deleted lifetimes are remembered per item.
 const LIFETIMES: usize = 3;
@@ -52,6 +55,16 @@ pub struct TtlChanges {
     set: BTreeSet<u64>,
 }
 
+/// What is currently changing the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ChangeOrigin {
+    /// A join or garbage collection.
+    Remote,
+    LocalWrite,
+    /// The rollback of a local write. Its removals are no deletions.
+    Rollback,
+}
+
 /// Items are identified by a hash of their cell and element.
 #[derive(Debug)]
 pub(super) struct EndedTtls {
@@ -59,11 +72,15 @@ pub(super) struct EndedTtls {
     removed: BTreeMap<u64, Ttl>,
     /// The recently replaced expiry entries, with their items. A peer's deletion may name one.
     replaced: Recent<Dot, (u64, Ttl)>,
+    /// The same for local writes, until the replica has read all deletions that they may have
+    /// missed.
+    replaced_locally: Recent<Dot, (u64, Ttl)>,
+    /// The deletions that a concurrent write has missed. Other deletions do not evict them.
+    missed: Recent<u64, Ttl>,
     ended: Recent<u64, Ending>,
     /// The changed items whose TTL has been deleted before.
     to_check: BTreeSet<ItemKey>,
-    /// Whether a transaction is being rolled back. Its removals are no deletions.
-    pub is_undoing: bool,
+    pub origin: ChangeOrigin,
 }
 
 impl Default for EndedTtls {
@@ -71,9 +88,11 @@ impl Default for EndedTtls {
         Self {
             removed: BTreeMap::new(),
             replaced: Recent::with_weight(REMEMBERED as u64),
+            replaced_locally: Recent::with_weight(REMEMBERED_LOCAL_MAX),
+            missed: Recent::with_weight(REMEMBERED as u64),
             ended: Recent::with_weight(REMEMBERED as u64),
             to_check: BTreeSet::new(),
-            is_undoing: false,
+            origin: ChangeOrigin::Remote,
         }
     }
 }
@@ -97,7 +116,7 @@ impl Store {
 
     /// Notes that TTL metadata is about to be removed.
     pub(super) fn note_ttl_removal(&mut self, entry: EntryRef) {
-        if self.ended_ttls.is_undoing {
+        if self.ended_ttls.origin == ChangeOrigin::Rollback {
             return;
         }
         // A peer's deletion may be read after the deadline. Garbage collection comes later still.
@@ -108,7 +127,9 @@ impl Store {
         drop(others);
         let item = self.hash_of(entry);
         let ttl = Ttl { born, set_at: Expiry::of_payload(self.payload(entry)).set_at() };
-        self.ended_ttls.replaced.insert(self.dot(entry), (item, ttl), 1);
+        let dot = self.dot(entry);
+        let EndedTtls { replaced, replaced_locally, origin, .. } = &mut self.ended_ttls;
+        if *origin == ChangeOrigin::LocalWrite { replaced_locally } else { replaced }.insert(dot, (item, ttl), 1);
         if !is_continued && deadline > self.now() && self.ended_ttls.removed.len() < REMEMBERED {
             self.ended_ttls.removed.insert(item, ttl);
         }
@@ -117,11 +138,13 @@ impl Store {
     /// Adds the TTLs that a piece of a peer's delta removes and sets to `changes`. Call this after
     /// joining the piece.
     pub fn scan_ttl_changes(&self, piece: &Chunk, changes: &mut TtlChanges) {
-        for part in piece.parts.iter().filter(|_| !self.ended_ttls.replaced.is_empty()) {
+        let EndedTtls { replaced, replaced_locally, .. } = &self.ended_ttls;
+        for part in piece.parts.iter().filter(|_| !replaced.is_empty() || !replaced_locally.is_empty()) {
             let dot = |seq| Dot { writer: part.writer, seq: Seq(seq) };
-            let named =
-                part.context.iter().flat_map(|(low, high)| self.ended_ttls.replaced.range(dot(low)..=dot(high)));
-            changes.removed.extend(named.map(|(_, ttl)| *ttl));
+            for entries in [replaced, replaced_locally] {
+                let named = part.context.iter().flat_map(|(low, high)| entries.range(dot(low)..=dot(high)));
+                changes.removed.extend(named.map(|(_, ttl)| *ttl));
+            }
             for (cell, entry) in part.entries.iter().map(|it| (&piece.cells[it.cell as usize], it)) {
                 if cell.leaf == DataType::Expiry && !holds_records(cell) {
                     changes.set.insert(item_hash(cell, target_of(&entry.payload)));
@@ -133,7 +156,23 @@ impl Store {
     /// Notes the TTLs that a delta has removed without setting another. Unlike the state, the delta
     /// shows this even if a concurrent write has already carried the TTL on.
     pub fn note_deleted_ttls(&mut self, TtlChanges { removed, set }: TtlChanges) {
-        removed.into_iter().filter(|(item, _)| !set.contains(item)).for_each(|(item, ttl)| self.end_ttl(item, ttl));
+        for (item, ttl) in removed.into_iter().filter(|(item, _)| !set.contains(item)) {
+            if !self.ended_ttls.removed.contains_key(&item) {
+                self.ended_ttls.missed.insert(item, ttl, 1);
+            }
+            self.end_ttl(item, ttl);
+        }
+    }
+
+    /// Returns whether it is time for [`Self::forget_local_ttl_changes`].
+    pub fn has_many_local_ttl_changes(&self) -> bool {
+        self.ended_ttls.replaced_locally.latest_weight() >= REMEMBERED as u64
+    }
+
+    /// Forgets the TTL changes that local writes made before the previous call. Since that call,
+    /// the replica must have sent those writes and then read its inbox.
+    pub fn forget_local_ttl_changes(&mut self) {
+        self.ended_ttls.replaced_locally.evict();
     }
 
     fn end_ttl(&mut self, item: u64, Ttl { born, set_at }: Ttl) {
@@ -167,8 +206,8 @@ impl Store {
 
     /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
     pub(super) fn note_ttl_addition(&mut self, entry: EntryRef) {
-        if self.ended_ttls.is_undoing {
-            self.ended_ttls.replaced.remove(&self.dot(entry));
+        if self.ended_ttls.origin == ChangeOrigin::Rollback {
+            self.ended_ttls.replaced_locally.remove(&self.dot(entry));
         }
         if let Some(born) = self.born_of(entry).filter(|_| !self.ended_ttls.removed.is_empty()) {
             let item = self.hash_of(entry);
@@ -186,10 +225,16 @@ impl Store {
 
     /// Schedules a check of an item or a whole key whose values or TTL metadata have changed.
     pub(super) fn check_for_ended_ttl(&mut self, cell: &Cell, element: &[u8]) {
-        let ended = &self.ended_ttls.ended;
-        if !ended.is_empty() && ended.get(&item_hash(&cell.expiry(), &target(cell.leaf, element))).is_some() {
-            self.ended_ttls.to_check.insert((cell.clone(), element.to_vec()));
+        let EndedTtls { ended, missed, .. } = &self.ended_ttls;
+        if ended.is_empty() {
+            return;
         }
+        let item = item_hash(&cell.expiry(), &target(cell.leaf, element));
+        if ended.get(&item).is_none() {
+            let Some(ttl) = missed.get(&item) else { return };
+            self.end_ttl(item, *ttl);
+        }
+        self.ended_ttls.to_check.insert((cell.clone(), element.to_vec()));
     }
 
     /// Returns the dots of the expiry entries that would apply a deleted TTL to newer data. Must be

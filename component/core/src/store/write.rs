@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use super::ended_ttls::ChangeOrigin;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
@@ -88,6 +89,7 @@ impl<'s> Write<'s> {
     /// Starts a transaction for `writer`, all of whose earlier writes must be in the store. New
     /// items are rejected once the store reaches `limit_bytes` (see [`Store::bytes`]).
     pub fn begin(store: &'s mut Store, writer: WriterId, limit_bytes: usize) -> Self {
+        store.ended_ttls.origin = ChangeOrigin::LocalWrite;
         let writer_index = store.writers.find(writer);
         let next = writer_index.map_or(0, |writer_index| store.writers.get(writer_index).tail()) + 1;
         Self {
@@ -522,7 +524,7 @@ impl<'s> Write<'s> {
 
 impl Drop for Write<'_> {
     fn drop(&mut self) {
-        self.store.ended_ttls.is_undoing = true;
+        self.store.ended_ttls.origin = ChangeOrigin::Rollback;
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             match undo {
                 UndoEntry::Put(dot) => {
@@ -540,7 +542,7 @@ impl Drop for Write<'_> {
                 }
             }
         }
-        self.store.ended_ttls.is_undoing = false;
+        self.store.ended_ttls.origin = ChangeOrigin::Remote;
         self.store.writers.remove_if_unused(self.writer);
     }
 }

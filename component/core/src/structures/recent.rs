@@ -30,10 +30,20 @@ impl<K: Ord, V> Recent<K, V> {
     pub fn replace_with(&mut self, key: K, weight: u64, update: impl FnOnce(Option<V>) -> V) {
         let value = update(self.remove(&key).map(|(_, value)| value));
         if self.weight >= self.half {
-            (self.earlier, self.weight) = (std::mem::take(&mut self.latest), 0);
+            self.evict();
         }
         self.weight += weight;
         self.latest.insert(key, (value, weight));
+    }
+
+    /// Evicts the entries that were inserted before the previous eviction.
+    pub fn evict(&mut self) {
+        (self.earlier, self.weight) = (std::mem::take(&mut self.latest), 0);
+    }
+
+    /// Returns the total weight of the entries that were inserted since the last eviction.
+    pub fn latest_weight(&self) -> u64 {
+        self.weight
     }
 
     /// Removes and returns the entry for `key`, if present.

@@ -45,6 +45,15 @@ impl Pair {
         assert_eq!(self.send(node, data_type, operations, &[]), Value::Null);
     }
 
+    /// Sets and deletes the TTLs of 12,000 other items.
+    fn change_many_ttls(&mut self, node: SimNodeId) {
+        for round in 0..60 {
+            let elements: Vec<String> = (0..200).map(|it| format!("{node:?} {round} {it}")).collect();
+            self.write(node, "gset", &[json!({"add": elements, "expires_in": 1_000})]);
+            self.write(node, "gset", &[json!({"delete": true})]);
+        }
+    }
+
     /// Starts a replica from the parts of a checkpoint.
     fn restart(&mut self, saved: &[Vec<u8>]) -> SimNodeId {
         let node = self.cluster.start(crate::config(&self.cluster.plan, "restarted", false), 0).expect("a start");
@@ -265,6 +274,27 @@ fn deleted_ttl_does_not_return_with_a_concurrent_write() {
             }
         }
     }
+}
+
+#[test]
+fn deleted_ttl_does_not_return_after_a_short_outage_with_many_ttl_changes() {
+    let mut lost = Vec::new();
+    for (data_type, first, concurrent, new) in writes_around_a_deletion(100) {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        pair.write(active, data_type, &first);
+        pair.cluster.disconnect(other);
+        pair.write(other, data_type, &[concurrent]);
+        pair.change_many_ttls(other);
+        pair.write(active, data_type, &[json!({"delete": true})]);
+        pair.change_many_ttls(active);
+        pair.write(active, data_type, &[new]);
+        pair.cluster.reconnect(other);
+        pair.run(120_000);
+        let values = [active, other].map(|it| pair.read(it, data_type).to_string());
+        lost.extend(values.into_iter().filter(|it| !it.contains("50")).map(|_| first[0].clone()));
+    }
+    assert!(lost.is_empty(), "{lost:#?}");
 }
 
 #[test]
