@@ -88,6 +88,11 @@ fn rejected_batch_does_not_end_a_ttl() {
     assert_seeds_pass(&[5157, 5711, 5756]);
 }
 
+#[test]
+fn stale_expire_spares_a_value_whose_ttl_began_in_the_same_millisecond() {
+    assert_seeds_pass(&[10_566]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

@@ -55,7 +55,7 @@ pub struct TtlChanges {
     set: BTreeSet<u64>,
 }
 
-/// What is currently changing the store.
+/// The source of the store's current change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ChangeOrigin {
     /// A join or garbage collection.

@@ -27,7 +27,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use super::{CellRef, EntryRef, KeyTtl, Store};
+use super::{CellRef, DotBounds, EntryRef, KeyTtl, Store};
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::time::Timestamp;
@@ -58,6 +58,9 @@ pub(super) struct ExpiryEntry {
     pub expiry: Expiry,
     pub span: LifetimeSpan,
     is_conditional: bool,
+    /// Whether this conditional entry began a lifetime whose values are gone, while other entries
+    /// have the same start only by coincidence.
+    is_void: bool,
     has_span: bool,
     /// For an `ivar`, the timestamp of the value that was written together with this expiry entry.
     claim: Option<Stamp>,
@@ -83,7 +86,8 @@ impl TtlMetadata {
             let joined = lifetimes.last().filter(|last| last.includes(born));
             let is_continued = joined.is_some_and(|last| last.expiry_entries.iter().any(|it| it.span.born == born));
             let index = lifetimes.len() - usize::from(joined.is_some());
-            if expiry_entry.is_conditional && !is_continued && !has_value(born, &lifetimes[..index]) {
+            let mut lacks_value = || !is_continued && !has_value(born, &lifetimes[..index]);
+            if expiry_entry.is_void || (expiry_entry.is_conditional && lacks_value()) {
                 void.push(Lifetime::of(expiry_entry));
             } else if let Some(last) = lifetimes.get_mut(index) {
                 last.add(expiry_entry);
@@ -92,6 +96,16 @@ impl TtlMetadata {
             }
         }
         (lifetimes, void)
+    }
+
+    /// Returns whether `entry` is a first TTL from `expire`, and another replica has set a first
+    /// TTL in the same millisecond. A write that knew `entry` would have replaced or repeated it.
+    fn has_coincident_start(&self, entry: &ExpiryEntry) -> bool {
+        let others = || self.expiry_entries.iter().filter(|it| it.span.born == entry.span.born && it.dot != entry.dot);
+        entry.is_conditional
+            && entry.span.written == entry.span.born
+            && others().next().is_some()
+            && others().all(|it| it.expiry != entry.expiry)
     }
 
     /// Iterates over the dots of the values assigned to the lifetime that began at `born`.
@@ -251,7 +265,25 @@ impl Store {
                 .min();
         }
         expiry_entries.sort_by_key(|it| (it.span.born, it.is_conditional));
-        TtlMetadata { expiry_entries, covers }
+        let mut metadata = TtlMetadata { expiry_entries, covers };
+        for at in 0..metadata.expiry_entries.len() {
+            let entry = &metadata.expiry_entries[at];
+            metadata.expiry_entries[at].is_void =
+                metadata.has_coincident_start(entry) && !self.has_own_value(cell, element, &metadata, entry);
+        }
+        metadata
+    }
+
+    /// Returns whether a value that `entry` was set on is live.
+    fn has_own_value(&self, cell: &Cell, element: &[u8], metadata: &TtlMetadata, entry: &ExpiryEntry) -> bool {
+        let covers = metadata.covers.iter().map(|(_, cover)| cover);
+        let own = covers.filter(|it| entry.has_cover(it) && it.review_at == entry.expiry.at);
+        let mut listed = own.flat_map(|it| &it.dots).copied();
+        if !cell.is_whole_collection(element) {
+            return listed.any(|dot| self.survives(cell, dot));
+        }
+        let bounds: DotBounds = listed.chain([entry.dot]).collect();
+        self.find_bounded(cell, &bounds, &DotBounds::default(), &mut DotBounds::default()).is_some()
     }
 
     /// Returns whether the value that a cover lists as `dot` is still in `cell`. A counter total
@@ -282,6 +314,7 @@ impl Store {
             span: span.unwrap_or(LifetimeSpan { born, written }),
             has_span: span.is_some(),
             is_conditional: is_conditional(self.payload(entry)),
+            is_void: false,
             claim,
         }
     }

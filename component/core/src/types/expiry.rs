@@ -125,6 +125,11 @@ pub(super) fn span_of_write(current: Option<&Lifetime>, now: Timestamp) -> Lifet
     LifetimeSpan { written: span.written.max(now), ..span }
 }
 
+/// Like [`span_of_write`], but a renewal never looks like the lifetime's first TTL.
+pub(super) fn span_of_expire(current: Option<&Lifetime>, now: Timestamp) -> LifetimeSpan {
+    span_of_write(current, current.map_or(now, |it| now.max(it.span.born.plus_ms(1))))
+}
+
 /// Returns the TTL that records a write after a deadline. It means "never expires" and has
 /// timestamp 0, so that a TTL extension still in flight overrides it.
 pub(super) fn unbounded(stamp: Stamp) -> Expiry {

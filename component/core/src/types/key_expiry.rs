@@ -37,7 +37,7 @@ pub fn expire(write: &mut Write<'_>, key: &Cell, ttl: TtlSpec, stamp: Stamp) -> 
     if !ttl.replaces(former) || !exists(store, key, current) {
         return Ok(());
     }
-    let span = expiry::span_of_write(current.map(|it| &it.lifetime), store.now());
+    let span = expiry::span_of_expire(current.map(|it| &it.lifetime), store.now());
     former.into_iter().for_each(|former| write.note_replaced_ttl(former.stamp));
     replace_metadata(write, key, ttl.expiry_after(former, stamp), span)
 }
