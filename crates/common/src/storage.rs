@@ -186,12 +186,6 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         self.known.borrow().values().filter(|value| value.writers.is_none()).count() >= WRITES_MAX
     }
 
-    /// Returns whether a stored checkpoint value contains data of a folded writer, and so needs
-    /// rewriting. `retired` calls the component's `folding.retired`.
-    pub fn has_retired(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> bool {
-        !self.retired_writers(retired).is_empty()
-    }
-
     /// Returns the folded writers that still appear in the known checkpoint values.
     fn retired_writers(&self, retired: impl FnOnce(&[String]) -> Vec<String>) -> Writers {
         let named: Writers = self.known.borrow().values().filter_map(|value| value.writers.clone()).flatten().collect();

@@ -355,9 +355,9 @@ fn bundle_with_retired_writer_is_replaced() {
     block_on(checkpoints.bundle(|since| component.save(since), |_| Vec::new())).expect("it is bundled");
     component.dots.remove(&(1, 1));
     let retired = |named: &[String]| named.iter().filter(|writer| *writer == "01").cloned().collect();
-    assert!(checkpoints.has_retired(retired));
-    block_on(checkpoints.bundle(|since| component.save(since), retired)).expect("it is bundled");
-    assert!(!checkpoints.has_retired(retired));
+    let mut stored_bytes = || block_on(checkpoints.bundle(|since| component.save(since), retired)).expect("a save");
+    assert!(stored_bytes() > 0);
+    assert_eq!(stored_bytes(), 0, "no stored value has the retired writer");
     assert_eq!(state_of(&store), Dots::from([((2, 1), true)]));
 }
 
