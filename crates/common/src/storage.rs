@@ -22,6 +22,8 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::future::Future;
 
+use futures_util::future::try_join_all;
+
 pub use bundle::{BUNDLE_BYTES_MAX, BundlePart};
 use compaction::{Blob, Compaction, LiveState, Rewrite, Tuning, Writers, writers_of};
 
@@ -32,6 +34,9 @@ const DELTA_SUFFIX: &str = "-delta";
 /// How many individually stored writes (deltas, or replication messages from older versions) may
 /// accumulate before a checkpoint replaces them.
 pub const WRITES_MAX: usize = 32;
+/// How many values a load reads at once. Above 30, `try_join_all` needs wakers, which the runtime's
+/// backend does not use.
+const READS_MAX: usize = 16;
 
 /// An asynchronous key-value store. Errors are human-readable messages.
 pub trait KeyValueBackend {
@@ -117,19 +122,21 @@ impl<V: KeyValueBackend> KeyValueCheckpoints<V> {
         let mut read = BTreeMap::new();
         loop {
             let mut gone = false;
-            for key in self.values.keys().await? {
-                let Some(is_write) = self.is_write(&key) else { continue };
-                if self.known.borrow().contains_key(&key) || read.contains_key(&key) || loaded.broken.contains(&key) {
-                    continue;
-                }
+            let mut keys = self.values.keys().await?;
+            keys.retain(|key| self.is_write(key).is_some() && !read.contains_key(key) && !loaded.broken.contains(key));
+            let mut values = Vec::new();
+            for keys in keys.chunks(READS_MAX) {
+                values.extend(try_join_all(keys.iter().map(|key| self.values.get(key))).await?);
+            }
+            for (key, value) in keys.into_iter().zip(values) {
                 // A listed key that is now missing was compacted. Its replacement was stored before
                 // the deletion, so listing again finds it.
-                let Some(value) = self.values.get(&key).await? else {
+                let Some(value) = value else {
                     gone = true;
                     continue;
                 };
                 let bytes = value.len();
-                if is_write {
+                if self.is_write(&key) == Some(true) {
                     loaded.writes.push(value);
                     read.insert(key, KnownValue { bytes, writers: None });
                 } else if let Some(parts) = bundle::decode(&value) {

@@ -396,3 +396,19 @@ fn small_writers_do_not_rewrite_large_ones() {
     }
     assert_eq!(block_on(checkpoints.load()).expect("the store works").parts.len(), parts.len());
 }
+
+#[test]
+fn load_reads_many_values_in_one_round_trip() {
+    let store = MockKeyValueStore { values: Rc::default(), rng: Rc::new(RefCell::new(Rng::new(1))), fails: false };
+    let checkpoints = KeyValueCheckpoints::new(store, "c", "i");
+    for seq in 0..64 {
+        block_on(checkpoints.store_delta(delta(&Dots::from([((1, seq), true)])))).expect("the store works");
+    }
+    let (mut load, mut polls) = (Box::pin(checkpoints.load()), 0);
+    let loaded = block_on(std::future::poll_fn(|context| {
+        polls += 1;
+        load.as_mut().poll(context)
+    }));
+    assert_eq!(loaded.expect("the store works").deltas.len(), 64);
+    assert!(polls < 16, "{polls} polls, two for each round trip");
+}

@@ -115,7 +115,8 @@ impl HostRuntime {
                 } else {
                     self.driver.begin(now());
                 }
-                self.await_bootstrap();
+                // On demand, a request has been waiting since the start began.
+                self.await_bootstrap(if self.settings.is_on_demand() { self.lifecycle.began } else { steady() });
                 self.lifecycle.start_deadline_ms = Some(steady_ms() + millis(SETTLE_MAX));
                 true
             }

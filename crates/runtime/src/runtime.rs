@@ -188,13 +188,13 @@ impl HostRuntime {
         self.operations.retain(|_, operation| !operation.is_for_call());
         self.unsigned_calls.clear();
         self.finished_calls.clear();
-        self.await_bootstrap();
+        self.await_bootstrap(steady());
     }
 
-    /// Makes requests wait for the bootstrap, for as long as `fill-ms` allows.
-    pub(crate) fn await_bootstrap(&mut self) {
+    /// Makes requests wait for the bootstrap, until `fill-ms` after `since`.
+    pub(crate) fn await_bootstrap(&mut self, since: Duration) {
         let wait = Duration::from_millis(self.settings.values.bootstrap_wait_ms());
-        self.requests.bootstrap_deadline = Some(steady() + wait);
+        self.requests.bootstrap_deadline = Some(since + wait);
     }
 
     /// Queues a command that takes an operation id.
