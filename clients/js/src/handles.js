@@ -1,4 +1,4 @@
-// A handle refers to one key and exposes the operations of its type. It caches no data.
+// A handle refers to one key and exposes the operations of its type. It holds no data.
 
 import { bindMethods } from "./bind.js";
 import { checkOptions, DayflyError } from "./error.js";
@@ -27,7 +27,8 @@ class Handle {
   }
 
   async get(options) {
-    return this.#value((await this._ask({}, options)).json);
+    const local = options === undefined ? this.#transport.readLocally(this.#path) : undefined;
+    return this.#value((local ?? (await this._ask({}, options))).json);
   }
 
   async read(options = {}) {

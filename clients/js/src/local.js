@@ -10,6 +10,9 @@ export const LOCAL = Symbol("local");
  * @property {(method: string, path: string, body: string | undefined, sessionToken: string) =>
  *   LocalResponse | undefined | Promise<LocalResponse | undefined>} read
  *   Serves a read, or returns undefined if the read would have to wait.
+ * @property {(path: string, sessionToken: string, parser: {parse(text: string): any}) =>
+ *   {json?: any} | undefined} cached
+ *   Serves the value of a key, from a cache if it is unchanged, or returns undefined.
  * @property {() => Error | undefined} closedError Returns a new error once the replica is closed.
  * @property {(isFailure: boolean) => void} onClose Set by the client.
  */

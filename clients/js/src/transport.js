@@ -58,6 +58,11 @@ export class Transport {
     return parse(text, this.#options);
   }
 
+  /** Reads a key from the replica in this process, or returns undefined if `send` is needed. */
+  readLocally(/** @type {string} */ path) {
+    return this.#local?.cached(path, this.#sessionToken({}), this);
+  }
+
   /** Completes the options of a call with the client's. */
   withDefaults(options) {
     const defaultMs = this.#options.deadlineMs ?? (options[URGENT] ? URGENT_DEADLINE_MS : 30_000);

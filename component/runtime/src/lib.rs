@@ -71,6 +71,18 @@ impl wit::Guest for HostComponent {
         with_started_runtime(|runtime| runtime.pause_stream(id, paused));
     }
 
+    fn track_read(target: String) -> u64 {
+        with_started_runtime(|runtime| runtime.track_read(target))
+    }
+
+    fn untrack_read(id: u64) {
+        with_started_runtime(|runtime| runtime.untrack_read(id));
+    }
+
+    fn outdated_reads() -> Option<Vec<u64>> {
+        with_started_runtime(HostRuntime::outdated_reads)
+    }
+
     fn complete(id: u32, outcome: wit::Outcome) {
         with_started_runtime(|runtime| runtime.complete(id, outcome));
     }

@@ -18,6 +18,7 @@ pub mod bindings {
     });
 }
 mod broker;
+mod cache;
 pub mod clock;
 mod credentials;
 mod header_block;

@@ -59,10 +59,11 @@ impl HostRuntime {
     }
 
     /// Returns whether a request is a read that has nothing to wait for, and overtakes no write.
-    fn can_read_now(&self, request: &Request) -> bool {
+    pub(crate) fn can_read_now(&self, request: &Request) -> bool {
         let Request { method, path, headers, .. } = request;
         let is_plain = is_read(method, path) && !is_poll(path) && !is_host_route(path);
-        let is_next = self.requests.bootstrap_deadline.is_none() && !self.requests.has_unserved();
+        let awaits_bootstrap = self.requests.bootstrap_deadline.is_some() && !self.driver.is_frozen();
+        let is_next = !awaits_bootstrap && !self.requests.has_unserved();
         let is_current = || match (self.driver.is_short(), self.driver.is_frozen()) {
             (false, _) => self.is_serving(),
             (true, false) => self.requests.has_caught_up && self.is_serving() && !self.driver.is_too_stale(now()),

@@ -158,6 +158,11 @@ impl HostRuntime {
         (PlainResponse { status, headers, body }, after)
     }
 
+    /// Returns when the replica wants its next tick, in Unix milliseconds.
+    pub(crate) fn next_tick(&self) -> Option<u64> {
+        self.last_effects.0
+    }
+
     pub(crate) fn status(&mut self) -> Value {
         let (response, _) = self.invoke(&message::request("GET".to_owned(), "/v1/status".to_owned(), Vec::new()));
         serde_json::from_slice(&response.body).unwrap_or_default()

@@ -17,7 +17,6 @@ use dayfly_driver::forget_lease;
 
 use crate::clock::steady;
 use crate::message::{PlainResponse, pairs, text};
-use crate::replica::changes;
 use crate::runtime::HostRuntime;
 use crate::state::requests::RequestProgress;
 use crate::state::storage::HeldOutput;
@@ -76,7 +75,7 @@ impl HostRuntime {
         }
         // After a pause of the process, a client whose token has expired must not get an update.
         self.expire_requests();
-        self.watches.reads.note_changes(&changes::changed(), steady());
+        self.collect_changes();
         while let Some(read) = self.watches.reads.pop_due(steady()) {
             self.evaluate(read);
         }

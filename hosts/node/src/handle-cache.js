@@ -5,7 +5,7 @@ const HANDLES_MAX = 1024;
 
 /**
  * Makes a client reuse the handles of recent keys, since creating one is a large part of a local
- * read. A handle holds only its key's name, so every read still goes to the replica.
+ * read. A handle holds only its key's name.
  * @param {any} client
  */
 export function cacheHandles(client) {

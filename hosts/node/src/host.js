@@ -37,6 +37,8 @@ export class Host extends EventEmitter {
    * @type {string | undefined}
    */
   failure;
+  /** Changes with every call that may change the replica's state. */
+  version = 0;
   #settings;
   #options;
   /**
@@ -118,6 +120,22 @@ export class Host extends EventEmitter {
     return response;
   }
 
+  /** @returns {bigint | undefined} */
+  trackRead(/** @type {string} */ target) {
+    return this.#guard((runtime) => runtime.trackRead(target));
+  }
+
+  untrackRead(/** @type {bigint} */ id) {
+    this.#guard((runtime) => runtime.untrackRead(id));
+  }
+
+  /** @returns {BigUint64Array | undefined} */
+  outdatedReads() {
+    const outdated = this.#guard((runtime) => runtime.outdatedReads());
+    if (!outdated) this.#schedulePoll();
+    return outdated;
+  }
+
   cancel(/** @type {number} */ id) {
     if (this.#responders.delete(id)) this.call((runtime) => runtime.cancel(id));
   }
@@ -177,12 +195,14 @@ export class Host extends EventEmitter {
 
   /** Polls after the I/O that is ready, so that concurrent writes share a frame. */
   #schedulePoll() {
+    this.version++;
     if (this.#isPollScheduled || this.isStopped) return;
     this.#isPollScheduled = true;
     setImmediate(() => this.#poll());
   }
 
   #poll() {
+    this.version++;
     this.#isPollScheduled = false;
     clearTimeout(this.#timer);
     const runtime = this.#runtime;

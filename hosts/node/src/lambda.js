@@ -123,6 +123,11 @@ class InvokedHost extends Host {
     return this.#running > 0 ? super.readNow(request) : undefined;
   }
 
+  /** @type {Host["outdatedReads"]} */
+  outdatedReads() {
+    return this.#running > 0 ? super.outdatedReads() : undefined;
+  }
+
   /** @type {Host["request"]} */
   request(request, responder) {
     const isWatch = request.target.startsWith("/v1/watch") || request.headers.includes("text/event-stream");

@@ -2,6 +2,7 @@
 
 import { setImmediate } from "node:timers/promises";
 import { DayflyError } from "../generated/client/src/error.js";
+import { ReadCache } from "./read-cache.js";
 
 /** @typedef {import("./host.js").Host} Host */
 
@@ -17,6 +18,7 @@ export class LocalReplica {
   /** @type {(isFailure: boolean) => void} */
   onClose = () => {};
   #host;
+  #cache;
   #isClosed = false;
   /**
    * When the first read of this turn of the event loop began, and a promise of the next turn.
@@ -26,6 +28,10 @@ export class LocalReplica {
 
   constructor(/** @type {Host} */ host) {
     this.#host = host;
+    this.#cache = new ReadCache(host, (path, sessionToken) => {
+      const response = this.#readNow("GET", path, undefined, sessionToken);
+      return response && !new HeaderBlock(response.headers).has("dayfly-complete") ? response : undefined;
+    });
     host.once("stopped", () => this.close());
   }
 
@@ -47,13 +53,31 @@ export class LocalReplica {
    */
   read(method, target, body, sessionToken) {
     const read = () => {
-      if (this.#isClosed) return undefined;
-      const headers =
-        (sessionToken && `dayfly-after: ${sessionToken}\n`) + (body ? "content-type: application/json\n" : "");
-      const response = this.#host.readNow(toRequest(method, target, headers, body));
+      const response = this.#isClosed ? undefined : this.#readNow(method, target, body, sessionToken);
       return response && { status: response.status, headers: new HeaderBlock(response.headers), body: response.body };
     };
     return this.#overdueTurn()?.then(read) ?? read();
+  }
+
+  /**
+   * @param {string} path
+   * @param {string} sessionToken
+   * @param {{parse: (text: string) => any}} parser
+   */
+  cached(path, sessionToken, parser) {
+    return this.#isClosed || this.#overdueTurn() ? undefined : this.#cache.get(path, sessionToken, parser);
+  }
+
+  /**
+   * @param {string} method
+   * @param {string} target
+   * @param {string | undefined} body
+   * @param {string} sessionToken
+   */
+  #readNow(method, target, body, sessionToken) {
+    const headers =
+      (sessionToken && `dayfly-after: ${sessionToken}\n`) + (body ? "content-type: application/json\n" : "");
+    return this.#host.readNow(toRequest(method, target, headers, body));
   }
 
   /**

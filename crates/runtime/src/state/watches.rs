@@ -19,11 +19,18 @@ pub struct SubscribedRead {
 pub struct SharedReads {
     pub reads: SharedReadRegistry<(String, Vec<u8>), SubscribedRead, Duration>,
     pub subscribers: usize,
+    /// The watches of the reads that the host has cached.
+    pub tracked: BTreeSet<u64>,
+    /// Those that have fired since the host last asked.
+    pub outdated: Vec<u64>,
+    /// When the host last asked, in Unix milliseconds.
+    pub checked_ms: u64,
 }
 
 impl SharedReads {
     pub fn new() -> Self {
-        Self { reads: SharedReadRegistry::new(steady()), subscribers: 0 }
+        let (tracked, outdated) = Default::default();
+        Self { reads: SharedReadRegistry::new(steady()), subscribers: 0, tracked, outdated, checked_ms: 0 }
     }
 
     pub fn due(&self) -> Option<Duration> {
