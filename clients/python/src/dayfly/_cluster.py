@@ -10,7 +10,8 @@ from typing import Any, TypedDict
 
 import httpx
 
-from ._drivers import Acquire, Open, Plan, Receive, Resolve
+from ._direct import DefaultClient, DirectRequest
+from ._drivers import Acquire, Open, Plan, Receive, Resolve, Response
 from ._held_hits import HeldHits
 from ._keys import KeySource
 from ._names import PROBE_TYPE, UNSAFE_PATH, query_form
@@ -20,6 +21,8 @@ Token = str | Callable[[], str | Awaitable[str]] | None
 _NOT_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout)
 # asyncio raises RuntimeError if the caller's httpx client has a connection of another event loop.
 CONNECTION_ERRORS = (httpx.RequestError, OSError, RuntimeError)
+_HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+_HEADER_VALUE = re.compile(r"[!-~]([ -~]*[!-~])?")
 
 
 class Settings(TypedDict, total=False):
@@ -60,7 +63,7 @@ class Request:
 
 @dataclass
 class Success:
-    headers: httpx.Headers
+    headers: Mapping[str, str]
     # Empty for a stream, a deletion, and a key that does not exist.
     body: dict[str, Any]
     size: int = 0
@@ -135,38 +138,45 @@ class Cluster:
         The body of a stream is left unread.
         """
         base, named = request.base or self.urls[index], query_form(request.path)
-        outcome = yield from self._send(base + (named or request.path), request, headers, limit)
+        outcome = yield from self._send(base, named or request.path, request, headers, limit)
         if not (named and isinstance(outcome, Failure) and outcome.is_unknown_route):
             return outcome
         # Servers of earlier versions accept names only in the path, which is safe if it reaches
         # them unchanged.
         path = f"/v1/data/{PROBE_TYPE}/k"
-        probe = yield from self._send(base + path, Request("GET", path), {}, limit)
+        probe = yield from self._send(base, path, Request("GET", path), {}, limit)
         if isinstance(probe, Failure) and probe.is_transient:
             return probe
         if isinstance(probe, Failure) and probe.code == "unknown_type" and PROBE_TYPE in probe.message:
-            return (yield from self._send(base + request.path, request, headers, limit))
+            return (yield from self._send(base, request.path, request, headers, limit))
         # Views and triggers can really need the admin right.
         if outcome.code == "forbidden" and not named.startswith("/v1/data/"):
             return outcome
         return Failure(UNSAFE_PATH, 400, "bad_key", is_transient=False)
 
-    def _send(self, url: str, request: Request, headers: dict[str, str], limit: float) -> Plan[Success | Failure]:
+    def _send(
+        self, base: str, target: str, request: Request, headers: dict[str, str], limit: float
+    ) -> Plan[Success | Failure]:
         http: httpx.Client | httpx.AsyncClient = yield Acquire()
-        url, _, named = url.partition("?")
-        prepared = http.build_request(
-            request.method,
-            url,
-            params={name: value for name, value in request.query.items() if value is not None},
-            content=request.body,
-            headers=(yield from self._headers(http, request.headers | headers)),
-            timeout=httpx.Timeout(limit, connect=min(limit, self.timeout)),
-        )
-        if named:
-            # Keep the name's encoding, because an idempotency key needs one spelling in both forms.
-            prepared.url = prepared.url.copy_with(query=b"&".join(filter(None, [named.encode(), prepared.url.query])))
+        headers = yield from self._headers(http, request.headers | headers)
         if request.body is not None:
-            prepared.headers["content-type"] = "application/json"
+            headers["content-type"] = "application/json"
+        if query := {name: value for name, value in request.query.items() if value is not None}:
+            target += ("&" if "?" in target else "?") + str(httpx.QueryParams(query))
+        body, connect = None if request.body is None else request.body.encode(), min(limit, self.timeout)
+        prepared: httpx.Request | DirectRequest
+        # `_feeds.py` needs httpx to interrupt a stream from another thread.
+        if isinstance(http, DefaultClient) and not request.is_stream and (origin := http.direct_origin(base)):
+            prepared = DirectRequest(origin, request.method, target, headers, body, limit, connect)
+        else:
+            path, _, text = target.partition("?")
+            timeout = httpx.Timeout(limit, connect=connect)
+            prepared = http.build_request(request.method, base + path, content=body, headers=headers, timeout=timeout)
+            if text:
+                # Keep the name's encoding, because an idempotency key needs one spelling in both forms.
+                prepared.url = prepared.url.copy_with(
+                    query=b"&".join(filter(None, [text.encode(), prepared.url.query]))
+                )
         end = time.monotonic() + max(limit, self.deadline)
         # Mark the write as in doubt before sending, in case an unexpected exception is raised.
         was_in_doubt, request.in_doubt = request.in_doubt, request.is_write
@@ -177,7 +187,7 @@ class Cluster:
 
     def _exchange(self, request: Request, send: Open, end: float) -> Plan[Success | Failure]:
         try:
-            response: httpx.Response = yield send
+            response: Response = yield send
             if request.is_stream and response.is_success and EVENTS in response.headers.get("content-type", ""):
                 return Success(response.headers, {})
             content = bytearray()
@@ -206,12 +216,12 @@ class Cluster:
         for name, value in headers.items():
             # httpx would report an invalid header as a connection error and include its value,
             # which may be a secret.
-            if not (re.fullmatch(r"[\w!#$%&'*+.^`|~-]+", name) and re.fullmatch(r"[!-~]([ -~]*[!-~])?", value)):
+            if not (_HEADER_NAME.fullmatch(name) and _HEADER_VALUE.fullmatch(value)):
                 raise ValueError(f"the header {name!r} must be non-empty printable ASCII without surrounding spaces")
         return headers
 
 
-def _classify(request: Request, response: httpx.Response, content: bytes) -> Success | Failure:
+def _classify(request: Request, response: Response, content: bytes) -> Success | Failure:
     status, headers = response.status_code, response.headers
     is_unmodified = status == 304 and "if-none-match" in request.headers
     body = {} if status == 204 or is_unmodified else parse_object(content)

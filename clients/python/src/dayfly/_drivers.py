@@ -17,10 +17,12 @@ from weakref import WeakSet
 
 import httpx
 
+from ._direct import DefaultClient, DirectRequest, DirectResponse
 from ._lock import LOCK
 from ._pools import Pools, abandon, default_factory
 
 T = TypeVar("T")
+Response: TypeAlias = httpx.Response | DirectResponse
 
 
 class Acquire:
@@ -32,7 +34,7 @@ class Open:
     """Sends a request. Results in the response with its body unread."""
 
     http: Any
-    request: httpx.Request
+    request: httpx.Request | DirectRequest
 
 
 class Receive:
@@ -78,11 +80,11 @@ class _Opened:
     """The open response of a plan. A child process that inherits it neither reads nor closes it."""
 
     def __init__(self) -> None:
-        self._response: httpx.Response | None = None
+        self._response: Any = None
         self._chunks: Any = None
         self._pid = 0
 
-    def set(self, response: httpx.Response, chunks: object) -> None:
+    def set(self, response: Response, chunks: object) -> None:
         self._response, self._chunks, self._pid = response, chunks, os.getpid()
 
     def chunks(self) -> Any:
@@ -101,7 +103,7 @@ class _Opened:
             with suppress(Exception):
                 await response.aclose()
 
-    def _take(self) -> httpx.Response | None:
+    def _take(self) -> Any:
         response, self._response = self._response, None
         if response and self._pid != os.getpid():
             abandon((response, self._chunks))
@@ -123,7 +125,7 @@ class Blocking:
     """The mode of a `Client` and its handles, as in `GCounter[Blocking]`."""
 
     def __init__(self, http: httpx.Client | Callable[[], httpx.Client] | None) -> None:
-        self._pools = Pools[httpx.Client](http or default_factory(httpx.Client))
+        self._pools = Pools[httpx.Client](http or default_factory(DefaultClient))
         self.watches: WeakSet[_Closable] = WeakSet()
 
     @property
@@ -157,7 +159,10 @@ class Blocking:
                             result = self.http
                         case Open(http, request):
                             opened.close()
-                            result = response = http.send(request, stream=True)
+                            is_direct = isinstance(request, DirectRequest)
+                            result = response = (
+                                http.send_direct(request) if is_direct else http.send(request, stream=True)
+                            )
                             opened.set(response, response.iter_bytes())
                         case Receive():
                             result = next(opened.chunks(), None)

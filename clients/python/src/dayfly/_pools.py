@@ -12,6 +12,7 @@ from typing import Generic, TypeVar
 
 import httpx
 
+from ._direct import IDLE_CONNECTIONS_MAX
 from ._lock import LOCK
 
 Http = TypeVar("Http", httpx.Client, httpx.AsyncClient)
@@ -19,7 +20,7 @@ Http = TypeVar("Http", httpx.Client, httpx.AsyncClient)
 Loop = asyncio.AbstractEventLoop | None
 
 # Watches and `until` hold connections, so with a limit they could starve all other calls.
-_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=32)
+_LIMITS = httpx.Limits(max_connections=None, max_keepalive_connections=IDLE_CONNECTIONS_MAX)
 # Objects of the parent process, kept alive forever. Closing or finalizing them could wait for a
 # lock of a thread that no longer exists, or remove a socket from the parent's epoll instance.
 _INHERITED: list[object] = []
@@ -30,7 +31,7 @@ def abandon(inherited: object) -> None:
     _INHERITED.append(inherited)
 
 
-def default_factory(kind: type[Http]) -> Callable[[], Http]:
+def default_factory(kind: Callable[..., Http]) -> Callable[[], Http]:
     """Returns a factory of httpx clients. They share the certificates, which load slowly."""
     context = httpx.create_ssl_context()
     return lambda: kind(limits=_LIMITS, verify=context)

@@ -1,0 +1,180 @@
+"""Sends the blocking client's ordinary requests with `http.client`, which costs far less than httpx.
+
+Errors are raised as httpx's exceptions, so that callers need not know which library was used.
+"""
+
+import http.client
+import select
+import ssl
+import time
+from collections import deque
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from urllib.request import getproxies, proxy_bypass
+
+import httpx
+
+IDLE_CONNECTIONS_MAX = 32
+# A server may close an older connection just as a request is sent, which leaves a write in doubt.
+_IDLE_SECONDS_MAX = 5
+_CHUNK_BYTES = 64 << 10
+
+
+class Origin:
+    """The idle connections to one base URL. Threads share it without a lock."""
+
+    def __init__(self, base: str, context: ssl.SSLContext) -> None:
+        self.url = httpx.URL(base)
+        self.prefix = self.url.raw_path.decode().rstrip("/")
+        proxies = getproxies().keys() & {self.url.scheme, "all"}
+        # Only httpx handles proxies and cookies.
+        self.needs_httpx = bool(proxies) and not proxy_bypass(self.url.netloc.decode())
+        self._context = context
+        self._idle: deque[tuple[http.client.HTTPConnection, float]] = deque()
+        self._is_closed = False
+
+    def acquire(self, connect_seconds: float) -> http.client.HTTPConnection:
+        """Returns an idle connection that is still open, or a new one."""
+        while True:
+            try:
+                connection, idle_since = self._idle.pop()
+            except IndexError:
+                return self._connect(connect_seconds)
+            if time.monotonic() - idle_since < _IDLE_SECONDS_MAX and not _is_readable(connection):
+                return connection
+            connection.close()
+
+    def release(self, connection: http.client.HTTPConnection) -> None:
+        self._idle.append((connection, time.monotonic()))
+        self._trim()
+
+    def close(self) -> None:
+        """Closes the idle connections, and the others when they are released."""
+        self._is_closed = True
+        self._trim()
+
+    def _trim(self) -> None:
+        with suppress(IndexError):
+            while len(self._idle) > (0 if self._is_closed else IDLE_CONNECTIONS_MAX):
+                self._idle.popleft()[0].close()
+
+    def _connect(self, seconds: float) -> http.client.HTTPConnection:
+        host, is_secure = self.url.raw_host.decode(), self.url.scheme == "https"
+        connection = (
+            http.client.HTTPSConnection(host, self.url.port or 443, timeout=seconds, context=self._context)
+            if is_secure
+            else http.client.HTTPConnection(host, self.url.port or 80, timeout=seconds)
+        )
+        try:
+            connection.connect()
+        except OSError as error:
+            connection.close()
+            kind = httpx.ConnectTimeout if isinstance(error, TimeoutError) else httpx.ConnectError
+            raise kind(str(error)) from error
+        return connection
+
+
+def _is_readable(connection: http.client.HTTPConnection) -> bool:
+    """An idle connection is readable only if the server has closed it."""
+    if not hasattr(select, "poll"):
+        return bool(select.select([connection.sock], [], [], 0)[0])
+    poller = select.poll()
+    poller.register(connection.sock, select.POLLIN)
+    return bool(poller.poll(0))
+
+
+class DirectResponse:
+    """The part of `httpx.Response` that the client uses."""
+
+    def __init__(self, origin: Origin, connection: http.client.HTTPConnection) -> None:
+        self._origin, self._connection, self._is_read = origin, connection, False
+        self._response = connection.getresponse()
+        self.status_code = self._response.status
+        self.is_success = 200 <= self.status_code < 300
+        self.header_lines = self._response.msg.items()
+        self.headers = {name.lower(): value for name, value in self.header_lines}
+
+    def iter_bytes(self) -> Iterator[bytes]:
+        if encoding := self.headers.get("content-encoding"):
+            return httpx.Response(200, headers={"content-encoding": encoding}, content=self._chunks()).iter_bytes()
+        return self._chunks()
+
+    def close(self) -> None:
+        self._response.close()
+        if self._is_read and not self._response.will_close:
+            self._origin.release(self._connection)
+        else:
+            self._connection.close()
+
+    def _chunks(self) -> Iterator[bytes]:
+        try:
+            while self._response.length != 0 and (chunk := self._response.read1(_CHUNK_BYTES)):
+                yield chunk
+        except (OSError, http.client.HTTPException) as error:
+            raise _translate(error) from error
+        if self._response.length:
+            raise httpx.RemoteProtocolError("the server closed the connection before the end of the body")
+        self._is_read = True
+
+
+@dataclass
+class DirectRequest:
+    origin: Origin
+    method: str
+    # The path below the base URL, and the query.
+    target: str
+    headers: Mapping[str, str]
+    body: bytes | None
+    timeout: float
+    connect_timeout: float
+
+
+class DefaultClient(httpx.Client):
+    """The httpx client that is used if the caller supplies none."""
+
+    def __init__(self, limits: httpx.Limits, verify: ssl.SSLContext) -> None:
+        super().__init__(limits=limits, verify=verify)
+        self._context = verify
+        self._origins: dict[str, Origin] = {}
+        self._default_headers = dict(self.headers)
+
+    def direct_origin(self, base: str) -> Origin | None:
+        """Returns the connections to a base URL, unless its requests must go through httpx."""
+        origin = self._origins.get(base) or self._origins.setdefault(base, Origin(base, self._context))
+        return None if origin.needs_httpx else origin
+
+    def send_direct(self, request: DirectRequest) -> DirectResponse:
+        origin, headers = request.origin, {**self._default_headers, **request.headers}
+        connection = origin.acquire(request.connect_timeout)
+        try:
+            connection.sock.settimeout(request.timeout)
+            # A server may reject a request before it has read the body.
+            with suppress(ConnectionError):
+                connection.request(request.method, origin.prefix + request.target, request.body, headers)
+            response = DirectResponse(origin, connection)
+        except BaseException as error:
+            connection.close()
+            if isinstance(error, OSError | http.client.HTTPException):
+                raise _translate(error) from error
+            raise
+        if "set-cookie" in response.headers:
+            # A load balancer may use a cookie to keep this client on one replica.
+            sent = httpx.Request(
+                request.method, origin.url.copy_with(raw_path=(origin.prefix + request.target).encode())
+            )
+            lines = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in response.header_lines]
+            self.cookies.extract_cookies(httpx.Response(response.status_code, headers=lines, request=sent))
+            origin.needs_httpx = True
+        return response
+
+    def close(self) -> None:
+        for origin in list(self._origins.values()):
+            origin.close()
+        super().close()
+
+
+def _translate(error: Exception) -> httpx.TransportError:
+    if isinstance(error, TimeoutError):
+        return httpx.ReadTimeout(str(error))
+    return httpx.ReadError(str(error)) if isinstance(error, OSError) else httpx.RemoteProtocolError(repr(error))

@@ -1,0 +1,180 @@
+"""The default client sends what httpx would, and handles servers and proxies that misbehave."""
+
+import gzip
+import socket
+import ssl
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from io import BufferedReader
+from pathlib import Path
+
+import httpx
+import pytest
+import trustme
+
+from dayfly import Client, OutcomeUnknown, Refused, Unavailable
+
+BODY = b'{"value": 7}'
+ERROR = b'{"error": {"code": "too_large", "message": "the body is too large"}}'
+
+
+def response(body: bytes = BODY, *lines: str, status: int = 200) -> bytes:
+    head = [f"HTTP/1.1 {status} X", "Dayfly-Replica: a", f"Content-Length: {len(body)}", *lines, "", ""]
+    return "\r\n".join(head).encode() + body
+
+
+class Server:
+    """Sends the same bytes for each request, and records the requests."""
+
+    def __init__(self, sent: bytes, closes: bool, reads_body: bool, context: ssl.SSLContext | None) -> None:
+        self.requests: list[tuple[str, dict[str, str], bytes]] = []
+        self.connections = 0
+        self.has_closed = threading.Event()
+        self._sent, self._closes, self._reads_body, self._context = sent, closes, reads_body, context
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http{'s' if context else ''}://127.0.0.1:{self._listener.getsockname()[1]}"
+        self._acceptor = threading.Thread(target=self._accept)
+        self._acceptor.start()
+
+    def close(self) -> None:
+        self._listener.shutdown(socket.SHUT_RDWR)
+        self._acceptor.join()
+        self._listener.close()
+
+    def _accept(self) -> None:
+        with suppress(OSError):
+            while True:
+                connection, _ = self._listener.accept()
+                self.connections += 1
+                threading.Thread(target=self._serve, args=[connection], daemon=True).start()
+
+    def _serve(self, plain: socket.socket) -> None:
+        with suppress(OSError), ExitStack() as stack:
+            connection = stack.enter_context(plain)
+            if self._context:
+                connection = stack.enter_context(self._context.wrap_socket(plain, server_side=True))
+            reader = stack.enter_context(connection.makefile("rb"))
+            while self._read_request(reader):
+                connection.sendall(self._sent)
+                if self._closes:
+                    break
+        self.has_closed.set()
+
+    def _read_request(self, reader: BufferedReader) -> bool:
+        line, headers = reader.readline().decode(), {}
+        while (header := reader.readline().decode().strip()) != "":
+            name, _, value = header.partition(": ")
+            headers[name.lower()] = value
+        if line:
+            body = reader.read(int(headers.get("content-length", 0))) if self._reads_body else b""
+            self.requests.append((line.strip(), headers, body))
+        return bool(line)
+
+
+Serve = Callable[..., Server]
+
+
+@pytest.fixture
+def serve(monkeypatch: pytest.MonkeyPatch) -> Iterator[Serve]:
+    for name in ("http_proxy", "https_proxy", "all_proxy", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
+        monkeypatch.delenv(name.upper(), raising=False)
+    with ExitStack() as stack:
+
+        def start(
+            sent: bytes = response(), closes: bool = False, reads_body: bool = True, tls: ssl.SSLContext | None = None
+        ) -> Server:
+            server = Server(sent, closes, reads_body, tls)
+            stack.callback(server.close)
+            return server
+
+        yield start
+
+
+def test_requests_equal_those_of_httpx(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+    def calls(http: Callable[[], httpx.Client] | None) -> None:
+        with Client(server.url + "/ä b/", http=http, token="t", headers={"X-Own": "1"}, idempotency=False) as db:
+            for key in ["k", "a/b c+é", "..", "u:1@x"]:
+                db.gcounter(key).get()
+                db.lwwregister(key).set("é")
+                db.lwwregister(key).until("a b&c+é/")
+                db.gcounter(key).delete()
+            db.save()
+
+    server = serve(response(b'{"value": 7, "saved": []}'))
+    calls(httpx.Client)
+    expected, server.requests = server.requests, []
+    monkeypatch.delattr(httpx.Client, "send")
+    calls(None)
+    assert server.requests == expected
+    assert (len(expected), server.connections) == (17, 2)
+
+
+def test_a_connection_that_the_server_closed_is_not_reused(serve: Serve) -> None:
+    server = serve(closes=True)
+    with Client(server.url, idempotency=False) as db:
+        assert db.gcounter("k").increment() == 7
+        server.has_closed.wait()
+        assert db.gcounter("k").increment() == 7
+    assert (len(server.requests), server.connections) == (2, 2)
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        response(gzip.compress(BODY), "Content-Encoding: gzip"),
+        b"HTTP/1.1 200 X\r\ndayfly-replica: a\r\ntransfer-encoding: chunked\r\n\r\n"
+        b'2\r\n{"\r\na\r\nvalue": 7}\r\n0\r\n\r\n',
+        response(BODY + b" " * 200_000),
+    ],
+    ids=["gzip", "chunked", "large"],
+)
+def test_each_framing_is_decoded_and_keeps_its_connection(serve: Serve, sent: bytes) -> None:
+    server = serve(sent)
+    with Client(server.url) as db:
+        assert [db.gcounter("k").get(), db.gcounter("k").get()] == [7, 7]
+    assert server.connections == 1
+
+
+@pytest.mark.parametrize(
+    "sent", [b"", b"nonsense\r\n\r\n", response(BODY + b" ")[:-1]], ids=["none", "garbled", "short"]
+)
+def test_a_broken_response_leaves_a_write_in_doubt(serve: Serve, sent: bytes) -> None:
+    server = serve(sent, closes=True)
+    with Client(server.url, idempotency=False) as db, pytest.raises(OutcomeUnknown):
+        db.gcounter("k").increment()
+    assert len(server.requests) == 1
+
+
+def test_a_rejection_before_the_end_of_the_request_is_reported(serve: Serve) -> None:
+    server = serve(response(ERROR, status=413), closes=True, reads_body=False)
+    with Client(server.url, idempotency=False) as db, pytest.raises(Refused, match="too_large"):
+        db.lwwregister("k").set("x" * 20_000_000)
+
+
+def test_cookies_of_a_load_balancer_are_returned(serve: Serve) -> None:
+    server = serve(response(BODY, "Set-Cookie: a=1; Path=/", "Set-Cookie: b=2; Path=/"))
+    with Client(server.url) as db:
+        assert [db.gcounter("k").get(), db.gcounter("k").get()] == [7, 7]
+    assert [headers.get("cookie") for _, headers, _ in server.requests] == [None, "a=1; b=2"]
+
+
+def test_proxy_variables_apply(serve: Serve, monkeypatch: pytest.MonkeyPatch) -> None:
+    proxy = serve()
+    monkeypatch.setenv("HTTP_PROXY", proxy.url)
+    with Client("http://db.invalid") as db:
+        assert db.gcounter("k").get() == 7
+    assert proxy.requests[0][0] == "GET http://db.invalid/v1/data/gcounter/k HTTP/1.1"
+
+
+def test_certificates_are_checked(serve: Serve, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    server = serve(tls=context)
+    with Client(server.url, deadline=2) as db, pytest.raises(Unavailable, match="CERTIFICATE_VERIFY_FAILED"):
+        db.gcounter("k").increment()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "ca.pem"))
+    with Client(server.url) as db:
+        assert [db.gcounter("k").get(), db.gcounter("k").get()] == [7, 7]
