@@ -331,17 +331,18 @@ fn a_thousand_replicas_fit_a_small_process() {
     }
     let limits = Limits { instances: 10_000, ..Limits::default() };
     let runtime = Runtime::new(&guest::replica_component(), limits).expect("it compiles");
+    let start = |index: u32| {
+        let mut replica = runtime.instantiate(SystemWorld).expect("an instance slot is free");
+        let name = format!("replica-{index}");
+        let started = replica.start(&guest::config("c", &name)).expect("it starts");
+        assert_eq!(started.name, name);
+        replica
+    };
+    // The first replica pages in the machine code that all share, if it comes from the cache.
+    let _first = start(REPLICAS);
     let before = resident_bytes();
     let began = Instant::now();
-    let replicas: Vec<Instance> = (0..REPLICAS)
-        .map(|index| {
-            let mut replica = runtime.instantiate(SystemWorld).expect("an instance slot is free");
-            let name = format!("replica-{index}");
-            let started = replica.start(&guest::config("c", &name)).expect("it starts");
-            assert_eq!(started.name, name);
-            replica
-        })
-        .collect();
+    let replicas: Vec<Instance> = (0..REPLICAS).map(start).collect();
     let took = began.elapsed();
     let each = (resident_bytes() - before) / u64::from(REPLICAS);
     println!("{REPLICAS} replicas started in {took:?}, {each} bytes each");
