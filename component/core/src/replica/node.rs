@@ -74,7 +74,7 @@ pub struct Node {
 pub struct Loading {
     /// The store from before a freeze that was long enough to force a new bootstrap. Kept until
     /// that bootstrap completes.
-    pub pre_freeze_store: Option<Store>,
+    pub pre_freeze_store: Option<Box<Store>>,
     /// When to next remind peers that this replica is loading a checkpoint. `None` if it is not
     /// loading one.
     pub announce_at: Option<Timestamp>,
@@ -157,7 +157,7 @@ impl Node {
         let pre_freeze_store = std::mem::replace(&mut self.store, Store::new());
         match &mut self.loading.pre_freeze_store {
             Some(earlier) => earlier.join_store(&pre_freeze_store, &DotSet::default()),
-            none => *none = Some(pre_freeze_store).filter(|store| !store.is_empty()),
+            none => *none = Some(Box::new(pre_freeze_store)).filter(|store| !store.is_empty()),
         }
         self.outage.had_older_members = self.members.member_lacking(Formats::WITH_GENERATIONS, turn.now).is_some();
         self.recent_roots = RecentRoots::default();
