@@ -468,11 +468,11 @@ async fn only_copy_of_the_data_outlasts_the_time_limit() {
     let cluster = BusCluster::new();
     let replica =
         Replica::start(&runtime, Arc::new(cluster.bus.clone()), SystemWorld, cluster.options).await.expect("it starts");
-    for batch in 0..100 {
+    for batch in 0..900 {
         let elements: Vec<String> = (0..1_000).map(|at| (batch * 1_000 + at).to_string()).collect();
         let body = format!(r#"[{{"type":"gset","key":"s","add":[{}]}}]"#, elements.join(","));
         assert_eq!(replica.invoke(request("POST", "/v1/batch", &body)).await.expect("it runs").status, 200);
     }
-    // Rendering 100,000 elements takes many times the limit.
+    // The limit is checked only every 50 ms. Rendering 900,000 elements takes several such ticks.
     assert_eq!(replica.invoke(request("GET", "/v1/data/gset/s", "")).await.expect("it runs").status, 200);
 }
