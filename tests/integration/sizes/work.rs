@@ -20,7 +20,7 @@ const NOW_MS: u64 = 1_800_000_000_000;
 const KEYS: u64 = 1_000;
 const CLIENTS: u64 = 128;
 
-/// A replica whose work is counted. Its clock stands still, and each write gets a frame of its own.
+/// A replica whose work is counted. Its clock stands still, and each write gets a separate frame.
 trait CountedReplica {
     /// Serves a request, and returns its session token and the ids and bodies of its frames.
     fn invoke(&mut self, request: Request) -> (Option<String>, Vec<(u64, Vec<u8>)>);
