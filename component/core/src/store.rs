@@ -1,6 +1,6 @@
 //! The replicated state: live entries by dot, an index by cell, and one causal context. A join
-//! removes the entries that the other side has seen but no longer holds, so no tombstones are
-//! needed.
+//! removes the entries that the other side has seen but no longer holds, so values need no
+//! tombstones.
 //!
 //! `state` looks up entries, `join` merges chunks, `write` implements transactions, and `walk`
 //! splits the state into chunks. `lifetime` determines which entries have expired, `visible` hides
@@ -18,7 +18,6 @@ mod expiry;
 mod join;
 mod key_lifetime;
 mod known_cells;
-mod late_ttls;
 mod leases;
 mod lifetime;
 mod live;
@@ -32,6 +31,7 @@ mod state;
 mod sums;
 mod survivors;
 mod table;
+mod tombstones;
 mod touched;
 mod usage;
 mod visible;
@@ -63,7 +63,6 @@ pub use crate::wire::repair::Description;
 pub use attempts::RetriedRequest;
 pub use baselines::RemovedTotals;
 pub use compare::PeerMissing;
-pub use ended_ttls::TtlChanges;
 pub use exact::StateDifference;
 pub use expiry::{ItemKey, TtlFormat};
 pub use key_lifetime::{DotBounds, KeyLifetime, KeyTtl};

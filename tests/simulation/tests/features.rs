@@ -93,6 +93,11 @@ fn stale_expire_spares_a_value_whose_ttl_began_in_the_same_millisecond() {
     assert_seeds_pass(&[10_566]);
 }
 
+#[test]
+fn ttl_from_a_slower_clock_is_not_taken_for_a_deleted_one() {
+    assert_seeds_pass(&[5504]);
+}
+
 /// Reproduces the entry under "Known faults" in the edge cases. Remove both once it is fixed.
 #[test]
 fn known_fault_folded_amounts_outlive_a_late_ttl() {

@@ -67,6 +67,7 @@ impl Corrections {
         let items = node.store.take_changed_items();
         for key in &items {
             if let Some(uncovered) = Uncovered::find(&node.store, key) {
+                node.store.note_uncovered(key, true);
                 self.uncovered.insert(key.clone(), uncovered);
                 self.due = Some(turn.now);
             }
@@ -75,7 +76,7 @@ impl Corrections {
         // A bootstrap does not show whether the values were deleted or have expired.
         let changed = items.into_iter().chain(node.store.take_maybe_orphaned_keys());
         self.orphaned.extend(changed.filter(|it| node.repair.is_complete() && !node.store.orphaned_ttl(it).is_empty()));
-        self.ended_ttls.extend(node.store.take_ended_ttls());
+        self.ended_ttls.extend(node.store.take_ended_ttls(node.is_consistent()));
         if node.store.has_uncovered_keys() || !self.ended_ttls.is_empty() || !self.orphaned.is_empty() {
             self.due = Some(turn.now);
         }

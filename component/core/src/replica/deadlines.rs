@@ -172,7 +172,6 @@ impl Replica {
             self.node.check_inbox(turn);
         }
         self.collector.collect_expired(&mut self.node, turn);
-        self.collector.forget_ttl_changes(&mut self.node);
         if self.needs_barrier() {
             self.node.send_probe_if_due(turn);
         }
@@ -186,7 +185,7 @@ impl Replica {
     }
 
     fn needs_barrier(&self) -> bool {
-        self.needs_inbox_check() || !self.triggers.is_idle() || self.collector.needs_barrier()
+        self.needs_inbox_check() || !self.triggers.is_idle()
     }
 
     /// Returns when `deadline` is due, or `None` if it is not scheduled.

@@ -33,31 +33,11 @@ pub struct Collector {
     /// Whether the replica has loaded a checkpoint. If so, a peer may have a newer one that extends
     /// some TTLs.
     has_loaded: bool,
-    /// The inbox position that must be reached before the store forgets local TTL changes.
-    forget_after: Option<BarrierMark>,
 }
 
 impl Collector {
     pub fn is_waiting(&self) -> bool {
         self.waiting.is_some()
-    }
-
-    pub fn needs_barrier(&self) -> bool {
-        self.forget_after.is_some()
-    }
-
-    /// Lets the store forget the TTLs that local writes have replaced, once no concurrent deletion
-    /// of them can be waiting in the inbox.
-    pub fn forget_ttl_changes(&mut self, node: &mut Node) {
-        if !node.store.has_many_local_ttl_changes() || node.outage.is_active() || node.outbox.has_failed_writes() {
-            self.forget_after = None;
-            return;
-        }
-        let mark = *self.forget_after.get_or_insert_with(|| node.barrier.mark());
-        if node.barrier.has_passed(mark) {
-            node.store.forget_local_ttl_changes();
-            self.forget_after = None;
-        }
     }
 
     /// Restarts the wait before expired items are garbage-collected. After an outage, other

@@ -81,8 +81,6 @@ pub struct Loading {
     /// Whether a checkpoint part has been loaded since the replica last woke.
     pub has_loaded: bool,
     pub checkpoint: Option<LoadedCheckpoint>,
-    /// The dots that the checkpoint had. Kept until the bootstrap has finished.
-    pub loaded_dots: Option<DotSet>,
 }
 
 /// The counters that `/v1/status` reports.

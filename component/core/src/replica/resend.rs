@@ -136,9 +136,8 @@ impl UnsentWrites {
     /// Joins and sends the writes. `lost_writes` writes again those whose writer has been folded.
     pub fn resend(&mut self, node: &mut Node, lost_writes: &mut LostWrites, turn: &mut Turn<'_>) {
         node.outbox.drop_withheld();
-        let (mut writes, mut late) = (Vec::new(), DotSet::default());
+        let mut writes = Vec::new();
         for UnsentWrite { kind, write, mut delta } in self.writes.drain(..) {
-            late.extend(&write.dots);
             spare_folded_totals(&node.store, &mut delta);
             if kind != Kind::Withheld {
                 node.counts.redone += 1;
@@ -156,7 +155,6 @@ impl UnsentWrites {
                 writes.push(write);
             }
         }
-        node.store.end_late_ttls(&late, &late, node.outage.cut_off_at().unwrap_or(turn.now));
         // A rewritten value goes first, so that no peer has only the removal of its predecessor.
         node.outage.note_caught_up(turn.now);
         lost_writes.rewrite(node, turn);

@@ -53,7 +53,6 @@ impl Replica {
     /// Joins messages from the broker log. `end` is true if they are the last ones.
     pub fn replay(&mut self, bodies: &[Vec<u8>], end: bool, turn: &mut Turn<'_>) -> Effects {
         self.begin(turn);
-        self.node.note_loaded_dots();
         let before = self.node.store.root();
         for body in bodies {
             self.node.log.note_replayed(body.len());

@@ -1,40 +1,26 @@
 //! Keeps a deleted item's TTL from applying to the item's next value.
 //!
 //! A write that is concurrent with a deletion carries the item's TTL, which then returns after the
-//! deletion. The state does not distinguish it from a TTL that has only just arrived. Each replica
-//! therefore remembers the TTLs that it has recently seen deleted, and removes such a TTL again if
-//! it meets newer data. `late_ttls.rs` covers writes that arrive after those replicas have gone.
+//! deletion. The item's entries do not distinguish it from a TTL that has only just arrived, but
+//! the deletion's tombstone does (`tombstones.rs`). Any replica removes such a TTL again if it
+//! meets newer data.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::lifetime::ExpiryEntry;
-use super::records::holds_records;
-use super::{CellRef, EntryRef, GRACE_MS, ItemKey, Store};
-use crate::ids::digest::hash;
-use crate::ids::dot::{Dot, Seq};
+use super::lifetime::{ExpiryEntry, TtlMetadata};
+use super::tombstones::LIFETIMES;
+use super::{CellRef, EntryRef, ItemKey, Store};
+use crate::ids::dot::Dot;
 use crate::structures::recent::Recent;
 use crate::time::Timestamp;
-use crate::values::cell::{Cell, DataType};
+use crate::values::cell::Cell;
 use crate::values::payload::expiry::{Expiry, ExpiryPayload, target, target_of};
-use crate::wire::chunk::Chunk;
+use crate::values::payload::tombstone::{DeletedTtl, Tombstone, TtlScope};
 
-/// How many deleted TTLs are remembered at least.
+/// How many ended TTLs are remembered locally at least.
 const REMEMBERED: usize = 5_000;
-/// How many TTL changes of local writes are remembered while the replica is cut off or behind. The
-/// outbox rejects writes before it holds that many.
-const REMEMBERED_LOCAL_MAX: u64 = 200_000;
-
-/// How many deleted lifetimes are remembered per item.
-const LIFETIMES: usize = 3;
 /// How much earlier than a deleted lifetime its successor may seem to have begun.
 const SKEW_MS: u64 = 2_000;
-
-#[derive(Clone, Copy, Debug)]
-struct Ttl {
-    /// The start of its lifetime.
-    born: Timestamp,
-    set_at: Timestamp,
-}
 
 #[derive(Clone, Copy, Debug)]
 struct Ending {
@@ -48,134 +34,84 @@ struct Ending {
     has_newer_data: bool,
 }
 
-/// The TTLs that one delta removes, and those that it sets, by item.
-#[derive(Debug, Default)]
-pub struct TtlChanges {
-    removed: Vec<(u64, Ttl)>,
-    set: BTreeSet<u64>,
-}
-
-/// The source of the store's current change.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ChangeOrigin {
-    /// A join or garbage collection.
-    Remote,
-    LocalWrite,
-    /// The rollback of a local write. Its removals are no deletions.
-    Rollback,
-}
-
-/// Items are identified by a hash of their cell and element.
 #[derive(Debug)]
 pub(super) struct EndedTtls {
     /// The lifetimes that have lost their last expiry entry during this call, by item.
-    removed: BTreeMap<u64, Ttl>,
-    /// The recently replaced expiry entries, with their items. A peer's deletion may name one.
-    replaced: Recent<Dot, (u64, Ttl)>,
-    /// The same for local writes, until the replica has read all deletions that they may have
-    /// missed.
-    replaced_locally: Recent<Dot, (u64, Ttl)>,
-    /// The deletions that a concurrent write has missed. Other deletions do not evict them.
-    missed: Recent<u64, Ttl>,
-    ended: Recent<u64, Ending>,
-    /// The changed items whose TTL has been deleted before.
-    to_check: BTreeSet<ItemKey>,
-    pub origin: ChangeOrigin,
+    removed: BTreeMap<TtlScope, DeletedTtl>,
+    /// The TTLs that this replica has seen end. Those that an older version deleted, or that ended
+    /// through a join, have no tombstone.
+    ended: Recent<TtlScope, Ending>,
+    /// The items whose TTL has met data that was written without it. A tombstone may yet arrive.
+    contested: BTreeMap<TtlScope, ItemKey>,
+    /// The items to check, each with whether its uncovered entries were written without its TTL.
+    to_check: BTreeMap<ItemKey, bool>,
+    /// The items to check again once the state is consistent.
+    deferred: BTreeMap<ItemKey, bool>,
+    /// Whether a local write is being rolled back. Its removals are no deletions.
+    pub is_rolling_back: bool,
 }
 
 impl Default for EndedTtls {
     fn default() -> Self {
         Self {
             removed: BTreeMap::new(),
-            replaced: Recent::with_weight(REMEMBERED as u64),
-            replaced_locally: Recent::with_weight(REMEMBERED_LOCAL_MAX),
-            missed: Recent::with_weight(REMEMBERED as u64),
             ended: Recent::with_weight(REMEMBERED as u64),
-            to_check: BTreeSet::new(),
-            origin: ChangeOrigin::Remote,
+            contested: BTreeMap::new(),
+            to_check: BTreeMap::new(),
+            deferred: BTreeMap::new(),
+            is_rolling_back: false,
         }
     }
 }
 
-fn item_hash(expiry_cell: &Cell, target: &[u8]) -> u64 {
-    hash([&expiry_cell.hash().to_be_bytes()[..], target])
+fn scope_of(cell: &Cell, element: &[u8]) -> TtlScope {
+    TtlScope::of(cell, &target(cell.leaf, element))
 }
 
 impl Store {
     /// Returns the start of the lifetime of an expiry entry.
-    fn born_of(&self, entry: EntryRef) -> Option<Timestamp> {
+    pub(super) fn born_of(&self, entry: EntryRef) -> Option<Timestamp> {
         match ExpiryPayload::of_payload(self.payload(entry)) {
             ExpiryPayload::Deadline(_, span) => span.map(|it| it.born),
             ExpiryPayload::Cover(_) => None,
         }
     }
 
-    fn hash_of(&self, entry: EntryRef) -> u64 {
-        item_hash(self.cell_of(entry), target_of(self.payload(entry)))
+    fn scope_of_entry(&self, entry: EntryRef) -> TtlScope {
+        TtlScope::of(self.cell_of(entry), target_of(self.payload(entry)))
     }
 
     /// Notes that TTL metadata is about to be removed.
     pub(super) fn note_ttl_removal(&mut self, entry: EntryRef) {
-        if self.ended_ttls.origin == ChangeOrigin::Rollback {
+        let expiry = Expiry::of_payload(self.payload(entry));
+        if self.ended_ttls.is_rolling_back || expiry.at <= self.now() || self.ended_ttls.removed.len() >= REMEMBERED {
             return;
         }
-        // A peer's deletion may be read after the deadline. Garbage collection comes later still.
-        let deadline = self.deadline_of(entry.0);
-        let Some(born) = self.born_of(entry).filter(|_| deadline.plus_ms(GRACE_MS) > self.now()) else { return };
-        let mut others = self.entries_of_element(CellRef(self.entry(entry.0).cell), target_of(self.payload(entry)));
-        let is_continued = others.any(|it| it != entry && self.born_of(it).is_some_and(|other| other <= born));
-        drop(others);
-        let item = self.hash_of(entry);
-        let ttl = Ttl { born, set_at: Expiry::of_payload(self.payload(entry)).set_at() };
-        let dot = self.dot(entry);
-        let EndedTtls { replaced, replaced_locally, origin, .. } = &mut self.ended_ttls;
-        if *origin == ChangeOrigin::LocalWrite { replaced_locally } else { replaced }.insert(dot, (item, ttl), 1);
-        if !is_continued && deadline > self.now() && self.ended_ttls.removed.len() < REMEMBERED {
-            self.ended_ttls.removed.insert(item, ttl);
+        let Some(born) = self.born_of(entry) else { return };
+        let is_continued = self
+            .entries_of_element(CellRef(self.entry(entry.0).cell), target_of(self.payload(entry)))
+            .any(|it| it != entry && self.born_of(it).is_some_and(|other| other <= born));
+        if !is_continued {
+            self.ended_ttls.removed.insert(self.scope_of_entry(entry), DeletedTtl { born, set_at: expiry.set_at() });
         }
     }
 
-    /// Adds the TTLs that a piece of a peer's delta removes and sets to `changes`. Call this after
-    /// joining the piece.
-    pub fn scan_ttl_changes(&self, piece: &Chunk, changes: &mut TtlChanges) {
-        let EndedTtls { replaced, replaced_locally, .. } = &self.ended_ttls;
-        for part in piece.parts.iter().filter(|_| !replaced.is_empty() || !replaced_locally.is_empty()) {
-            let dot = |seq| Dot { writer: part.writer, seq: Seq(seq) };
-            for entries in [replaced, replaced_locally] {
-                let named = part.context.iter().flat_map(|(low, high)| entries.range(dot(low)..=dot(high)));
-                changes.removed.extend(named.map(|(_, ttl)| *ttl));
-            }
-            for (cell, entry) in part.entries.iter().map(|it| (&piece.cells[it.cell as usize], it)) {
-                if cell.leaf == DataType::Expiry && !holds_records(cell) {
-                    changes.set.insert(item_hash(cell, target_of(&entry.payload)));
-                }
+    /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
+    pub(super) fn note_ttl_addition(&mut self, entry: EntryRef) {
+        if let Some(born) = self.has_removed_ttls().then(|| self.born_of(entry)).flatten() {
+            let item = self.scope_of_entry(entry);
+            if self.ended_ttls.removed.get(&item).is_some_and(|removed| born <= removed.born) {
+                self.ended_ttls.removed.remove(&item);
             }
         }
     }
 
-    /// Notes the TTLs that a delta has removed without setting another. Unlike the state, the delta
-    /// shows this even if a concurrent write has already carried the TTL on.
-    pub fn note_deleted_ttls(&mut self, TtlChanges { removed, set }: TtlChanges) {
-        for (item, ttl) in removed.into_iter().filter(|(item, _)| !set.contains(item)) {
-            if !self.ended_ttls.removed.contains_key(&item) {
-                self.ended_ttls.missed.insert(item, ttl, 1);
-            }
-            self.end_ttl(item, ttl);
-        }
+    /// Returns whether a lifetime has lost its last expiry entry during this call.
+    pub(super) fn has_removed_ttls(&self) -> bool {
+        !self.ended_ttls.removed.is_empty()
     }
 
-    /// Returns whether it is time for [`Self::forget_local_ttl_changes`].
-    pub fn has_many_local_ttl_changes(&self) -> bool {
-        self.ended_ttls.replaced_locally.latest_weight() >= REMEMBERED as u64
-    }
-
-    /// Forgets the TTL changes that local writes made before the previous call. Since that call,
-    /// the replica must have sent those writes and then read its inbox.
-    pub fn forget_local_ttl_changes(&mut self) {
-        self.ended_ttls.replaced_locally.evict();
-    }
-
-    fn end_ttl(&mut self, item: u64, Ttl { born, set_at }: Ttl) {
+    fn end_ttl(&mut self, item: TtlScope, DeletedTtl { born, set_at }: DeletedTtl) {
         let first = Ending { deleted: [born; LIFETIMES], born, set_at, has_newer_data: false };
         self.ended_ttls.ended.replace_with(item, 1, |known| match known {
             None => first,
@@ -193,91 +129,61 @@ impl Store {
         let entries = self.ttl_metadata(key, &[]).expiry_entries;
         let remaining = entries.iter().filter(|it| it.span.born == born && it.expiry.at > self.now());
         if let Some(set_at) = remaining.map(|it| it.expiry.set_at()).max() {
-            self.end_ttl(item_hash(&key.expiry(), &target(key.leaf, &[])), Ttl { born, set_at });
+            self.end_ttl(scope_of(key, &[]), DeletedTtl { born, set_at });
         }
     }
 
-    /// Notes that the lifetime of `entry` must have been deleted, and schedules a check.
-    pub(super) fn note_unseen_deletion(&mut self, cell: &Cell, element: &[u8], entry: &ExpiryEntry) {
-        let ttl = Ttl { born: entry.span.born, set_at: entry.expiry.set_at() };
-        self.end_ttl(item_hash(&cell.expiry(), &target(cell.leaf, element)), ttl);
-        self.check_for_ended_ttl(cell, element);
-    }
-
-    /// Notes that TTL metadata was added, possibly in place of the entry that was just removed.
-    pub(super) fn note_ttl_addition(&mut self, entry: EntryRef) {
-        if self.ended_ttls.origin == ChangeOrigin::Rollback {
-            self.ended_ttls.replaced_locally.remove(&self.dot(entry));
-        }
-        if let Some(born) = self.born_of(entry).filter(|_| !self.ended_ttls.removed.is_empty()) {
-            let item = self.hash_of(entry);
-            if self.ended_ttls.removed.get(&item).is_some_and(|removed| born <= removed.born) {
-                self.ended_ttls.removed.remove(&item);
-            }
-        }
-    }
-
-    /// Returns whether this replica remembers the deletion of the lifetime that began at `born`.
+    /// Returns whether the lifetime that began at `born` is known to have been deleted.
     pub(super) fn has_seen_deleted(&self, cell: &Cell, element: &[u8], born: Timestamp) -> bool {
-        let ending = self.ended_ttls.ended.get(&item_hash(&cell.expiry(), &target(cell.leaf, element)));
-        ending.is_some_and(|it| it.deleted.contains(&born))
+        let item = scope_of(cell, element);
+        self.ended_ttls.ended.get(&item).is_some_and(|it| it.deleted.contains(&born))
+            || self.tombstones(item).iter().any(|(_, it)| it.ttl.born == born)
+    }
+
+    /// Schedules a check of the items that a new tombstone names.
+    pub(super) fn note_tombstone(&mut self, entry: EntryRef) {
+        let Some(Tombstone { scope, .. }) = Tombstone::parse(self.payload(entry)) else { return };
+        for (_, item) in self.ended_ttls.contested.range(scope.items()) {
+            self.ended_ttls.to_check.entry(item.clone()).or_default();
+        }
+    }
+
+    /// Schedules a check of an item or a whole key with entries that belong to no lifetime.
+    /// `is_unaware` means that they were written without knowledge of its TTL.
+    pub fn note_uncovered(&mut self, item: &ItemKey, is_unaware: bool) {
+        *self.ended_ttls.to_check.entry(item.clone()).or_default() |= is_unaware;
     }
 
     /// Schedules a check of an item or a whole key whose values or TTL metadata have changed.
-    pub(super) fn check_for_ended_ttl(&mut self, cell: &Cell, element: &[u8]) {
-        let EndedTtls { ended, missed, .. } = &self.ended_ttls;
-        if ended.is_empty() {
-            return;
+    pub(super) fn check_for_ended_ttl(&mut self, item @ (cell, element): &ItemKey) {
+        let (scope, TtlMetadata { expiry_entries, covers }) =
+            (scope_of(cell, element), self.ttl_metadata(cell, element));
+        let is_contested = expiry_entries.windows(2).any(|pair| pair[0].span.born != pair[1].span.born)
+            || covers.iter().any(|(_, cover)| cover.is_weak);
+        let EndedTtls { contested, ended, to_check, .. } = &mut self.ended_ttls;
+        match is_contested {
+            true => contested.insert(scope, item.clone()),
+            false => contested.remove(&scope),
+        };
+        if is_contested || ended.get(&scope).is_some() {
+            to_check.entry(item.clone()).or_default();
         }
-        let item = item_hash(&cell.expiry(), &target(cell.leaf, element));
-        if ended.get(&item).is_none() {
-            let Some(ttl) = missed.get(&item) else { return };
-            self.end_ttl(item, *ttl);
-        }
-        self.ended_ttls.to_check.insert((cell.clone(), element.to_vec()));
     }
 
     /// Returns the dots of the expiry entries that would apply a deleted TTL to newer data. Must be
-    /// called at the end of each call from the host.
-    pub fn take_ended_ttls(&mut self) -> Vec<Dot> {
+    /// called at the end of each call from the host. `is_consistent` means that no bootstrap or
+    /// repair is half applied.
+    pub fn take_ended_ttls(&mut self, is_consistent: bool) -> Vec<Dot> {
         let mut dots = Vec::new();
-        for (cell, element) in std::mem::take(&mut self.ended_ttls.to_check) {
-            let item = item_hash(&cell.expiry(), &target(cell.leaf, &element));
-            let Some(mut ending) = self.ended_ttls.ended.get(&item).copied() else { continue };
-            let metadata = self.ttl_metadata(&cell, &element);
-            // The writer of a newer lifetime may have had a slower clock.
-            let is_deleted = |it: &ExpiryEntry| ending.deleted.contains(&it.span.born);
-            let others = metadata.expiry_entries.iter().filter(|it| !is_deleted(it) && it.expiry.at > self.now());
-            if let Some(other) = others.map(|it| it.span.born).max()
-                && ending.born.since_ms(other) <= SKEW_MS
-                && metadata.expiry_entries.iter().any(is_deleted)
-            {
-                ending.born = ending.born.min(Timestamp(other.0.saturating_sub(1)));
-            }
-            let is_newer = |born| ending.born < born && !ending.deleted.contains(&born);
-            // A deadline that has passed still hides its own values. It can only harm a lifetime
-            // that began before it.
-            let is_joined = |at| metadata.expiry_entries.iter().any(|it| is_newer(it.span.born) && it.span.born < at);
-            let is_ended = |ExpiryEntry { span, expiry, .. }: &&ExpiryEntry| {
-                !is_newer(span.born)
-                    && expiry.set_at() <= ending.set_at
-                    && (expiry.at > self.now() || is_joined(expiry.at))
-            };
-            let ended: Vec<&ExpiryEntry> = metadata.expiry_entries.iter().filter(is_ended).collect();
-            let has_newer_data = || {
-                ending.has_newer_data
-                    || ended.iter().any(|it| is_joined(it.expiry.at))
-                    || metadata.covers.iter().any(|(_, cover)| cover.is_weak)
-                    || self.has_uncovered_entries(&cell, &element)
-            };
-            if !ended.is_empty() && has_newer_data() {
-                self.ended_ttls.ended.insert(item, Ending { has_newer_data: true, ..ending }, 1);
-                dots.extend(ended.iter().map(|it| it.dot));
-            } else {
-                // If several deleted lifetimes have returned, the last one is the newer data.
-                let age = |entry: &ExpiryEntry| ending.deleted.iter().position(|it| *it == entry.span.born);
-                let last = metadata.expiry_entries.iter().filter_map(age).min();
-                dots.extend(ended.iter().filter(|it| age(it) > last).map(|it| it.dot));
+        while let Some((item, is_unaware)) = self.ended_ttls.to_check.pop_first() {
+            dots.extend(self.deleted_entries(&item));
+            *self.ended_ttls.deferred.entry(item).or_default() |= is_unaware;
+        }
+        while is_consistent && let Some((item, is_unaware)) = self.ended_ttls.deferred.pop_first() {
+            dots.extend(self.possibly_deleted_entries(&item, is_unaware));
+            // The item's tombstone may have been in a later piece of the state.
+            if is_unaware {
+                dots.extend(self.deleted_entries(&item));
             }
         }
         while let Some((item, ttl)) = self.ended_ttls.removed.pop_first() {
@@ -286,7 +192,79 @@ impl Store {
         dots
     }
 
-    pub(super) fn has_uncovered_entries(&self, cell: &Cell, element: &[u8]) -> bool {
+    /// Returns the item's expiry entries whose TTL was deleted and has met newer data.
+    fn deleted_entries(&mut self, (cell, element): &ItemKey) -> Vec<Dot> {
+        let item = scope_of(cell, element);
+        self.tombstones(item).into_iter().for_each(|(_, it)| self.end_ttl(item, it.ttl));
+        let Some(mut ending) = self.ended_ttls.ended.get(&item).copied() else { return Vec::new() };
+        let metadata = self.ttl_metadata(cell, element);
+        // The writer of a newer lifetime may have had a slower clock.
+        let is_deleted = |it: &ExpiryEntry| ending.deleted.contains(&it.span.born);
+        let others = metadata.expiry_entries.iter().filter(|it| !is_deleted(it) && it.expiry.at > self.now());
+        if let Some(other) = others.map(|it| it.span.born).max()
+            && ending.born.since_ms(other) <= SKEW_MS
+            && metadata.expiry_entries.iter().any(is_deleted)
+        {
+            ending.born = ending.born.min(Timestamp(other.0.saturating_sub(1)));
+        }
+        let is_newer = |born| ending.born < born && !ending.deleted.contains(&born);
+        // A deadline that has passed still hides its own values. It can only harm a lifetime
+        // that began before it.
+        let is_joined = |at| metadata.expiry_entries.iter().any(|it| is_newer(it.span.born) && it.span.born < at);
+        let is_ended = |ExpiryEntry { span, expiry, .. }: &&ExpiryEntry| {
+            // Times are in milliseconds, so another lifetime's TTL of the same time may be newer.
+            let is_older = expiry.set_at() < ending.set_at
+                || (expiry.set_at() == ending.set_at && ending.deleted.contains(&span.born));
+            !is_newer(span.born) && is_older && (expiry.at > self.now() || is_joined(expiry.at))
+        };
+        let ended: Vec<&ExpiryEntry> = metadata.expiry_entries.iter().filter(is_ended).collect();
+        let has_newer_data = || {
+            ending.has_newer_data
+                || ended.iter().any(|it| is_joined(it.expiry.at))
+                || metadata.covers.iter().any(|(_, cover)| cover.is_weak)
+                || self.has_uncovered_entries(cell, element)
+        };
+        if !ended.is_empty() && has_newer_data() {
+            self.ended_ttls.ended.insert(item, Ending { has_newer_data: true, ..ending }, 1);
+            return ended.iter().map(|it| it.dot).collect();
+        }
+        // If several deleted lifetimes have returned, the last one is the newer data.
+        let age = |entry: &ExpiryEntry| ending.deleted.iter().position(|it| *it == entry.span.born);
+        let last = metadata.expiry_entries.iter().filter_map(age).min();
+        ended.iter().filter(|it| age(it) > last).map(|it| it.dot).collect()
+    }
+
+    /// Returns the item's expiry entries whose TTL may have been deleted according to a merged
+    /// tombstone, and would shorten the life of newer data. In doubt, the data is kept.
+    fn possibly_deleted_entries(&self, (cell, element): &ItemKey, is_unaware: bool) -> Vec<Dot> {
+        let [of_key, of_all] = [scope_of(cell, element).key(), TtlScope::ALL].map(|scope| self.tombstones(scope));
+        let is_key = cell.is_whole_collection(element);
+        // The TTL of a whole key is never merged with those of its items.
+        let of_key = if is_key { Vec::new() } else { of_key };
+        let Some(until) = of_key.iter().chain(&of_all).map(|(_, it)| it.ttl.set_at).max() else { return Vec::new() };
+        let TtlMetadata { expiry_entries, covers } = self.ttl_metadata(cell, element);
+        // A deletion would have removed the entry that set the TTL, and the cover of a whole key.
+        let is_carried = |it: &ExpiryEntry| {
+            !it.expiry.is_lifted && it.expiry.set_at() <= until && it.expiry.set_at() < it.span.written
+        };
+        let lacks_cover = is_key && covers.iter().all(|(_, it)| it.is_weak);
+        let follows_deletion = |time| lacks_cover || of_key.iter().any(|(_, it)| it.stamp.time() <= time);
+        let has_newer_data = covers.iter().any(|(_, it)| it.is_weak && follows_deletion(it.time))
+            || ((is_unaware || lacks_cover) && self.has_uncovered_entries(cell, element));
+        let shortens = |old: &ExpiryEntry, new: &ExpiryEntry| {
+            (old.span.born.plus_ms(1)..old.expiry.at).contains(&new.span.born)
+                && new.expiry.stamp < old.expiry.stamp
+                && new.expiry.at > old.expiry.at.max(self.now()).plus_ms(SKEW_MS)
+        };
+        let is_harmful = |old: &ExpiryEntry| {
+            (has_newer_data && old.expiry.at > self.now()) || expiry_entries.iter().any(|new| shortens(old, new))
+        };
+        let lifetimes = expiry_entries.chunk_by(|one, other| one.span.born == other.span.born);
+        let ended = lifetimes.filter(|all| all.iter().all(is_carried) && all.iter().any(is_harmful));
+        ended.flatten().map(|it| it.dot).collect()
+    }
+
+    fn has_uncovered_entries(&self, cell: &Cell, element: &[u8]) -> bool {
         match cell.is_whole_collection(element) {
             true => self.expiring_keys.is_uncovered(cell),
             false => !self.item(cell, element).uncovered().is_empty(),

@@ -127,7 +127,7 @@ impl Store {
     pub fn review_expiring_keys(&mut self) {
         while let Some((id, items)) = self.expiring_keys.changed.pop_first() {
             let key = Cell::of_key(&id.0, id.1);
-            self.check_for_ended_ttl(&key, &[]);
+            self.check_for_ended_ttl(&(key.clone(), Vec::new()));
             let ttl = self.key_ttl(&key).expect("only indexed keys are reviewed");
             let born = ttl.deadline().and(ttl.current.as_ref()).map(|it| it.lifetime.span.born);
             let gone: Vec<&ItemKey> =
@@ -158,6 +158,9 @@ impl Store {
                     let (found_at, bounds) = self.expiring_keys.uncovered.entry(key.clone()).or_default();
                     *found_at = time;
                     bounds.extend([dot]);
+                    // A resent frame can show a value before the expiry entry that bounds it, so
+                    // only a lifetime that has just arrived is certain to be unknown to the writer.
+                    self.note_uncovered(&(key.clone(), Vec::new()), former != Some(born));
                 }
             } else if self.metadata_entries(&key, &[]).is_empty() {
                 self.expiring_keys.states.remove(&id);

@@ -281,7 +281,7 @@ impl Store {
     /// Returns the items with a TTL that have changed since the last call.
     pub fn take_changed_items(&mut self) -> BTreeSet<ItemKey> {
         let changed = std::mem::take(&mut self.deadlines.changed);
-        changed.iter().for_each(|(cell, element)| self.check_for_ended_ttl(cell, element));
+        changed.iter().for_each(|item| self.check_for_ended_ttl(item));
         changed
     }
 

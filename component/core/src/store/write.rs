@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use super::ended_ttls::ChangeOrigin;
 use crate::ids::clock::Stamp;
 use crate::ids::dot::{Dot, Seq, WriterId};
 use crate::ids::intervals::{DotSet, Intervals};
@@ -89,7 +88,6 @@ impl<'s> Write<'s> {
     /// Starts a transaction for `writer`, all of whose earlier writes must be in the store. New
     /// items are rejected once the store reaches `limit_bytes` (see [`Store::bytes`]).
     pub fn begin(store: &'s mut Store, writer: WriterId, limit_bytes: usize) -> Self {
-        store.ended_ttls.origin = ChangeOrigin::LocalWrite;
         let writer_index = store.writers.find(writer);
         let next = writer_index.map_or(0, |writer_index| store.writers.get(writer_index).tail()) + 1;
         Self {
@@ -400,6 +398,15 @@ impl<'s> Write<'s> {
         })
     }
 
+    /// Iterates over the cells and payloads of the entries that this transaction has removed from
+    /// expiry cells.
+    pub(super) fn dropped_ttl_metadata(&self) -> impl Iterator<Item = (&Cell, &[u8])> {
+        self.undo.iter().filter_map(|undo| match undo {
+            UndoEntry::Dropped { cell, payload, .. } if cell.leaf == DataType::Expiry => Some((&**cell, &**payload)),
+            UndoEntry::Dropped { .. } | UndoEntry::Put(_) => None,
+        })
+    }
+
     /// Returns whether this transaction has removed a counter total without replacing it.
     pub fn has_deleted_totals(&self) -> bool {
         let dropped = |undo: &&UndoEntry| matches!(undo, UndoEntry::Dropped { cell, .. } if cell.leaf.is_counter());
@@ -524,7 +531,7 @@ impl<'s> Write<'s> {
 
 impl Drop for Write<'_> {
     fn drop(&mut self) {
-        self.store.ended_ttls.origin = ChangeOrigin::Rollback;
+        self.store.ended_ttls.is_rolling_back = true;
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             match undo {
                 UndoEntry::Put(dot) => {
@@ -542,7 +549,7 @@ impl Drop for Write<'_> {
                 }
             }
         }
-        self.store.ended_ttls.origin = ChangeOrigin::Remote;
+        self.store.ended_ttls.is_rolling_back = false;
         self.store.writers.remove_if_unused(self.writer);
     }
 }

@@ -1,7 +1,6 @@
 //! A map with bounded memory that evicts the least recently inserted entries.
 
 use std::collections::BTreeMap;
-use std::ops::{Bound, RangeInclusive};
 
 /// A cache of weighted entries that evicts the oldest ones in batches. It retains the most recent
 /// entries up to at least a configured total weight, and at most twice that weight.
@@ -30,20 +29,10 @@ impl<K: Ord, V> Recent<K, V> {
     pub fn replace_with(&mut self, key: K, weight: u64, update: impl FnOnce(Option<V>) -> V) {
         let value = update(self.remove(&key).map(|(_, value)| value));
         if self.weight >= self.half {
-            self.evict();
+            (self.earlier, self.weight) = (std::mem::take(&mut self.latest), 0);
         }
         self.weight += weight;
         self.latest.insert(key, (value, weight));
-    }
-
-    /// Evicts the entries that were inserted before the previous eviction.
-    pub fn evict(&mut self) {
-        (self.earlier, self.weight) = (std::mem::take(&mut self.latest), 0);
-    }
-
-    /// Returns the total weight of the entries that were inserted since the last eviction.
-    pub fn latest_weight(&self) -> u64 {
-        self.weight
     }
 
     /// Removes and returns the entry for `key`, if present.
@@ -55,12 +44,6 @@ impl<K: Ord, V> Recent<K, V> {
     /// Returns the value for `key`, if present.
     pub fn get(&self, key: &K) -> Option<&V> {
         self.latest.get(key).or_else(|| self.earlier.get(key)).map(|(value, _)| value)
-    }
-
-    /// Iterates over the entries whose keys are in `range`, in no particular order.
-    pub fn range(&self, range: RangeInclusive<K>) -> impl Iterator<Item = (&K, &V)> {
-        let bounds = (Bound::Included(range.start()), Bound::Included(range.end()));
-        self.latest.range(bounds).chain(self.earlier.range(bounds)).map(|(key, (value, _))| (key, value))
     }
 
     /// Returns whether the map is empty.

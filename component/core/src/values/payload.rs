@@ -8,6 +8,7 @@ pub mod expiry;
 pub mod fold;
 mod form;
 pub mod request;
+pub mod tombstone;
 pub mod total;
 
 pub use bytes::Payload;

@@ -1,5 +1,7 @@
 //! One example of each way in which an acknowledged write could be lost.
 
+mod tombstones;
+
 use dayfly_core::config::Config;
 use dayfly_core::http::Request;
 use dayfly_simulation::client::get_request;
@@ -19,6 +21,15 @@ struct Pair {
     other: SimNodeId,
 }
 
+/// Returns a batch of operations on the key `k`.
+fn batch(data_type: &str, operations: &[Value], headers: &[(&str, &str)]) -> Request {
+    let mut operations = operations.to_vec();
+    operations.iter_mut().for_each(|it| (it["type"], it["key"]) = (data_type.into(), "k".into()));
+    let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let body = json!(operations).to_string().into_bytes();
+    Request { method: "POST".into(), path: "/v1/batch".into(), headers, body, ..Request::default() }
+}
+
 impl Pair {
     fn new() -> Self {
         let mut plan = SimPlan { folds: true, ..SimPlan::fault_free() };
@@ -31,12 +42,7 @@ impl Pair {
 
     /// Sends operations on the key `k` as a batch, and returns the response's error code.
     fn send(&mut self, node: SimNodeId, data_type: &str, operations: &[Value], headers: &[(&str, &str)]) -> Value {
-        let mut operations = operations.to_vec();
-        operations.iter_mut().for_each(|it| (it["type"], it["key"]) = (data_type.into(), "k".into()));
-        let headers = headers.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let body = json!(operations).to_string().into_bytes();
-        let request = Request { method: "POST".into(), path: "/v1/batch".into(), headers, body, ..Request::default() };
-        let response = self.cluster.query(node, &request).expect("a call");
+        let response = self.cluster.query(node, &batch(data_type, operations, headers)).expect("a call");
         self.run(100);
         serde_json::from_slice::<Value>(&response.body).expect("JSON")["error"]["code"].clone()
     }

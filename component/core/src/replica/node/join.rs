@@ -2,7 +2,6 @@
 
 use super::Node;
 use crate::ids::clock::Stamp;
-use crate::store::TtlChanges;
 use crate::time::Turn;
 use crate::wire::chunk::Chunk;
 use crate::wire::writes::EncodedWrites;
@@ -16,14 +15,11 @@ impl Node {
             self.join(&chunk, None, turn);
             return;
         }
-        let mut ttl_changes = TtlChanges::default();
         while let Some(chunk) = writes.read_some() {
             self.observe_clocks(chunk, turn);
             self.store.join(chunk);
-            self.store.scan_ttl_changes(chunk, &mut ttl_changes);
             self.writer.former_totals.note_remote_chunk(chunk, &self.store);
         }
-        self.store.note_deleted_ttls(ttl_changes);
         self.apply_folds();
         self.recent_roots.note(self.store.root());
     }

@@ -7,7 +7,7 @@
 
 use super::Node;
 use crate::ids::dot::{Dot, Rank, Seq};
-use crate::ids::intervals::{DotSet, Intervals};
+use crate::ids::intervals::DotSet;
 use crate::repair::Repair;
 use crate::repair::recent_roots::RecentRoots;
 use crate::time::Turn;
@@ -21,22 +21,8 @@ pub struct LoadedCheckpoint {
 }
 
 impl Node {
-    /// Records the dots that have been loaded, before anything newer is joined.
-    pub fn note_loaded_dots(&mut self) {
-        if self.loading.has_loaded && self.loading.loaded_dots.is_none() && !self.repair.is_complete() {
-            self.loading.loaded_dots = Some(self.dots_beyond(&DotSet::default()));
-        }
-    }
-
-    /// Returns the dots that the store has seen, except those in `known`.
-    fn dots_beyond(&self, known: &DotSet) -> DotSet {
-        let none = Intervals::default();
-        self.store.context().map(|(writer, seen)| (writer, seen.subtract(known.of(writer).unwrap_or(&none)))).collect()
-    }
-
     /// Records what has been loaded, before the first repair request of a bootstrap.
     pub fn note_checkpoint(&mut self) {
-        self.note_loaded_dots();
         if !std::mem::take(&mut self.loading.has_loaded) || self.repair.is_complete() {
             return;
         }
@@ -54,9 +40,6 @@ impl Node {
 
     /// Checks the checkpoint against the cluster's state. The bootstrap must have just finished.
     pub fn check_checkpoint(&mut self, turn: &mut Turn<'_>) {
-        if let Some(loaded) = self.loading.loaded_dots.take() {
-            self.store.end_late_ttls(&loaded, &self.dots_beyond(&loaded), turn.now);
-        }
         let is_old = self.has_old_checkpoint();
         let Some(checkpoint) = self.loading.checkpoint.take().filter(|_| is_old) else { return };
         let until = self.store.fold_state().progress.until;

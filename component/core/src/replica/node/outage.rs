@@ -19,8 +19,6 @@ pub struct BrokerOutage {
     published_at: Option<Timestamp>,
     /// When the current outage began, or `None` if the broker is reachable.
     began: Option<Timestamp>,
-    /// When the last long outage began, until the writes that it delayed have been sent.
-    long_began: Option<Timestamp>,
     /// The end of the last outage that was long enough for peers to fold this replica's writer id.
     long_ended: Option<Timestamp>,
     /// The same time, which is kept after the replica has recovered.
@@ -71,26 +69,17 @@ impl BrokerOutage {
     /// Records a successful publish, which ends any current outage.
     pub fn recover(&mut self, timing: FoldTiming, now: Timestamp) -> Recovery {
         let was_long = self.is_long(timing, now);
-        let began = self.began.take();
+        self.began = None;
         if was_long {
-            self.long_began = self.long_began.or(began);
             (self.long_ended, self.rejoined_at) = (Some(now), now);
             return Recovery::AfterLongOutage;
         }
-        if self.long_ended.take_if(|at| now.since_ms(*at) > 2 * timing.wait_ms).is_some() {
-            self.long_began = None;
-        }
+        self.long_ended.take_if(|at| now.since_ms(*at) > 2 * timing.wait_ms);
         if self.long_ended.is_some() { Recovery::CatchingUp } else { Recovery::Complete }
-    }
-
-    /// Returns when the outage began that has delayed the unsent writes, if any did.
-    pub fn cut_off_at(&self) -> Option<Timestamp> {
-        self.long_began.or(self.began)
     }
 
     /// Records that a long outage has ended with a bootstrap, which leaves nothing to catch up on.
     pub fn note_caught_up(&mut self, now: Timestamp) {
-        self.long_began = None;
         self.long_ended = Some(Timestamp(now.0.saturating_sub(CATCH_UP_MS)));
     }
 

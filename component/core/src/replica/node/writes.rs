@@ -158,12 +158,17 @@ impl Node {
         let stamp = self.writer.clock.tick(turn.now);
         self.store.ttl_format = self.ttl_format(turn.now);
         let limit = usize::try_from(self.config.store_bytes).unwrap_or(usize::MAX);
-        let fill = self.config.frame_bytes as usize;
+        let (fill, bound) = (self.config.frame_bytes as usize, self.frame_max_bytes());
         let before = self.store.root();
         let (made, outcome) = loop {
             self.store.begin_request();
             let mut write = Write::begin(&mut self.store, writer, limit).observing(observed);
             let outcome = run(&mut write, stamp)?;
+            let did_fit = write.wire_bytes() <= bound;
+            write.add_tombstones(stamp, limit, bound)?;
+            if did_fit && write.wire_bytes() > bound {
+                return Err(RequestError::BatchTooLarge(BatchLimit::Frame(bound)));
+            }
             let wire_bytes = if write.is_split() { fill } else { write.wire_bytes() };
             let queued_bytes = self.outbox.batch_bytes() + wire_bytes;
             let is_full = self.overlay.as_ref().is_some_and(|overlay| overlay.is_full_for(queued_bytes, fill));

@@ -1,0 +1,126 @@
+//! A deleted TTL stays deleted when no replica that saw the race is left.
+
+use dayfly_core::payload::tombstone;
+use dayfly_simulation::node::SimNodeId;
+use serde_json::{Value, json};
+
+use super::{Pair, writes_around_a_deletion};
+use crate::join;
+
+/// The number of tombstones that a store of the default size keeps.
+const CAPACITY: usize = 2_048;
+
+impl Pair {
+    /// Deletes so many other TTLs that all earlier tombstones are merged.
+    fn merge_tombstones(&mut self, node: SimNodeId) {
+        for round in 0..25 {
+            let elements: Vec<u32> = (100 * round..100 * (round + 1)).collect();
+            self.write(node, "gset", &[json!({"add": elements, "expires_in": 1_000})]);
+            self.write(node, "gset", &[json!({"delete": true})]);
+        }
+    }
+
+    fn tombstones(&mut self, node: SimNodeId) -> usize {
+        let store = self.cluster.node(node).instance.store().expect("the core runs natively");
+        store.find(&tombstone::cell()).map_or(0, |found| store.entry_count_of(found))
+    }
+}
+
+#[test]
+fn deleted_ttl_does_not_return_after_all_witnesses_have_died() {
+    let mut lost = Vec::new();
+    for (meeting, is_merged) in ["frame", "write first", "deletion first"].map(|it| [(it, false), (it, true)]).concat()
+    {
+        for (data_type, first, concurrent, new) in writes_around_a_deletion(40) {
+            let mut pair = Pair::new();
+            let (active, other) = (pair.active, pair.other);
+            pair.write(active, data_type, &first);
+            pair.cluster.stall(other);
+            pair.write(active, data_type, &[json!({"delete": true})]);
+            if is_merged {
+                pair.merge_tombstones(active);
+            }
+            pair.write(active, data_type, &[new]);
+            let deletion = pair.cluster.save_whole(active).expect("a save");
+            pair.cluster.kill(active);
+
+            // The stale replica writes and dies before it reads its inbox.
+            let running = (meeting == "frame").then(|| pair.restart(&deletion));
+            pair.run(8_000);
+            pair.cluster.thaw(other).expect("a thaw");
+            let response = pair.cluster.query(other, &super::batch(data_type, &[concurrent], &[])).expect("a call");
+            assert_eq!(response.status, 200);
+            let flushed = pair.cluster.with_core(other, |replica, turn| replica.suspend(turn)).expect("a call");
+            let write = pair.cluster.save_whole(other).expect("a save");
+            pair.cluster.kill(other);
+            let frames: Vec<_> = response.effects.frames.into_iter().chain(flushed.frames).map(|it| it.body).collect();
+            running.into_iter().for_each(|it| pair.cluster.receive(it, &frames).expect("a call"));
+            let survivor = running.unwrap_or_else(|| match meeting {
+                "write first" => pair.restart(&[write, deletion].concat()),
+                _ => pair.restart(&[deletion, write].concat()),
+            });
+            pair.run(80_000);
+            let value = pair.read(survivor, data_type).to_string();
+            if !["502", "[2,500]"].iter().any(|both| value.contains(both)) {
+                lost.push(format!("{meeting}, merged: {is_merged}: {} reads {value}", json!(first)));
+            }
+        }
+    }
+    assert!(lost.is_empty(), "{lost:#?}");
+}
+
+#[test]
+fn tombstone_of_a_large_key_covers_its_items() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    let field = |by: u64| json!({"type": "gcounter", "increment": by});
+    let fields: serde_json::Map<String, Value> = (0..200).map(|it| (it.to_string(), field(1))).collect();
+    pair.write(active, "map", &[json!({"update": fields, "expires_in": 40})]);
+    pair.cluster.disconnect(other);
+    pair.write(other, "map", &[json!({"update": {"7": field(2)}})]);
+    pair.write(active, "map", &[json!({"delete": true})]);
+    pair.write(active, "map", &[json!({"update": {"7": field(500)}})]);
+    assert_eq!(pair.tombstones(active), 1);
+    let saved = [active, other].map(|it| pair.cluster.save_whole(it).expect("a save")).concat();
+    [active, other].into_iter().for_each(|it| pair.cluster.kill(it));
+    let restarted = pair.restart(&saved);
+    pair.run(80_000);
+    assert_eq!(pair.read(restarted, "map"), json!({"7": {"gcounter": 502}}));
+}
+
+#[test]
+fn merged_tombstones_leave_other_ttls_alone() {
+    for (data_type, first, later, _) in writes_around_a_deletion(40) {
+        let mut pair = Pair::new();
+        let (active, other) = (pair.active, pair.other);
+        pair.cluster.disconnect(other);
+        pair.write(active, data_type, &first);
+        for node in [other, active] {
+            pair.write(node, data_type, std::slice::from_ref(&later));
+        }
+        pair.cluster.reconnect(other);
+        pair.run(3_000);
+        pair.merge_tombstones(active);
+        let third = join(&mut pair.cluster, "third", false);
+        pair.run(3_000);
+        pair.write(third, data_type, &[later]);
+        assert_ne!(pair.read(active, data_type), Value::Null);
+        pair.run(35_000);
+        assert_eq!([active, other, third].map(|it| pair.read(it, data_type)), [const { Value::Null }; 3], "{first:?}");
+    }
+}
+
+#[test]
+fn tombstones_are_bounded_per_item_and_in_total() {
+    let mut pair = Pair::new();
+    let (active, other) = (pair.active, pair.other);
+    for node in [active, other].repeat(5) {
+        pair.write(node, "lwwregister", &[json!({"set": 1, "expires_in": 60})]);
+        pair.write(node, "lwwregister", &[json!({"delete": true})]);
+    }
+    assert_eq!(pair.tombstones(active), 3);
+    for node in [active, other] {
+        pair.merge_tombstones(node);
+        assert!((CAPACITY - 200..=CAPACITY).contains(&pair.tombstones(active)));
+    }
+}
